@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use schema::check::at;
-use schema::{EntitySchema, EntityType, Object};
+use schema::{EntitySchema, EntityType, Object, RecordSchema};
 
 use crate::model::{self, TaggedEntity};
 use crate::plugins::{PLUGINS, grows_since_creation, plugin};
@@ -31,6 +31,16 @@ pub fn schema_named(name: &str) -> Option<&'static EntitySchema> {
 /// Whether the plugin with this name is written in Lua by a user.
 pub fn is_custom_plugin(name: &str) -> bool {
     plugin(name).is_some_and(|found| found.is_custom())
+}
+
+/// The schema of `config` in the row of a plugin or vault that is part of this program.
+pub fn built_in_config(entity: &EntitySchema, row: &Object) -> Option<&'static RecordSchema> {
+    let name = row.get("name")?.as_str()?;
+    match entity.name {
+        "plugins" => Some((plugin(name).filter(|found| !found.is_custom())?.config)()),
+        "vaults" => model::vault(name)?.config,
+        _ => None,
+    }
 }
 
 /// Adjusts the configuration in the row of a custom plugin to its current schema.

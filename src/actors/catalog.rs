@@ -37,6 +37,7 @@ mod replicated;
 mod secrets;
 mod shared;
 mod stored;
+mod unsupported;
 
 /// Capacity of the mailbox.
 const MAILBOX: usize = 1024;

@@ -14,6 +14,7 @@
 //! | [`quota`] | limits shared by nodes |
 //! | [`orphans`] | health overrides of deleted targets |
 //! | [`scrub`] | compares the configuration in effect with the records |
+//! | [`unsupported`] | records that need a later version |
 //! | [`write`] | decides changes together with the other nodes |
 //! | [`send`] | sends commands of the Admin API to all nodes |
 //! | [`migrate`] | merges a node's configuration into the cluster |
@@ -33,6 +34,7 @@ pub(crate) mod records;
 mod scrub;
 mod send;
 mod storage;
+mod unsupported;
 mod write;
 
 use std::collections::BTreeSet;
@@ -59,6 +61,7 @@ pub use commands::{Commands, is_command};
 pub use inactive::in_time;
 pub use load::{MeasuredChange, NodeLoad};
 pub use quota::{LimitStats, SharedLimits};
+pub use unsupported::stored_rows;
 
 /// How often to update the status for metrics.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -118,6 +121,7 @@ impl Replication {
             applied,
             own: Arc::clone(&own),
             crashed,
+            unsupported: unsupported::UnsupportedRecords::default(),
         };
         config.engine.quarantine = quarantine::RULES;
         let has_configuration = !clustered && !rows.is_empty();

@@ -40,6 +40,8 @@ pub enum Readiness {
     NoFirstUser,
     /// The node can't use a plugin that applies to all requests, so it rejects them.
     RejectsAll,
+    /// Other nodes use something that only a later version has, so this one rejects all requests.
+    Unsupported,
     /// The node was told not to accept new traffic.
     Draining,
 }
@@ -63,6 +65,7 @@ impl Readiness {
                 "all requests are rejected because this node can't use a plugin that applies to \
                     them"
             }
+            Self::Unsupported => "the configuration needs a later version of troop",
             Self::Draining => "draining",
         }
     }
@@ -94,12 +97,6 @@ pub trait RunningNode: Send + Sync {
     /// Why the node's history lacks the latest changes, if it does.
     fn history_problem(&self) -> Option<&'static str> {
         None
-    }
-
-    /// Stored rows that this version cannot read, so that they are not in effect: entity, ID and
-    /// reason.
-    fn unusable_rows(&self) -> Vec<String> {
-        Vec::new()
     }
 
     /// The plugins that this node can't use.

@@ -23,6 +23,7 @@
 //! | [`similar`] | corrects misspelled words of searches |
 //! | [`schemas`] | what the schemas of entities depend on |
 //! | [`secret`] | the secrets of vaults on other servers |
+//! | [`versions`] | rows that an earlier or later version has stored |
 //! | [`error`] | errors for rejected changes, in Kong's format |
 //! | [`vault`] | resolves references such as `{vault://env/my-secret}` |
 
@@ -46,6 +47,7 @@ pub mod similar;
 mod table;
 pub mod text;
 pub mod vault;
+pub mod versions;
 
 use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
@@ -91,6 +93,7 @@ pub struct Catalog {
     tables: Vec<Arc<EntityTable>>,
     /// The values of secrets on other servers.
     secrets: Arc<secret::RemoteSecrets>,
+    unsupported: Option<Arc<str>>,
 }
 
 /// The index of each entity in [`ENTITIES`].
@@ -110,6 +113,7 @@ impl Default for Catalog {
                 .map(|schema| Arc::new(EntityTable::new(schema)))
                 .collect(),
             secrets: Arc::default(),
+            unsupported: None,
         }
     }
 }

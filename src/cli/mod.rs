@@ -191,11 +191,18 @@ fn check(location: &NodeLocation) -> CommandResult {
     // whether an address is currently in use does not depend on the configuration
     let keys = process::keys_in_use(&settings);
     errors.add(node::check::problems(&settings, |_| true, keys));
-    if errors.0.is_empty() {
-        let missing_key = migrations::postgres::missing_key(&settings);
-        errors.0.extend(missing_key);
-    }
     let mut warnings = settings.warnings();
+    if errors.0.is_empty() {
+        let found = node::check::configuration::problems(&settings, || {
+            let node = connection::NodeConnection::Local(Box::new(settings.clone()));
+            let rows = running_rows::exported(&node, false, &|_| ());
+            let (rows, _) =
+                rows.map_err(|error| format!("cannot read the configuration: {error}"))?;
+            Ok(rows)
+        });
+        errors.0.extend(found.errors);
+        warnings.extend(found.warnings);
+    }
     let missing = node::check::missing_secrets(&settings).into_iter();
     warnings.extend(missing.map(|secret| secret.message));
     for warning in &warnings {

@@ -323,6 +323,7 @@ pub fn must_be_healthy(settings: &Settings) -> anyhow::Result<String> {
         Readiness::NoStore,
         Readiness::NoFirstUser,
         Readiness::RejectsAll,
+        Readiness::Unsupported,
     ];
     must_not_be(settings, &unhealthy)
 }

@@ -2,6 +2,8 @@
 //! directories that cannot be written, addresses that are not available. Each check corresponds to
 //! a step in [`start`](super::start), which a test verifies.
 
+pub mod configuration;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -9,8 +11,8 @@ use nix::sys::statvfs::{Statvfs, statvfs};
 use nix::unistd::{AccessFlags, access};
 
 use crate::admin::audit::options::AuditOptions;
-use crate::catalog::Catalog;
 use crate::catalog::vault::{VaultError, Vaults, hide_variables, process_variable, set_env_prefix};
+use crate::catalog::{Catalog, Row};
 use crate::entities::ENTITIES;
 use crate::model::PluginRow;
 use crate::node::cluster::ClusterIdentity;
@@ -25,8 +27,8 @@ use crate::snapshot::instance::guards_all_requests;
 use crate::store::{Embedded, StoreError};
 
 /// Returns all problems and changes nothing. `may_be_taken` tells which addresses may be in use.
-/// `keys` are the IDs of the keys that a running node needs for its store, which only this node can
-/// read.
+/// `keys` are the IDs of the keys that a running node needs for its store, in case the file changes
+/// too often to be read.
 pub fn problems(
     settings: &Settings,
     may_be_taken: impl Fn(&Listen) -> bool,
@@ -184,7 +186,9 @@ fn store(settings: &Settings, keys: Vec<String>) -> Result<(), StartError> {
             Some(id) => Err(StoreError::MissingKey { path, id }.into()),
             None => Ok(()),
         },
-        inspected => Ok(inspected?),
+        // the database decides, and replaces the rows of the copy if they are outdated
+        Err(StoreError::Unsupported { .. }) if settings.database == Database::Postgres => Ok(()),
+        inspected => Ok(inspected.map(drop)?),
     }
 }
 
@@ -222,8 +226,7 @@ pub fn missing_secrets(settings: &Settings) -> Vec<MissingSecret> {
         let typed = is_plugin.then(|| row.typed::<PluginRow>()).flatten();
         let kind = typed.as_ref().and_then(|typed| plugin(&typed.name));
         let name = kind.map_or(row.schema.name, |kind| kind.name);
-        let config = kind.map(|kind| (kind.config)());
-        for (field, error) in vaults.resolve_row(row.schema.record, config, &mut row.object()) {
+        for (field, error) in secret_errors(row, &vaults) {
             if !matches!(error, VaultError::NoRemoteValue(_)) {
                 missing.push(MissingSecret {
                     message: format!("declarative_config: {name}: {field}: {error}"),
@@ -233,4 +236,11 @@ pub fn missing_secrets(settings: &Settings) -> Vec<MissingSecret> {
         }
     }
     missing
+}
+
+/// The fields of a row whose references can't be resolved.
+fn secret_errors(row: &Row, vaults: &Vaults) -> Vec<(String, VaultError)> {
+    let name = row.name().filter(|_| row.schema.name == "plugins");
+    let config = name.and_then(|name| Some((plugin(&name)?.config)()));
+    vaults.resolve_row(row.schema.record, config, &mut row.object())
 }

@@ -51,6 +51,9 @@ pub struct LocalNode {
 impl LocalNode {
     /// Why the node's configuration is incomplete, if it is.
     fn incomplete(&self) -> Option<Readiness> {
+        if self.catalog.load().unsupported().is_some() {
+            return Some(Readiness::Unsupported);
+        }
         self.out_of_sync().or_else(|| {
             let is_pending = self.first_user.is_pending(&self.catalog.load());
             is_pending.then_some(Readiness::NoFirstUser)
@@ -164,10 +167,6 @@ impl RunningNode for LocalNode {
         self.postgres.as_ref()?.is_copy_behind().then_some(
             "changes reach PostgreSQL, but not this node's copy and history; check its disk",
         )
-    }
-
-    fn unusable_rows(&self) -> Vec<String> {
-        self.store.unusable_rows().to_vec()
     }
 
     fn plugin_problems(&self) -> Arc<PluginProblems> {

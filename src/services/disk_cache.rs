@@ -11,6 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
+/// The version of the files' contents. It is part of their names, so other versions skip them.
+pub const VERSION: u32 = 1;
+
 /// A directory with a JSON file for each key. The default keeps nothing.
 #[derive(Clone, Default)]
 pub struct DiskCache {
@@ -81,7 +84,10 @@ async fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 
 fn file_name(key: &str) -> String {
     let id = Uuid::new_v5(&Uuid::NAMESPACE_OID, key.as_bytes());
-    format!("{id}.json")
+    match VERSION {
+        1 => format!("{id}.json"),
+        _ => format!("{id}.{VERSION}.json"),
+    }
 }
 
 #[cfg(test)]

@@ -153,10 +153,13 @@ impl SnapshotBuilder {
         );
         let certificate_requests = CertificateRequests::new(&self.by_name, &catalog);
         let global = self.plan(None, None);
-        let (certifiers, rewriters) = (
+        let (certifiers, mut rewriters) = (
             global.unscoped(Phases::CERTIFICATE),
             global.unscoped(Phases::REWRITE),
         );
+        if let Some(what) = catalog.unsupported() {
+            rewriters = Vec::from_iter(UNKNOWN.unusable(what, Uuid::nil()));
+        }
         self.last = Arc::clone(&catalog);
         self.building = false;
         Snapshot {

@@ -42,6 +42,10 @@ impl BuiltPlugin {
         if !typed.enabled {
             return Self::default();
         }
+        if let Some(unknown) = row.unknown_fields() {
+            let error = Violations::entity(format!("it needs a later version ({unknown})"));
+            return in_place_of(&typed.name, typed.id, scope(&typed), &error);
+        }
         match create(&typed, catalog, services) {
             Ok(instance) => Self {
                 scoped: Some(scoped(scope(&typed), instance)),

@@ -25,7 +25,12 @@ impl DnsLookup for NoDns {
 
 /// The snapshot that a node would have. Has no balancers, and starts no background tasks.
 pub fn snapshot(catalog: Catalog, flavor: RouterFlavor) -> Snapshot {
-    let services = Arc::new(Services::offline());
+    snapshot_with(catalog, flavor, Services::offline())
+}
+
+/// The same with the options of a node, added to [`Services::offline`].
+pub fn snapshot_with(catalog: Catalog, flavor: RouterFlavor, services: Services) -> Snapshot {
+    let services = Arc::new(services);
     PLUGINS.iter().for_each(|plugin| (plugin.start)(&services));
     let resolver = Resolver::new(Arc::default(), Arc::new(NoDns));
     let defaults = ServiceDefaults::default();

@@ -17,17 +17,21 @@ use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition, 
 use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
+use self::format::check_format;
 use self::history::{ChangeInProgress, EncodedChange, HistoryRetention, former};
 use super::{
     Encryption, EncryptionError, HistoryLimits, Store, StoreError, StoreHealth, StoredRows,
 };
 use crate::catalog::text::some_fields;
+use crate::catalog::versions::unknown_entity;
 use crate::catalog::{Edit, Row, StoredChange};
 use crate::entities;
 
 mod audit;
 mod conflicts;
+mod digest;
 mod encrypt_again;
+mod format;
 mod history;
 mod inspect;
 pub mod position;
@@ -36,7 +40,9 @@ pub mod records;
 mod usage;
 mod windows;
 
+pub use format::FORMAT;
 pub use history::recorded_at;
+pub use inspect::InspectedStore;
 
 /// (entity, ID) to the encoded row.
 const ROWS: TableDefinition<(&str, u128), &[u8]> = TableDefinition::new("rows");
@@ -45,7 +51,6 @@ const METADATA: TableDefinition<&str, u64> = TableDefinition::new("facts");
 
 /// The file's name in `data`.
 const FILE: &str = "troop.redb";
-const FORMAT: u32 = 1;
 /// Size of the file's cache in bytes. Small, as rows are only read once.
 const CACHE: usize = 4 << 20;
 /// Checksum and expiry time, before a row's text.
@@ -79,14 +84,19 @@ impl Embedded {
         }
         let database = open(&path)?;
         let health = Arc::new(StoreHealth::of(&path).map_err(StoreError::io(&directory))?);
-        Ok(Self {
+        let store = Self {
             path,
             database: Mutex::new(Some(database)),
             health,
             history: HistoryRetention::default(),
             encryption: Encryption::default(),
             _lock: lock,
-        })
+        };
+        // a node must be able to start with a full disk
+        if let Err(error) = store.with(digest::verify) {
+            tracing::warn!(%error, "cannot check whether the history is complete");
+        }
+        Ok(store)
     }
 
     /// Sets the keys. Must be called before data is loaded or saved.
@@ -125,7 +135,7 @@ impl Embedded {
     pub fn delete_expired(&self, oldest_entry: u64) -> Result<bool, StoreError> {
         // not `write`: a transaction that is dropped doesn't show that the disk works
         self.with(|database| {
-            let write = database.begin_write()?;
+            let write = begin_write(database)?;
             let had_changes = history::delete_expired(&write, &self.history)?;
             let had_entries = audit::delete_expired(&write, oldest_entry)?;
             if had_changes || had_entries {
@@ -175,9 +185,10 @@ impl Embedded {
         order: history::HistoryOrder,
         first: impl FnOnce(&WriteTransaction) -> Result<(), DatabaseFailure>,
     ) -> Result<(), DatabaseFailure> {
-        let write = database.begin_write()?;
+        let write = begin_write(database)?;
         first(&write)?;
         let mut past = Vec::with_capacity(changes.len());
+        let mut changed = 0;
         {
             let mut rows = write.open_table(ROWS)?;
             let mut facts = write.open_table(METADATA)?;
@@ -199,6 +210,8 @@ impl Embedded {
                             (before, None)
                         }
                     };
+                    changed ^= digest::of(entity, before.as_deref());
+                    changed ^= digest::of(entity, after.as_deref());
                     if let Some(saved) = &mut saved {
                         saved.add(EncodedChange {
                             entity,
@@ -213,6 +226,7 @@ impl Embedded {
             }
             facts.insert("rows", count)?;
         }
+        digest::update(&write, changed)?;
         history::save(&write, past, order, &self.history, &self.encryption)?;
         Ok(write.commit()?)
     }
@@ -220,9 +234,7 @@ impl Embedded {
 
 impl Store for Embedded {
     fn load(&self) -> Result<StoredRows, StoreError> {
-        let loaded = self.with(|database| load(database, &self.encryption))?;
-        self.health.set_unusable_rows(&loaded.unusable_rows);
-        Ok(loaded)
+        self.with(|database| load(database, &self.encryption))
     }
 
     fn commit(&self, changes: &[StoredChange]) -> Result<(), StoreError> {
@@ -278,13 +290,15 @@ fn create(path: &Path) -> Result<(), StoreError> {
         .create(&new)
         .map_err(|error| explain(path, error.into()))?;
     guarded(path, || {
-        let write = database.begin_write()?;
+        let write = begin_write(&database)?;
         write.open_table(ROWS)?;
         let mut facts = write.open_table(METADATA)?;
         facts.insert("format", u64::from(FORMAT))?;
         facts.insert("rows", 0)?;
+        facts.insert(digest::OWN_NEXT, 0)?;
         drop(facts);
         history::restart(&write)?;
+        digest::renew(&write)?;
         Ok(write.commit()?)
     })?;
     drop(database);
@@ -321,26 +335,12 @@ fn open(path: &Path) -> Result<Database, StoreError> {
     Ok(database)
 }
 
-fn check_format(database: &impl ReadableDatabase, path: &Path) -> Result<(), StoreError> {
-    let format = guarded(path, || {
-        let read = database.begin_read()?;
-        Ok(read
-            .open_table(METADATA)?
-            .get("format")?
-            .map(|format| format.value()))
-    })?;
-    match format {
-        Some(format) if format == u64::from(FORMAT) => Ok(()),
-        Some(found) => Err(StoreError::Newer {
-            path: path.to_owned(),
-            found: u32::try_from(found).unwrap_or(u32::MAX),
-            known: FORMAT,
-        }),
-        None => Err(StoreError::Damaged {
-            path: path.to_owned(),
-            reason: "it has no format version".to_owned(),
-        }),
-    }
+/// Begins a transaction that commits in two phases. With one, redb would take a damaged last commit
+/// for an unfinished one after a crash, and silently use the one before.
+fn begin_write(database: &Database) -> Result<WriteTransaction, DatabaseFailure> {
+    let mut write = database.begin_write()?;
+    write.set_two_phase_commit(true);
+    Ok(write)
 }
 
 fn reopened<'a>(
@@ -369,12 +369,12 @@ fn load(
         let (key, value) = entry?;
         found += 1;
         let (entity, id) = key.value();
-        match unwrap(entity, id, value.value(), encryption)? {
-            Ok(row) => loaded.rows.push(Arc::new(row)),
-            Err(reason) => loaded
-                .unusable_rows
-                .push(format!("{entity} {}: {reason}", Uuid::from_u128(id))),
+        let row = unwrap(entity, id, value.value(), encryption)?;
+        let row = row.map_err(DatabaseFailure::Unsupported)?;
+        if let Some(what) = row.unsupported() {
+            return Err(DatabaseFailure::Unsupported(what));
         }
+        loaded.rows.push(Arc::new(row));
     }
     if found != stated {
         return Err(DatabaseFailure::Damaged(format!(
@@ -406,30 +406,27 @@ fn unwrap(
     id: u128,
     bytes: &[u8],
     encryption: &Encryption,
-) -> Result<Result<Row, &'static str>, DatabaseFailure> {
+) -> Result<Result<Row, String>, DatabaseFailure> {
     let Some((end, text)) = checked(entity, id, bytes) else {
         return Err(DatabaseFailure::Damaged(format!(
             "{entity} {} does not match its checksum",
             Uuid::from_u128(id)
         )));
     };
+    let id = Uuid::from_u128(id);
     let Some(schema) = entities::entity(entity) else {
-        return Ok(Err("unknown entity"));
+        return Ok(Err(unknown_entity(entity, id)));
     };
     let Ok(text) = std::str::from_utf8(text) else {
-        return Ok(Err("not a text"));
+        return Ok(Err(format!("{entity} {id}: not a text")));
     };
-    let text = encryption.open(entity, Uuid::from_u128(id), text)?;
+    let text = encryption.open(entity, id, text)?;
     if some_fields(&text, |_| false).is_none() {
-        return Ok(Err("not a JSON object"));
+        return Ok(Err(format!("{entity} {id}: not a JSON object")));
     }
     let end = Some(u64::from_le_bytes(*end)).filter(|end| *end != 0);
-    Ok(Ok(Row::from_text(
-        schema,
-        Uuid::from_u128(id),
-        text.as_ref().into(),
-    )
-    .expiring(end)))
+    let row = Row::from_text(schema, id, text.as_ref().into());
+    Ok(Ok(row.expiring(end).completed()))
 }
 
 /// The expiry time and the text of a row; `None` if it is damaged.
@@ -451,6 +448,8 @@ fn checksum(entity: &str, id: u128, end: &[u8], text: &[u8]) -> u64 {
 enum DatabaseFailure {
     Redb(Box<redb::Error>),
     Damaged(String),
+    /// What needs a later version.
+    Unsupported(String),
     /// The ID of the key.
     MissingKey(String),
 }
@@ -485,6 +484,10 @@ fn guarded<T>(
         Ok(Err(DatabaseFailure::Damaged(reason))) => Err(StoreError::Damaged {
             path: path.to_owned(),
             reason,
+        }),
+        Ok(Err(DatabaseFailure::Unsupported(what))) => Err(StoreError::Unsupported {
+            path: path.to_owned(),
+            what,
         }),
         Err(_) => Err(StoreError::Damaged {
             path: path.to_owned(),

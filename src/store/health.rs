@@ -3,7 +3,6 @@
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::StoreError;
@@ -16,7 +15,6 @@ pub struct StoreHealth {
     file: (u64, u64),
     errors: AtomicU64,
     failing: AtomicBool,
-    unusable_rows: OnceLock<Vec<String>>,
     missing: AtomicBool,
 }
 
@@ -24,13 +22,12 @@ impl StoreHealth {
     /// Remembers the current file at `path`.
     pub(super) fn of(path: &Path) -> io::Result<Self> {
         let file = identity(path)?;
-        let (errors, failing, unusable_rows, missing) = Default::default();
+        let (errors, failing, missing) = Default::default();
         Ok(Self {
             path: path.to_owned(),
             file,
             errors,
             failing,
-            unusable_rows,
             missing,
         })
     }
@@ -68,16 +65,6 @@ impl StoreHealth {
         self.errors
             .fetch_add(u64::from(done.is_err()), Ordering::Relaxed);
         done
-    }
-
-    /// Records the rows that could not be read at the start.
-    pub(super) fn set_unusable_rows(&self, rows: &[String]) {
-        let _ = self.unusable_rows.set(rows.to_vec());
-    }
-
-    /// Rows that could not be read at the start and are ignored: entity, ID and reason.
-    pub fn unusable_rows(&self) -> &[String] {
-        self.unusable_rows.get().map_or(&[], Vec::as_slice)
     }
 
     /// Number of failed writes.

@@ -83,8 +83,6 @@ pub trait Store: Send + Sync + 'static {
 #[derive(Default)]
 pub struct StoredRows {
     pub rows: Vec<Arc<Row>>,
-    /// Rows that this version cannot read. They are kept, but not in effect: entity, ID and reason.
-    pub unusable_rows: Vec<String>,
 }
 
 /// Why a store cannot be used. Each message says what to do.
@@ -133,6 +131,11 @@ pub enum StoreError {
         found: u32,
         known: u32,
     },
+    #[error(
+        "{path} needs a later version of troop ({what}); run that version, or remove this with it \
+            before you go back"
+    )]
+    Unsupported { path: PathBuf, what: String },
     #[error(transparent)]
     Postgres(#[from] PostgresError),
 }

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use super::{Cluster, nodes, proxies};
 use crate::support::{Upstream, free_ports, wait_for};
+use crate::upgrade::until_closed;
 
 const LATER: &str = "99.0.0";
 
@@ -135,7 +136,7 @@ fn nodes_of_different_versions_work_together() {
         .enable_all()
         .build()
         .expect("a runtime");
-    let (handle, disk) = runtime.block_on(later(&cluster));
+    let (handle, _) = runtime.block_on(later(&cluster));
     let service = cluster.nodes[0]
         .admin
         .add("/services", json!({"name": "s", "url": upstream.url()}));
@@ -144,6 +145,11 @@ fn nodes_of_different_versions_work_together() {
         .admin
         .add("/services/s/routes", json!({"name": "r", "paths": ["/r"]}));
     until_equal(&cluster, 3);
+    assert!(
+        nodes(&cluster.nodes[0])
+            .iter()
+            .any(|other| other["version"] == LATER)
+    );
 
     // an entity and a field that only the later version knows
     let mut changed = service.clone();
@@ -160,52 +166,48 @@ fn nodes_of_different_versions_work_together() {
     ];
     let written = runtime.block_on(handle.write(drafts, Acks::None, Duration::from_secs(5)));
     assert_eq!(written.expect("the later node takes it").versions.len(), 2);
-    until_equal(&cluster, 3);
     for node in &cluster.nodes {
-        wait_for("the change is in effect", || {
-            node.admin
-                .try_get("/services/s")
-                .is_some_and(|response| response.json()["tags"] == json!(["later"]))
-                && proxies(node, "/r")
-        });
-        assert!(nodes(node).iter().any(|other| other["version"] == LATER));
+        until_closed(node, "moods m: unknown kind of entity");
     }
 
-    // a restarted node has kept the unknown entity, and passes it on to a new node
+    // a restarted node has kept the unknown entity
     let first = cluster.nodes.remove(0).restart();
+    until_closed(&first, "moods m");
+    let check = first.run_with(
+        &["check"],
+        &[
+            ("cluster", "on"),
+            ("cluster_insecure", "on"),
+            ("cluster_listen", "127.0.0.1:8005"),
+        ],
+    );
+    assert!(
+        !check.success && check.stderr.contains("later version"),
+        "{check:?}"
+    );
     cluster.nodes.insert(0, first);
+
+    // closed nodes still get changes, and open when nothing unknown is left
+    let write = |draft| {
+        let written = handle.write(vec![draft], Acks::None, Duration::from_secs(5));
+        runtime.block_on(written).expect("the later node takes it");
+    };
+    write(Draft::deletion(RecordKey::new("moods", "m")));
+    for node in &cluster.nodes {
+        until_closed(node, "unknown field weather");
+    }
+    write(draft("moods_additive", "m", &json!({}), Vec::new()));
+    changed["weather"] = Value::Null;
+    write(draft("services", &id, &changed, Vec::new()));
+    for node in &cluster.nodes {
+        wait_for("the node opens", || {
+            node.status.is_ok("/status/ready") && proxies(node, "/r")
+        });
+    }
     cluster.add();
     until_equal(&cluster, 4);
-    let moods: Vec<Record> = disk
-        .kept
-        .lock()
-        .expect("a lock")
-        .0
-        .values()
-        .filter(|record| &*record.key.kind == "moods")
-        .cloned()
-        .collect();
-    assert_eq!(moods.len(), 1);
-
-    // a change by a node that does not know the field would delete it, so it is rejected; other
-    // entities can be changed
-    let response = cluster.nodes[1]
+    let edited = cluster.nodes[1]
         .admin
         .patch("/services/s", json!({"retries": 3}));
-    assert_eq!(
-        (response.status, &response.json()["fields"]["weather"]),
-        (400, &json!("unknown field"))
-    );
-    cluster.nodes[1]
-        .admin
-        .patch("/routes/r", json!({"tags": ["edited"]}))
-        .expect(200);
-    until_equal(&cluster, 4);
-    let record = runtime
-        .block_on(handle.record(RecordKey::new("services", id.as_str())))
-        .expect("it runs")
-        .expect("a record");
-    let body: Value =
-        serde_json::from_slice(record.body.as_deref().expect("a body")).expect("an object");
-    assert_eq!(body, changed);
+    assert_eq!(edited.expect(200)["tags"], json!(["later"]));
 }

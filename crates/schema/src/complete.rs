@@ -393,6 +393,13 @@ fn complete(
     }
 }
 
+/// What a field of this record gets if it is left out. Nothing is generated.
+pub(crate) fn default_of(record: &RecordSchema, field: &Field) -> Value {
+    let context = ValidationContext::bare();
+    let shape = EffectiveSchema::of(record, &context);
+    complete(shape, field, None, WriteKind::Read)
+}
+
 /// Converts 5.0 to 5, which is the stored form.
 fn integer(number: Number) -> Number {
     match number.as_f64() {

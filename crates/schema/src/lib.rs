@@ -11,6 +11,7 @@
 //! | [`host`], [`url`] | host names with ports, URLs |
 //! | [`validate`] | validates input and returns a complete row or all errors |
 //! | [`complete`] | the first step of validation: shorthands, defaults, merging |
+//! | [`stored`] | missing and unknown fields of records that other versions have stored |
 //! | [`infer`] | converts form fields to the types in the schema |
 //! | [`hints`] | suggestions for errors |
 //! | [`closest`] | finds similar names for misspelled ones |
@@ -39,6 +40,7 @@ pub mod lua;
 pub mod reach;
 pub mod record;
 pub mod rules;
+pub mod stored;
 pub mod text;
 pub mod types;
 pub mod url;

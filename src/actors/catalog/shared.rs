@@ -8,8 +8,8 @@ use super::{CatalogActor, CatalogWriter, Configuration};
 use crate::catalog::{Edit, WriteError};
 use crate::clock;
 use crate::entities::ENTITIES;
-use crate::store::Store;
-use crate::store::postgres::{NewChanges, PostgresStore};
+use crate::store::postgres::{NewChanges, PostgresError, PostgresStore};
+use crate::store::{Store, StoreError};
 
 /// Tells the actor that other nodes may have changed the store.
 #[derive(Message)]
@@ -60,18 +60,18 @@ impl CatalogWriter {
 
     /// Puts the changes of other nodes into effect, without a lock.
     pub fn follow(&self) {
-        // the store logs errors, and reports changes again
-        if let Some(store) = &self.store
-            && let Ok(Some(new)) = store.follow()
-        {
-            self.put_into_effect(&**store, &new);
+        let Some(store) = &self.store else { return };
+        match store.follow() {
+            Ok(Some(new)) => self.put_into_effect(&**store, &new),
+            Err(StoreError::Postgres(PostgresError::Unsupported { what })) => {
+                self.set_unsupported(Some(&what));
+            }
+            // the store logs errors, and reports changes again
+            Ok(None) | Err(_) => {}
         }
     }
 
     fn put_into_effect(&self, store: &dyn Store, new: &NewChanges) {
-        for row in &new.unusable {
-            tracing::error!(row, "entity ignored: this version cannot read it");
-        }
         // only the last edit of each row
         let mut seen = HashSet::new();
         let edits = new.changes.iter().flat_map(|change| &change.edits).rev();
@@ -91,6 +91,7 @@ impl CatalogWriter {
             let entity = entity.name;
             tracing::error!(entity, %id, reason, "entity is not in effect on this node");
         }
+        self.set_unsupported(None);
         store.accept(new);
     }
 }

@@ -4,17 +4,9 @@ use crate::actors::authority::ChangeOrigin;
 use crate::catalog::{Catalog, Change, Schemas, StoredChange, WriteError};
 use crate::store::{Store, StoreError};
 
-/// Loads the configuration from a store. Rows that cannot be read are logged and ignored.
+/// Loads the configuration from a store.
 pub fn load(store: &dyn Store) -> Result<Catalog, StoreError> {
-    let loaded = store.load()?;
-    for row in &loaded.unusable_rows {
-        tracing::error!(
-            row,
-            store = store.name(),
-            "entity ignored: this version cannot read it"
-        );
-    }
-    Ok(Catalog::of(loaded.rows))
+    Ok(Catalog::of(store.load()?.rows))
 }
 
 /// Makes a change in a store that no running node uses: when a node starts, and for `config

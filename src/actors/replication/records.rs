@@ -118,12 +118,13 @@ pub fn row(record: &Record, lost: &[&str]) -> Result<Row, String> {
         return Err("its ID does not match its key".to_owned());
     }
     if lost.is_empty() {
-        return Ok(Row::from_prefix(schema, id, Arc::clone(text), body.len()).expiring(end));
+        let row = Row::from_prefix(schema, id, Arc::clone(text), body.len());
+        return Ok(row.expiring(end).completed());
     }
     for field in lost {
         object.insert((*field).to_owned(), Value::Null);
     }
-    Ok(Row::new(schema, id, &object).expiring(end))
+    Ok(Row::new(schema, id, &object).expiring(end).completed())
 }
 
 /// Replaces a plugin's record whose body cannot be read: rejects the requests that its references

@@ -13,6 +13,7 @@ use cluster::replica::{Conflict, RecordChange};
 use tokio::sync::watch;
 
 use super::commands::{Commands, is_command};
+use super::unsupported::UnsupportedRecords;
 use super::{history, records};
 use crate::actors::catalog::Configuration;
 use crate::catalog::{Catalog, Edit};
@@ -30,6 +31,7 @@ pub struct ClusterStorage {
     pub own: Arc<ArcSwapOption<Catalog>>,
     /// Whether the program crashed the last time.
     pub crashed: bool,
+    pub unsupported: UnsupportedRecords,
 }
 
 fn name(key: &RecordKey) -> store::RecordName<'_> {
@@ -81,13 +83,16 @@ impl Storage for ClusterStorage {
     async fn load(&self) -> Result<StoredState, String> {
         let loaded = self.blocking(|store| {
             let (mut records, mut before) = (Vec::new(), Vec::new());
+            let mut unreadable = None;
             let meta = store.load_records(|bytes, counts| match Record::decode(bytes) {
                 Ok(record) if counts => records.push(record),
                 Ok(record) => before.push(record),
-                Err(error) => {
-                    tracing::warn!(%error, "stored record ignored: this version cannot read it")
-                }
+                Err(error) => unreadable = Some(error.to_string()),
             })?;
+            if let Some(what) = unreadable {
+                let path = store.path().to_owned();
+                return Err(StoreError::Unsupported { path, what });
+            }
             Ok((records, before, meta))
         });
         let (records, before, meta) = loaded.await?;
@@ -132,6 +137,7 @@ impl Storage for ClusterStorage {
         for change in changes {
             let named = records::named(&change.key);
             let Some(record) = &change.effective else {
+                self.unsupported.note(&change, None);
                 // The node's own configuration is merged in portions, plugins before their routes.
                 // Its rows stay in effect until all of them were merged.
                 if let Some((entity, id)) = named
@@ -143,7 +149,9 @@ impl Storage for ClusterStorage {
                 }
                 continue;
             };
-            match records::row_of(&change, record) {
+            let row = records::row_of(&change, record);
+            self.unsupported.note(&change, row.as_ref().ok());
+            match row {
                 Ok(row) => edits.push(Edit::Put(Arc::new(row))),
                 Err(reason) => {
                     let instead = records::unreadable(record).map(|row| Edit::Put(Arc::new(row)));
@@ -156,6 +164,10 @@ impl Storage for ClusterStorage {
                 }
             }
         }
+        // the node closes before the changes take effect, and opens after them
+        if let Some(what) = self.unsupported.first() {
+            self.configuration.set_unsupported(Some(what)).await;
+        }
         if !edits.is_empty() {
             let unusable = self.configuration.apply_replicated(edits).await;
             rejected.extend(
@@ -164,6 +176,8 @@ impl Storage for ClusterStorage {
                     .map(|(entity, id, reason)| (records::key(entity, id), reason)),
             );
         }
+        let unsupported = self.unsupported.first();
+        self.configuration.set_unsupported(unsupported).await;
         if !commands.is_empty() {
             rejected.extend(self.execute(commands).await);
         }

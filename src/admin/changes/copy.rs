@@ -93,7 +93,7 @@ impl SentRow {
         let (entity, id) = (entities::entity(&self.entity)?, self.id);
         let [before, after] = self.versions.map(|version| {
             let (text, end) = version?;
-            let row = Row::from_text(entity, id, text.into());
+            let row = Row::from_text(entity, id, text.into()).completed();
             Some(Arc::new(row.expiring(end)))
         });
         Some(ChangedRow {

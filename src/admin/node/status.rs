@@ -72,9 +72,8 @@ async fn status(call: AdminRequest) -> AdminResult {
     if let Some(reason) = running.store_problem() {
         body["store_problem"] = reason.into();
     }
-    let unusable = running.unusable_rows();
-    if !unusable.is_empty() {
-        body["unusable"] = unusable.into();
+    if let Some(what) = call.catalog.unsupported() {
+        body["unusable"] = json!([what]);
     }
     let problems = running.plugin_problems();
     if !problems.is_empty() {
@@ -134,6 +133,11 @@ async fn ready(call: AdminRequest) -> AdminResult {
         let global = problems.values().filter(|problem| problem.rejects_all());
         let global: Vec<_> = global.map(ToString::to_string).collect();
         message = format!("{message}: {}", global.join("; "));
+    }
+    if readiness == Readiness::Unsupported
+        && let Some(what) = call.catalog.unsupported()
+    {
+        message = format!("{message}: {what}");
     }
     if readiness == Readiness::NotFollowing
         && let Some(reason) = running.store_problem()

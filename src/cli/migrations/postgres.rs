@@ -11,8 +11,8 @@ use crate::cli::{CommandResult, Program, fail, print_error, print_lines};
 use crate::node;
 use crate::settings::Settings;
 use crate::settings::value::Database;
+use crate::store::Store;
 use crate::store::postgres::{MigrationState, PostgresError, PostgresStore};
-use crate::store::{Store, StoreError};
 
 /// Kong's default for `--lock-timeout`, in seconds.
 const LOCK_TIMEOUT: u64 = 60;
@@ -98,23 +98,6 @@ pub fn check_restart(
     // also fails if a key is missing
     node::connect(settings, None)?.load()?;
     Ok(())
-}
-
-/// The error if the database is encrypted with a key that the settings lack. Other errors don't
-/// count, as settings are also checked before the database is set up.
-pub fn missing_key(settings: &Settings) -> Option<String> {
-    if settings.database != Database::Postgres {
-        return None;
-    }
-    let store = node::connect(settings, None).ok()?;
-    // unlike loading, this doesn't retry
-    store.migrations().ok()?.check().ok()?;
-    match store.load() {
-        Err(StoreError::Postgres(error @ PostgresError::Undecryptable { .. })) => {
-            Some(error.to_string())
-        }
-        _ => None,
-    }
 }
 
 /// Checks the database of a node before it starts, and migrates it with `--run-migrations`.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use redb::{ReadableDatabase, ReadableTable, Table, TableDefinition, TableError, WriteTransaction};
 use uuid::Uuid;
 
-use super::{DatabaseFailure, Embedded, METADATA};
+use super::{DatabaseFailure, Embedded, METADATA, begin_write};
 use crate::catalog::WriteError;
 use crate::catalog::audit::{AuditKind, AuditPage, AuditRecord, AuditStorage};
 use crate::catalog::history::HistoryPosition;
@@ -14,12 +14,13 @@ use crate::store::StoreError;
 /// Kind, time in milliseconds since the Unix epoch, and number, to the entry.
 pub(super) const AUDIT: TableDefinition<(u8, u64, u64), &[u8]> = TableDefinition::new("audit");
 /// Number of an entry to its user, topic and size.
-const OWNERS: TableDefinition<u64, (u128, u64, u64)> = TableDefinition::new("audit_owners");
+pub(super) const OWNERS: TableDefinition<u64, (u128, u64, u64)> =
+    TableDefinition::new("audit_owners");
 /// User, topic and number of an entry to its kind and time.
-const BY_OWNER: TableDefinition<(u128, u64, u64), (u8, u64)> =
+pub(super) const BY_OWNER: TableDefinition<(u128, u64, u64), (u8, u64)> =
     TableDefinition::new("audit_by_owner");
 /// User and topic to the size of their entries.
-const USAGE: TableDefinition<(u128, u64), u64> = TableDefinition::new("audit_usage");
+pub(super) const USAGE: TableDefinition<(u128, u64), u64> = TableDefinition::new("audit_usage");
 
 /// Metadata: the number of the next entry, and the size of all entries.
 const NEXT: &str = "audit_next";
@@ -74,7 +75,7 @@ impl Embedded {
         max: u64,
     ) -> Result<Vec<Uuid>, StoreError> {
         self.write(|database| {
-            let write = database.begin_write()?;
+            let write = begin_write(database)?;
             let mut tables = AuditTables::open(&write)?;
             for record in records {
                 let name = (NAME, &tables.next.to_le_bytes()[..]);

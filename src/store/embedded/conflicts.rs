@@ -2,7 +2,7 @@
 
 use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError};
 
-use super::Embedded;
+use super::{Embedded, begin_write};
 use crate::store::StoreError;
 
 /// Number to conflict.
@@ -36,7 +36,7 @@ impl Embedded {
     /// Appends to the log and deletes entries before `first`.
     pub fn save_conflicts(&self, news: &[(u64, Vec<u8>)], first: u64) -> Result<(), StoreError> {
         self.write(|database| {
-            let write = database.begin_write()?;
+            let write = begin_write(database)?;
             {
                 let mut log = write.open_table(CONFLICTS)?;
                 log.retain_in(..first, |_, _| false)?;

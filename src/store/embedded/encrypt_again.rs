@@ -7,7 +7,9 @@ use super::audit::{self, AUDIT};
 use super::conflicts::{self, CONFLICTS};
 use super::history::{CHANGED_ROWS, DecodedChange};
 use super::records::{self, PREVIOUS_RECORDS, RECORDS};
-use super::{DatabaseFailure, Embedded, ROWS, checked, encode, guarded, reopened};
+use super::{
+    DatabaseFailure, Embedded, ROWS, begin_write, checked, digest, encode, guarded, reopened,
+};
 use crate::store::{Encryption, StoreError};
 
 /// Maximum number of values per commit.
@@ -33,6 +35,7 @@ impl Embedded {
             numbered(conflicts::NAME, *number, bytes, keys)
         })?;
         if renewed > 0 {
+            self.write(digest::verify)?;
             self.compact()?;
         }
         Ok(renewed)
@@ -59,7 +62,8 @@ impl Embedded {
         })?;
         for part in outdated.chunks(PART) {
             self.write(|database| {
-                let write = database.begin_write()?;
+                let write = begin_write(database)?;
+                digest::suspend(&write)?;
                 {
                     let mut saved = write.open_table(table)?;
                     for key in part {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
+use super::digest::OWN_NEXT;
 use super::position::SharedHistory;
 use super::{DatabaseFailure, METADATA, wrap};
 use crate::catalog::history::{AppliedChange, ChangedRow, HistoryPosition};
@@ -565,7 +566,12 @@ impl<'t> HistoryTables<'t> {
     }
 
     fn close(mut self) -> Result<(), DatabaseFailure> {
-        for (name, number) in [(SINCE, self.since), (NEXT, self.next), (BYTES, self.bytes)] {
+        for (name, number) in [
+            (SINCE, self.since),
+            (NEXT, self.next),
+            (OWN_NEXT, self.next),
+            (BYTES, self.bytes),
+        ] {
             self.facts.insert(name, number)?;
         }
         Ok(())

@@ -1,30 +1,43 @@
-//! Checks whether a store can be opened, without changing it.
+//! Reads a store without changing it, also while a node uses it.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
-use redb::{
-    BackendError, Builder, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend,
-    TableError,
-};
+use redb::{BackendError, Builder, ReadableDatabase, ReadableTable, StorageBackend, TableError};
 
 use super::records::{self, CLUSTERED, PREVIOUS_RECORDS, RECORDS};
 use super::{
     CACHE, DatabaseFailure, Embedded, FILE, METADATA, ROWS, check_format, checked, guarded, load,
 };
+use crate::catalog::Row;
 use crate::store::{Encryption, StoreError};
+
+/// How often to try reading a file that a node is changing.
+const ATTEMPTS: usize = 3;
+/// Each commit of redb changes this many bytes at the start of the file. Until then, it doesn't
+/// overwrite anything that the last commit needs.
+const HEADER: usize = 320;
+
+/// The configuration in a store.
+#[derive(Default)]
+pub struct InspectedStore {
+    pub rows: Vec<Arc<Row>>,
+    /// What a cluster node has instead of rows, in the wire format.
+    pub records: Vec<Vec<u8>>,
+}
 
 impl Embedded {
     /// Fails like [`Embedded::open`] and loading would. `clustered` is true for cluster nodes. A
-    /// missing store is valid.
+    /// missing store is empty. [`StoreError::InUse`] means that a node keeps changing it.
     pub fn inspect(
         prefix: &Path,
         clustered: bool,
         encryption: &Encryption,
-    ) -> Result<(), StoreError> {
+    ) -> Result<InspectedStore, StoreError> {
         let directory = prefix.join("data");
         let path = directory.join(FILE);
         for path in [&directory.join("lock"), &path] {
@@ -39,7 +52,7 @@ impl Embedded {
             }
         }
         match path.metadata() {
-            Err(_) => return Ok(()),
+            Err(_) => return Ok(InspectedStore::default()),
             Ok(file) if file.len() == 0 => {
                 return Err(StoreError::Damaged {
                     path,
@@ -52,17 +65,18 @@ impl Embedded {
         builder
             .set_cache_size(CACHE)
             .set_check_integrity_on_open(true);
-        let opened = guarded(&path, || match builder.open_read_only(&path) {
-            Err(DatabaseError::RepairAborted) => Ok(None),
-            opened => Ok(Some(opened?)),
-        })?;
-        if let Some(database) = opened {
-            return check_contents(&database, &path, clustered, encryption);
+        for _ in 0..ATTEMPTS {
+            // a file that was not closed can only be read after a repair
+            let overlay = Overlay::of(&path).map_err(StoreError::io(&path))?;
+            let before = overlay.header;
+            let read = guarded(&path, || Ok(builder.create_with_backend(overlay)?))
+                .and_then(|database| contents(&database, &path, clustered, encryption));
+            let after = File::open(&path).and_then(|file| header(&file));
+            if read.is_ok() || after.map_err(StoreError::io(&path))? == before {
+                return read;
+            }
         }
-        // the file was not closed, so it can only be read after a repair
-        let overlay = Overlay::of(&path).map_err(StoreError::io(&path))?;
-        let database = guarded(&path, || Ok(builder.create_with_backend(overlay)?))?;
-        check_contents(&database, &path, clustered, encryption)
+        Err(StoreError::InUse { path })
     }
 
     /// IDs of the keys without which the configuration can't be loaded.
@@ -71,26 +85,29 @@ impl Embedded {
     }
 }
 
-fn check_contents(
+fn contents(
     database: &impl ReadableDatabase,
     path: &Path,
     clustered: bool,
     encryption: &Encryption,
-) -> Result<(), StoreError> {
+) -> Result<InspectedStore, StoreError> {
     check_format(database, path)?;
     let kept_as_records = guarded(path, || {
         let facts = database.begin_read()?.open_table(METADATA)?;
         Ok(facts.get(CLUSTERED)?.is_some_and(|fact| fact.value() == 1))
     })?;
     let path = path.to_owned();
+    let mut found = InspectedStore::default();
     match (kept_as_records, clustered) {
-        (true, true) => match encryption.missing(guarded(&path, || keys_in_use(database))?) {
-            Some(id) => Err(StoreError::MissingKey { path, id }),
-            None => Ok(()),
-        },
-        (true, false) => Err(StoreError::OfACluster { path }),
-        (false, _) => guarded(&path, || load(database, encryption)).map(drop),
+        (true, true) => {
+            let take =
+                |bytes: &[u8], counts: bool| found.records.extend(counts.then(|| bytes.to_vec()));
+            guarded(&path, || records::load(database, encryption, take))?;
+        }
+        (true, false) => return Err(StoreError::OfACluster { path }),
+        (false, _) => found.rows = guarded(&path, || load(database, encryption))?.rows,
     }
+    Ok(found)
 }
 
 fn keys_in_use(database: &impl ReadableDatabase) -> Result<BTreeSet<String>, DatabaseFailure> {
@@ -116,10 +133,17 @@ fn keys_in_use(database: &impl ReadableDatabase) -> Result<BTreeSet<String>, Dat
     Ok(keys)
 }
 
-/// A file whose changes are only kept in memory.
+/// Padded with zeros if the file is shorter.
+fn header(file: &File) -> std::io::Result<[u8; HEADER]> {
+    let mut header = [0; HEADER];
+    file.read_at(&mut header, 0).map(|_| header)
+}
+
+/// A file whose changes are only kept in memory. Reads fail once another process has changed it.
 #[derive(Debug)]
 struct Overlay {
     file: File,
+    header: [u8; HEADER],
     changes: Mutex<OverlayChanges>,
 }
 
@@ -135,13 +159,18 @@ struct OverlayChanges {
 impl Overlay {
     fn of(path: &Path) -> std::io::Result<Self> {
         let file = File::open(path)?;
+        let header = header(&file)?;
         let length = file.metadata()?.len();
         let changes = Mutex::new(OverlayChanges {
             length,
             kept: length,
             writes: Vec::new(),
         });
-        Ok(Self { file, changes })
+        Ok(Self {
+            file,
+            header,
+            changes,
+        })
     }
 }
 
@@ -162,6 +191,9 @@ impl StorageBackend for Overlay {
         }
         let (in_file, added) = out.split_at_mut(distance(offset, changes.kept, size));
         self.file.read_exact_at(in_file, offset)?;
+        if header(&self.file)? != self.header {
+            return Err(BackendError::Io(std::io::ErrorKind::ResourceBusy.into()));
+        }
         added.fill(0);
         for (start, data) in &changes.writes {
             let source = &data[distance(*start, offset, data.len())..];

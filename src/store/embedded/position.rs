@@ -4,13 +4,13 @@ use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTr
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{DatabaseFailure, Embedded, METADATA, ROWS, history};
+use super::{DatabaseFailure, Embedded, METADATA, ROWS, digest, history};
 use crate::catalog::StoredChange;
 use crate::catalog::history::AppliedChange;
 use crate::store::StoreError;
 
 /// Under `position`: the position as JSON.
-const COPY: TableDefinition<&str, &[u8]> = TableDefinition::new("copy");
+pub(super) const COPY: TableDefinition<&str, &[u8]> = TableDefinition::new("copy");
 const POSITION: &str = "position";
 
 /// A version of a shared database.
@@ -18,14 +18,10 @@ const POSITION: &str = "position";
 pub struct Position {
     /// Distinguishes databases.
     pub database: Uuid,
-    /// Number of changes so far; [`Self::INCOMPLETE`] if entities are missing in a copy.
+    /// Number of changes so far.
     pub version: i64,
     /// The commit that contains the last change.
     pub commit: Uuid,
-}
-
-impl Position {
-    pub const INCOMPLETE: i64 = -1;
 }
 
 /// Past changes of a shared database.
@@ -80,6 +76,7 @@ impl Embedded {
 fn clear(write: &WriteTransaction) -> Result<(), DatabaseFailure> {
     write.open_table(ROWS)?.retain(|_, _| false)?;
     write.open_table(METADATA)?.insert("rows", 0)?;
+    digest::renew(write)?;
     Ok(())
 }
 

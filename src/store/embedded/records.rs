@@ -4,7 +4,7 @@
 use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError};
 
 use super::history::{HistoryOrder, restart, save_applied};
-use super::{DatabaseFailure, Embedded, METADATA, ROWS, checksum};
+use super::{DatabaseFailure, Embedded, METADATA, ROWS, begin_write, checksum, digest};
 use crate::catalog::history::AppliedChange;
 use crate::store::{Encryption, StoreError};
 
@@ -16,7 +16,7 @@ pub(super) const PREVIOUS_RECORDS: TableDefinition<(&str, &str), &[u8]> =
 /// Size of a checksum, in bytes.
 const SUM: usize = 8;
 /// Additional data, under `meta`.
-const MEMORY: TableDefinition<&str, &[u8]> = TableDefinition::new("memory");
+pub(super) const MEMORY: TableDefinition<&str, &[u8]> = TableDefinition::new("memory");
 const META: &str = "meta";
 /// Metadata: 1 if the file's former rows were converted to records.
 pub(super) const CLUSTERED: &str = "clustered";
@@ -60,13 +60,14 @@ impl Embedded {
     /// Deletes the rows. From now on, the records are the configuration.
     pub fn become_clustered(&self) -> Result<(), StoreError> {
         self.write(|database| {
-            let write = database.begin_write()?;
+            let write = begin_write(database)?;
             {
                 let mut facts = write.open_table(METADATA)?;
                 facts.insert(CLUSTERED, 1)?;
                 facts.insert("rows", 0)?;
                 write.open_table(ROWS)?.retain(|_, _| false)?;
             }
+            digest::renew(&write)?;
             // the cluster's history says nothing about the rows that the node had before
             restart(&write)?;
             Ok(write.commit()?)
@@ -75,30 +76,8 @@ impl Embedded {
 
     /// Loads all records by calling `take`, with `false` for previous versions. Returns the
     /// additional data.
-    pub fn load_records(&self, mut take: impl FnMut(&[u8], bool)) -> Result<Vec<u8>, StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            for (table, counts) in [(RECORDS, true), (PREVIOUS_RECORDS, false)] {
-                match read.open_table(table) {
-                    Err(TableError::TableDoesNotExist(_)) => continue,
-                    Err(error) => return Err(error.into()),
-                    Ok(records) => {
-                        for entry in records.iter()? {
-                            let (key, value) = entry?;
-                            let (name, bytes) = (key.value(), unwrap(key.value(), value.value())?);
-                            let bytes = self.encryption.open_bytes(aad(name), bytes)?;
-                            take(&bytes, counts);
-                        }
-                    }
-                }
-            }
-            match read.open_table(MEMORY) {
-                Err(TableError::TableDoesNotExist(_)) => Ok(Vec::new()),
-                memory => Ok(memory?
-                    .get(META)?
-                    .map_or_else(Vec::new, |meta| meta.value().to_vec())),
-            }
-        })
+    pub fn load_records(&self, take: impl FnMut(&[u8], bool)) -> Result<Vec<u8>, StoreError> {
+        self.with(|database| load(database, &self.encryption, take))
     }
 
     /// Atomically saves and deletes records, and saves the additional data. `before` contains
@@ -112,15 +91,21 @@ impl Embedded {
         history: &RecordHistory,
     ) -> Result<(), StoreError> {
         self.write(|database| {
-            let write = database.begin_write()?;
+            let write = begin_write(database)?;
             {
                 let mut records = write.open_table(RECORDS)?;
+                let mut changed = 0;
                 for record in put {
-                    records.insert(record.name(), &*wrap(record, &self.encryption))?;
+                    let (name, bytes) = (record.name(), wrap(record, &self.encryption));
+                    let former = records.insert(name, &*bytes)?;
+                    changed ^= digest::of(name.0, former.as_ref().map(|former| former.value()));
+                    changed ^= digest::of(name.0, Some(&bytes));
                 }
                 for name in removed {
-                    records.remove(name)?;
+                    let former = records.remove(name)?;
+                    changed ^= digest::of(name.0, former.as_ref().map(|former| former.value()));
                 }
+                digest::update(&write, changed)?;
                 let mut kept = write.open_table(PREVIOUS_RECORDS)?;
                 for (name, before) in before {
                     match before {
@@ -148,7 +133,7 @@ impl Embedded {
     pub fn next_generation(&self) -> Result<u64, StoreError> {
         let next = self.fact(GENERATION)? + 1;
         self.write(|database| {
-            let write = database.begin_write()?;
+            let write = begin_write(database)?;
             write.open_table(METADATA)?.insert(GENERATION, next)?;
             Ok(write.commit()?)
         })?;
@@ -163,6 +148,35 @@ impl Embedded {
                 .get(name)?
                 .map_or(0, |fact| fact.value()))
         })
+    }
+}
+
+/// See [`Embedded::load_records`].
+pub(super) fn load(
+    database: &impl ReadableDatabase,
+    encryption: &Encryption,
+    mut take: impl FnMut(&[u8], bool),
+) -> Result<Vec<u8>, DatabaseFailure> {
+    let read = database.begin_read()?;
+    for (table, counts) in [(RECORDS, true), (PREVIOUS_RECORDS, false)] {
+        match read.open_table(table) {
+            Err(TableError::TableDoesNotExist(_)) => continue,
+            Err(error) => return Err(error.into()),
+            Ok(records) => {
+                for entry in records.iter()? {
+                    let (key, value) = entry?;
+                    let (name, bytes) = (key.value(), unwrap(key.value(), value.value())?);
+                    let bytes = encryption.open_bytes(aad(name), bytes)?;
+                    take(&bytes, counts);
+                }
+            }
+        }
+    }
+    match read.open_table(MEMORY) {
+        Err(TableError::TableDoesNotExist(_)) => Ok(Vec::new()),
+        memory => Ok(memory?
+            .get(META)?
+            .map_or_else(Vec::new, |meta| meta.value().to_vec())),
     }
 }
 

@@ -205,37 +205,6 @@ fn damage_is_never_silent() {
     }
 }
 
-/// Rows of an entity that this version does not know stay on the disk and are not in effect.
-#[test]
-fn unknown_entities_are_kept() {
-    let (prefix, path) = stored();
-    let database = Builder::new().open(&path).unwrap();
-    let write = database.begin_write().unwrap();
-    let text = b"{}";
-    let mut bytes = checksum("novelties", 1, &[0; 8], text)
-        .to_le_bytes()
-        .to_vec();
-    bytes.extend([0; 8]);
-    bytes.extend(text);
-    write
-        .open_table(ROWS)
-        .unwrap()
-        .insert(("novelties", 1), bytes.as_slice())
-        .unwrap();
-    write
-        .open_table(METADATA)
-        .unwrap()
-        .insert("rows", 201)
-        .unwrap();
-    write.commit().unwrap();
-    drop(database);
-    let store = Embedded::open(prefix.path()).unwrap();
-    let loaded = store.load().unwrap();
-    assert_eq!((loaded.rows.len(), loaded.unusable_rows.len()), (200, 1));
-    commit(&store, &[put(201)]);
-    assert_eq!(store.load().unwrap().unusable_rows.len(), 1);
-}
-
 const PREFIX: &str = "TROOP_TEST_STORE_PREFIX";
 
 /// Not a test of its own: what [`an_acknowledged_commit_survives_a_kill`] runs in a process that it

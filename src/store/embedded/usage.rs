@@ -3,11 +3,11 @@
 use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError};
 use uuid::Uuid;
 
-use super::Embedded;
+use super::{Embedded, begin_write};
 use crate::store::StoreError;
 
 /// IDs to the hour of their last use, since the Unix epoch.
-const USES: TableDefinition<u128, u32> = TableDefinition::new("uses");
+pub(super) const USES: TableDefinition<u128, u32> = TableDefinition::new("uses");
 
 impl Embedded {
     /// The saved hours. That of the nil ID is when the first use could be recorded.
@@ -29,7 +29,7 @@ impl Embedded {
     /// Saves hours, and forgets deleted IDs.
     pub fn save_usage(&self, uses: &[(Uuid, u32)], deleted: &[Uuid]) -> Result<(), StoreError> {
         self.write(|database| {
-            let write = database.begin_write()?;
+            let write = begin_write(database)?;
             {
                 let mut table = write.open_table(USES)?;
                 for (id, hour) in uses {

@@ -2,11 +2,11 @@
 
 use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError};
 
-use super::{Embedded, METADATA};
+use super::{Embedded, METADATA, begin_write};
 use crate::store::StoreError;
 
 /// (end in milliseconds since the Unix epoch, name) to the window and its counters.
-const WINDOWS: TableDefinition<(u64, u128), &[u8]> = TableDefinition::new("limits");
+pub(super) const WINDOWS: TableDefinition<(u64, u128), &[u8]> = TableDefinition::new("limits");
 /// Metadata: 1 if the node stopped normally after saving all counters.
 const COMPLETE: &str = "limits_complete";
 
@@ -49,7 +49,7 @@ impl Embedded {
         complete: bool,
     ) -> Result<(), StoreError> {
         self.write(|database| {
-            let write = database.begin_write()?;
+            let write = begin_write(database)?;
             {
                 let mut table = write.open_table(WINDOWS)?;
                 table.retain_in(..(now, 0), |_, _| false)?;

@@ -20,8 +20,6 @@ pub struct LocalCopy {
     history: Option<SharedHistory>,
     /// Whether changes were given up, so that the copy stays at an older version.
     outdated: bool,
-    /// Whether entities are missing that this version can't read.
-    partial: bool,
 }
 
 impl LocalCopy {
@@ -32,7 +30,6 @@ impl LocalCopy {
             pending: None,
             history: None,
             outdated: false,
-            partial: false,
         }
     }
 
@@ -56,22 +53,17 @@ impl LocalCopy {
 
     /// Saves changes that are in effect. Errors are logged, as PostgreSQL has the changes.
     pub fn save(&mut self, new: &NewChanges) {
-        let mut position = new.position;
+        let position = new.position;
         if let Some(mut history) = new.history.clone() {
             if !history.replaces && (self.outdated || !self.unsaved.is_empty()) {
                 // the changes before these were never saved
                 (history.since, history.replaces) = (row::now(), true);
             }
             self.unsaved.clear();
-            (self.history, self.outdated, self.partial) = (Some(history), false, false);
+            (self.history, self.outdated) = (Some(history), false);
         }
         if self.outdated {
             return;
-        }
-        self.partial |= !new.unusable.is_empty();
-        if self.partial {
-            // a later version can read the others, so it must read everything again
-            position.version = Position::INCOMPLETE;
         }
         let had_error = self.pending.replace(position).is_some();
         self.unsaved.extend_from_slice(&new.changes);

@@ -52,6 +52,11 @@ pub enum PostgresError {
         "the database was migrated by a later version of troop ({migration}); update this node"
     )]
     Newer { migration: String },
+    #[error(
+        "the database needs a later version of troop ({what}); update this node, or remove this \
+            with that version"
+    )]
+    Unsupported { what: String },
     /// The database was replaced or has lost changes, while this node still has them.
     #[error(
         "the database lacks changes that this node has, as if an older backup had been restored; \

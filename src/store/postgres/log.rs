@@ -14,6 +14,7 @@ use super::PostgresError;
 use super::rows::{self, STATEMENT_ROWS};
 use super::schema::MigrationState;
 use super::server::PostgresServer;
+use crate::catalog::versions::unknown_entity;
 use crate::catalog::{Edit, Row, StoredChange};
 use crate::entities;
 use crate::store::Encryption;
@@ -38,8 +39,6 @@ pub struct NewChanges {
     /// Whether `changes` contain all entities, so that others no longer exist.
     pub complete: bool,
     pub position: Position,
-    /// Entities that this version can't read, with reasons.
-    pub unusable: Vec<String>,
     /// With all entities: the changes that have led to them, for the node's history.
     pub history: Option<SharedHistory>,
 }
@@ -131,7 +130,6 @@ pub async fn changes_since(
         changes: Vec::new(),
         complete: false,
         position: latest,
-        unusable: Vec::new(),
         history: None,
     };
     let (mut version, mut size) = (known.version, 0);
@@ -149,9 +147,10 @@ pub async fn changes_since(
             size += edits.as_ref().map_or(0, String::len);
             let is_next = found == version + 1 && size <= MAX_READ;
             let edits = edits.filter(|_| is_next);
-            let edits =
-                edits.and_then(|edits| parse(&edits, &server.encryption, &mut new.unusable));
-            let Some(edits) = edits else {
+            let mut unusable = Vec::new();
+            let edits = edits.and_then(|edits| parse(&edits, &server.encryption, &mut unusable));
+            // a later change may have removed what this version can't use
+            let Some(edits) = edits.filter(|_| unusable.is_empty()) else {
                 return everything(server, connection, latest).await.map(Some);
             };
             new.changes.push(StoredChange {
@@ -210,7 +209,7 @@ async fn everything(
     connection: &mut PgConnection,
     position: Position,
 ) -> Result<NewChanges, PostgresError> {
-    let (mut edits, mut unusable) = (Vec::new(), Vec::new());
+    let mut edits = Vec::new();
     let mut last = (String::new(), Uuid::nil());
     loop {
         let page = rows::entities_after(server, connection, &last, STATEMENT_ROWS as i64).await?;
@@ -219,10 +218,15 @@ async fn everything(
         };
         last = (entity.clone(), uuid(id));
         for stored in page {
-            match rows::decoded(&server.encryption, &stored)? {
-                Some(row) => edits.push(Edit::Put(row)),
-                None => unusable.push(format!("{} {}: unknown entity", stored.0, stored.1)),
+            let row = rows::decoded(&server.encryption, &stored)?;
+            let unsupported = match &row {
+                Some(row) => row.unsupported(),
+                None => Some(unknown_entity(&stored.0, &stored.1)),
+            };
+            if let Some(what) = unsupported {
+                return Err(PostgresError::Unsupported { what });
             }
+            edits.extend(row.map(Edit::Put));
         }
     }
     let changes = vec![StoredChange {
@@ -233,7 +237,6 @@ async fn everything(
         changes,
         complete: true,
         position,
-        unusable,
         history: None,
     })
 }
@@ -252,20 +255,21 @@ pub struct LoggedEdit<'a> {
     pub fields: Option<&'a RawValue>,
 }
 
-/// The edits of a change; `None` if the text can't be read. Edits of unknown entities are added to
+/// The edits of a change; `None` if the text can't be read. What needs a later version is added to
 /// `unusable`.
 pub fn parse(text: &str, keys: &Encryption, unusable: &mut Vec<String>) -> Option<Vec<Edit>> {
     let logged: Vec<LoggedEdit> = serde_json::from_str(text).ok()?;
     let mut edits = Vec::with_capacity(logged.len());
     for edit in logged {
         let Some(schema) = entities::entity(edit.entity) else {
-            unusable.push(format!("{} {}: unknown entity", edit.entity, edit.id));
+            unusable.push(unknown_entity(edit.entity, edit.id));
             continue;
         };
         edits.push(match edit.fields {
             Some(fields) => {
                 let text = keys.open(schema.name, edit.id, fields.get()).ok()?;
-                let row = Row::from_text(schema, edit.id, text.into());
+                let row = Row::from_text(schema, edit.id, text.into()).completed();
+                unusable.extend(row.unsupported());
                 Edit::Put(Arc::new(row.expiring(edit.expires)))
             }
             None => Edit::Remove(schema, edit.id),

@@ -531,31 +531,21 @@ impl Store for PostgresStore {
             Err(error) => return Err(error.into()),
         };
         self.health.set_position(session.position);
-        let mut unusable_rows = Vec::new();
         if let Some(new) = &new {
             self.advance(session, new);
-            unusable_rows.clone_from(&new.unusable);
         }
-        let mut stored = match (&session.copy, new) {
+        let rows = match (&session.copy, new) {
             (Some(copy), _) if copy.is_behind() => {
                 // its disk is full, so only the database has everything
                 session.position = None;
                 let all = self.wait(self.read_first(session))?;
                 self.advance(session, &all);
-                unusable_rows.clone_from(&all.unusable);
-                StoredRows {
-                    rows: all.into_rows(),
-                    ..StoredRows::default()
-                }
+                all.into_rows()
             }
-            (Some(copy), _) => copy.load()?,
-            (None, new) => StoredRows {
-                rows: new.map_or_else(Vec::new, NewChanges::into_rows),
-                ..StoredRows::default()
-            },
+            (Some(copy), _) => copy.load()?.rows,
+            (None, new) => new.map_or_else(Vec::new, NewChanges::into_rows),
         };
-        stored.unusable_rows.extend(unusable_rows);
-        Ok(stored)
+        Ok(StoredRows { rows })
     }
 
     fn is_shared(&self) -> bool {
@@ -604,7 +594,6 @@ impl Store for PostgresStore {
             changes,
             complete: false,
             position,
-            unusable: Vec::new(),
             history: None,
         };
         self.advance(&mut session, &new);

@@ -67,7 +67,8 @@ pub fn decoded(
     // jsonb has its own order of fields
     let found = entities::entity(entity).zip(some_fields(&fields, |_| true));
     Ok(found.map(|(schema, fields)| {
-        Arc::new(Row::new(schema, id, &fields).expiring(expires.map(i64::cast_unsigned)))
+        let row = Row::new(schema, id, &fields).completed();
+        Arc::new(row.expiring(expires.map(i64::cast_unsigned)))
     }))
 }
 

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::PostgresError;
 use super::server::PostgresServer;
+use crate::catalog::versions::ADDITIVE;
 
 /// A migration and its statements. Migrations are never changed, only added.
 struct Migration {
@@ -34,10 +35,6 @@ const MIGRATIONS: &[Migration] = &[
         sql: include_str!("003_commands.sql"),
     },
 ];
-
-/// The end of the names of migrations that older versions can ignore, such as a new table or index.
-/// Prefer those: other migrations prevent rolling upgrades.
-const ADDITIVE: &str = "_additive";
 
 /// The lock that is held while tables are changed.
 const LOCK: i64 = 0x74_726f_6f70;

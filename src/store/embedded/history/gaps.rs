@@ -12,7 +12,7 @@ use super::{
 use crate::catalog::history::{COPIED, CopiedHistory};
 use crate::store::StoreError;
 use crate::store::embedded::records::CLUSTERED;
-use crate::store::embedded::{DatabaseFailure, Embedded, METADATA};
+use crate::store::embedded::{DatabaseFailure, Embedded, METADATA, begin_write};
 
 impl Embedded {
     /// Since when the history of a cluster node is complete, if other nodes may know more. `None`
@@ -47,7 +47,7 @@ impl Embedded {
         let times = changes.iter().map(|change| change.fields.at);
         let from = times.fold(since, u64::min);
         self.write(|database| {
-            let write = database.begin_write()?;
+            let write = begin_write(database)?;
             let mut history = HistoryTables::open(&write)?;
             if history.since != gap {
                 return Ok(false);
