@@ -19,3 +19,4 @@ mod plugins;
 mod proxy;
 mod support;
 mod tidy;
+mod upgrade;

@@ -1,0 +1,132 @@
+"""Compares the Rust types that serde encodes for other versions with `formats/NAME.VERSION.txt`.
+
+Most of them are private, so their declarations are read from the source, as rustfmt formats it.
+With UPDATE_GOLDEN=1, it records new versions and compatible additions, but nothing else.
+"""
+
+import argparse
+import os
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+# Types that can be encoded and decoded, but never reach another version.
+LOCAL = {"DecoratorMessage", "NodeLabel"}
+ITEM = re.compile(
+    r"^((?:#\[[^\]]*\]\n)*)(?:pub\S* )?(struct|enum|type|const) (\w+)([^\n]*\{\n.*?^\};?|.*?;)$",
+    re.MULTILINE | re.DOTALL,
+)
+
+
+def code(file: Path) -> str:
+    text = file.read_text().partition("#[cfg(test)]\nmod tests {")[0]
+    return re.sub(r"^ *//.*\n", "", text, flags=re.MULTILINE)
+
+
+SOURCE = "".join(
+    code(file) for file in sorted(Path("src").rglob("*.rs")) if "test" not in str(file)
+)
+ITEMS: list[tuple[str, str, str, str]] = ITEM.findall(SOURCE)
+
+
+def one_line(text: str) -> str:
+    """Without visibility, paths, and attributes that aren't serde's."""
+    return " ".join(re.sub(r"#\[(?!serde)[^\]]*\]|\bpub(\(\w+\))? |\b[a-z_]+::", "", text).split())
+
+
+def declaration(wanted: str) -> Iterator[str]:
+    """A line for the type, and one for each field or variant."""
+    for attributes, kind, name, body in ITEMS:
+        if name != wanted or (kind in ("struct", "enum") and "erialize" not in attributes):
+            continue
+        if kind in ("type", "const") or body.endswith(";"):
+            yield one_line(f"{name} = {attributes} {kind} {body}")
+            continue
+        yield one_line(f"{name} = {attributes} {kind}")
+        for member in re.findall(
+            r".*?^    \S[^\n]*,$", body.partition("\n")[2], re.MULTILINE | re.DOTALL
+        ):
+            if "serde(skip)" not in member:
+                yield f"{name} {'field' if kind == 'struct' else 'variant'} {one_line(member)}"
+
+
+def with_types(roots: list[str]) -> set[str]:
+    """These lines, and the declarations of all types that they lead to."""
+    lines, waiting = set(), list(roots)
+    while waiting:
+        line = waiting.pop()
+        if line not in lines:
+            lines.add(line)
+            for name in re.findall(r"(?<!variant )\b[A-Z]\w+", line):
+                waiting.extend(declaration(name))
+    return lines
+
+
+def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
+    query = r"impl NodeQuery for (\w+) \{\s*const NAME: [^=]*= ([^;]*);\s*type Response = ([^;]*);"
+    queries = [
+        f"query {name}: {sent} -> {one_line(back)}"
+        for sent, name, back in re.findall(query, SOURCE)
+    ]
+    assert len(queries) == SOURCE.count("impl NodeQuery for"), "a query is declared differently"
+    kinds = [
+        f"messages {kind}" for kind in re.findall(r'const MESSAGES: .* = Some\((".*")\);', SOURCE)
+    ]
+    channels = [f"channel {name}" for name in re.findall(r'const CHANNEL: &str = (".*");', SOURCE)]
+    migrations = [file.stem for file in Path("src/store/postgres").glob("*.sql")]
+    migration = max(name for name in migrations if not name.endswith("_additive"))[:3]
+    cookies = ["SessionTicket", "StoredLogin", "OidcTicket", "OidcIdentity", "PendingLogin"]
+    commands = ["PluginMessages", "HealthOverrides", "HEALTH_OVERRIDES"]
+    roots = {
+        f"cluster.{versions.protocol}": [*queries, *kinds, *commands, "ChangeOrigin", "Imprint"],
+        f"postgres.{migration}": [
+            *channels,
+            "DatabaseCommand",
+            "VersionNotice",
+            "LoggedEdit",
+            "ChangeOrigin",
+        ],
+        f"store.{versions.store}": ["Position", "ChangeHeader", "ChangeOrigin"],
+        f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "ProviderData"],
+        # they have no place for a version, so they can only be extended
+        "cookies-and-redis.1": [*cookies, "StoredHead"],
+    }
+    return {name: with_types(lines) for name, lines in roots.items()}
+
+
+def is_required(line: str, recorded: set[str]) -> bool:
+    """Whether a new line is a field that other versions must send, but don't."""
+    name, _, field = line.partition(" field ")
+    is_strict = any(old.startswith(f"{name} = ") and "default" not in old for old in recorded)
+    return bool(field) and is_strict and not re.search(r"serde\(.*default|: Option<", field)
+
+
+def problems(current: dict[str, set[str]]) -> Iterator[str]:
+    for name, lines in current.items():
+        file = Path(__file__).with_name("formats") / f"{name}.txt"
+        recorded = set(file.read_text().splitlines()) if file.exists() else set()
+        breaks = [f"changed or gone: {line}" for line in sorted(recorded - lines)]
+        breaks += [
+            f"needs a default: {line}"
+            for line in sorted(lines - recorded)
+            if is_required(line, recorded)
+        ]
+        yield from (f"{name} needs a new version (docs/formats.md): {line}" for line in breaks)
+        if not breaks and os.environ.get("UPDATE_GOLDEN"):
+            file.write_text("\n".join(sorted(lines)) + "\n")
+        elif not breaks:
+            yield from (
+                f"{name}: record with UPDATE_GOLDEN=1: {line}" for line in sorted(lines - recorded)
+            )
+    covered = {line.partition(" ")[0] for lines in current.values() for line in lines} | LOCAL
+    for attributes, _, name, _ in ITEMS:
+        if "Serialize" in attributes and "Deserialize" in attributes and name not in covered:
+            yield f"{name} is in no format: add it to `formats` or `LOCAL` in {Path(__file__).name}"
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    for option in ("--protocol", "--store", "--cache"):
+        parser.add_argument(option, required=True, metavar="VERSION")
+    sys.exit("\n".join(problems(formats(parser.parse_args()))) or 0)

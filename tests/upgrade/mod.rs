@@ -1,0 +1,83 @@
+//! Upgrades and rollbacks. `fixtures/` has what earlier versions wrote when `record/record.py` ran
+//! them. See `docs/formats.md`.
+
+mod check;
+mod damage;
+mod earlier;
+mod format_1;
+mod later;
+mod messages;
+mod promises;
+
+use std::collections::BTreeMap;
+use std::io::read_to_string;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+
+use flate2::read::GzDecoder;
+use nix::sys::signal::Signal;
+
+use crate::support::{Folder, Node, PostgresServer, output, wait_for};
+use crate::tidy::root;
+
+/// The first version whose data must open. It has no users, history, encryption or PostgreSQL.
+const FIRST: &str = "a88247f";
+/// The later versions with fixtures. A rollback to the last one must work.
+const RELEASES: &[&str] = &["008ec616"];
+
+/// What the fixtures were recorded with.
+static SETTINGS: LazyLock<BTreeMap<&str, &str>> =
+    LazyLock::new(|| serde_json::from_str(include_str!("record/settings.json")).expect("JSON"));
+
+fn fixtures(version: &str) -> PathBuf {
+    root().join("tests/upgrade/fixtures").join(version)
+}
+
+fn run(command: &mut Command) {
+    let done = output(command);
+    assert!(done.success, "{command:?}: {}", done.stderr);
+}
+
+/// Returns the data directory of a node with this kind of store.
+fn unpack(recorded: &Path, store: &str, folder: &Folder) -> PathBuf {
+    let prefix = folder.as_ref().join("prefix");
+    std::fs::create_dir(&prefix).expect("a directory");
+    let archive = recorded.join(format!("{store}.tar.gz"));
+    run(Command::new("tar")
+        .arg("-xzof")
+        .arg(archive)
+        .current_dir(&prefix));
+    prefix
+}
+
+fn decompressed(recorded: &Path, name: &str) -> String {
+    let file = std::fs::File::open(recorded.join(format!("{name}.gz"))).expect("a fixture");
+    read_to_string(GzDecoder::new(file)).expect("a text")
+}
+
+/// Starts a server with the recorded database.
+fn restored(recorded: &Path) -> PostgresServer {
+    let (server, folder) = (PostgresServer::start(), Folder::create());
+    let dump = folder.write("dump.sql", decompressed(recorded, "postgres.sql"));
+    server.query(&format!("\\i {dump}"));
+    server
+}
+
+fn borrowed<'a>(settings: &'a [(&'static str, String)]) -> Vec<(&'a str, &'a str)> {
+    Vec::from_iter(settings.iter().map(|(name, value)| (*name, value.as_str())))
+}
+
+fn stop(node: &mut Node) {
+    node.signal(Signal::SIGTERM);
+    assert_eq!(node.exit_code(), Some(0));
+}
+
+/// Waits until a node says that `what` needs a later version, and rejects all requests.
+pub fn until_closed(node: &Node, what: &str) {
+    wait_for("the node closes", || {
+        let ready = node.status.get("/status/ready");
+        ready.status == 503 && ready.text().contains(what) && node.proxy.responds_with(503, "/r")
+    });
+    assert_eq!(node.admin.get("/services").status, 503);
+}
