@@ -20,3 +20,4 @@ mod plugins;
 mod proxy;
 mod support;
 mod tidy;
+mod upgrade;
