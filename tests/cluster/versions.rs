@@ -173,8 +173,7 @@ fn nodes_of_different_versions_work_together() {
     // a restarted node has kept the unknown entity
     let first = cluster.nodes.remove(0).restart();
     until_closed(&first, "moods m");
-    let check = first.run_with(
-        &["check"],
+    let check = first.check(
         &[
             ("cluster", "on"),
             ("cluster_insecure", "on"),

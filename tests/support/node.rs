@@ -233,6 +233,13 @@ impl Node {
         troop(&[arguments, &["-p", self.prefix_text()]].concat(), settings)
     }
 
+    /// Runs `troop check` for this prefix, with these settings.
+    pub fn check(&self, settings: &[(&str, &str)]) -> Output {
+        let mut settings = settings.to_vec();
+        settings.push(("prefix", self.prefix_text()));
+        troop(&["check"], &settings)
+    }
+
     /// The data directory.
     pub fn prefix(&self) -> &Path {
         &self.prefix

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::format_1::edit_rows;
-use super::{borrowed, stop};
+use super::{PATIENT, patiently, stop};
 use crate::support::{Node, Output, PostgresServer, Upstream, free_ports, wait_for};
 
 fn add_lua(node: &Node) {
@@ -12,10 +12,10 @@ fn add_lua(node: &Node) {
 
 /// The plugin of [`add_lua`] is valid, but can't be built without Lua.
 fn assert_builds_plugin(node: &Node, settings: &[(&str, &str)]) {
-    let check = node.run_with(&["check"], settings);
+    let check = node.check( settings);
     assert!(check.success, "{check:?}");
     let without = [settings, &[("untrusted_lua", "off")]].concat();
-    assert_fails(&node.run_with(&["check"], &without), "(pre-function)");
+    assert_fails(&node.check( &without), "(pre-function)");
 }
 
 fn assert_fails(check: &Output, what: &str) {
@@ -34,7 +34,7 @@ fn each_store_is_checked_whether_the_node_runs_or_not() {
     for (mut node, settings) in [
         (Node::start(&[]), Vec::new()),
         (Node::start(&cluster), cluster.to_vec()),
-        (server.node(&[]), borrowed(&postgres)),
+        (server.node(&[PATIENT]), patiently(&postgres)),
     ] {
         wait_for("the node is ready", || node.status.is_ok("/status/ready"));
         add_lua(&node);
@@ -62,7 +62,7 @@ fn an_invalid_entity_is_named() {
     let mut node = Node::with_route_to(&Upstream::start(""), &[]);
     stop(&mut node);
     edit_rows(node.prefix(), "routes", |row| row["paths"] = 7.into());
-    assert_fails(&node.run(&["check"]), "(r): required fields");
+    assert_fails(&node.check(&[]), "(r): required fields");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_secret_that_the_command_lacks_is_a_warning() {
     let node = Node::with_route_to(&Upstream::start(""), &[("own_secret", "value")]);
     let plugin = json!({"name": "session", "config": {"secret": "{vault://env/kong-own-secret}"}});
     node.admin.add("/routes/r/plugins", plugin);
-    let check = node.run(&["check"]);
+    let check = node.check(&[]);
     assert!(
         check.success && check.stderr.contains("config.secret"),
         "{check:?}"

@@ -15,7 +15,7 @@ fn a_damaged_last_change_is_refused_after_a_crash() {
         bytes[at] ^= 1;
     }
     std::fs::write(&path, bytes).expect("written");
-    let check = node.run(&["check"]);
+    let check = node.check(&[]);
     assert!(
         !check.success && check.stderr.contains("is damaged"),
         "{check:?}"

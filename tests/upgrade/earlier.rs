@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::format_1::edit_rows;
-use super::{FIRST, RELEASES, SETTINGS, borrowed, decompressed, fixtures, restored, stop, unpack};
+use super::{PATIENT, FIRST, RELEASES, SETTINGS, patiently, decompressed, fixtures, restored, stop, unpack};
 use crate::support::{
     Folder, JSON, Node, PostgresServer, Response, Upstream, free_ports, troop, wait_for,
 };
@@ -37,7 +37,9 @@ fn settings<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
 
 /// Checks the data directory and starts a node in it.
 fn upgrade(prefix: PathBuf, more: &[(&str, &str)]) -> Node {
-    let check = troop(&["check", "-p", &prefix.to_string_lossy()], &settings(more));
+    let mut checked = settings(more);
+checked.push(("prefix", prefix.to_str().expect("a path")));
+let check = troop(&["check"], &checked);
     assert!(check.success, "{check:?}");
     let node = Node::start_in(prefix, &settings(more), &[]);
     wait_for("the node is ready", || node.status.is_ok("/status/ready"));
@@ -132,7 +134,7 @@ fn postgres_databases_open_with_and_without_a_copy() {
         for has_copy in [true, false] {
             let (server, folder) = (restored(&fixtures(version)), Folder::create());
             let (database, prefix) = (server.settings(), folder.path("prefix"));
-            let database = borrowed(&database);
+            let database = patiently(&database);
             let migrated = troop(&["migrations", "up", "-p", &prefix], &database);
             assert!(migrated.success, "{migrated:?}");
             match has_copy {
@@ -221,11 +223,11 @@ fn rows_in_postgres_get_the_defaults_of_missing_fields() {
         PostgresServer::start(),
         Folder::create(),
     );
-    let first = server.node(&[]);
+    let first = server.node(&[PATIENT]);
     let file = folder.write("all.json", document(&upstream).to_string());
     let imported = first.run_with(
         &["config", "db_import", &file],
-        &borrowed(&server.settings()),
+        &patiently(&server.settings()),
     );
     assert!(imported.success, "{imported:?}");
     for (entity, pointer) in LEFT_OUT {
@@ -234,7 +236,7 @@ fn rows_in_postgres_get_the_defaults_of_missing_fields() {
             "UPDATE troop_entities SET fields = fields #- '{{{path}}}' WHERE entity = '{entity}'"
         ));
     }
-    let node = server.node(&[]);
+    let node = server.node(&[PATIENT]);
     assert_eq!(listed(&node), listed(&first));
     assert_eq!(node.proxy.get("/").text(), "hello");
 }

@@ -4,7 +4,7 @@ use redb::TableDefinition;
 use serde_json::{Value, json};
 
 use super::format_1::{edit, edit_rows, put_row};
-use super::{borrowed, stop, until_closed};
+use super::{PATIENT, patiently, stop, until_closed};
 use crate::support::{Node, PostgresServer, Upstream, free_ports, wait_for};
 
 fn stopped(upstream: &Upstream) -> Node {
@@ -19,7 +19,7 @@ fn stopped(upstream: &Upstream) -> Node {
 }
 
 fn assert_refused(node: &Node, what: &str) {
-    let check = node.run(&["check"]);
+    let check = node.check(&[]);
     assert!(!check.success && check.stderr.contains(what), "{check:?}");
     let log = Node::start_fails(node.prefix(), free_ports());
     assert!(
@@ -86,7 +86,7 @@ fn an_unknown_plugin_or_option_closes_its_route() {
         let node = node.restart();
         assert_eq!(node.proxy.get("/").status, 503, "{field}");
         assert_eq!(node.proxy.get("/other").text(), "hello");
-        let check = node.run(&["check"]);
+        let check = node.check(&[]);
         assert!(
             !check.success && check.stderr.contains("cannot use plugin"),
             "{check:?}"
@@ -111,7 +111,7 @@ fn change(server: &PostgresServer, entity: &str, id: &str, fields: Option<&Value
 #[test]
 fn a_node_is_closed_while_postgres_has_something_unknown() {
     let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
-    let node = server.node(&[]);
+    let node = server.node(&[PATIENT]);
     node.admin
         .add("/services", json!({"name": "s", "url": upstream.url()}));
     let route = node
@@ -126,7 +126,7 @@ fn a_node_is_closed_while_postgres_has_something_unknown() {
     ] {
         change(&server, entity, id, Some(&later));
         until_closed(&node, what);
-        let check = node.run_with(&["check"], &borrowed(&server.settings()));
+        let check = node.check( &patiently(&server.settings()));
         assert!(!check.success && check.stderr.contains(what), "{check:?}");
         change(&server, entity, id, before);
         wait_for("the node opens", || {

@@ -64,8 +64,14 @@ fn restored(recorded: &Path) -> PostgresServer {
     server
 }
 
-fn borrowed<'a>(settings: &'a [(&'static str, String)]) -> Vec<(&'a str, &'a str)> {
-    Vec::from_iter(settings.iter().map(|(name, value)| (*name, value.as_str())))
+/// These tests have no outages, and the machine may be busy.
+const PATIENT: (&str, &str) = ("pg_timeout", "30000");
+
+/// The settings of a PostgreSQL server, with [`PATIENT`].
+fn patiently<'a>(settings: &'a [(&'static str, String)]) -> Vec<(&'a str, &'a str)> {
+    let mut all = Vec::from_iter(settings.iter().map(|(name, value)| (*name, value.as_str())));
+all.push(PATIENT);
+all
 }
 
 fn stop(node: &mut Node) {

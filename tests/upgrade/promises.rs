@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::format_1::Layout;
-use super::{RELEASES, borrowed, decompressed, fixtures, restored, run, unpack};
+use super::{RELEASES, patiently, decompressed, fixtures, restored, run, unpack};
 use crate::support::{Folder, PostgresServer, program, troop};
 use crate::tidy::root;
 
@@ -90,7 +90,7 @@ fn a_node_writes_the_released_rows_to_postgres() {
     );
     // a migration that was changed instead of added leaves them different
     let arguments = ["migrations", "up", "-p", &current.path("prefix")];
-    let migrated = troop(&arguments, &borrowed(&server.settings()));
+    let migrated = troop(&arguments, &patiently(&server.settings()));
     assert!(migrated.success, "{migrated:?}");
     let tables = "SELECT concat_ws(' ', table_name, column_name, data_type, is_nullable) \
         FROM information_schema.columns WHERE table_schema = 'public' \

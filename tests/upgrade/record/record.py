@@ -71,6 +71,7 @@ def postgres(program: Path, work: Path, out: Path, address: str) -> None:
     url = urlsplit(address)
     parts = {"host": url.hostname, "port": url.port, "user": url.username, "password": url.password}
     settings = SETTINGS | {f"pg_{name}": str(part) for name, part in parts.items() if part}
+    settings["pg_timeout"] = "30000"
     node = Gateway(
         program, work / "postgres", settings | {"database": "postgres", "pg_database": url.path[1:]}
     )
