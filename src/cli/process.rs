@@ -46,7 +46,7 @@ pub fn run(options: &StartOptions, name: Program) -> CommandResult {
 
 fn serve(settings: Settings, name: Program) -> CommandResult {
     let started = format!("{} started{}", name.title, addresses(&settings));
-    node::run(settings, move || print_line(&started))?;
+    node::run(settings, move || started.lines().for_each(print_line))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -173,13 +173,11 @@ fn nodes_of_different_versions_work_together() {
     // a restarted node has kept the unknown entity
     let first = cluster.nodes.remove(0).restart();
     until_closed(&first, "moods m");
-    let check = first.check(
-        &[
-            ("cluster", "on"),
-            ("cluster_insecure", "on"),
-            ("cluster_listen", "127.0.0.1:8005"),
-        ],
-    );
+    let check = first.check(&[
+        ("cluster", "on"),
+        ("cluster_insecure", "on"),
+        ("cluster_listen", "127.0.0.1:8005"),
+    ]);
     assert!(
         !check.success && check.stderr.contains("later version"),
         "{check:?}"

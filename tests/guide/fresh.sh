@@ -41,10 +41,11 @@ else
     cp -a "${CARGO_HOME:-$HOME/.cargo}/registry" "$system/root/.cargo"
     # installs and builds, without taking this machine's ports
     inside shared './run --help' > /dev/null
+    first=$(commands "Quick start" | grep -v '^\./')
     inside own "
         ./run > log 2>&1 &
         until grep -qs 'Console .*localhost:8002' log; do kill -0 \$! || { cat log; exit 1; }; sleep 0.1; done
-        ($(commands "Quick start" | grep -v '^\./')
+        ($first
         ) > first"
     grep -q '"connections_active"' "$system/srv/first" || fail "wrong response: $(cat "$system/srv/first")"
 fi

@@ -12,10 +12,10 @@ fn add_lua(node: &Node) {
 
 /// The plugin of [`add_lua`] is valid, but can't be built without Lua.
 fn assert_builds_plugin(node: &Node, settings: &[(&str, &str)]) {
-    let check = node.check( settings);
+    let check = node.check(settings);
     assert!(check.success, "{check:?}");
     let without = [settings, &[("untrusted_lua", "off")]].concat();
-    assert_fails(&node.check( &without), "(pre-function)");
+    assert_fails(&node.check(&without), "(pre-function)");
 }
 
 fn assert_fails(check: &Output, what: &str) {

@@ -7,7 +7,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::format_1::edit_rows;
-use super::{PATIENT, FIRST, RELEASES, SETTINGS, patiently, decompressed, fixtures, restored, stop, unpack};
+use super::{
+    FIRST, PATIENT, RELEASES, SETTINGS, decompressed, fixtures, patiently, restored, stop, unpack,
+};
 use crate::support::{
     Folder, JSON, Node, PostgresServer, Response, Upstream, free_ports, troop, wait_for,
 };
@@ -38,8 +40,8 @@ fn settings<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
 /// Checks the data directory and starts a node in it.
 fn upgrade(prefix: PathBuf, more: &[(&str, &str)]) -> Node {
     let mut checked = settings(more);
-checked.push(("prefix", prefix.to_str().expect("a path")));
-let check = troop(&["check"], &checked);
+    checked.push(("prefix", prefix.to_str().expect("a path")));
+    let check = troop(&["check"], &checked);
     assert!(check.success, "{check:?}");
     let node = Node::start_in(prefix, &settings(more), &[]);
     wait_for("the node is ready", || node.status.is_ok("/status/ready"));

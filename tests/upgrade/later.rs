@@ -126,7 +126,7 @@ fn a_node_is_closed_while_postgres_has_something_unknown() {
     ] {
         change(&server, entity, id, Some(&later));
         until_closed(&node, what);
-        let check = node.check( &patiently(&server.settings()));
+        let check = node.check(&patiently(&server.settings()));
         assert!(!check.success && check.stderr.contains(what), "{check:?}");
         change(&server, entity, id, before);
         wait_for("the node opens", || {

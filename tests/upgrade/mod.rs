@@ -70,8 +70,8 @@ const PATIENT: (&str, &str) = ("pg_timeout", "30000");
 /// The settings of a PostgreSQL server, with [`PATIENT`].
 fn patiently<'a>(settings: &'a [(&'static str, String)]) -> Vec<(&'a str, &'a str)> {
     let mut all = Vec::from_iter(settings.iter().map(|(name, value)| (*name, value.as_str())));
-all.push(PATIENT);
-all
+    all.push(PATIENT);
+    all
 }
 
 fn stop(node: &mut Node) {

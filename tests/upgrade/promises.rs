@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::format_1::Layout;
-use super::{RELEASES, patiently, decompressed, fixtures, restored, run, unpack};
+use super::{RELEASES, decompressed, fixtures, patiently, restored, run, unpack};
 use crate::support::{Folder, PostgresServer, program, troop};
 use crate::tidy::root;
 
