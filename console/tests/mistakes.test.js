@@ -136,7 +136,7 @@ test("requests before a node's start are unknown, not zero", async (t) => {
   const page = await open(browser, own, `/changes/${change.id}`);
   await page.getByText("The requests before this change are unknown").waitFor();
   await page.goto(own.console);
-  await page.getByText("are unknown, as Troop started then").waitFor();
+  await page.getByText("Counted since").waitFor();
   await close(page);
 });
 
