@@ -9,6 +9,7 @@ cd "$(dirname "$0")/../.."
 fail() { echo "FAIL: $*" >&2; exit 1; }
 
 # commands SECTION: the lines of the section's code blocks
+# shellcheck disable=SC2016 # the backticks are Markdown
 commands() { sed -n "/^## $1\$/,/^## /p" README.md | sed -n '/^```sh$/,/^```$/{/^```/!p}'; }
 mapfile -t cluster < <(commands "Run a cluster")
 start=${cluster[0]} requests=$(printf '%s\n' "${cluster[@]:1:3}")
