@@ -76,7 +76,7 @@ impl Probe {
         let Some(socket_address) = address.socket_address() else {
             return HealthReport::TcpFailure;
         };
-        let host = self.host.as_deref().unwrap_or(&address.host);
+        let host = &*address.host;
         let outcome = match self.kind {
             ProbeKind::Http | ProbeKind::Https => self.request(socket_address, host).await,
             // for other types, a connection counts like status 200
@@ -159,7 +159,7 @@ impl Probe {
             .get(format!("{scheme}://{authority}{}", self.path))
             .force_close()
             .camel_case()
-            .insert_header((HOST, host));
+            .insert_header((HOST, self.host.as_deref().unwrap_or(host)));
         for (name, value) in self
             .headers
             .iter()

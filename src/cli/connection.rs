@@ -289,6 +289,7 @@ fn tls_config(options: &AdminTlsOptions) -> anyhow::Result<Arc<ClientConfig>> {
         verify: !options.tls_skip_verify,
         depth: VERIFY_DEPTH,
         authorities: authorities.unwrap_or_default(),
+        trusts_system: false,
         client: chain.zip(key),
     });
     let tls = tls.map_err(|error| anyhow!("cannot use the certificates: {error}"))?;

@@ -34,7 +34,8 @@ pub(super) fn build(
         let client = upstream.client_certificate.map(|parent| parent.id);
         let mut options = tls_options(service, client, catalog, certificates, defaults);
         if !options.verify {
-            // then requests accept chains of any length
+            // then requests accept chains of any length and authority
+            options.trusts_system = true;
             options.depth = usize::MAX;
         }
         options.verify = active.https_verify_certificate;

@@ -241,6 +241,7 @@ pub(super) fn tls_options(
             .and_then(|service| usize::try_from(service.tls_verify_depth?).ok())
             .unwrap_or(defaults.tls_verify_depth),
         authorities,
+        trusts_system: false,
         client,
     }
 }

@@ -43,6 +43,8 @@ pub struct UpstreamTlsOptions {
     pub depth: usize,
     /// Trusted authorities; if empty, the system's.
     pub authorities: Vec<CertificateDer<'static>>,
+    /// Whether the system's authorities are trusted in addition.
+    pub trusts_system: bool,
     /// The client certificate chain and its key.
     pub client: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
@@ -53,6 +55,7 @@ impl Default for UpstreamTlsOptions {
             verify: false,
             depth: usize::MAX,
             authorities: Vec::new(),
+            trusts_system: false,
             client: None,
         }
     }
@@ -62,7 +65,7 @@ impl UpstreamTlsOptions {
     /// Equal for equal options.
     fn digest(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
-        hash.update([u8::from(self.verify)]);
+        hash.update([u8::from(self.verify), u8::from(self.trusts_system)]);
         hash.update(self.depth.to_be_bytes());
         add_list(&mut hash, self.authorities.iter().map(|der| der.as_ref()));
         if let Some((chain, key)) = &self.client {
@@ -106,14 +109,12 @@ impl UpstreamTls {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier: Arc<dyn ServerCertVerifier> = if options.verify {
             let mut roots = RootCertStore::empty();
-            if options.authorities.is_empty() {
+            if options.authorities.is_empty() || options.trusts_system {
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            } else {
-                let (_, ignored) =
-                    roots.add_parsable_certificates(options.authorities.iter().cloned());
-                if ignored > 0 {
-                    tracing::warn!(ignored, "ignored invalid CA certificates");
-                }
+            }
+            let (_, ignored) = roots.add_parsable_certificates(options.authorities.iter().cloned());
+            if ignored > 0 {
+                tracing::warn!(ignored, "ignored invalid CA certificates");
             }
             if roots.is_empty() {
                 // no authority is trusted, so that each handshake fails
@@ -168,6 +169,7 @@ impl UpstreamTls {
             verify: true,
             depth,
             authorities,
+            trusts_system: false,
             client: None,
         };
         Self::new(terms).map_or_else(

@@ -109,3 +109,21 @@ fn the_upstream_connection_ends_with_that_of_the_client() {
     client.close();
     assert_eq!(served.rest().0, b"");
 }
+
+#[test]
+fn clients_behind_a_load_balancer_do_not_share_a_login() {
+    let node = Node::with_route_to(&intranet(), &[]);
+    let mut balancer = node.proxy.connect();
+    for (client, login, status) in [
+        ("192.0.2.1", &[TICKET][..], 200),
+        ("192.0.2.2", &[], 401),
+        ("192.0.2.1", &[], 200),
+    ] {
+        let headers = [
+            login,
+            &[("X-Forwarded-For", client), ("Connection", "keep-alive")],
+        ];
+        balancer.send(node.proxy.request("GET", "/", &headers.concat(), b""));
+        assert_eq!(balancer.response().status, status, "{client}");
+    }
+}

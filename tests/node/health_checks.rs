@@ -49,6 +49,7 @@ impl PrivateServer {
 
     fn check_from(&self, node: &Node) {
         let active = json!({"type": "https", "http_path": "/status", "timeout": 10,
+            "headers": {"Host": ["localhost"]},
             "healthy": {"interval": 0.1, "successes": 1},
             "unhealthy": {"interval": 0.1, "tcp_failures": 1}});
         let upstream = json!({"host_header": "orders_api:8443",
@@ -67,10 +68,35 @@ fn checks_use_the_certificates_of_the_node() {
         ("client_ssl_cert_key", &server.files[2]),
     ]);
     server.check_from(&node);
+    until_a_check_succeeds(&node);
+}
+
+fn until_a_check_succeeds(node: &Node) {
     wait_for("a check succeeds", || {
         let upstream = node.admin.get("/upstreams/pool?health=1").expect(200);
         upstream["health"]["targets"][0]["nodes"][0]["check"] == "200"
     });
+}
+
+#[test]
+fn checks_also_trust_the_system_if_requests_verify_nothing() {
+    let (server, folder) = (
+        PrivateServer::start(),
+        tempfile::tempdir().expect("a folder"),
+    );
+    let other = certificates::create(folder.path(), "other")[0]
+        .display()
+        .to_string();
+    let settings = [
+        ("lua_ssl_trusted_certificate", other.as_str()),
+        ("client_ssl", "on"),
+        ("client_ssl_cert", &server.files[1]),
+        ("client_ssl_cert_key", &server.files[2]),
+    ];
+    let system = [("SSL_CERT_FILE", server.files[0].as_str())];
+    let node = Node::start_in(folder.path().join("prefix"), &settings, &system);
+    server.check_from(&node);
+    until_a_check_succeeds(&node);
 }
 
 #[test]

@@ -173,3 +173,11 @@ fn stored_secrets_of_oauth2_with_a_reference_let_nobody_in() {
     assert_eq!(node.proxy.get("/oauth2/authorize").status, 503);
     assert!(node.log().contains("provision_key"));
 }
+
+#[test]
+fn a_stored_reference_in_an_outgoing_header_closes_no_route() {
+    let tracing = troop::plugins::plugin("opentelemetry").expect("a plugin");
+    let config = json!({"headers": {"Authorization": format!("Bearer {REFERENCE}")}});
+    let config = config.as_object().expect("an object");
+    assert!(schema::references::check_secrets((tracing.config)(), config).is_ok());
+}

@@ -103,7 +103,8 @@ impl ReferenceSearch<'_> {
             (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(items)) => {
                 items.iter().find_map(|item| self.error(of, item))
             }
-            (FieldKind::Map { values, .. }, Value::Object(items)) => {
+            // maps are headers for other servers, so a stored one lets nobody in
+            (FieldKind::Map { values, .. }, Value::Object(items)) if !self.only_secrets => {
                 items.values().find_map(|item| self.error(values, item))
             }
             (FieldKind::Record(record), Value::Object(row)) => {

@@ -12,6 +12,9 @@ use crate::services::connection_login::{ConnectionLogin, has_login};
 
 /// Maximum number of pools of a client's connection. The oldest is closed first.
 const MAX_POOLS: usize = 16;
+/// Headers in which proxies name their clients. They needn't be trusted, as they only keep
+/// requests apart.
+const CLIENT_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
 
 /// The pools of a client's connection, one for each upstream that it has logged in to.
 #[derive(Default)]
@@ -20,8 +23,9 @@ pub struct PrivatePools(RefCell<Vec<PrivatePool>>);
 struct PrivatePool {
     host: Box<str>,
     port: u16,
-    /// A trusted proxy can send the requests of several clients over one connection.
+    /// A proxy can send the requests of several clients over one connection.
     client_ip: IpAddr,
+    forwarded_for: Vec<Vec<u8>>,
     client: Rc<UpstreamClient>,
 }
 
@@ -40,9 +44,14 @@ impl PrivatePools {
     #[cold]
     fn find_or_create(&self, x: &Exchange, shared: &UpstreamClient) -> Option<Rc<UpstreamClient>> {
         let ((host, port), client_ip) = (x.upstream.next_hop(), x.client.ip);
+        let values = CLIENT_HEADERS
+            .into_iter()
+            .flat_map(|name| x.request.headers.get_all(name));
+        let forwarded_for = Vec::from_iter(values.map(<[u8]>::to_vec));
         let mut pools = self.0.borrow_mut();
         let known = pools
             .iter()
+            .filter(|pool| pool.forwarded_for == forwarded_for)
             .find(|pool| (&*pool.host, pool.port, pool.client_ip) == (host, port, client_ip));
         if let Some(pool) = known {
             return Some(Rc::clone(&pool.client));
@@ -58,6 +67,7 @@ impl PrivatePools {
             host: host.into(),
             port,
             client_ip,
+            forwarded_for,
             client: Rc::clone(&client),
         });
         Some(client)
