@@ -96,6 +96,7 @@ class Release:
     def prepare(self) -> None:
         """Adds the route /demo, and a pod that sends requests."""
         self.add_route("demo")
+        eventually("the route is on all pods", self.check_routes)
         security = {
             "runAsNonRoot": True,
             "allowPrivilegeEscalation": False,

@@ -104,7 +104,6 @@ def guide(release: Release) -> None:
     check("logs of app=kong", bool(release.kubectl("logs", "-l", "app=kong")), True)
     release.shell("kong-0", "kong migrations bootstrap; redis-cli --version")
     release.prepare()
-    eventually("the route is on all pods", release.check_routes)
 
 
 def probes(release: Release) -> None:
