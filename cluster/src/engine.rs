@@ -414,7 +414,9 @@ impl Engine {
             applied_offset: self.applied_offset(&members),
             agreed_time: self.agreed_time(&members, now),
             members,
-            accepts_writes: self.rejection().is_none() && self.commit_error.is_none(),
+            accepts_writes: self.rejection().is_none()
+                && self.commit_error.is_none()
+                && !self.lacks_undecoded,
             rejection: self.rejection(),
             repairing: self.session.as_ref().map(|session| session.peer),
             queued: self.queue.len(),

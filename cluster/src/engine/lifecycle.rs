@@ -119,6 +119,7 @@ impl Engine {
         }
         self.members_checked_at = now.mono;
         let members = self.members();
+        self.give_up_undecoded(&members);
         if self.peers.len() > crate::MAX_MEMBERS {
             self.peers
                 .retain(|node, peer| peer.live || members.contains(node));

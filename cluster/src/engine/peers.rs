@@ -81,7 +81,7 @@ impl Engine {
             peer.state = None;
             peer.differs_since = None;
             peer.reported = None;
-            peer.decoding = DecodeState::default();
+            peer.decoding.failed_at = None;
         }
         if self
             .session

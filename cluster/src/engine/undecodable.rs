@@ -11,7 +11,7 @@ const CATCH_UP_WITHIN: u64 = 2_000;
 /// What this node may have missed of a peer.
 #[derive(Debug, Default)]
 pub(super) struct DecodeState {
-    failed_at: Option<u64>,
+    pub failed_at: Option<u64>,
     /// The peer's digest when this node last had all of its records.
     received: Option<Digest>,
     /// Since when it has had changes that this node lacks, after a failure.
@@ -53,6 +53,15 @@ impl Engine {
             }
             let since = peer.decoding.lacking_since;
             self.lacks_undecoded |= since.is_some_and(|at| at + CATCH_UP_WITHIN <= now.mono);
+        }
+    }
+
+    /// Changes of a peer that has stopped are still missing, until it is no longer a member.
+    pub(super) fn give_up_undecoded(&mut self, members: &BTreeSet<NodeId>) {
+        for (node, peer) in &mut self.peers {
+            if !peer.live && !members.contains(node) {
+                peer.decoding.lacking_since = None;
+            }
         }
     }
 

@@ -111,7 +111,7 @@ impl Engine {
         if self.removed {
             return Some(Rejection::Removed);
         }
-        if !self.ready || self.lacks_undecoded {
+        if !self.ready {
             return Some(Rejection::NotReady);
         }
         if let Some(reason) = &self.missing_changes {

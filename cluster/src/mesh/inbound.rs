@@ -235,6 +235,8 @@ pub(super) async fn process_frame(
             // assume that the other clock was read halfway between ping and pong
             let round_trip = micros / 1_000;
             let millis = wall as i64 - (wall_millis().saturating_sub(round_trip / 2)) as i64;
+            // on a busy node, either way can take all of the time, so only the rest is certain
+            let millis = millis.signum() * (millis.abs() - (round_trip / 2) as i64).max(0);
             Some(MeshEvent::ClockOffset { node: from, millis })
         }
         Ok(Frame::Message(bytes)) => match Message::decode(&bytes) {

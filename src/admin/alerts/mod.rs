@@ -26,6 +26,7 @@
 //! | [`dependents`] | the plugins that need an entity or a Redis server |
 //! | [`nodes`] | problems of nodes, upstreams, vaults and the cluster |
 //! | [`quarantine`] | nodes with quarantined entities |
+//! | [`undecodable`] | nodes whose messages can't be decoded |
 //! | [`expiry`] | certificates and credentials that expire or are invalid |
 
 pub mod callers;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use cluster::engine::Unready;
 use prometheus::core::Collector;
 use schema::{EntityType, Value};
 use serde::{Deserialize, Serialize};
@@ -159,6 +160,8 @@ impl NodeQuery for ReportQuery {
 fn store_problem(context: &AdminContext) -> Option<String> {
     let cluster = context.cluster.as_ref();
     let overview = cluster.and_then(|cluster| cluster.overview());
+    // the alert about the peer says more
+    let overview = overview.filter(|own| own.status.unready != Some(Unready::Undecodable));
     let problem = overview.as_deref().and_then(write_problem);
     problem.or_else(|| context.running.store_problem())
 }

@@ -125,9 +125,11 @@ impl ConfigurationProblems {
             let mut errors = secrets.iter().map(|(_, error)| error);
             if secrets.is_empty() || row.unknown_fields().is_some() {
                 self.errors.push(message);
-            } else if !has_document(settings)
-                && errors.any(|error| !matches!(error, VaultError::NoRemoteValue(_)))
-            {
+            } else if errors.all(|error| matches!(error, VaultError::NoRemoteValue(_))) {
+                let unchecked = "was not checked, as it needs a secret of a remote vault";
+                self.warnings
+                    .push(format!("{source}: {row:?}{name} {unchecked}"));
+            } else if !has_document(settings) {
                 // `missing_secrets` reports those of a document
                 self.warnings.push(message);
             }

@@ -94,3 +94,24 @@ fn a_node_does_not_start_by_itself_beside_a_peer_that_it_cannot_decode() {
     }
     assert_eq!(unready_at(&mut node, 80_000), None, "the peer is gone");
 }
+
+#[test]
+fn the_changes_of_a_stopped_peer_are_missing_until_it_is_removed() {
+    let mut node = in_sync_until(Event::Undecodable(PEER));
+    let member = push_record(1, RecordKey::new(MEMBER, PEER.to_string()));
+    let actions = node.handle(member, now(4));
+    settle(&mut node, actions, now(4));
+    report(&mut node, OTHER, true, 500);
+    node.handle(Event::PeerDown(PEER), now(600));
+    for at in [60_000, 70_000] {
+        assert_eq!(unready_at(&mut node, at), Some(Unready::Undecodable));
+    }
+    let forget = Event::Forget {
+        ticket: 1,
+        node: PEER,
+        force: false,
+    };
+    let actions = node.handle(forget, now(70_001));
+    settle(&mut node, actions, now(70_001));
+    assert_eq!(unready_at(&mut node, 70_002), None);
+}
