@@ -150,3 +150,14 @@ fn the_notes_say_what_values_do_not_provide() {
         assert!(!defaults.contains(text), "{text}");
     }
 }
+
+#[test]
+fn without_complete_seeds_pods_without_a_volume_do_not_find_each_other() {
+    let values = ["persistence.replicaCount=1,env.cluster_seeds_complete=off"];
+    let objects = with_values(&values).expect("good values");
+    let container = container(find(&objects, "Deployment", "kong-kong"));
+    assert_eq!(
+        variable(container, "KONG_CLUSTER_SEEDS"),
+        "kong-0.kong-kong-nodes:8005"
+    );
+}

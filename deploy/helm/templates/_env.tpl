@@ -25,7 +25,12 @@
 {{- $_ := set $env "KONG_CLUSTER" "on" -}}
 {{- $_ := set $env "KONG_CLUSTER_ADVERTISE" "$(POD_IP):8005" -}}
 {{- $_ := set $env "KONG_CLUSTER_EPHEMERAL" (ternary "off" "on" (last .)) -}}
-{{- $_ := set $env "KONG_CLUSTER_SEEDS" (include "kong.seeds" $) -}}
+{{- $seeds := include "kong.seeds" $ -}}
+{{- if and (not (last .)) (has (toString $values.env.cluster_seeds_complete) (list "off" "false")) -}}
+{{- /* Through the service, pods without a volume would find each other and start an empty cluster. */}}
+{{- $seeds = splitList ", " $seeds | rest | join ", " -}}
+{{- end -}}
+{{- $_ := set $env "KONG_CLUSTER_SEEDS" $seeds -}}
 {{- if not (include "kong.reference" $values.env.cluster_secret) -}}
 {{- $_ := set $env "KONG_CLUSTER_SECRET" (include "kong.secret" (list $fullname "cluster_secret") | fromYaml) -}}
 {{- end -}}
