@@ -27,7 +27,7 @@ inside() {
     local network=() setup=true
     [ "$1" = shared ] || network=(--net) setup='ip link set lo up'
     unshare "${network[@]}" --pid --fork --kill-child --mount-proc="$system/proc" sh -c "$setup"' && exec "$@"' - \
-        chroot "$system" env -i PATH=/usr/sbin:/usr/bin:/opt/rust/bin HOME=/root TERM=dumb bash -ec "cd /srv; $2"
+        chroot "$system" env -i PATH=/usr/sbin:/usr/bin:/opt/rust/bin CARGO_HOME=/opt/cargo TERM=dumb bash -ec "cd /srv; $2"
 }
 
 if [ -n "$package" ]; then
@@ -37,9 +37,9 @@ if [ -n "$package" ]; then
 else
     git archive HEAD | tar -x -C "$system/srv"
     cargo fetch --locked --quiet
-    mkdir -p "$system/opt/rust" "$system/root/.cargo"
+    mkdir -p "$system/opt/rust" "$system/opt/cargo"
     cp -a "$(rustc --print sysroot)"/{bin,lib} "$system/opt/rust"
-    cp -a "${CARGO_HOME:-$HOME/.cargo}/registry" "$system/root/.cargo"
+    cp -a "${CARGO_HOME:-$HOME/.cargo}/registry" "$system/opt/cargo"
     # installs and builds, without taking this machine's ports
     inside shared './run --help' > /dev/null
     first=$(commands "Quick start" | grep -v '^\./')

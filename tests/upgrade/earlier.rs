@@ -153,6 +153,8 @@ fn exports_can_be_imported() {
         let folder = Folder::create();
         let file = folder.write("export.yml", decompressed(&fixtures(version), "export.yml"));
         let prefix = folder.path("prefix");
+        let created = troop(&["migrations", "bootstrap", "-p", &prefix], &settings(&[]));
+        assert!(created.success, "{created:?}");
         let imported = troop(
             &["config", "db_import", &file, "-p", &prefix],
             &settings(&[]),

@@ -103,12 +103,21 @@ fn a_node_with_a_full_disk_rejects_writes_and_keeps_serving() {
     wait_for("the failure is counted", || {
         small.metric("troop_cluster_commits_failed_total") > 0.0
     });
-    wait_for("the metric shows it", || {
+    // both are about the last write, and the node's own small ones can fit into free pages
+    wait_for("the metric and the status show it", || {
+        assert_eq!(
+            small
+                .admin
+                .post("/consumers", large_consumer("again"))
+                .status,
+            503
+        );
         small.metric("troop_store_writable") == 0.0
+            && last_error(small)
+                .to_string()
+                .contains("No space left on device")
     });
     assert!(small.metric("troop_store_errors_total") > 0.0);
-    let reported = last_error(small).to_string();
-    assert!(reported.contains("No space left on device"), "{reported}");
     assert!(small.log().contains("cannot store cluster changes"));
     // the node keeps serving, and the others accept writes
     assert!(proxies(small, "/small"));

@@ -7,6 +7,8 @@ from pathlib import Path
 from gateway import Gateway, Json
 from scenario import plugins
 
+# Commands that the help doesn't list.
+HIDDEN = ["hybrid"]
 # Responses that have the same fields in every run.
 RESPONSES = [
     "/",
@@ -24,7 +26,7 @@ def commands(node: Gateway, words: list[str]) -> Iterator[str]:
     for flags in re.findall(r"^ {2,6}(-[\w-]+(?:, -[\w-]+)*)", text, re.MULTILINE):
         yield from (f"flag {name} {flag}" for flag in flags.split(", "))
     listed = text.partition("Commands:\n")[2].partition("\n\n")[0]
-    for word in re.findall(r"^  ([a-z][\w-]*)", listed, re.MULTILINE):
+    for word in re.findall(r"^  ([a-z][\w-]*)", listed, re.MULTILINE) + ([] if words else HIDDEN):
         if word != "help":
             yield from commands(node, [*words, word])
 
