@@ -18,9 +18,10 @@ pub struct LoadtestArgs {
     /// Names of the scenarios to run. Default: all.
     #[arg(long, value_delimiter = ',')]
     pub scenario: Vec<String>,
-    /// Number of rounds. Each round measures all gateways.
-    #[arg(long, default_value_t = 5)]
-    pub rounds: usize,
+    /// Number of rounds. Each round measures all gateways. Default: 15 if the scenario has a bar,
+    /// else 3.
+    #[arg(long)]
+    pub rounds: Option<usize>,
     /// Duration of a measurement in seconds.
     #[arg(long, default_value_t = 1.0)]
     pub seconds: f64,
@@ -88,7 +89,7 @@ impl LoadtestArgs {
         if self.quick {
             let [window, warm_up] = [700, 200].map(Duration::from_millis);
             return Effort {
-                rounds: self.rounds.min(2),
+                rounds: Some(self.rounds.unwrap_or(2).min(2)),
                 window,
                 warm_up,
                 streams: 200,
@@ -96,7 +97,7 @@ impl LoadtestArgs {
             };
         }
         Effort {
-            rounds: self.rounds.max(1),
+            rounds: self.rounds,
             window: Duration::from_secs_f64(self.seconds.clamp(0.1, 600.0)),
             warm_up: Duration::from_millis(500),
             streams: usize::MAX,
@@ -121,7 +122,7 @@ mod tests {
         ]);
         assert_eq!(args.scenario, ["plain", "tls"]);
         assert_eq!(args.peers, ["nginx", "kong=http://127.0.0.1:8000;;1"]);
-        assert_eq!(args.effort().rounds, 2);
+        assert_eq!(args.effort().rounds, Some(2));
         let args =
             LoadtestArgs::parse_from(["loadtest", "instructions", "--check", "--troop", "x"]);
         assert!(matches!(

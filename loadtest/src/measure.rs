@@ -101,11 +101,16 @@ impl Metric {
         }
     }
 
-    /// Whether the column is only shown if a value is greater than 0.
+    /// Whether it counts faults. Its column has the worst round, and is left out if there are none.
     pub fn only_when_wrong(self) -> bool {
         matches!(
             self,
-            Self::Failed | Self::Not2xx | Self::Wrong | Self::ChangeFailed
+            Self::Failed
+                | Self::Not2xx
+                | Self::Wrong
+                | Self::ChangeFailed
+                | Self::Joined
+                | Self::Delayed
         )
     }
 }
@@ -153,11 +158,13 @@ pub struct Expectation {
     pub limit: ExpectedRange,
 }
 
-/// The median, minimum and maximum of some values.
+/// The median and maximum of some values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spread {
     pub median: f64,
-    pub min: f64,
+    /// Contains the true median with a confidence of 95%. That takes six values; with fewer, these
+    /// are the minimum and maximum.
+    pub interval: (f64, f64),
     pub max: f64,
 }
 
@@ -166,15 +173,36 @@ impl Spread {
     pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut values: Vec<f64> = values.into_iter().filter(|v| v.is_finite()).collect();
         values.sort_by(f64::total_cmp);
-        let (min, max) = (*values.first()?, *values.last()?);
+        let max = *values.last()?;
+        let outside = outside_of_interval(values.len());
+        let interval = (values[outside], values[values.len() - 1 - outside]);
         let middle = values.len() / 2;
         let median = if values.len() % 2 == 1 {
             values[middle]
         } else {
             f64::midpoint(values[middle - 1], values[middle])
         };
-        Some(Self { median, min, max })
+        Some(Self {
+            median,
+            interval,
+            max,
+        })
     }
+}
+
+/// How many of these sorted values at each end are outside of the median's confidence interval.
+/// Whatever their distribution, each is below the true median with a chance of one half.
+fn outside_of_interval(count: usize) -> usize {
+    let mut exactly = 0.5_f64.powf(count as f64);
+    let mut at_most = exactly;
+    for below in 1..count {
+        exactly *= (count + 1 - below) as f64 / below as f64;
+        at_most += exactly;
+        if at_most > 0.025 {
+            return below - 1;
+        }
+    }
+    0
 }
 
 /// A metric of a subject in all rounds.
@@ -250,7 +278,7 @@ mod tests {
             measured,
             Spread {
                 median: 0.9,
-                min: 0.8,
+                interval: (0.8, 3.0),
                 max: 3.0
             }
         );
@@ -281,14 +309,22 @@ mod tests {
         };
         assert!(!never.reached(Spread {
             median: 0.0,
-            min: 0.0,
+            interval: (0.0, 0.0),
             max: 1.0
         }));
         assert!(never.reached(Spread {
             median: 0.0,
-            min: 0.0,
+            interval: (0.0, 0.0),
             max: 0.0
         }));
+    }
+
+    #[test]
+    fn intervals_have_the_ranks_of_the_sign_test() {
+        for (count, low, high) in [(1, 1, 1), (8, 1, 8), (9, 2, 8), (15, 4, 12), (100, 40, 61)] {
+            let spread = Spread::of((1..=count).map(f64::from)).expect("values");
+            assert_eq!(spread.interval, (f64::from(low), f64::from(high)));
+        }
     }
 
     #[test]

@@ -52,7 +52,8 @@ fn render(preface: &ReportHeader, findings: &[Finding], pictures: &[(String, Str
     out.push_str(
         "CPU is that of all threads of a gateway (`/proc/PID/task/*/schedstat`) for each request. \
          Ratios are those of one round; shown are the median of the rounds and, in parentheses, \
-         the least and the greatest. `generator µs` is the CPU of the load generator for each \
+         its 95% confidence interval, or the range of up to eight rounds. Columns of faults have \
+         the worst round. `generator µs` is the CPU of the load generator for each \
          request: where `CPU in use` is near 100 %, the gateway was the bottleneck and not the \
          generator.\n\n",
     );
@@ -99,11 +100,11 @@ fn bars(out: &mut String, findings: &[Finding]) {
 }
 
 fn shown(spread: Spread, digits: usize) -> String {
-    let Spread { median, min, max } = spread;
-    if min == max {
+    let (median, (low, high)) = (spread.median, spread.interval);
+    if low == high {
         format!("{median:.digits$}")
     } else {
-        format!("{median:.digits$} ({min:.digits$} to {max:.digits$})")
+        format!("{median:.digits$} ({low:.digits$} to {high:.digits$})")
     }
 }
 
@@ -164,7 +165,12 @@ fn scenario(out: &mut String, finding: &Finding) {
             cells.extend(columns.iter().map(|metric| {
                 let spread = spread(&finding.rounds, *metric, subject);
                 spread.map_or("-".to_owned(), |s| {
-                    format!("{:.*}", metric.digits(), s.median)
+                    let figure = if metric.only_when_wrong() {
+                        s.max
+                    } else {
+                        s.median
+                    };
+                    format!("{figure:.*}", metric.digits())
                 })
             }));
             let _ = writeln!(out, "| {subject} | {} |", cells.join(" | "));
@@ -202,12 +208,12 @@ fn in_order(finding: &Finding) -> Vec<&'static str> {
     names
 }
 
-/// A bar with the median and the range of some figures.
+/// A bar with the median of some figures and its interval.
 fn item(label: String, spread: Spread, own: bool) -> ChartBar {
     ChartBar {
         label,
         value: spread.median,
-        range: Some((spread.min, spread.max)),
+        range: Some(spread.interval),
         own,
     }
 }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::{Bench, Notebook, SETTLE, id, open_address, sample};
+use super::{Bench, Notebook, REST, id, open_address, sample};
 use crate::admin::Admin;
 use crate::documents::{SERVICE, document};
 use crate::load::schedule::{Pacer, Schedule};
@@ -23,9 +23,6 @@ use crate::usage::{CpuTimes, resident_mb};
 const RATE: f64 = 100.0;
 /// The number of connections to the Admin API under load.
 const WRITERS: usize = 4;
-/// The number of rounds for each round of other scenarios. High percentiles vary more than CPU time
-/// does.
-const ROUNDS: usize = 3;
 
 impl Bench {
     pub(super) async fn changing(
@@ -54,7 +51,7 @@ impl Bench {
             pace: Pace::Open(greatest / 2.0),
             ..plan
         };
-        for _ in 0..self.effort.rounds * ROUNDS {
+        for _ in 0..self.effort.rounds_of(scenario) {
             let quiet = load::run(plan.clone(), pid).await?;
             let (changing, written) = self
                 .while_changing(plan.clone(), pid, troop.admin.address())
@@ -184,7 +181,7 @@ impl Bench {
             pid,
         )
         .await?;
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(REST).await;
         Ok(())
     }
 }
@@ -227,7 +224,7 @@ impl ChangeCosts {
         let n = self.made as f64;
         let cpu_ms = CpuTimes::of_tree(self.pid).since(&self.cpu).as_secs_f64() * 1e3 / n;
         let rate = n / self.began.elapsed().as_secs_f64();
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(REST).await;
         let after = resident_mb(self.pid);
         Sample::from([
             (Metric::MemoryBefore, self.before),

@@ -30,7 +30,7 @@ impl Bench {
         scenario: &Scenario,
         notebook: &mut Notebook,
     ) -> Result<(), ScenarioError> {
-        for _ in 0..self.effort.rounds.min(MAX_ROUNDS) {
+        for _ in 0..self.effort.rounds_of(scenario).min(MAX_ROUNDS) {
             let mut round = Round::new();
             let direct = self
                 .streams(scenario, self.place.live.address, None)

@@ -30,11 +30,13 @@ use crate::usage::{anonymous_mb, resident_mb};
 const LONGEST: Duration = Duration::from_secs(20 * 60);
 /// The pause before memory is measured.
 const SETTLE: Duration = Duration::from_secs(1);
+/// The pause after which Troop has returned its free memory.
+const REST: Duration = Duration::from_secs(10);
 
 /// The effort for a measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
-    pub rounds: usize,
+    pub rounds: Option<usize>,
     /// The duration of one measurement.
     pub window: Duration,
     pub warm_up: Duration,
@@ -42,6 +44,14 @@ pub struct Effort {
     pub streams: usize,
     /// The number of configuration changes.
     pub changes: usize,
+}
+
+impl Effort {
+    /// Judging a bar takes more rounds than getting an impression.
+    fn rounds_of(&self, scenario: &Scenario) -> usize {
+        let usual = if scenario.bars.is_empty() { 3 } else { 15 };
+        self.rounds.unwrap_or(usual).max(1)
+    }
 }
 
 /// The result of a scenario.

@@ -64,7 +64,7 @@ impl Bench {
                 );
             }
         }
-        Ok(self.compare(&subjects, notebook).await?)
+        Ok(self.compare(scenario, &subjects, notebook).await?)
     }
 
     /// Two workers that share their memory, and two processes on the same CPUs that share nothing.
@@ -85,11 +85,16 @@ impl Bench {
             };
             subjects.push(self.subject(name, troop.running, &asks, setup).await?);
         }
-        Ok(self.compare(&subjects, notebook).await?)
+        Ok(self.compare(scenario, &subjects, notebook).await?)
     }
 
     /// Measures all rounds. Subjects with the same name count as one, with the memory of the first.
-    async fn compare(&self, subjects: &[Subject], notebook: &mut Notebook) -> Result<()> {
+    async fn compare(
+        &self,
+        scenario: &Scenario,
+        subjects: &[Subject],
+        notebook: &mut Notebook,
+    ) -> Result<()> {
         let groups = || subjects.chunk_by(|one, other| one.name == other.name);
         let mut contenders = Vec::new();
         for group in groups() {
@@ -100,7 +105,7 @@ impl Bench {
             contenders.push(contender);
         }
         turns::round(&contenders, self.effort.warm_up).await?;
-        for _ in 0..self.effort.rounds {
+        for _ in 0..self.effort.rounds_of(scenario) {
             let results = turns::round(&contenders, self.effort.window).await?;
             let mut round = Round::new();
             for (group, result) in groups().zip(results) {

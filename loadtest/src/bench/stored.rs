@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::{Bench, Notebook, SETTLE, id};
+use super::{Bench, Notebook, REST, SETTLE, id};
 use crate::documents::{key, username};
 use crate::measure::{Metric, Round, Sample};
 use crate::scenarios::{IN_CLUSTER, SCENARIOS, Scenario, TROOP};
@@ -14,8 +14,6 @@ use crate::usage::{CpuTimes, resident_mb};
 
 /// The number of consumers in a request to `/batch`.
 const BATCH: usize = 1_000;
-/// The pause after loading, and then the duration of the measurement.
-const REST: Duration = Duration::from_secs(10);
 
 impl Bench {
     pub(super) async fn stored(

@@ -22,8 +22,6 @@ use crate::load::response::{BodyPart, ChunkReader, head};
 const DELAYED: Duration = Duration::from_millis(100);
 /// The maximum time until a stream starts.
 const BEGINS: Duration = Duration::from_secs(5);
-/// The time between opening two streams.
-const PAUSE: Duration = Duration::from_millis(1);
 
 /// The results of all streams.
 #[derive(Default)]
@@ -66,7 +64,6 @@ impl Streams {
                     break;
                 }
             }
-            tokio::time::sleep(PAUSE).await;
         }
         Self { seen, reading }
     }
@@ -144,7 +141,11 @@ impl EventStream {
         self.chunks.feed(bytes, |part| match part {
             BodyPart::Data(data) => chunk.extend_from_slice(data),
             BodyPart::ChunkEnd => {
-                complete.push(sent_at(chunk));
+                // comments keep a quiet stream open
+                let mut lines = chunk.split(|byte| *byte == b'\n');
+                if !lines.all(|line| matches!(line, [] | [b':', ..])) {
+                    complete.push(sent_at(chunk));
+                }
                 chunk.clear();
             }
             BodyPart::End => {}
