@@ -7,10 +7,13 @@ use std::ffi::c_void;
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
+use tokio::runtime::{Builder, Runtime};
 
 /// As with C's `malloc`, a block has this alignment unless it is smaller than that.
 const NATURAL_ALIGNMENT: usize = 16;
 const RETURN_EVERY: Duration = Duration::from_secs(5);
+/// The most frequent periodic work, twice a second, keeps only one thread running with this.
+const IDLE_THREAD_TIMEOUT: Duration = Duration::from_millis(750);
 
 // SAFETY: these are the signatures in mimalloc.h. Any thread may call them with any argument.
 unsafe extern "C" {
@@ -57,8 +60,17 @@ pub(super) async fn return_free_memory() {
     }
 }
 
-/// The same for this thread's pool for blocking work, on one idle thread each time. They return
-/// their pages when they end, but periodic work keeps them running.
+/// A runtime whose threads for blocking work end soon, which returns their pages. They take turns,
+/// so with tokio's 10 seconds, periodic work keeps all of them running after a busy time.
+pub(super) fn runtime_with_shrinking_pool() -> Runtime {
+    Builder::new_current_thread()
+        .enable_all()
+        .thread_keep_alive(IDLE_THREAD_TIMEOUT)
+        .build()
+        .expect("a starting node can open a few files")
+}
+
+/// [`return_free_memory`] for the thread that remains in this runtime's pool for blocking work.
 pub(super) async fn return_free_memory_of_pool() {
     loop {
         tokio::time::sleep(RETURN_EVERY).await;

@@ -138,7 +138,7 @@ fn advice(error: &std::io::Error, setting: &str) -> String {
 /// Runs a node until it is stopped. `started` is called when it is ready for requests.
 pub fn run(settings: Settings, started: impl FnOnce() + 'static) -> Result<(), StartError> {
     let _log = log::LogGuard::install();
-    let runtime = actix::System::new();
+    let runtime = actix::System::with_tokio_rt(allocator::runtime_with_shrinking_pool);
     let ended = runtime.block_on(async move {
         let listening = [
             ("proxy_listen", settings.proxy_listen.clone()),

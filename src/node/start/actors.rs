@@ -33,7 +33,7 @@ use crate::actors::resolver;
 use crate::actors::upstreams::Upstreams;
 use crate::actors::vaults::SecretCache;
 use crate::node::start::storage::Storage;
-use crate::node::{StartError, log, options, saved_usage};
+use crate::node::{StartError, allocator, log, options, saved_usage};
 
 /// Upper bounds of the histogram of configuration changes, in seconds.
 const APPLY_BUCKETS: &[f64] = &[
@@ -65,7 +65,7 @@ impl Actors {
         schemas: Schemas,
         catalog: Catalog,
     ) -> Result<Self, StartError> {
-        let thread = Arbiter::new();
+        let thread = Arbiter::with_tokio_rt(allocator::runtime_with_shrinking_pool);
         let arbiter = thread.handle();
         let resolver = resolver::start(&arbiter, options::dns(settings));
         let upstreams = Arc::new(Upstreams::new(
