@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use memchr::memchr;
 use schema::{EntitySchema, Value};
+use serde::Deserialize;
 use serde_json::value::RawValue;
-use troop_base::flat_map::Keyed;
 use uuid::Uuid;
 
 use super::text::FieldName;
@@ -18,31 +18,21 @@ pub(super) struct IndexedFields<'a> {
     by_name: BTreeMap<FieldName<'a>, &'a RawValue>,
 }
 
-/// A row in the index of a field. The value is read from the row's text.
-#[derive(Clone)]
-pub(super) struct IndexEntry {
-    row: Arc<Row>,
-    at: u32,
-    length: u32,
-}
+/// Where the value of a field starts in a row's text.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ValuePosition(u32);
 
-/// Set in the length if the text must be decoded from JSON.
+/// Set in a position if the value must be decoded from JSON. Otherwise, it ends at the next quote.
 const ENCODED: u32 = 1 << 31;
 
-impl IndexEntry {
-    pub fn row(&self) -> &Arc<Row> {
-        &self.row
-    }
-}
-
-impl Keyed<str> for IndexEntry {
-    fn has_key(&self, key: &str) -> bool {
-        let (at, length) = (self.at as usize, (self.length & !ENCODED) as usize);
-        let text = &self.row.text()[at..at + length];
-        if self.length & ENCODED == 0 {
-            text == key
+impl ValuePosition {
+    /// Whether the row has this value here.
+    pub fn has_value(self, row: &Row, value: &str) -> bool {
+        let rest = &row.text().as_bytes()[(self.0 & !ENCODED) as usize..];
+        if self.0 & ENCODED == 0 {
+            memchr(b'"', rest).is_some_and(|end| rest[..end] == *value.as_bytes())
         } else {
-            decoded(text).as_deref() == Some(key)
+            decoded(rest).as_deref() == Some(value)
         }
     }
 }
@@ -56,22 +46,14 @@ impl<'a> IndexedFields<'a> {
         }
     }
 
-    /// The key and entry of a row for the index of a field; `None` if the field is null.
-    pub fn index_entry(&self, field: &str, row: &Arc<Row>) -> Option<(Cow<'a, str>, IndexEntry)> {
+    /// The value of a field as the key of an index, and its position; `None` if it is null.
+    pub fn index_key(&self, field: &str) -> Option<(Cow<'a, str>, ValuePosition)> {
         let raw = self.by_name.get(field)?.get();
-        let at = raw.as_ptr() as usize - self.text.as_ptr() as usize;
-        let (key, at, length) = match plain(raw) {
-            Some(value) => (value.into(), at + 1, value.len() as u32),
-            None => (decoded(raw)?.into(), at, raw.len() as u32 | ENCODED),
-        };
-        Some((
-            key,
-            IndexEntry {
-                row: Arc::clone(row),
-                at: at as u32,
-                length,
-            },
-        ))
+        let at = (raw.as_ptr() as usize - self.text.as_ptr() as usize) as u32;
+        Some(match plain(raw) {
+            Some(value) => (value.into(), ValuePosition(at + 1)),
+            None => (decoded(raw.as_bytes())?.into(), ValuePosition(at | ENCODED)),
+        })
     }
 
     /// The values of `cache_key` as one text; `None` if it has less than two fields.
@@ -111,11 +93,10 @@ fn plain(json: &str) -> Option<&str> {
     (!value.contains('\\')).then_some(value)
 }
 
-fn decoded(json: &str) -> Option<String> {
-    serde_json::from_str(json)
-        .ok()
-        .as_ref()
-        .and_then(table::text)
+/// The first value of a JSON text, as the key of an index.
+fn decoded(json: &[u8]) -> Option<String> {
+    let mut parser = serde_json::Deserializer::from_slice(json);
+    table::text(&Value::deserialize(&mut parser).ok()?)
 }
 
 #[cfg(test)]
@@ -132,20 +113,24 @@ mod tests {
             r#"{"id":"x","user\u006eame":"a\u0062c","custom_id" : "a\"b\\" ,"#,
             r#""tags":["t","\u0075"],"n":[{"username":"no"}]}"#
         );
-        let row = Arc::new(Row::from_text(schema, Uuid::nil(), text.into()));
+        let row = Row::from_text(schema, Uuid::nil(), text.into());
         let fields = IndexedFields::of(&row);
-        let Some((key, held)) = fields.index_entry("username", &row) else {
+        let Some((key, at)) = fields.index_key("username") else {
             panic!("it has a name")
         };
         assert_eq!(key, "abc");
-        assert!(held.has_key("abc") && !held.has_key(r"a\u0062c") && !held.has_key("ab"));
-        let Some((key, held)) = fields.index_entry("custom_id", &row) else {
+        assert!(
+            at.has_value(&row, "abc")
+                && !at.has_value(&row, r"a\u0062c")
+                && !at.has_value(&row, "ab")
+        );
+        let Some((key, at)) = fields.index_key("custom_id") else {
             panic!("it has a custom_id")
         };
         assert_eq!(key, r#"a"b\"#);
-        assert!(held.has_key(r#"a"b\"#));
+        assert!(at.has_value(&row, r#"a"b\"#));
         assert_eq!(fields.tags(), ["t", "u"]);
-        assert!(fields.index_entry("other", &row).is_none());
+        assert!(fields.index_key("other").is_none());
     }
 
     #[test]
@@ -153,17 +138,17 @@ mod tests {
         let schema = entities::entity("consumers").expect("an entity");
         let body = json!({"id": Uuid::nil().to_string(), "username": "grüße", "custom_id": null,
             "tags": null});
-        let row = Arc::new(Row::new(
-            schema,
-            Uuid::nil(),
-            body.as_object().expect("an object"),
-        ));
+        let row = Row::new(schema, Uuid::nil(), body.as_object().expect("an object"));
         let fields = IndexedFields::of(&row);
-        let Some((key, held)) = fields.index_entry("username", &row) else {
+        let Some((key, at)) = fields.index_key("username") else {
             panic!("it has a name")
         };
-        assert_eq!((&*key, held.length & ENCODED), ("grüße", 0));
-        assert!(held.has_key("grüße") && !held.has_key("grüß"));
-        assert!(fields.index_entry("custom_id", &row).is_none() && fields.tags().is_empty());
+        assert_eq!((&*key, at.0 & ENCODED), ("grüße", 0));
+        assert!(at.has_value(&row, "grüße") && !at.has_value(&row, "grüß"));
+        let rest = &row.text()[at.0 as usize..];
+        for (quote, _) in rest.match_indices('"').skip(1) {
+            assert!(!at.has_value(&row, &rest[..quote]));
+        }
+        assert!(fields.index_key("custom_id").is_none() && fields.tags().is_empty());
     }
 }

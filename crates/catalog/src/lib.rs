@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`row`] | a row: JSON text, and its typed struct on demand |
 //! | [`table`] | the rows of an entity, with their indexes |
+//! | [`row_index`] | rows by their IDs or unique values |
 //! | [`sorted_rows`] | rows in the order of their IDs or parents |
 //! | [`fields`] | reads the indexed fields of a row |
 //! | [`text`] | reads some fields from a row's text |
@@ -42,6 +43,7 @@ mod plan;
 mod replace_rows;
 mod restore;
 pub mod row;
+mod row_index;
 mod schemas;
 pub mod search;
 pub mod secret;
@@ -316,9 +318,15 @@ impl Catalog {
 
     /// The catalog without the rows of these entities.
     pub fn without(&self, hidden: &HashSet<&'static str>) -> Self {
+        self.only(|entity| !hidden.contains(entity.name))
+    }
+
+    /// The catalog with only the rows of some entities. A cache that calls [`Self::same_rows`]
+    /// should keep this, so that the old rows and indexes of other entities can be freed.
+    pub fn only(&self, is_kept: impl Fn(&EntitySchema) -> bool) -> Self {
         let mut rest = self.clone();
         for table in &mut rest.tables {
-            if hidden.contains(table.schema.name) && !table.rows.is_empty() {
+            if !is_kept(table.schema) && !table.rows.is_empty() {
                 *table = Arc::new(EntityTable::new(table.schema));
             }
         }

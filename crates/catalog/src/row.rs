@@ -74,7 +74,7 @@ impl Row {
     /// A row whose body is the first `length` bytes of a text.
     ///
     /// # Panics
-    /// If the body does not end between two characters, or has 4 GiB or more.
+    /// If the body does not end between two characters, or has 2 GiB or more.
     pub fn from_prefix(
         schema: &'static EntitySchema,
         id: Uuid,
@@ -85,12 +85,14 @@ impl Row {
             text.is_char_boundary(length),
             "a body ends between two characters"
         );
+        // indexes have 31 bits for a position in the body
+        assert!(length < 1 << 31, "a row has less than 2 GiB");
         Self {
             schema,
             id,
             end: None,
             text,
-            length: u32::try_from(length).expect("a row has less than 4 GiB"),
+            length: length as u32,
             automatic: 0,
             typed: OnceLock::new(),
             extras: OnceLock::new(),

@@ -12,8 +12,6 @@ use super::Row;
 
 /// Maximum number of rows in a run. A change copies one run.
 const MAX_RUN: usize = 48;
-/// By how many rows the memory of a run grows.
-const GROWTH: usize = 4;
 
 /// Rows, sorted by a group, such as their parent, and then by ID. A clone is cheap and does not
 /// change.
@@ -60,9 +58,8 @@ impl<G: Copy + Ord> SortedRows<G> {
         match search(run.as_slice(), group, row.id) {
             Ok(at) => run[at].1 = row,
             Err(at) => {
-                if run.len() == run.capacity() {
-                    run.reserve_exact(GROWTH);
-                }
+                // the allocator rounds up, so this rarely moves the run
+                run.reserve_exact(1);
                 run.insert(at, (group, row));
                 self.len += 1;
             }

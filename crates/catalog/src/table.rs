@@ -9,7 +9,8 @@ use schema::{EntitySchema, Object, Value, json};
 use troop_base::flat_map::{FlatMap, Keyed};
 use uuid::Uuid;
 
-use super::fields::{IndexEntry, IndexedFields};
+use super::fields::{IndexedFields, ValuePosition};
+use super::row_index::RowIndex;
 use super::sorted_rows::SortedRows;
 use super::{ParentScope, Row};
 
@@ -19,9 +20,9 @@ pub(super) struct EntityTable {
     pub schema: &'static EntitySchema,
     pub rows: SortedRows,
     /// The same rows, for lookups.
-    by_id: FlatMap<Arc<Row>>,
+    by_id: RowIndex,
     /// Field, then value to row.
-    unique: Vec<(&'static str, FlatMap<IndexEntry>)>,
+    unique: Vec<(&'static str, RowIndex)>,
     /// Values of the `cache_key` fields to row; only if there are two or more.
     compound: FlatMap<Compound>,
     /// Field, then the rows by parent.
@@ -44,12 +45,6 @@ impl Keyed<str> for Compound {
     }
 }
 
-impl Keyed<Uuid> for Row {
-    fn has_key(&self, id: &Uuid) -> bool {
-        self.id == *id
-    }
-}
-
 impl EntityTable {
     pub fn new(schema: &'static EntitySchema) -> Self {
         let alone = (schema.cache_key.len() == 1).then(|| schema.cache_key[0]);
@@ -61,8 +56,8 @@ impl EntityTable {
         Self {
             schema,
             rows: SortedRows::default(),
-            by_id: FlatMap::default(),
-            unique: unique.map(|f| (f.name, FlatMap::default())).collect(),
+            by_id: RowIndex::default(),
+            unique: unique.map(|f| (f.name, RowIndex::default())).collect(),
             compound: FlatMap::default(),
             foreign: schema
                 .record
@@ -89,10 +84,7 @@ impl EntityTable {
 
     pub fn find(&self, field: &str, value: &str) -> Option<&Arc<Row>> {
         let (_, index) = self.unique.iter().find(|(name, _)| *name == field)?;
-        index
-            .get(value)
-            .map(IndexEntry::row)
-            .filter(|row| !row.expired())
+        index.get(value).filter(|row| !row.expired())
     }
 
     /// The row with the same `cache_key` values as `body`.
@@ -116,11 +108,10 @@ impl EntityTable {
 
     /// The rows that have the unique values of a body, including expired ones.
     pub fn holders(&self, body: &Object) -> Vec<Arc<Row>> {
-        let alone = self.unique.iter().filter_map(|(field, index)| {
-            index
-                .get(body.get(*field).and_then(text)?.as_str())
-                .map(IndexEntry::row)
-        });
+        let alone = self
+            .unique
+            .iter()
+            .filter_map(|(field, index)| index.get(body.get(*field).and_then(text)?.as_str()));
         let together = compound_key(self.schema, body)
             .and_then(|key| self.compound.get(key.as_str()))
             .map(|found| &found.row);
@@ -178,8 +169,8 @@ impl EntityTable {
         self.remove(&row.id);
         let fields = IndexedFields::of(&row);
         for (field, index) in &mut self.unique {
-            if let Some((key, held)) = fields.index_entry(field, &row) {
-                index.insert(&*key, held);
+            if let Some((key, position)) = fields.index_key(field) {
+                index.insert(&*key, row.clone(), position);
             }
         }
         if let Some(key) = fields.compound_key(self.schema) {
@@ -203,7 +194,8 @@ impl EntityTable {
         if let Some(end) = row.expires() {
             self.ends.insert((end, row.id));
         }
-        self.by_id.insert(&row.id, row.clone());
+        self.by_id
+            .insert(&row.id, row.clone(), ValuePosition::default());
         self.rows.insert((), row);
     }
 
@@ -225,7 +217,7 @@ impl EntityTable {
             return;
         }
         assert_eq!(
-            self.by_id.len(),
+            self.by_id.count(),
             self.rows.len(),
             "{} by id",
             self.schema.name
@@ -234,7 +226,7 @@ impl EntityTable {
         for (field, index) in &self.unique {
             let values = bodies.iter().filter_map(|body| text(body.get(*field)?));
             assert_eq!(
-                index.len(),
+                index.count(),
                 values.count(),
                 "{} by {field}",
                 self.schema.name
@@ -266,8 +258,8 @@ impl EntityTable {
         let fields = IndexedFields::of(&row);
         // another row may have taken the value in the same change
         for (field, index) in &mut self.unique {
-            if let Some((key, _)) = fields.index_entry(field, &row)
-                && index.get(&*key).is_some_and(|held| held.row().id == *id)
+            if let Some((key, _)) = fields.index_key(field)
+                && index.get(&*key).is_some_and(|held| held.id == *id)
             {
                 index.remove(&*key);
             }

@@ -96,6 +96,18 @@ fn a_version_does_not_change() {
     assert!(after.find("consumers", "username", "b").is_some());
 }
 
+#[test]
+fn a_part_of_a_version_is_comparable_and_keeps_no_other_rows() {
+    let consumer = row("consumers", 1, json!({"username": "a"}));
+    let mut catalog = Catalog::of([consumer.clone(), row("services", 2, json!({}))]);
+    let part = catalog.only(|entity| entity.name == "services");
+    catalog.remove(consumer.schema, &consumer.id);
+    assert_eq!(Arc::strong_count(&consumer), 1);
+    assert!(part.same_rows(&catalog, "services"));
+    catalog.insert(row("services", 3, json!({})));
+    assert!(!part.same_rows(&catalog, "services"));
+}
+
 /// A consumer that expires at this time.
 fn expiring(at: u64) -> Arc<Row> {
     let schema = entities::entity("consumers").unwrap();
