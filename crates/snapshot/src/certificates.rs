@@ -120,12 +120,14 @@ pub(super) struct CertificatesBuilder {
 
 impl CertificatesBuilder {
     pub fn build(&mut self, catalog: &Arc<Catalog>) -> Arc<Certificates> {
-        if let Some((last, certificates)) = &self.last
+        if let Some((last, certificates)) = &mut self.last
             && ["certificates", "snis"]
                 .iter()
                 .all(|entity| catalog.same_rows(last, entity))
             && catalog.same_vaults(last)
         {
+            // or the old rows of all other entities would stay in memory
+            *last = Arc::clone(catalog);
             return Arc::clone(certificates);
         }
         let same_vaults = self
@@ -238,6 +240,15 @@ mod tests {
         let made = rcgen::generate_simple_self_signed([name.replace('*', "x")]).unwrap();
         let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
         Arc::new(KeyPairs::of_pem([(cert.as_str(), key.as_str())]).unwrap())
+    }
+
+    #[test]
+    fn reused_certificates_keep_no_old_catalog_alive() {
+        let (mut builder, old) = (CertificatesBuilder::default(), Arc::new(Catalog::default()));
+        let first = builder.build(&old);
+        let second = builder.build(&Arc::new(Catalog::clone(&old)));
+        assert!(Arc::ptr_eq(&first, &second));
+        assert_eq!(Arc::strong_count(&old), 1);
     }
 
     /// The name or wildcard whose certificate is found for `name`.

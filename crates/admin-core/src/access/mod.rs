@@ -137,7 +137,7 @@ struct KnownUser {
     user: Arc<AdminUser>,
     /// The stored hash of the token, which was correct.
     user_token: String,
-    /// The configuration that the permissions are from.
+    /// The rows that the permissions are from.
     catalog: Arc<Catalog>,
 }
 
@@ -325,7 +325,7 @@ impl AccessControl {
         let known = KnownUser {
             user: Arc::clone(&user),
             user_token: row.user_token.clone(),
-            catalog: Arc::clone(catalog),
+            catalog: Arc::new(catalog.only(is_access_control)),
         };
         self.known.lock().put(hash, known);
         user

@@ -19,7 +19,7 @@ use troop_admin_core::declaration::Parameter;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
-use troop_catalog::Catalog;
+use troop_catalog::{Catalog, is_access_control};
 
 use crate::events::EventLog;
 use crate::events::event::{EventKind, NodeEvent};
@@ -76,7 +76,7 @@ async fn events(call: AdminRequest) -> AdminResult {
         AdminResponse::message(503, message).header("Retry-After", RETRY_AFTER)
     })?;
     let stream = EventStream {
-        catalog: call.context.catalog.load_full(),
+        catalog: call.context.catalog.load().only(is_access_control),
         is_owner: call.client.is_none(),
         context: call.context,
         user: call.user,
@@ -108,8 +108,8 @@ struct EventStream {
     user: Option<Arc<AdminUser>>,
     /// Whether the client uses the control socket, which needs no user.
     is_owner: bool,
-    /// The configuration that the user's permissions are from.
-    catalog: Arc<Catalog>,
+    /// The rows that the user's permissions are from.
+    catalog: Catalog,
     follower: Follower,
     heartbeat: Interval,
 }

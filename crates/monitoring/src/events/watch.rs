@@ -55,7 +55,7 @@ async fn watch(context: Weak<AdminContext>) {
 
 /// What the node's state was when it was last compared.
 struct KnownState {
-    catalog: Arc<Catalog>,
+    catalog: Weak<Catalog>,
     /// How many times to look for new changes in the history.
     history_checks: u32,
     /// The last changes.
@@ -73,7 +73,7 @@ impl KnownState {
     fn next(before: Option<Self>, context: &AdminContext) -> Self {
         let is_first = before.is_none();
         let mut known = before.unwrap_or_else(|| Self {
-            catalog: context.catalog.load_full(),
+            catalog: Arc::downgrade(&context.catalog.load_full()),
             history_checks: 1,
             changes: HashSet::new(),
             health_changes: u64::MAX,
@@ -89,8 +89,8 @@ impl KnownState {
     }
 
     fn find_changes(&mut self, context: &AdminContext, is_first: bool) {
-        let catalog = context.catalog.load_full();
-        if !Arc::ptr_eq(&catalog, &self.catalog) {
+        let catalog = Arc::downgrade(&context.catalog.load_full());
+        if !Weak::ptr_eq(&catalog, &self.catalog) {
             self.catalog = catalog;
             self.history_checks = HISTORY_CHECKS;
         }
@@ -132,8 +132,9 @@ impl KnownState {
         }
         self.health_changes = changes;
         let mut addresses = HashMap::new();
-        for upstream in self.catalog.rows(Upstream::entity().name) {
-            for target in (self.catalog).children(Target::entity().name, "upstream", upstream.id) {
+        let catalog = context.catalog.load_full();
+        for upstream in catalog.rows(Upstream::entity().name) {
+            for target in catalog.children(Target::entity().name, "upstream", upstream.id) {
                 let known = context.health.target(upstream.id, target.id);
                 let known = known.into_iter().flat_map(|known| known.addresses);
                 for address in known {

@@ -26,13 +26,24 @@ const MIN_LIFE: u64 = 2 * WARN_BEFORE;
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of credentials to report: the used ones that expire first.
 const MAX_CREDENTIALS: usize = 100;
+/// The entities that the findings about certificates depend on.
+const SOURCES: &[&str] = &[
+    "certificates",
+    "ca_certificates",
+    "snis",
+    "services",
+    "upstreams",
+    "plugins",
+    "vaults",
+];
 
 /// Rows that expire soon.
 #[derive(Default)]
 pub struct ExpiryCache {
     /// When credentials were last looked for, in milliseconds since the Unix epoch.
     at: u64,
-    catalog: Option<Arc<Catalog>>,
+    /// The [`SOURCES`] when certificates were last looked for.
+    catalog: Option<Catalog>,
     rows: ExpiringRows,
 }
 
@@ -40,9 +51,8 @@ impl ExpiryCache {
     pub async fn rows(&mut self, context: &Arc<AdminContext>) -> &ExpiringRows {
         let (catalog, now) = (context.catalog.load_full(), row::now());
         let is_same = self.catalog.as_ref().is_some_and(|before| {
-            ["certificates", "ca_certificates"]
+            SOURCES
                 .iter()
-                .chain(&["snis", "services", "upstreams", "plugins"])
                 .all(|entity| before.same_rows(&catalog, entity))
                 && before.same_vaults(&catalog)
         });
@@ -50,7 +60,7 @@ impl ExpiryCache {
             let source = Arc::clone(&catalog);
             let found = spawn_blocking(move || (certificates(&source), mismatched(&source))).await;
             (self.rows.certificates, self.rows.mismatched) = found.unwrap_or_default();
-            self.catalog = Some(Arc::clone(&catalog));
+            self.catalog = Some(catalog.only(|entity| SOURCES.contains(&entity.name)));
         }
         if u128::from(now.abs_diff(self.at)) >= INTERVAL.as_millis() {
             self.at = now;
