@@ -39,14 +39,15 @@ pub fn request(
         let (name, rest) = line.split_at(memchr::memchr(b':', line)?);
         let value = lines.slice_ref(rest[1..].trim_ascii());
         let mut value = HeaderValue::from_maybe_shared(value).ok()?;
-        // it never repeats, and would only push other fields out of the compression table
-        value.set_sensitive(name == b"X-Kong-Request-Id");
+        // These hardly repeat. They would push other fields out of the compression table, where h2
+        // compares each value with all earlier ones of its name.
+        value.set_sensitive(matches!(name, b"X-Kong-Request-Id" | b"grpc-timeout"));
         fields.try_append(field_name(name)?, value).ok()?;
     }
     Some(request)
 }
 
-/// The names that the gateway adds to each request need no allocation.
+/// The names that the gateway and gRPC clients add to each request need no allocation.
 fn field_name(name: &[u8]) -> Option<HeaderName> {
     Some(match name {
         b"X-Real-IP" => const { HeaderName::from_static("x-real-ip") },
@@ -55,7 +56,10 @@ fn field_name(name: &[u8]) -> Option<HeaderName> {
         b"X-Forwarded-Host" => const { HeaderName::from_static("x-forwarded-host") },
         b"X-Forwarded-Port" => const { HeaderName::from_static("x-forwarded-port") },
         b"X-Forwarded-Path" => const { HeaderName::from_static("x-forwarded-path") },
+        b"X-Forwarded-Prefix" => const { HeaderName::from_static("x-forwarded-prefix") },
         b"X-Kong-Request-Id" => const { HeaderName::from_static("x-kong-request-id") },
+        b"grpc-timeout" => const { HeaderName::from_static("grpc-timeout") },
+        b"grpc-accept-encoding" => const { HeaderName::from_static("grpc-accept-encoding") },
         _ => HeaderName::from_bytes(name).ok()?,
     })
 }
@@ -71,5 +75,13 @@ mod tests {
         assert_eq!(head.uri().to_string(), "https://a_b:8/p?a%3E=%22%20%22");
         assert_eq!(Vec::from_iter(head.headers().get_all("x-a")), ["1", ""]);
         assert_eq!(head.headers()["x-real-ip"], "::1");
+    }
+
+    #[test]
+    fn values_that_change_with_each_call_are_not_indexed() {
+        let lines = Bytes::from("grpc-timeout: 9981u\r\ngrpc-accept-encoding: gzip\r\n");
+        let head = request(&Method::Post, false, "a", "/", &lines).expect("valid");
+        assert!(head.headers()["grpc-timeout"].is_sensitive());
+        assert!(!head.headers()["grpc-accept-encoding"].is_sensitive());
     }
 }
