@@ -336,6 +336,13 @@ impl Row {
         self.typed_any()?.downcast().ok()
     }
 
+    /// Like [`Row::typed`], but the row doesn't keep a struct that it didn't have.
+    pub fn typed_once<T: EntityType + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        let kept = self.typed.get().cloned();
+        let typed = kept.or_else(|| (self.schema.parse)(self.text()))?;
+        typed.downcast().ok()
+    }
+
     /// The row as its entity's struct, whose type is unknown here.
     pub fn typed_any(&self) -> Option<TypedRow> {
         if let Some(typed) = self.typed.get() {
