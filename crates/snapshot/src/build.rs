@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use ahash::{AHashMap, AHashSet};
-use imbl::Vector;
 use troop_catalog::{Catalog, Row};
 use troop_model::{PluginRow, Route, Service};
 use troop_plugin::registry::{PLUGINS, plugin, shared_route};
@@ -18,12 +17,13 @@ use crate::check_transport::{self, CheckTransports};
 use crate::instance::BuiltPlugin;
 use crate::latencies::PluginLatencies;
 use crate::plan::{InstancesByScope, ScopedInstance};
+use crate::route_table::RouteTable;
 use crate::shared_route::SharedRoutes;
 use crate::target::Destination;
 use crate::upstream_tls::TlsConfigCache;
 use crate::{
-    CertificateRequests, PluginPlan, Protocols, RequestRewrite, RouteEntry, ServiceDefaults,
-    ServiceEntry, Snapshot, certificates,
+    CertificateRequests, LazyRoute, PluginPlan, Protocols, RequestRewrite, RouteEntry,
+    ServiceDefaults, ServiceEntry, Snapshot, certificates,
 };
 
 /// Builds snapshots. The cost is proportional to the changes since the last one.
@@ -49,7 +49,7 @@ pub struct SnapshotBuilder {
     check_transports: (Arc<Catalog>, CheckTransports),
     certificates: certificates::CertificatesBuilder,
     router: router::RouterBuilder,
-    routes: Vector<Option<Arc<RouteEntry>>>,
+    routes: RouteTable,
     /// The index of each route in `routes`, and free indexes.
     indexes: AHashMap<Uuid, usize>,
     free: Vec<usize>,
@@ -95,6 +95,34 @@ struct OutdatedRoutes {
     services: AHashSet<Uuid>,
 }
 
+/// What an entry takes from its route.
+struct RouteOptions {
+    service: Option<Uuid>,
+    protocols: Protocols,
+    rewrite: RequestRewrite,
+    buffers: bool,
+}
+
+impl RouteOptions {
+    fn of_route(route: &Route, flavor: RouterFlavor) -> Self {
+        Self {
+            service: route.service.map(|key| key.id),
+            protocols: Protocols::of(route),
+            rewrite: RequestRewrite::of(route, flavor),
+            buffers: route.request_buffering,
+        }
+    }
+
+    fn of_entry(entry: &RouteEntry) -> Self {
+        Self {
+            service: entry.service.as_ref().map(|own| own.service.id),
+            protocols: entry.protocols,
+            rewrite: entry.rewrite,
+            buffers: entry.buffers,
+        }
+    }
+}
+
 impl SnapshotBuilder {
     pub fn new(
         flavor: RouterFlavor,
@@ -121,7 +149,7 @@ impl SnapshotBuilder {
             check_transports: Default::default(),
             certificates: certificates::CertificatesBuilder::default(),
             router: router::RouterBuilder::new(flavor),
-            routes: Vector::new(),
+            routes: RouteTable::default(),
             indexes: AHashMap::new(),
             free: Vec::new(),
             shared_routes: Arc::default(),
@@ -347,69 +375,64 @@ impl SnapshotBuilder {
                 .map(|id| (*id, catalog.get("routes", id))),
         );
         for (id, row) in changed {
-            match row.and_then(|row| self.route(row)) {
-                Some(entry) => self.put(id, entry),
-                None => self.take(&id),
+            if row.and_then(|row| self.put(row)).is_none() {
+                self.take(&id);
             }
         }
     }
 
-    /// The route, or `None` if it is not served.
-    fn route(&mut self, row: &Row) -> Option<RouteEntry> {
-        let Some(route) = row.typed::<Route>() else {
+    /// Adds or replaces a route. Returns its index, or `None` if it is not served.
+    fn put(&mut self, row: &Arc<Row>) -> Option<usize> {
+        if let Some(&index) = self.indexes.get(&row.id)
+            && let Some(known) = self.routes.get(index)
+            && known.route.is_of(row)
+        {
+            // only its service or plugins have changed
+            let options = RouteOptions::of_entry(known);
+            let entry = self.entry(row, options)?;
+            self.routes.set(index, Some(entry));
+            return Some(index);
+        }
+        let Some(route) = row.typed_once::<Route>() else {
             tracing::error!(route = %row.id, "route ignored: this version cannot read it");
             return None;
         };
-        let service = match route.service {
+        let entry = self.entry(row, RouteOptions::of_route(&route, self.flavor))?;
+        let used = self.indexes.len();
+        let index = *self
+            .indexes
+            .entry(row.id)
+            .or_insert_with(|| self.free.pop().unwrap_or(used));
+        self.router.set(index, Some(&route));
+        self.routes.set(index, Some(entry));
+        Some(index)
+    }
+
+    /// A route with its service and plugins; `None` if the service is missing or disabled.
+    fn entry(&mut self, row: &Arc<Row>, options: RouteOptions) -> Option<Arc<RouteEntry>> {
+        let service = match options.service {
             None => None,
-            Some(parent) => Some(
+            Some(id) => Some(
                 self.services
-                    .get(&parent.id)
+                    .get(&id)
                     .filter(|entry| entry.service.enabled)
                     .cloned()?,
             ),
         };
-        let service_id = service.as_ref().map(|entry| entry.service.id);
-        let plan = self.plan(Some(route.id), service_id, !route.is_http());
-        let (protocols, rewrite, buffers) = (
-            Protocols::of(&route),
-            RequestRewrite::of(&route, self.flavor),
-            route.request_buffering,
-        );
-        Some(RouteEntry {
-            route,
+        let is_stream = !options.protocols.is_http();
+        let entry = RouteEntry {
             service,
-            plan,
-            protocols,
-            rewrite,
-            buffers,
+            plan: self.plan(Some(row.id), options.service, is_stream),
+            protocols: options.protocols,
+            rewrite: options.rewrite,
+            buffers: options.buffers,
+            route: LazyRoute::new(row),
             latencies: PluginLatencies::default(),
-        })
-    }
-
-    fn put(&mut self, id: Uuid, entry: RouteEntry) {
-        if !entry.route.is_http() {
-            entry.log_missing_guards(&self.plan(
-                Some(id),
-                entry.route.service.map(|key| key.id),
-                false,
-            ));
+        };
+        if is_stream {
+            entry.log_missing_guards(&self.plan(Some(row.id), options.service, false));
         }
-        let index = *self.indexes.entry(id).or_insert_with(|| {
-            self.free.pop().unwrap_or_else(|| {
-                self.routes.push_back(None);
-                self.routes.len() - 1
-            })
-        });
-        let known = self
-            .routes
-            .get(index)
-            .and_then(Option::as_ref)
-            .is_some_and(|known| Arc::ptr_eq(&known.route, &entry.route));
-        if !known {
-            self.router.set(index, Some(&entry.route));
-        }
-        self.routes.set(index, Some(Arc::new(entry)));
+        Some(Arc::new(entry))
     }
 
     fn take(&mut self, id: &Uuid) {

@@ -11,9 +11,11 @@
 //! | [`check_transport`] | the protocol and TLS options of health checks |
 //! | [`instance`] | creates plugins, and replaces those that can't be used |
 //! | [`latencies`] | how long the plugins of a route take |
+//! | [`lazy_route`] | a route that is parsed on first use |
 //! | [`offline`] | snapshots without a node |
 //! | [`plan`] | which plugin configurations run on a request |
 //! | [`references`] | what entities refer to without a foreign key |
+//! | [`route_table`] | routes by number |
 //! | [`service`] | services |
 //! | [`shared_route`] | routes that share their requests |
 //! | [`streams`] | TCP, TLS and UDP routes, and their plugins |
@@ -30,9 +32,11 @@ pub mod certificates;
 pub mod check_transport;
 pub mod instance;
 mod latencies;
+mod lazy_route;
 pub mod offline;
 mod plan;
 pub mod references;
+mod route_table;
 mod service;
 pub mod shared_route;
 pub mod streams;
@@ -46,7 +50,6 @@ use troop_bundled as _;
 use std::any::Any;
 use std::sync::Arc;
 
-use imbl::Vector;
 use troop_catalog::Catalog;
 use troop_http::path::without_parameters;
 use troop_model::Route;
@@ -61,7 +64,9 @@ pub use build::{Destinations, SnapshotBuilder};
 pub use certificate_requests::CertificateRequests;
 pub use certificates::Certificates;
 pub use latencies::PluginLatencies;
+pub use lazy_route::LazyRoute;
 pub use plan::PluginPlan;
+use route_table::RouteTable;
 use service::splits_segment;
 pub use service::{ServiceDefaults, ServiceEntry, Timeouts};
 pub use target::{AddressPreview, AddressSelection, Destination, SelectedAddress};
@@ -71,8 +76,7 @@ pub use upstream_tls::UpstreamTls;
 pub struct Snapshot {
     pub catalog: Arc<Catalog>,
     router: Router,
-    /// Indexed by the router's route numbers.
-    routes: Vector<Option<Arc<RouteEntry>>>,
+    routes: RouteTable,
     shared_routes: Arc<shared_route::SharedRoutes>,
     global: Arc<PluginPlan>,
     global_streams: Arc<PluginPlan>,
@@ -85,14 +89,17 @@ pub struct Snapshot {
 }
 
 /// A route with its service and plugins. Contains everything that requests need from the route.
+///
+/// What all of them read comes first, next to the counts of the surrounding `Arc`.
+#[repr(C)]
 pub struct RouteEntry {
-    pub route: Arc<Route>,
     pub service: Option<Arc<ServiceEntry>>,
     pub plan: Arc<PluginPlan>,
     pub protocols: Protocols,
     pub rewrite: RequestRewrite,
     /// `request_buffering`
     pub buffers: bool,
+    pub route: LazyRoute,
     pub latencies: PluginLatencies,
 }
 
@@ -148,6 +155,11 @@ impl Protocols {
         }
         protocols
     }
+
+    /// See [`Route::is_http`].
+    pub fn is_http(self) -> bool {
+        self != Self::default()
+    }
 }
 
 /// The route that matched a request.
@@ -164,7 +176,7 @@ impl Snapshot {
         let query = RouterInput::of(x);
         let found = self.router.find(&query)?;
         let index = self.shared_routes.select(found.route_index, x);
-        let entry = self.routes.get(index)?.as_ref()?;
+        let entry = self.routes.get(index)?;
         Some(FoundRoute {
             entry,
             captures: found.captures,

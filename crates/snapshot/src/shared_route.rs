@@ -2,17 +2,15 @@
 //! only some.
 
 use std::hash::Hash;
-use std::sync::Arc;
 
 use ahash::{AHashMap, AHashSet};
-use imbl::Vector;
 use troop_model::Route;
 use troop_plugin::registry::plugin;
 use troop_plugin::{Exchange, Instance};
 use uuid::Uuid;
 
-use crate::RouteEntry;
 use crate::plan::InstancesByScope;
+use crate::route_table::RouteTable;
 
 #[derive(Default)]
 pub struct SharedRoutes {
@@ -39,7 +37,7 @@ impl SharedRoutes {
         plugins: &AHashMap<&'static str, InstancesByScope>,
         disabled: &AHashMap<Uuid, Uuid>,
         indexes: &AHashMap<Uuid, usize>,
-        routes: &Vector<Option<Arc<RouteEntry>>>,
+        routes: &RouteTable,
     ) -> Self {
         let disabled: AHashSet<usize> = disabled
             .values()
@@ -53,7 +51,7 @@ impl SharedRoutes {
             .filter_map(|(id, instance)| Some((*indexes.get(&id)?, instance)))
             .collect();
         sharing.sort_by_key(|(index, _)| {
-            let route = &routes.get(*index)?.as_ref()?.route;
+            let route = &routes.get(*index)?.route;
             Some((route.created_at, route.id))
         });
         let enabled: AHashSet<usize> = sharing.iter().map(|(index, _)| *index).collect();
@@ -121,23 +119,21 @@ impl SharedRoutes {
 /// For the routes with an enabled or disabled plugin, the other route with the same conditions that
 /// the router would select. Those with such plugins come last. Routes are given as their indexes.
 fn equal_routes(
-    routes: &Vector<Option<Arc<RouteEntry>>>,
+    routes: &RouteTable,
     enabled: &AHashSet<usize>,
     disabled: &AHashSet<usize>,
 ) -> AHashMap<usize, usize> {
     let mut equal = AHashMap::new();
     let wanted = enabled.iter().chain(disabled.iter());
     let mut groups: AHashMap<_, Vec<(usize, &Route)>> = wanted
-        .filter_map(|index| routes.get(*index)?.as_ref())
+        .filter_map(|index| routes.get(*index))
         .map(|entry| (conditions(&entry.route), Vec::new()))
         .collect();
     if groups.is_empty() {
         return equal;
     }
-    for (index, entry) in routes.iter().enumerate() {
-        if let Some(entry) = entry
-            && let Some(group) = groups.get_mut(&conditions(&entry.route))
-        {
+    for (index, entry) in routes.iter() {
+        if let Some(group) = groups.get_mut(&conditions(&entry.route)) {
             group.push((index, &*entry.route));
         }
     }

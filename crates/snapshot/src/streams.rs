@@ -64,7 +64,7 @@ fn may_guard(plugin: &Descriptor) -> bool {
 impl RouteEntry {
     /// The plugin that closes all sessions of a stream route, because it can't check them.
     pub fn closing_plugin(&self) -> Option<&Instance> {
-        if self.route.is_http() {
+        if self.protocols.is_http() {
             return None;
         }
         let planned = self.plan.plugins.iter();
@@ -127,7 +127,7 @@ impl Snapshot {
     /// Finds the route for a session.
     pub fn find_stream_route(&self, x: &Exchange) -> Option<&Arc<RouteEntry>> {
         let index = self.router.find_stream(&RouterInput::of(x))?;
-        self.routes.get(index)?.as_ref()
+        self.routes.get(index)
     }
 
     /// The plugins that log sessions without a route.
@@ -136,7 +136,8 @@ impl Snapshot {
     }
 
     pub fn stream_routes(&self) -> impl Iterator<Item = &Arc<RouteEntry>> {
-        self.served_routes().filter(|entry| !entry.route.is_http())
+        self.served_routes()
+            .filter(|entry| !entry.protocols.is_http())
     }
 
     /// Describes the stream routes that a node with these listeners can't serve. `external_port`

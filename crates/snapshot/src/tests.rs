@@ -10,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use schema::{Object, ValidationContext, Value, json};
 use tokio::sync::oneshot;
 use troop_catalog::{Catalog, Change, Row, RowKey};
+use troop_model::Route;
 use troop_plugin::entities::entity;
 use troop_plugin::testing::{exchange, run};
 use troop_plugin::{Descriptor, Services, registry};
@@ -321,4 +322,38 @@ fn a_change_among_many_routes_costs_little() {
             - started,
     );
     assert!(took < Duration::from_millis(5), "{took:?}");
+}
+
+#[test]
+fn routes_are_only_kept_parsed_after_their_first_use() {
+    let mut rows = vec![route(1, "/1")];
+    let is_parsed = |row: &Row| Arc::strong_count(&row.typed_once::<Route>().expect("a route")) > 1;
+    let mut builder = builder();
+    builder.build(Arc::new(Catalog::of(rows.clone())), Arc::default());
+    rows.push(plugin(11, "of-a-later-release", 1, json!({})));
+    let snapshot = builder.build(Arc::new(Catalog::of(rows.clone())), Arc::default());
+    let entry = snapshot.route(rows[0].id).expect("a served route");
+    assert!(entry.rewrite.strip_path && !entry.plan.plugins.is_empty());
+    assert_eq!(snapshot.stream_routes().count(), 0);
+    assert!(!is_parsed(&rows[0]));
+    assert_eq!(entry.route.paths, Some(vec!["/1".to_owned()]));
+    assert!(is_parsed(&rows[0]));
+}
+
+#[test]
+fn a_snapshot_keeps_its_routes_when_their_numbers_are_reused() {
+    let rows = Vec::from_iter((0..400).map(|id| route(id + 1, &format!("/{id}/"))));
+    let mut builder = builder();
+    let versions = [0..300, 200..300, 50..400].map(|range: std::ops::Range<usize>| {
+        let catalog = Arc::new(Catalog::of(rows[range.clone()].to_vec()));
+        (range, builder.build(catalog, Arc::default()))
+    });
+    for (range, snapshot) in versions {
+        assert_eq!(snapshot.served_routes().count(), range.len());
+        for (at, row) in rows.iter().enumerate() {
+            let x = exchange("GET", &format!("/{at}/"), &[]);
+            let found = snapshot.find_route(&x).map(|found| found.entry.route.id);
+            assert_eq!(found, range.contains(&at).then_some(row.id));
+        }
+    }
 }

@@ -205,13 +205,12 @@ impl Snapshot {
         let query = RouterInput::of(x);
         let selected = selected.map(|entry| &*entry.route);
         let comparison = RouteComparison::new(&self.router, &query, selected);
-        let selected_index = self.routes.iter().position(|entry| {
-            let pair = entry.as_ref().zip(selected);
-            pair.is_some_and(|(entry, selected)| entry.route.id == selected.id)
-        });
+        let selected_index = self
+            .routes
+            .iter()
+            .find_map(|(index, entry)| (entry.route.id == selected?.id).then_some(index));
         let (mut count, mut considered) = (0, Vec::new());
-        for (index, entry) in self.routes.iter().enumerate() {
-            let Some(entry) = entry else { continue };
+        for (index, entry) in self.routes.iter() {
             if entry.route.is_http() == x.client.is_stream() {
                 continue;
             }
@@ -239,7 +238,7 @@ impl Snapshot {
         let rows = self.catalog.rows("routes");
         let disabled = rows.filter(|row| !is_enabled(row, &self.catalog));
         let routes = Vec::from_iter(disabled.filter_map(|row| row.typed::<Route>()));
-        let selected = selected.map(|entry| &entry.route);
+        let selected = selected.map(|entry| entry.route.parsed());
         let mut builder = RouterBuilder::new(self.router.flavor());
         for (index, route) in routes.iter().chain(selected).enumerate() {
             builder.set(index, Some(&**route));
@@ -265,6 +264,6 @@ impl Snapshot {
 
     /// All routes that are served.
     pub fn served_routes(&self) -> impl Iterator<Item = &Arc<RouteEntry>> {
-        self.routes.iter().flatten()
+        self.routes.iter().map(|(_, entry)| entry)
     }
 }

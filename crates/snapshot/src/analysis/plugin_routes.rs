@@ -24,7 +24,7 @@ fn handle(entry: &Arc<RouteEntry>) -> RouteHandle {
     let mut instances = slots.filter_map(|slot| slot.instances().next());
     let erased: Arc<dyn Any + Send + Sync> = entry.clone();
     RouteHandle {
-        route: Arc::clone(&entry.route),
+        route: Arc::clone(entry.route.parsed()),
         service: entry.service.as_ref().map(|own| Arc::clone(&own.service)),
         is_guarded: instances.any(|instance| instance.descriptor.guards_route()),
         entry: Arc::downgrade(&erased),
