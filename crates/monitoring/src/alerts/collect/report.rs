@@ -227,21 +227,26 @@ fn routes(context: &AdminContext) -> Vec<(Uuid, RouteTraffic)> {
         let step = now.saturating_sub(WINDOW) / RESOLUTIONS[at].step;
         step.saturating_sub(1) as u32
     };
+    let [window, tail] = [WINDOW, TAIL].map(|time| last.saturating_sub((time / short.step) as u32));
     let mut routes = Vec::new();
     context.services.traffic.visit(None, |key, series| {
         let TrafficKey::Route(id) = key else { return };
-        let window = series.totals(0, last.saturating_sub((WINDOW / short.step) as u32), last);
-        if window.requests > 0 {
+        let mut traffic = RouteTraffic::default();
+        for (step, totals) in series.numbered_totals(0, window, last) {
+            traffic.window.add(totals);
+            if step >= tail {
+                traffic.tail.add(totals);
+            }
+            if step >= last.saturating_sub(1) {
+                traffic.last_two_steps.add(totals);
+            }
+        }
+        if traffic.window.requests > 0 {
             // a young route has too few steps of 5 minutes
             let [hour, day] = [1, 2].map(|at| series.totals(at, 0, end(at)).requests);
             let at = if hour >= day { 1 } else { 2 };
             let earlier = series.step_totals(at, 0, end(at));
-            let traffic = RouteTraffic {
-                window,
-                tail: series.totals(0, last.saturating_sub((TAIL / short.step) as u32), last),
-                last_two_steps: series.totals(0, last.saturating_sub(1), last),
-                usual: requests::without_outages(earlier.collect()),
-            };
+            traffic.usual = requests::without_outages(earlier.collect());
             routes.push((*id, traffic));
         }
     });

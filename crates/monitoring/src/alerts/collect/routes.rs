@@ -125,10 +125,14 @@ pub async fn client_errors(context: &Arc<AdminContext>, round: &AlertRound) -> V
     }
     let from = (now * 1000).saturating_sub(cause::MAX_DISTANCE);
     let routes = suspects
-        .keys()
-        .filter_map(|id| catalog.get(Route::entity().name, &uuid(id)?));
-    let scopes = routes.map(|route| RouteScope::of(route, catalog)).collect();
-    let changes = changes::affecting(context, from, scopes).await;
+        .iter()
+        .filter(|(_, series)| client_errors::earliest_cause(series).is_some())
+        .filter_map(|(id, _)| catalog.get(Route::entity().name, &uuid(id)?));
+    let scopes = Vec::from_iter(routes.map(|route| RouteScope::of(route, catalog)));
+    let changes = match scopes.is_empty() {
+        true => Vec::new(),
+        false => changes::affecting(context, from, scopes).await,
+    };
     let alerts = suspects.iter().filter_map(|(id, series)| {
         let route = catalog.get(Route::entity().name, &uuid(id)?)?;
         client_errors::alert(route, series, &changes, &context.schemas, round)
@@ -154,8 +158,7 @@ async fn suspects(
     let open = (known.alerts.iter()).filter(|alert| alert.rule == AlertRule::ClientErrors);
     let mut ids: BTreeSet<String> = open.map(|alert| alert.entity.id.clone()).collect();
     let first = step(now).saturating_sub(1);
-    let all = requests_near_change(context, first).await;
-    if all.is_some_and(|all| all.total.client_errors > all.total.rejected) {
+    if may_have_client_errors(context, first).await {
         let (mut latest, _) = series::collect(context, query(None, first, 0)).await;
         latest.retain(|id, found| !ids.contains(id) && client_errors::is_suspect(&found.total));
         // the order is random, so the other routes get their turn in later rounds
@@ -168,9 +171,19 @@ async fn suspects(
     found
 }
 
-/// The requests of all nodes from a step on, if there is a recent change. They often show that
-/// there is no need to look at each of thousands of routes.
-async fn requests_near_change(context: &Arc<AdminContext>, first: u32) -> Option<FoundSeries> {
+/// Whether a recent change may have caused client errors from this step on.
+async fn may_have_client_errors(context: &Arc<AdminContext>, first: u32) -> bool {
+    let all = requests_near_change(context).await.unwrap_or_default();
+    let has_errors = (all.steps.range(first..)).any(|(_, step)| step.client_errors > step.rejected);
+    match client_errors::earliest_cause(&all) {
+        Some(from) if has_errors => changes::has_recent_change_since(context, from).await,
+        _ => false,
+    }
+}
+
+/// The requests of all nodes, if there is a recent change. They often show that there is no need to
+/// look at each of thousands of routes.
+async fn requests_near_change(context: &Arc<AdminContext>) -> Option<FoundSeries> {
     if !changes::has_recent_change(context).await {
         return None;
     }
@@ -179,7 +192,7 @@ async fn requests_near_change(context: &Arc<AdminContext>, first: u32) -> Option
         ids: None,
         upstream: None,
         resolution: 0,
-        first,
+        first: 0,
         last: u32::MAX,
         steps_before: u32::MAX,
     };
@@ -189,7 +202,7 @@ async fn requests_near_change(context: &Arc<AdminContext>, first: u32) -> Option
 
 /// Whether a recent change may have cost a route its requests.
 async fn may_have_lost_requests(context: &Arc<AdminContext>) -> bool {
-    let all = requests_near_change(context, 0).await.unwrap_or_default();
+    let all = requests_near_change(context).await.unwrap_or_default();
     match lost_requests::earliest_cause(&all.steps) {
         Some(from) => changes::has_recent_change_since(context, from).await,
         None => false,

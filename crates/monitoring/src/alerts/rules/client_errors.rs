@@ -95,6 +95,20 @@ pub fn is_suspect(latest: &TrafficCounts) -> bool {
     ResponseCounts::of([latest]).are_mostly_errors()
 }
 
+/// From when on a change can have caused an alert, judging by the series of a route or of all
+/// requests: it needs successes before it and errors after it. In milliseconds since the Unix
+/// epoch.
+pub fn earliest_cause(series: &FoundSeries) -> Option<u64> {
+    let mut before = ResponseCounts::default();
+    let (last_before, _) = series.steps.iter().find(|(_, counts)| {
+        before.add(counts);
+        before.served >= MIN_REQUESTS
+    })?;
+    let changed = last_before.saturating_add(1);
+    let after = ResponseCounts::of(steps(series, changed..));
+    (after.errors >= MIN_REQUESTS).then_some(u64::from(changed) * STEP_SECONDS * 1000)
+}
+
 fn steps(
     series: &FoundSeries,
     range: impl RangeBounds<u32>,
@@ -201,6 +215,18 @@ mod tests {
         ] {
             let found = history(before, after, by_gateway);
             assert_eq!(began_at(&found, at * 1000, 1_120), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_cause_needs_successes_before_it_and_errors_after_it() {
+        for (before, after, by_gateway, expected) in [
+            ([5, 0], [0, 1], false, Some(820_000)),
+            ([5, 0], [0, 1], true, None),
+            ([0, 5], [5, 0], false, None),
+        ] {
+            let found = history(before, after, by_gateway);
+            assert_eq!(earliest_cause(&found), expected, "{before:?} {after:?}");
         }
     }
 

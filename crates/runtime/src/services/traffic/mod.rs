@@ -279,15 +279,18 @@ impl AllSeries {
             for key in keys.into_iter().flatten() {
                 self.add(key, &group.counts, now);
             }
-            if let Some(route) = group.route {
-                let client = (route, group.consumer);
-                self.clients.add_totals(client, group.counts.totals(), now);
-            }
             if !group.is_retried {
                 of_node.add(&group.counts);
             }
         }
         self.add(TrafficKey::Node, &of_node, now);
+        // in a short loop of its own, the cache misses of several groups overlap
+        for group in groups {
+            if let Some(route) = group.route {
+                let client = (route, group.consumer);
+                self.clients.add_totals(client, group.counts.totals(), now);
+            }
+        }
     }
 
     fn add(&mut self, key: TrafficKey, counts: &SparseCounts, now: u64) {

@@ -259,12 +259,23 @@ impl TrafficSeries {
         first: u32,
         last: u32,
     ) -> impl Iterator<Item = RequestTotals> {
+        self.numbered_totals(resolution, first, last)
+            .map(|(_, totals)| totals)
+    }
+
+    /// The same, with the number of each step.
+    pub fn numbered_totals(
+        &self,
+        resolution: usize,
+        first: u32,
+        last: u32,
+    ) -> impl Iterator<Item = (u32, RequestTotals)> {
         self.read(resolution, first, last).map(|(step, more)| {
             let mut totals = step.counts.totals();
             if let Some(more) = more {
                 totals.add(more.totals());
             }
-            totals
+            (step.number, totals)
         })
     }
 
