@@ -78,8 +78,8 @@ impl<'a> IndexedFields<'a> {
         let tags = self
             .by_name
             .get("tags")
-            .and_then(|raw| serde_json::from_str(raw.get()).ok());
-        tags.unwrap_or_default()
+            .and_then(|raw| serde_json::from_str::<Option<_>>(raw.get()).ok());
+        tags.flatten().unwrap_or_default()
     }
 
     fn value(&self, field: &str) -> Option<Value> {

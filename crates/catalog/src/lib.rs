@@ -244,6 +244,7 @@ impl Catalog {
     pub fn all_conflicting(&self, row: &Row) -> Vec<Arc<Row>> {
         let mut holders = self
             .table(row.schema.name)
+            .filter(|table| !table.rows.is_empty())
             .map_or_else(Vec::new, |table| table.holders(&row.indexed()));
         holders.retain(|holder| !holder.expired() && holder.id != row.id);
         holders

@@ -238,7 +238,9 @@ impl Row {
 
     /// Whether the row has `enabled: false`. Also works if its other fields are invalid.
     pub fn is_disabled(&self) -> bool {
-        self.object().get("enabled") == Some(&Value::Bool(false))
+        let fields = some_fields(self.text(), |name| name == "enabled");
+        let fields = fields.expect("a row's body was written by this program");
+        fields.get("enabled") == Some(&Value::Bool(false))
     }
 
     /// The body, with the remaining time for entities with `ttl`. As in Kong, the current second
