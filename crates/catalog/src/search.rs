@@ -147,20 +147,26 @@ impl RowSearch {
         catalog: &Catalog,
         rows: impl Iterator<Item = &'a Arc<Row>>,
     ) -> Vec<&'a Arc<Row>> {
-        let found = rows.filter(|row| self.matches(catalog, row));
-        let Some((path, is_reversed)) = &self.sort else {
-            return found.collect();
-        };
-        let mut keyed: Vec<(Value, &Arc<Row>)> = found
-            .map(|row| (compared_value(catalog, row, path), row))
-            .collect();
-        // rows without a value are always last
-        keyed.sort_by(|(a, _), (b, _)| match (a.is_null(), b.is_null()) {
-            (false, false) if *is_reversed => compare(b, a),
-            (false, false) => compare(a, b),
-            (a, b) => a.cmp(&b),
-        });
-        keyed.into_iter().map(|(_, row)| row).collect()
+        self.select_first(catalog, rows, usize::MAX).0
+    }
+
+    /// The first `count` of the matching rows, and the number of all.
+    pub fn select_first<'a>(
+        &self,
+        catalog: &Catalog,
+        rows: impl Iterator<Item = &'a Arc<Row>>,
+        count: usize,
+    ) -> (Vec<&'a Arc<Row>>, usize) {
+        let mut found = Vec::from_iter(rows.filter(|row| self.matches(catalog, row)));
+        let total = found.len();
+        if let Some((path, is_reversed)) = &self.sort {
+            let keyed = found
+                .iter()
+                .map(|row| (compared_value(catalog, row, path), *row));
+            found = sorted_start(keyed, count, *is_reversed);
+        }
+        found.truncate(count);
+        (found, total)
     }
 
     pub fn matches(&self, catalog: &Catalog, row: &Row) -> bool {
@@ -244,6 +250,36 @@ impl RowSearch {
     }
 }
 
+/// The first `count` rows in the order of their values, without sorting the others. Equal ones keep
+/// their order, and those without a value are always last.
+fn sorted_start<T>(
+    rows: impl Iterator<Item = (Value, T)>,
+    count: usize,
+    is_reversed: bool,
+) -> Vec<T> {
+    let order = |a: &Value, b: &Value| match (a.is_null(), b.is_null()) {
+        (false, false) if is_reversed => compare(b, a),
+        (false, false) => compare(a, b),
+        (a, b) => a.cmp(&b),
+    };
+    let trim = |kept: &mut Vec<(Value, T)>| {
+        kept.sort_by(|(a, _), (b, _)| order(a, b));
+        kept.truncate(count);
+    };
+    let (mut kept, mut last) = (Vec::new(), None::<Value>);
+    for (value, row) in rows {
+        if last.as_ref().is_none_or(|last| order(&value, last).is_lt()) {
+            kept.push((value, row));
+        }
+        if kept.len() / 2 > count {
+            trim(&mut kept);
+            last = kept.last().map(|(value, _)| value.clone());
+        }
+    }
+    trim(&mut kept);
+    kept.into_iter().map(|(_, row)| row).collect()
+}
+
 /// Whether a field is meant by its singular: `host` also stands for `hosts`.
 fn names(field: &str, word: &str) -> bool {
     field == word || field.strip_suffix('s') == Some(word)
@@ -320,8 +356,11 @@ fn compared_value(catalog: &Catalog, row: &Row, path: &str) -> Value {
 /// The value at a dotted path; null if there is none.
 fn value_at(row: &Row, path: &str) -> Value {
     let first = path.split('.').next().unwrap_or_default();
-    let fields = some_fields(row.text(), |name| name == first).unwrap_or_else(Object::new);
-    schema::check::at(&fields, path).clone()
+    let mut fields = some_fields(row.text(), |name| name == first).unwrap_or_else(Object::new);
+    match first == path {
+        true => fields.remove(path).unwrap_or_default(),
+        false => schema::check::at(&fields, path).clone(),
+    }
 }
 
 /// Rejects unknown fields, and secrets: what a client filters by is in logs. Booleans
@@ -620,6 +659,17 @@ mod tests {
                 expected,
                 "{sort}"
             );
+        }
+    }
+
+    #[test]
+    fn a_page_is_a_part_of_the_whole_order() {
+        let rows = || (0..200_u32).map(|n| (json!((n * 7 % 23).checked_sub(3)), n));
+        for is_reversed in [false, true] {
+            let all = sorted_start(rows(), usize::MAX, is_reversed);
+            for count in [0, 1, 2, 10, 60, 199, 200] {
+                assert_eq!(sorted_start(rows(), count, is_reversed), all[..count]);
+            }
         }
     }
 }

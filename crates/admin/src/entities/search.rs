@@ -76,9 +76,8 @@ pub async fn list(
                 .is_none_or(|subset| subset.ids.contains(&id))
         };
         let listed = || all_rows(catalog, entity, scope).filter(|row| is_listed(row.id));
-        let found = search.select(catalog, listed());
-        let total = found.len();
-        let page: Vec<Arc<Row>> = found.into_iter().skip(from).take(size).cloned().collect();
+        let (found, total) = search.select_first(catalog, listed(), from.saturating_add(size));
+        let page: Vec<Arc<Row>> = found.into_iter().skip(from).cloned().collect();
         let similar = if total == 0 && !q.is_empty() {
             similar::corrected(&q, listed())
         } else {
