@@ -438,6 +438,8 @@ fn the_access_of_a_consumer_depends_on_its_credentials_and_groups() {
         }
     }
     let access = node.admin.get("/consumers/anna/access").expect(200);
+    let listed = access["data"].as_array().expect("a list").iter();
+    assert!(listed.map(|each| each["route"]["id"].as_str()).is_sorted());
     for (name, _, result) in routes {
         let mut listed = access["data"].as_array().expect("a list").iter();
         let route = listed

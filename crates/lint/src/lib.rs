@@ -118,62 +118,105 @@ pub fn lint(
     let mut linter = Linter {
         snapshot,
         coverage,
+        groups: RouteGroup::all(snapshot),
         findings: Vec::new(),
     };
-    linter.unreachable_routes();
-    linter.unmarked_patterns();
-    linter.literal_placeholders();
-    linter.open_routes();
-    linter.upstreams_without_targets();
-    linter.uncounted_tcp_failures();
-    linter.unsupported_protocols();
-    linter.stream_routes();
-    linter.unusable_plugins();
+    linter.run(Linter::unreachable_routes);
+    linter.run(Linter::unmarked_patterns);
+    linter.run(Linter::literal_placeholders);
+    linter.run(Linter::open_routes);
+    linter.run(Linter::upstreams_without_targets);
+    linter.run(Linter::uncounted_tcp_failures);
+    linter.run(Linter::unsupported_protocols);
+    linter.run(Linter::stream_routes);
+    linter.run(Linter::unusable_plugins);
     if coverage.has_all_routes {
-        linter.plugins_that_never_run();
-        linter.acls_without_authentication();
-        linter.routes_without_service();
-        linter.unrouted_urls();
+        linter.run(Linter::plugins_that_never_run);
+        linter.run(Linter::acls_without_authentication);
+        linter.run(Linter::routes_without_service);
+        linter.run(Linter::unrouted_urls);
     }
     if coverage.has_all_entities {
-        linter.missing_entities();
-        linter.ignored_groups();
+        linter.run(Linter::missing_entities);
+        linter.run(Linter::ignored_groups);
     }
     let mut of_plugins = linter.findings_of_plugins();
+    sort(&mut of_plugins);
     for rule in LISTED_EARLY {
         let found = of_plugins.extract_if(.., |finding| finding.rule == rule);
         linter.findings.extend(found);
     }
-    linter.unknown_variables();
-    linter.unclosed_templates();
-    linter.unavailable_functions();
+    linter.run(Linter::unknown_variables);
+    linter.run(Linter::unclosed_templates);
+    linter.run(Linter::unavailable_functions);
     if let Some(allowed) = lua_modules {
-        linter.forbidden_modules(allowed);
+        linter.run(|linter| linter.forbidden_modules(allowed));
     }
-    linter.generated_secrets();
-    linter.releases_without_start();
+    linter.run(Linter::generated_secrets);
+    linter.run(Linter::releases_without_start);
     linter.findings.extend(of_plugins);
-    linter.releases_without_second_version();
-    linter.unnoticed_hangs();
-    linter.uncounted_functions();
-    linter.loose_budgets();
-    linter.vault_references();
-    linter.weak_secrets();
-    linter.weak_plugin_secrets();
-    linter.expiring_certificates(now);
+    linter.run(Linter::releases_without_second_version);
+    linter.run(Linter::unnoticed_hangs);
+    linter.run(Linter::uncounted_functions);
+    linter.run(Linter::loose_budgets);
+    linter.run(Linter::vault_references);
+    linter.run(Linter::weak_secrets);
+    linter.run(Linter::weak_plugin_secrets);
+    linter.run(|linter| linter.expiring_certificates(now));
     linter
         .findings
         .sort_by_key(|finding| std::cmp::Reverse(finding.level));
     linter.findings
 }
 
+/// Sorts findings by their text, as IDs can differ each time a file is read.
+fn sort(findings: &mut [Finding]) {
+    fn text(found: &Finding) -> [&String; 4] {
+        [&found.entity, &found.problem, &found.reason, &found.fix]
+    }
+    findings.sort_by(|a, b| text(a).cmp(&text(b)));
+}
+
+/// Served routes for which the same plugins run.
+struct RouteGroup<'a> {
+    routes: Vec<&'a RouteEntry>,
+    plugins: EffectivePlugins,
+}
+
+impl<'a> RouteGroup<'a> {
+    fn all(snapshot: &'a Snapshot) -> Vec<Self> {
+        let mut groups = HashMap::new();
+        for entry in snapshot.served_routes() {
+            // plugins can skip preflight requests
+            let key = (
+                Arc::as_ptr(&entry.plan),
+                routes::is_for_preflights(&entry.route),
+            );
+            let group = groups.entry(key).or_insert_with(|| Self {
+                routes: Vec::new(),
+                plugins: snapshot.effective_plugins(Some(entry), ClientScope::default()),
+            });
+            group.routes.push(entry);
+        }
+        groups.into_values().collect()
+    }
+}
+
 struct Linter<'a> {
     snapshot: &'a Snapshot,
     coverage: LintCoverage,
+    groups: Vec<RouteGroup<'a>>,
     findings: Vec<Finding>,
 }
 
 impl<'a> Linter<'a> {
+    /// Runs a check, and sorts what it finds.
+    fn run(&mut self, check: impl FnOnce(&mut Self)) {
+        let earlier = self.findings.len();
+        check(self);
+        sort(&mut self.findings[earlier..]);
+    }
+
     fn enabled_plugins(&self) -> impl Iterator<Item = (&'a Row, Arc<PluginRow>)> + use<'a> {
         let rows = self.snapshot.catalog.rows("plugins");
         let plugins = rows.filter_map(|row| Some((&**row, row.typed::<PluginRow>()?)));
@@ -187,18 +230,11 @@ impl<'a> Linter<'a> {
         condition: impl Fn(&RouteEntry, &EffectivePlugins) -> bool,
     ) -> Vec<&'a Row> {
         let snapshot = self.snapshot;
-        let mut known = HashMap::new();
-        let entries = snapshot.served_routes().filter(|entry| {
-            *known.entry(Arc::as_ptr(&entry.plan)).or_insert_with(|| {
-                let plugins = snapshot.effective_plugins(Some(entry), ClientScope::default());
-                condition(entry, &plugins)
-            })
-        });
+        let groups = self.groups.iter();
+        let matching = groups.filter(|group| condition(group.routes[0], &group.plugins));
+        let entries = matching.flat_map(|group| &group.routes);
         let rows = entries.filter_map(|entry| snapshot.catalog.get("routes", &entry.route.id));
-        let mut rows: Vec<&Row> = rows.map(Arc::as_ref).collect();
-        // IDs differ each time a file is read
-        rows.sort_by_cached_key(|row| self.label(row));
-        rows
+        rows.map(Arc::as_ref).collect()
     }
 
     fn label(&self, row: &Row) -> String {

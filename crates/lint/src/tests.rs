@@ -616,3 +616,29 @@ fn routes_are_reported_in_the_order_of_their_names() {
     let expected = names().map(|name| format!("open-route route '{name}'"));
     assert_eq!(found, expected.collect::<Vec<_>>());
 }
+
+#[test]
+fn each_check_sorts_its_findings() {
+    let names = || 'a'..='h';
+    let route = |name| json!({"name": name, "paths": [format!("/{name}/*")]});
+    let routes: Vec<_> = names().map(route).collect();
+    let expected = ["literal-placeholder", "no-service"]
+        .map(|rule| Vec::from_iter(names().map(|name| format!("{rule} route '{name}'"))));
+    assert_eq!(
+        findings(limited(json!({"routes": routes}))),
+        expected.concat()
+    );
+}
+
+#[test]
+fn only_the_route_for_unchecked_preflights_is_open() {
+    let routes = json!([
+        {"name": "options", "paths": ["/a"], "methods": ["OPTIONS"]},
+        {"name": "other", "paths": ["/b"]},
+    ]);
+    let found = findings(json!({
+        "services": [{"host": "s.test", "routes": routes}],
+        "plugins": [{"name": "key-auth", "config": {"run_on_preflight": false}}],
+    }));
+    assert_eq!(found, ["open-route route 'options'"]);
+}

@@ -42,8 +42,10 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let consumer = consumer.ok_or_else(AdminResponse::not_found)?;
     let user = call.user.clone();
     with_snapshot(&call, move |snapshot, _| {
-        let routes = snapshot.served_routes();
+        let mut routes = Vec::from_iter(snapshot.served_routes());
+        routes.sort_by_cached_key(|entry| entry.route.id);
         let data: Vec<Value> = routes
+            .into_iter()
             .map(|entry| of_route(snapshot, entry, &consumer, user.as_deref()))
             .collect();
         Ok(AdminResponse::ok(&json!({"data": data})))
