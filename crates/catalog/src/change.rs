@@ -6,7 +6,7 @@ use schema::{EntitySchema, Object, Value};
 use uuid::Uuid;
 
 use super::condition::Precondition;
-use super::history::ChangedRow;
+use super::history::{ChangedRow, same};
 use super::{Catalog, ParentScope, Row, RowKey};
 
 /// A change of the configuration, requested by the Admin API or an import.
@@ -48,14 +48,60 @@ pub enum Change {
     Replace(Vec<Arc<Row>>),
     /// Complete rows with known content. Rejected if one of them is not as it was before, unless
     /// `force` is true.
-    Exact { rows: Vec<ChangedRow>, force: bool },
+    Exact {
+        rows: Vec<ChangedRow>,
+        force: bool,
+        planned: Option<PlannedCatalog>,
+    },
     /// A change that depends on the version of the row or configuration that it replaces.
     If(Precondition, Box<Change>),
     /// Deletes expired rows.
     Sweep,
 }
 
+/// Two versions that differ in just the rows of a [`Change::Exact`], which were planned one by one.
+/// The change can then use the indexes of `after`, instead of building them again.
+#[derive(Clone)]
+pub struct PlannedCatalog {
+    before: Arc<Catalog>,
+    after: Arc<Catalog>,
+}
+
+impl PlannedCatalog {
+    /// Puts the changed tables into a catalog, unless others have changed one of them there.
+    pub(super) fn apply_to(&self, catalog: &mut Catalog) -> bool {
+        let (before, after) = (&self.before.tables, &self.after.tables);
+        let changed = || (0..before.len()).filter(|&at| !Arc::ptr_eq(&before[at], &after[at]));
+        let is_current = changed().all(|at| Arc::ptr_eq(&before[at], &catalog.tables[at]));
+        if is_current {
+            for at in changed() {
+                catalog.tables[at] = Arc::clone(&after[at]);
+            }
+        }
+        is_current
+    }
+}
+
+impl std::fmt::Debug for PlannedCatalog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PlannedCatalog").finish_non_exhaustive()
+    }
+}
+
 impl Change {
+    /// The sum of the plans that have led from `before` to `after`. `rows` must have each row that
+    /// they have edited.
+    pub fn planned(mut rows: Vec<ChangedRow>, before: Arc<Catalog>, after: Arc<Catalog>) -> Self {
+        let edited = rows.len();
+        rows.retain(|row| !same(row.before.as_deref(), row.after.as_deref()));
+        Self::Exact {
+            // snapshots would take the copy of an unchanged row for a change
+            planned: (rows.len() == edited).then_some(PlannedCatalog { before, after }),
+            rows,
+            force: false,
+        }
+    }
+
     /// Whether it only affects users of the Admin API, their roles and permissions. Nodes without a
     /// database can store these too.
     pub fn is_access_control(&self) -> bool {
@@ -108,7 +154,7 @@ impl Change {
                 input.values().any(|value| exceeds(value, &mut left))
             }
             Self::All(changes) => changes.iter().any(Self::is_large),
-            Self::Exact { rows, .. } => rows.len() > LARGE_INPUT,
+            Self::Exact { rows, planned, .. } => planned.is_none() && rows.len() > LARGE_INPUT,
             Self::If(_, change) => change.is_large(),
             Self::Delete { .. }
             | Self::Import(_)

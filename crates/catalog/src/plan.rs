@@ -110,7 +110,13 @@ impl CatalogDraft<'_> {
             }
             Change::Restore(rows) => self.restore(rows).map(|()| AffectedRow::Nothing),
             Change::Replace(rows) => self.replace(rows).map(|()| AffectedRow::Nothing),
-            Change::Exact { rows, force } => self.exact(rows, force).map(|()| AffectedRow::Nothing),
+            Change::Exact {
+                rows,
+                force,
+                planned,
+            } => self
+                .exact(rows, force, planned)
+                .map(|()| AffectedRow::Nothing),
             Change::If(condition, change) => {
                 condition.check(&self.catalog, &change)?;
                 self.make(*change)

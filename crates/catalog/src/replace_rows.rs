@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use schema::OnDelete;
 
+use super::change::PlannedCatalog;
 use super::delete::{check_lists, children};
 use super::history::{ChangedRow, equivalent, same};
 use super::plan::CatalogDraft;
@@ -15,7 +16,12 @@ impl CatalogDraft<'_> {
     /// Replaces each row by its version after the change. Fails if one of them has neither that
     /// version nor the one before, or if this would delete others. With `force`, overwrites and
     /// deletes them. Issued rows, such as tokens, are always deleted with their parent.
-    pub fn exact(&mut self, mut rows: Vec<ChangedRow>, force: bool) -> Result<(), WriteError> {
+    pub fn exact(
+        &mut self,
+        mut rows: Vec<ChangedRow>,
+        force: bool,
+        planned: Option<PlannedCatalog>,
+    ) -> Result<(), WriteError> {
         rows.retain(|row| !same(self.present(row), row.after.as_deref()));
         let changed: Vec<_> = rows
             .iter()
@@ -25,13 +31,18 @@ impl CatalogDraft<'_> {
         if !changed.is_empty() {
             return Err(WriteError::changed(&changed));
         }
-        // remove old values first, so that rows can exchange them
-        for row in &rows {
-            self.catalog.remove(row.entity, &row.id);
-        }
-        for row in rows.iter().filter_map(|row| row.after.as_ref()) {
-            self.check_unique(row.schema, row.id, &row.indexed())?;
-            self.put(Arc::clone(row));
+        let written = rows.iter().filter_map(|row| row.after.as_ref());
+        if planned.is_some_and(|planned| planned.apply_to(&mut self.catalog)) {
+            self.edits.extend(written.cloned().map(Edit::Put));
+        } else {
+            // remove old values first, so that rows can exchange them
+            for row in &rows {
+                self.catalog.remove(row.entity, &row.id);
+            }
+            for row in written {
+                self.check_unique(row.schema, row.id, &row.indexed())?;
+                self.put(Arc::clone(row));
+            }
         }
         for row in rows.iter().filter(|row| row.after.is_none()) {
             self.delete_referring(row, force)?;
@@ -136,7 +147,11 @@ mod tests {
     }
 
     fn plan(catalog: &Catalog, rows: Vec<ChangedRow>, force: bool) -> Result<Catalog, WriteError> {
-        let change = Change::Exact { rows, force };
+        let change = Change::Exact {
+            rows,
+            force,
+            planned: None,
+        };
         let plan = catalog.plan(change, &Schemas::bare().context())?;
         Ok(plan.next)
     }
@@ -190,5 +205,55 @@ mod tests {
             .expect("a conflict");
         assert_eq!(error.status(), 409);
         assert!(plan(&present, rows, true).expect("a plan").is_empty());
+    }
+
+    fn key_of(consumer: u128) -> Arc<Row> {
+        let owner = json!({"id": Uuid::from_u128(consumer)});
+        row(
+            "keyauth_credentials",
+            9,
+            json!({"key": "k", "consumer": owner}),
+        )
+    }
+
+    /// Plans `own` with one consumer, and makes it after `others`. Returns draft and result.
+    fn overtaken(own: Edit, others: Edit) -> Result<(Arc<Catalog>, Catalog), WriteError> {
+        let before = Arc::new(Catalog::of([consumer(1, "a")]));
+        let (draft, present) = (Arc::new(before.edited(&[own])), before.edited(&[others]));
+        let rows = ChangedRow::between(&before, &draft);
+        let change = Change::planned(rows, before, Arc::clone(&draft));
+        let plan = present.plan(change, &Schemas::bare().context())?;
+        assert_eq!(plan.edits.len(), 1);
+        Ok((draft, plan.next))
+    }
+
+    #[test]
+    fn planned_rows_are_not_indexed_again() {
+        let (draft, next) = overtaken(Edit::Put(consumer(2, "b")), Edit::Put(key_of(1))).unwrap();
+        assert!(next.same_rows(&draft, "consumers"));
+        assert_eq!(next.len("keyauth_credentials"), 1);
+    }
+
+    #[test]
+    fn planned_rows_keep_those_of_others() {
+        let [own, others] = [consumer(2, "b"), consumer(3, "c")].map(Edit::Put);
+        assert_eq!(overtaken(own, others).unwrap().1.len("consumers"), 3);
+    }
+
+    #[test]
+    fn planned_rows_are_checked_against_those_of_others() {
+        let deletion = || Edit::Remove(entity("consumers"), Uuid::from_u128(1));
+        for (own, others, status) in [
+            (
+                Edit::Put(consumer(2, "b")),
+                Edit::Put(consumer(3, "b")),
+                409,
+            ),
+            (Edit::Put(key_of(1)), deletion(), 400),
+            (deletion(), Edit::Put(key_of(1)), 409),
+        ] {
+            let error = overtaken(own, others).err().expect("a conflict");
+            assert_eq!(error.status(), status);
+        }
     }
 }

@@ -198,7 +198,10 @@ impl Change {
             Self::Import(rows) | Self::Restore(rows) | Self::Replace(rows) => {
                 rows.iter().any(|row| concerns_vaults(row))
             }
-            Self::Exact { .. } => true,
+            Self::Exact { rows, .. } => {
+                let mut written = rows.iter().filter_map(|row| row.after.as_deref());
+                written.any(concerns_vaults)
+            }
             Self::Delete { .. } | Self::Sweep => false,
         }
     }

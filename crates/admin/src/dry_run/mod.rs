@@ -163,6 +163,18 @@ impl DraftNode {
 
     /// The rows that differ from the node's configuration.
     pub fn changes(&self) -> Vec<ChangedRow> {
+        let mut rows = self.edited();
+        rows.retain(|row| !same(row.before.as_deref(), row.after.as_deref()));
+        rows
+    }
+
+    /// One change that does everything that was done to the draft.
+    pub fn into_change(self) -> Change {
+        let before = Arc::clone(&self.authority.before);
+        Change::planned(self.edited(), before, self.authority.catalog.load_full())
+    }
+
+    fn edited(&self) -> Vec<ChangedRow> {
         let (before, after) = (&self.authority.before, self.authority.catalog.load());
         let edited = self.authority.edited.lock();
         let rows = edited.rows.iter().map(|(entity, id)| ChangedRow {
@@ -172,8 +184,7 @@ impl DraftNode {
             after: after.get_including_expired(entity.name, id).cloned(),
             missed: false,
         });
-        rows.filter(|row| !same(row.before.as_deref(), row.after.as_deref()))
-            .collect()
+        rows.collect()
     }
 }
 

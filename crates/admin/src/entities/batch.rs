@@ -14,7 +14,7 @@ use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult, ResponseBody};
 use troop_admin_core::table::{EndpointTable, MethodHandler, handler};
 use troop_admin_core::workspaces;
-use troop_catalog::{Change, Schemas};
+use troop_catalog::Schemas;
 
 use crate::dry_run::{DraftNode, body_of};
 
@@ -145,13 +145,7 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
             }
             peers.require_absent(&missing).await?;
         }
-        let change = Change::Exact {
-            rows: draft.changes(),
-            force: false,
-        };
-        // the write copies the same parts of the indexes, and can reuse their memory
-        drop(draft);
-        match call.write(change).await {
+        match call.write(draft.into_change()).await {
             Ok(_) => {
                 let body = format!(r#"{{"results":[{}]}}"#, results.0);
                 return Ok(AdminResponse::raw(200, body));

@@ -95,7 +95,11 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     let shown: Vec<Value> = visible
         .map(|row| places.shown(row, &call.context.schemas, is_dry_run))
         .collect();
-    let change = Change::Exact { rows, force };
+    let change = Change::Exact {
+        rows,
+        force,
+        planned: None,
+    };
     match call.write_as(change, origin).await {
         Ok(_) => Ok(AdminResponse::ok(
             &json!({"id": id, "reverts": found.id, "rows": shown}),
