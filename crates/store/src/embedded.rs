@@ -3,6 +3,7 @@
 //! Commits are durable and atomic. Rows have a checksum and the file contains their number, so that
 //! damage is detected instead of serving an incomplete configuration.
 
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
@@ -196,7 +197,12 @@ impl EmbeddedStore {
             let mut count = facts.get("rows")?.map_or(0, |count| count.value());
             for change in changes {
                 let mut saved = ChangeInProgress::new(&change.origin);
-                for edit in &change.edits {
+                // In the order of the file, so that a page is complete before it leaves the cache.
+                // The edits of one row keep their order.
+                let mut edits = Vec::from_iter(change.edits.iter().enumerate());
+                edits.sort_by_key(|(_, edit)| (edit.entity().name, edit.id()));
+                let mut encoded = BTreeMap::new();
+                for (nth, edit) in edits {
                     let (entity, id) = (edit.entity().name, edit.id().as_u128());
                     let (before, after) = match edit {
                         Edit::Put(row) => {
@@ -213,15 +219,19 @@ impl EmbeddedStore {
                     };
                     changed ^= digest::of(entity, before.as_deref());
                     changed ^= digest::of(entity, after.as_deref());
-                    if let Some(saved) = &mut saved {
-                        saved.add(EncodedChange {
+                    if saved.is_some() {
+                        let row = EncodedChange {
                             entity,
                             id,
                             before,
                             after,
                             missed: false,
-                        });
+                        };
+                        encoded.insert(nth, row);
                     }
+                }
+                if let Some(saved) = &mut saved {
+                    encoded.into_values().for_each(|row| saved.add(row));
                 }
                 past.extend(saved);
             }

@@ -439,6 +439,7 @@ impl<'t> HistoryTables<'t> {
         for (nth, row) in (0..).zip(&change.rows) {
             self.put_row((at, number), nth, row, &mut header)?;
         }
+        self.index_rows((at, number), &change.rows)?;
         self.put_header((at, number), &header)?;
         for id in [Some(change.fields.id), change.fields.group]
             .into_iter()
@@ -463,11 +464,25 @@ impl<'t> HistoryTables<'t> {
         for total in [&mut header.bytes, &mut self.bytes] {
             *total = (*total + bytes.len() as u64 + ROW_OVERHEAD).saturating_sub(freed);
         }
-        self.by_row.insert((row.id, at, number), ())?;
         header.rows.entry(row.entity).or_default()[row.kind()] += 1;
         if row.missed {
             // the clock of another node may be wrong
             self.mark_gap(at.min(row::now()))?;
+        }
+        Ok(())
+    }
+
+    /// Lets a change be found by these rows.
+    fn index_rows(
+        &mut self,
+        (at, number): HistoryPosition,
+        rows: &[EncodedChange],
+    ) -> Result<(), DatabaseFailure> {
+        let mut ids = Vec::from_iter(rows.iter().map(|row| row.id));
+        // so that a page is complete before it leaves the cache
+        ids.sort_unstable();
+        for id in ids {
+            self.by_row.insert((id, at, number), ())?;
         }
         Ok(())
     }
@@ -548,6 +563,7 @@ impl<'t> HistoryTables<'t> {
         }
         self.rows
             .retain_in((number, 0)..=(number, u32::MAX), |_, _| false)?;
+        ids.sort_unstable();
         for id in &ids {
             self.by_row.remove((*id, at, number))?;
         }

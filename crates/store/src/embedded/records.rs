@@ -95,6 +95,9 @@ impl EmbeddedStore {
             {
                 let mut records = write.open_table(RECORDS)?;
                 let mut changed = 0;
+                let mut put = Vec::from_iter(put);
+                // so that a page is complete before it leaves the cache
+                put.sort_by(|a, b| a.name().cmp(&b.name()));
                 for record in put {
                     let (name, bytes) = (record.name(), wrap(record, &self.encryption));
                     let former = records.insert(name, &*bytes)?;

@@ -273,3 +273,13 @@ fn an_acknowledged_commit_survives_a_kill() {
         );
     }
 }
+
+#[test]
+fn the_last_edit_of_a_row_counts() {
+    let prefix = tempfile::tempdir().unwrap();
+    let store = EmbeddedStore::open(prefix.path()).unwrap();
+    let remove = |n| Edit::Remove(consumer(n).schema, Uuid::from_u128(n));
+    let edits = (1..=100).rev().map(put).chain((1..=100).map(remove));
+    commit(&store, &Vec::from_iter(edits.chain([put(70), put(7)])));
+    assert_eq!(ids(&store), [7, 70]);
+}

@@ -80,6 +80,7 @@ impl HistoryTables<'_> {
         for (nth, row) in (first..).zip(&new) {
             self.put_row(position, nth, row, &mut header)?;
         }
+        self.index_rows(position, &new)?;
         self.put_header(position, &header)
     }
 
