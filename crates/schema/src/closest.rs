@@ -7,7 +7,12 @@ pub fn closest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     let tolerated = (name.chars().count() / 3).clamp(1, 3);
     let mut best = None;
     for candidate in candidates {
-        let distance = strsim::damerau_levenshtein(&name, &normal(candidate));
+        let known = normal(candidate);
+        // each letter that it lacks takes an edit, and counting them is much cheaper
+        if name.chars().filter(|c| !known.contains(*c)).count() > tolerated {
+            continue;
+        }
+        let distance = strsim::damerau_levenshtein(&name, &known);
         if distance <= tolerated && best.is_none_or(|(least, _)| distance < least) {
             best = Some((distance, candidate));
         }
