@@ -1,5 +1,6 @@
 //! Compares two configurations by field. The order of rows, fields and sets doesn't matter.
 
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -189,7 +190,8 @@ pub fn taken_along<'a>(
 
 /// The rows that would be deleted although desired rows refer to them.
 pub fn still_referenced<'a>(found: &'a [RowDifference], desired: &[Arc<Row>]) -> Vec<&'a Arc<Row>> {
-    let referenced: HashSet<_> = desired.iter().flat_map(|row| row.parents()).collect();
+    let parents = desired.iter().flat_map(|row| row.parents());
+    let referenced = LazyCell::new(|| parents.collect::<HashSet<_>>());
     let deleted = found.iter().filter_map(|difference| match difference {
         RowDifference::Deleted(row) => Some(row),
         _ => None,
@@ -238,8 +240,11 @@ fn compare(
         if field.transient || field.timestamp || within.is_empty() && field.name == "id" {
             continue;
         }
-        let path = format!("{within}{}", field.name);
         let new = after.get(field.name).unwrap_or(&Value::Null);
+        if before.get(field.name) == Some(new) {
+            continue;
+        }
+        let path = format!("{within}{}", field.name);
         let Some(old) = before.get(field.name) else {
             // a node of another version may not have the field
             if !new.is_null() && field.default.as_ref() != Some(new) && !field.extension {

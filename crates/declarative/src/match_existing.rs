@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use schema::{EntitySchema, FieldKind, Object, RecordSchema, ValidationContext, Value, validate};
 use serde_json::json;
-use troop_catalog::row::NAMES;
+use troop_catalog::text::some_fields;
 use troop_catalog::{Catalog, Row};
 use troop_plugin::entities::ENTITIES;
 use uuid::Uuid;
@@ -652,36 +652,26 @@ fn by_content(row: &Row) -> String {
 }
 
 fn label_with(row: &Row, catalog: &Catalog, unnamed: fn(&Row) -> String) -> String {
-    let body = row.object();
-    let kind = row.schema.singular();
-    let own = NAMES.iter().find_map(|field| body.get(*field)?.as_str());
-    let mut text = match own {
-        Some(own) => format!("{kind} '{own}'"),
+    let mut text = match row.name() {
+        Some(own) => format!("{} '{own}'", row.schema.singular()),
         None => unnamed(row),
     };
-    let of: Vec<String> = row
-        .schema
-        .record
-        .foreign_keys()
-        .filter_map(|(field, to)| {
-            let id = body.get(field.name)?.get("id")?.as_str()?.parse().ok()?;
-            Some(parent_label(catalog.get(to, &id)?, unnamed))
-        })
-        .collect();
-    if !of.is_empty() && row.schema.name != "routes" {
+    if row.schema.name == "routes" {
+        return text;
+    }
+    let parents = row.parents().into_iter();
+    let parents = parents.filter_map(|(entity, id)| catalog.get(entity, &id));
+    let of = Vec::from_iter(parents.map(|parent| parent_label(parent, unnamed)));
+    if !of.is_empty() {
         text.push_str(&format!(" of {}", of.join(" and ")));
     }
     text
 }
 
 fn parent_label(row: &Row, unnamed: fn(&Row) -> String) -> String {
-    let body = row.object();
-    let kind = row.schema.singular();
-    let name = row
-        .schema
-        .endpoint_key
-        .and_then(|key| body.get(key)?.as_str());
-    match name {
+    let (kind, key) = (row.schema.singular(), row.schema.endpoint_key);
+    let fields = some_fields(row.text(), |name| key == Some(name)).unwrap_or_default();
+    match fields.values().find_map(Value::as_str) {
         Some(name) => format!("{kind} '{name}'"),
         None => unnamed(row),
     }

@@ -36,7 +36,9 @@ pub fn print(found: &[RowDifference], catalog: &Catalog, schemas: &Schemas) {
     let mut counts = BTreeMap::new();
     for difference in found {
         let (color, title, mut lines) = described(difference, schemas, &names);
-        if let RowDifference::Created(row) = difference {
+        if let RowDifference::Created(row) = difference
+            && !deleted.is_empty()
+        {
             let mut replaced = catalog.all_conflicting(row).into_iter();
             if let Some(old) = replaced.find(|old| deleted.contains(&(old.schema.name, old.id))) {
                 let (name, from, to) = (label(&old, catalog), old.id, row.id);
@@ -46,12 +48,12 @@ pub fn print(found: &[RowDifference], catalog: &Catalog, schemas: &Schemas) {
         }
         *counts.entry(title).or_insert(0) += 1;
         let name = label(difference.row(), &names);
-        for line in std::iter::once(format!("{} {name}", mark(title))).chain(lines) {
-            match is_colored {
-                true => print_exact(&format!("{color}{}\x1b[0m", one_line(&line))),
-                false => print_line(&line),
-            }
-        }
+        lines.insert(0, format!("{} {name}", mark(title)));
+        let lines = lines.iter().map(|line| match is_colored {
+            true => format!("{color}{}\x1b[0m", one_line(line)),
+            false => one_line(line),
+        });
+        print_exact(&Vec::from_iter(lines).join("\n"));
     }
     let counts: Vec<String> = counts
         .iter()
@@ -124,7 +126,7 @@ fn referenced(row: &Row, path: &str, names: &Catalog) -> Option<String> {
     let name = path.strip_suffix(".id").unwrap_or(path);
     let mut keys = row.schema.record.foreign_keys();
     let (_, entity) = keys.find(|(field, _)| field.name == name)?;
-    let id = row.object().get(name)?["id"].as_str()?.parse().ok()?;
+    let id = row.indexed().get(name)?["id"].as_str()?.parse().ok()?;
     names
         .get(entity, &id)?
         .name()
