@@ -2,7 +2,9 @@
 //!
 //! It is created when the first plugin needs it, and then reused.
 
+mod headers;
 mod session;
+mod writer;
 
 use std::borrow::Cow;
 use std::hash::Hash;
@@ -13,16 +15,16 @@ use bytes::Bytes;
 use indexmap::IndexMap;
 use serde::ser::{SerializeMap, SerializeSeq};
 use serde::{Serialize, Serializer};
-use serde_json::value::RawValue;
 use smallvec::SmallVec;
 use troop_http::{Headers, query};
 use troop_model::{WORKSPACE, WORKSPACE_ID};
-use troop_plugin::exchange::{Attempt, Delivery, ResponseSource, Timing};
-use troop_runtime::services::redact::{REDACTED, Redactor, hide_cookies};
+use troop_plugin::exchange::{Attempt, ResponseSource, Timing};
+use troop_runtime::services::redact::Redactor;
 
 use crate::logs::finished::FinishedRequest;
-use crate::tracing::LoggedTraceIds;
+use headers::LoggedMessage;
 use session::SessionRecord;
+use writer::RecordJson;
 
 /// Up to this many names, comparing all with each other is faster than hashing them.
 const MAX_COMPARED: usize = 32;
@@ -31,12 +33,12 @@ impl FinishedRequest {
     /// The record as JSON, without a line break. Credentials are redacted.
     pub fn record(&self, redactor: &Redactor) -> Bytes {
         let record = self.record.get_or_init(|| {
-            let mut text = Vec::with_capacity(2048);
-            // cannot fail: writing to memory
-            let _ = match self.client.is_stream() {
-                true => serde_json::to_writer(&mut text, &SessionRecord::of(self)),
-                false => serde_json::to_writer(&mut text, &LogRecord::of(self, redactor)),
-            };
+            let mut json = RecordJson::with_capacity(2048);
+            match self.client.is_stream() {
+                true => json.value(SessionRecord::of(self)),
+                false => json.object(|json| write_record(json, self, redactor)),
+            }
+            let text = json.finish();
             match &self.added_fields {
                 Some(added) => added.apply(&text).into(),
                 None => text.into(),
@@ -127,73 +129,67 @@ pub fn upstream_status(attempts: &[Attempt]) -> String {
 }
 
 #[derive(Serialize)]
-struct LogRecord<'a> {
-    request: RequestPart<'a>,
-    upstream_uri: Cow<'a, str>,
-    upstream_status: String,
-    response: ResponsePart<'a>,
-    latencies: Latencies,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tries: Option<LoggedTries<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    authenticated_entity: Option<AuthenticatedEntity<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    route: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    service: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    consumer: Option<&'a RawValue>,
-    client_ip: std::net::IpAddr,
-    started_at: u64,
-    source: &'static str,
-    workspace: &'static str,
-    workspace_name: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    correlation_id: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    trace_id: Option<&'a LoggedTraceIds>,
-}
-
-#[derive(Serialize)]
-struct RequestPart<'a> {
-    id: &'a str,
-    method: &'a str,
-    uri: Cow<'a, str>,
-    url: String,
-    querystring: LoggedQuery<'a>,
-    headers: LoggedHeaders<'a>,
-    size: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tls: Option<TlsPart<'a>>,
-}
-
-#[derive(Serialize)]
 struct TlsPart<'a> {
     version: &'a str,
     cipher: &'a str,
     client_verify: &'static str,
 }
 
-#[derive(Serialize)]
-struct ResponsePart<'a> {
-    status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    grpc_status: Option<u8>,
-    headers: LoggedHeaders<'a>,
-    size: u64,
+fn write_record(json: &mut RecordJson, x: &FinishedRequest, redactor: &Redactor) {
+    json.key("request")
+        .object(|json| write_request(json, x, redactor));
+    json.key("upstream_uri")
+        .text(&redactor.hide(&x.upstream_target));
+    json.key("upstream_status")
+        .text(&upstream_status(&x.attempts));
+    json.key("response")
+        .object(|json| write_response(json, x, redactor));
+    json.key("latencies").value(Latencies::of(&x.timing));
+    if x.route.is_some() {
+        json.key("tries").value(LoggedTries(&x.attempts, &x.timing));
+    }
+    if let Some(id) = &x.credential {
+        json.key("authenticated_entity")
+            .object(|json| json.key("id").text(id));
+    }
+    if let Some(route) = &x.route {
+        json.optional("route", x.configuration.logged("routes", route.id));
+    }
+    if let Some(service) = &x.service {
+        json.optional("service", x.configuration.logged("services", service.id));
+    }
+    if let Some(consumer) = &x.consumer {
+        json.optional("consumer", x.configuration.logged("consumers", consumer.id));
+    }
+    json.key("client_ip").value(x.client.ip);
+    json.key("started_at")
+        .value(milliseconds(x.timing.started_at));
+    json.key("source").text(match x.source {
+        ResponseSource::Upstream => "upstream",
+        _ => "kong",
+    });
+    json.key("workspace").text(WORKSPACE_ID);
+    json.key("workspace_name").text(WORKSPACE);
+    json.optional("correlation_id", x.correlation_id.as_deref());
+    json.optional("trace_id", x.trace_ids.as_ref());
 }
 
-#[derive(Serialize)]
-struct AuthenticatedEntity<'a> {
-    id: &'a str,
-}
-
-impl<'a> LogRecord<'a> {
-    fn of(x: &'a FinishedRequest, redactor: &'a Redactor) -> Self {
-        let uri = redactor.hide(&x.target);
-        let mut digits = itoa::Buffer::new();
-        let port = digits.format(x.client.port);
-        let tls = x.client.tls.as_ref().map(|tls| TlsPart {
+fn write_request(json: &mut RecordJson, x: &FinishedRequest, redactor: &Redactor) {
+    let uri = redactor.hide(&x.target);
+    let mut digits = itoa::Buffer::new();
+    let port = digits.format(x.client.port);
+    let url = [x.client.scheme, "://", &*host(&x.headers), ":", port, &*uri].concat();
+    json.key("id").text(x.id.as_str());
+    json.key("method").text(x.method.as_str());
+    json.key("uri").text(&uri);
+    json.key("url").text(&url);
+    json.key("querystring")
+        .value(LoggedQuery(redactor.hide(x.query())));
+    json.key("headers")
+        .object(|json| headers::write(json, &x.headers, LoggedMessage::Request, redactor));
+    json.key("size").value(x.size.request);
+    if let Some(tls) = &x.client.tls {
+        json.key("tls").value(TlsPart {
             version: tls.version,
             cipher: &tls.cipher,
             client_verify: match x.is_certificate_valid {
@@ -202,162 +198,19 @@ impl<'a> LogRecord<'a> {
                 Some(false) => "FAILED",
             },
         });
-        Self {
-            request: RequestPart {
-                id: x.id.as_str(),
-                method: x.method.as_str(),
-                url: [x.client.scheme, "://", &*host(&x.headers), ":", port, &*uri].concat(),
-                uri,
-                querystring: LoggedQuery(redactor.hide(x.query())),
-                headers: LoggedHeaders {
-                    of: &x.headers,
-                    kind: LoggedMessage::Request,
-                    redactor,
-                },
-                size: x.size.request,
-                tls,
-            },
-            upstream_uri: redactor.hide(&x.upstream_target),
-            upstream_status: upstream_status(&x.attempts),
-            response: ResponsePart {
-                grpc_status: x.grpc_status.map(|status| status.code()),
-                status: x.status,
-                headers: LoggedHeaders {
-                    of: &x.response_headers,
-                    kind: LoggedMessage::Response {
-                        source: x.source,
-                        delivery: x.delivery,
-                    },
-                    redactor,
-                },
-                size: x.size.response,
-            },
-            latencies: Latencies::of(&x.timing),
-            tries: x
-                .route
-                .is_some()
-                .then_some(LoggedTries(&x.attempts, &x.timing)),
-            authenticated_entity: x.credential.as_deref().map(|id| AuthenticatedEntity { id }),
-            route: x
-                .route
-                .as_ref()
-                .and_then(|route| x.configuration.logged("routes", route.id)),
-            service: x
-                .service
-                .as_ref()
-                .and_then(|service| x.configuration.logged("services", service.id)),
-            consumer: x
-                .consumer
-                .as_ref()
-                .and_then(|consumer| x.configuration.logged("consumers", consumer.id)),
-            client_ip: x.client.ip,
-            started_at: milliseconds(x.timing.started_at),
-            source: if x.source == ResponseSource::Upstream {
-                "upstream"
-            } else {
-                "kong"
-            },
-            workspace: WORKSPACE_ID,
-            workspace_name: WORKSPACE,
-            correlation_id: x.correlation_id.as_deref(),
-            trace_id: x.trace_ids.as_ref(),
-        }
     }
 }
 
-/// Serializes headers as an object, with names in lower case. Repeated ones become lists.
-struct LoggedHeaders<'a> {
-    of: &'a Headers,
-    kind: LoggedMessage,
-    redactor: &'a Redactor,
-}
-
-impl LoggedHeaders<'_> {
-    /// The logged value of a header.
-    fn shown<'v>(&self, name: &str, value: &'v [u8]) -> Cow<'v, str> {
-        let value = text(value);
-        match name {
-            "cookie" => hide_cookies(&value, false).into(),
-            "set-cookie" => hide_cookies(&value, true).into(),
-            _ if self.redactor.is_secret(name) => REDACTED.into(),
-            _ => match self.redactor.hide(&value) {
-                Cow::Owned(hidden) => hidden.into(),
-                Cow::Borrowed(_) => value,
-            },
-        }
-    }
-}
-
-/// Like [`String::from_utf8_lossy`], but faster for valid text.
-fn text(bytes: &[u8]) -> Cow<'_, str> {
-    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
-}
-
-#[derive(Clone, Copy)]
-enum LoggedMessage {
-    Request,
-    Response {
-        source: ResponseSource,
-        delivery: Option<Delivery>,
-    },
-}
-
-impl LoggedMessage {
-    /// Headers that are not logged: those that depend on the connection, and the Date of the
-    /// gateway's own responses, which is added later.
-    fn hides(self, name: &str) -> bool {
-        match self {
-            Self::Request => false,
-            Self::Response { source, delivery } => match name {
-                "connection" | "keep-alive" | "transfer-encoding" => true,
-                "content-length" => delivery.is_some_and(|d| d.length.is_some()),
-                "date" => source == ResponseSource::Gateway,
-                _ => false,
-            },
-        }
-    }
-}
-
-impl Serialize for LoggedHeaders<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut names = Vec::with_capacity(self.of.size());
-        for (name, _) in self.of.iter() {
-            names.extend_from_slice(name);
-        }
-        names.make_ascii_lowercase();
-        let (mut fields, mut start) = (Vec::with_capacity(self.of.len()), 0);
-        for (spelled, value) in self.of.iter() {
-            let name = text(&names[start..start + spelled.len()]);
-            start += spelled.len();
-            if !self.kind.hides(&name) {
-                let value = self.shown(&name, value);
-                fields.push((name, value));
-            }
-        }
-        let mut map = serializer.serialize_map(None)?;
-        serialize_grouped(&mut map, &fields)?;
-        if let LoggedMessage::Response {
-            delivery: Some(delivery),
-            ..
-        } = self.kind
-        {
-            if let Some(length) = delivery.length {
-                map.serialize_entry("content-length", itoa::Buffer::new().format(length))?;
-            }
-            if delivery.chunked {
-                map.serialize_entry("transfer-encoding", "chunked")?;
-            }
-            map.serialize_entry(
-                "connection",
-                if delivery.keep_alive {
-                    "keep-alive"
-                } else {
-                    "close"
-                },
-            )?;
-        }
-        map.end()
-    }
+fn write_response(json: &mut RecordJson, x: &FinishedRequest, redactor: &Redactor) {
+    let kind = LoggedMessage::Response {
+        source: x.source,
+        delivery: x.delivery,
+    };
+    json.key("status").value(x.status);
+    json.optional("grpc_status", x.grpc_status.map(|status| status.code()));
+    json.key("headers")
+        .object(|json| headers::write(json, &x.response_headers, kind, redactor));
+    json.key("size").value(x.size.response);
 }
 
 /// Serializes a decoded query as an object. Names without `=` have the value `true`, repeated ones
@@ -368,41 +221,37 @@ impl Serialize for LoggedQuery<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let arguments = query::arguments(&self.0);
         let arguments = arguments.map(|argument| (argument.name, LoggedArgument(argument.value)));
+        let arguments: Vec<_> = arguments.collect();
+        if !may_repeat_names(&arguments) {
+            return serializer.collect_map(arguments);
+        }
         let mut map = serializer.serialize_map(None)?;
-        serialize_grouped(&mut map, &arguments.collect::<Vec<_>>())?;
+        for (name, values) in grouped(&arguments) {
+            match &values[..] {
+                [value] => map.serialize_entry(name, value)?,
+                values => map.serialize_entry(name, values)?,
+            }
+        }
         map.end()
     }
 }
 
-/// Adds each name once, with its value or the list of its values. Takes linear time, as clients can
-/// send thousands of names.
-fn serialize_grouped<M: SerializeMap, N: Serialize + Hash + Eq, V: Serialize>(
-    map: &mut M,
+/// Each name once, with its values. Takes linear time, as clients can send thousands of names.
+fn grouped<N: Hash + Eq, V>(
     pairs: &[(N, V)],
-) -> Result<(), M::Error> {
-    if pairs.len() <= MAX_COMPARED && !has_repeated_name(pairs) {
-        for (name, value) in pairs {
-            map.serialize_entry(name, value)?;
-        }
-        return Ok(());
-    }
+) -> IndexMap<&N, SmallVec<[&V; 1]>, ahash::RandomState> {
     let mut groups: IndexMap<&N, SmallVec<[&V; 1]>, _> =
         IndexMap::with_capacity_and_hasher(pairs.len(), ahash::RandomState::new());
     for (name, value) in pairs {
         groups.entry(name).or_default().push(value);
     }
-    for (name, values) in &groups {
-        match &values[..] {
-            [value] => map.serialize_entry(name, value)?,
-            values => map.serialize_entry(name, values)?,
-        }
-    }
-    Ok(())
+    groups
 }
 
-fn has_repeated_name<N: Eq, V>(pairs: &[(N, V)]) -> bool {
+fn may_repeat_names<N: Eq, V>(pairs: &[(N, V)]) -> bool {
     let mut numbered = pairs.iter().enumerate();
-    numbered.any(|(at, (name, _))| pairs[..at].iter().any(|(earlier, _)| earlier == name))
+    pairs.len() > MAX_COMPARED
+        || numbered.any(|(at, (name, _))| pairs[..at].iter().any(|(earlier, _)| earlier == name))
 }
 
 /// The value of a parameter; `true` if there is none.

@@ -2,12 +2,19 @@
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 
 /// Replaces credentials, as in Kong's log records.
 pub const REDACTED: &str = "REDACTED";
+
+/// [`Redactor::hide`] only changes text that has one of these.
+pub const CREDENTIAL_MARKS: [u8; 3] = *b"=%@";
+
+/// Shared by all redactors, so that those with different names never have the same revision.
+static NEXT_REVISION: AtomicU64 = AtomicU64::new(1);
 
 /// Suffixes of normalized credential names. `X-Api-Key`, `my_api_key` and `user[apiKey]` all end
 /// with `apikey`.
@@ -83,6 +90,7 @@ type NormalizedName = SmallVec<[u8; 64]>;
 #[derive(Default)]
 pub struct Redactor {
     configured: ArcSwap<Vec<NormalizedName>>,
+    revision: AtomicU64,
 }
 
 impl Redactor {
@@ -97,6 +105,13 @@ impl Redactor {
             }
             all
         });
+        let revision = NEXT_REVISION.fetch_add(1, Ordering::Relaxed);
+        self.revision.store(revision, Ordering::Release);
+    }
+
+    /// A result of [`Redactor::is_secret`] is valid while this is what it was before that call.
+    pub fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Acquire)
     }
 
     /// Whether the header or parameter with this name contains a credential.
@@ -108,7 +123,8 @@ impl Redactor {
     /// `name=` to the next `&`, as other separators may be part of the value.
     pub fn hide<'a>(&self, text: &'a str) -> Cow<'a, str> {
         let bytes = text.as_bytes();
-        if memchr::memchr3(b'=', b'%', b'@', bytes).is_none() {
+        let [equals, percent, at_sign] = CREDENTIAL_MARKS;
+        if memchr::memchr3(equals, percent, at_sign, bytes).is_none() {
             return Cow::Borrowed(text);
         }
         let (mut shown, mut copied) = (String::new(), 0);

@@ -5,7 +5,9 @@ use serde_json::{Value, json};
 use troop_http::Body;
 use troop_model::{Consumer, Route, Service};
 use troop_plugin::Exchange;
-use troop_plugin::exchange::{Authenticated, ClientTls, Credential as Verified, MessageSizes};
+use troop_plugin::exchange::{
+    Authenticated, ClientTls, Credential as Verified, Delivery, MessageSizes,
+};
 use troop_plugin::testing::{TestConfig, exchange, row, via};
 
 use super::*;
