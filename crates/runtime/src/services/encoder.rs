@@ -14,8 +14,9 @@ use crate::services::tasks::Tasks;
 
 /// Maximum memory of waiting jobs, in bytes.
 const MAX_BYTES: usize = 4 << 20;
-/// How long to collect jobs, so that workers rarely have to wake the thread.
-const GATHER_FOR: Duration = Duration::from_millis(1);
+/// How long to collect jobs. Longer would be cheaper, but their datagrams are sent together and
+/// must fit into a server's receive buffer.
+const GATHER_FOR: Duration = Duration::from_millis(2);
 
 type EncodingJob = Box<dyn FnOnce() + Send>;
 
@@ -31,7 +32,7 @@ struct EncoderBacklog {
     jobs: Vec<EncodingJob>,
     /// How many more bytes can wait. 0 until the encoder is started, as in tests.
     room: usize,
-    /// Whether jobs were taken that haven't finished yet.
+    /// Set by the first job, until the thread finds no more.
     is_busy: bool,
 }
 
@@ -52,7 +53,7 @@ impl Encoder {
         }
         backlog.room -= bytes;
         backlog.jobs.push(job);
-        let is_first = backlog.jobs.len() == 1;
+        let is_first = !std::mem::replace(&mut backlog.is_busy, true);
         drop(backlog);
         if is_first {
             self.wake.notify_one();
@@ -68,28 +69,36 @@ impl Encoder {
     }
 
     fn is_idle(&self) -> bool {
-        let backlog = self.backlog.lock();
-        backlog.jobs.is_empty() && !backlog.is_busy
+        !self.backlog.lock().is_busy
     }
 
     async fn work(self: Arc<Self>) {
         loop {
             self.wake.notified().await;
-            tokio::time::sleep(GATHER_FOR).await;
-            let jobs = self.take();
-            let encoding = actix_rt::task::spawn_blocking(|| {
-                jobs.into_iter().for_each(|job| job());
-            });
+            let encoder = Arc::clone(&self);
+            let encoding = actix_rt::task::spawn_blocking(move || encoder.run_until_idle());
             if let Err(error) = encoding.await {
                 tracing::error!(%error, "panic while encoding log records");
+                self.wake.notify_one();
             }
-            self.backlog.lock().is_busy = false;
+        }
+    }
+
+    /// Keeps its thread while jobs arrive, so that a batch wakes no other thread.
+    fn run_until_idle(&self) {
+        loop {
+            std::thread::sleep(GATHER_FOR);
+            let jobs = self.take();
+            if jobs.is_empty() {
+                return;
+            }
+            jobs.into_iter().for_each(|job| job());
         }
     }
 
     fn take(&self) -> Vec<EncodingJob> {
         let mut backlog = self.backlog.lock();
-        (backlog.room, backlog.is_busy) = (MAX_BYTES, true);
+        (backlog.room, backlog.is_busy) = (MAX_BYTES, !backlog.jobs.is_empty());
         let next = Vec::with_capacity(backlog.jobs.len());
         std::mem::replace(&mut backlog.jobs, next)
     }
@@ -117,6 +126,21 @@ mod tests {
     #[actix_rt::test]
     async fn jobs_run_later_in_order() {
         assert_eq!(run(&[1, 1, 1]).await, (vec![], vec![0, 1, 2]));
+    }
+
+    #[actix_rt::test]
+    async fn jobs_run_after_a_pause_or_a_panic() {
+        let encoder = Arc::new(Encoder::default());
+        encoder.start(&Tasks::on(actix_rt::Arbiter::current()));
+        for panics in [false, true, false] {
+            let (started, mut has_started) = tokio::sync::oneshot::channel();
+            encoder.run(1, move || {
+                let _ = started.send(());
+                assert!(!panics, "a faulty job");
+            });
+            encoder.flush(Duration::from_secs(30)).await;
+            assert!(has_started.try_recv().is_ok() && encoder.is_idle());
+        }
     }
 
     #[actix_rt::test]
