@@ -186,6 +186,7 @@ pub fn replace<'t>(text: Cow<'t, str>, characters: &[char]) -> Cow<'t, str> {
 }
 
 /// Appends parts of a line. Each line ends with a line break.
+#[inline(always)]
 pub fn push(lines: &mut Vec<u8>, parts: &[&str]) {
     for part in parts {
         lines.extend_from_slice(part.as_bytes());
@@ -253,6 +254,7 @@ impl StatsdServer {
         if size > 0 {
             return self.socket.send_slices(&datagrams).await;
         }
+        let may_have_gauges = memchr::memmem::find(&lines, b"|g").is_some();
         let mut sent = SentBatch::default();
         for burst in datagrams.chunks_mut(MAX_BURST) {
             if let Some(pacing) = self.pacing.get()
@@ -260,8 +262,9 @@ impl StatsdServer {
             {
                 tokio::time::sleep(DATAGRAM_DELAY).await;
             }
+            // not the whole batch, or an overloaded server would always lose the longest names
             if burst.len() >= MIN_GROUPED {
-                group_by_size(burst);
+                group_by_size(burst, may_have_gauges);
             }
             sent.too_large += self.socket.send_slices(burst).await?.too_large;
         }
@@ -271,7 +274,10 @@ impl StatsdServer {
 
 /// Puts metrics of the same size next to each other, which makes them cheaper to send. Gauges keep
 /// their order, as their last value counts.
-fn group_by_size(metrics: &mut [&[u8]]) {
+fn group_by_size(metrics: &mut [&[u8]], may_have_gauges: bool) {
+    if !may_have_gauges {
+        return metrics.sort_by_key(|metric| metric.len());
+    }
     metrics.sort_by_cached_key(|metric| {
         let stat_type = memchr::memchr(b'|', metric).and_then(|at| metric.get(at + 1));
         match stat_type {
@@ -331,8 +337,9 @@ mod tests {
 
     #[test]
     fn only_gauges_keep_their_order() {
-        let mut metrics = datagrams(b"a:1|c\nb:10|g\nc:10|ms\na:2|c\nb:9|g|#x\nb:8|g\n", 0);
-        group_by_size(&mut metrics);
+        let lines = b"a:1|c\nb:10|g\nc:10|ms\na:2|c\nb:9|g|#x\nb:8|g\n";
+        let mut metrics = datagrams(lines, 0);
+        group_by_size(&mut metrics, true);
         assert_eq!(
             metrics.join(&b' '),
             b"b:10|g b:9|g|#x b:8|g a:1|c a:2|c c:10|ms"

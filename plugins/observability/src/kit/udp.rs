@@ -4,7 +4,7 @@
 //! stack together (`UDP_SEGMENT`), which takes a quarter of the time. They still arrive one by one.
 
 use std::cell::RefCell;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,8 @@ const LIFETIME: Duration = Duration::from_secs(1);
 const MAX_IDLE: usize = 16;
 /// The number of segments that all versions of Linux accept.
 const MAX_SEGMENTS: usize = 64;
+/// Datagrams below this size are joined first, as the kernel takes longer to gather them.
+const MIN_GATHERED: usize = 512;
 
 thread_local! {
     static IDLE: RefCell<Vec<UdpSender>> = const { RefCell::new(Vec::new()) };
@@ -87,25 +89,34 @@ impl UdpSender {
 
     async fn send(&mut self, datagrams: &[&[u8]]) -> io::Result<SentBatch> {
         let mut sent = SentBatch::default();
-        // The first goes alone, as only the next call reports that nothing listens.
-        let (first, rest) = datagrams.split_at(datagrams.len().min(1));
-        sent.too_large += self.send_equal(first).await?;
-        for equal in rest.chunk_by(have_same_size) {
-            let fitting = MAX_DATAGRAM / equal[0].len().max(1);
-            for part in equal.chunks(fitting.clamp(1, MAX_SEGMENTS)) {
-                sent.too_large += self.send_equal(part).await?;
-            }
+        let (mut rest, mut runs) = (datagrams, 0);
+        while !rest.is_empty() {
+            let (run, later) = rest.split_at(run_length(rest));
+            sent.too_large += self.send_run(run).await?;
+            (rest, runs) = (later, runs + 1);
+        }
+        // only a further call reports that nothing listens
+        if runs == 1
+            && datagrams.len() > 1
+            && let Some(error) = self.socket.take_error()?
+            && error.kind() == io::ErrorKind::ConnectionRefused
+        {
+            return Err(error);
         }
         Ok(sent)
     }
 
-    /// Sends datagrams of the same size. Returns how many were too large.
-    async fn send_equal(&mut self, datagrams: &[&[u8]]) -> io::Result<u64> {
+    /// Sends datagrams that [`run_length`] has counted. Returns how many were too large.
+    async fn send_run(&mut self, datagrams: &[&[u8]]) -> io::Result<u64> {
         if let [first, _, ..] = datagrams
             && (1..self.segment_limit).contains(&first.len())
         {
-            let (all, size) = (datagrams.concat(), first.len() as u16);
-            let attempt = || send_segments(&self.socket, &all, size);
+            let joined = (first.len() < MIN_GATHERED).then(|| datagrams.concat());
+            let all: Vec<IoSlice<'_>> = match &joined {
+                Some(joined) => vec![IoSlice::new(joined)],
+                None => datagrams.iter().copied().map(IoSlice::new).collect(),
+            };
+            let attempt = || send_segments(&self.socket, &all, first.len() as u16);
             let sent = self.socket.async_io(Interest::WRITABLE, attempt).await;
             match sent {
                 Ok(_) => return Ok(0),
@@ -124,8 +135,17 @@ impl UdpSender {
     }
 }
 
-fn have_same_size(one: &&[u8], other: &&[u8]) -> bool {
-    one.len() == other.len()
+/// How many of these datagrams one call can send: those of the first one's size, and then a shorter
+/// one.
+fn run_length(datagrams: &[&[u8]]) -> usize {
+    let size = datagrams[0].len();
+    let limit = (MAX_DATAGRAM / size.max(1)).clamp(1, MAX_SEGMENTS);
+    for (at, datagram) in datagrams.iter().take(limit).enumerate() {
+        if datagram.len() != size {
+            return at + usize::from((1..size).contains(&datagram.len()));
+        }
+    }
+    datagrams.len().min(limit)
 }
 
 /// Whether a datagram wasn't sent because of its size. Other failures are errors.
@@ -145,14 +165,14 @@ fn can_segment(socket: &UdpSocket) -> bool {
 }
 
 #[cfg(target_os = "linux")]
-fn send_segments(socket: &UdpSocket, all: &[u8], size: u16) -> io::Result<usize> {
+fn send_segments(socket: &UdpSocket, all: &[IoSlice<'_>], size: u16) -> io::Result<usize> {
     use std::os::fd::AsRawFd;
 
     use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
-    let (data, flags) = ([io::IoSlice::new(all)], MsgFlags::empty());
+    let flags = MsgFlags::empty();
     let control = [ControlMessage::UdpGsoSegments(&size)];
-    sendmsg::<()>(socket.as_raw_fd(), &data, &control, flags, None).map_err(io::Error::from)
+    sendmsg::<()>(socket.as_raw_fd(), all, &control, flags, None).map_err(io::Error::from)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -161,7 +181,7 @@ fn can_segment(_: &UdpSocket) -> bool {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn send_segments(_: &UdpSocket, _: &[u8], _: u16) -> io::Result<usize> {
+fn send_segments(_: &UdpSocket, _: &[IoSlice<'_>], _: u16) -> io::Result<usize> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -181,6 +201,7 @@ mod tests {
             &[40; MAX_SEGMENTS + 3][..],
             &[5, 7, 7, 6, 6, 6, 0, 0, 70_000, 70_000, 7],
             &[8000; 11],
+            &[900, 899, 900, 900, 1, 1, 901, 0, 900],
         ] {
             let numbered = sizes.iter().zip(0_u8..);
             let all: Vec<_> = numbered.map(|(size, n)| vec![n; *size]).collect();
@@ -192,6 +213,14 @@ mod tests {
                 let length = server.recv(&mut received).await.expect("a datagram");
                 assert_eq!(&received[..length], datagram);
             }
+        }
+    }
+
+    #[test]
+    fn a_run_can_end_with_a_shorter_datagram() {
+        for (text, length) in [("aa,bb,c,d", 3), ("a,b,cc", 2), ("a,,b", 1), ("a,b", 2)] {
+            let datagrams: Vec<_> = text.split(',').map(str::as_bytes).collect();
+            assert_eq!(run_length(&datagrams), length, "{text}");
         }
     }
 }

@@ -175,7 +175,7 @@ impl StatsdLines {
         let mut scope = ServiceScope::default();
         for metric in &self.metrics {
             if self.tag_style.is_none() && scope.identifier != Some(metric.service) {
-                scope = ServiceScope::new(metric.service, x);
+                scope = ServiceScope::new(&self.prefix, metric.service, x);
             }
             match metric.name {
                 MetricName::Request(name) => {
@@ -210,9 +210,7 @@ impl StatsdLines {
         if let Some(style) = self.tag_style {
             style.push_line(lines, [prefix, name], &self.tags(metric, x), value, suffix);
         } else {
-            let (kind, service) = (scope.kind, &*scope.name);
-            let parts = [prefix, kind, service, ".", name, ":", value, suffix, "\n"];
-            push(lines, &parts);
+            push(lines, &[&scope.start, ".", name, ":", value, suffix, "\n"]);
         }
     }
 
@@ -245,14 +243,13 @@ impl StatsdLines {
             // there is no consumer, or the metric isn't about requests
             _ => return,
         };
-        let (kind, scope) = match (name, &x.route) {
+        match (name, &x.route) {
             (DetailedMetric::StatusCountPerUserPerRoute, Some(route)) => {
-                ("route.", Cow::from(route.id.to_string()))
+                push(lines, &[&self.prefix, "route.", &route.id.to_string()]);
             }
             (DetailedMetric::StatusCountPerUserPerRoute, None) => return,
-            _ => (scope.kind, Cow::from(&*scope.name)),
-        };
-        push(lines, &[&self.prefix, kind, &scope]);
+            _ => push(lines, &[&scope.start]),
+        }
         push(lines, details);
         push(lines, &[&metric.suffix, "\n"]);
     }
@@ -280,25 +277,31 @@ impl StatsdLines {
     }
 }
 
-/// The part of a name that stands for the service. Most metrics of a request have the same.
+/// The start of a name, up to the service. Most metrics of a request have the same.
 #[derive(Default)]
-struct ServiceScope<'x> {
+struct ServiceScope {
     identifier: Option<ServiceIdentifier>,
-    kind: &'static str,
-    name: Cow<'x, str>,
+    start: String,
 }
 
-impl<'x> ServiceScope<'x> {
-    fn new(identifier: ServiceIdentifier, x: &'x FinishedRequest) -> Self {
-        let (kind, name) = match x.service.as_deref().map(|service| identifier.of(service)) {
-            Some(Some(name)) => ("service.", replace(replace(name, &['.']), SEPARATORS)),
-            Some(None) => ("service.", "unnamed".into()),
-            None => ("global.", "unmatched".into()),
-        };
+impl ServiceScope {
+    fn new(prefix: &str, identifier: ServiceIdentifier, x: &FinishedRequest) -> Self {
+        let mut start = String::with_capacity(LINE);
+        start.push_str(prefix);
+        match x.service.as_deref().map(|service| identifier.of(service)) {
+            Some(Some(name)) => {
+                start.push_str("service.");
+                for character in name.chars() {
+                    let separates = character == '.' || SEPARATORS.contains(&character);
+                    start.push(if separates { '_' } else { character });
+                }
+            }
+            Some(None) => start.push_str("service.unnamed"),
+            None => start.push_str("global.unmatched"),
+        }
         Self {
             identifier: Some(identifier),
-            kind,
-            name,
+            start,
         }
     }
 }
