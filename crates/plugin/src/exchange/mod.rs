@@ -105,11 +105,21 @@ struct StateKey(TypeId, Uuid);
 /// from the entity, which is all that most requests need. Only using the entity itself costs
 /// another cache miss.
 #[derive(Clone)]
-pub struct EntityRef<T: 'static>(Arc<dyn AsRef<T> + Send + Sync>);
+pub struct EntityRef<T: 'static>(Arc<dyn EntityEntry<T>>);
+
+trait EntityEntry<T>: AsRef<T> + Any + Send + Sync {}
+
+impl<T, E: AsRef<T> + Any + Send + Sync> EntityEntry<T> for E {}
 
 impl<T> EntityRef<T> {
     pub fn new(entry: Arc<impl AsRef<T> + Send + Sync + 'static>) -> Self {
         Self(entry)
+    }
+
+    /// The derived data, if it has this type.
+    pub fn entry<E: Any>(&self) -> Option<&E> {
+        let entry: &dyn Any = &*self.0;
+        entry.downcast_ref()
     }
 
     /// Tells entities of a configuration apart, without reading them.

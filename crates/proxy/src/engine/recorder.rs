@@ -23,7 +23,7 @@ use troop_runtime::services::traffic::counts::has_failed;
 
 use super::error_body::json_message;
 use super::failures::LastAttemptFailure;
-use super::traffic::{counted_status, is_unanswered};
+use super::traffic::{counted_status, is_unanswered, route_id};
 use crate::handler::{ExchangeEnd, RejectedRequest};
 
 /// Number of limits. Several routes may share one.
@@ -184,7 +184,7 @@ impl RequestRecorder {
             host: host.map(|host| shortened(host.into(), MAX_TEXT)),
             path: self.path(&x.path),
             client_ip: x.client.ip,
-            route: x.route.as_ref().map(|route| route.id),
+            route: route_id(x),
             service: x.service.as_ref().map(|service| service.id),
             consumer: (x.authenticated.consumer.as_ref()).map(|consumer| consumer.id),
             latency: latency(x),

@@ -1,5 +1,5 @@
 //! Measures how long plugins take, for one request of each route every few seconds. For all other
-//! requests, two numbers are compared.
+//! requests, a few numbers are compared.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -35,23 +35,24 @@ impl PluginSampler {
     /// Starts to measure a request, if it is time to.
     #[inline]
     pub fn start(&self, route: &RouteEntry) -> Option<Box<PluginStopwatch>> {
-        if route.latencies.is_due(self.now.get()) && self.taken.get() < MAX_SAMPLES {
-            return self.take(route);
+        // `latencies` last: with many routes, reading them is a cache miss
+        if !route.plan.plugins.is_empty()
+            && self.taken.get() < MAX_SAMPLES
+            && route.latencies.is_due(self.now.get())
+        {
+            return Some(self.take(route));
         }
         None
     }
 
     #[cold]
-    fn take(&self, route: &RouteEntry) -> Option<Box<PluginStopwatch>> {
+    fn take(&self, route: &RouteEntry) -> Box<PluginStopwatch> {
         route.latencies.pause_until(self.now.get() + INTERVAL);
-        if route.plan.plugins.is_empty() {
-            return None;
-        }
         self.taken.set(self.taken.get() + 1);
-        Some(Box::new(PluginStopwatch {
+        Box::new(PluginStopwatch {
             laps: Vec::with_capacity(route.plan.plugins.len()),
             last: clock::read(),
-        }))
+        })
     }
 }
 

@@ -15,6 +15,7 @@ use troop_plugin::{ConfigView, Exchange};
 use troop_runtime::services::traffic::counts::has_failed;
 use troop_runtime::services::traffic::sparse::SparseCounts;
 use troop_runtime::services::traffic::{RequestGroup, TrafficHistory, TrafficKey, host_hash};
+use troop_snapshot::RouteEntry;
 use uuid::Uuid;
 
 /// Maximum number of combinations. When there are more, they are sent early. They fit into a
@@ -141,7 +142,7 @@ impl TrafficRecorder {
             kept.push(Arc::clone(&x.configuration));
         }
         TrafficCell {
-            route: x.route.as_ref().map(|route| route.id),
+            route: route_id(x),
             service: x.service.as_ref().map(|service| service.id),
             host: host_hash(&x.upstream.host),
             counts: SparseCounts::default(),
@@ -174,6 +175,13 @@ impl Drop for TrafficRecorder {
     fn drop(&mut self) {
         self.send();
     }
+}
+
+/// The ID of the request's route. Doesn't parse the route.
+pub(super) fn route_id(x: &Exchange) -> Option<Uuid> {
+    let route = x.route.as_ref()?;
+    let entry = route.entry::<RouteEntry>();
+    Some(entry.map_or_else(|| route.id, |entry| entry.route.id))
 }
 
 /// The status that a request counts as. An error of the gateway stays one if the client gets a
