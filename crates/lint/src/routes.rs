@@ -207,7 +207,8 @@ impl Linter<'_> {
     fn route_labels(&self, ids: &BTreeSet<Uuid>) -> String {
         let catalog = &self.snapshot.catalog;
         let rows = ids.iter().filter_map(|id| catalog.get("routes", id));
-        let labels: Vec<_> = rows.map(|row| self.label(row)).collect();
+        let mut labels: Vec<_> = rows.map(|row| self.label(row)).collect();
+        labels.sort();
         labels.join(" and ")
     }
 
@@ -294,9 +295,7 @@ impl Linter<'_> {
             let planned = entry.plan.plugins.iter();
             let instances = planned.flat_map(|planned| planned.representatives());
             let mut running = instances.chain(snapshot.rewriters());
-            let mut methods = entry.route.methods.iter();
-            let is_for_preflights =
-                methods.any(|own| own.iter().map(|name| &**name).eq(["OPTIONS"]));
+            let is_for_preflights = is_for_preflights(&entry.route);
             if entry.service.is_none()
                 && !running.any(|instance| {
                     let plugin = instance.descriptor;
@@ -416,6 +415,11 @@ fn prefix_length(route: &Route, path: &str) -> Option<usize> {
             false => path.starts_with(own).then_some(own.len()),
         });
     lengths.max()
+}
+
+pub(super) fn is_for_preflights(route: &Route) -> bool {
+    let mut methods = route.methods.iter();
+    methods.any(|own| own.iter().map(|name| &**name).eq(["OPTIONS"]))
 }
 
 /// What functions and custom plugins do is unknown.
