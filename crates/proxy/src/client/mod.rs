@@ -25,6 +25,7 @@ use troop_plugin::exchange::UpstreamProxy;
 use troop_runtime::services::tunnel;
 use troop_snapshot::{Timeouts, UpstreamTls, tls_failure};
 
+use crate::buffers::MAX_COPIED;
 use crate::socket::Stream;
 use connection_limit::{ConnectionLimit, ConnectionPermit};
 use http1::pool::ConnectionPool;
@@ -124,7 +125,8 @@ pub enum UpstreamError {
     #[error("malformed response: {0}")]
     Malformed(&'static str),
     /// With GOAWAY or REFUSED_STREAM, which promise that the request wasn't processed (RFC 9113,
-    /// section 8.7).
+    /// section 8.7). With HTTP/1.1, an idle connection was closed before anything was sent, and the
+    /// attempt goes on with another one.
     #[error("the upstream did not accept the HTTP/2 stream")]
     Refused,
     #[error("the upstream ended the HTTP/2 stream with {0:?}")]
@@ -157,6 +159,16 @@ impl ResendableBody {
 
     pub fn can_be_sent(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Whether it is in memory, and small enough for a batch of writes.
+    #[inline]
+    fn is_small(&self) -> bool {
+        match &self.0 {
+            Some(Body::Empty) => true,
+            Some(Body::Bytes(bytes)) => bytes.len() <= MAX_COPIED,
+            Some(Body::Stream(_)) | None => false,
+        }
     }
 
     /// The body for an attempt: a copy if possible.

@@ -18,7 +18,6 @@ use crate::client::{
 use crate::engine::request_headers::{ForwardOptions, write_fields, write_head};
 use crate::engine::{ProxyEngine, calls};
 use crate::future::out_of_line;
-use crate::write_batch;
 
 /// How often a refused HTTP/2 stream is sent to the same address again within one attempt. Healthy
 /// servers refuse streams when they replace a connection.
@@ -78,19 +77,14 @@ impl ProxyEngine {
             return Ok(());
         }
         loop {
-            let mut lease = match PooledConnection::idle(outgoing.client, &options) {
+            let lease = match PooledConnection::idle(outgoing.client, &options, &outgoing.body) {
                 Some(lease) => lease,
                 None => out_of_line(|| PooledConnection::open(outgoing.client, &options)).await?,
             };
-            write_head(
-                x,
-                &self.forward_options(&service.host(x, selected), outgoing, &options),
-                lease.out(),
-            );
-            // what can't be sent again must closely follow the check that the connection is open
-            if !options.once && outgoing.framing == Framing::None {
-                write_batch::join().await;
-            }
+            lease.set_head(|out| {
+                let host = service.host(x, selected);
+                write_head(x, &self.forward_options(&host, outgoing, &options), out);
+            });
             let may_repeat = lease.is_reused() && !options.once;
             let sent = lease
                 .exchange(
@@ -102,6 +96,7 @@ impl ProxyEngine {
                 )
                 .await;
             match sent {
+                Err(UpstreamError::Refused) => {}
                 Err(UpstreamError::Closed) if may_repeat && outgoing.body.can_be_sent() => {}
                 sent => return sent,
             }

@@ -386,7 +386,7 @@ impl ConnectionMonitor {
         self.phase.get() != ConnectionPhase::Writing && !self.makes_room.get()
     }
 
-    fn wake(&self) {
+    pub(super) fn wake(&self) {
         if let Some(waker) = &*self.waker.borrow() {
             waker.wake_by_ref();
         }

@@ -1,5 +1,6 @@
 //! The body of an upstream's response.
 
+use std::cell::RefCell;
 use std::io::ErrorKind;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -12,7 +13,7 @@ use troop_http::{Body, BodyError, BodySource, ChunkedDecoder, Framing, Headers, 
 use troop_snapshot::Timeouts;
 
 use crate::buffers;
-use crate::client::http1::connection::UpstreamConnection;
+use crate::client::http1::connection::{ConnectionRef, UpstreamConnection};
 use crate::client::{SLOW_CLIENT, SendOptions, UpstreamClient};
 use crate::handler::HeldUpByClient;
 
@@ -20,16 +21,17 @@ use crate::handler::HeldUpByClient;
 /// connection returns to the pool.
 pub(super) fn attach(
     client: &Rc<UpstreamClient>,
-    mut connection: Box<UpstreamConnection>,
+    owned: ConnectionRef,
     head: ResponseHead,
     options: &SendOptions,
     response: &mut Response,
 ) {
     if response.status == 101 {
-        response.tunnel = Some(Box::new(connection.into_tunnel()));
+        response.tunnel = Some(Box::new(into_inner(owned).into_tunnel()));
         response.body = Body::Empty;
         return;
     }
+    let mut connection = owned.borrow_mut();
     connection.idle_timeout = head.idle_timeout;
     let mut remaining = RemainingBody::of(head.framing);
     if let RemainingBody::Length(n) = remaining
@@ -44,7 +46,8 @@ pub(super) fn attach(
         && connection.is_sent()
     {
         if head.keep_alive && connection.input.is_empty() {
-            client.pool.put(connection);
+            drop(connection);
+            client.pool.put(owned);
         }
         return;
     }
@@ -55,9 +58,10 @@ pub(super) fn attach(
     }
     let timeouts = options.body_timeouts();
     connection.set_timeout(timeouts.read);
+    drop(connection);
     response.body = Body::Stream(Box::new(UpstreamBody {
         client: Rc::clone(client),
-        connection: Some(connection),
+        connection: Some(into_inner(owned)),
         remaining,
         keep_alive: head.keep_alive,
         timeouts,
@@ -65,6 +69,11 @@ pub(super) fn attach(
         passed_on: None,
         held_up: Duration::ZERO,
     }));
+}
+
+fn into_inner(connection: ConnectionRef) -> UpstreamConnection {
+    let connection = Rc::into_inner(connection).expect("other references are weak");
+    connection.into_inner()
 }
 
 /// The remaining body.
@@ -88,7 +97,7 @@ impl RemainingBody {
 
 struct UpstreamBody {
     client: Rc<UpstreamClient>,
-    connection: Option<Box<UpstreamConnection>>,
+    connection: Option<UpstreamConnection>,
     remaining: RemainingBody,
     keep_alive: bool,
     timeouts: Timeouts,
@@ -135,7 +144,7 @@ impl UpstreamBody {
             && connection.is_sent()
             && connection.input.is_empty()
         {
-            self.client.pool.put(connection);
+            self.client.pool.put(Rc::new(RefCell::new(connection)));
         }
     }
 

@@ -1,10 +1,12 @@
 //! A connection to an upstream: sends a request and reads the response's headers.
 
+use std::cell::RefCell;
 use std::io::ErrorKind;
 use std::num::NonZeroU16;
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -21,6 +23,10 @@ use crate::client::connection_limit::ConnectionPermit;
 use crate::client::{PoolKey, SLOW_CLIENT, SendOptions, UpstreamError};
 use crate::deadline::Deadline;
 use crate::socket::{RewoundStream, Stream};
+use crate::write_batch::BatchWriter;
+
+/// A connection with one owner. A batch of writes can have a weak reference to it.
+pub type ConnectionRef = Rc<RefCell<UpstreamConnection>>;
 
 /// A connection and its buffers.
 pub struct UpstreamConnection {
@@ -30,6 +36,10 @@ pub struct UpstreamConnection {
     /// Received, but not yet processed.
     pub(super) input: BytesMut,
     upload: Upload,
+    /// The request's task and timeouts, while it waits in a batch of writes.
+    batched: Option<(Waker, Timeouts)>,
+    /// The request may only be written right after [`Self::is_closed_now`] has returned false.
+    pub(super) needs_check: bool,
     deadline: Option<Deadline>,
     served: u64,
     /// Maximum size of a response's headers, in bytes.
@@ -60,13 +70,14 @@ struct Upload {
 /// When dropped, tells whether the request's time was spent on a slow upload. That also works if
 /// the request is canceled because its client has left.
 pub(super) struct UploadGuard<'a> {
-    pub(super) connection: &'a mut UpstreamConnection,
+    pub(super) connection: &'a RefCell<UpstreamConnection>,
     pub(super) was_slow: &'a mut bool,
 }
 
 impl Drop for UploadGuard<'_> {
     fn drop(&mut self) {
-        *self.was_slow = self.connection.upload.was_slow || self.connection.is_upload_slow();
+        let connection = self.connection.borrow();
+        *self.was_slow = connection.upload.was_slow || connection.is_upload_slow();
     }
 }
 
@@ -78,6 +89,8 @@ impl UpstreamConnection {
             key,
             input: BytesMut::new(),
             upload: Upload::default(),
+            batched: None,
+            needs_check: false,
             deadline: None,
             served: 0,
             max_head,
@@ -117,6 +130,12 @@ impl UpstreamConnection {
         recv(self.stream.tcp().as_raw_fd(), &mut byte, flags) != Err(Errno::EAGAIN)
     }
 
+    /// Whether the request needs a check of the connection, and that fails.
+    fn fails_check(&mut self) -> bool {
+        self.needs_check = self.needs_check && self.is_closed_now();
+        self.needs_check
+    }
+
     /// Returns the connection after protocols were switched.
     pub(super) fn into_tunnel(self) -> RewoundStream {
         RewoundStream::new(self.stream, Bytes::copy_from_slice(&self.input)).with(self.permit)
@@ -131,6 +150,17 @@ impl UpstreamConnection {
         self.set_timeout(options.timeouts.read);
     }
 
+    /// Starts to wait for the response to a request that a batch will send. Returns false if there
+    /// is something to handle right now.
+    pub(super) fn wait_in_batch(&mut self, cx: &mut Context<'_>, timeouts: &Timeouts) -> bool {
+        if self.stream.tcp().poll_read_ready(cx).is_ready() || self.poll_expired(cx, timeouts.read)
+        {
+            return false;
+        }
+        self.batched = Some((cx.waker().clone(), *timeouts));
+        true
+    }
+
     /// Sends the request and reads the headers of the final response.
     pub(super) fn poll_exchange(
         &mut self,
@@ -138,6 +168,10 @@ impl UpstreamConnection {
         options: &SendOptions,
         response: &mut Response,
     ) -> Poll<Result<ResponseHead, UpstreamError>> {
+        self.batched = None;
+        if self.fails_check() {
+            return Poll::Ready(Err(UpstreamError::Refused));
+        }
         if let Err(failure) = self.poll_upload(cx, &options.timeouts) {
             return Poll::Ready(Err(failure));
         }
@@ -286,6 +320,20 @@ impl UpstreamConnection {
             deadline.set(limit);
         }
         false
+    }
+}
+
+impl BatchWriter for UpstreamConnection {
+    fn send_batched(&mut self) {
+        let Some((waker, timeouts)) = self.batched.take() else {
+            return;
+        };
+        // the time in the batch isn't the upstream's
+        self.set_timeout(timeouts.read);
+        let cx = &mut Context::from_waker(&waker);
+        if self.fails_check() || self.poll_upload(cx, &timeouts).is_err() || !self.is_sent() {
+            waker.wake();
+        }
     }
 }
 

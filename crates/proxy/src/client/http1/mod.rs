@@ -10,27 +10,43 @@ mod body;
 mod connection;
 pub(super) mod pool;
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
 
 use troop_http::Response;
 
 use crate::client::{PoolKey, ResendableBody, SendOptions, UpstreamClient, UpstreamError, connect};
-use connection::{UploadGuard, UpstreamConnection};
+use crate::write_batch;
+use connection::{ConnectionRef, UploadGuard, UpstreamConnection};
 
 /// A connection for one request.
 pub struct PooledConnection<'a> {
     client: &'a Rc<UpstreamClient>,
-    connection: Box<UpstreamConnection>,
+    connection: ConnectionRef,
+    /// The request is sent with a batch of writes.
+    is_batched: bool,
 }
 
 impl<'a> PooledConnection<'a> {
     /// The most recently used idle connection.
     #[inline]
-    pub fn idle(client: &'a Rc<UpstreamClient>, options: &SendOptions) -> Option<Self> {
+    pub fn idle(
+        client: &'a Rc<UpstreamClient>,
+        options: &SendOptions,
+        body: &ResendableBody,
+    ) -> Option<Self> {
         let key = PoolKey::of(&options.origin);
-        let connection = client.pool.take(&key, options.once)?;
-        Some(Self { client, connection })
+        let is_batched = body.is_small() && write_batch::should_wait();
+        // what can't be sent again must closely follow the check that the connection is open
+        let connection = client.pool.take(&key, options.once && !is_batched)?;
+        connection.borrow_mut().needs_check = options.once && is_batched;
+        Some(Self {
+            client,
+            connection,
+            is_batched,
+        })
     }
 
     /// A new connection.
@@ -44,20 +60,21 @@ impl<'a> PooledConnection<'a> {
         let connection = UpstreamConnection::new(stream, permit, key, client.limits.max_head);
         Ok(Self {
             client,
-            connection: Box::new(connection),
+            connection: Rc::new(RefCell::new(connection)),
+            is_batched: false,
         })
     }
 
     /// Whether it was used before, so that the upstream may have closed it because it was idle.
     #[inline]
     pub fn is_reused(&self) -> bool {
-        self.connection.served() > 0
+        self.connection.borrow().served() > 0
     }
 
-    /// The buffer for the request's headers.
+    /// Lets `write` put the request's headers into a buffer.
     #[inline]
-    pub fn out(&mut self) -> &mut Vec<u8> {
-        self.connection.out()
+    pub fn set_head(&self, write: impl FnOnce(&mut Vec<u8>)) {
+        write(self.connection.borrow_mut().out());
     }
 
     /// Sends the request and reads the response's headers into `response`.
@@ -74,16 +91,27 @@ impl<'a> PooledConnection<'a> {
         response: &mut Response,
         is_upload_slow: &mut bool,
     ) -> Result<(), UpstreamError> {
-        self.connection.start(body.for_attempt(), chunked, options);
+        self.connection
+            .borrow_mut()
+            .start(body.for_attempt(), chunked, options);
         let guard = UploadGuard {
-            connection: &mut self.connection,
+            connection: &self.connection,
             was_slow: &mut *is_upload_slow,
         };
-        let connection = &mut *guard.connection;
-        let head = poll_fn(|cx| connection.poll_exchange(cx, options, response)).await;
+        let head = poll_fn(|cx| {
+            let mut connection = self.connection.borrow_mut();
+            if std::mem::take(&mut self.is_batched)
+                && connection.wait_in_batch(cx, &options.timeouts)
+            {
+                write_batch::add(&self.connection);
+                return Poll::Pending;
+            }
+            connection.poll_exchange(cx, options, response)
+        })
+        .await;
         drop(guard);
         // not canceled, so an upload that is complete doesn't excuse the upstream
-        *is_upload_slow = self.connection.is_upload_slow();
+        *is_upload_slow = self.connection.borrow().is_upload_slow();
         body::attach(self.client, self.connection, head?, options, response);
         Ok(())
     }

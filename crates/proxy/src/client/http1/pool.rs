@@ -9,14 +9,14 @@ use troop_base::clock;
 
 use crate::buffers;
 use crate::client::connection_limit::ConnectionLimit;
-use crate::client::http1::connection::UpstreamConnection;
+use crate::client::http1::connection::ConnectionRef;
 use crate::client::{PoolKey, PoolLimits};
 
 /// How long before the upstream's own timeout an idle connection expires.
 const MARGIN: Duration = Duration::from_secs(1);
 
 /// An idle connection and when it expires, if ever.
-type IdleConnection = (Option<Instant>, Box<UpstreamConnection>);
+type IdleConnection = (Option<Instant>, ConnectionRef);
 
 /// The idle connections of one worker.
 pub struct ConnectionPool {
@@ -47,13 +47,13 @@ impl ConnectionPool {
 
     /// An idle connection that is still open. For requests that must not be sent twice (`once`),
     /// this is checked with the system, as they would be lost on a closed connection.
-    pub fn take(&self, key: &PoolKey, once: bool) -> Option<Box<UpstreamConnection>> {
+    pub fn take(&self, key: &PoolKey, once: bool) -> Option<ConnectionRef> {
         let mut idle = self.idle.borrow_mut();
         let connections = idle.get_mut(key)?;
-        while let Some((until, mut connection)) = connections.pop() {
+        while let Some((until, connection)) = connections.pop() {
             if until.is_none_or(|until| clock::now() < until)
-                && connection.is_open()
-                && !(once && connection.is_closed_now())
+                && connection.borrow_mut().is_open()
+                && !(once && connection.borrow().is_closed_now())
             {
                 return Some(connection);
             }
@@ -62,7 +62,8 @@ impl ConnectionPool {
     }
 
     /// Stores a connection after its last response was read completely.
-    pub fn put(&self, mut connection: Box<UpstreamConnection>) {
+    pub fn put(&self, owned: ConnectionRef) {
+        let mut connection = owned.borrow_mut();
         buffers::release_if_empty(&mut connection.input);
         if self.retired.get()
             || self.connection_limit.is_nearly_reached()
@@ -86,7 +87,8 @@ impl ConnectionPool {
             let safe = theirs - MARGIN.min(theirs / 2);
             limit = Some(limit.map_or(safe, |ours| ours.min(safe)));
         }
-        connections.push((limit.map(|limit| clock::now() + limit), connection));
+        drop(connection);
+        connections.push((limit.map(|limit| clock::now() + limit), owned));
     }
 
     /// Closes all idle connections and stops storing them.
@@ -103,8 +105,8 @@ impl ConnectionPool {
     /// Closes connections that were idle for too long or that the upstream has closed.
     pub fn sweep(&self, now: Instant) {
         self.idle.borrow_mut().retain(|_, connections| {
-            connections.retain_mut(|(until, connection)| {
-                until.is_none_or(|until| now < until) && connection.is_open()
+            connections.retain(|(until, connection)| {
+                until.is_none_or(|until| now < until) && connection.borrow_mut().is_open()
             });
             !connections.is_empty()
         });

@@ -3,16 +3,18 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use troop_http::{BodyError, BodySource, ChunkedDecoder, Framing, Headers};
 
 use crate::buffers::{self, READ_BUFFER};
+use crate::server::counters::ConnectionPhase;
 use crate::server::http1::output::OutputQueue;
 use crate::server::worker::{ConnectionMonitor, Direction};
 use crate::socket::Stream;
+use crate::write_batch::BatchWriter;
 
 /// The stream and its buffers. Only borrowed within a poll.
 pub struct Http1Io {
@@ -20,6 +22,8 @@ pub struct Http1Io {
     /// Received, but not yet processed.
     pub input: BytesMut,
     pub output: OutputQueue,
+    /// `output` has the response of an exchange that has ended, for a batch of writes.
+    pub is_deferred: bool,
     pub monitor: Rc<ConnectionMonitor>,
     reading: UnreadBody,
     trailers: Option<Headers>,
@@ -52,6 +56,7 @@ impl Http1Io {
             stream,
             input: BytesMut::new(),
             output: OutputQueue::default(),
+            is_deferred: false,
             monitor,
             reading: UnreadBody::Done,
             trailers: None,
@@ -100,6 +105,22 @@ impl Http1Io {
             return Poll::Ready(Err(std::io::ErrorKind::TimedOut.into()));
         }
         result
+    }
+
+    /// Writes a deferred response, if there is one.
+    #[inline]
+    pub fn poll_deferred(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        if !self.is_deferred {
+            return Poll::Ready(Ok(()));
+        }
+        let sent = self.poll_send(cx);
+        self.is_deferred = !matches!(sent, Poll::Ready(Ok(())));
+        if self.is_deferred {
+            // the connection isn't idle after all
+            self.monitor.enter(ConnectionPhase::Writing);
+            self.monitor.moved(Direction::Read);
+        }
+        sent
     }
 
     /// Called after the request's headers were consumed, before its body.
@@ -243,6 +264,15 @@ impl Http1Io {
             UnreadBody::Done => Some(0),
             UnreadBody::Length(left) => Some(left),
             UnreadBody::Chunked(_) | UnreadBody::Broken => None,
+        }
+    }
+}
+
+impl BatchWriter for Http1Io {
+    fn send_batched(&mut self) {
+        let sent = self.poll_deferred(&mut Context::from_waker(Waker::noop()));
+        if !matches!(sent, Poll::Ready(Ok(()))) {
+            self.monitor.wake();
         }
     }
 }

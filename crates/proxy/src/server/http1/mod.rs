@@ -18,7 +18,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -26,8 +26,8 @@ use socket2::SockRef;
 use tokio::io::AsyncWrite;
 use troop_http::request_head::{self, HeadScan, RequestHead};
 use troop_http::{Body, Framing, HttpError, Method, Request, Version, chunked};
-use troop_plugin::Exchange;
 use troop_plugin::exchange::{Delivery, ResponseSource};
+use troop_plugin::{Exchange, Phases};
 
 use crate::buffers::{self, MAX_COPIED, READ_BUFFER};
 use crate::future::out_of_line;
@@ -124,33 +124,45 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             let mut reading = HeadReader {
                 scan: HeadScan::default(),
                 empty_lines: 0,
+                starts_with_batch: self.io.borrow().is_deferred,
                 http2: with_http2 && self.served == 0,
             };
-            let handler = &*self.worker.handler;
-            let goes_on =
-                match poll_fn(|cx| reading.poll(cx, &mut self.io.borrow_mut(), handler)).await {
-                    ReadResult::Request(head, exchange) => self.exchange(head, exchange).await,
-                    ReadResult::Rejected(_)
-                        if with_http2
-                            && self.served == 0
-                            && request_head::is_foreign(&self.io.borrow().input) =>
-                    {
-                        out_of_line(|| self.reject_protocol()).await;
-                        false
-                    }
-                    ReadResult::Rejected(rejection) => {
-                        out_of_line(|| self.reject(rejection)).await;
-                        false
-                    }
-                    ReadResult::End => return false,
-                    ReadResult::Http2 => return true,
-                };
+            let goes_on = match poll_fn(|cx| self.poll_request(cx, &mut reading)).await {
+                ReadResult::Request(head, exchange) => self.exchange(head, exchange).await,
+                ReadResult::Rejected(_)
+                    if with_http2
+                        && self.served == 0
+                        && request_head::is_foreign(&self.io.borrow().input) =>
+                {
+                    out_of_line(|| self.reject_protocol()).await;
+                    false
+                }
+                ReadResult::Rejected(rejection) => {
+                    out_of_line(|| self.reject(rejection)).await;
+                    false
+                }
+                ReadResult::End => return false,
+                ReadResult::Http2 => return true,
+            };
             if !goes_on {
                 if !self.truncated {
                     out_of_line(|| self.close()).await;
                 }
                 return false;
             }
+        }
+    }
+
+    /// Waits for the next request. The last response is sent before anything else happens.
+    fn poll_request(&self, cx: &mut Context<'_>, reading: &mut HeadReader) -> Poll<ReadResult> {
+        let io = &mut *self.io.borrow_mut();
+        if std::mem::take(&mut reading.starts_with_batch) && io.poll_fill(cx).is_pending() {
+            write_batch::add(&self.io);
+            return reading.wait(io);
+        }
+        match ready!(io.poll_deferred(cx)) {
+            Ok(()) => reading.poll(cx, io, &*self.worker.handler),
+            Err(_) => Poll::Ready(ReadResult::End),
         }
     }
 
@@ -193,7 +205,8 @@ impl<H: RequestHandler> Http1Server<'_, H> {
         {
             let io = self.io.borrow();
             exchange.size.request = io.received;
-            exchange.size.response = io.sent;
+            let deferred = if io.is_deferred { io.output.len() } else { 0 };
+            exchange.size.response = io.sent + deferred as u64;
         }
         self.worker.handler.finish(exchange, end);
         let is_read = self.io.borrow().is_read();
@@ -313,10 +326,25 @@ impl<H: RequestHandler> Http1Server<'_, H> {
         let is_small = at_hand && self.io.borrow().output.len() <= MAX_COPIED;
         // a connection that is cut isn't polled again
         if is_small && !self.shared().draining() {
-            buffers::release_if_empty(&mut self.io.borrow_mut().input);
-            write_batch::join().await;
+            if !self.may_defer(exchange) {
+                buffers::release_if_empty(&mut self.io.borrow_mut().input);
+                write_batch::join().await;
+            } else if write_batch::should_wait() {
+                self.io.borrow_mut().is_deferred = true;
+                return ExchangeEnd::Complete;
+            }
         }
         poll_fn(|cx| self.poll_send_body(cx, exchange, &mut body, &mut sender)).await
+    }
+
+    /// Whether the exchange may end while its response waits in a batch of writes, as it would in
+    /// the system's buffer. The connection must be idle next, and no log plugin may delay it.
+    fn may_defer(&self, exchange: &Exchange) -> bool {
+        let io = self.io.borrow();
+        exchange.delivery.is_some_and(|sent| sent.keep_alive)
+            && io.is_read()
+            && io.input.is_empty()
+            && !exchange.plugins.iter().any(|i| i.phases.has(Phases::LOG))
     }
 
     fn poll_send_body(
@@ -554,6 +582,8 @@ impl BodySender {
 struct HeadReader {
     scan: HeadScan,
     empty_lines: u8,
+    /// The last response has yet to be added to a batch of writes.
+    starts_with_batch: bool,
     /// Whether the connection may use HTTP/2.
     http2: bool,
 }
