@@ -59,7 +59,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Cache};
 use bytes::Bytes;
 use tokio::sync::watch;
 use troop_base::clock;
@@ -90,6 +90,8 @@ use usage::UsageRecorder;
 pub struct ProxyEngine {
     options: Arc<ProxyOptions>,
     snapshot: Arc<ArcSwap<Snapshot>>,
+    /// Loads `snapshot` without atomic writes. Dropped regularly, like `config_refs`.
+    cached_snapshot: RefCell<Option<Cache<Arc<ArcSwap<Snapshot>>, Arc<Snapshot>>>>,
     client: Rc<UpstreamClient>,
     draining: Arc<AtomicBool>,
     /// Unlike `draining`, this isn't set by a reload.
@@ -164,6 +166,7 @@ impl ProxyEngine {
             grpc_via: format!("2 {}", options.product),
             options,
             snapshot,
+            cached_snapshot: RefCell::default(),
             client,
             draining,
             ids: Cell::new(seed),
@@ -194,6 +197,7 @@ impl ProxyEngine {
         self.traffic.send();
         self.sampler.tick();
         self.config_refs.clear();
+        self.cached_snapshot.take();
     }
 
     /// Counts a stream session for series, alerts and recent requests.
@@ -416,10 +420,12 @@ impl RequestHandler for ProxyEngine {
     }
 
     fn begin(&self, x: &mut Exchange, connection: &Rc<ClientConnection>) {
-        let current = self.snapshot.load();
+        let mut cached = self.cached_snapshot.borrow_mut();
+        let cached = cached.get_or_insert_with(|| Cache::new(Arc::clone(&self.snapshot)));
+        let current = cached.load();
         let config: Arc<dyn ConfigView> = match self.config_refs.take(&**current) {
             Some(config) => config,
-            None => Arc::<Snapshot>::clone(&current),
+            None => Arc::<Snapshot>::clone(current),
         };
         x.begin(&connection.client, config, self.request_id());
         self.options.real_ip.apply(

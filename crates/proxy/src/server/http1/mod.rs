@@ -30,7 +30,7 @@ use troop_plugin::exchange::{Delivery, ResponseSource};
 use troop_plugin::{Exchange, Phases};
 
 use crate::buffers::{self, MAX_COPIED, READ_BUFFER};
-use crate::future::out_of_line;
+use crate::future::{boxed_in_place, out_of_line};
 use crate::handler::{ClientConnection, ExchangeEnd, RejectedRequest, RequestHandler};
 use crate::server::counters::ConnectionPhase;
 use crate::server::worker::{ConnectionMonitor, Direction, WorkerState};
@@ -231,7 +231,8 @@ impl<H: RequestHandler> Http1Server<'_, H> {
 
     async fn respond(&self, exchange: &mut Exchange) -> ExchangeEnd {
         // boxed, as idle connections and open streams would otherwise have room for it
-        let mut respond = Box::pin(self.worker.handler.respond(exchange, &self.connection));
+        let mut respond =
+            boxed_in_place(|| self.worker.handler.respond(exchange, &self.connection));
         poll_fn(|cx| {
             if respond.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(ExchangeEnd::Complete);
