@@ -229,8 +229,7 @@ impl Headers {
     /// Like `append`, for a valid name and a value without control characters.
     #[inline]
     pub fn append_checked(&mut self, name: &[u8], value: &[u8]) {
-        let field = self.push(name, value);
-        self.fields.push(field);
+        self.push(name, value);
     }
 
     /// Like `append`, for a complete line: `name: value` and CRLF. The first `name` bytes are the
@@ -250,19 +249,22 @@ impl Headers {
     /// Sets a field. Replaces the first one with this name and removes the others.
     pub fn set(&mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         if is_token(name.as_ref()) {
-            self.set_checked(name.as_ref(), &clean(value.as_ref()));
+            self.set_cleaned(name.as_ref(), value.as_ref());
         }
     }
 
+    /// Not generic, so that the callers of `set` share its code.
+    fn set_cleaned(&mut self, name: &[u8], value: &[u8]) {
+        self.set_checked(name, &clean(value));
+    }
+
     /// Like `set`, for a valid name and a value without control characters.
-    #[inline]
+    #[inline(always)]
     pub fn set_checked(&mut self, name: &[u8], value: &[u8]) {
         let known = self.marks;
-        let field = self.push(name, value);
+        self.push(name, value);
         if known == self.marks {
-            self.put(field)
-        } else {
-            self.fields.push(field)
+            self.replace_with_last();
         }
     }
 
@@ -330,9 +332,12 @@ impl Headers {
         self.retain(|found, value| !same_variable(found, name) || keep(found, value));
     }
 
-    /// Replaces the first field with the same name by this one, which is already in the buffer, and
-    /// removes the others.
-    fn put(&mut self, field: FieldSpan) {
+    /// Moves the last field to the place of the first with its name, and removes the others.
+    #[inline(never)]
+    fn replace_with_last(&mut self) {
+        let Some(field) = self.fields.pop() else {
+            return;
+        };
         let bytes = &self.bytes;
         let name = field.name(bytes);
         match self.fields.iter().position(|f| f.is(name, bytes)) {
@@ -342,6 +347,7 @@ impl Headers {
     }
 
     /// Replaces the first field with this name, whose index is known, and removes the others.
+    #[inline(always)]
     fn replace(&mut self, first: usize, field: FieldSpan) {
         let bytes = &self.bytes;
         let name = field.name(bytes);
@@ -355,8 +361,9 @@ impl Headers {
         }
     }
 
-    #[inline]
-    fn push(&mut self, name: &[u8], value: &[u8]) -> FieldSpan {
+    /// Inlined, so that a constant name is copied without a call.
+    #[inline(always)]
+    fn push(&mut self, name: &[u8], value: &[u8]) {
         let start = self.bytes.len() as u32;
         self.bytes.reserve(name.len() + value.len() + 4);
         self.bytes.extend_from_slice(name);
@@ -364,11 +371,11 @@ impl Headers {
         self.bytes.extend_from_slice(value);
         self.bytes.extend_from_slice(b"\r\n");
         self.marks |= mark(name);
-        FieldSpan {
+        self.fields.push(FieldSpan {
             start,
             name: name.len() as u32,
             value: value.len() as u32,
-        }
+        });
     }
 }
 

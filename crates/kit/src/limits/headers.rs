@@ -64,7 +64,7 @@ impl<'a> LimitHeaderWriter<'a> {
             self.headers
                 .set_checked(name, buffer.format(integer).as_bytes());
         } else {
-            self.headers.set_checked(name, value.to_string().as_bytes());
+            self.headers.set(name, value.to_string());
         }
     }
 }
