@@ -3,11 +3,12 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use schema::{
@@ -23,7 +24,7 @@ use crate::inspection::RouteInspection;
 use crate::limits::RequestLimits;
 use crate::lint::{Mistake, Templates};
 use crate::listing::Listing;
-use crate::panics::{guard, guard_sync};
+use crate::panics::{guard, guard_now, guard_sync};
 use crate::timed::PluginRuns;
 use crate::unusable::UnusablePlugin;
 use crate::{
@@ -231,6 +232,7 @@ impl Descriptor {
             id,
             phases: self.phases,
             is_timed: false,
+            access_may_wait: true,
             hooks: Arc::new(UnusablePlugin {
                 name: name.into(),
                 id,
@@ -279,6 +281,7 @@ impl Descriptor {
             id: env.id,
             phases: hooks.phases().unwrap_or(self.phases),
             is_timed: false,
+            access_may_wait: hooks.access_may_wait(),
             hooks,
         })
     }
@@ -321,6 +324,7 @@ pub struct Instance {
     /// See [`Plugin::phases`].
     pub phases: Phases,
     is_timed: bool,
+    access_may_wait: bool,
     hooks: Arc<dyn Hooks>,
 }
 
@@ -388,7 +392,11 @@ impl Instance {
 
     pub async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let started = self.start();
-        let result = guard(self.descriptor.name, self.hooks.access(x)).await;
+        let result = if self.access_may_wait {
+            guard(self.descriptor.name, self.hooks.access(x)).await
+        } else {
+            guard_now(self.descriptor.name, || self.hooks.access_now(x))
+        };
         self.record(x, "access", started);
         result
     }
@@ -441,6 +449,8 @@ trait Hooks: Any + Send + Sync {
     fn needs_response(&self, x: &Exchange) -> bool;
     fn rewrite<'a>(&'a self, x: &'a mut Exchange) -> Hook<'a>;
     fn access<'a>(&'a self, x: &'a mut Exchange) -> Hook<'a>;
+    fn access_may_wait(&self) -> bool;
+    fn access_now(&self, x: &mut Exchange) -> PhaseResult;
     fn response<'a>(&'a self, x: &'a mut Exchange) -> Hook<'a>;
     fn header_filter(&self, x: &mut Exchange);
     fn body_filter(&self, x: &mut Exchange, chunk: &mut Bytes, last: bool);
@@ -482,6 +492,15 @@ impl<P: Plugin> Hooks for P {
 
     fn access<'a>(&'a self, x: &'a mut Exchange) -> Hook<'a> {
         Box::pin(Plugin::access(self, x))
+    }
+
+    fn access_may_wait(&self) -> bool {
+        Plugin::access_may_wait(self)
+    }
+
+    fn access_now(&self, x: &mut Exchange) -> PhaseResult {
+        let result = pin!(Plugin::access(self, x)).now_or_never();
+        result.expect("the plugin has declared that it doesn't wait")
     }
 
     fn response<'a>(&'a self, x: &'a mut Exchange) -> Hook<'a> {

@@ -292,6 +292,12 @@ pub trait Plugin: Sized + Send + Sync + 'static {
         Ok(())
     }
 
+    /// Return false if [`Plugin::access`] never waits with this configuration, which saves an
+    /// allocation. If it waits nevertheless, the client gets 500.
+    fn access_may_wait(&self) -> bool {
+        true
+    }
+
     /// The phases that this configuration needs, if they are fewer than [`Plugin::PHASES`].
     fn phases(&self) -> Option<Phases> {
         None

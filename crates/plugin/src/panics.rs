@@ -17,13 +17,18 @@ pub fn counts() -> BTreeMap<&'static str, u64> {
 
 /// Runs a method that may return a response. A panic becomes status 500.
 pub async fn guard(plugin: &'static str, hook: impl Future<Output = PhaseResult>) -> PhaseResult {
-    match AssertUnwindSafe(hook).catch_unwind().await {
-        Ok(flow) => flow,
-        Err(_) => {
-            count(plugin);
-            Err(Reply::status(500))
-        }
-    }
+    let caught = AssertUnwindSafe(hook).catch_unwind().await;
+    caught.unwrap_or_else(|_| fail(plugin))
+}
+
+/// The same for a method that doesn't wait.
+pub(crate) fn guard_now(plugin: &'static str, hook: impl FnOnce() -> PhaseResult) -> PhaseResult {
+    catch_unwind(AssertUnwindSafe(hook)).unwrap_or_else(|_| fail(plugin))
+}
+
+fn fail(plugin: &'static str) -> PhaseResult {
+    count(plugin);
+    Err(Reply::status(500))
 }
 
 /// Runs a method that cannot return a response. After a panic, the request continues without the
@@ -41,14 +46,16 @@ fn count(plugin: &'static str) {
 
 #[cfg(test)]
 mod tests {
-    use super::{counts, guard, guard_sync};
+    use super::{counts, guard, guard_now, guard_sync};
 
     #[actix_rt::test]
     async fn a_panic_becomes_an_answer_and_is_counted() {
         let flow = guard("broken", async { panic!("on purpose") }).await;
         assert_eq!(flow.expect_err("an answer").status, 500);
         guard_sync("broken", || panic!("on purpose"));
-        assert_eq!(counts().get("broken"), Some(&2));
+        let flow = guard_now("broken", || panic!("on purpose"));
+        assert_eq!(flow.expect_err("a response").status, 500);
+        assert_eq!(counts().get("broken"), Some(&3));
         assert!(guard("sound", async { Ok(()) }).await.is_ok());
         assert_eq!(counts().get("sound"), None);
     }

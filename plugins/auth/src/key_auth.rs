@@ -115,6 +115,10 @@ impl Plugin for KeyAuth {
         Ok(Self(ApiKeyAuth::new(config, env)))
     }
 
+    fn access_may_wait(&self) -> bool {
+        self.0.reads_body()
+    }
+
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         self.0.access::<KeyAuthCredential>(x).await
     }

@@ -169,6 +169,10 @@ impl Plugin for KeyAuthEnc {
         Ok(Self(ApiKeyAuth::new(config.0, env)))
     }
 
+    fn access_may_wait(&self) -> bool {
+        self.0.reads_body()
+    }
+
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         self.0.access::<KeyAuthEncCredential>(x).await
     }

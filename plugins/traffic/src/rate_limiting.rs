@@ -248,6 +248,10 @@ impl Plugin for RateLimiting {
         })
     }
 
+    fn access_may_wait(&self) -> bool {
+        !matches!(self.store, CounterStore::Local(_))
+    }
+
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let now = Moment::from(x.timing.started_at);
         let taken = match self.take(&self.identifier(x), now).await {

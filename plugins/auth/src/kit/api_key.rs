@@ -121,6 +121,10 @@ impl ApiKeyAuth {
         }
     }
 
+    pub fn reads_body(&self) -> bool {
+        self.config.key_in_body
+    }
+
     /// Identifies the client by its key, which belongs to a credential of type `C`.
     pub async fn access<C: ApiKeyCredential>(&self, x: &mut Exchange) -> PhaseResult {
         let anonymous = self.config.anonymous.as_deref();
