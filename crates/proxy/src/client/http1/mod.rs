@@ -116,3 +116,66 @@ impl<'a> PooledConnection<'a> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::pin::pin;
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+    use troop_http::Body;
+    use troop_snapshot::Timeouts;
+
+    use super::*;
+    use crate::client::connection_limit::ConnectionLimit;
+    use crate::client::{Origin, PoolLimits};
+
+    #[actix_rt::test]
+    async fn a_post_is_not_sent_if_its_connection_closes_in_a_batch() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let limits = PoolLimits {
+            size: 1,
+            max_requests: 0,
+            idle_timeout: None,
+            max_head: 1024,
+            ping_interval: Duration::ZERO,
+        };
+        let client = UpstreamClient::new(limits, ConnectionLimit::new(100));
+        let limit = Duration::from_secs(60);
+        let options = SendOptions {
+            origin: Origin {
+                address: listener.local_addr().unwrap(),
+                tls: None,
+                proxy: None,
+            },
+            timeouts: Timeouts {
+                connect: limit,
+                write: limit,
+                read: limit,
+            },
+            head: false,
+            upgrade: false,
+            once: true,
+            body_may_idle: false,
+        };
+        let opened = PooledConnection::open(&client, &options).await.unwrap();
+        let connection = Rc::clone(&opened.connection);
+        client.pool.put(opened.connection);
+
+        let mut body = ResendableBody::new(Body::Bytes("a".into()));
+        let lease = PooledConnection::idle(&client, &options, &body).unwrap();
+        lease.set_head(|out| out.extend_from_slice(b"POST / HTTP/1.1\r\n"));
+        let (mut response, mut is_slow) = (Response::default(), false);
+        let mut sent =
+            pin!(lease.exchange(&mut body, false, &options, &mut response, &mut is_slow));
+        assert!(sent.as_mut().now_or_never().is_none());
+        drop(listener.accept().unwrap());
+        while !connection.borrow().is_closed_now() {
+            std::thread::yield_now();
+        }
+        tokio::task::yield_now().await;
+        assert!(matches!(sent.await, Err(UpstreamError::Refused)));
+        assert!(!connection.borrow().is_sent());
+    }
+}

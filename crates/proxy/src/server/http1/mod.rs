@@ -124,7 +124,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             let mut reading = HeadReader {
                 scan: HeadScan::default(),
                 empty_lines: 0,
-                starts_with_batch: self.io.borrow().is_deferred,
+                has_just_deferred: self.io.borrow().is_deferred,
                 http2: with_http2 && self.served == 0,
             };
             let goes_on = match poll_fn(|cx| self.poll_request(cx, &mut reading)).await {
@@ -156,8 +156,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
     /// Waits for the next request. The last response is sent before anything else happens.
     fn poll_request(&self, cx: &mut Context<'_>, reading: &mut HeadReader) -> Poll<ReadResult> {
         let io = &mut *self.io.borrow_mut();
-        if std::mem::take(&mut reading.starts_with_batch) && io.poll_fill(cx).is_pending() {
-            write_batch::add(&self.io);
+        if std::mem::take(&mut reading.has_just_deferred) {
             return reading.wait(io);
         }
         match ready!(io.poll_deferred(cx)) {
@@ -325,17 +324,26 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             sender.push(std::mem::take(bytes), &mut self.io.borrow_mut());
         }
         let is_small = at_hand && self.io.borrow().output.len() <= MAX_COPIED;
+        let mut defers = false;
         // a connection that is cut isn't polled again
         if is_small && !self.shared().draining() {
-            if !self.may_defer(exchange) {
+            if self.may_defer(exchange) {
+                defers = write_batch::should_wait();
+            } else {
                 buffers::release_if_empty(&mut self.io.borrow_mut().input);
                 write_batch::join().await;
-            } else if write_batch::should_wait() {
-                self.io.borrow_mut().is_deferred = true;
-                return ExchangeEnd::Complete;
             }
         }
-        poll_fn(|cx| self.poll_send_body(cx, exchange, &mut body, &mut sender)).await
+        poll_fn(|cx| {
+            // not if the client has left or sent more
+            if std::mem::take(&mut defers) && self.io.borrow_mut().poll_fill(cx).is_pending() {
+                self.io.borrow_mut().is_deferred = true;
+                write_batch::add(&self.io);
+                return Poll::Ready(ExchangeEnd::Complete);
+            }
+            self.poll_send_body(cx, exchange, &mut body, &mut sender)
+        })
+        .await
     }
 
     /// Whether the exchange may end while its response waits in a batch of writes, as it would in
@@ -583,8 +591,8 @@ impl BodySender {
 struct HeadReader {
     scan: HeadScan,
     empty_lines: u8,
-    /// The last response has yet to be added to a batch of writes.
-    starts_with_batch: bool,
+    /// This poll has deferred a response, so the task already waits for the client.
+    has_just_deferred: bool,
     /// Whether the connection may use HTTP/2.
     http2: bool,
 }
