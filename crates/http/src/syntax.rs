@@ -51,12 +51,12 @@ const fn has(byte: u8, class: u8) -> bool {
 }
 
 /// Whether this is a token, such as a method or field name (RFC 9110, section 5.6.2).
-#[inline]
 pub fn is_token(bytes: &[u8]) -> bool {
     !bytes.is_empty() && token_length(bytes) == bytes.len()
 }
 
 /// How many bytes at the start of `bytes` are allowed in a token.
+#[inline(always)]
 pub fn token_length(bytes: &[u8]) -> usize {
     let mut at = 0;
     // letters, digits and dashes, eight at a time: nearly all names have nothing else
@@ -170,12 +170,12 @@ fn same_eight(a: u64, b: u64) -> bool {
 }
 
 /// Whether this is a valid field value: no control characters other than tab.
-#[inline]
 pub fn is_value(bytes: &[u8]) -> bool {
     value_length(bytes) == bytes.len()
 }
 
 /// Length of the valid field value at the start of `bytes`. It ends at the first control character.
+#[inline(always)]
 pub fn value_length(bytes: &[u8]) -> usize {
     let mut at = 0;
     // Eight bytes at a time. In the result, the highest bit of each control character is set.
