@@ -8,6 +8,7 @@ use serde_json::{Map, Number, Value};
 use crate::Object;
 use crate::field::{Field, FieldKind};
 use crate::hints::incomplete_url;
+use crate::new_id::new_id;
 use crate::record::{RecordSchema, Replacement, ShorthandMeaning, Subschema};
 use crate::rules::{self, normalized_id};
 use crate::validate::{ValidationContext, check_value};
@@ -292,7 +293,7 @@ fn automatic(
     match field.kind {
         FieldKind::String if write == WriteKind::Insert && is_absent(value) => {
             if field.is_uuid() {
-                return Some(new_id());
+                return Some(new_id().to_string().into());
             }
             // decK sends null so that a required secret is reported instead of being generated
             (value.is_none() || !field.required).then(random_text)
@@ -313,10 +314,6 @@ fn automatic(
 
 fn is_absent(value: &Option<Value>) -> bool {
     value.as_ref().is_none_or(Value::is_null)
-}
-
-fn new_id() -> Value {
-    Value::String(uuid::Uuid::new_v4().to_string())
 }
 
 /// 32 random letters and digits.
