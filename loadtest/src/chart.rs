@@ -6,7 +6,7 @@ use std::fmt::Write;
 pub struct ChartBar {
     pub label: String,
     pub value: f64,
-    /// The minimum and maximum, drawn as a whisker.
+    /// The confidence interval, drawn as a whisker.
     pub range: Option<(f64, f64)>,
     /// Whether the bar is highlighted.
     pub own: bool,
