@@ -11,7 +11,7 @@
 //! | [`host`], [`url`] | host names with ports, URLs |
 //! | [`validate`] | validates input and returns a complete row or all errors |
 //! | [`complete`] | the first step of validation: shorthands, defaults, merging |
-//! | `new_id` | IDs of new entities |
+//! | [`new_id`] | IDs of new entities |
 //! | [`stored`] | missing and unknown fields of records that other versions have stored |
 //! | [`infer`] | converts form fields to the types in the schema |
 //! | [`hints`] | suggestions for errors |
