@@ -37,12 +37,10 @@ fn a_node_whose_store_is_deleted_is_not_ready() {
     wait_for("the node is not ready", || {
         node.status.responds_with(503, "/status/ready")
     });
-    assert!(
+    wait_for("the cause is logged", || {
         node.log()
-            .contains("the configuration store was deleted while the node is running"),
-        "{}",
-        node.log()
-    );
+            .contains("the configuration store was deleted while the node is running")
+    });
 }
 
 #[test]

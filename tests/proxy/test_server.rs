@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -72,6 +73,8 @@ pub struct StandIn {
     pub feed: RefCell<VecDeque<Feed>>,
     /// The number of bytes that the server has read from `/flood`.
     pub flooded: Rc<Cell<usize>>,
+    /// Why connections were closed without a response.
+    pub closed_for: RefCell<Vec<&'static str>>,
 }
 
 impl RequestHandler for StandIn {
@@ -220,6 +223,10 @@ impl RequestHandler for StandIn {
         response.headers.append("Content-Type", "text/plain");
         response.body = Body::Bytes(format!("refused {status}").into());
         response
+    }
+
+    fn rejected(&self, _: SocketAddr, reason: &'static str, _: &dyn Display) {
+        self.closed_for.borrow_mut().push(reason);
     }
 
     fn draining(&self) -> bool {

@@ -10,13 +10,13 @@ use super::site;
 use crate::test_server::{TestServer, on_worker};
 
 /// Sends `first`, and then up to `max` times what `again` returns, until the server closes the
-/// connection. Returns the error code of its GOAWAY.
+/// connection. Returns the error code of its GOAWAY, if that arrives.
 async fn flood(
     site: &TestServer,
     first: Vec<u8>,
     mut again: impl FnMut(u32) -> Vec<u8>,
     max: u32,
-) -> u32 {
+) -> Option<u32> {
     let frames = Frames::open(site.address).await;
     let (mut reading, mut writing) = frames.0.into_split();
     let write = async move {
@@ -36,7 +36,7 @@ async fn flood(
         loop {
             match reading.read(&mut buffer).await {
                 Ok(n @ 1..) => got.extend_from_slice(&buffer[..n]),
-                _ => return got,
+                _ => return None,
             }
             let mut rest = got.as_slice();
             while let [a, b, c, kind, _, _, _, _, _, payload @ ..] = rest {
@@ -45,19 +45,27 @@ async fn flood(
                     break;
                 }
                 if *kind == GOAWAY {
-                    return payload[4..8].to_vec();
+                    return Some(u32::from_be_bytes(payload[4..8].try_into().unwrap()));
                 }
                 rest = &payload[length..];
             }
             got = rest.to_vec();
         }
     };
-    let code = tokio::select! {
+    tokio::select! {
         code = read => code,
         () = write => unreachable!(),
         () = tokio::time::sleep(Duration::from_secs(60)) => panic!("the server accepts everything"),
-    };
-    u32::from_be_bytes(code.try_into().expect("GOAWAY before the end"))
+    }
+}
+
+/// Sends PINGs until the server closes the connection for it. The server resets a connection that
+/// goes on sending, which discards GOAWAY if it still waits behind acknowledgements.
+async fn flood_with_pings(site: &TestServer) {
+    let pings = frame(PING, 0, 0, "12345678").repeat(1000);
+    let code = flood(site, get(1, "/never"), |_| pings.clone(), 20_000).await;
+    assert!(matches!(code, None | Some(ENHANCE_YOUR_CALM)), "{code:?}");
+    assert_eq!(site.handler.closed_for.take(), ["HTTP/2 abuse"]);
 }
 
 /// 100 requests that are reset immediately.
@@ -76,7 +84,7 @@ fn streams_that_are_reset_immediately_are_limited() {
     on_worker(async {
         let site = site(ClientLimits::default());
         let code = flood(&site, Vec::new(), reset_requests, 10_000).await;
-        assert_eq!(code, ENHANCE_YOUR_CALM);
+        assert_eq!(code, Some(ENHANCE_YOUR_CALM));
         assert!(
             site.seen().len() < 200,
             "{} requests reached the handler",
@@ -138,7 +146,7 @@ fn endless_headers_close_the_connection() {
             let start = frame(HEADERS, END_STREAM, 1, start);
             let continuation = frame(CONTINUATION, 0, 1, again);
             let code = flood(&site, start, |_| continuation.clone(), 10_000).await;
-            assert_eq!(code, ENHANCE_YOUR_CALM, "{what}");
+            assert_eq!(code, Some(ENHANCE_YOUR_CALM), "{what}");
         }
         assert!(site.seen().is_empty());
     });
@@ -157,7 +165,7 @@ fn a_compression_bomb_closes_the_connection() {
             [request("GET", "/", &[]), large, vec![0xbe; 10_000]].concat(),
         );
         let code = flood(&site, bomb, |_| Vec::new(), 1).await;
-        assert_eq!(code, ENHANCE_YOUR_CALM);
+        assert_eq!(code, Some(ENHANCE_YOUR_CALM));
         assert!(site.seen().is_empty());
     });
 }
@@ -166,16 +174,12 @@ fn a_compression_bomb_closes_the_connection() {
 fn frames_without_effect_are_limited() {
     on_worker(async {
         let site = site(ClientLimits::default());
+        flood_with_pings(&site).await;
         let large_settings = frame(SETTINGS, 0, 0, setting(0xff, 1).repeat(2700));
         let requests = [get(1, "/never"), get(3, "/ignore")].concat();
         let upload = post(1, "/never", &[]);
         for (what, first, again) in [
             ("SETTINGS", &requests, large_settings),
-            (
-                "PING",
-                &requests,
-                frame(PING, 0, 0, "12345678").repeat(1000),
-            ),
             (
                 "PRIORITY",
                 &requests,
@@ -199,7 +203,7 @@ fn frames_without_effect_are_limited() {
             ),
         ] {
             let code = flood(&site, first.clone(), |_| again.clone(), 20_000).await;
-            assert_eq!(code, ENHANCE_YOUR_CALM, "{what}");
+            assert_eq!(code, Some(ENHANCE_YOUR_CALM), "{what}");
         }
         site.until("all connections are closed", |s| {
             s.counters.totals().active == 0
@@ -253,12 +257,6 @@ fn small_frames_with_data_are_accepted() {
 fn a_flood_of_frames_does_not_block_other_connections() {
     on_worker(async {
         let site = site(ClientLimits::default());
-        let flood = flood(
-            &site,
-            get(1, "/never"),
-            |_| frame(PING, 0, 0, "12345678").repeat(1000),
-            20_000,
-        );
         let other = async {
             let mut frames = Frames::open(site.address).await;
             let mut longest = Duration::ZERO;
@@ -270,8 +268,7 @@ fn a_flood_of_frames_does_not_block_other_connections() {
             }
             longest
         };
-        let (code, longest) = tokio::join!(flood, other);
-        assert_eq!(code, ENHANCE_YOUR_CALM);
+        let ((), longest) = tokio::join!(flood_with_pings(&site), other);
         assert!(longest < Duration::from_secs(1), "{longest:?}");
     });
 }
