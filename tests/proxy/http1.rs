@@ -385,6 +385,27 @@ fn keepalive_requests_limits_requests_per_connection() {
     });
 }
 
+/// A closed socket would respond with a reset, and discard what the client hasn't read yet.
+#[test]
+fn the_last_response_survives_a_request_that_comes_too_late() {
+    on_worker(async {
+        let site = TestServer::new(ClientLimits {
+            keepalive_requests: 1,
+            ..ClientLimits::default()
+        });
+        let body = "a".repeat(400_000);
+        let mut wire = site.connect().await;
+        wire.send(post("/echo", &body)).await;
+        site.until("the system has the response", |s| {
+            s.seen().iter().any(|seen| seen.end.is_some())
+        })
+        .await;
+        wire.send(get("/ignore")).await;
+        let text = wire.rest().await;
+        assert!(text.ends_with(&body), "only {} bytes", text.len());
+    });
+}
+
 #[test]
 fn malformed_bodies_are_incomplete() {
     on_worker(async {

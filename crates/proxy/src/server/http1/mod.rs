@@ -73,6 +73,7 @@ pub async fn serve<H: RequestHandler>(
         connection,
         served: 0,
         truncated: false,
+        may_send_more: false,
     };
     if server.run(http2).await {
         let io = Rc::into_inner(server.io)
@@ -98,6 +99,7 @@ pub async fn reject<H: RequestHandler>(
         connection,
         served: 0,
         truncated: false,
+        may_send_more: false,
     };
     server.reject(rejection).await;
     server.close().await;
@@ -110,6 +112,8 @@ struct Http1Server<'a, H> {
     served: u64,
     /// The last response was incomplete, so the connection must be closed to tell the client.
     truncated: bool,
+    /// The client hasn't said that its last request was the final one.
+    may_send_more: bool,
 }
 
 impl<H: RequestHandler> Http1Server<'_, H> {
@@ -168,6 +172,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
     /// Serves one request. Returns whether another one may follow.
     async fn exchange(&mut self, head: RequestHead, mut exchange: Box<Exchange>) -> bool {
         self.served += 1;
+        self.may_send_more = head.keep_alive;
         let original = OriginalRequest {
             version: exchange.request.version,
             head: exchange.request.method == Method::Head,
@@ -506,12 +511,12 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             }
         })
         .await;
-        let (is_read, is_empty) = {
+        let is_finished = {
             let io = self.io.borrow();
             io.monitor.moved(Direction::Read);
             // may be closed if other clients need the connection
             io.monitor.enter(ConnectionPhase::Waiting);
-            (io.is_read(), io.input.is_empty())
+            !self.may_send_more && io.is_read() && io.input.is_empty()
         };
         poll_fn(|cx| {
             let io = &mut *self.io.borrow_mut();
@@ -521,7 +526,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
                     Poll::Ready(Ok(n)) if n > 0 && n <= left => left -= n,
                     Poll::Ready(_) => return Poll::Ready(()),
                     // nothing was received, and nothing more is expected
-                    Poll::Pending if is_read && is_empty && left == MAX_LINGERING => {
+                    Poll::Pending if is_finished && left == MAX_LINGERING => {
                         return Poll::Ready(());
                     }
                     Poll::Pending
