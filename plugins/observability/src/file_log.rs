@@ -24,7 +24,7 @@
 //! # Credentials
 //! Credentials are replaced with `REDACTED`: the values of cookies, and headers and query arguments
 //! with common names such as `Authorization`, `apikey`, `access_token` and `password`, or with a
-//! name that you configure in an authentication plugin. Credentials in paths are logged.
+//! name that you configure in an enabled authentication plugin. Credentials in paths are logged.
 //!
 //! New files have mode 0640, so that only Troop's user and group can read them. An existing file
 //! keeps its mode.
