@@ -19,7 +19,7 @@ pub struct LoadtestArgs {
     #[arg(long, value_delimiter = ',')]
     pub scenario: Vec<String>,
     /// Number of rounds. Each round measures all gateways. Default: 15 if the scenario has a bar,
-    /// else 3.
+    /// 45 if a few percent decide it, else 3.
     #[arg(long)]
     pub rounds: Option<usize>,
     /// Duration of a measurement in seconds.

@@ -127,6 +127,8 @@ pub struct Scenario {
     pub beside: PeerLoad,
     pub reference: Option<ReferenceRun>,
     pub bars: &'static [Expectation],
+    /// Whether a few percent decide if its bars are reached.
+    pub is_close: bool,
 }
 
 pub const TROOP: &str = "troop";
@@ -207,6 +209,7 @@ const SCENARIO: Scenario = Scenario {
     beside: PeerLoad::Same,
     reference: None,
     bars: &[],
+    is_close: false,
 };
 /// With plugins, compared with nginx as a plain proxy.
 const PLUGIN: Scenario = Scenario {
@@ -319,7 +322,7 @@ const fn over(subject: &'static str, bar: Expectation) -> Expectation {
 pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "plain", title: "A plain request: GET, 120 bytes of answer, 64 connections",
         bars: &[cpu("CPU, of nginx's", 0.85),
-            bar("memory, MB", Metric::Rss, AtMost(22.0))], ..SCENARIO },
+            bar("memory, MB", Metric::Rss, AtMost(22.0))], is_close: true, ..SCENARIO },
     Scenario { name: "body-10k", title: "10 KB of answer",
         asks: RequestProfile { path: RequestPath::File("/files/10k", 10_000), ..PLAIN },
         ..SCENARIO },
@@ -342,7 +345,7 @@ pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "http2",
         title: "HTTP/2 in clear: 4 connections, 16 requests at a time on each",
         asks: RequestProfile { protocol: Protocol::Http2(16), connections: 4, ..PLAIN },
-        bars: BEST_PEER, ..SCENARIO },
+        bars: BEST_PEER, is_close: true, ..SCENARIO },
     Scenario { name: "http2-tls", title: "HTTP/2 over TLS: 4 connections, 16 requests at a time on \
         each",
         asks: RequestProfile { protocol: Protocol::Http2Tls(16), connections: 4, ..PLAIN },
@@ -411,7 +414,7 @@ pub static SCENARIOS: &[Scenario] = &[
             cpu("CPU, of nginx's plain", 0.92),
             over(TROOP_PLAIN, bar("throughput, of Troop's plain", Metric::Rate, AtLeast(0.85))),
             over(TROOP_PLAIN, bar("the same for each CPU second", Metric::Capacity, AtLeast(0.85))),
-        ], ..PLUGIN },
+        ], is_close: true, ..PLUGIN },
     Scenario { name: "proxy-cache", title: "proxy-cache, a hit",
         setup: with(0, &["proxy-cache"]),
         bars: &[cpu("CPU, of nginx's plain proxying", 0.5)], ..PLUGIN },
@@ -422,7 +425,7 @@ pub static SCENARIOS: &[Scenario] = &[
         http-log, udp-log, statsd",
         setup: GatewaySetup { lenient: true, ..with(0,
             &["prometheus", "file-log", "http-log", "udp-log", "statsd"]) },
-        bars: &[cpu("CPU, of nginx's plain", 1.6)], ..PLUGIN },
+        bars: &[cpu("CPU, of nginx's plain", 1.6)], is_close: true, ..PLUGIN },
     Scenario { name: "workers-limit", title: "Two workers on two CPUs, with one key, one limit and \
         prometheus", setup: with(1, &["key-auth", "rate-limiting", "prometheus"]), ..WORKERS },
     Scenario { name: "workers-cache", title: "Two workers on two CPUs, with one cached response",
@@ -444,7 +447,7 @@ pub static SCENARIOS: &[Scenario] = &[
                 AtLeast(0.97))),
             over(TROOP_PLAIN, bar("the same for each CPU second", Metric::Capacity, AtLeast(0.97))),
             bar("memory, MB", Metric::Rss, AtMost(70.0)),
-        ], ..ROUTES },
+        ], is_close: true, ..ROUTES },
     Scenario { name: "changes", kind: ScenarioKind::Changing, beside: PeerLoad::Nothing,
         setup: LARGE,
         asks: ANY_ROUTE,

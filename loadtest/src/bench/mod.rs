@@ -49,7 +49,11 @@ pub struct Effort {
 impl Effort {
     /// Judging a bar takes more rounds than getting an impression.
     fn rounds_of(&self, scenario: &Scenario) -> usize {
-        let usual = if scenario.bars.is_empty() { 3 } else { 15 };
+        let usual = match scenario.bars {
+            [] => 3,
+            _ if scenario.is_close => 45,
+            _ => 15,
+        };
         self.rounds.unwrap_or(usual).max(1)
     }
 }
