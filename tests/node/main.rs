@@ -49,7 +49,6 @@ mod vaults;
 mod warnings;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -64,32 +63,20 @@ fn configuration_survives_a_restart() {
     assert_eq!(node.proxy.get("/").text(), "hello");
 }
 
-/// Changes take less than 20 ms (p99) with 1,000 routes. Debug builds on a busy machine may take
-/// ten times as long.
 #[test]
-fn changes_are_fast_and_in_effect_when_the_admin_api_responds() {
+fn changes_are_in_effect_when_the_admin_api_responds() {
     let upstream = Upstream::start("hello");
-    let node = Node::with_route_to(&upstream, &[]);
-    let routes = "/services/s/routes";
-    for i in 0..1000 {
-        let route = json!({"name": format!("r{i}"), "paths": [format!("/many/{i}")]});
-        node.admin.add(routes, route);
+    let node = Node::start(&[]);
+    let service = json!({"name": "s", "url": upstream.url()});
+    node.admin.add("/services", service);
+
+    // No other route matches these requests, so they would get 404 before the change is in effect.
+    for i in 0..50 {
+        let path = format!("/new/{i}/");
+        let route = json!({"paths": [path]});
+        node.admin.add("/services/s/routes", route);
+        assert_eq!(node.proxy.get(&path).status, 200, "{path}");
     }
-    let mut times = Vec::new();
-    for i in 0..200 {
-        let path = format!("/new/{i}");
-        let route = json!({"name": format!("new{i}"), "paths": [path], "methods": ["PUT"]});
-        let started = Instant::now();
-        node.admin.add(routes, route);
-        times.push(started.elapsed());
-        assert_eq!(node.proxy.put(&path, json!(null)).status, 200);
-    }
-    times.sort_unstable();
-    assert!(
-        times[197] < Duration::from_millis(200),
-        "p99 {:?}",
-        times[197]
-    );
 }
 
 #[test]

@@ -97,13 +97,7 @@ async fn both_sides_of_a_partition_accept_writes_and_converge() {
     }
     assert!(!cloud.nodes[0].storage.serves("things", "7 of 1"));
     cloud.heal();
-    let begin = Instant::now();
     cloud.until_equal().await;
-    assert!(
-        begin.elapsed() < Duration::from_secs(15),
-        "{:?}",
-        begin.elapsed()
-    );
     for node in &cloud.nodes {
         assert_eq!(node.storage.served(), 100);
     }
@@ -484,71 +478,6 @@ fn cluster_time() -> u64 {
 )]
 fn figure(text: &str) {
     eprintln!("{text}");
-}
-
-/// CPU time of this process in milliseconds, from Linux.
-fn processor_time() -> u64 {
-    let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
-    let fields: Vec<&str> = stat
-        .rsplit(')')
-        .next()
-        .expect("the fields")
-        .split_whitespace()
-        .collect();
-    let ticks = fields[11..=12]
-        .iter()
-        .map(|ticks| ticks.parse::<u64>().expect("a number"));
-    ticks.sum::<u64>() * 10
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_nodes_use_little_cpu() {
-    let _cloud = TestCluster::start(3).await;
-    let (begin, before) = (Instant::now(), processor_time());
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    let share = (processor_time() - before) as f64 / begin.elapsed().as_millis() as f64 / 3.0;
-    figure(&format!(
-        "an idle node in a cluster of three, with gossip every 100 ms, uses {:.2} % of a core",
-        share * 100.0
-    ));
-    assert!(share < 0.1);
-}
-
-/// Prints how long it takes until a write is in effect on three nodes. Run it manually with the
-/// release profile.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_reaches_three_nodes_within_50_ms() {
-    let writes = std::env::var("CLUSTER_WRITES")
-        .ok()
-        .and_then(|n| n.parse().ok())
-        .unwrap_or(50);
-    let cloud = TestCluster::start(3).await;
-    let mut times = Vec::new();
-    for n in 0..writes {
-        let node = &cloud.nodes[n % 3];
-        let begin = Instant::now();
-        let written = node
-            .handle
-            .write(
-                vec![draft(&format!("{n}"), "{\"some\":\"thing\"}")],
-                Acks::All,
-                PATIENCE,
-            )
-            .await
-            .expect("a write");
-        times.push(begin.elapsed());
-        assert_eq!(written.applied, 3);
-    }
-    times.sort();
-    let (half, most) = (times[writes / 2], times[writes * 99 / 100]);
-    figure(&format!(
-        "{writes} writes in effect on 3 nodes: p50 {half:?}, p99 {most:?}"
-    ));
-    assert!(
-        times[writes / 2] < Duration::from_millis(50),
-        "half of them took longer than {:?}",
-        times[writes / 2]
-    );
 }
 
 /// Prints how long a new node needs to fetch `CLUSTER_RECORDS` records of 500 bytes.

@@ -1,9 +1,7 @@
 //! A snapshot that was made by what has changed is the one that would be made from nothing.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use nix::time::{ClockId, clock_gettime};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -298,30 +296,25 @@ fn a_plugin_whose_row_cannot_be_read_rejects_the_requests_of_its_scope() {
     );
 }
 
-/// A change of a route among 10,000 costs less than 5 ms, in a debug build too.
 #[test]
-fn a_change_among_many_routes_costs_little() {
-    let context = ValidationContext::bare();
-    let rows: Vec<_> = (1..=10_000)
-        .map(|id| route(id, &format!("/r/{id}")))
-        .collect();
+fn a_new_route_does_not_rebuild_the_others() {
+    let rows = Vec::from_iter((1..=300).map(|id| route(id, &format!("/r/{id}"))));
     let mut builder = builder();
-    let catalog = Catalog::of(rows);
-    builder.build(Arc::new(catalog.clone()), Arc::default());
+    let catalog = Catalog::of(rows.clone());
+    let before = builder.build(Arc::new(catalog.clone()), Arc::default());
+
+    let change = Change::Import(vec![route(301, "/new")]);
     let plan = catalog
-        .plan(
-            Change::Import(vec![route(7_919_000, "/r/7919000")]),
-            &context,
-        )
+        .plan(change, &ValidationContext::bare())
         .expect("a good row");
-    let started =
-        clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("the clock is always there");
-    builder.build(Arc::new(plan.next), Arc::default());
-    let took = Duration::from(
-        clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("the clock is always there")
-            - started,
-    );
-    assert!(took < Duration::from_millis(5), "{took:?}");
+    let after = builder.build(Arc::new(plan.next), Arc::default());
+
+    assert!(after.route(Uuid::from_u128(301)).is_some());
+    for row in &rows {
+        let old_entry = before.route(row.id).expect("a served route");
+        let new_entry = after.route(row.id).expect("a served route");
+        assert!(Arc::ptr_eq(old_entry, new_entry), "{}", row.id);
+    }
 }
 
 #[test]

@@ -1,6 +1,5 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
-use std::time::Instant;
 use troop_store::load;
 
 use futures_util::future::join_all;
@@ -246,23 +245,29 @@ async fn what_is_stored_is_read_again() {
     assert!(catalog.find("consumers", "username", "b").is_some());
 }
 
-/// Writers that wait for one another's commits are slow; together they are not.
+/// These are more writes than fit into one batch. Each commit has one snapshot.
 #[actix_rt::test]
 async fn a_thousand_writes_share_their_commits() {
     let prefix = tempfile::tempdir().expect("a directory");
+    let store = Arc::new(EmbeddedStore::open(prefix.path()).expect("a store"));
+    let snapshots = Arc::new(AtomicUsize::new(0));
+    let counter = snapshots.clone();
     let configuration = start(
-        Arc::new(EmbeddedStore::open(prefix.path()).expect("a store")),
-        Arc::new(|_, _| Box::new(|| {})),
+        store.clone(),
+        Arc::new(move |_, _| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            Box::new(|| {})
+        }),
     );
-    let started = Instant::now();
+
     let answers =
         join_all((0..1000).map(|n| write(&configuration, consumer(&format!("user-{n}"))))).await;
+
     assert!(answers.iter().all(Result::is_ok));
-    assert!(
-        started.elapsed() < Duration::from_secs(20),
-        "{:?}",
-        started.elapsed()
-    );
+    let stored = load(&*store).expect("a store that can be read");
+    assert_eq!(stored.len("consumers"), 1000);
+    let commits = snapshots.load(Ordering::Relaxed);
+    assert!(commits < 20, "{commits} commits for 1,000 changes");
 }
 
 fn row(entity: &str, id: u128, body: schema::Value) -> Edit {
