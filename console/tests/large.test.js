@@ -1,26 +1,13 @@
-// How long people need with 500 routes and 10,000 consumers.
+// The console with 500 routes, and more consumers than fit on a page of the Admin API.
+// `speed.js` measures how fast it is.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { after, before } from "node:test";
 import { promisify } from "node:util";
-import {
-  close,
-  isSlow,
-  launch,
-  open,
-  settle,
-  start,
-  stopwatch,
-  test,
-  upstream,
-} from "./support.js";
-
-const ROUTES = 500;
-const CONSUMERS = 10_000;
-/** How long a search of the gateway takes, in milliseconds. Debug builds are many times slower. */
-const SEARCH_TIME = isSlow ? 10_000 : 100;
+import { addLargeConfiguration, filter, jumpTo, scrollDown } from "./large.js";
+import { close, launch, open, settle, start, test, upstream } from "./support.js";
 
 let browser;
 let node;
@@ -28,22 +15,7 @@ let service;
 
 before(async () => {
   [browser, node, service] = [await launch(), await start(), await upstream()];
-  const names = Array.from({ length: ROUTES }, (_, at) => `route-${at}`);
-  await node.addAll(
-    "/services",
-    names.filter((_, at) => at % 10 === 0).map((name) => ({ name, url: "http://127.0.0.1:9" })),
-  );
-  const routes = names.map((name, at) => ({
-    name,
-    paths: [`/${name}`],
-    service: { name: names[at - (at % 10)] },
-  }));
-  await node.addAll("/routes", routes);
-  await node.addAll(
-    "/consumers",
-    Array.from({ length: CONSUMERS }, (_, at) => ({ username: `client-${at}` })),
-  );
-  await node.add("/routes/route-7/plugins", { name: "key-auth" });
+  await addLargeConfiguration(node, 1_100);
 });
 
 after(async () => {
@@ -51,26 +23,6 @@ after(async () => {
   node?.stop();
   service?.close();
 });
-
-/** Types into the filter, and returns how long it takes until the list shows `text`. */
-function filter(page, query, text) {
-  return page.evaluate(
-    async ([query, text]) => {
-      const field = document.querySelector("[data-filter]");
-      const begin = performance.now();
-      field.value = query;
-      field.dispatchEvent(new InputEvent("input", { bubbles: true }));
-      while (
-        ![...document.querySelectorAll("p[role=status]")].some((p) => p.innerText.startsWith(text))
-      ) {
-        if (performance.now() - begin > 15_000) throw new Error(`no ${text}`);
-        await new Promise(requestAnimationFrame);
-      }
-      return performance.now() - begin;
-    },
-    [query, text],
-  );
-}
 
 test("the overview transfers less than 150 KB, including its data", async (t) => {
   const page = await open(browser, node, "/");
@@ -85,59 +37,37 @@ test("the overview transfers less than 150 KB, including its data", async (t) =>
   await close(page);
 });
 
-test("filters respond within 100 ms", async () => {
+test("filters find routes and consumers, without loading the traffic again", async () => {
   const page = await open(browser, node, "/services?flat=1");
   await page.getByText("50 services, 500 routes").waitFor();
-  const worked = await stopwatch(page);
   await filter(page, "route-49", "2 services, 11 routes");
-  const work = await worked();
-  assert.ok(work < 100, `${work} ms for routes, which the page filters`);
+
   await page.goto(`${node.console}/consumers`);
-  await page.getByText("10,000 consumers").first().waitFor();
+  await page.getByText("1,100 consumers").first().waitFor();
   await settle(page);
   const asked = [];
   page.on("request", (request) => asked.push(request.url()));
-  const time = await filter(page, "client-987", "11 consumers");
+  await filter(page, "client-98", "11 consumers");
   assert.ok(!asked.some((url) => url.includes("/series")), "traffic isn't loaded again");
-  assert.ok(time < SEARCH_TIME, `${time} ms for consumers, which the gateway searches`);
   await close(page);
 });
 
-test("any row is found within 5 seconds", async () => {
+test("the search opens any consumer or route", async () => {
   const page = await open(browser, node, "/");
   await page.locator("h2.big").waitFor();
-  for (const name of ["client-9876", "route-432"]) {
-    const begin = performance.now();
-    await page.keyboard.press("Control+k");
-    await page.keyboard.type(name, { delay: 60 });
-    await page.getByRole("option", { name }).first().waitFor();
-    await page.keyboard.press("Enter");
-    await page.getByRole("heading", { name }).waitFor();
-    const passed = performance.now() - begin;
-    assert.ok(passed < 5_000 + SEARCH_TIME, `${name}: ${passed} ms`);
-  }
+  for (const name of ["client-987", "route-432"]) await jumpTo(page, name);
   await close(page);
 });
 
-test("long lists scroll smoothly", async (t) => {
+test("a long list only has the rows that are visible", async () => {
   const page = await open(browser, node, "/consumers");
-  await page.getByText("10,000 consumers").first().waitFor();
+  await page.getByText("1,100 consumers").first().waitFor();
   await settle(page);
-  let perFrame = Infinity;
-  // other programs only make it worse, so one good measurement is enough
-  for (let attempt = 0; attempt < 3 && perFrame >= 16; attempt++) {
-    const [worked, frames] = [await stopwatch(page), 60];
-    await page.evaluate(async (frames) => {
-      for (let frame = 0; frame < frames; frame++) {
-        scrollBy(0, 120);
-        await new Promise(requestAnimationFrame);
-      }
-    }, frames);
-    perFrame = (await worked()) / frames;
-  }
-  t.diagnostic(`${perFrame.toFixed(1)} ms per frame`);
-  assert.ok(perFrame < 16, `${perFrame} ms per frame`);
-  assert.ok((await page.locator("[data-row]").count()) < 100, "only the visible rows exist");
+
+  await scrollDown(page, 60);
+  await settle(page);
+  const rows = await page.locator("[data-row]").count();
+  assert.ok(rows > 0 && rows < 100, `${rows} rows`);
   await close(page);
 });
 
@@ -177,31 +107,6 @@ test("a security reviewer exports open routes, access and certificates with 2 cl
     const file = readFileSync(await download.path(), "utf8");
     assert.match(file, expected);
     if (heading !== "Certificates") assert.equal(file.includes("\r\nroute-7,"), /Who/.test(name));
-  }
-  await close(page);
-});
-
-/** How long the gateway has worked, in milliseconds of processor time. Needs Linux. */
-function nodeTime() {
-  const fields = readFileSync(`/proc/${node.child.pid}/stat`, "utf8").split(") ")[1].split(" ");
-  return 10 * (Number(fields[11]) + Number(fields[12]));
-}
-
-test("an open console takes less than 1 % of a core", async (t) => {
-  const page = await open(browser, node, "/");
-  await page.locator(".lanes .plot canvas").first().waitFor();
-  await settle(page);
-  // other programs only make it worse, so one good measurement is enough
-  for (let attempt = 1; ; attempt++) {
-    const [worked, before, begin] = [await stopwatch(page), nodeTime(), performance.now()];
-    // the slowest part of the overview is refreshed this often
-    await page.waitForTimeout(15_000);
-    const times = [await worked(), nodeTime() - before];
-    const [ofPage, ofNode] = times.map((time) => (100 * time) / (performance.now() - begin));
-    const result = `page ${ofPage.toFixed(2)} %, gateway ${ofNode.toFixed(2)} %`;
-    t.diagnostic(result);
-    if (ofPage < 1 && ofNode < (isSlow ? 10 : 1)) break;
-    assert.ok(attempt < 8, result);
   }
   await close(page);
 });

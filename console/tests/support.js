@@ -16,8 +16,6 @@ import { chromium } from "playwright-core";
 
 export const program =
   process.env.TROOP ?? new URL("../../target/debug/troop", import.meta.url).pathname;
-/** Whether the program is a debug build. */
-export const isSlow = program.includes("/debug/") || !!process.env.SLOW;
 const axe = readFileSync(new URL("../node_modules/axe-core/axe.min.js", import.meta.url), "utf8");
 
 /** The browser contexts that the current test has opened. */
@@ -248,21 +246,6 @@ export function scrollsSideways(page) {
     await new Promise(requestAnimationFrame);
     return document.documentElement.scrollWidth > innerWidth;
   });
-}
-
-/**
- * Returns a function that says how long the page has worked since, in milliseconds of processor time.
- * This depends less on what else the machine does than the time on the clock.
- */
-export async function stopwatch(page) {
-  const debugging = await page.context().newCDPSession(page);
-  await debugging.send("Performance.enable", { timeDomain: "threadTicks" });
-  const worked = async () => {
-    const { metrics } = await debugging.send("Performance.getMetrics");
-    return 1_000 * metrics.find(({ name }) => name === "TaskDuration").value;
-  };
-  const begin = await worked();
-  return async () => (await worked()) - begin;
 }
 
 /** Opens a page that gets edited alerts. */
