@@ -29,9 +29,12 @@ pub enum Metric {
     ChangeCpu,
     ChangeRate,
     ChangeFailed,
+    ChangeP50,
+    ChangeP99,
+    PageMs,
+    SearchMs,
     MemoryBefore,
     MemoryTenth,
-    MemoryAfter,
     MemoryRatio,
     BinaryMb,
 }
@@ -46,7 +49,7 @@ impl Metric {
             Self::P50 => "p50 ms",
             Self::P99 => "p99 ms",
             Self::P999 => "p99.9 ms",
-            Self::Rss => "MB",
+            Self::Rss => "resident MB",
             Self::Anonymous => "anonymous MB",
             Self::IdleCpu => "% of a core",
             Self::Busy => "CPU in use %",
@@ -60,14 +63,17 @@ impl Metric {
             Self::EventP99 => "event p99 ms",
             Self::Joined => "joined",
             Self::Delayed => "delayed",
-            Self::StreamKb => "KB a stream",
+            Self::StreamKb => "anonymous KB a stream",
             Self::ChangeCpu => "CPU ms a change",
             Self::ChangeRate => "changes/s",
             Self::ChangeFailed => "changes failed",
-            Self::MemoryBefore => "MB before",
-            Self::MemoryTenth => "MB after a tenth",
-            Self::MemoryAfter => "MB after",
-            Self::MemoryRatio => "after / before",
+            Self::ChangeP50 => "change p50 ms",
+            Self::ChangeP99 => "change p99 ms",
+            Self::PageMs => "slowest page ms",
+            Self::SearchMs => "search ms",
+            Self::MemoryBefore => "anonymous MB before",
+            Self::MemoryTenth => "anonymous MB after a tenth",
+            Self::MemoryRatio => "anonymous after / before",
             Self::BinaryMb => "binary MB",
         }
     }
@@ -91,8 +97,9 @@ impl Metric {
             | Self::StreamKb
             | Self::MemoryBefore
             | Self::MemoryTenth => 1,
-            Self::MemoryAfter | Self::ChangeRate | Self::BinaryMb => 1,
+            Self::ChangeRate | Self::BinaryMb | Self::PageMs | Self::SearchMs => 1,
             Self::P50 | Self::P99 | Self::P999 | Self::ChangeCpu | Self::IdleCpu => 2,
+            Self::ChangeP50 | Self::ChangeP99 => 2,
             Self::FirstByte
             | Self::FirstByteAdded
             | Self::EventP50

@@ -55,7 +55,10 @@ fn render(preface: &ReportHeader, findings: &[Finding], pictures: &[(String, Str
          its 95% confidence interval, or the range of up to eight rounds. Columns of faults have \
          the worst round. `generator µs` is the CPU of the load generator for each \
          request: where `CPU in use` is near 100 %, the gateway was the bottleneck and not the \
-         generator.\n\n",
+         generator.\n\n\
+         Memory is that of all processes of a gateway. Resident memory includes the mapped pages \
+         of the program, and counts a page once for each process. Anonymous memory is what no \
+         file on a disk backs, including shared memory.\n\n",
     );
     bars(&mut out, findings);
     for (title, file) in pictures {
@@ -366,9 +369,9 @@ mod tests {
         for line in [
             "- CPU: x",
             "| plain | CPU, of nginx's | ≤ 0.85 | 0.90 (0.80 to 0.99) | **not reached** | - |",
-            "| plain | memory, MB | ≤ 22 | - | not measured |",
+            "| plain | anonymous memory, MB | ≤ 8 | - | not measured |",
             "| tls | CPU, of nginx's TLS | ≤ 0.8 | - | not available |",
-            "| sse | memory of a stream, KB | ≤ 8 | - | not measured |",
+            "| sse | anonymous memory of a stream, KB | ≤ 8 | - | not measured |",
             "| | CPU / nginx | CPU µs | requests/s |",
             "| nginx | 1.00 | 10.0 | 100 |",
             "| troop | 0.90 (0.80 to 0.99) | 9.0 | 125 |",

@@ -21,6 +21,10 @@ pub enum ScenarioKind {
     Workers,
     /// Consumers that were loaded with `/batch`, on nodes without requests.
     Stored,
+    /// Pages and searches of many consumers in the Admin API.
+    Listed,
+    /// Writes to a cluster of three nodes, one after the other.
+    Replicated,
     /// A gateway without requests.
     Idle,
 }
@@ -258,6 +262,11 @@ const BEST_PEER: &[Expectation] = &[
     over(HAPROXY, cpu("CPU, of HAProxy's", 1.0)),
     over(ENVOY, cpu("CPU, of Envoy's", 1.0)),
 ];
+const MEMORY_RETURNS: Expectation = bar(
+    "anonymous memory after, of that before",
+    Metric::MemoryRatio,
+    Between(0.95, 1.05),
+);
 
 const fn serving(service: SpecialService) -> GatewaySetup {
     GatewaySetup {
@@ -310,6 +319,11 @@ const fn cpu(what: &'static str, limit: f64) -> Expectation {
     }
 }
 
+/// Memory bars are on anonymous memory, as resident memory depends on how the program was linked.
+const fn memory(what: &'static str, limit_mb: f64) -> Expectation {
+    bar(what, Metric::Anonymous, AtMost(limit_mb))
+}
+
 const fn over(subject: &'static str, bar: Expectation) -> Expectation {
     Expectation {
         over: Some(subject),
@@ -322,7 +336,7 @@ const fn over(subject: &'static str, bar: Expectation) -> Expectation {
 pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "plain", title: "A plain request: GET, 120 bytes of answer, 64 connections",
         bars: &[cpu("CPU, of nginx's", 0.85),
-            bar("memory, MB", Metric::Rss, AtMost(22.0))], is_close: true, ..SCENARIO },
+            memory("anonymous memory, MB", 8.0)], is_close: true, ..SCENARIO },
     Scenario { name: "body-10k", title: "10 KB of answer",
         asks: RequestProfile { path: RequestPath::File("/files/10k", 10_000), ..PLAIN },
         ..SCENARIO },
@@ -362,7 +376,7 @@ pub static SCENARIOS: &[Scenario] = &[
             bar("chunks joined or split", Metric::Joined, AtMost(0.0)),
             bar("events held back for over 100 ms", Metric::Delayed, AtMost(0.0)),
             bar("streams that broke", Metric::Failed, AtMost(0.0)),
-            bar("memory of a stream, KB", Metric::StreamKb, AtMost(8.0)),
+            bar("anonymous memory of a stream, KB", Metric::StreamKb, AtMost(8.0)),
         ], ..SCENARIO },
     Scenario { name: "grpc", title: "Unary gRPC calls of 120 bytes: 4 connections with 16 each",
         setup: serving(SpecialService::Grpc), asks: GRPC, bars: BEST_PEER, ..SCENARIO },
@@ -389,7 +403,7 @@ pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "mcp-streams", title: "7,500 open MCP streams", kind: ScenarioKind::Events,
         setup: serving(SpecialService::McpStreams), beside: PeerLoad::Nothing,
         asks: RequestProfile { path: RequestPath::Events, connections: 7_500, ..PLAIN },
-        bars: &[bar("memory, MB", Metric::Rss, AtMost(150.0))], ..SCENARIO },
+        bars: &[memory("anonymous memory, MB", 135.0)], ..SCENARIO },
     Scenario { name: "llm-stream", title: "50 chats through ai-proxy, 10 events a second on each",
         kind: ScenarioKind::Events, setup: serving(SpecialService::Chat),
         beside: PeerLoad::Only(LITELLM),
@@ -446,7 +460,7 @@ pub static SCENARIOS: &[Scenario] = &[
             over(TROOP_PLAIN, bar("throughput, of that with one route", Metric::Rate,
                 AtLeast(0.97))),
             over(TROOP_PLAIN, bar("the same for each CPU second", Metric::Capacity, AtLeast(0.97))),
-            bar("memory, MB", Metric::Rss, AtMost(70.0)),
+            memory("anonymous memory, MB", 55.0),
         ], is_close: true, ..ROUTES },
     Scenario { name: "changes", kind: ScenarioKind::Changing, beside: PeerLoad::Nothing,
         setup: LARGE,
@@ -469,7 +483,7 @@ pub static SCENARIOS: &[Scenario] = &[
         beside: PeerLoad::Nothing,
         reference: Some(ReferenceRun { name: TROOP_ONE, setup: ONE_KEY, asks: KEY }),
         bars: &[
-            bar("memory, MB", Metric::Rss, AtMost(120.0)),
+            memory("anonymous memory, MB", 105.0),
             // the lookup takes the same time, but there are more cache misses
             over(TROOP_ONE, bar("CPU, of that with one consumer", Metric::CpuUs, AtMost(1.1))),
         ], ..SCENARIO },
@@ -477,26 +491,37 @@ pub static SCENARIOS: &[Scenario] = &[
         loading with /batch: a single node, and the highest figures of three cluster nodes",
         kind: ScenarioKind::Stored, setup: with(100_000, &[]), beside: PeerLoad::Nothing,
         bars: &[
-            bar("memory of a single node, MB", Metric::Rss, AtMost(120.0)),
+            memory("anonymous memory of a single node, MB", 105.0),
             Expectation { subject: IN_CLUSTER,
-                ..bar("memory of a cluster node, MB", Metric::Rss, AtMost(200.0)) },
+                ..memory("anonymous memory of a cluster node, MB", 185.0) },
             Expectation { subject: IN_CLUSTER,
                 ..bar("an idle cluster node, % of a core", Metric::IdleCpu, AtMost(1.0)) },
         ], ..SCENARIO },
+    Scenario { name: "consumers-listed", title: "Pages and searches of 100,000 consumers with tags",
+        kind: ScenarioKind::Listed, setup: with(100_000, &[]), beside: PeerLoad::Nothing,
+        bars: &[
+            bar("a page of 1,000 with the slowest filter, ms", Metric::PageMs, AtMost(20.0)),
+            bar("a search, ms", Metric::SearchMs, AtMost(100.0)),
+        ], ..SCENARIO },
+    Scenario { name: "cluster-writes", title: "New consumers on three cluster nodes, in turn",
+        kind: ScenarioKind::Replicated, beside: PeerLoad::Nothing,
+        bars: &[Expectation { subject: IN_CLUSTER,
+            ..bar("p50 until all nodes serve a write, ms", Metric::ChangeP50, AtMost(50.0)) }],
+        ..SCENARIO },
     Scenario { name: "reconfigurations", title: "1,000 changes through the Admin API at 10,000 \
         routes and 1,000 consumers",
         kind: ScenarioKind::Reconfigured, setup: LARGE, beside: PeerLoad::Nothing,
         bars: &[
-            bar("memory before, MB", Metric::MemoryBefore, AtMost(70.0)),
-            bar("memory after, of that before", Metric::MemoryRatio, Between(0.95, 1.05)),
+            bar("anonymous memory before, MB", Metric::MemoryBefore, AtMost(55.0)),
+            MEMORY_RETURNS,
             bar("CPU of a change, Admin API and store included, ms", Metric::ChangeCpu,
                 AtMost(5.0)),
+            bar("p99 until a change is in effect, ms", Metric::ChangeP99, AtMost(20.0)),
         ], ..SCENARIO },
     Scenario { name: "reloads", title: "1,000 documents with 100 routes through POST /config",
         kind: ScenarioKind::Reloaded, setup: GatewaySetup { routes: 100, ..ONE_KEY },
         beside: PeerLoad::Nothing,
-        bars: &[bar("memory after, of that before", Metric::MemoryRatio, Between(0.95, 1.05))],
-        ..SCENARIO },
+        bars: &[MEMORY_RETURNS], ..SCENARIO },
     Scenario { name: "idle", title: "A gateway that does nothing, and the binary",
         kind: ScenarioKind::Idle,
         ..SCENARIO },

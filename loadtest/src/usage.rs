@@ -56,30 +56,51 @@ fn on_cpu(schedstat: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// The resident memory of a process and its descendants, in MB of 1,000,000 bytes. Shared pages
-/// count several times.
+/// The resident memory of a process and its descendants, in MB of 1,000,000 bytes. It includes the
+/// mapped pages of programs and libraries, and counts a page once for each process that maps it.
 pub fn resident_mb(root: u32) -> f64 {
-    status_mb(root, "VmRSS:")
+    total_mb(root, |pid| {
+        sum_kb(&proc_file(pid, "status"), &["VmRSS:"]).unwrap_or(0)
+    })
 }
 
-/// The part of it that is not pages of files, which the kernel can share and reclaim.
+/// The memory of a process and its descendants that no file on a disk backs, in MB: heaps, stacks
+/// and shared memory. Unlike resident memory, it doesn't depend on how the program was linked.
 pub fn anonymous_mb(root: u32) -> f64 {
-    status_mb(root, "RssAnon:")
+    total_mb(root, |pid| {
+        anonymous_kb(&proc_file(pid, "smaps_rollup"), &proc_file(pid, "status"))
+    })
 }
 
-fn status_mb(root: u32, field: &str) -> f64 {
-    let mut kb = 0;
-    for pid in tree(root) {
-        let status = fs::read_to_string(format!("/proc/{pid}/status"));
-        kb += status.map_or(0, |text| status_kb(&text, field));
-    }
+/// The anonymous memory of one process.
+///
+/// Workers share zones of shared memory, and the pages that they inherit from their master.
+/// `smaps_rollup` divides such a page among its processes, so that their sum counts it once. That
+/// file can't be read for a process of another user, whose shared pages then count in full.
+fn anonymous_kb(smaps_rollup: &str, status: &str) -> u64 {
+    sum_kb(smaps_rollup, &["Pss_Anon:", "Pss_Shmem:"])
+        .or_else(|| sum_kb(status, &["RssAnon:", "RssShmem:"]))
+        .unwrap_or(0)
+}
+
+fn total_mb(root: u32, kb_of_process: impl Fn(u32) -> u64) -> f64 {
+    let kb: u64 = tree(root).into_iter().map(kb_of_process).sum();
     kb as f64 * 1024.0 / 1e6
 }
 
-fn status_kb(status: &str, field: &str) -> u64 {
-    let line = status.lines().find_map(|line| line.strip_prefix(field));
-    line.and_then(|rest| rest.split_ascii_whitespace().next()?.parse().ok())
-        .unwrap_or(0)
+/// A file about a process. The text is empty if the process has ended, or if it can't be read.
+fn proc_file(pid: u32, name: &str) -> String {
+    fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default()
+}
+
+/// The sum of the lines that start with these names, or `None` if one of them is missing.
+fn sum_kb(text: &str, names: &[&str]) -> Option<u64> {
+    let mut sum = 0;
+    for name in names {
+        let rest = text.lines().find_map(|line| line.strip_prefix(*name))?;
+        sum += rest.split_ascii_whitespace().next()?.parse::<u64>().ok()?;
+    }
+    Some(sum)
 }
 
 /// A process and its descendants.
@@ -129,10 +150,20 @@ mod tests {
         assert_eq!(on_cpu("123456 789 10\n"), 123_456);
         assert_eq!(on_cpu(""), 0);
         assert_eq!(
-            status_kb("Name:\tx\nVmRSS:\t    2048 kB\nThreads: 1\n", "VmRSS:"),
-            2048
+            sum_kb("Name:\tx\nVmRSS:\t    2048 kB\nThreads: 1\n", &["VmRSS:"]),
+            Some(2048)
         );
         assert_eq!(parent_of("42 (a (strange) name) S 7 42 42 0"), Some(7));
+    }
+
+    #[test]
+    fn anonymous_memory_has_a_share_of_shared_pages_and_no_files() {
+        let rollup = "Rss: 900 kB\nPss_Anon: 100 kB\nPss_File: 300 kB\nPss_Shmem: 20 kB\n";
+        let status = "VmRSS: 900 kB\nRssAnon: 160 kB\nRssFile: 700 kB\nRssShmem: 40 kB\n";
+        assert_eq!(anonymous_kb(rollup, status), 120);
+
+        // The process belongs to another user.
+        assert_eq!(anonymous_kb("", status), 200);
     }
 
     #[test]
@@ -146,5 +177,6 @@ mod tests {
     fn this_process_uses_memory() {
         assert!(tree(std::process::id()).contains(&std::process::id()));
         assert!(resident_mb(std::process::id()) > 0.1);
+        assert!(anonymous_mb(std::process::id()) > 0.01);
     }
 }

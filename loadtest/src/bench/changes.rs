@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::{Bench, Notebook, REST, id, open_address, sample};
+use super::{Bench, Notebook, REST, change_latencies, id, memory, open_address, sample};
 use crate::admin::Admin;
 use crate::documents::{SERVICE, document};
 use crate::load::schedule::{Pacer, Schedule};
@@ -17,7 +17,7 @@ use crate::load::{self, LoadPlan, Pace};
 use crate::measure::{Metric, Round, Sample};
 use crate::scenarios::{CHANGING, QUIET, Scenario, TROOP};
 use crate::troop::{ConfigStore, ScenarioError};
-use crate::usage::{CpuTimes, resident_mb};
+use crate::usage::{CpuTimes, anonymous_mb};
 
 /// Changes per second under load.
 const RATE: f64 = 100.0;
@@ -124,8 +124,9 @@ impl Bench {
         let mut changes = RouteChanges::new(troop.admin, "changing".to_owned());
         let mut costs = ChangeCosts::begin(pid, self.effort.changes);
         for _ in 0..self.effort.changes {
+            let began = Instant::now();
             changes.next().await?;
-            costs.made_one();
+            costs.made_one(began.elapsed());
         }
         notebook
             .notes
@@ -157,8 +158,9 @@ impl Bench {
         for number in 0..self.effort.changes {
             // an unchanged configuration could be skipped
             document["services"][0]["tags"] = json!([format!("version-{number}")]);
+            let began = Instant::now();
             troop.admin.must("POST", "/config", &document).await?;
-            costs.made_one();
+            costs.made_one(began.elapsed());
         }
         notebook
             .notes
@@ -191,21 +193,23 @@ struct ChangeCosts {
     pid: u32,
     /// The total number of changes.
     count: usize,
-    made: usize,
+    /// How long each of the changes so far took.
+    times: Vec<Duration>,
     began: Instant,
     cpu: CpuTimes,
-    /// Memory before the changes and after a tenth of them. This shows whether it keeps growing.
+    /// Anonymous memory before the changes and after a tenth of them. This shows whether it keeps
+    /// growing.
     before: f64,
     tenth: f64,
 }
 
 impl ChangeCosts {
     fn begin(pid: u32, count: usize) -> Self {
-        let before = resident_mb(pid);
+        let before = anonymous_mb(pid);
         Self {
             pid,
             count,
-            made: 0,
+            times: Vec::with_capacity(count),
             began: Instant::now(),
             cpu: CpuTimes::of_tree(pid),
             before,
@@ -213,27 +217,30 @@ impl ChangeCosts {
         }
     }
 
-    fn made_one(&mut self) {
-        self.made += 1;
-        if self.made * 10 == self.count {
-            self.tenth = resident_mb(self.pid);
+    fn made_one(&mut self, took: Duration) {
+        self.times.push(took);
+        if self.times.len() * 10 == self.count {
+            self.tenth = anonymous_mb(self.pid);
         }
     }
 
     async fn end(self) -> Sample {
-        let n = self.made as f64;
+        let n = self.times.len() as f64;
         let cpu_ms = CpuTimes::of_tree(self.pid).since(&self.cpu).as_secs_f64() * 1e3 / n;
         let rate = n / self.began.elapsed().as_secs_f64();
+
         tokio::time::sleep(REST).await;
-        let after = resident_mb(self.pid);
-        Sample::from([
+        let mut figures = memory(self.pid);
+        let after = figures[&Metric::Anonymous];
+        figures.extend([
             (Metric::MemoryBefore, self.before),
             (Metric::MemoryTenth, self.tenth),
-            (Metric::MemoryAfter, after),
             (Metric::MemoryRatio, after / self.before),
             (Metric::ChangeCpu, cpu_ms),
             (Metric::ChangeRate, rate),
-        ])
+        ]);
+        figures.extend(change_latencies(self.times));
+        figures
     }
 }
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 
-use super::{Bench, Notebook, SETTLE, id, say};
+use super::{Bench, Notebook, SETTLE, id, memory, say};
 use crate::documents::requests;
 use crate::load::events::Streams;
 use crate::measure::{Metric, Round, Sample};
 use crate::peers::RunningGateway;
 use crate::scenarios::{DIRECT, Scenario, TROOP};
 use crate::troop::{ConfigStore, ScenarioError};
-use crate::usage::{CpuTimes, resident_mb};
+use crate::usage::{CpuTimes, anonymous_mb};
 
 /// Memory hardly varies, and a round takes long.
 const MAX_ROUNDS: usize = 3;
@@ -92,7 +92,7 @@ impl Bench {
         // one stream allocates the shared buffers, which should not count
         Streams::open(address, request, 1, live).await.close().await;
         live.close();
-        let before = pid.map(resident_mb);
+        let before = pid.map(anonymous_mb);
         let streams = Streams::open(address, request, count, live).await;
         if !live.streams(count).await {
             let failed = streams.close().await.failed;
@@ -108,7 +108,7 @@ impl Bench {
         live.emit(rounds, period).await?;
         tokio::time::sleep(ARRIVED).await;
         let cpu = cpu().since(&cpu_before);
-        let after = pid.map(resident_mb);
+        let after = pid.map(memory);
         let seen = streams.close().await;
         let refused = live.close();
         if refused > 0 {
@@ -124,8 +124,9 @@ impl Bench {
             (Metric::Failed, seen.failed as f64),
         ]);
         if let (Some(before), Some(after)) = (before, after) {
-            sample.insert(Metric::StreamKb, (after - before) * 1e3 / count as f64);
-            sample.insert(Metric::Rss, after);
+            let added_mb = after[&Metric::Anonymous] - before;
+            sample.insert(Metric::StreamKb, added_mb * 1e3 / count as f64);
+            sample.extend(after);
             sample.insert(Metric::CpuUs, cpu.as_secs_f64() * 1e6 / seen.events as f64);
         }
         Ok(sample)

@@ -6,7 +6,7 @@
 //! | [`requests`] | requests as fast as they are answered |
 //! | [`events`] | open streams of server-sent events |
 //! | [`changes`] | changes of the configuration, under load and alone |
-//! | [`stored`] | many consumers on idle nodes |
+//! | [`stored`] | many consumers on idle nodes, their lists, and writes in a cluster |
 
 mod changes;
 mod events;
@@ -106,6 +106,8 @@ impl Bench {
                 ScenarioKind::Reloaded => self.reloaded(scenario, &mut notebook).await,
                 ScenarioKind::Workers => self.workers(scenario, &mut notebook).await,
                 ScenarioKind::Stored => self.stored(scenario, &mut notebook).await,
+                ScenarioKind::Listed => self.listed(scenario, &mut notebook).await,
+                ScenarioKind::Replicated => self.replicated(scenario, &mut notebook).await,
                 ScenarioKind::Idle => self.idle(scenario, &mut notebook).await,
             }
         };
@@ -150,10 +152,7 @@ impl Bench {
         {
             let running = peer.start(&self.place).await?;
             tokio::time::sleep(SETTLE).await;
-            round.insert(
-                peer.name(),
-                Sample::from([(Metric::Rss, running.pid.map_or(0.0, resident_mb))]),
-            );
+            round.insert(peer.name(), running.pid.map(memory).unwrap_or_default());
         }
         for (name, launch) in self.builds(TROOP) {
             let troop = launch
@@ -161,11 +160,9 @@ impl Bench {
                 .await?;
             tokio::time::sleep(SETTLE).await;
             let (_, size) = facts(&launch.binary)?;
-            let rss = troop.running.pid.map_or(0.0, resident_mb);
-            round.insert(
-                name,
-                Sample::from([(Metric::Rss, rss), (Metric::BinaryMb, size)]),
-            );
+            let mut figures = memory(id(troop.running.pid)?);
+            figures.insert(Metric::BinaryMb, size);
+            round.insert(name, figures);
         }
         notebook.record(round);
         Ok(())
@@ -280,10 +277,27 @@ fn sample(outcome: &LoadResult, pid: u32) -> Sample {
         sample.insert(Metric::CpuUs, outcome.cpu_us());
         sample.insert(Metric::Capacity, 1e6 / outcome.cpu_us());
         sample.insert(Metric::Busy, outcome.busy() * 100.0);
-        sample.insert(Metric::Rss, resident_mb(pid));
-        sample.insert(Metric::Anonymous, anonymous_mb(pid));
+        sample.extend(memory(pid));
     }
     sample
+}
+
+/// The resident and the anonymous memory of a gateway, with all of its processes.
+fn memory(pid: u32) -> Sample {
+    Sample::from([
+        (Metric::Rss, resident_mb(pid)),
+        (Metric::Anonymous, anonymous_mb(pid)),
+    ])
+}
+
+/// The median and the 99th percentile of the times that changes took. There must be at least one.
+fn change_latencies(mut times: Vec<Duration>) -> Sample {
+    times.sort_unstable();
+    let percentile_ms = |percent: usize| times[times.len() * percent / 100].as_secs_f64() * 1e3;
+    Sample::from([
+        (Metric::ChangeP50, percentile_ms(50)),
+        (Metric::ChangeP99, percentile_ms(99)),
+    ])
 }
 
 /// Prints a line to standard error.
