@@ -40,6 +40,8 @@ fn check_every(lua: &Lua, instructions: u32) -> mlua::Result<()> {
 
 /// Called before code runs.
 pub fn start(left: Duration) {
+    #[cfg(test)]
+    let left = left + testing::EXTRA_TIME.get();
     UNTIL.set(Some(Instant::now() + left));
 }
 
@@ -96,4 +98,31 @@ fn position(lua: &Lua) -> String {
         }
     }
     String::new()
+}
+
+#[cfg(test)]
+pub mod testing {
+    use std::cell::Cell;
+    use std::time::Duration;
+
+    thread_local! {
+        pub(super) static EXTRA_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    }
+
+    /// Gives the code on this thread another minute, until it is dropped. Code that tests one of
+    /// the other limits does much work, so on a busy machine it would reach the time limit first.
+    pub struct ExtraTime;
+
+    impl ExtraTime {
+        pub fn grant() -> Self {
+            EXTRA_TIME.set(Duration::from_secs(60));
+            Self
+        }
+    }
+
+    impl Drop for ExtraTime {
+        fn drop(&mut self) {
+            EXTRA_TIME.set(Duration::ZERO);
+        }
+    }
 }

@@ -2,8 +2,9 @@ mod context;
 mod messages;
 mod modules;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use nix::time::{ClockId, clock_gettime};
 use schema::json;
 use troop_http::Body;
 use troop_plugin::Services;
@@ -12,6 +13,7 @@ use troop_runtime::services::LuaPermissions;
 
 use super::*;
 use crate::check;
+use crate::limits::testing::ExtraTime;
 
 /// Code for one phase.
 fn code(phase: LuaPhase, code: &str) -> PhaseCode {
@@ -69,6 +71,12 @@ fn error(source: &str) -> String {
     }
 }
 
+/// The processor time of this thread, on which the code runs. Other programs don't add to it.
+fn processor_time() -> Duration {
+    let time = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID);
+    time.expect("the clock is always there").into()
+}
+
 #[test]
 fn a_coroutine_that_is_used_again_keeps_nothing_of_the_earlier_request() {
     let code = code(
@@ -111,14 +119,15 @@ fn endless_loops_end_and_are_reported_with_their_line() {
         "\nlocal t = {} for i = 1, 100 do t[i] = i end \
          table.sort(t, function(a, b) while true do end end)",
     ] {
-        let started = Instant::now();
+        let before = processor_time();
         let error = error(source);
         assert!(
             error.contains("ran for more than 500 ms"),
             "{source}: {error}"
         );
         assert!(error.contains("access[1]:2: "), "{source}: {error}");
-        assert!(started.elapsed() < Duration::from_secs(3), "{source}");
+        let used = processor_time() - before;
+        assert!(used < Duration::from_secs(3), "{source}: {used:?}");
     }
     returns("1 + 1", "2");
 }
@@ -138,19 +147,21 @@ fn large_texts_and_tables_do_not_extend_the_time() {
         "\nlocal t = {} for i = 1, 1e6 do t[i] = 'a' end \
          while true do pcall(kong.service.request.set_body, t, 'application/json') end",
     ] {
-        let started = Instant::now();
+        let before = processor_time();
         let error = error(source);
         assert!(
             error.contains("access[1]:2: ran for more than 500 ms"),
             "{source}: {error}"
         );
-        assert!(started.elapsed() < Duration::from_secs(2), "{source}");
+        let used = processor_time() - before;
+        assert!(used < Duration::from_secs(2), "{source}: {used:?}");
     }
 }
 
 /// It has a fixed size. If it overflows, the process ends.
 #[test]
 fn the_stack_of_the_thread_cannot_overflow() {
+    let _time = ExtraTime::grant();
     for (source, expected) in [
         (
             "local function f() coroutine.wrap(f)() end f()",
@@ -170,6 +181,7 @@ fn the_stack_of_the_thread_cannot_overflow() {
 
 #[test]
 fn json_cannot_become_much_larger_than_its_tables() {
+    let _time = ExtraTime::grant();
     let source = "local s, t = ('a'):rep(1e6), {} for i = 1, 20 do t[i] = s end \
                   kong.response.exit(200, t)";
     let error = error(source);
@@ -189,6 +201,7 @@ fn wrong_arguments_are_logged_with_the_line_of_the_call() {
 
 #[test]
 fn json_that_upstreams_accept_is_never_called_invalid() {
+    let _time = ExtraTime::grant();
     let body = |body: &[u8]| {
         let code = code(
             LuaPhase::Access,
@@ -212,6 +225,7 @@ fn json_that_upstreams_accept_is_never_called_invalid() {
 
 #[test]
 fn undecided_regular_expressions_are_errors() {
+    let _time = ExtraTime::grant();
     let logged = error("if ngx.re.match(('a'):rep(9000), '(?!a)') then end");
     assert!(
         logged.contains("too complex") && logged.contains("access[1]:1"),
@@ -226,7 +240,7 @@ fn patterns_cannot_hang() {
         "local found = (('a'):rep(4000)):gsub('.-.-.-.-b', '')",
         "local found = (('a'):rep(4000)):match('a*a*a*a*b')",
     ] {
-        let started = Instant::now();
+        let before = processor_time();
         // which of the limits is reached first depends on the machine
         let error = error(source);
         assert!(
@@ -234,12 +248,14 @@ fn patterns_cannot_hang() {
                 || error.contains("access[1]:1: ran for more than 500 ms"),
             "{source}: {error}"
         );
-        assert!(started.elapsed() < Duration::from_secs(2), "{source}");
+        let used = processor_time() - before;
+        assert!(used < Duration::from_secs(2), "{source}: {used:?}");
     }
 }
 
 #[test]
 fn memory_is_limited() {
+    let _time = ExtraTime::grant();
     let error = error("local t = {} while true do t[#t + 1] = ('x'):rep(1e6) .. #t end");
     assert!(error.contains("not enough memory"), "{error}");
     returns("1 + 1", "2");
@@ -256,6 +272,7 @@ fn memory_is_limited() {
 
 #[test]
 fn only_the_request_that_reaches_the_memory_limit_fails() {
+    let _time = ExtraTime::grant();
     let source = "local t = kong.ctx.shared \
         for i = #t + 1, 18 do t[i] = ('x'):rep(1e6) .. tostring(t) .. i end";
     let keeps = code(LuaPhase::Access, source);

@@ -26,6 +26,7 @@ fn changed_body(content_type: &str, body: &str, source: &str) -> String {
 
 #[test]
 fn a_response_fails_if_its_held_chunks_are_lost() {
+    let _time = ExtraTime::grant();
     let mut x = exchange("GET", "/", &[]);
     let whole = code(LuaPhase::BodyFilter, "kong.response.get_raw_body()");
     whole.body_filter(&mut x, &mut Bytes::from("head"), false);
