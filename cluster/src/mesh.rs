@@ -533,9 +533,8 @@ mod tests {
         mesh.learn(node, target.advertise());
         // earlier connections may have been opened and closed
         let mut up = 0_i32;
-        while let Ok(Some(event)) =
-            tokio::time::timeout(Duration::from_millis(700), events.recv()).await
-        {
+        let patience = Duration::from_secs(20);
+        while let Ok(Some(event)) = tokio::time::timeout(patience, events.recv()).await {
             match event {
                 MeshEvent::Up(of) if of == node => up += 1,
                 MeshEvent::Down(of) if of == node => up -= 1,

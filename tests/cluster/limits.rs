@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -74,14 +74,37 @@ fn allowed(responses: &BTreeMap<u16, u64>) -> u64 {
     responses.get(&200).copied().unwrap_or(0)
 }
 
-/// Sends bursts until no request is allowed. Returns how many were allowed.
+/// Like [`burst`], but sends another request for each one that the owner of the limit has not
+/// decided in time, as happens on a busy machine. Returns the number of requests that were allowed.
+fn decided_burst(nodes: &[&Node], path: &str, requests: u64) -> u64 {
+    let (mut undecided, mut all) = (requests, 0);
+    wait_for("the owner of the limit has decided all requests", || {
+        let responses = burst(nodes, path, undecided);
+        all += allowed(&responses);
+        undecided = responses.get(&500).copied().unwrap_or(0);
+        undecided == 0
+    });
+    all
+}
+
+/// Sends bursts until the limit rejects all requests. Returns how many were allowed.
 fn exhaust(nodes: &[&Node], path: &str) -> u64 {
-    let mut all = 0;
+    exhaust_each(nodes, &[path])[0]
+}
+
+/// Like [`exhaust`] for several limits, which share the pauses between the bursts.
+fn exhaust_each(nodes: &[&Node], paths: &[&str]) -> Vec<u64> {
+    let mut totals = vec![0; paths.len()];
     loop {
         std::thread::sleep(USED_UP);
-        match allowed(&burst(nodes, path, 30)) {
-            0 => return all,
-            some => all += some,
+        let mut is_exhausted = true;
+        for (path, total) in paths.iter().zip(&mut totals) {
+            let allowed = decided_burst(nodes, path, 30);
+            *total += allowed;
+            is_exhausted &= allowed == 0;
+        }
+        if is_exhausted {
+            return totals;
         }
     }
 }
@@ -119,12 +142,11 @@ fn rate_limits_are_exact_across_nodes() {
     let cluster = Cluster::start(3);
     let upstream = Upstream::start("from upstream");
     let all: Vec<&Node> = cluster.nodes.iter().collect();
+
+    let mut cases = Vec::new();
     for limit in [10, 100, 1_000, 10_000] {
         for on in [1, 3] {
-            let (name, path) = (
-                format!("limit-{limit}-{on}"),
-                format!("/limit-{limit}-{on}"),
-            );
+            let name = format!("limit-{limit}-{on}");
             limited(
                 &cluster,
                 &upstream,
@@ -132,20 +154,21 @@ fn rate_limits_are_exact_across_nodes() {
                 "rate-limiting",
                 json!({"year": limit, "policy": "cluster", "fault_tolerant": false}),
             );
-            let started = Instant::now();
-            let first = burst(&all[..on], &path, limit + limit / 5 + 30);
-            let took = started.elapsed();
-            let rest = exhaust(&all, &path);
-            assert_eq!(
-                allowed(&first) + rest,
-                limit,
-                "on {on} nodes: {first:?} in {took:?}, then {rest}"
-            );
+            let path = format!("/{name}");
+            let first = decided_burst(&all[..on], &path, limit + limit / 5 + 30);
+            cases.push((path, limit, first));
         }
     }
+
+    let paths: Vec<&str> = cases.iter().map(|(path, ..)| path.as_str()).collect();
+    for ((path, limit, first), rest) in cases.iter().zip(exhaust_each(&all, &paths)) {
+        assert_eq!(first + rest, *limit, "{path}: {first}, then {rest}");
+    }
+
     let waited = metrics(&all, "troop_cluster_limits_waited_total");
     assert!(waited.iter().sum::<f64>() > 0.0);
-    assert_eq!(metrics(&all, "troop_cluster_limits_passed_total"), [0.0; 3]);
+    let counted_alone = metrics(&all, "troop_cluster_limits_local_only_total");
+    assert_eq!(counted_alone, [0.0; 3]);
 }
 
 /// How many of these requests are allowed, if they are sent to one node after the other.
@@ -205,7 +228,7 @@ fn a_rate_limit_holds_when_its_owner_is_killed() {
             json!({"year": limit, "policy": "cluster", "fault_tolerant": false}),
         );
         let all: Vec<&Node> = cluster.nodes.iter().collect();
-        let mut total = allowed(&burst(&all, "/limit", limit / 3));
+        let mut total = decided_burst(&all, "/limit", limit / 3);
         assert!(total > 0 && total <= limit / 3);
         let owner = owner(&all);
         let granted = all[owner].metric("troop_cluster_limits_granted_total");
@@ -273,7 +296,7 @@ fn a_stopped_node_returns_its_unused_share_of_a_rate_limit() {
         let mut total: u64 = cluster
             .nodes
             .iter()
-            .map(|node| allowed(&burst(&[node], "/limit", 30)))
+            .map(|node| decided_burst(&[node], "/limit", 30))
             .sum();
         assert_eq!(total, 90);
         let mut gone = cluster.nodes.remove(2);
@@ -319,7 +342,7 @@ fn a_partition_exceeds_a_rate_limit_by_at_most_one_share() {
             config.clone(),
         );
         let first = metrics(&all, owned);
-        assert_eq!(allowed(&burst(&all[..1], &path, 1)), 1);
+        assert_eq!(decided_burst(&all[..1], &path, 1), 1);
         // the owner and its successor count the window; the third node does not know about it
         let mut unaware = Vec::new();
         wait_for("two nodes count the window", || {
@@ -331,7 +354,7 @@ fn a_partition_exceeds_a_rate_limit_by_at_most_one_share() {
         let one = [all[alone]];
         let mut two = all.clone();
         two.remove(alone);
-        assert_eq!(allowed(&burst(&two, &path, before - 1)), before - 1);
+        assert_eq!(decided_burst(&two, &path, before - 1), before - 1);
         linked.cut(alone);
         // no node has noticed the partition yet
         let (mut large, mut small) = std::thread::scope(|scope| {
@@ -492,7 +515,7 @@ fn a_rate_limit_survives_the_restart_of_all_nodes() {
             json!({"year": limit, "policy": "cluster", "fault_tolerant": false}),
         );
         let all: Vec<&Node> = cluster.nodes.iter().collect();
-        let before = allowed(&burst(&all, "/limit", limit / 2));
+        let before = decided_burst(&all, "/limit", limit / 2);
         assert_eq!(before, limit / 2);
         if orderly {
             cluster

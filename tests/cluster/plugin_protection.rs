@@ -288,7 +288,11 @@ fn only_crashes_quarantine_a_change_and_its_plugin_rejects_requests() {
         .expect("an id")
         .to_owned();
     for signal in [Signal::SIGKILL, Signal::SIGABRT] {
-        until_changes_are_considered_stable();
+        let crashed = signal == Signal::SIGABRT;
+        if crashed {
+            // Otherwise the crashes would also quarantine the earlier changes.
+            until_changes_are_considered_stable();
+        }
         let name = format!("key-{signal}");
         node.admin
             .patch(
@@ -297,7 +301,6 @@ fn only_crashes_quarantine_a_change_and_its_plugin_rejects_requests() {
             )
             .expect(200);
         node = restart_after(restart_after(node, signal), signal);
-        let crashed = signal == Signal::SIGABRT;
         assert_eq!(
             node.proxy.get("/r").status,
             if crashed { 503 } else { 401 },

@@ -5,6 +5,7 @@ mod rejected_connections;
 mod relay;
 mod support;
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use cluster::ClusterError;
@@ -129,6 +130,7 @@ async fn a_restarted_node_keeps_its_records() {
     assert!(cloud.nodes[2].storage.serves("things", "before"));
     cloud.until_equal().await;
     assert!(cloud.nodes[2].storage.serves("things", "meanwhile"));
+    cloud.until_live(0, 2).await;
     assert!(
         matches!(
             cloud.nodes[0].handle.forget(gone, false).await,
@@ -312,13 +314,13 @@ async fn certificates_are_replaced_without_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_limit_holds_across_nodes() {
     let cloud = TestCluster::start(3).await;
-    let until = cluster_time() + 60_000;
+    let end = cluster_time() + 3_600_000;
     for limit in [10, 100, 1_000] {
         let window = QuotaWindow {
             id: WindowId(limit.into()),
             limit,
             start: 0,
-            end: until,
+            end,
         };
         let mut tasks = tokio::task::JoinSet::new();
         for turn in 0..limit * 2 {
@@ -330,12 +332,26 @@ async fn a_limit_holds_across_nodes() {
             .iter()
             .filter(|decision| **decision == Decision::Allowed)
             .count();
-        assert_eq!(allowed as u64, limit);
         assert!(
             decisions
                 .iter()
                 .all(|decision| *decision != Decision::Unanswered)
         );
+
+        // The owner only waits 100 ms for quota that it recalls. A node that responds later keeps
+        // its quota for further requests.
+        let allowed = Cell::new(allowed as u64);
+        until("the whole limit is used", async || {
+            for node in &cloud.nodes {
+                while node.handle.leases().spend(&window, 1, PATIENCE).await == Decision::Allowed {
+                    allowed.set(allowed.get() + 1);
+                    assert!(allowed.get() <= limit, "more than {limit} are allowed");
+                }
+            }
+            allowed.get() >= limit
+        })
+        .await;
+        assert_eq!(allowed.get(), limit);
     }
 }
 
@@ -427,11 +443,10 @@ async fn a_seed_with_a_wrong_advertised_address_is_reached_at_its_seed_address()
         .await
         .expect("a write");
     let found = cloud.nodes[seed].seed_address();
-    let problems = problems(&cloud, seed).await;
-    assert!(
-        problems[1].contains(&format!("using {found}")),
-        "{problems:?}"
-    );
+    until("the node reports the address that it uses", async || {
+        problems(&cloud, seed).await[1].contains(&format!("using {found}"))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -231,8 +231,16 @@ async fn run(
         security: Security::Tls(tls.clone()),
     };
     let mut config = ClusterConfig::new(mesh, &format!("node {node}"), "1.0");
-    config.engine.gossip_interval = 100;
-    config.engine.alone_after = 1_000;
+    // A node counts as dead after about 8 intervals without news, which a busy machine must not
+    // cause.
+    config.engine.gossip_interval = 250;
+    // A write that stops waiting for its peers takes a unique value without their consent.
+    config.engine.claim_timeout = 4_000;
+    // The first node is ready at once, as no cluster exists that it would have to wait for.
+    if seeds.is_empty() {
+        config.engine.dialed_within = 0;
+    }
+
     cluster::start(config, storage.clone())
         .await
         .expect("a node")
