@@ -128,7 +128,11 @@ impl Drop for InMemoryNode {
 }
 
 fn bind() -> TcpListener {
-    TcpListener::bind("127.0.0.1:0").expect("a free port")
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    // Some tests open hundreds of connections. Each one that finds the queue full takes a second.
+    let socket = socket2::SockRef::from(&listener);
+    socket.listen(1024).expect("a longer queue");
+    listener
 }
 
 pub fn context(options: AdminOptions, catalog: Arc<ArcSwap<Catalog>>) -> Arc<AdminContext> {

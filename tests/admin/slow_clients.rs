@@ -14,12 +14,17 @@ use crate::in_memory::InMemoryNode;
 
 /// The maximum number of connections of each API.
 const ROOM: usize = 8;
-/// How long other clients may wait for their responses.
-const SOON: Duration = Duration::from_secs(2);
+/// The number of stuck connections.
+const MANY: usize = 300;
+/// How long other clients may wait for their responses, which take milliseconds. If the server gave
+/// each stuck connection the 250 ms in which it counts as new, they would wait for 9 seconds.
+const SOON: Duration = Duration::from_secs(6);
 
 fn options() -> AdminOptions {
     AdminOptions {
         connections: ROOM,
+        // No timeout makes room during a test.
+        client_timeout: Duration::from_secs(3_600),
         ..AdminOptions::default()
     }
 }
@@ -65,7 +70,7 @@ fn stuck_connections_do_not_delay_other_clients() {
         ),
     ] {
         for client in [node.admin, node.status] {
-            let _stuck = stuck(10 * ROOM, client, bytes);
+            let _stuck = stuck(MANY, client, bytes);
             assert_responds(client, case);
         }
     }
@@ -87,7 +92,9 @@ fn clients_that_do_not_read_responses_do_not_delay_others() {
         let _ = stream.write_all(&requests);
         connections.push(stream);
     }
-    assert_responds(node.admin, "unread responses");
+
+    // These clients never read, so there is no response if the server waits for one of them.
+    assert_eq!(node.admin.get("/status").status, 200);
 }
 
 #[test]
@@ -95,7 +102,7 @@ fn unfinished_tls_handshakes_do_not_delay_other_clients() {
     let node = InMemoryNode::launch(options(), Some(timeouts::tls()));
     let url = format!("https://{}/status", node.status);
     for bytes in [&b""[..], b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"] {
-        let _stuck = stuck(300, node.status, bytes);
+        let _stuck = stuck(MANY, node.status, bytes);
         let started = Instant::now();
         let done = curl(&["-o", "/dev/null", "-w", "%{http_code}", &url]);
         assert_eq!(done.stdout, "200");
@@ -116,19 +123,41 @@ fn an_incomplete_request_body_does_not_delay_the_shutdown() {
     let started = Instant::now();
     node.signal(Signal::SIGTERM);
     assert_eq!(node.exit_code(), Some(0));
+
+    // A node that waited for the body would only give up after 10 seconds.
     let took = started.elapsed();
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert!(took < Duration::from_secs(10), "{took:?}");
 }
 
 #[test]
 fn a_client_that_sends_a_large_body_keeps_its_connection() {
     let node = InMemoryNode::with(options());
+    let (padding, body) = ([b' '; 100_000], r#"{"host": "a.test"}"#);
+    let length = padding.len() + body.len();
     let mut sending = node.admin.connect();
-    sending.send("POST /services HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000\r\n\r\n");
-    let mut others = Vec::new();
-    for _ in 0..3 * ROOM {
-        sending.send([b' '; 10_000]);
-        others.extend(stuck(1, node.admin, b"GET"));
-        assert_eq!(node.admin.get("/status").status, 200);
-    }
+    sending.send(format!(
+        "POST /services HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
+        Content-Length: {length}\r\n\r\n"
+    ));
+
+    // Later connections take the other places. A response shows that the server has accepted the
+    // connections before it, and read what they have sent.
+    let _silent = stuck(ROOM - 2, node.admin, b"GET");
+    let mut asking = node.admin.connect();
+    let mut catch_up = || {
+        asking.send("GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        assert_eq!(asking.response().status, 200);
+    };
+    catch_up();
+
+    // New connections are protected for 250 ms. After that, only the progress of a client counts.
+    std::thread::sleep(Duration::from_millis(300));
+    sending.send(padding);
+    catch_up();
+
+    // Each further connection displaces one, and the oldest is the one that sends.
+    let _displacing = stuck(ROOM - 3, node.admin, b"GET");
+    assert_eq!(node.admin.get("/status").status, 200);
+    sending.send(body);
+    assert_eq!(sending.response().status, 201);
 }

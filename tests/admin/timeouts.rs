@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use support::{Client, wait_for};
+use support::{Client, Connection, wait_for};
 use troop_admin_core::context::AdminOptions;
 
 use crate::in_memory::InMemoryNode;
@@ -19,11 +19,15 @@ fn node() -> InMemoryNode {
     })
 }
 
-/// Sends these bytes and nothing else. Returns what the server sends before it closes the
-/// connection.
-fn send(to: Client, bytes: &[u8]) -> String {
+/// Opens a connection, and sends these bytes and nothing else.
+fn send(to: Client, bytes: &[u8]) -> Connection {
     let mut connection = to.connect();
     connection.send(bytes);
+    connection
+}
+
+/// Returns what the server sends before it closes the connection.
+fn until_closed(mut connection: Connection) -> String {
     let (response, _) = connection.rest();
     String::from_utf8_lossy(&response).into_owned()
 }
@@ -31,6 +35,9 @@ fn send(to: Client, bytes: &[u8]) -> String {
 #[test]
 fn connections_with_an_incomplete_request_are_closed() {
     let node = node();
+
+    // All connections wait for their timeouts together.
+    let mut cases = Vec::new();
     for client in [node.admin, node.status] {
         for (state, bytes) in [
             ("nothing", &b""[..]),
@@ -65,13 +72,18 @@ fn connections_with_an_incomplete_request_are_closed() {
                 localhost\r\nContent-Length: 99999999\r\n\r\n{",
             ),
         ] {
-            let response = send(client, bytes);
-            assert_eq!(
-                response.starts_with("HTTP/1.1 200"),
-                bytes.starts_with(&REQUEST[..REQUEST.len() - 2]),
-                "{state}: {response}"
-            );
+            let is_served = bytes.starts_with(&REQUEST[..REQUEST.len() - 2]);
+            cases.push((state, is_served, send(client, bytes)));
         }
+    }
+
+    for (state, is_served, connection) in cases {
+        let response = until_closed(connection);
+        assert_eq!(
+            response.starts_with("HTTP/1.1 200"),
+            is_served,
+            "{state}: {response}"
+        );
     }
 }
 
@@ -128,11 +140,12 @@ fn connections_with_an_incomplete_tls_handshake_are_closed() {
         Some(tls()),
     );
     // nothing, one byte, and the first bytes of a hello of 512 bytes
-    for bytes in [
+    let beginnings = [
         &b""[..],
         b"\x16",
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
-    ] {
-        send(node.status, bytes);
+    ];
+    for connection in beginnings.map(|bytes| send(node.status, bytes)) {
+        until_closed(connection);
     }
 }

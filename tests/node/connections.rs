@@ -35,12 +35,20 @@ fn exchange(
     (client, upstream)
 }
 
-/// Whether something took about as long as expected.
-fn assert_took(started: Instant, expected: Duration) {
-    let took = started.elapsed();
+/// The message that a node logs when the shutdown timeout has closed connections.
+const TIMED_OUT: &str = "closed connections from before the reload";
+
+/// Checks that a shutdown timeout of one second has closed connections, and not too early.
+fn assert_closed_after_a_second(node: &Node, before_reload: Instant) {
+    let took = before_reload.elapsed();
+    assert!(took >= Duration::from_secs(1), "{took:?}");
+
+    wait_for("the log mentions it", || node.log().contains(TIMED_OUT));
+    let log = node.log();
+    let line = log.lines().find(|line| line.contains(TIMED_OUT));
     assert!(
-        took >= expected.mul_f64(0.9) && took < expected + Duration::from_secs(1),
-        "{took:?} instead of {expected:?}"
+        line.is_some_and(|line| line.contains("limit_seconds=1.0")),
+        "{log}"
     );
 }
 
@@ -100,7 +108,7 @@ fn reload_with_timeout(node: &Node, timeout: &str) {
 #[test]
 fn connections_from_before_a_reload_are_closed_after_the_shutdown_timeout() {
     let (upstream, requests) = Upstream::manual();
-    let settings = [HTTP2, ("nginx_main_worker_shutdown_timeout", "2s")];
+    let settings = [HTTP2, ("nginx_main_worker_shutdown_timeout", "1s")];
     let node = Node::with_route_to(&upstream, &settings);
     let (mut websocket, _first) = exchange(node.proxy, &requests, UPGRADE, SWITCHED);
     let (mut events, _second) = exchange(node.proxy, &requests, REQUEST, EVENTS);
@@ -111,18 +119,16 @@ fn connections_from_before_a_reload_are_closed_after_the_shutdown_timeout() {
         let mut upstream = requests.recv().expect("the request");
         upstream.send(EVENTS);
         frames.until(|frame| frame.kind == DATA).await;
+
+        let before_reload = Instant::now();
         node.reload();
-        let started = Instant::now();
         assert!(!frames.rest().await.iter().any(Frame::ends_stream));
-        assert_took(started, Duration::from_secs(2));
+        assert_closed_after_a_second(&node, before_reload);
         assert_eq!(websocket.rest(), (GOING_AWAY.to_vec(), true));
         assert_eq!(events.rest().0, b"");
-        assert_took(started, Duration::from_secs(2));
     });
-    wait_for("the log mentions it", || {
-        let log = node.log();
-        log.contains("closed connections from before the reload")
-    });
+
+    // The node would log this for connections that are still open after 3 seconds.
     let log = node.log();
     assert!(
         !log.contains("waiting for connections from before"),
@@ -139,12 +145,15 @@ fn a_new_shutdown_timeout_applies_to_connections_from_before_earlier_reloads() {
     let node = Node::with_route_to(&upstream, &[]);
     let (mut client, _upstream) = exchange(node.proxy, &requests, UPGRADE, SWITCHED);
     reload_with_timeout(&node, "1h");
-    reload_with_timeout(&node, "2s");
-    let started = Instant::now();
-    // A reload with the same value doesn't prolong it.
-    reload_with_timeout(&node, "2s");
+
+    // If a reload with the same value prolonged the timeout, it would never be reached.
+    let before_reload = Instant::now();
+    wait_for("the timeout is reached", || {
+        reload_with_timeout(&node, "1s");
+        node.log().contains(TIMED_OUT)
+    });
+    assert_closed_after_a_second(&node, before_reload);
     assert_eq!(client.rest(), (GOING_AWAY.to_vec(), true));
-    assert_took(started, Duration::from_secs(2));
 }
 
 #[test]

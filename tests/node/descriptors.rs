@@ -2,7 +2,6 @@
 
 use std::io::Write;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
@@ -26,9 +25,15 @@ fn open(count: usize, to: SocketAddr, bytes: &[u8]) -> Vec<Connection> {
     connections
 }
 
-/// A gateway that may have 1,024 file descriptors.
+/// A gateway that may have 1,024 file descriptors. No timeout of its proxy frees one during a test.
 fn limited_node(upstream: &Upstream) -> Node {
-    let node = Node::start_limited("-n 1024", &[HTTP2]);
+    let settings = [
+        HTTP2,
+        ("nginx_http_client_header_timeout", "1h"),
+        ("nginx_http_client_body_timeout", "1h"),
+        ("nginx_http_keepalive_timeout", "1h"),
+    ];
+    let node = Node::start_limited("-n 1024", &settings);
     let service = json!({"name": "s", "url": upstream.url()});
     node.admin.add("/services", service);
     let route = json!({"paths": ["/"]});
@@ -81,16 +86,14 @@ fn idle_clients_do_not_block_other_clients_or_the_admin_api() {
         ),
     ];
     for (case, count, to, bytes) in cases {
+        // The clients below give up before any of these connections times out.
         let idle = open(count, to, bytes);
         for (client, path) in [
             (node.proxy, "/"),
             (node.admin, "/status"),
             (node.status, "/status"),
         ] {
-            let started = Instant::now();
             assert!(client.is_ok(path), "{case}, {client}: {}", node.log());
-            let took = started.elapsed();
-            assert!(took < Duration::from_secs(5), "{case}, {client}: {took:?}");
         }
         drop(idle);
     }

@@ -156,7 +156,7 @@ fn a_new_node_starts_with_the_configuration_of_the_replica() {
 fn a_database_that_hangs_delays_changes_and_nothing_else() {
     let server = PostgresServer::start();
     let upstream = Upstream::start("hello");
-    let node = server.node(&[]);
+    let node = server.node(&[("pg_timeout", "2000")]);
     node.admin
         .add("/services", json!({"name": "s", "url": upstream.url()}));
     node.admin
@@ -174,17 +174,23 @@ fn a_database_that_hangs_delays_changes_and_nothing_else() {
     };
     server.process.signal(Signal::SIGSTOP);
     send("-STOP");
-    let started = Instant::now();
+
+    // The database hangs until the end, so only the node's timeout can lead to a response.
     let rejected = node.admin.post("/consumers", json!({"username": "anna"}));
     assert_eq!(rejected.status, 503, "{}", rejected.text());
-    assert!(started.elapsed() < Duration::from_secs(10));
     assert_eq!(node.proxy.get("/").text(), "hello");
     assert_eq!(node.admin.get("/services/s").status, 200);
-    // the node now knows that the database hangs
+
+    // The node now knows that the database hangs. If each change waited for `pg_timeout` again,
+    // these would take 40 seconds.
     let started = Instant::now();
-    let rejected = node.admin.post("/consumers", json!({"username": "anna"}));
-    assert_eq!(rejected.status, 503, "{}", rejected.text());
-    assert!(started.elapsed() < Duration::from_secs(1));
+    for _ in 0..20 {
+        let rejected = node.admin.post("/consumers", json!({"username": "anna"}));
+        assert_eq!(rejected.status, 503, "{}", rejected.text());
+    }
+    let took = started.elapsed();
+    assert!(took < Duration::from_secs(15), "{took:?}");
+
     send("-CONT");
     server.process.signal(Signal::SIGCONT);
     wait_for("changes are accepted again", || {

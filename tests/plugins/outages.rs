@@ -209,15 +209,16 @@ fn responses_come_from_the_upstream_while_redis_hangs() {
     let server = RedisServer::start();
     let upstream = Upstream::respond(|_| Response::ok("ok").with("Content-Type", "text/plain"));
     let node = Node::with_route_to(&upstream, &[]);
-    let redis = json!({"host": "127.0.0.1", "port": server.port});
+    // A request that waited for this timeout, and not for that of lookups, would fail the test.
+    let redis = json!({"host": "127.0.0.1", "port": server.port, "read_timeout": 600_000});
     let config = json!({"strategy": "redis", "redis": redis});
     node.add_plugin("proxy-cache", config);
     wait_for("the response is cached", || is_hit(&node.proxy.get("/")));
     server.signal(Signal::SIGSTOP);
-    for _ in 0..5 {
-        let (started, response) = (Instant::now(), node.proxy.get("/"));
+    for _ in 0..3 {
+        let response = node.proxy.get("/");
         assert_eq!(response.text(), "ok");
-        assert!(started.elapsed() < Duration::from_secs(3));
+        assert!(!is_hit(&response));
     }
     server.signal(Signal::SIGCONT);
     wait_for("the cached response is used", || {
@@ -244,44 +245,54 @@ fn nodes_count_by_themselves_while_redis_is_down() {
     });
 }
 
+/// Checks that a plugin with a limit of 100 goes on counting while its syncs get no response.
+fn assert_counts_while_redis_hangs(plugin: &str, mut config: Value) {
+    let (server, upstream) = (RedisServer::start(), Upstream::start("ok"));
+    let node = Node::with_route_to(&upstream, &[]);
+    config["redis"] = json!({"host": "127.0.0.1", "port": server.port, "timeout": 5000});
+    config["sync_rate"] = json!(0.05);
+    node.add_plugin(plugin, config);
+    for _ in 0..5 {
+        assert_eq!(node.proxy.get("/").status, 200);
+    }
+    wait_for("the requests are counted in Redis", || {
+        let keys = server.keys();
+        (keys.first()).is_some_and(|key| server.run::<u32>("GET", key) == 5)
+    });
+
+    // A request that waited for a sync would take almost as long as the timeout.
+    let remaining = || {
+        let (started, response) = (Instant::now(), node.proxy.get("/"));
+        assert!(started.elapsed() < Duration::from_secs(4), "{plugin}");
+        let remaining = response.header("RateLimit-Remaining");
+        remaining.and_then(|remaining| remaining.parse::<u32>().ok())
+    };
+    wait_for("the node has read the count", || {
+        remaining() == Some(100 - upstream.requests().len() as u32)
+    });
+
+    server.signal(Signal::SIGSTOP);
+    for left in (0..100 - upstream.requests().len() as u32).rev() {
+        assert_eq!(remaining(), Some(left), "{plugin}");
+    }
+    wait_for("the sync has failed", || {
+        assert_eq!(node.proxy.get("/").status, 429, "{plugin}");
+        node.log().contains("no response within")
+    });
+    assert_eq!(node.proxy.get("/").status, 429, "{plugin}");
+}
+
 #[test]
 fn synced_counters_continue_from_their_last_values_while_redis_hangs() {
     let year = json!({"limit": [100], "window_size": [31_536_000], "strategy": "redis"});
-    for (plugin, mut config) in [
-        ("rate-limiting", json!({"year": 100, "policy": "redis"})),
-        ("rate-limiting-advanced", year),
-    ] {
-        let (server, upstream) = (RedisServer::start(), Upstream::start("ok"));
-        let node = Node::with_route_to(&upstream, &[]);
-        config["redis"] = json!({"host": "127.0.0.1", "port": server.port, "timeout": 3000});
-        config["sync_rate"] = json!(0.05);
-        node.add_plugin(plugin, config);
-        for _ in 0..5 {
-            assert_eq!(node.proxy.get("/").status, 200);
+    std::thread::scope(|scope| {
+        for (plugin, config) in [
+            ("rate-limiting", json!({"year": 100, "policy": "redis"})),
+            ("rate-limiting-advanced", year),
+        ] {
+            scope.spawn(move || assert_counts_while_redis_hangs(plugin, config));
         }
-        wait_for("the requests are counted in Redis", || {
-            let keys = server.keys();
-            (keys.first()).is_some_and(|key| server.run::<u32>("GET", key) == 5)
-        });
-        let remaining = || {
-            let (started, response) = (Instant::now(), node.proxy.get("/"));
-            assert!(started.elapsed() < Duration::from_secs(2), "{plugin}");
-            let remaining = response.header("RateLimit-Remaining");
-            remaining.and_then(|remaining| remaining.parse::<u32>().ok())
-        };
-        wait_for("the node has read the count", || {
-            remaining() == Some(100 - upstream.requests().len() as u32)
-        });
-        server.signal(Signal::SIGSTOP);
-        for left in (0..100 - upstream.requests().len() as u32).rev() {
-            assert_eq!(remaining(), Some(left), "{plugin}");
-        }
-        wait_for("the sync has failed", || {
-            assert_eq!(node.proxy.get("/").status, 429, "{plugin}");
-            node.log().contains("no response within")
-        });
-        assert_eq!(node.proxy.get("/").status, 429, "{plugin}");
-    }
+    });
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! Rate limits that are counted in Redis.
 
-use std::time::{Duration, Instant};
-
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use support::redis::RedisServer;
@@ -83,8 +81,10 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
         Upstream::start("hello"),
     );
     let node = Node::with_route_to(&upstream, &[]);
+    // With this timeout, a request that waited for a dead server would get no response in time.
+    let long_timeout = 600_000;
     let redis = json!({"host": "127.0.0.1", "port": server.port, "password": "a-good-secret",
-        "timeout": 300});
+        "timeout": long_timeout});
     let plugin = limited(&node, redis, &[("year", json!(1000))]);
     assert_eq!(limit(&node.proxy.get("/")), (200, Some("999")));
 
@@ -108,23 +108,25 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
         limit(&node.proxy.get("/")) == (200, Some("998"))
     });
 
-    // if the server hangs, requests wait at most until the timeout
+    // If the server hangs, only the timeout can lead to a response.
+    change(&node, &plugin, json!({"redis": {"timeout": 300}}));
+    wait_for("the node has connected with the new timeout", || {
+        node.proxy.get("/").header("RateLimit-Remaining").is_some()
+    });
     server.signal(Signal::SIGSTOP);
     for tolerant in [false, true] {
         change(&node, &plugin, json!({"fault_tolerant": tolerant}));
         for _ in 0..5 {
-            let (started, response) = (Instant::now(), node.proxy.get("/"));
-            assert!(
-                started.elapsed() < Duration::from_secs(3),
-                "{:?}",
-                started.elapsed()
-            );
+            let response = node.proxy.get("/");
             match tolerant {
                 true => assert_eq!(limit(&response), (200, None)),
                 false => assert_fails(&response),
             }
         }
     }
+    wait_for("the log names the timeout", || {
+        node.log().contains(" 300 ms")
+    });
     server.signal(Signal::SIGCONT);
     wait_for("the limit applies again", || {
         node.proxy.get("/").header("RateLimit-Remaining").is_some()
@@ -133,7 +135,7 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
     change(
         &node,
         &plugin,
-        json!({"redis": {"password": "a-wrong-secret"}}),
+        json!({"redis": {"password": "a-wrong-secret", "timeout": long_timeout}}),
     );
     assert_eq!(limit(&node.proxy.get("/")), (200, None));
     change(&node, &plugin, json!({"fault_tolerant": false}));

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use troop_proxy::handler::ExchangeEnd;
 use troop_proxy::server::{ClientLimits, ConnectionTotals};
 
-use super::test_server::{Feed, TestServer, end, hasty, on_worker};
+use super::test_server::{Feed, SHORT, TestServer, end, hasty, on_worker};
 
 fn get(path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: a.test\r\n\r\n")
@@ -330,45 +330,56 @@ fn a_client_that_disconnects_cancels_its_request() {
 #[test]
 fn requests_and_idle_connections_time_out() {
     on_worker(async {
-        let site = TestServer::new(hasty());
-        let started = Instant::now();
+        let site = TestServer::new(ClientLimits {
+            header_timeout: SHORT,
+            ..ClientLimits::default()
+        });
         assert_eq!(site.talk("").await, "");
-        assert_eq!(
-            statuses(&site.talk("GET / HTTP/1.1\r\nHost").await),
-            ["408"]
-        );
+        let half_a_head = site.talk("GET / HTTP/1.1\r\nHost").await;
+        assert_eq!(statuses(&half_a_head), ["408"]);
+
+        let site = TestServer::new(ClientLimits {
+            keepalive_timeout: SHORT,
+            ..ClientLimits::default()
+        });
         assert_eq!(statuses(&site.talk(get("/")).await), ["200"]);
+
+        let site = TestServer::new(ClientLimits {
+            body_timeout: SHORT,
+            lingering_timeout: SHORT,
+            ..ClientLimits::default()
+        });
+        let half_a_body = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\na";
+        assert_eq!(statuses(&site.talk(half_a_body).await), ["400"]);
         assert_eq!(
-            statuses(
-                &site
-                    .talk("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\na")
-                    .await
-            ),
-            ["400"]
-        );
-        assert_eq!(
-            site.seen()[1].body,
+            site.seen()[0].body,
             Some(Err("timed out reading the body".into()))
         );
-        assert!(started.elapsed() < Duration::from_secs(3));
     });
 }
 
 #[test]
 fn the_header_timeout_covers_all_headers() {
     on_worker(async {
-        let site = TestServer::new(hasty());
+        let site = TestServer::new(ClientLimits {
+            header_timeout: SHORT,
+            ..ClientLimits::default()
+        });
         let mut wire = site.connect().await;
-        let started = Instant::now();
         wire.send("GET / HTTP/1.1\r\n").await;
-        while site.counters.totals().active > 0 && started.elapsed() < Duration::from_secs(5) {
+
+        // The client never pauses for long. If each header started the timeout anew, the response
+        // would be about their number or size.
+        let mut first_byte = [0];
+        while tokio::time::timeout(SHORT / 10, wire.0.peek(&mut first_byte))
+            .await
+            .is_err()
+        {
             wire.send("A: b\r\n").await;
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            if site.counters.totals().requests > 0 {
-                break;
-            }
         }
-        assert!(wire.rest().await.starts_with("HTTP/1.1 408 "));
+
+        let response = wire.read_until("\r\n\r\n").await;
+        assert!(response.starts_with("HTTP/1.1 408 "), "{response}");
     });
 }
 
@@ -558,9 +569,8 @@ fn a_draining_worker_finishes_requests() {
         site.handler.draining.set(true);
         let worker = std::rc::Rc::clone(&site.worker);
         let drained =
-            tokio::task::spawn_local(async move { end(&worker, Duration::from_secs(5)).await });
-        site.until("the worker drains", |site| site.worker.shared.draining())
-            .await;
+            tokio::task::spawn_local(async move { end(&worker, Duration::from_secs(20)).await });
+        site.worker.shared.drained().await;
         // a request that was already sent is served
         late.send(get("/ignore")).await;
         assert!(late.rest().await.contains("Connection: close\r\n"));
@@ -627,19 +637,18 @@ fn new_connections_have_time_for_their_first_request() {
     on_worker(async {
         let site = TestServer::small(1);
         tokio::time::sleep(Duration::from_millis(400)).await;
+        let opened = Instant::now();
         let mut new = site.connect().await;
         let mut other = site.connect().await;
         other.send(get("/never")).await;
         site.until("the request arrives", |site| site.seen().len() == 1)
             .await;
-        assert!(
-            tokio::time::timeout(Duration::from_millis(500), new.0.readable())
-                .await
-                .is_err(),
-            "the connection was closed"
-        );
-        new.send(last("/ignore")).await;
-        assert_eq!(statuses(&new.rest().await), ["200"]);
+
+        // The connection has a second. Counted from the last tick, it would only have 600 ms.
+        assert_eq!(new.rest().await, "");
+        let lasted = opened.elapsed();
+        assert!(lasted > Duration::from_millis(900), "{lasted:?}");
+        assert_eq!(site.counters.closed_for_limit(), 1);
     });
 }
 

@@ -429,16 +429,19 @@ pub fn on_worker<F: Future<Output = ()>>(test: F) {
     tokio::task::LocalSet::new().block_on(&runtime, test);
 }
 
+/// The length of a timeout that a test waits for. The default timeouts for clients are longer than
+/// any test waits, so a test that shortens only one of them knows which one has fired.
+pub const SHORT: Duration = Duration::from_millis(100);
+
 /// Limits with short timeouts.
 pub fn hasty() -> ClientLimits {
-    let short = Duration::from_millis(100);
     ClientLimits {
-        header_timeout: short,
-        keepalive_timeout: short,
-        body_timeout: short,
-        send_timeout: short,
-        lingering_timeout: short,
-        drain_grace: short,
+        header_timeout: SHORT,
+        keepalive_timeout: SHORT,
+        body_timeout: SHORT,
+        send_timeout: SHORT,
+        lingering_timeout: SHORT,
+        drain_grace: SHORT,
         ..ClientLimits::default()
     }
 }

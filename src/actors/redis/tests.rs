@@ -1,7 +1,8 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use actix_rt::Arbiter;
-use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use nix::sys::signal::Signal;
 use redis::{Pipeline, Value};
 use rustls::pki_types::CertificateDer;
@@ -264,7 +265,29 @@ async fn a_server_that_became_a_replica_is_looked_for_anew() {
 }
 
 #[actix_rt::test]
-async fn no_one_waits_longer_than_the_timeout_and_no_more_than_so_many() {
+async fn only_so_many_requests_wait_for_a_server() {
+    let (server, node) = (RedisServer::start(), node(Vec::new()));
+    // No request times out and leaves its place to another one.
+    let client = node.client(&single(RedisAddress {
+        timeout: Duration::from_secs(60),
+        ..at(server.port)
+    }));
+    client.execute(ping()).await.unwrap();
+
+    server.signal(Signal::SIGSTOP);
+    let mut pending: FuturesUnordered<_> = (0..4096 + 10).map(|_| client.execute(ping())).collect();
+    for _ in 0..10 {
+        assert_eq!(pending.next().await, Some(Err(RedisError::Busy)));
+    }
+
+    server.signal(Signal::SIGCONT);
+    while let Some(result) = pending.next().await {
+        assert!(result.is_ok(), "{result:?}");
+    }
+}
+
+#[actix_rt::test]
+async fn no_one_waits_longer_than_the_timeout() {
     let (server, node) = (RedisServer::start(), node(Vec::new()));
     let timeout = Duration::from_millis(400);
     let client = node.client(&single(RedisAddress {
@@ -275,22 +298,14 @@ async fn no_one_waits_longer_than_the_timeout_and_no_more_than_so_many() {
         client.execute(ping()).await.is_ok()
     })
     .await;
+
+    // The server hangs until the end, so only the timeout can end the request.
     server.signal(Signal::SIGSTOP);
     let started = Instant::now();
-    let answers = join_all((0..4096 + 10).map(|_| client.execute(ping()))).await;
-    assert!(
-        started.elapsed() >= timeout && started.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        started.elapsed()
-    );
-    assert_eq!(
-        answers
-            .iter()
-            .filter(|answer| **answer == Err(RedisError::Busy))
-            .count(),
-        10
-    );
-    assert_eq!(answers[0], Err(RedisError::Timeout(timeout)));
+    let result = client.execute(ping()).await;
+    assert_eq!(result, Err(RedisError::Timeout(timeout)));
+    assert!(started.elapsed() >= timeout, "{:?}", started.elapsed());
+
     eventually("it is known to be away", async || {
         matches!(
             client.execute(ping()).await,
@@ -298,13 +313,12 @@ async fn no_one_waits_longer_than_the_timeout_and_no_more_than_so_many() {
         )
     })
     .await;
-    let started = Instant::now();
-    assert!(client.execute(ping()).await.is_err());
+    let at_once = client.execute(ping()).now_or_never();
     assert!(
-        started.elapsed() < timeout,
-        "nobody waits for what is away: {:?}",
-        started.elapsed()
+        matches!(at_once, Some(Err(RedisError::Unavailable(_)))),
+        "nobody waits for a server that is away: {at_once:?}"
     );
+
     server.signal(Signal::SIGCONT);
     eventually("it is found again", async || {
         client.execute(ping()).await.is_ok()

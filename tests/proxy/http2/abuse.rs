@@ -1,7 +1,8 @@
 //! HTTP/2: clients that try to exhaust the CPU or the memory of the server.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use nix::time::{ClockId, clock_gettime};
 use support::http2::*;
 use troop_proxy::handler::ExchangeEnd;
 use troop_proxy::server::ClientLimits;
@@ -253,6 +254,12 @@ fn small_frames_with_data_are_accepted() {
     });
 }
 
+/// The processor time of this thread, on which the server runs. Other programs don't add to it.
+fn processor_time() -> Duration {
+    let time = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID);
+    time.expect("the clock is always there").into()
+}
+
 #[test]
 fn a_flood_of_frames_does_not_block_other_connections() {
     on_worker(async {
@@ -261,10 +268,10 @@ fn a_flood_of_frames_does_not_block_other_connections() {
             let mut frames = Frames::open(site.address).await;
             let mut longest = Duration::ZERO;
             for turn in 0..50 {
-                let started = Instant::now();
+                let before = processor_time();
                 frames.send(get(2 * turn + 1, "/ignore")).await;
                 frames.until(|f| f.ends_stream()).await;
-                longest = longest.max(started.elapsed());
+                longest = longest.max(processor_time() - before);
             }
             longest
         };

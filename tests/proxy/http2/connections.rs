@@ -2,14 +2,26 @@
 
 use super::*;
 
+/// Opens a connection, and sends requests without waiting for the server's settings. The connection
+/// is then never idle, so a short timeout can't close it before the requests arrive.
+async fn open_with_requests(site: &TestServer, settings: &[u8], requests: &[Vec<u8>]) -> Frames {
+    let mut frames = Frames::connect(site.address).await;
+    let settings = frame(SETTINGS, 0, 0, settings);
+    frames
+        .send([PREFACE.to_vec(), settings, requests.concat()].concat())
+        .await;
+
+    assert_eq!(frames.next().await.map(|f| f.kind), Some(SETTINGS));
+    frames.send(frame(SETTINGS, ACK, 0, "")).await;
+    frames
+}
+
 #[test]
 fn streams_without_a_window_time_out() {
     on_worker(async {
         let site = site(hasty());
-        let mut frames = Frames::with_settings(site.address, &setting(4, 0)).await;
-        frames
-            .send([get(1, "/flood"), get(3, "/ignore"), post(5, "/never", &[])].concat())
-            .await;
+        let requests = [get(1, "/flood"), get(3, "/ignore"), post(5, "/never", &[])];
+        let mut frames = open_with_requests(&site, &setting(4, 0), &requests).await;
         let mut reset = Vec::new();
         while reset.len() < 2 {
             let frame = frames.until(|f| f.kind == RST_STREAM).await;
@@ -38,17 +50,12 @@ fn streams_without_a_window_time_out() {
 fn connections_of_clients_that_do_not_read_time_out() {
     on_worker(async {
         let site = site(hasty());
-        let mut frames = Frames::with_settings(site.address, &setting(4, 0x7fff_ffff)).await;
-        frames
-            .send(
-                [
-                    window_update(0, 0x7fff_0000),
-                    get(1, "/flood"),
-                    get(3, "/flood"),
-                ]
-                .concat(),
-            )
-            .await;
+        let requests = [
+            window_update(0, 0x7fff_0000),
+            get(1, "/flood"),
+            get(3, "/flood"),
+        ];
+        let _frames = open_with_requests(&site, &setting(4, 0x7fff_ffff), &requests).await;
         site.until("the connection is closed", |s| {
             s.counters.totals().active == 0
         })
@@ -70,35 +77,47 @@ fn connections_of_clients_that_do_not_read_time_out() {
 #[test]
 fn request_bodies_time_out() {
     on_worker(async {
+        let body_timeout = Duration::from_secs(2);
         let site = site(ClientLimits {
-            body_timeout: Duration::from_millis(200),
+            body_timeout,
             ..ClientLimits::default()
         });
         let mut client = client(&site).await;
-        // the timeout applies to each piece, not to the whole body
-        let (response, mut stream) = client
+        let (steady_response, mut steady) = client
             .send_request(request("POST", "/echo", &[]), false)
             .unwrap();
-        for piece in ["a", "b", "c", "d", "e"] {
-            tokio::time::sleep(Duration::from_millis(60)).await;
-            stream.send_data(piece.into(), piece == "e").unwrap();
-        }
-        assert_eq!(
-            read(response.await.unwrap().into_body()).await.unwrap().0,
-            "abcde"
-        );
+        site.until("the first request arrives", |s| s.seen().len() == 1)
+            .await;
+
         let started = Instant::now();
-        let (response, mut stream) = client
+        let (stalled_response, mut stalled) = client
             .send_request(request("POST", "/echo", &[]), false)
             .unwrap();
-        stream.send_data("a".into(), false).unwrap();
-        assert_eq!(response.await.unwrap().status(), 400);
-        assert!(started.elapsed() >= Duration::from_millis(190));
-        let seen = &site.seen()[1];
+        stalled.send_data("a".into(), false).unwrap();
+
+        // The timeout applies to each piece, not to the whole body. So the older request, which
+        // goes on sending, outlasts the one that has stalled.
+        let mut stalled_response = std::pin::pin!(stalled_response);
+        let mut pieces = 0;
+        let rejection = loop {
+            assert!(pieces < 200, "the stalled request never times out");
+            steady.send_data("a".into(), false).unwrap();
+            pieces += 1;
+            let pause = Duration::from_millis(50);
+            if let Ok(response) = tokio::time::timeout(pause, &mut stalled_response).await {
+                break response.unwrap();
+            }
+        };
+        assert_eq!(rejection.status(), 400);
+        assert!(started.elapsed() >= body_timeout.mul_f64(0.95));
         assert_eq!(
-            seen.body,
+            site.seen()[1].body,
             Some(Err("timed out reading the body".to_owned()))
         );
+
+        steady.send_data("a".into(), true).unwrap();
+        let echoed = steady_response.await.unwrap().into_body();
+        assert_eq!(read(echoed).await.unwrap().0, "a".repeat(pieces + 1));
     });
 }
 
@@ -130,10 +149,7 @@ fn idle_connections_are_closed() {
         })
         .await;
         let took = started.elapsed();
-        assert!(
-            took > Duration::from_millis(90) && took < Duration::from_secs(5),
-            "{took:?}"
-        );
+        assert!(took > Duration::from_millis(90), "{took:?}");
     });
 }
 
@@ -141,9 +157,9 @@ fn idle_connections_are_closed() {
 fn only_streams_keep_a_connection_open() {
     on_worker(async {
         let site = site(hasty());
+        // This connection is the older one, so it would time out first.
+        let mut waiting = open_with_requests(&site, b"", &[get(1, "/never")]).await;
         let mut pinging = Frames::open(site.address).await;
-        let mut waiting = Frames::open(site.address).await;
-        waiting.send(get(1, "/never")).await;
         loop {
             pinging.send(frame(PING, 0, 0, "12345678")).await;
             if pinging.next().await.is_none() {
@@ -160,6 +176,8 @@ fn keepalive_requests_limits_requests_per_connection() {
     on_worker(async {
         let site = site(ClientLimits {
             keepalive_requests: 3,
+            // Only the client's acknowledgement ends the connection.
+            drain_grace: Duration::from_secs(60),
             ..ClientLimits::default()
         });
         let mut frames = Frames::open(site.address).await;
