@@ -84,6 +84,8 @@ pub struct ClusterConfig {
     pub engine: engine::EngineConfig,
     /// Software version, as shown to other nodes.
     pub version: String,
+    /// The commit that the software was built from, as shown to other nodes.
+    pub commit: Option<String>,
     /// Kinds of records whose lost edits aren't conflicts, as nobody has to look at them.
     pub without_conflicts: Vec<&'static str>,
 }
@@ -97,6 +99,7 @@ impl ClusterConfig {
             mesh,
             engine,
             version: version.to_owned(),
+            commit: None,
             without_conflicts: Vec::new(),
         }
     }

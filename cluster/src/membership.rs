@@ -38,6 +38,8 @@ pub struct Member {
     pub advertise: String,
     /// Its software version.
     pub version: String,
+    /// The commit that its software was built from. Version 0.1.0 doesn't publish one.
+    pub commit: Option<String>,
     pub state: Option<NodeState>,
     /// Increases with each start.
     pub generation: u64,
@@ -157,11 +159,14 @@ impl Membership {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        let keys = vec![
+        let mut keys = vec![
             ("name".to_owned(), own.name.clone()),
             ("advertise".to_owned(), own.advertise.clone()),
             ("version".to_owned(), own.version.clone()),
         ];
+        if let Some(commit) = &own.commit {
+            keys.push(("commit".to_owned(), commit.clone()));
+        }
         let handle = spawn_chitchat(
             config,
             keys,
@@ -256,6 +261,7 @@ fn member_of(id: &ChitchatId, state: &chitchat::NodeState) -> Member {
         name: text_of(state, "name"),
         advertise: text_of(state, "advertise"),
         version: text_of(state, "version"),
+        commit: state.get("commit").map(str::to_owned),
         state: state.get("state").and_then(parse_state),
         generation: id.generation_id,
     }
@@ -364,6 +370,7 @@ mod tests {
             name: "n".into(),
             advertise: mesh.advertise().into(),
             version: "1".into(),
+            commit: None,
             state: None,
             generation: 1,
         };

@@ -211,9 +211,9 @@ pub enum Command {
         #[command(flatten)]
         verbosity: Verbosity,
     },
-    /// Print the version.
+    /// Print the version, and the commit on standard error.
     Version {
-        /// Also print the compatible Kong version.
+        /// Print the version, the compatible Kong version and the commit on standard output.
         #[arg(short, long)]
         all: bool,
         #[command(flatten)]

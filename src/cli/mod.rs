@@ -163,7 +163,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
             ..NodeLocation::default()
         }),
         Command::Version { all, .. } => {
-            print_lines(&version(all, name));
+            print_version(all, name);
             Ok(ExitCode::SUCCESS)
         }
         Command::Completion { shell } => reference::completion(shell, name),
@@ -234,6 +234,19 @@ fn check(location: &NodeLocation) -> CommandResult {
         count => format!("{valid}, with {count} warnings"),
     });
     Ok(ExitCode::SUCCESS)
+}
+
+/// Scripts take all of standard output for the version, so it only has the commit with `--all`.
+fn print_version(all: bool, name: Program) {
+    print_lines(&version(all, name));
+
+    let commit = format!("Commit: {}", troop_commit::commit().unwrap_or("unknown"));
+    if all {
+        print_line(&commit);
+    } else if name.command != "kong" {
+        // `kong version` prints Kong's version, to which the commit doesn't belong.
+        print_error(&commit);
+    }
 }
 
 fn version(all: bool, name: Program) -> String {

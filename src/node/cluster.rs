@@ -96,6 +96,7 @@ impl ClusterIdentity {
             settings.node_name.as_deref().unwrap_or(hostname),
             version,
         );
+        config.commit = troop_commit::commit().map(str::to_owned);
         let entities = ENTITIES.iter().filter(|entity| !entity.is_configuration());
         config.without_conflicts = entities.map(|entity| entity.name).collect();
         if settings.cluster_size_hint > SMALL_CLUSTER {

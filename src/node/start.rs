@@ -95,8 +95,8 @@ impl Node {
         let file = settings
             .file()
             .map_or("none".to_owned(), |file| file.display().to_string());
-        tracing::info!(version = env!("CARGO_PKG_VERSION"), prefix = %settings.prefix.display(),
-            file, "starting");
+        tracing::info!(version = env!("CARGO_PKG_VERSION"), commit = troop_commit::commit(),
+            prefix = %settings.prefix.display(), file, "starting");
         log::ignored_settings(&settings);
         hide_variables(settings.secret_variables());
         set_env_prefix(&settings.vault_env_prefix);

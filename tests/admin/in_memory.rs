@@ -161,6 +161,7 @@ pub fn context(options: AdminOptions, catalog: Arc<ArcSwap<Catalog>>) -> Arc<Adm
         node: NodeIdentity {
             id: Uuid::from_u128(1),
             hostname: "node.test".to_owned(),
+            commit: Some("0123abcd"),
             configuration: Arc::new(ArcSwap::from_pointee(json!({"pg_password": "******"}))),
             certificates: Arc::default(),
             last_reload_failed: Arc::default(),

@@ -11,6 +11,7 @@ fn the_root_names_versions_and_hides_secrets() {
     let root = node.admin.get("/").expect(200);
     assert_eq!(root["version"], "3.10.0");
     assert_eq!(root["troop_version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(root["troop_commit"], "0123abcd");
     assert_eq!(root["tagline"], "Welcome to kong");
     assert_eq!(root["edition"], "community");
     assert_eq!(root["hostname"], "node.test");

@@ -127,6 +127,38 @@ fn until_equal(cluster: &Cluster, among: usize) {
 }
 
 #[test]
+fn the_status_shows_the_version_and_commit_of_each_node() {
+    let cluster = Cluster::start(2);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    // Like a node of version 0.1.0, this one publishes no commit.
+    let _later = runtime.block_on(later(&cluster));
+    until_equal(&cluster, 3);
+
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), troop_commit::commit());
+    for node in nodes(&cluster.nodes[0]) {
+        let expected = match node["name"].as_str() {
+            Some("later") => json!([LATER, null]),
+            _ => json!([version, commit]),
+        };
+        assert_eq!(json!([node["version"], node["commit"]]), expected);
+    }
+
+    let table = cluster.nodes[0].run(&["cluster", "status"]).stdout;
+    let rows_with = |version: &str, commit: &str| {
+        let rows = table.lines();
+        rows.filter(|row| row.contains(version) && row.ends_with(commit))
+            .count()
+    };
+    assert_eq!(rows_with("version", "commit"), 1, "{table}");
+    assert_eq!(rows_with(version, commit.unwrap_or("-")), 2, "{table}");
+    assert_eq!(rows_with(LATER, "-"), 1, "{table}");
+}
+
+#[test]
 fn nodes_of_different_versions_work_together() {
     let mut cluster = Cluster::start(2);
     let upstream = Upstream::start("from upstream");

@@ -46,6 +46,7 @@ mod traffic;
 mod unusable_plugins;
 mod users;
 mod vaults;
+mod version;
 mod warnings;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

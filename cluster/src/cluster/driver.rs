@@ -140,6 +140,7 @@ impl Driver {
             name: config.engine.name.clone(),
             advertise: mesh.advertise().to_owned(),
             version: config.version.clone(),
+            commit: config.commit.clone(),
             state: None,
             generation,
         };

@@ -63,6 +63,8 @@ pub struct AdminContext {
 pub struct NodeIdentity {
     pub id: Uuid,
     pub hostname: String,
+    /// The commit that the program was built from, if it is known. The program sets it.
+    pub commit: Option<&'static str>,
     /// The current settings for `GET /`, without secrets.
     pub configuration: Arc<ArcSwap<Value>>,
     /// The certificates in the settings, as last loaded. Their files may have changed since.
@@ -75,6 +77,7 @@ impl NodeIdentity {
         Self {
             id,
             hostname: troop_runtime::services::hostname(),
+            commit: None,
             configuration: Arc::new(ArcSwap::from_pointee(configuration(settings))),
             certificates: Arc::new(ArcSwap::from_pointee(settings.certificates())),
             last_reload_failed: Arc::default(),

@@ -24,12 +24,14 @@ pub fn find(folder: &Path) -> Option<Checkout> {
     let commit = git(folder, &["rev-parse", "--verify", "HEAD"])?;
 
     // A worktree has a HEAD of its own, and shares the branches of its clone.
-    let own = folder.join(git(folder, &["rev-parse", "--git-dir"])?);
+    let head = folder.join(git(folder, &["rev-parse", "--git-path", "HEAD"])?);
     let shared = folder.join(git(folder, &["rev-parse", "--git-common-dir"])?);
+
+    // Some repositories keep both in folders named `reftable` instead.
     let mut watched = vec![
-        own.join("HEAD"),
-        own.join("reftable"),
+        head.with_file_name("reftable"),
         shared.join("reftable"),
+        head,
     ];
     watched.retain(|path| path.exists());
 

@@ -130,10 +130,12 @@ async fn status(call: AdminRequest) -> AdminResult {
             "member": status.members.contains(&node),
             "address": member.map(|member| &member.advertise),
             "version": member.map(|member| &member.version),
+            "commit": member.map(|member| &member.commit),
         });
         if node == own {
             shown["address"] = cluster.advertised().into();
             shown["version"] = TROOP_VERSION.into();
+            shown["commit"] = call.context.node.commit.into();
             extend(
                 &mut shown,
                 true,

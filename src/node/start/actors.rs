@@ -79,7 +79,10 @@ impl Actors {
                 .persistent_node_id()
                 .map_err(|error| StartError::prefix(settings, error))?,
         };
-        let identity = NodeIdentity::of(settings, node_id);
+        let identity = NodeIdentity {
+            commit: troop_commit::commit(),
+            ..NodeIdentity::of(settings, node_id)
+        };
         let node = NodeInfo {
             id: node_id,
             hostname: identity.hostname.clone(),

@@ -59,6 +59,7 @@ async fn root(call: AdminRequest) -> AdminResult {
         "version": KONG_VERSION,
         "edition": "community",
         "troop_version": TROOP_VERSION,
+        "troop_commit": node.commit,
         "hostname": node.hostname,
         "node_id": node.id,
         // clients show Kong's Lua version

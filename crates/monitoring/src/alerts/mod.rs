@@ -15,7 +15,7 @@
 //! | [`extent`] | the measurements of a problem |
 //! | [`endpoint`] | what clients see |
 //! | [`saved`] | the copy on disk |
-//! | [`older_nodes`] | reads the messages of version 0.1.0 |
+//! | [`older_nodes`] | reads the messages of release 008ec616 |
 //! | [`testing`] | values for unit tests |
 
 mod alert;

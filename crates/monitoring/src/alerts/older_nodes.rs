@@ -1,4 +1,4 @@
-//! Reads the messages of alerts from version 0.1.0, which have no `past_message`.
+//! Reads the messages of alerts from release 008ec616, which have no `past_message`.
 
 use super::alert::Alert;
 

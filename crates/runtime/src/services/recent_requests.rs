@@ -58,7 +58,7 @@ pub enum FailureKind {
 }
 
 impl FailureKind {
-    /// Part of the cluster protocol: version 0.1.0 looks for these in the reasons of other nodes.
+    /// Part of the cluster protocol: release 008ec616 looks for these in other nodes' reasons.
     const MARKERS: [(Self, &'static str); 9] = [
         (Self::ReadTimeout, "(read_timeout)"),
         (Self::WriteTimeout, "(write_timeout)"),

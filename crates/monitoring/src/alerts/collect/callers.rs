@@ -32,7 +32,7 @@ pub struct RouteCallers {
     /// The consumers with requests that weren't rejected.
     accepted: Vec<Uuid>,
     /// Why the last requests of the problem have failed. Empty for those that a plugin has ended.
-    /// Each is a [`FailureKind::marker`], or a whole sentence from version 0.1.0.
+    /// Each is a [`FailureKind::marker`], or a whole sentence from release 008ec616.
     #[serde(default)]
     reasons: Vec<String>,
     #[serde(default)]
