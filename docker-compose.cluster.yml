@@ -7,7 +7,11 @@ name: troop
 services:
   troop:
     image: troop
-    build: .
+    build:
+      context: .
+      # The commit that `troop version` shows. Set the variable to the output of `git rev-parse HEAD`.
+      args:
+        TROOP_COMMIT: ${TROOP_COMMIT:-}
     command: ["/start.sh"]
     deploy:
       replicas: 3

@@ -1,4 +1,4 @@
-# Publishes packages, an image and the Helm chart for a tag such as v0.1.0.
+# Publishes packages, an image and the Helm chart for a tag such as v0.2.0.
 name: release
 
 on:
@@ -29,8 +29,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - name: Build packages
+        # In the container, Git doesn't read the checkout, as it belongs to another user.
         run: |
-          docker run --rm --volume "$PWD:/troop" --workdir /troop rust:1.95-bookworm \
+          docker run --rm --env TROOP_COMMIT="$(git rev-parse HEAD)" --volume "$PWD:/troop" --workdir /troop rust:1.95-bookworm \
             sh -c 'rustup component add llvm-tools && ./release'
       - name: Send requests through the program and its image
         run: |
