@@ -14,6 +14,7 @@
     outage,
     ownMember,
     ownName,
+    ownVersion,
     pageAge,
   } from "./live.svelte";
   import Overview from "./pages/Overview.svelte";
@@ -287,8 +288,7 @@
       <div class="foot">
         <p>
           {connection.lostAt ? "Disconnected from" : "Connected to"}
-          {ownName()}<br />Troop {node.info.troop_version} · Kong
-          {node.info.version} API
+          {ownName()}<br />{ownVersion()}<br />Kong {node.info.version} API
         </p>
         <div class="row">
           <span class="grow cut">

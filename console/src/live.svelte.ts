@@ -226,6 +226,12 @@ export function ownName(): string {
   return ownMember()?.name ?? node.info?.configuration.node_name ?? node.info?.hostname ?? "";
 }
 
+/** The version of that node, with its commit if that is known: `Troop 0.2.0 (0123abcd)`. */
+export function ownVersion(): string {
+  const version = `Troop ${node.info?.troop_version ?? ""}`;
+  return node.info?.troop_commit ? `${version} (${node.info.troop_commit})` : version;
+}
+
 /** `doesn't respond`, or `isn't ready` if the node has closed its Admin API. */
 export function outage(): string {
   return connection.closedFor ? "isn't ready" : "doesn't respond";

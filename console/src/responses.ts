@@ -449,6 +449,8 @@ export type DryRun = {
 export type NodeInfo = {
   version: string;
   troop_version: string;
+  /** Null if it is unknown */
+  troop_commit?: string | null;
   hostname: string;
   node_id: string;
   plugins: {
@@ -934,6 +936,8 @@ export type ClusterMember = {
   ready: boolean;
   address: string | null;
   version: string | null;
+  /** Null if it is unknown */
+  commit?: string | null;
   digest: string | null;
   /** In milliseconds */
   lag: number | null;

@@ -322,7 +322,7 @@ test("a frozen node isn't called live after 5 seconds", async (t) => {
   await close(page);
 });
 
-test("nodes with the same name are told apart, and each has its address", async (t) => {
+test("nodes with the same name are told apart, and each has its address and version", async (t) => {
   const nodes = await Promise.all(
     (await cluster(t, 2, { KONG_NODE_NAME: "vm" })).map((begin) => begin()),
   );
@@ -335,6 +335,16 @@ test("nodes with the same name are told apart, and each has its address", async 
   for (const name of [own, other]) {
     await page.locator(".members tr", { hasText: name }).getByText("127.0.0.1:").waitFor();
   }
+
+  // A program that was built outside a Git checkout has no commit.
+  const { troop_version: version, troop_commit: commit } = await nodes[0].get("/");
+  const build = commit ? `${version} (${commit})` : version;
+  await page.locator(".side .foot", { hasText: `Troop ${build}` }).waitFor();
+  for (const name of [own, other]) {
+    const row = page.locator(".members tr", { hasText: name });
+    await row.filter({ hasText: commit ? `${version} ${commit}` : version }).waitFor();
+  }
+
   await nodes[0].add("/routes", { paths: ["/"] });
   nodes[1].kill();
   await page.getByRole("link", { name: "Overview" }).first().click();

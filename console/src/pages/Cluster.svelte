@@ -2,7 +2,7 @@
   import { allowed, connection, get, request, type ApiError, type Row } from "../api.svelte";
   import { accepted } from "../confirm.svelte";
   import { capitalized, count, duration, grouped, number } from "../format";
-  import { health, outage, ownMember, ownName, statusOfNode } from "../live.svelte";
+  import { health, outage, ownMember, ownName, ownVersion, statusOfNode } from "../live.svelte";
   import AddNode from "../parts/cluster/AddNode.svelte";
   import Conflicts from "../parts/cluster/Conflicts.svelte";
   import NodeProblems from "../parts/cluster/NodeProblems.svelte";
@@ -294,7 +294,10 @@
                 <summary class="bad">Unreachable</summary>{each.last_error}
               </details>{/if}
           </td>
-          <td class="above-1320">{each.version ?? "–"}</td>
+          <td class="above-1320">
+            {each.version ?? "–"}
+            {#if each.commit}<p class="dim small"><code>{each.commit}</code></p>{/if}
+          </td>
           <td class="above-1320"><code class="dim">{each.digest?.slice(0, 8) ?? "–"}</code></td>
           <td class="num above-900">{each.lag === null ? "–" : duration(each.lag)}</td>
           <td class="num above-900">{rateOfNode(each, loads)}</td>
@@ -370,7 +373,7 @@
         <dt>State</dt>
         <dd>{capitalized(ownState)}</dd>
         <dt>Version</dt>
-        <dd>Troop {node.info.troop_version}, Kong {node.info.version} API</dd>
+        <dd>{ownVersion()}, Kong {node.info.version} API</dd>
         <dt>Proxy</dt>
         <dd><code>{node.info.configuration.proxy_listen.join(", ") || "off"}</code></dd>
         {const streams = $derived(node.info.configuration.stream_listeners ?? [])}
