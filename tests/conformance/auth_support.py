@@ -153,25 +153,39 @@ ou: robots
 PEOPLE = [("ada", "lovelace", "people"), ("bob", "pw:with:colons", "people"), ("carol", "päss wörd", "people"), ("r2", "beep", "robots")]
 
 
+def folder_from_environment(variable: str) -> str:
+    """Returns the folder that an environment variable names. Raises an error, which fails the scenario, if there is none."""
+    folder = os.environ.get(variable, "")
+    if not os.path.isdir(folder):
+        raise RuntimeError(f"the environment variable {variable} must name a folder, but it is {folder!r}")
+    return folder
+
+
 @contextlib.contextmanager
 def slapd(port):
-    """OpenLDAP with four users; its own configuration and data, gone afterwards."""
+    """OpenLDAP with four users; its own configuration and data, gone afterwards.
+
+    `slapd` and `slapadd` must be on PATH. LDAP_SCHEMAS names the folder with OpenLDAP's schemas, and LDAP_MODULES that with its modules."""
+    schema = folder_from_environment("LDAP_SCHEMAS")
+    modules = folder_from_environment("LDAP_MODULES")
+    for program in ("slapd", "slapadd"):
+        if not shutil.which(program):
+            raise RuntimeError(f"{program} is not on PATH")
+
     folder = tempfile.mkdtemp(prefix="golden-slapd-")
     ldif = LDIF
     for uid, password, ou in PEOPLE:
         secret = base64.b64encode(password.encode()).decode()
         ldif += f"\ndn: uid={uid},ou={ou},dc=shop,dc=test\nobjectClass: inetOrgPerson\nuid: {uid}\ncn: {uid}\nsn: {uid}\nuserPassword:: {secret}\n"
-    schema = "/etc/ldap/schema"
     with open(f"{folder}/slapd.conf", "w") as f:
         f.write(f"include {schema}/core.schema\ninclude {schema}/cosine.schema\ninclude {schema}/inetorgperson.schema\n"
-                f"pidfile {folder}/pid\nargsfile {folder}/args\nmodulepath /usr/lib/ldap\nmoduleload back_mdb\n"
+                f"pidfile {folder}/pid\nargsfile {folder}/args\nmodulepath {modules}\nmoduleload back_mdb\n"
                 f"database mdb\nmaxsize 10485760\nsuffix \"dc=shop,dc=test\"\nrootdn \"cn=admin,dc=shop,dc=test\"\nrootpw admin\ndirectory {folder}/db\n")
     os.mkdir(f"{folder}/db")
     with open(f"{folder}/start.ldif", "w") as f:
         f.write(ldif)
-    tool = shutil.which("slapd") or "/usr/sbin/slapd"
-    subprocess.run([shutil.which("slapadd") or "/usr/sbin/slapadd", "-f", f"{folder}/slapd.conf", "-l", f"{folder}/start.ldif"], check=True, capture_output=True)
-    process = subprocess.Popen([tool, "-f", f"{folder}/slapd.conf", "-h", f"ldap://127.0.0.1:{port}", "-d", "0"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    subprocess.run(["slapadd", "-f", f"{folder}/slapd.conf", "-l", f"{folder}/start.ldif"], check=True, capture_output=True)
+    process = subprocess.Popen(["slapd", "-f", f"{folder}/slapd.conf", "-h", f"ldap://127.0.0.1:{port}", "-d", "0"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
         if not wait_port(port):
             raise RuntimeError("slapd did not start")
