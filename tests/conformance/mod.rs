@@ -1,31 +1,13 @@
 //! Scenarios whose responses were recorded from Kong 3.10, replayed against Troop.
 //!
-//! `conformance.py` sends the requests; each folder has scenarios and `golden.json`. Where Troop
-//! deliberately differs from Kong (docs/differences.md), `golden.json` has Troop's response. These
-//! scenarios are affected:
-//!
-//! - `core`: `plugin_mistakes`
-//! - `dbless`: `ids_of_named_things`
-//! - `expressions`: `methods_and_hosts`, `over_tls`
-//! - `file-log`: `appended`
-//! - `hmac-auth`: `body_digest`
-//! - `oauth2-flows`: `authorize_refused`
-//! - `opentelemetry`: `logs`
-//! - `pdk`: `service_target`
-//! - `prometheus`: `everything_on`, `only_defaults`
-//! - `proxy`: `path_normalization`
-//! - `proxy-cache`: `keys_and_vary`, `storage_ttl`, `wildcards_and_toggles`
-//! - `request-transformer`: `all_operations`, `bodies`, `uri_and_query`
-//! - `response-transformer`: `json_operations`
-//! - `wire-conn`: `bad_requests`
-//! - `wire-tls`: `certificate_by_sni`, `https_only_and_sni_routes`, `upstream_tls`,
-//!   `websocket_over_tls`
-//! - `wire-up`: `retries`, `upstream_odd_answers`, `upstream_slow`
+//! `conformance.py` sends the requests. Each folder has scenarios, Kong's responses in
+//! `golden.json`, and Troop's deliberate differences from them in `differences.json`, whose format
+//! `recordings.py` describes. A scenario fails if a program that it needs is missing.
 
 use std::path::Path;
 use std::process::Command;
 
-use support::{Node, free_ports, output};
+use support::{Node, free_ports, output, run_in_namespaces, shell};
 
 /// Replays the scenarios of a folder. Panics if a response differs.
 fn check(folder: &str, settings: &[(&str, &str)], options: &[&str]) {
@@ -73,11 +55,18 @@ fn check(folder: &str, settings: &[(&str, &str)], options: &[&str]) {
     );
     let done = output(python.env("PYTHONDONTWRITEBYTECODE", "1"));
     assert!(done.success, "{folder}:\n{}\n{}", done.stdout, done.stderr);
-    assert!(
-        done.stdout.contains(" passed, 0 failed"),
-        "{folder}: no scenario ran:\n{}",
-        done.stdout
-    );
+}
+
+#[test]
+fn recordings_are_unedited_and_differences_are_documented() {
+    let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance");
+    let mut python = Command::new("python3");
+    python
+        .args(["-B", "-m", "unittest", "test_recordings"])
+        .current_dir(here);
+
+    let done = output(&mut python);
+    assert!(done.success, "{}", done.stderr);
 }
 
 #[test]
@@ -128,13 +117,35 @@ fn dbless() {
     check("dbless", &[("database", "off")], &["--dbless"]);
 }
 
+/// The settings with which logs, metrics and traces were recorded.
+const OBSERVE: &[(&str, &str)] = &[
+    // With one worker, logs are in the order of the requests.
+    ("nginx_worker_processes", "1"),
+    ("tracing_instrumentations", "all"),
+    ("tracing_sampling_rate", "1"),
+];
+
 #[test]
 fn observe() {
-    let settings = [
-        // one worker, as in the recording, so that logs are in the order of the requests
-        ("nginx_worker_processes", "1"),
-        ("tracing_instrumentations", "all"),
-        ("tracing_sampling_rate", "1"),
-    ];
-    check("observe", &settings, &[]);
+    check("observe", OBSERVE, &["--only", "^(?!syslog)"]);
+}
+
+/// The scenario creates the socket `/dev/log`. The machine's own belongs to root and is usually in
+/// use, so this test gets its own `/dev`.
+#[test]
+fn syslog() {
+    run_in_namespaces(|| {
+        let replaced = shell(
+            "set -e
+            mkdir /run/dev
+            for device in null urandom; do
+                touch /run/dev/$device
+                mount --bind /dev/$device /run/dev/$device
+            done
+            mount --rbind /run/dev /dev",
+        );
+        assert!(replaced.success, "{}", replaced.stderr);
+
+        check("observe", OBSERVE, &["--only", "^syslog"]);
+    });
 }

@@ -66,9 +66,11 @@ const OTHER_PRIORITIES: &[(&str, i32)] = &[
     ("response-transformer-advanced", 799),
 ];
 
-/// Defaults of Enterprise plugins that Kong 3.12 doesn't have. Except for `openid-connect`, it
-/// doesn't have these fields either.
+/// Defaults of Enterprise plugins that differ from Kong's. Most belong to fields that Kong 3.12
+/// doesn't have.
 const OTHER_DEFAULTS: &[&str] = &[
+    // Usernames are compared first, as in `openid-connect`.
+    "ai-mcp-oauth2: consumer_by = [\"username\",\"custom_id\"]",
     "ai-mcp-proxy: max_request_body_size = 1048576",
     "ai-mcp-proxy: server.preserve_upstream_tool_names = false",
     "ai-proxy-advanced: balancer.fail_timeout = 10000",
@@ -82,6 +84,8 @@ const OTHER_DEFAULTS: &[&str] = &[
     "header-cert-auth: ssl_verify = true",
     "json-threat-protection: allow_non_json_requests = false",
     "mtls-auth: ssl_verify = true",
+    // This field is a map. Kong's schema shows its empty default as a list.
+    "oauth2-introspection: custom_introspection_headers = {}",
     "openid-connect: ssl_verify = true",
 ];
 
