@@ -32,6 +32,10 @@ use super::vaults::SecretCache;
 use replicated::{dependents, usable};
 pub use stored::change_stored;
 
+// A release has made these paths public.
+pub use self::CatalogHandle as Configuration;
+pub use troop_store::load;
+
 mod replicated;
 mod secrets;
 mod shared;

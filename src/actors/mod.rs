@@ -7,6 +7,7 @@
 //! | [`circuit_breakers`] | opens and closes circuits |
 //! | [`database_limits`] | `policy: cluster` with PostgreSQL or on a single node |
 //! | [`health_checker`] | active health checks of an upstream |
+//! | [`moved`] | released paths of modules that are now in another crate |
 //! | [`probe`] | a single health check |
 //! | [`rate_limits`] | owns the counters for rate limits |
 //! | [`redis`] | connections to Redis servers |
@@ -21,6 +22,7 @@ pub mod catalog;
 pub mod circuit_breakers;
 pub mod database_limits;
 pub mod health_checker;
+mod moved;
 pub mod probe;
 pub mod rate_limits;
 pub mod redis;
@@ -32,3 +34,5 @@ pub mod vaults;
 
 #[cfg(test)]
 mod testing;
+
+pub use moved::{authority, entity_writer, replication};

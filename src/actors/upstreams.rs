@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use troop_catalog::{Catalog, Row, row};
 use troop_routing::balancer::ring::{AddressHistory, RingTarget};
-use troop_routing::balancer::upstream_health::{DNS_PENDING, TargetSelector, TargetState};
+pub use troop_routing::balancer::upstream_health::{DNS_PENDING, TargetSelector, TargetState};
 use troop_routing::balancer::{
     Address, Balancer, BalancerOptions, BalancerTarget, Resolver, TargetResolution,
 };

@@ -20,7 +20,7 @@ use troop_catalog::vault::{VaultError, Vaults, process_variable};
 use troop_catalog::{Catalog, Change, WriteError, Written, row};
 use troop_model::VaultKind;
 use troop_plugin::Services;
-use troop_runtime::services::failing_secrets::{FailingSecret, FailingSecrets};
+pub use troop_runtime::services::failing_secrets::{FailingSecret, FailingSecrets};
 use troop_vaults::{SecretSource, VaultFailure};
 
 use super::catalog::CatalogHandle;

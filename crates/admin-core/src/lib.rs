@@ -34,8 +34,8 @@
 pub mod access;
 pub mod access_log;
 pub mod all_nodes;
-mod allowed_callers;
-mod args;
+pub mod allowed_callers;
+pub mod args;
 pub mod audit;
 pub mod body;
 pub mod changes;

@@ -23,7 +23,7 @@ pub mod audit;
 pub mod console;
 pub mod dry_run;
 pub mod entities;
-mod explain;
+pub mod explain;
 pub mod history;
 pub mod node;
 pub mod openapi;

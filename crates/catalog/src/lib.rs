@@ -31,7 +31,7 @@
 //! | [`replace_rows`] | puts known versions of rows in place of others |
 
 pub mod audit;
-mod change;
+pub mod change;
 pub mod condition;
 mod delete;
 pub mod error;

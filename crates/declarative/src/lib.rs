@@ -33,7 +33,7 @@ pub mod limits;
 mod load;
 pub mod match_existing;
 pub mod missing_plugins;
-mod problem;
+pub mod problem;
 pub mod shell_variables;
 mod source_lines;
 mod tree;

@@ -116,7 +116,7 @@ fn forbidden_part(name: &str) -> Option<&'static str> {
 }
 
 /// The name in the PDK that this one is probably a misspelling of.
-fn similar_name(name: &str) -> Option<String> {
+pub fn similar_name(name: &str) -> Option<String> {
     let (table, part) = unknown_part(name).filter(|_| !is_unavailable(name))?;
     let field = schema::closest(part, PDK_FIELDS.get(table)?.iter().map(String::as_str))?;
     let rest = &name[table.len() + 1 + part.len()..];

@@ -1,7 +1,7 @@
 //! `/cluster`: the state of the cluster. Only available with `cluster = on`.
 
-pub(crate) mod history;
-pub(crate) mod nodes;
+pub mod history;
+pub mod nodes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

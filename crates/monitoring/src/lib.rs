@@ -18,12 +18,12 @@ pub mod alerts;
 pub mod cluster;
 pub mod events;
 mod inspection;
-mod limit_preview;
-mod log_level;
+pub mod limit_preview;
+pub mod log_level;
 pub mod metrics;
-mod near_limit;
-mod requests;
-mod series;
+pub mod near_limit;
+pub mod requests;
+pub mod series;
 pub mod status;
 
 #[cfg(test)]

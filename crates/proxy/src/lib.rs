@@ -15,14 +15,14 @@
 //! | [`streams`] | TCP, TLS and UDP routes |
 //! | [`write_batch`] | groups the small writes of a busy worker |
 
-mod buffers;
+pub mod buffers;
 pub mod client;
-mod deadline;
+pub mod deadline;
 pub mod engine;
 mod future;
 pub mod handler;
 pub mod server;
-mod socket;
+pub mod socket;
 pub mod spool;
 pub mod streams;
 pub mod workers;

@@ -19,16 +19,16 @@
 mod admin_api;
 mod check;
 mod directives;
-mod enterprise;
+pub mod enterprise;
 mod environment;
 pub mod files;
-mod headers;
-mod ignored;
-mod listen;
-mod source;
-mod table;
+pub mod headers;
+pub mod ignored;
+pub mod listen;
+pub mod source;
+pub mod table;
 pub mod value;
-mod vaults;
+pub mod vaults;
 
 #[cfg(test)]
 use troop_bundled as _;

@@ -27,20 +27,20 @@
 pub mod analysis;
 pub mod authentication;
 pub mod build;
-mod certificate_requests;
+pub mod certificate_requests;
 pub mod certificates;
 pub mod check_transport;
 pub mod instance;
-mod latencies;
+pub mod latencies;
 mod lazy_route;
 pub mod offline;
-mod plan;
+pub mod plan;
 pub mod references;
 mod route_table;
-mod service;
+pub mod service;
 pub mod shared_route;
 pub mod streams;
-mod target;
+pub mod target;
 pub mod tls_failure;
 pub mod upstream_tls;
 

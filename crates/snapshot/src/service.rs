@@ -294,7 +294,7 @@ fn text(catalog: &Catalog, entity: &str, id: uuid::Uuid, field: &str) -> Option<
 }
 
 /// Parses a client certificate and its key.
-fn key_pair(
+pub fn key_pair(
     cert: &str,
     key: &str,
 ) -> Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {

@@ -163,6 +163,11 @@ pub const CONDITIONS: [&str; 9] = [
     "priority",
 ];
 
+/// Whether two routes match the same requests with the same priority.
+pub fn has_same_conditions(a: &Route, b: &Route) -> bool {
+    conditions(a) == conditions(b)
+}
+
 /// The values of [`CONDITIONS`].
 fn conditions(route: &Route) -> impl Hash + Eq {
     (

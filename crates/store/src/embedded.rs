@@ -35,9 +35,9 @@ mod encrypt_again;
 mod format;
 mod history;
 mod inspect;
-pub(crate) mod position;
+pub mod position;
 mod read_history;
-pub(crate) mod records;
+pub mod records;
 mod usage;
 mod windows;
 

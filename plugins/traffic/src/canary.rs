@@ -116,7 +116,7 @@
 //! # Scope
 //! Global, service or route.
 
-mod rollback;
+pub(crate) mod rollback;
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};

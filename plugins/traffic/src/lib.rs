@@ -21,6 +21,8 @@ mod upstream_timeout;
 
 use troop_plugin::Descriptor;
 
+pub use canary::rollback::rolled_back_canaries;
+
 #[rustfmt::skip] // one a line
 pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<canary::Canary>(),

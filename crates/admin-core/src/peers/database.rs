@@ -132,7 +132,7 @@ fn set_health(context: &AdminContext, selector: &TargetSelector, healthy: bool) 
 }
 
 /// Executes the commands in the database. May block.
-fn receiver(context: &Arc<AdminContext>) -> impl Fn(&str, bool) + use<> {
+pub fn receiver(context: &Arc<AdminContext>) -> impl Fn(&str, bool) + use<> {
     let context = Arc::downgrade(context);
     move |text, is_own| match (
         serde_json::from_str::<DatabaseCommand>(text),

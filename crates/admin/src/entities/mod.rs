@@ -2,12 +2,12 @@
 //! and `/E/{id}/f` for the parent that a foreign key refers to.
 
 pub mod batch;
-pub(crate) mod collection;
-pub(crate) mod element;
+pub mod collection;
+pub mod element;
 pub mod import;
 pub mod overrides;
-pub(crate) mod parent;
-pub(crate) mod search;
+pub mod parent;
+pub mod search;
 pub mod usage;
 pub(crate) mod warnings;
 

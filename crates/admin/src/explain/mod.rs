@@ -5,7 +5,7 @@ mod access;
 mod curl;
 mod headers;
 mod identity;
-mod request;
+pub mod request;
 mod shell;
 mod shown;
 mod stream;

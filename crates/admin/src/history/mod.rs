@@ -20,15 +20,15 @@
 
 pub mod copy;
 mod fold;
-pub(crate) mod list;
-pub(crate) mod lookback;
+pub mod list;
+pub mod lookback;
 mod one;
 mod only;
-pub(crate) mod past;
+pub mod past;
 pub(crate) mod restored;
 mod revert;
-pub(crate) mod revived;
-pub(crate) mod sample;
+pub mod revived;
+pub mod sample;
 mod search;
 
 use std::sync::Arc;

@@ -1,15 +1,15 @@
 //! Endpoints about the node, in one file per subject.
 
-pub(crate) mod cache;
+pub mod cache;
 pub mod cached_responses;
-pub(crate) mod clustering;
-pub(crate) mod config;
-pub(crate) mod reachability;
+pub mod clustering;
+pub mod config;
+pub mod reachability;
 pub mod root;
-pub(crate) mod schemas;
-pub(crate) mod search;
-pub(crate) mod tags;
-pub(crate) mod wasm;
+pub mod schemas;
+pub mod search;
+pub mod tags;
+pub mod wasm;
 
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::table::EndpointTable;

@@ -10,7 +10,7 @@
 
 mod admit;
 mod call;
-pub(crate) mod compression;
+pub mod compression;
 mod decode;
 pub(crate) mod request_log;
 

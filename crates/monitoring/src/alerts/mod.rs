@@ -18,15 +18,15 @@
 //! | [`older_nodes`] | reads the messages of release 008ec616 |
 //! | [`testing`] | values for unit tests |
 
-mod alert;
+pub mod alert;
 mod cause;
-mod collect;
+pub mod collect;
 mod endpoint;
 mod extent;
 mod older_nodes;
-mod rules;
-mod saved;
-mod state;
+pub mod rules;
+pub mod saved;
+pub mod state;
 #[cfg(test)]
 mod testing;
 

@@ -8,9 +8,9 @@
 //! | [`stream`] | the endpoint |
 //! | [`watch`] | finds out what has happened |
 
-pub(crate) mod event;
-pub(crate) mod log;
-pub(crate) mod stream;
+pub mod event;
+pub mod log;
+pub mod stream;
 mod watch;
 
 pub use log::EventLog;

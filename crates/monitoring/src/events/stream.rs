@@ -47,7 +47,7 @@ pub fn endpoints(table: &mut EndpointTable) {
 
 /// What a client says that accepts a stream.
 #[derive(Clone, Copy, Debug)]
-struct EventSubscription {
+pub struct EventSubscription {
     /// The last event that it has received.
     after: Option<u64>,
 }
@@ -103,7 +103,7 @@ fn list(call: &AdminRequest) -> AdminResult {
 }
 
 /// The events for a client.
-struct EventStream {
+pub struct EventStream {
     context: Arc<AdminContext>,
     user: Option<Arc<AdminUser>>,
     /// Whether the client uses the control socket, which needs no user.

@@ -8,7 +8,7 @@
 //! | [`private`] | connections that belong to one client |
 
 pub mod connection_limit;
-pub(crate) mod http1;
+pub mod http1;
 pub(crate) mod http2;
 pub(crate) mod private;
 

@@ -13,15 +13,15 @@
 //! | [`http1`] | HTTP/1.1 and 1.0 |
 //! | [`http2`] | HTTP/2 |
 
-pub(crate) mod connection;
-pub(crate) mod counters;
-pub(crate) mod http1;
+pub mod connection;
+pub mod counters;
+pub mod http1;
 pub mod http2;
-pub(crate) mod listener;
+pub mod listener;
 pub mod proxy_protocol;
 pub mod tls;
-pub(crate) mod tls_listener;
-pub(crate) mod worker;
+pub mod tls_listener;
+pub mod worker;
 
 use std::time::Duration;
 

@@ -243,7 +243,7 @@ impl RouteGuards {
 /// Whether an allow list gains an entry or is removed, a deny list loses an entry, or a plugin that
 /// stopped all requests gets a `trigger`. Also true if `include_consumer_groups` is turned on for
 /// an allow list, or off for a deny list.
-pub(super) fn may_admit_more(old: &Value, new: &Value) -> bool {
+pub fn may_admit_more(old: &Value, new: &Value) -> bool {
     let lists = |field: &str| {
         [old, new].map(|config| {
             let entries = config[field].as_array().into_iter().flatten();

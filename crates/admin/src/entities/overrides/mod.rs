@@ -3,9 +3,9 @@
 mod certificates;
 mod consumer_groups;
 mod consumers;
-pub(crate) mod details;
+pub mod details;
 pub mod plugins;
-pub(crate) mod target_health;
+pub mod target_health;
 mod targets;
 mod upstreams;
 

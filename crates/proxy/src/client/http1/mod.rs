@@ -7,8 +7,8 @@
 //! | [`pool`] | idle connections |
 
 mod body;
-mod connection;
-pub(super) mod pool;
+pub mod connection;
+pub mod pool;
 
 use std::cell::RefCell;
 use std::future::poll_fn;

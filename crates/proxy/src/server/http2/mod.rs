@@ -32,11 +32,11 @@ mod exchange;
 pub mod fields;
 pub mod frame;
 pub mod hpack;
-mod io;
+pub mod io;
 pub mod request;
-mod response;
+pub mod response;
 pub mod session;
-mod stream;
+pub mod stream;
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -61,7 +61,7 @@ const STREAMS_PER_TURN: usize = 128;
 pub const INVALID_PREFACE: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\x01";
 
 /// Serves a connection until it is closed.
-pub(crate) async fn serve<H: RequestHandler>(
+pub async fn serve<H: RequestHandler>(
     worker: &Rc<Worker<H>>,
     stream: Stream,
     read_ahead: BytesMut,
