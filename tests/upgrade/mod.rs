@@ -9,6 +9,7 @@ mod later;
 mod messages;
 mod promises;
 mod rust_paths;
+mod state;
 
 use std::collections::BTreeMap;
 use std::io::read_to_string;
@@ -23,7 +24,7 @@ use support::{Folder, Node, PostgresServer, output, root};
 /// The first version whose data must open. It has no users, history, encryption or PostgreSQL.
 const FIRST: &str = "a88247f";
 /// The later versions with fixtures. A rollback to the last one must work.
-const RELEASES: &[&str] = &["008ec616"];
+const RELEASES: &[&str] = &["008ec616", "741415d9"];
 
 /// What the fixtures were recorded with.
 static SETTINGS: LazyLock<BTreeMap<&str, &str>> =

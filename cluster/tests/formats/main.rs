@@ -137,12 +137,21 @@ fn join_tokens_only_change_with_their_prefix() {
     assert_recorded(prefix, &[token.to_owned()]);
 }
 
-/// The file has frames from the connections between three nodes with `cluster_insecure = on`,
-/// while they joined, replicated changes, shared a rate limit, restarted and stopped.
 #[test]
-fn the_traffic_of_the_first_release_is_decoded_whole() {
+fn the_traffic_of_008ec616_is_decoded_whole() {
+    assert_decoded_whole(include_str!("traffic-008ec616.txt"));
+}
+
+#[test]
+fn the_traffic_of_741415d9_is_decoded_whole() {
+    assert_decoded_whole(include_str!("traffic-741415d9.txt"));
+}
+
+/// A recording has frames from the connections between three nodes with `cluster_insecure = on`,
+/// while they joined, replicated changes, shared a rate limit, restarted and stopped.
+fn assert_decoded_whole(traffic: &str) {
     let (mut types, mut kinds, mut gossip) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for bytes in include_str!("traffic-008ec616.txt").lines().map(from_hex) {
+    for bytes in traffic.lines().map(from_hex) {
         let frame = Frame::decode(&bytes).expect("a frame");
         assert_eq!(frame.encode()[4..], bytes);
         match frame {

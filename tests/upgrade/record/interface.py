@@ -1,9 +1,11 @@
-"""Lists the names that users rely on: flags, settings, endpoints, fields and metrics."""
+"""Lists the names that users rely on: flags, settings, endpoints, fields, metrics and chart values."""
 
+import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import yaml
 from gateway import Gateway, Json
 from scenario import plugins
 
@@ -78,8 +80,32 @@ def metrics(node: Gateway, source: Path) -> Iterator[str]:
             yield from (f"name {name}" for name in re.findall(r'"((?:kong_ai|troop)_\w+)"', code))
 
 
+def value_keys(path: str, values: Json) -> Iterator[str]:
+    if isinstance(values, dict):
+        for name, inner in values.items():
+            yield f"{path}{name}"
+            yield from value_keys(f"{path}{name}.", inner)
+
+
+def schema_keys(path: str, schema: Json) -> Iterator[str]:
+    properties = schema.get("properties") if isinstance(schema, dict) else None
+    if isinstance(properties, dict):
+        for name, inner in properties.items():
+            # The schema `false` forbids a value.
+            if inner is not False:
+                yield f"{path}{name}"
+                yield from schema_keys(f"{path}{name}.", inner)
+
+
+def chart_values(source: Path) -> set[str]:
+    """Returns the values that the Helm chart has a default or a schema for."""
+    defaults = yaml.safe_load((source / "deploy/helm/values.yaml").read_text())
+    schema = json.loads((source / "deploy/helm/values.schema.json").read_text())
+    return {f"chart {key}" for key in (*value_keys("", defaults), *schema_keys("", schema))}
+
+
 def names(node: Gateway, source: Path) -> list[str]:
-    found = {*commands(node, []), *endpoints(node), *metrics(node, source)}
+    found = {*commands(node, []), *endpoints(node), *metrics(node, source), *chart_values(source)}
     settings = (source / "config/troop.conf").read_text()
     found.update(f"setting {name}" for name in re.findall(r"^#(\w+) =", settings, re.MULTILINE))
     entities = {file.name.partition(".")[0] for file in source.glob("tests/golden/schemas/*")}

@@ -14,7 +14,9 @@ from urllib.parse import urlsplit
 
 import interface
 import scenario
-from gateway import SETTINGS, Gateway, Json
+from gateway import SETTINGS, Gateway, Json, Strings
+
+CLUSTER = {"cluster": "on", "cluster_insecure": "on", "cluster_size_hint": "1"}
 
 
 class Upstream(BaseHTTPRequestHandler):
@@ -59,33 +61,34 @@ def embedded(program: Path, work: Path, out: Path) -> None:
 
 
 def cluster(program: Path, work: Path, out: Path, source: Path | None) -> None:
-    settings = SETTINGS | {"cluster": "on", "cluster_insecure": "on", "cluster_size_hint": "1"}
-    with Gateway(program, work / "cluster", settings).running() as node:
+    with Gateway(program, work / "cluster", SETTINGS | CLUSTER).running() as node:
         use(node)
         if source:
             compress(out / "interface.txt.gz", "\n".join(interface.names(node, source)) + "\n")
     pack(node, out / "cluster.tar.gz")
 
 
-def postgres(program: Path, work: Path, out: Path, address: str) -> None:
+def postgres_settings(address: str) -> Strings:
     url = urlsplit(address)
     parts = {"host": url.hostname, "port": url.port, "user": url.username, "password": url.password}
-    settings = SETTINGS | {f"pg_{name}": str(part) for name, part in parts.items() if part}
-    settings["pg_timeout"] = "30000"
-    node = Gateway(
-        program, work / "postgres", settings | {"database": "postgres", "pg_database": url.path[1:]}
-    )
+    settings = {f"pg_{name}": str(part) for name, part in parts.items() if part}
+    return settings | {"database": "postgres", "pg_database": url.path[1:], "pg_timeout": "30000"}
+
+
+def dump_database(address: str, file: Path) -> None:
+    dump = subprocess.check_output(["pg_dump", "--no-owner", "--no-privileges", address], text=True)
+    # without what only some versions of PostgreSQL know
+    skipped = ("SET ", "\\restrict", "\\unrestrict", "--")
+    compress(file, "".join(line for line in dump.splitlines(True) if not line.startswith(skipped)))
+
+
+def postgres(program: Path, work: Path, out: Path, address: str) -> None:
+    node = Gateway(program, work / "postgres", SETTINGS | postgres_settings(address))
     node.command("migrations", "bootstrap")
     with node.running():
         use(node)
     pack(node, out / "postgres.tar.gz")
-    dump = subprocess.check_output(["pg_dump", "--no-owner", "--no-privileges", address], text=True)
-    # without what only some versions of PostgreSQL know
-    skipped = ("SET ", "\\restrict", "\\unrestrict", "--")
-    compress(
-        out / "postgres.sql.gz",
-        "".join(line for line in dump.splitlines(True) if not line.startswith(skipped)),
-    )
+    dump_database(address, out / "postgres.sql.gz")
 
 
 def main() -> None:

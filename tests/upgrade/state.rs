@@ -1,0 +1,45 @@
+//! What clients got from a release still holds after an upgrade: sealed MCP IDs reach their
+//! replica, pins approve the same tools, and a used budget counts. The assertions are in
+//! `record/state.py`, beside the code that has made the recordings.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use support::{program, root};
+
+use super::{RELEASES, fixtures, restored, run};
+
+/// The recordings of all releases after 008ec616, which has neither MCP nor budgets.
+fn recordings() -> impl Iterator<Item = PathBuf> {
+    let versions = RELEASES.iter().filter(|version| **version != "008ec616");
+    versions.map(|version| fixtures(version).join("state"))
+}
+
+/// `store` is the kind of store, followed by the address of the database if it has one.
+fn check(recorded: &Path, store: &[&str]) {
+    let mut command = Command::new("python3");
+    command.args(["-B", "tests/upgrade/record/state.py", "check", program()]);
+    run(command.arg(recorded).args(store).current_dir(root()));
+}
+
+#[test]
+fn sessions_pins_and_budgets_of_a_single_node_hold() {
+    for recorded in recordings() {
+        check(&recorded, &["embedded"]);
+    }
+}
+
+#[test]
+fn sessions_pins_and_budgets_of_a_cluster_node_hold() {
+    for recorded in recordings() {
+        check(&recorded, &["cluster"]);
+    }
+}
+
+#[test]
+fn sessions_pins_and_budgets_in_postgres_hold() {
+    for recorded in recordings() {
+        let server = restored(&recorded);
+        check(&recorded, &["postgres", &server.address("kong")]);
+    }
+}
