@@ -1,14 +1,19 @@
 //! What a document costs grows with its size, and not with the square of it.
+//!
+//! The test runs itself again under valgrind's callgrind, and counts CPU instructions. Unlike
+//! times, they don't depend on what else the machine does.
 
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix_rt::Arbiter;
-use nix::time::{ClockId, clock_gettime};
-use schema::{Object, Value, json};
-use troop_catalog::{Catalog, Change};
+use schema::{Object, ValidationContext, Value, json};
+use troop_catalog::{Catalog, Change, Schemas};
 use troop_plugin::Services;
 use troop_plugin::entities::entity;
+use troop_routing::balancer::Resolver;
 use troop_settings::Settings;
 use troop_snapshot::{ServiceDefaults, SnapshotBuilder};
 
@@ -16,49 +21,130 @@ use super::{enabled_plugins, options, schemas};
 use crate::actors::resolver;
 use crate::actors::upstreams::Upstreams;
 
+/// The size of the document whose cost is subtracted from the others. The work that doesn't depend
+/// on the size would hide some of the growth.
+const BASE: usize = 4;
+/// How many entities the small document has beyond those. The large one has eight times as many.
+const FEW: usize = 16;
+/// With quadratic work alone, eight times the size would take 64 times the instructions. Sorting
+/// and lookups in trees make it a little more than 8.
+const MAX_RATIO: f64 = 10.0;
+
+/// The variable that names callgrind's folder. It is only set for the test that runs under it.
+const CALLGRIND_FOLDER: &str = "CALLGRIND_FOLDER";
+
+/// Counts instructions in a process that runs under callgrind.
+struct InstructionCounter {
+    folder: PathBuf,
+    /// How many files callgrind has written. It numbers them from 1.
+    dumps: Cell<usize>,
+}
+
+/// Callgrind only counts within this function, and writes a file whenever it returns.
+#[inline(never)]
+fn counted(work: &mut dyn FnMut()) {
+    work();
+}
+
+impl InstructionCounter {
+    /// `None` if this process doesn't run under callgrind.
+    fn of_this_process() -> Option<Self> {
+        Some(Self {
+            folder: std::env::var_os(CALLGRIND_FOLDER)?.into(),
+            dumps: Cell::new(0),
+        })
+    }
+
+    fn count(&self, work: &mut dyn FnMut()) -> f64 {
+        counted(work);
+
+        self.dumps.set(self.dumps.get() + 1);
+        let file = self.folder.join(format!("counts.{}", self.dumps.get()));
+        let dump = std::fs::read_to_string(file).expect("callgrind has written a file");
+        let total = dump.lines().find_map(|line| line.strip_prefix("totals: "));
+        total.expect("a total").parse().expect("a number")
+    }
+}
+
+/// Runs a test of this module under callgrind, and fails if it does.
+fn run_under_callgrind(test: &str) {
+    let folder = tempfile::tempdir().expect("a directory");
+    let counts = folder.path().join("counts");
+    let module = module_path!();
+    let (_, module_in_crate) = module.split_once("::").expect("a module of a crate");
+
+    let status = Command::new("valgrind")
+        .args(["--tool=callgrind", "--quiet", "--vgdb=no"])
+        .arg(format!("--toggle-collect={module}::counted"))
+        .arg(format!("--dump-after={module}::counted"))
+        .arg(format!("--callgrind-out-file={}", counts.display()))
+        .arg(std::env::current_exe().expect("the program of the tests"))
+        .args(["--exact", "--nocapture"])
+        .arg(format!("{module_in_crate}::{test}"))
+        .env(CALLGRIND_FOLDER, folder.path())
+        // A backtrace takes long under callgrind.
+        .env("RUST_BACKTRACE", "0")
+        .status()
+        .expect("valgrind is installed");
+
+    assert!(status.success(), "the test failed under callgrind");
+    let first_dump = counts.with_extension("1");
+    assert!(first_dump.exists(), "{test} has counted nothing");
+}
+
+/// Fails if eight times the size takes much more than eight times the instructions.
+fn assert_linear(what: &str, instructions_at: impl Fn(usize) -> f64) {
+    // The first use of a feature initializes tables and caches.
+    instructions_at(BASE);
+
+    let base = instructions_at(BASE);
+    let few = instructions_at(BASE + FEW) - base;
+    let many = instructions_at(BASE + 8 * FEW) - base;
+    assert!(
+        few > 0.0 && many <= few * MAX_RATIO,
+        "{what}: {few} instructions for {FEW} more, and {many} for eight times as many"
+    );
+}
+
 /// A node's way from a document to what requests see.
-struct TestNode {
+struct TestNode<'a> {
     settings: Settings,
-    upstreams: Upstreams,
-    resolver: troop_routing::balancer::Resolver,
+    schemas: Schemas,
+    resolver: Resolver,
+    counter: &'a InstructionCounter,
 }
 
-fn busy() -> Duration {
-    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
-        .expect("the clock is always there")
-        .into()
-}
-
-impl TestNode {
-    fn new(flavor: &str) -> Self {
+impl<'a> TestNode<'a> {
+    fn new(flavor: &str, counter: &'a InstructionCounter) -> Self {
         let settings = Settings::from_pairs(&[("router_flavor", flavor)]).expect("good settings");
-        let resolver = resolver::start(&Arbiter::current(), options::dns(&settings));
         Self {
-            upstreams: Upstreams::new(Arbiter::current(), resolver.clone(), None),
-            resolver,
+            schemas: schemas(&settings, enabled_plugins(&settings)),
+            resolver: resolver::start(&Arbiter::current(), options::dns(&settings)),
             settings,
+            counter,
         }
     }
 
-    /// The time that a change takes until requests see it.
-    fn publish(&self, change: impl FnOnce(&schema::ValidationContext) -> Change) -> Duration {
-        let schemas = schemas(&self.settings, enabled_plugins(&self.settings));
+    /// The instructions that a change of an empty configuration takes until requests see it.
+    fn publish(&self, change: impl Fn(&ValidationContext) -> Change) -> f64 {
+        let context = self.schemas.context();
+        let upstreams = Upstreams::new(Arbiter::current(), self.resolver.clone(), None);
         let mut builder = SnapshotBuilder::new(
             self.settings.router_flavor,
             ServiceDefaults::default(),
             Arc::new(Services::default()),
             self.resolver.clone(),
         );
-        let begun = busy();
-        let plan = Catalog::default()
-            .plan(change(&schemas.context()), &schemas.context())
-            .expect("a good change");
-        let catalog = Arc::new(plan.next);
-        self.upstreams.snapshot(&mut builder, &catalog);
-        busy() - begun
+
+        self.counter.count(&mut || {
+            let plan = Catalog::default()
+                .plan(change(&context), &context)
+                .expect("a good change");
+            upstreams.snapshot(&mut builder, &Arc::new(plan.next));
+        })
     }
 
-    fn load(&self, mut document: Value) -> Duration {
+    fn load(&self, mut document: Value) -> f64 {
         document["_format_version"] = "3.0".into();
         let text = document.to_string();
         self.publish(|context| match troop_declarative::parse(&text, context) {
@@ -67,21 +153,6 @@ impl TestNode {
         })
     }
 }
-
-/// Eight times as much takes about eight times as long. With the square of it, it would be 64.
-fn is_in_proportion(what: &str, cost: impl Fn(usize) -> Duration) {
-    let few = cost(FEW).min(cost(FEW));
-    // A second look, in case the machine was busy.
-    let many = Some(cost(8 * FEW))
-        .filter(|many| *many < few * 22)
-        .unwrap_or_else(|| cost(8 * FEW));
-    assert!(
-        many < few * 22,
-        "{what}: {few:?} for {FEW}, {many:?} for eight times as many"
-    );
-}
-
-const FEW: usize = 250;
 
 fn list(count: usize, each: impl Fn(usize) -> Value) -> Value {
     (0..count).map(each).collect()
@@ -100,36 +171,59 @@ fn service(parts: &str, list: Value) -> Value {
     json!({"services": [{"name": "s", "host": "h.test", parts: list}]})
 }
 
+/// One test has all kinds of documents, as callgrind takes several seconds to start.
 #[actix_rt::test]
-async fn a_document_takes_time_in_proportion_to_its_size() {
-    let node = TestNode::new("traditional_compatible");
-    is_in_proportion("routes of one host and path", |count| {
+async fn a_document_takes_instructions_in_proportion_to_its_size() {
+    let Some(counter) = InstructionCounter::of_this_process() else {
+        run_under_callgrind("a_document_takes_instructions_in_proportion_to_its_size");
+        return;
+    };
+
+    let node = TestNode::new("traditional_compatible", &counter);
+    check_routes_and_services(&node);
+    check_consumers(&node);
+    check_certificates(&node);
+    check_expressions(&TestNode::new("expressions", &counter));
+}
+
+fn check_routes_and_services(node: &TestNode) {
+    assert_linear("routes of one host and path", |count| {
         let routes = list(count, |n| {
             json!({"name": format!("r{n}"), "hosts": ["a.test"], "paths": ["/"],
             "methods": ["GET"]})
         });
         node.load(service("routes", routes))
     });
-    is_in_proportion("services", |count| {
+    assert_linear("routes with a plugin", |count| {
+        let routes = list(count, |n| {
+            json!({"name": format!("r{n}"), "paths": [format!("/{n}")],
+            "plugins": [{"name": "key-auth"}]})
+        });
+        node.load(service("routes", routes))
+    });
+    assert_linear("services", |count| {
         node.load(json!({"services": list(count,
             |n| json!({"name": format!("s{n}"), "host": "h.test", "tags": ["t"]}))}))
     });
-    is_in_proportion("consumers", |count| {
-        node.load(json!({"consumers": list(count,
-            |n| json!({"username": format!("c{n}"), "custom_id": format!("{n}")}))}))
-    });
-    is_in_proportion("credentials of a consumer", |count| {
-        let keys = list(count, |n| json!({"key": format!("k{n}")}));
-        node.load(json!({"consumers": [{"username": "c", "keyauth_credentials": keys}]}))
-    });
-    is_in_proportion("targets of an upstream", |count| {
+    assert_linear("targets of an upstream", |count| {
         let targets = list(
             count,
-            |n| json!({"target": format!("10.0.{}.{}:80", n / 250, n % 250 + 1)}),
+            |n| json!({"target": format!("127.0.0.{}:80", n + 1)}),
         );
         node.load(json!({"upstreams": [{"name": "u.test", "targets": targets}]}))
     });
-    is_in_proportion("plugins of a service", |count| {
+}
+
+fn check_consumers(node: &TestNode) {
+    assert_linear("consumers", |count| {
+        node.load(json!({"consumers": list(count,
+            |n| json!({"username": format!("c{n}"), "custom_id": format!("{n}")}))}))
+    });
+    assert_linear("credentials of a consumer", |count| {
+        let keys = list(count, |n| json!({"key": format!("k{n}")}));
+        node.load(json!({"consumers": [{"username": "c", "keyauth_credentials": keys}]}))
+    });
+    assert_linear("plugins of a service, each for a consumer", |count| {
         let consumers = list(count, |n| json!({"username": format!("c{n}")}));
         let plugins = list(
             count,
@@ -139,27 +233,18 @@ async fn a_document_takes_time_in_proportion_to_its_size() {
         document["consumers"] = consumers;
         node.load(document)
     });
-    is_in_proportion("routes with a plugin", |count| {
-        let routes = list(count, |n| {
-            json!({"name": format!("r{n}"), "paths": [format!("/{n}")],
-            "plugins": [{"name": "key-auth"}]})
-        });
-        node.load(service("routes", routes))
-    });
-    is_in_proportion("tags", |count| {
+    assert_linear("tags", |count| {
         let tags = list(count * 4, |n| format!("t{n}").into());
         node.load(json!({"consumers": [{"username": "c", "tags": tags}]}))
     });
-    let certificate = certificate();
-    is_in_proportion("certificates", |count| {
-        node.load(json!({"certificates": list(count / 4, |_| certificate.clone().into())}))
-    });
 }
 
-#[actix_rt::test]
-async fn a_certificate_takes_time_in_proportion_to_its_names() {
-    let (node, certificate) = (TestNode::new("traditional_compatible"), certificate());
-    is_in_proportion("names of a certificate", |count| {
+fn check_certificates(node: &TestNode) {
+    let certificate = certificate();
+    assert_linear("certificates", |count| {
+        node.load(json!({"certificates": list(count / 4, |_| certificate.clone().into())}))
+    });
+    assert_linear("names of a certificate", |count| {
         let mut input = certificate.clone();
         input.insert(
             "snis".to_owned(),
@@ -167,15 +252,13 @@ async fn a_certificate_takes_time_in_proportion_to_its_names() {
         );
         node.publish(|_| Change::Create {
             entity: entity("certificates").expect("an entity"),
-            input,
+            input: input.clone(),
         })
     });
 }
 
-#[actix_rt::test]
-async fn expressions_take_time_in_proportion_to_their_number() {
-    let node = TestNode::new("expressions");
-    is_in_proportion("expressions", |count| {
+fn check_expressions(node: &TestNode) {
+    assert_linear("expressions", |count| {
         let routes = list(count, |n| {
             let expression = format!("http.path ^= \"/a\" && http.headers.x == \"{n}\"");
             json!({"name": format!("r{n}"), "expression": expression})
