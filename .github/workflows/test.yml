@@ -18,16 +18,12 @@ jobs:
       options: --privileged
     steps:
       - uses: actions/checkout@v5
-      - uses: azure/setup-helm@v4
-      - uses: actions/setup-node@v5
+      - uses: mamba-org/setup-micromamba@v2
         with:
-          node-version: 22
+          micromamba-version: 2.9.0-0
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: rustup component add clippy rustfmt
-      - run: ./test
-
-  terraform:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v5
-      - uses: hashicorp/setup-terraform@v3
-      - run: tests/aws/validate.sh --providers
+      # The checkout belongs to the runner's user, and the container runs as root.
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/run

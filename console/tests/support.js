@@ -97,6 +97,9 @@ export async function start(settings = {}, files = {}) {
   }
   const env = {
     PATH: process.env.PATH,
+    // as in tests/support/command.rs, gateways don't get the authorities of this machine
+    SSL_CERT_FILE: new URL("../../tests/support/ssl/system-authority.crt", import.meta.url)
+      .pathname,
     KONG_ADMIN_LISTEN: `127.0.0.1:${admin}`,
     KONG_ADMIN_GUI_LISTEN: `127.0.0.1:${own}`,
     KONG_PROXY_LISTEN: `127.0.0.1:${proxy}`,

@@ -1,16 +1,11 @@
 //! `/openapi.json`: describes all endpoints, and what they do is as described.
 
-use std::io::Write;
-use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
 use support::{Node, Upstream, free_ports, output, wait_for};
 
 use crate::in_memory::InMemoryNode;
-
-/// The version of schemathesis that the test installs.
-const SCHEMATHESIS: &str = "schemathesis==4.32.5";
 
 #[test]
 fn all_endpoints_are_described() {
@@ -173,45 +168,11 @@ fn query_of(path: &str) -> &'static str {
     }
 }
 
-/// The path of schemathesis in a virtual environment below the target folder; `None` if it can't be
-/// installed.
-fn schemathesis() -> Option<String> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(SCHEMATHESIS);
-    let program = folder.join("bin/schemathesis");
-    if !program.exists() {
-        let python = Command::new("python3")
-            .args(["-m", "venv"])
-            .arg(&folder)
-            .output();
-        let pip = Command::new(folder.join("bin/pip"))
-            .args(["install", "--quiet", SCHEMATHESIS])
-            .output();
-        for step in [python, pip] {
-            let problem = match step {
-                Ok(done) if done.status.success() => continue,
-                Ok(done) => String::from_utf8_lossy(&done.stderr).into_owned(),
-                Err(error) => error.to_string(),
-            };
-            let _ = std::fs::remove_dir_all(&folder);
-            let message = "!! NOT CHECKED whether the Admin API does what /openapi.json says";
-            let _ = writeln!(
-                std::io::stderr(),
-                "{message}: cannot install {SCHEMATHESIS}: {problem}"
-            );
-            return None;
-        }
-    }
-    Some(program.display().to_string())
-}
-
 /// Sends valid and invalid requests to all endpoints, and compares the responses.
 #[test]
 fn the_admin_api_does_what_its_description_says() {
-    let Some(program) = schemathesis() else {
-        return;
-    };
     let node = Node::start(&[]);
-    let mut command = Command::new(program);
+    let mut command = Command::new("schemathesis");
     let done = output(
         command
             // it leaves files in the current folder

@@ -1,26 +1,16 @@
 #!/usr/bin/env bash
-# Checks the Terraform configuration in deploy/aws, with `terraform` or `tofu`. Says what it can't check.
-# Unless the providers are installed from conda-forge, validating downloads them (several hundred megabytes) and needs `--providers`.
+# Checks the Terraform configuration in deploy/aws against the schemas of its providers.
+#   ./test with tests/aws/validate.sh
 set -euo pipefail
 cd "$(dirname "$0")/../../deploy/aws"
 
 bash -n node.sh
-if ! terraform=$(command -v terraform || command -v tofu); then
-    echo '!! NOT CHECKED: deploy/aws. Install Terraform or OpenTofu.'
-    [ "${1-}" != --providers ]
-    exit
-fi
-"$terraform" fmt -check -diff
-options=()
-plugins=$(dirname "$terraform")/../plugins
-if [ -d "$plugins/registry.terraform.io/hashicorp/aws" ]; then
-    options=("-plugin-dir=$plugins")
-elif [ "${1-}" != --providers ]; then
-    echo '!! NOT CHECKED: deploy/aws against the schemas of its providers. Run tests/aws/validate.sh --providers.'
-    exit
-fi
+terraform fmt -check -diff
+
+# Terraform writes files beside the configuration, so it gets a copy. It doesn't ask for newer versions.
+export CHECKPOINT_DISABLE=1
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cp ./* "$work"
-"$terraform" -chdir="$work" init -backend=false "${options[@]}" > /dev/null
-"$terraform" -chdir="$work" validate
+terraform -chdir="$work" init -backend=false "-plugin-dir=$TOOLS/conda/plugins" > /dev/null
+terraform -chdir="$work" validate

@@ -26,8 +26,8 @@ request() { curl --silent --show-error --fail-with-body --max-time 10 "$@"; }
 BUILDKIT_PROGRESS=quiet ./release --image "$name" "$program"
 docker tag "$name" "$name:first"
 if [[ $(docker run --rm "$name" troop version 2>&1) == *GLIBC_* ]]; then
-    echo "!! NOT CHECKED: the image and Compose files. $program needs a newer C library than the image has: use a static one from ./release."
-    exit
+    echo "$program needs a newer C library than the image has: use a static one from ./release."
+    exit 77
 fi
 
 echo "a script for Kong's image"

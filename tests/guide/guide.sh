@@ -68,13 +68,8 @@ EOF
 mount --bind hosts /etc/hosts
 python3 "$here/servers.py" & servers=$!
 redis-server --bind 127.0.0.1 --port 6379 --save '' > redis.log & redis=$!
-# PostgreSQL doesn't run as root
-programs=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -1)
-database=$(mktemp -d); chown postgres "$database"
-as_postgres() { (cd /; exec setpriv --reuid=postgres --regid=postgres --clear-groups "$programs/$@"); }
-as_postgres initdb --no-sync --username=kong --auth=trust -D "$database/data" > postgres.log
-as_postgres postgres -D "$database/data" -h kong-database -c fsync=off -c unix_socket_directories= \
-  >> postgres.log 2>&1 & postgres=$!
+initdb --no-sync --username=kong --auth=trust -D database > postgres.log
+postgres -D database -h kong-database -c fsync=off -c unix_socket_directories= >> postgres.log 2>&1 & postgres=$!
 
 ## prometheus.yml. Prometheus takes seconds to start, so it does that here.
 cat > prometheus.yml << 'EOF'
@@ -97,7 +92,6 @@ finish() {
   kill $node "${replicas[@]}" $servers $redis $postgres $prometheus 2> /dev/null || true
   KONG_PREFIX=$directory/instance kong stop > /dev/null 2>&1 || true
   wait
-  rm -rf "$database"
 }
 trap finish EXIT
 until_true "the database exists" createdb -h kong-database -U kong kong
@@ -460,10 +454,11 @@ for replica in "${!replicas[@]}"; do stop_replica "$replica"; done
 start_node "${environment[@]}"
 
 ## Using decK (declarative config)
-if ! command -v deck > /dev/null; then
-  echo '!! NOT CHECKED: `deck sync`. Install decK. `troop config sync` takes its place.'
-  deck() { "$troop" config sync "$3" -p "$directory/prefix"; }
-fi
+# Neither Debian nor conda-forge has decK, so `troop config sync` takes its place, unless DECK names the program.
+# The calls that a real decK has made are replayed from tests/golden/deck-calls.json.
+deck() {
+  if [ -n "${DECK-}" ]; then command "$DECK" "$@"; else "$troop" config sync "$3" -p "$directory/prefix"; fi
+}
 export DECK_ANALYTICS=off
 cat > kong.yaml << 'EOF'
 _format_version: "3.0"

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use support::{Folder, Node, output, program, troop};
+use support::{Folder, Node, in_namespaces, output, program, troop};
 use troop::plugins::PLUGINS;
 
 #[test]
@@ -12,8 +12,7 @@ fn the_commands_of_the_guide_work() {
     let directory = tempfile::tempdir().expect("a directory");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/guide/guide.sh");
     let done = output(
-        Command::new("unshare")
-            .args(["--net", "--mount", "bash"])
+        in_namespaces("bash")
             .arg(script)
             .arg(program())
             .arg(directory.path()),
@@ -56,11 +55,8 @@ fn the_cluster_commands_of_the_readme_work() {
         root.display()
     );
     let directory = tempfile::tempdir().expect("a directory");
-    let mut command = Command::new("unshare");
-    command
-        .args(["--net", "--pid", "--fork", "--kill-child", "bash", "-c"])
-        .arg(script)
-        .current_dir(directory.path());
+    let mut command = in_namespaces("bash");
+    command.args(["-c", &script]).current_dir(directory.path());
     let done = output(&mut command);
     let log = std::fs::read_to_string(directory.path().join("log")).unwrap_or_default();
     assert!(done.success, "{}{}\n{log}", done.stdout, done.stderr);

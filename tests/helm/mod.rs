@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use support::{output, program, root, yaml_documents};
+use support::{in_namespaces, output, program, root, yaml_documents};
 
 /// The values that the guide sets for Kong's chart.
 const GUIDE: [&str; 6] = [
@@ -76,9 +76,8 @@ fn start(container: &Value, probe: &str, status: &str) -> String {
     let user = container["securityContext"]["runAsUser"].to_string();
     assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], true);
     let programs = Path::new(program()).parent().expect("a folder");
-    let mut command = Command::new("unshare");
+    let mut command = in_namespaces("sh");
     command
-        .args(["--net", "--mount", "sh"])
         .arg(root().join("tests/helm/pod.sh"))
         .args([programs, volumes.path()])
         .args([&user, probe, status]);

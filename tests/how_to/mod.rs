@@ -1,6 +1,5 @@
 //! Runs the commands of the pages in `docs/how-to`. `run.py` says how.
 
-use std::io::Write;
 use std::process::Command;
 
 use support::{output, program, root};
@@ -11,6 +10,4 @@ fn the_commands_of_each_how_to_print_what_it_shows() {
     command.arg(root().join("tests/how_to/run.py"));
     let done = output(command.arg(program()));
     assert!(done.success, "{}{}", done.stdout, done.stderr);
-    // names the pages that it had to skip
-    let _ = write!(std::io::stderr(), "{}", done.stderr);
 }

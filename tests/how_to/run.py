@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the commands of the how-tos, and compares what they print with what the pages show.
 
-Usage, as root: tests/how_to/run.py PROGRAM [docs/how-to/PAGE.md...]
+Usage: ./test with tests/how_to/run.py PROGRAM [docs/how-to/PAGE.md...]
 
 Each page gets one shell, with its own network, processes and directory. Every `sh` block must
 succeed. A `text` block after it is its whole output, in which `...` stands for any text and
@@ -25,11 +25,9 @@ from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
 PART = re.compile(r"^<!-- test: (\w+) ?(.*?) -->$|^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-SHELL = ["unshare", "--net", "--uts", "--pid", "--mount-proc", "--kill-child", "bash"]
+SHELL = ["unshare", "--map-root-user", "--net", "--uts", "--pid", "--mount-proc", "--kill-child", "bash"]
 PAGE_SECONDS = 150
 REPEAT_SECONDS = 60
-# The exit status of a page that needs something that isn't installed.
-NOT_INSTALLED = 77
 
 
 @dataclass
@@ -90,9 +88,6 @@ def run_steps(shell: subprocess.Popen[bytes], page: Path, directory: Path) -> bo
     started = time.monotonic()
     for number, step in enumerate(read_steps(page)):
         worked, output = run_step(shell, step, directory / f"step-{number}.sh")
-        if shell.returncode == NOT_INSTALLED and output.startswith("!! NOT CHECKED"):
-            print(output, end="", file=sys.stderr)
-            return True
         if not worked:
             logs = (f"--- {log.name}\n{log.read_text()[-1500:]}" for log in directory.glob("*.log"))
             print(
@@ -106,7 +101,8 @@ def run_steps(shell: subprocess.Popen[bytes], page: Path, directory: Path) -> bo
 
 
 def run_page(program: Path, page: Path) -> bool:
-    environment = {"PATH": os.environ["PATH"], "PROGRAM": str(program), "PROJECT": str(PROJECT)}
+    environment = {name: os.environ[name] for name in ("PATH", "TOOLS")}
+    environment |= {"PROGRAM": str(program), "PROJECT": str(PROJECT)}
     pipe = subprocess.PIPE
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory,

@@ -27,16 +27,9 @@ start_troop() {
   wait_for curl --fail localhost:8007/status/ready
 }
 
-# Uses what `tests/stock/run.sh grpc` has installed.
 start_grpc_server() {
-  local stock=${PROGRAM%/*/*}/stock/grpc
-  if [ ! -x "$stock/conda/bin/grpcurl" ] || [ ! -f "$stock/requirements.txt" ]; then
-    echo '!! NOT CHECKED: docs/how-to/grpc.md needs what tests/stock/run.sh grpc installs'
-    exit 77
-  fi
-  ln -s "$stock/conda/bin/grpcurl" bin/
   cp "$PROJECT/tests/stock/grpc/echo.proto" .
-  "$stock/python/bin/python" "$PROJECT/tests/stock/grpc/echo_server.py" 50051 > server.log 2>&1 &
+  "$TOOLS/stock/grpc/python/bin/python" "$PROJECT/tests/stock/grpc/echo_server.py" 50051 > server.log 2>&1 &
   wait_for grpcurl -plaintext localhost:50051 list
 }
 
@@ -65,10 +58,6 @@ on() { TROOP_PREFIX=$PWD/$1 TROOP_NODE_NAME=$1 nsenter "--net=/run/netns/$1" "${
 provider=$PROJECT/tests/plugins/openid_connect/certified
 
 start_identity_provider() {
-  if [ ! -d "$provider/node_modules" ]; then
-    echo "!! NOT CHECKED: the how-to for OpenID Connect. Run 'npm ci' in $provider."
-    exit 77
-  fi
   export ISSUER=http://localhost:9000 CLIENT_ID=app CLIENT_SECRET='a+secret&more'
   node "$provider/how-to.js" serve > provider.log 2>&1 &
   wait_for_ports 9000
@@ -79,14 +68,10 @@ log_in_with_a_browser() { node "$provider/how-to.js" log-in "$1"; }
 # Kong's settings, and its tables with a protected route.
 start_kong_database() {
   printf '%s\n' 'proxy_listen = 0.0.0.0:8000' 'anonymous_reports = off' > kong.conf
-  local programs as_postgres=(setpriv --reuid=postgres --regid=postgres --clear-groups)
-  programs=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -1)
-  # These go away with the page's processes.
-  mount -t tmpfs none /run
+  # The server's shared memory goes away with the page's processes.
   mount -t tmpfs none /dev/shm
-  unshare --ipc --wd / "${as_postgres[@]}" sh -c "
-    $programs/initdb --no-sync --username=kong --auth=trust --encoding=UTF8 -D /run/kong &&
-    $programs/postgres -D /run/kong -h kong-db -k /run" > postgres.log 2>&1 &
+  initdb --no-sync --username=kong --auth=trust --encoding=UTF8 -D database > postgres.log
+  unshare --ipc postgres -D database -h kong-db -k '' >> postgres.log 2>&1 &
   wait_for createdb -h kong-db -U kong kong
   psql -h kong-db -U kong -v ON_ERROR_STOP=1 \
     -f "$PROJECT/tests/node/kong_database/tables.sql" -f "$PROJECT/tests/how_to/kong.sql"

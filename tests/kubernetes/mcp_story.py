@@ -16,7 +16,7 @@ KILL = 'for process in /proc/[0-9]*; do [ "$(cat $process/comm)" != troop ] || k
 def run_story(release: Release, host: str) -> None:
     # The harness reads these when it is imported.
     os.environ.setdefault("TROOP", "troop")
-    os.environ.setdefault("STOCK", str(ROOT / "target/stock/mcp"))
+    os.environ.setdefault("STOCK", str(ROOT / "target/tools/stock/mcp"))
     sys.path += [str(ROOT / "tests/stock"), str(ROOT / "tests/stock/mcp")]
     from harness import Lab
     from sdks import CallFailed, Provider, start_clients, start_servers

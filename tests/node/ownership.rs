@@ -24,10 +24,8 @@ fn foreign(folder: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root, because the user namespace of an ordinary user has only one user"]
 fn files_of_commands_belong_to_the_owner_of_the_prefix() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
     let folder = Folder::create();
     std::fs::set_permissions(&folder, PermissionsExt::from_mode(0o755)).expect("its own folder");
     // only root can read the backup and create the export

@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
-use support::{Client, Folder, Node, Upstream, free_ports, output, wait_for};
+use support::{Client, Folder, Node, Upstream, free_ports, output, tool_path, wait_for};
 
 /// A running server with one user, `admin`. Dropping it kills the process.
 pub struct OpenLdap {
@@ -35,11 +35,12 @@ impl OpenLdap {
         let [plain, encrypted] = free_ports();
         std::fs::create_dir(folder.path("data")).expect("created");
         let (data, certificates) = (folder.path("data"), certificates.display());
+        let (schemas, modules) = (tool_path("LDAP_SCHEMAS"), tool_path("LDAP_MODULES"));
         let config = folder.write(
             "slapd.conf",
             format!(
-                "include /etc/ldap/schema/core.schema\n\
-                 modulepath /usr/lib/ldap\n\
+                "include {schemas}/core.schema\n\
+                 modulepath {modules}\n\
                  moduleload back_mdb\n\
                  moduleload memberof\n\
                  TLSCACertificateFile {certificates}/ca.crt\n\
@@ -56,12 +57,12 @@ impl OpenLdap {
         );
         if !entries.is_empty() {
             let file = folder.write("entries.ldif", entries);
-            let mut command = Command::new("/usr/sbin/slapadd");
+            let mut command = Command::new("slapadd");
             let done = output(command.args(["-f", &config, "-l", &file]));
             assert!(done.success, "{}", done.stderr);
         }
         let addresses = format!("ldap://{plain} ldaps://{encrypted}");
-        let process = Command::new("/usr/sbin/slapd")
+        let process = Command::new("slapd")
             .args(["-d", "0", "-f", &config, "-h", &addresses])
             .stderr(Stdio::null())
             .spawn()

@@ -1,51 +1,63 @@
 # shellcheck shell=bash
 # Runs steps one after the other or side by side, and ends with a report.
 
-notes=$(mktemp -d)
-touch "$notes/times" "$notes/remarks"
-declare -A running
+# Tests put their files into this folder, so that nothing is left of them. Some run programs as another user.
+TMPDIR=$(mktemp -d -t troop.XXXX)
+chmod 755 "$TMPDIR"
+export TMPDIR RESULTS=$TMPDIR/results
+mkdir "$RESULTS"
+touch "$RESULTS/steps"
 
-remark() { echo "!! $*" >> "$notes/remarks"; }
-unchecked() { remark "NOT CHECKED: $*"; }
-
-# step NAME COMMAND...
+# step NAME PROGRAM [ARGUMENT...]
+# Runs a program, and records its time and exit status for the report. Status 77 means that it can't run here.
 step() {
+    local status=0 times
     printf '\n== %s\n' "$1"
-    # in a shell of its own, so that the processor time of other steps isn't counted
-    (
-        TIMEFORMAT="%0R %0U %0S $1"
-        { time "${@:2}" 2>&1; } 2>> "$notes/times"
-    )
+
+    # The substitution is a shell of its own, so the processor time of other steps isn't counted.
+    { times=$(TIMEFORMAT='%0R %0U %0S'; { time "${@:2}" >&3 2>&3 3>&-; } 2>&1) || status=$?; } 3>&1
+    echo "$status $times $1" >> "$RESULTS/steps"
+    return "$status"
 }
 
-# Starts a command in the background, in a process group of its own. `await` shows its output.
+# Runs a step whose failure doesn't keep the following ones from running. The report fails for it.
+check() { step "$@" || true; }
+
+# Runs a program on the processor time that other steps leave. If the kernel shares the processor between
+# sessions, `nice` alone only has an effect within a session, so the program gets a session with a low priority.
+in_idle_time() {
+    setsid --wait sh -c '{ echo 19 > /proc/self/autogroup; } 2> /dev/null; exec nice -n 19 "$@"' - "$@"
+}
+
+declare -A running
+
+# Starts a function in the background. Job control keeps the shell from making it ignore SIGINT, which tests send.
 start() {
     set -m
-    "$1" < /dev/null > "$notes/$1.log" 2>&1 &
+    "$1" < /dev/null > "$RESULTS/$1.log" 2>&1 &
     set +m
     running[$1]=$!
 }
 
-# Waits for all these commands, and fails if one has.
+# Waits for a function that `start` has started, shows its output, and has its exit status.
 await() {
-    local name status=0
-    for name in "$@"; do
-        wait "${running[$name]}" || { status=$?; remark "FAILED: $name"; }
-        unset "running[$name]"
-        cat "$notes/$name.log"
-    done
+    local status=0
+    wait "${running[$1]}" || status=$?
+    cat "$RESULTS/$1.log"
     return "$status"
 }
 
-report() {
-    local group
-    for group in "${running[@]}"; do kill -- "-$group" 2> /dev/null || true; done
-    [ ! -s "$notes/tests" ] || cat "$notes/tests"
-    printf '\n%7s %7s  %s\n' "wall s" "CPU s" "step (some run side by side)"
-    awk -v all=$SECONDS '
-        { wall = $1; cpu = $2 + $3; total += cpu; sub(/^[0-9 ]+/, ""); printf "%7d %7d  %s\n", wall, cpu, $0 }
-        END { printf "%7d %7d  all\n", all, total }' "$notes/times"
-    cat "$notes/remarks"
-    rm -r "$notes"
+finish() {
+    local status=$?
+    # This shell is the first process of a namespace, so these are only its own descendants.
+    [ $$ != 1 ] || kill -KILL -1 2> /dev/null || true
+
+    # Without Python, the installation has failed and said why.
+    if [ -x "$TOOLS/conda/bin/python3" ]; then
+        python3 tests/runner/report.py "$RESULTS" "$SECONDS" || status=1
+    fi
+    rm -rf "$TMPDIR"
+    exit "$status"
 }
-trap report EXIT
+trap finish EXIT
+trap 'exit 130' INT TERM

@@ -18,6 +18,8 @@ from pathlib import Path
 TROOP = os.environ["TROOP"]
 STOCK = Path(os.environ["STOCK"])
 REPOSITORY = Path(__file__).parents[2]
+# As in tests/support/command.rs, gateways don't get the certificate authorities of this machine.
+SYSTEM_AUTHORITIES = {"SSL_CERT_FILE": REPOSITORY / "tests/support/ssl/system-authority.crt", "SSL_CERT_DIR": ""}
 
 
 def reserved_ports():
@@ -112,7 +114,7 @@ class Process:
 
 
 class Gateway(Process):
-    def __init__(self, folder, config, env, settings):
+    def __init__(self, folder, config, env, settings, launcher=()):
         port, self.admin_port, self.status_port = free_port(), free_port(), free_port()
         self.url = f"http://127.0.0.1:{port}"
         defaults = {
@@ -129,7 +131,7 @@ class Gateway(Process):
             (folder / "kong.yml").write_text(config if isinstance(config, str) else json.dumps({"_format_version": "3.0", **config}))
             defaults |= {"database": "off", "declarative_config": folder / "kong.yml"}
         variables = {f"KONG_{name.upper()}": value for name, value in (defaults | settings).items()}
-        super().__init__(folder, [TROOP, "start"], port, variables | (env or {}))
+        super().__init__(folder, [*launcher, TROOP, "start"], port, SYSTEM_AUTHORITIES | variables | (env or {}))
 
     def is_ready(self):
         return super().is_ready() and listens(self.status_port) and request(self.status_port, "GET", "/status/ready").status == 200
@@ -169,9 +171,9 @@ class Lab(contextlib.ExitStack):
         """Starts a program, and waits until it listens on `port`."""
         return self.own(Process(self.new_folder(), command, port, env or {}, **options)).wait()
 
-    def gateway(self, config=None, env=None, **settings):
-        """Starts Troop. With a declarative `config`, it has no database."""
-        return self.own(Gateway(self.new_folder(), config, env, settings)).wait()
+    def gateway(self, config=None, env=None, launcher=(), **settings):
+        """Starts Troop. With a declarative `config`, it has no database. `launcher` comes before its command."""
+        return self.own(Gateway(self.new_folder(), config, env, settings, launcher)).wait()
 
     def cluster(self, size=3, **settings):
         addresses = [f"127.0.0.1:{free_port()}" for _ in range(size)]

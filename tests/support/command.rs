@@ -3,6 +3,15 @@
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
+/// What nodes of tests get instead of the system's certificate authorities. That makes them the
+/// same on every machine, and reading the real ones is most of the work of an unoptimized start.
+pub(crate) const SYSTEM_AUTHORITIES: (&str, &str) = (
+    "SSL_CERT_FILE",
+    concat!(env!("CARGO_MANIFEST_DIR"), "/ssl/system-authority.crt"),
+);
+
+const NEEDS_TOOLS: &str = "Tests find their tools if you put `./test with` before the command.";
+
 /// The program under test. Cargo puts it beside the folder that has the binaries of tests.
 pub fn program() -> &'static str {
     static PROGRAM: LazyLock<String> = LazyLock::new(|| {
@@ -13,6 +22,11 @@ pub fn program() -> &'static str {
     &PROGRAM
 }
 
+/// The path in one of the variables that `tests/tools/environment.sh` sets.
+pub fn tool_path(variable: &str) -> String {
+    std::env::var(variable).unwrap_or_else(|_| panic!("{variable} is not set. {NEEDS_TOOLS}"))
+}
+
 /// What a command printed, and whether it succeeded.
 #[derive(Debug)]
 pub struct Output {
@@ -21,10 +35,11 @@ pub struct Output {
     pub stderr: String,
 }
 
-/// Runs `troop` with these settings in its environment, and nothing else.
+/// Runs `troop` with these settings, and without the environment of the test.
 pub fn troop(arguments: &[&str], settings: &[(&str, &str)]) -> Output {
     let mut command = Command::new(program());
     command.args(arguments).env_clear();
+    command.envs([SYSTEM_AUTHORITIES]);
     for (name, value) in settings {
         command.env(format!("TROOP_{}", name.to_uppercase()), value);
     }
@@ -50,7 +65,7 @@ pub fn output(command: &mut Command) -> Output {
     let output = command
         .stdin(Stdio::null())
         .output()
-        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        .unwrap_or_else(|error| panic!("{command:?}: {error}. {NEEDS_TOOLS}"));
     Output {
         success: output.status.success(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),

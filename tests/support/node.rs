@@ -404,6 +404,7 @@ fn command(
     command
         .arg("start")
         .env_clear()
+        .envs([super::command::SYSTEM_AUTHORITIES])
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
         .env("KONG_PREFIX", prefix)
         .env("KONG_ADMIN_LISTEN", admin.to_string())

@@ -1,15 +1,13 @@
-//! Real PostgreSQL servers on free ports of 127.0.0.1, from Debian's package.
+//! Real PostgreSQL servers on free ports of 127.0.0.1.
 
 use std::fs::{File, Permissions};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::Signal;
-use nix::unistd::{User, chown, geteuid};
 use tempfile::TempDir;
 
 use super::{Node, Process, certificates, free_ports, output, wait_for};
@@ -59,7 +57,7 @@ impl PostgresServer {
     /// A standby that has all changes which this server confirms.
     pub fn standby(&self) -> Self {
         let folder = new_folder();
-        let mut command = command("pg_basebackup");
+        let mut command = Command::new("pg_basebackup");
         command
             .args([
                 "--write-recovery-conf",
@@ -201,14 +199,9 @@ impl PostgresServer {
 /// A data directory to copy, as `initdb` takes seconds. The first test that needs it creates it
 /// beside the program, and others wait for that.
 fn initialized_directory() -> PathBuf {
+    let version = output(Command::new("postgres").arg("--version")).stdout;
     let mut inputs = DefaultHasher::new();
-    (
-        programs(),
-        INITDB_OPTIONS,
-        STORED_PASSWORD,
-        geteuid().as_raw(),
-    )
-        .hash(&mut inputs);
+    (version, INITDB_OPTIONS, STORED_PASSWORD).hash(&mut inputs);
     let name = format!("postgres-{:x}", inputs.finish());
     let directory = Path::new(super::program()).with_file_name(name);
     let lock = File::create(directory.with_extension("lock")).expect("a lock's file");
@@ -216,11 +209,10 @@ fn initialized_directory() -> PathBuf {
     if directory.exists() {
         return directory;
     }
-    // elsewhere, as the server's user may have no access to the repository
     let folder = new_folder();
     let [password, data] = ["password", "data"].map(|name| folder.path().join(name));
     std::fs::write(&password, STORED_PASSWORD).expect("written");
-    let mut initdb = command("initdb");
+    let mut initdb = Command::new("initdb");
     initdb.args(INITDB_OPTIONS).arg("--pwfile").arg(password);
     let created = output(initdb.arg("-D").arg(&data));
     assert!(created.success, "{}", created.stderr);
@@ -232,7 +224,7 @@ fn initialized_directory() -> PathBuf {
     directory
 }
 
-/// Copies a directory with its owners and permissions.
+/// Copies a directory with its permissions.
 fn copy(from: &Path, to: &Path) {
     let copied = output(Command::new("cp").arg("-a").args([from, to]));
     assert!(copied.success, "{}", copied.stderr);
@@ -240,7 +232,7 @@ fn copy(from: &Path, to: &Path) {
 
 fn spawn(folder: &TempDir, port: u16, options: &[String]) -> Process {
     let log = File::create(folder.path().join("log")).expect("created");
-    let mut command = command("postgres");
+    let mut command = Command::new("postgres");
     command
         .arg("-D")
         .arg(folder.path().join("data"))
@@ -255,43 +247,13 @@ fn spawn(folder: &TempDir, port: u16, options: &[String]) -> Process {
 }
 
 fn psql(address: &str) -> Command {
-    // the one in PATH is a slow Perl script
-    let mut command = Command::new(programs().join("psql"));
+    let mut command = Command::new("psql");
     command.args(["-XAtq", "-v", "ON_ERROR_STOP=1", address, "-c"]);
     command
 }
 
-/// The folder with the programs of the newest installed version.
-fn programs() -> PathBuf {
-    let versions = std::fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
-    let programs = versions.flatten().map(|version| version.path().join("bin"));
-    programs.max().expect("a version")
-}
-
-/// PostgreSQL does not run as root.
-fn command(program: &str) -> Command {
-    let mut command = Command::new(programs().join(program));
-    command.current_dir("/");
-    if let Some(user) = other_user() {
-        command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
-    }
-    command
-}
-
-/// The user that runs PostgreSQL if this process belongs to root.
-fn other_user() -> Option<User> {
-    geteuid()
-        .is_root()
-        .then(|| User::from_name("postgres").ok().flatten())
-        .flatten()
-}
-
 fn new_folder() -> TempDir {
-    let folder = tempfile::tempdir().expect("a folder");
-    if let Some(user) = other_user() {
-        own(folder.path(), &user);
-    }
-    folder
+    tempfile::tempdir().expect("a folder")
 }
 
 /// Creates a CA and a certificate for `localhost`. Returns the path of the CA's certificate.
@@ -299,14 +261,7 @@ fn create_certificates(folder: &Path) -> PathBuf {
     let paths = certificates::create(folder, "localhost");
     for path in &paths {
         std::fs::set_permissions(path, Permissions::from_mode(0o600)).expect("it is ours");
-        if let Some(user) = other_user() {
-            own(path, &user);
-        }
     }
     let [authority, ..] = paths;
     authority
-}
-
-fn own(path: &Path, user: &User) {
-    chown(path, Some(user.uid), Some(user.gid)).expect("root may do this");
 }

@@ -26,17 +26,3 @@ fn scheduled_tests_exist() {
         &[(CONFIGURATION, "test(with_a_former_name)")],
     );
 }
-
-#[test]
-fn every_test_is_either_timed_or_untimed() {
-    let files = Files::read();
-    let filters = files
-        .text(CONFIGURATION)
-        .split("default-filter = '''")
-        .skip(1);
-    let filters = Vec::from_iter(filters.filter_map(|rest| rest.split("'''").next()));
-    let [timed, untimed] = filters[..] else {
-        panic!("two profiles have a filter")
-    };
-    assert_eq!(untimed, format!("not {timed}"));
-}

@@ -1,35 +1,16 @@
-//! Nodes with a wrong clock. The tests need libfaketime and are skipped without it.
+//! Nodes with a wrong clock. They get it from libfaketime.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use support::{Node, Response, Upstream, free_ports, wait_for};
+use support::{Node, Response, Upstream, free_ports, tool_path, wait_for};
 
-use super::{figure, skipped};
+use super::figure;
 use crate::{Cluster, borrowed, join, proxies, publish, settings, text};
 
-/// The path of libfaketime, which depends on the distribution.
-fn library() -> Option<PathBuf> {
-    let folders = ["/usr/lib", "/usr/lib64"].map(PathBuf::from);
-    let below = folders.iter().flat_map(|folder| {
-        std::fs::read_dir(folder)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path())
-    });
-    let all = folders
-        .iter()
-        .cloned()
-        .chain(below)
-        .map(|folder| folder.join("faketime/libfaketime.so.1"));
-    let mut there = all.filter(|file| file.is_file());
-    there.next()
-}
-
 /// Adds a node whose clock can be changed. Returns the file that contains the offset of the clock.
-fn add_with_clock(cluster: &mut Cluster, library: &Path, offset: &str) -> PathBuf {
+fn add_with_clock(cluster: &mut Cluster, offset: &str) -> PathBuf {
     let folder = cluster.directory.path().join("off");
     std::fs::create_dir_all(&folder).expect("a directory");
     let clock = folder.join("clock");
@@ -39,8 +20,9 @@ fn add_with_clock(cluster: &mut Cluster, library: &Path, offset: &str) -> PathBu
     join(&cluster.folder(0), &seeds, &certificates);
     let [listen] = free_ports();
     let own = settings(&certificates, listen, &seeds, "off");
+    let library = tool_path("LIBFAKETIME");
     let environment = [
-        ("LD_PRELOAD", text(library)),
+        ("LD_PRELOAD", library.as_str()),
         ("FAKETIME_TIMESTAMP_FILE", text(&clock)),
         ("FAKETIME_NO_CACHE", "1"),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
@@ -96,12 +78,9 @@ fn accepts_writes(node: &Node) -> bool {
 
 #[test]
 fn a_node_whose_clock_is_ahead_keeps_valid_credentials() {
-    let Some(library) = library() else {
-        return skipped("libfaketime is not installed");
-    };
     let (mut cluster, _upstream) = start_with_keys(2);
     // the clock is wrong when the node starts, and again while it runs
-    let clock = add_with_clock(&mut cluster, &library, "+2h");
+    let clock = add_with_clock(&mut cluster, "+2h");
     wait_for("the node notices its wrong clock", || {
         warnings(&cluster.nodes[2]) == 1
     });
@@ -150,11 +129,8 @@ fn a_node_whose_clock_is_ahead_keeps_valid_credentials() {
 
 #[test]
 fn two_nodes_with_different_clocks_delete_no_credentials() {
-    let Some(library) = library() else {
-        return skipped("libfaketime is not installed");
-    };
     let (mut cluster, _upstream) = start_with_keys(1);
-    let clock = add_with_clock(&mut cluster, &library, "+0");
+    let clock = add_with_clock(&mut cluster, "+0");
     cluster.meet();
     std::fs::write(&clock, "+2h").expect("written");
     let [right, off] = &cluster.nodes[..] else {
@@ -179,11 +155,8 @@ fn write(node: &Node, name: &str) -> Response {
 
 #[test]
 fn a_node_with_a_wrong_clock_rejects_writes_and_keeps_serving() {
-    let Some(library) = library() else {
-        return skipped("libfaketime is not installed");
-    };
     let mut cluster = Cluster::start(2);
-    let clock = add_with_clock(&mut cluster, &library, "+0");
+    let clock = add_with_clock(&mut cluster, "+0");
     cluster.meet();
     let upstream = Upstream::start("from upstream");
     publish(&cluster.nodes[0], "clock", &upstream);

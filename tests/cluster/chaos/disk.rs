@@ -1,27 +1,26 @@
-//! Nodes with a full disk. The test needs root to mount a small file system.
+//! Nodes with a full disk. The tests mount a small file system in a namespace of their own.
 
 use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use support::{Node, PostgresServer, Upstream, free_ports, troop, wait_for};
+use support::{
+    Node, PostgresServer, Upstream, free_ports, output, run_in_namespaces, troop, wait_for,
+};
 
-use super::{figure, is_root, skipped};
+use super::figure;
 use crate::{Cluster, borrowed, join, proxies, publish, settings};
 
 /// A small file system, unmounted when it is dropped.
 struct SmallFileSystem<'a>(&'a Path);
 
 impl<'a> SmallFileSystem<'a> {
-    fn mount(at: &'a Path) -> Option<Self> {
+    fn mount(at: &'a Path) -> Self {
         std::fs::create_dir_all(at).expect("a directory");
         let options = ["-t", "tmpfs", "-o", "size=8m,mode=0700", "tmpfs"];
-        let done = Command::new("mount")
-            .args(options)
-            .arg(at)
-            .output()
-            .is_ok_and(|output| output.status.success());
-        done.then_some(Self(at))
+        let done = output(Command::new("mount").args(options).arg(at));
+        assert!(done.success, "{}", done.stderr);
+        Self(at)
     }
 
     /// Uses all free space.
@@ -58,17 +57,16 @@ fn large_consumer(name: &str) -> Value {
 
 #[test]
 fn a_node_with_a_full_disk_rejects_writes_and_keeps_serving() {
-    if !is_root() {
-        return skipped("only root can mount a small disk");
-    }
+    run_in_namespaces(fill_the_disk_of_a_cluster_node);
+}
+
+fn fill_the_disk_of_a_cluster_node() {
     // outlives the cluster, since the log of the node is here
     let own = tempfile::tempdir().expect("a directory");
     let mut cluster = Cluster::start(2);
     let folder = own.path().to_owned();
     let prefix = folder.join("prefix");
-    let Some(disk) = SmallFileSystem::mount(&prefix) else {
-        return skipped("cannot mount a file system");
-    };
+    let disk = SmallFileSystem::mount(&prefix);
     let seeds = cluster.listens[0].to_string();
     let certificates = folder.join("certificates");
     join(&cluster.folder(0), &seeds, &certificates);
@@ -182,13 +180,15 @@ fn a_node_with_a_full_disk_rejects_writes_and_keeps_serving() {
 
 #[test]
 fn the_copy_of_a_database_catches_up_when_the_disk_has_space_again() {
+    run_in_namespaces(fill_the_disk_of_a_node_with_postgres);
+}
+
+fn fill_the_disk_of_a_node_with_postgres() {
     let (mut server, upstream) = (PostgresServer::start(), Upstream::start("ok"));
     let mut node = server.node(&[]);
     node.kill();
     let prefix = node.prefix().to_owned();
-    let Some(disk) = is_root().then(|| SmallFileSystem::mount(&prefix)).flatten() else {
-        return skipped("mounting a file system needs root");
-    };
+    let disk = SmallFileSystem::mount(&prefix);
     let node = node.restart();
     let has_problem = || node.admin.get("/status").expect(200)["store_problem"].is_string();
     disk.fill();

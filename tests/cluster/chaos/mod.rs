@@ -25,21 +25,12 @@ fn figure(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// Prints why a test is skipped.
-fn skipped(why: &str) {
-    figure(&format!("skipped: {why}"));
-}
-
 /// A number from the environment.
 pub fn number_of(variable: &str, default: u32) -> u32 {
     std::env::var(variable)
         .ok()
         .and_then(|text| text.parse().ok())
         .unwrap_or(default)
-}
-
-fn is_root() -> bool {
-    nix::unistd::geteuid().is_root()
 }
 
 /// The outcome of all writes. Consumers whose last write got no response are in neither set.

@@ -1,6 +1,6 @@
 //! Partitions of a real network: each node is in a network namespace, and a bridge connects them.
-//! The test needs root. `CLUSTER_PARTITION_SECONDS=300 CLUSTER_PARTITION_WRITES=1000` is what the
-//! documentation promises. Use `cargo test` for it, since nextest stops tests after five minutes.
+//! `CLUSTER_PARTITION_SECONDS=300 CLUSTER_PARTITION_WRITES=1000` is what the documentation
+//! promises. Use `cargo test` for it, since nextest stops tests after five minutes.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
-use support::{JSON, Node, wait_for};
+use support::{JSON, Node, run_in_namespaces, wait_for};
 
-use super::{WriteLog, figure, is_root, number_of, skipped};
+use super::{WriteLog, figure, number_of};
 use crate::{agree, alive, borrowed, command, join, nodes, settings, text};
 
 /// The port for other nodes. All other listeners are on the loopback addresses of the namespace.
@@ -78,7 +78,7 @@ fn address(number: usize) -> String {
 }
 
 impl Network {
-    /// `None` if this machine does not allow network namespaces.
+    /// `None` if `ip` fails.
     fn start(count: usize) -> Option<Self> {
         let switch = NetworkNamespace::new("switch")?;
         if !switch.ip("link add bridge type bridge") || !switch.ip("link set bridge up") {
@@ -301,12 +301,11 @@ fn check_partition(
 
 #[test]
 fn both_sides_of_a_partition_accept_writes_and_converge_afterwards() {
-    if !is_root() {
-        return skipped("only root can create network namespaces");
-    }
-    let Some(network) = Network::start(3) else {
-        return skipped("cannot create network namespaces");
-    };
+    run_in_namespaces(cut_off_one_of_three_nodes);
+}
+
+fn cut_off_one_of_three_nodes() {
+    let network = Network::start(3).expect("a kernel with bridges and veth");
     check_partition(
         &network,
         "link down",

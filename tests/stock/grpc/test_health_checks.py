@@ -104,7 +104,8 @@ def test_recovery_after_passive_checks_needs_no_http(lab: Lab, checker: Gateway,
 
 def test_checks_use_http2_if_requests_do(lab: Lab, checker: Gateway) -> None:
     folder, port = lab.new_folder(), free_port()
-    server = f"access_log off; server {{ listen 127.0.0.1:{port} http2; if ($http2) {{ return 200; }} return 500; }}"
+    paths = "".join(f"{name}_temp_path t;" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    server = f"{paths} access_log off; server {{ listen 127.0.0.1:{port} http2; if ($http2) {{ return 200; }} return 500; }}"
     (folder / "nginx.conf").write_text(f"daemon off; master_process off; pid pid; events {{}} http {{ {server} }}")
     lab.start("nginx", "-p", folder, "-c", "nginx.conf", "-e", "stderr", port=port)
     Pool(lab, checker, port, {"active": ACTIVE}, tags=["troop:http2"]).recovers()

@@ -1,7 +1,12 @@
-"""Downloads SmolLM2-135M-Instruct by Hugging Face (Apache-2.0), and converts it for llama.cpp."""
+"""Downloads SmolLM2-135M-Instruct by Hugging Face (Apache-2.0), and converts it for llama.cpp.
 
+tests/tools/install.sh runs this, with the folder for the result as its argument.
+"""
+
+import hashlib
 import json
 import re
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +16,13 @@ import numpy as np
 from huggingface_hub import hf_hub_download
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+# The SHA-256 checksum of each file.
+FILES = {
+    "config.json": "8eb740e8bbe4cff95ea7b4588d17a2432deb16e8075bc5828ff7ba9be94d982a",
+    "tokenizer.json": "9ca9acddb6525a194ec8ac7a87f24fbba7232a9a15ffa1af0c1224fcd888e47c",
+    "tokenizer_config.json": "4ec77d44f62efeb38d7e044a1db318f6a939438425312dfa333b8382dbad98df",
+    "model.safetensors": "5af571cbf074e6d21a03528d2330792e532ca608f24ac70a143f6b369968ab8c",
+}
 
 
 def tensors(file: Path) -> Iterator[tuple[str, np.ndarray]]:
@@ -61,12 +73,16 @@ def convert(folder: Path, file: Path) -> None:
     writer.close()
 
 
-def small_model(cache: Path) -> Path:
-    file = cache / "smollm2-135m-q8_0.gguf"
-    if not file.exists():
-        with tempfile.TemporaryDirectory(dir=cache) as folder:
-            for name in ["config.json", "tokenizer.json", "tokenizer_config.json", "model.safetensors"]:
-                hf_hub_download(MODEL, name, local_dir=folder)
-            convert(Path(folder), Path(folder, file.name))
-            Path(folder, file.name).rename(file)
-    return file
+def install(folder: Path) -> None:
+    folder.mkdir(parents=True)
+    with tempfile.TemporaryDirectory(dir=folder) as downloads:
+        for name, expected in FILES.items():
+            with open(hf_hub_download(MODEL, name, local_dir=downloads), "rb") as file:
+                checksum = hashlib.file_digest(file, "sha256").hexdigest()
+            if checksum != expected:
+                sys.exit(f"{name} of {MODEL} has the checksum {checksum}, not {expected}")
+        convert(Path(downloads), folder / "model.gguf")
+
+
+if __name__ == "__main__":
+    install(Path(sys.argv[1]))

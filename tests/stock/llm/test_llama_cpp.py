@@ -1,18 +1,16 @@
 """ai-proxy with a real model."""
 
+import os
+from pathlib import Path
+
 import pytest
 from clients import SDKS, Clients, NewRoute
-from harness import STOCK, Lab, free_port, request, wait_for
-from huggingface_hub.errors import HfHubHTTPError, LocalEntryNotFoundError
-from small_model import small_model
+from harness import Lab, free_port, request, wait_for
 
 
 @pytest.mark.timeout(900)
 def test_both_sdks_get_what_llama_cpp_answers_in_both_formats(lab: Lab, new_route: NewRoute) -> None:
-    try:
-        weights = small_model(STOCK)
-    except (HfHubHTTPError, LocalEntryNotFoundError) as error:
-        pytest.skip(f"the model could not be downloaded: {type(error).__name__}")
+    weights = Path(os.environ["TOOLS"], "model/model.gguf")
     port = free_port()
     options = ["--host", "127.0.0.1", "--port", port, "--threads", 1, "--ctx-size", 256, "--parallel", 1, "--temp", 0, "--no-warmup"]
     lab.start("llama-server", "--model", weights, *options, "--fit", "off", port=port, env={"MKL_NUM_THREADS": 1})

@@ -28,6 +28,10 @@ http {
 }
 """
 
+# The gateway looks for Penlight where Debian installs it, so the unpacked packages take the place of /usr/share.
+MOUNT = 'mount --bind "$DEBIAN/usr/share" /usr/share && exec "$@"'
+WITH_PENLIGHT = ["unshare", "--map-root-user", "--mount", "sh", "-c", MOUNT, "-"]
+
 
 @pytest.fixture(scope="session")
 def web(shared_lab: Lab) -> Web:
@@ -53,6 +57,7 @@ def redis(shared_lab: Lab) -> int:
 @pytest.fixture(scope="session")
 def gateway(shared_lab: Lab, web: Web) -> Gateway:
     started = shared_lab.gateway(
+        launcher=WITH_PENLIGHT,
         plugins="bundled,probe",
         lua_package_path=Path(__file__).parent / "?.lua",
         nginx_worker_processes=2,

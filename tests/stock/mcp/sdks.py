@@ -12,7 +12,7 @@ from harness import STOCK, Lab, free_port, request, wait_for
 SDKS = ["python1", "python2", "typescript1", "typescript2"]
 TOOLS = ["ask", "count", "delete_note", "search"]
 PROGRAMS = Path(__file__).parent / "programs"
-NODE = STOCK / "conda/bin/node"
+NODE = "node"
 NODE_ENV = {"NODE_COMPILE_CACHE": STOCK / "compiled"}
 PYTHONS = {"python1": STOCK / "sdk1/bin/python", "python2": STOCK / "python/bin/python"}
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}

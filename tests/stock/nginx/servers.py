@@ -42,7 +42,7 @@ def start_nginx(lab: Lab, port: int, directives: str) -> Process:
         f"daemon off; user {getpass.getuser()}; pid pid; error_log stderr; events {{}}"
         f"http {{ access_log off; client_max_body_size 0; {paths} {directives} }}"
     )
-    return lab.start("nginx", "-p", folder, "-c", "nginx.conf", port=port)
+    return lab.start("nginx", "-e", "stderr", "-p", folder, "-c", "nginx.conf", port=port)
 
 
 class Server(socketserver.ThreadingTCPServer):

@@ -1,18 +1,10 @@
 """Nodes work through PgBouncer's session mode, and refuse the others."""
 
-import os
-import platform
-import shutil
 import signal
 import subprocess
-import tempfile
-from pathlib import Path
 
 import pytest
-from harness import STOCK, TROOP, Lab, free_port, request, wait_for
-
-# neither server runs as root
-USER = {"user": "postgres"} if os.geteuid() == 0 else {}
+from harness import TROOP, Lab, free_port, request, wait_for
 
 
 def sql(port: int, query: str) -> str:
@@ -29,18 +21,11 @@ def bootstrap(lab: Lab, port: int) -> subprocess.CompletedProcess[str]:
     return subprocess.run([TROOP, "migrations", "bootstrap"], env=env, capture_output=True, text=True, check=False)
 
 
-def server_folder(lab: Lab) -> Path:
-    folder = Path(lab.enter_context(tempfile.TemporaryDirectory()))
-    if USER:
-        shutil.chown(folder, **USER)
-    return folder
-
-
 @pytest.fixture(scope="module")
 def postgres(shared_lab: Lab) -> int:
-    programs, data, port = max(Path("/usr/lib/postgresql").glob("*/bin")), server_folder(shared_lab), free_port()
-    subprocess.run([programs / "initdb", "--no-sync", "-A", "trust", "-U", "kong", data], cwd=data, check=True, **USER)
-    server = shared_lab.start(programs / "postgres", "-F", "-D", data, "-h", "127.0.0.1", "-k", data, "-p", port, cwd=data, **USER)
+    data, port = shared_lab.new_folder(), free_port()
+    subprocess.run(["initdb", "--no-sync", "-A", "trust", "-U", "kong", data], check=True)
+    server = shared_lab.start("postgres", "-F", "-D", data, "-h", "127.0.0.1", "-k", "", "-p", port)
     # lets it free its shared memory
     shared_lab.callback(server.child.wait)
     shared_lab.callback(server.child.send_signal, signal.SIGQUIT)
@@ -50,18 +35,12 @@ def postgres(shared_lab: Lab) -> int:
 
 
 def pgbouncer(lab: Lab, postgres: int, options: str) -> int:
-    root, folder, port = STOCK / "pgbouncer", server_folder(lab), free_port()
-    if platform.freedesktop_os_release()["ID"] != "debian":
-        pytest.skip("PgBouncer 1.24 is taken from Debian")
-    if not root.exists():
-        subprocess.run([Path(__file__).with_name("pgbouncer.sh"), root], check=True)
+    folder, port = lab.new_folder(), free_port()
     (folder / "pgbouncer.ini").write_text(
         f"[databases]\npostgres = host=127.0.0.1 port={postgres} user=kong\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n"
         f"unix_socket_dir =\nauth_type = any\n{options}\n"
     )
-    loader = next(root.glob("usr/lib/*/ld-linux*"))
-    user = ["--user", USER["user"]] if USER else []
-    lab.start(loader, "--library-path", loader.parent, root / "usr/sbin/pgbouncer", *user, folder / "pgbouncer.ini", port=port)
+    lab.start("pgbouncer", folder / "pgbouncer.ini", port=port)
     return port
 
 

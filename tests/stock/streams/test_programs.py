@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import tempfile
 from pathlib import Path
 
 import dns.message
@@ -19,21 +18,17 @@ def run(*command: object) -> str:
 
 
 def test_psql_with_and_without_its_own_tls(lab: Lab, streams: StreamGateway) -> None:
-    programs, port = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent, free_port()
-    folder = Path(lab.enter_context(tempfile.TemporaryDirectory()))
-    user = "postgres" if os.getuid() == 0 else os.getuid()
-    shutil.chown(folder, user)
-    subprocess.run([programs / "initdb", "--no-sync", "--no-locale", "-Atrust", "-Upostgres", folder], user=user, cwd=folder, check=True)
+    folder, port = lab.new_folder(), free_port()
+    subprocess.run(["initdb", "--no-sync", "--no-locale", "-Atrust", "-Upostgres", folder], check=True)
     for ending in ("crt", "key"):
         copy = shutil.copy(CERTIFICATES / f"upstream.{ending}", folder / f"server.{ending}")
-        shutil.chown(copy, user)
         os.chmod(copy, 0o600)
-    server = lab.start(programs / "postgres", "-D", folder, "-p", port, "-k", "", "-l", "-F", user=user, cwd=folder)
+    server = lab.start("postgres", "-D", folder, "-p", port, "-k", "", "-l", "-F")
     lab.callback(lambda: (server.child.terminate(), server.child.wait()))
-    wait_for("PostgreSQL is ready", lambda: subprocess.call([programs / "pg_isready", "-qh127.0.0.1", f"-p{port}"]) == 0)
+    wait_for("PostgreSQL is ready", lambda: subprocess.call(["pg_isready", "-qh127.0.0.1", f"-p{port}"]) == 0)
     target = f"hostaddr={streams.publish(port)} port={streams.tcp} host=up.test user=postgres sslrootcert={CERTIFICATES / 'ca.crt'}"
     for mode in ("disable", "verify-full"):
-        rows = run(programs / "psql", f"{target} sslmode={mode}", "-XAtc", "select generate_series(1, 50000)")
+        rows = run("psql", f"{target} sslmode={mode}", "-XAtc", "select generate_series(1, 50000)")
         assert rows.split() == [str(number) for number in range(1, 50001)]
 
 

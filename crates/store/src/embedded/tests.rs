@@ -213,14 +213,9 @@ fn damage_is_never_silent() {
 
 const PREFIX: &str = "TROOP_TEST_STORE_PREFIX";
 
-/// Not a test of its own: what [`an_acknowledged_commit_survives_a_kill`] runs in a process that it
-/// kills.
-#[test]
-fn writer_that_is_killed() {
-    let Some(prefix) = std::env::var_os(PREFIX) else {
-        return;
-    };
-    let store = EmbeddedStore::open(Path::new(&prefix)).unwrap();
+/// What [`an_acknowledged_commit_survives_a_kill`] runs in a process that it kills.
+fn write_until_killed(prefix: &Path) {
+    let store = EmbeddedStore::open(prefix).unwrap();
     let mut out = std::io::stdout();
     for n in 1..=1000 {
         commit(&store, &[put(n)]);
@@ -241,12 +236,17 @@ fn acknowledged(lines: &mut Lines<BufReader<ChildStdout>>) -> Option<u128> {
 
 #[test]
 fn an_acknowledged_commit_survives_a_kill() {
+    // The writer is this same test, in another process.
+    if let Some(prefix) = std::env::var_os(PREFIX) {
+        return write_until_killed(Path::new(&prefix));
+    }
+
     let prefix = tempfile::tempdir().unwrap();
     for kill_after in [1, 40, 333] {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "embedded::tests::writer_that_is_killed",
+                "embedded::tests::an_acknowledged_commit_survives_a_kill",
                 "--nocapture",
             ])
             .env(PREFIX, prefix.path())

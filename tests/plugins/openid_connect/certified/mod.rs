@@ -1,6 +1,5 @@
 //! The plugin with a real identity provider: oidc-provider, for Node.js.
 
-use std::io::Write;
 use std::process::Command;
 
 use support::{Node, output, root};
@@ -8,14 +7,6 @@ use support::{Node, output, root};
 #[test]
 fn all_flows_work_with_a_certified_provider() {
     let folder = root().join("tests/plugins/openid_connect/certified");
-    if !folder.join("node_modules").exists() {
-        let _ = writeln!(
-            std::io::stderr(),
-            "!! NOT CHECKED: openid-connect with oidc-provider. Run `npm ci` in {}.",
-            folder.display()
-        );
-        return;
-    }
     let node = Node::start(&[]);
     let urls = [&node.admin, &node.proxy].map(|address| format!("http://{address}"));
     let mut command = Command::new("node");

@@ -1,0 +1,79 @@
+#!/usr/bin/env bash
+# Checks files without running the gateway. Exits with 77 if the check can't run here.
+#   ./test with tests/runner/checks.sh CHECK
+set -euo pipefail
+shopt -s inherit_errexit
+cd "$(dirname "$0")/../.."
+
+fail() { echo "$*" >&2; exit 1; }
+
+# Lists the files that Git has or would add, so that a new file is checked before it is committed.
+files() {
+    local file
+    git ls-files --cached --others --exclude-standard -- "$@" | while read -r file; do
+        [ ! -f "$file" ] || echo "$file"
+    done
+}
+
+check_shell() {
+    bash -n release
+    # Scripts that are older than this check and don't pass it are left out.
+    files run test .ci/run '*.sh' ':!deploy/aws/node.sh' ':!tests/compose/run.sh' ':!tests/guide/guide.sh' | xargs shellcheck
+    actionlint
+}
+
+check_python() {
+    ruff check --quiet --no-cache --config .config/ruff.toml
+    mypy --strict --cache-dir /dev/null loadtest/growth.py tests/runner/report.py tests/conformance/recordings.py \
+        tests/upgrade/record/rust_paths.py
+    python3 -m unittest discover --quiet --start-directory tests/runner
+}
+
+check_go() {
+    local folder
+    files '*.go' | xargs --no-run-if-empty dirname | sort -u | while read -r folder; do
+        (cd "$folder" && golangci-lint run --config "$OLDPWD/.config/golangci.yml" .)
+    done
+}
+
+check_lua() {
+    local modules=$DEBIAN/usr/share/lua/5.1 libraries
+    libraries=$DEBIAN/usr/lib/$(uname -m)-linux-gnu/lua/5.1
+    files '*.lua' ':!.config' | LUA_PATH="$modules/?.lua;$modules/?/init.lua" LUA_CPATH="$libraries/?.so" \
+        xargs lua5.1 "$DEBIAN/usr/bin/luacheck" --quiet --no-color --config .config/luacheck.lua
+}
+
+check_scripts() {
+    check_shell
+    check_python
+    check_go
+    check_lua
+}
+
+check_console() {
+    local built file
+    built=$(mktemp -d)
+    cd console
+    npm run --silent check
+
+    npx vite build --logLevel error --outDir "$built"
+    for file in "$built"/*; do
+        gzip -dcf "dist/${file##*/}"* | cmp - "$file" || fail "console/dist is outdated: run npm run build, and commit it"
+    done
+    rm -r "$built"
+}
+
+check_deployments() {
+    tests/helm/validate.sh
+    tests/aws/validate.sh
+}
+
+check_licences() { cargo deny --log-level error check licenses bans sources; }
+
+check_advisories() {
+    # It is fetched by itself, because `check` has the same exit status for a vulnerability and for a missing network.
+    cargo deny --log-level error fetch db || exit 77
+    cargo deny --log-level error check advisories
+}
+
+"check_${1:?name a check, such as scripts or console}"

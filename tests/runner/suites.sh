@@ -1,0 +1,98 @@
+#!/usr/bin/env bash
+# Builds and runs the suites of tests for ./test. Each writes a JUnit file into $RESULTS, for report.py.
+# A test that fails gets one more attempt, and the report names it. Exits with 77 if the suite can't run here.
+#   tests/runner/suites.sh FUNCTION [ARGUMENT...]
+set -euo pipefail
+shopt -s inherit_errexit
+self=$(realpath "$0")
+cd "$(dirname "$self")/../.."
+: "${RESULTS:?is set by ./test}"
+
+# Runs a command of Cargo that only prints warnings and errors, and fails if it prints anything.
+# Cargo repeats the warnings of crates that it doesn't compile again.
+without_warnings() {
+    local output status=0
+    output=$(cargo "$@" --locked --quiet 2>&1) || status=$?
+    [ -z "$output" ] || { echo "$output"; return 1; }
+    return "$status"
+}
+
+build_program() {
+    cargo fetch --locked --quiet --target host-tuple
+    without_warnings build --workspace --bins
+}
+
+# build_tests SELECTION...: builds these tests through rustc.sh, which lints them.
+build_tests() {
+    local programs program
+    without_warnings test --no-run "$@"
+
+    programs=$(cargo test --no-run --quiet --message-format json "$@" | jq -r 'select(.profile.test).executable')
+    for program in $programs; do
+        [[ -e $program.linted && ! $program -nt $program.linted ]] || rm "$program"
+    done
+    without_warnings test --no-run "$@"
+}
+
+# rust NAME SELECTION...
+rust() {
+    local status=0 junit=target/nextest/default/junit.xml ignored=all
+    # A test may only be ignored because it needs root.
+    if [ "$(id -u)" != 0 ]; then
+        ignored=default
+        cargo nextest list --cargo-quiet --run-ignored only --message-format oneline "${@:2}" >> "$RESULTS/ignored"
+    fi
+
+    rm -f "$junit"
+    cargo nextest run --cargo-quiet --run-ignored "$ignored" "${@:2}" || status=$?
+    cp "$junit" "$RESULTS/$1.xml"
+    return "$status"
+}
+
+stock_area() {
+    local output status=0
+    output=$(tests/stock/run.sh "$1" --junit-xml "$RESULTS/stock-$1.xml" 2>&1) || status=$?
+    [ "$status" != 0 ] || { echo "$1: ${output##*$'\n'}"; return; }
+
+    # Only with status 1 has pytest run all tests, and knows which have failed.
+    echo "$output"
+    [ "$status" = 1 ]
+    tests/stock/run.sh "$1" --last-failed --junit-xml "$RESULTS/stock-$1.retry.xml"
+}
+
+stock() {
+    du --summarize --apparent-size tests/stock/[a-z]*/ | sort -rn | cut -f 2 | xargs -n 1 basename \
+        | xargs -n 1 -P 3 "$self" stock_area
+}
+
+# run_in_browser FILE JUNIT_FILE
+run_in_browser() {
+    (cd console && node --test --test-reporter spec --test-reporter-destination stdout \
+        --test-reporter junit --test-reporter-destination "$2" "tests/$1")
+}
+
+browser_file() {
+    local output results=$RESULTS/console-${1%.test.js}
+    if output=$(run_in_browser "$1" "$results.xml" 2>&1); then
+        echo "$1 passed"
+    else
+        echo "$output"
+        run_in_browser "$1" "$results.retry.xml"
+    fi
+}
+
+# The largest files start first, so that none of them runs alone at the end. Each lane has its own ports.
+browser() {
+    find console/tests -name '*.test.js' -printf '%s %f\n' | sort -rn | cut -d ' ' -f 2 \
+        | xargs -n 1 -P 2 --process-slot-var LANE "$self" browser_file
+}
+
+image() {
+    if ! timeout 10 docker info > /dev/null 2>&1 || ! docker compose version > /dev/null 2>&1; then
+        echo "The image and the Compose files need a Docker engine, with Compose."
+        exit 77
+    fi
+    tests/compose/run.sh "$TROOP"
+}
+
+"$@"
