@@ -7,6 +7,9 @@ set -euo pipefail
 
 # The project's own build scripts are never compiled as tests.
 [[ -z ${CARGO_PRIMARY_PACKAGE-} || ${CARGO_CRATE_NAME-} != build_script_build ]] || exec clippy-driver "$@"
+
+# Tests start thousands of processes. With a fixed address, the loader needn't relocate 10 MB of each.
+[[ " $* " != *" --crate-type bin "*"/debug/deps "* ]] || exec "$@" -C relocation-model=static
 [[ " $* " == *" --test "* ]] || exec "$@"
 
 # Collect the arguments that rustdoc needs, and those that name the result.
@@ -25,7 +28,7 @@ for index in "${!arguments[@]}"; do
 done
 
 # Optimizing tests would take longer than they run. Cargo's profiles can't say that.
-clippy-driver "$@" -C opt-level=0
+clippy-driver "$@" -C opt-level=0 -C relocation-model=static
 
 # Cargo only sets this variable for integration tests, which have no documentation.
 if [ -z "${CARGO_TARGET_TMPDIR-}" ]; then

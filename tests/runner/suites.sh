@@ -37,6 +37,12 @@ build_tests() {
 # rust NAME SELECTION...
 rust() {
     local status=0 junit=target/nextest/default/junit.xml ignored=all
+
+    # Nodes inside the process of a test get the same authorities as those of tests/support/command.rs.
+    # Cargo can't download anything with them.
+    cargo fetch --locked --quiet --target host-tuple
+    export SSL_CERT_FILE=$PWD/tests/support/ssl/system-authority.crt SSL_CERT_DIR=
+
     # A test may only be ignored because it needs root.
     if [ "$(id -u)" != 0 ]; then
         ignored=default

@@ -17,6 +17,7 @@ export LIBFAKETIME
 
 # Tools keep their caches here, and not in the home folder.
 export PYTHONPYCACHEPREFIX=$TOOLS/cache/python XDG_CACHE_HOME=$TOOLS/cache
+export NODE_COMPILE_CACHE=$TOOLS/cache/node
 export GOPATH=$TOOLS/cache/go GOFLAGS=-modcacherw
 export MAMBA_ROOT_PREFIX=$TOOLS/downloads/conda CONDA_PKGS_DIRS=$TOOLS/downloads/conda/pkgs
 export UV_CACHE_DIR=$TOOLS/downloads/uv npm_config_cache=$TOOLS/downloads/npm

@@ -12,8 +12,6 @@ from harness import STOCK, Lab, free_port, request, wait_for
 SDKS = ["python1", "python2", "typescript1", "typescript2"]
 TOOLS = ["ask", "count", "delete_note", "search"]
 PROGRAMS = Path(__file__).parent / "programs"
-NODE = "node"
-NODE_ENV = {"NODE_COMPILE_CACHE": STOCK / "compiled"}
 PYTHONS = {"python1": STOCK / "sdk1/bin/python", "python2": STOCK / "python/bin/python"}
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 CALLBACK = "http://127.0.0.1/callback"
@@ -87,7 +85,7 @@ def log_in(url: str, user: str) -> str:
 def start_clients(lab: Lab) -> dict[str, int]:
     """The port for `StockClient` of each SDK."""
     port = free_port()
-    lab.start(NODE, PROGRAMS / "client.ts", port, port=port, env=NODE_ENV)
+    lab.start("node", PROGRAMS / "client.ts", port, port=port)
     ports = dict.fromkeys(SDKS, port)
     for sdk, python in PYTHONS.items():
         ports[sdk] = free_port()
@@ -99,7 +97,7 @@ def start_servers(lab: Lab, kinds: Sequence[str], host: str = "127.0.0.1") -> di
     """The ports of three replicas of each kind."""
     ports = {kind: [free_port() for _ in range(3)] for kind in kinds}
     replicas = [f"{kind}:{port}" for kind in kinds if kind not in PYTHONS for port in ports[kind]]
-    processes = [lab.start(NODE, PROGRAMS / "server.ts", *replicas, env={**NODE_ENV, "SERVER_HOST": host})]
+    processes = [lab.start("node", PROGRAMS / "server.ts", *replicas, env={"SERVER_HOST": host})]
     processes += [lab.start(PYTHONS[kind], PROGRAMS / "server.py", *ports[kind]) for kind in kinds if kind in PYTHONS]
 
     def accepts(port: int) -> bool:
@@ -114,7 +112,7 @@ class Provider:
     def __init__(self, lab: Lab, host: str = "127.0.0.1") -> None:
         self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
-        lab.start(NODE, PROGRAMS / "provider.ts", self.port, port=self.port, env={**NODE_ENV, "SERVER_HOST": host})
+        lab.start("node", PROGRAMS / "provider.ts", self.port, port=self.port, env={"SERVER_HOST": host})
 
     def post(self, path: str, **form: str) -> bytes:
         response = request(self.port, "POST", path, urlencode({"client_id": "gateway", "client_secret": "secret", **form}), FORM)

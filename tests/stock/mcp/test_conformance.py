@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from harness import Lab
 from routes import NewRoute, limit, only_for
-from sdks import NODE, NODE_ENV, Ports
+from sdks import Ports
 from wire import LEGACY, MODERN
 
 SUITE = Path(__file__).parent / "node_modules/@modelcontextprotocol/conformance/dist/index.js"
@@ -16,7 +16,7 @@ SUITE = Path(__file__).parent / "node_modules/@modelcontextprotocol/conformance/
 
 def passed(lab: Lab, url: str, revision: str) -> Counter[tuple[str, str]]:
     """The scenarios and checks that succeed."""
-    suite = lab.start(NODE, SUITE, "server", "--url", url, "--requirements", revision, "--output-dir", "results", env=NODE_ENV)
+    suite = lab.start("node", SUITE, "server", "--url", url, "--requirements", revision, "--output-dir", "results")
     status = suite.child.wait()
     checks = [
         (re.sub(r"-\d{4}-\d\d-\d\dT.*", "", path.parent.name), check)
