@@ -214,7 +214,9 @@ async fn count(
         .map(|folder| folder.join(format!("callgrind.{}.out", scenario.name)));
     let out = kept.unwrap_or_else(|| place.directory.path().join("callgrind.out"));
     let file = format!("--callgrind-out-file={}", out.display());
-    let mut under: Vec<String> = vec![valgrind.display().to_string()];
+    // Reading the system's certificate authorities would be most of the time of a start.
+    let mut under = Vec::from(["env", "SSL_CERT_FILE=/dev/null"].map(String::from));
+    under.push(valgrind.display().to_string());
     under.extend(
         [
             "--tool=callgrind",

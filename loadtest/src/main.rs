@@ -7,7 +7,7 @@
 //! | [`scenarios`] | the table of scenarios and their bars |
 //! | [`documents`] | from a row of the table to configurations and requests |
 //! | [`measure`] | figures, ratios, bars |
-//! | [`bench`] | runs scenarios |
+//! | [`bench`](mod@bench) | runs scenarios |
 //! | [`load`] | the generator |
 //! | [`live`] | the upstream of WebSockets, events, gRPC and MCP |
 //! | [`mcp`] | both sides of an MCP session |

@@ -132,10 +132,6 @@ impl LaunchCommand {
             .args(arguments)
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        // Under callgrind, reading the system's certificate authorities is most of a start.
-        if !self.under.is_empty() {
-            command.env("SSL_CERT_FILE", "/dev/null");
-        }
         for (name, value) in settings {
             command.env(format!("KONG_{}", name.to_uppercase()), value);
         }

@@ -17,7 +17,7 @@
 //! | [`cluster`] | certificates and state of a cluster |
 //! | [`hybrid`] | certificates for Kong's hybrid mode |
 //! | [`environment`] | lets a restart keep the environment of the running gateway |
-//! | [`reference`] | completion scripts for shells, and man pages |
+//! | [`reference`](mod@reference) | completion scripts for shells, and man pages |
 //! | [`output`] | prints text, with control characters escaped |
 //! | [`privileges`] | lets root create files for the owner of a directory |
 //! | [`running_rows`] | reads the configuration of a running node |

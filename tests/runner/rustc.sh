@@ -21,7 +21,7 @@ for index in "${!arguments[@]}"; do
         # Only crates with macros get this library, and a test isn't marked as such a crate.
         proc_macro) for_rustdoc+=(--crate-type proc-macro) ;;
         --cfg | --extern | -L) for_rustdoc+=("$argument" "$value") ;;
-        --edition=* | --error-format=* | *.rs) for_rustdoc+=("$argument") ;;
+        --edition=* | --error-format=* | --allow=rustdoc::* | *.rs) for_rustdoc+=("$argument") ;;
         --out-dir) folder=$value ;;
         extra-filename=*) suffix=${argument#*=} ;;
     esac

@@ -15,7 +15,7 @@
 //! | [`orphans`] | health overrides of deleted targets |
 //! | [`scrub`] | compares the configuration in effect with the records |
 //! | [`unsupported`] | records that need a later version |
-//! | [`write`] | decides changes together with the other nodes |
+//! | [`write`](mod@write) | decides changes together with the other nodes |
 //! | [`send`] | sends commands of the Admin API to all nodes |
 //! | [`migrate`] | merges a node's configuration into the cluster |
 //! | [`local_catalog`] | where the cluster's changes take effect |

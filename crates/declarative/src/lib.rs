@@ -6,10 +6,10 @@
 //! | [`limits`] | limits for documents sent to the Admin API |
 //! | [`ids`] | IDs derived from names |
 //! | [`generated`] | options of plugins that a document leaves to the gateway |
-//! | [`load`] | converts entities to rows, or returns all errors |
+//! | [`load`](mod@load) | converts entities to rows, or returns all errors |
 //! | [`error`], [`flatten`] | errors in Kong's formats |
 //! | [`problem`], [`source_lines`] | errors for users, with names and lines |
-//! | [`export`] | exports rows to YAML |
+//! | [`export`](mod@export) | exports rows to YAML |
 //! | [`dump`] | writes rows as people write them |
 //! | [`deck`] | reads files for decK |
 //! | [`shell_variables`] | variables such as `$API_KEY` that were not replaced |
@@ -91,7 +91,7 @@ pub fn parse_import(
     })
 }
 
-/// Like [`parse`], for documents sent to the Admin API, which have [limits](limits).
+/// Like [`parse`], for documents sent to the Admin API, which have [limits].
 pub fn parse_limited(
     text: &str,
     context: &ValidationContext,

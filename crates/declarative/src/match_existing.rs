@@ -19,7 +19,7 @@ use super::load::{document_of, has_plain_secret, ids, load_tree, written_ids};
 use super::tree::{DocumentEntity, Tree};
 use super::{Document, IdSalt, source_lines};
 
-/// Like [`load`](super::load), for a document that changes a present configuration. It may refer to
+/// Like [`super::load()`], for a document that changes a present configuration. It may refer to
 /// entities that it doesn't contain. `text` is that of the document, for the lines in errors.
 pub fn load_onto(
     document: Value,

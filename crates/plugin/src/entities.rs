@@ -1,4 +1,4 @@
-//! All entities: those of the gateway, from [`model`], and those of plugins.
+//! All entities: those of the gateway, from [`troop_model`], and those of plugins.
 
 use std::sync::LazyLock;
 

@@ -15,7 +15,7 @@
 //! | [`stored`] | missing and unknown fields of records that other versions have stored |
 //! | [`infer`] | converts form fields to the types in the schema |
 //! | [`hints`] | suggestions for errors |
-//! | [`closest`] | finds similar names for misspelled ones |
+//! | [`closest`](mod@closest) | finds similar names for misspelled ones |
 //! | [`rules`] | rules for a value, with their messages |
 //! | [`references`] | finds references to vaults that wouldn't be resolved |
 //! | [`json_value`] | parses JSON without the special names of `serde_json` |

@@ -1,5 +1,10 @@
 //! Text types with their rules and Kong's messages. They can be used like `str`.
 
+#![allow(
+    rustdoc::bare_urls,
+    reason = "doc comments are also the descriptions in schemas, which are plain text"
+)]
+
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -6,7 +6,7 @@
 //! and if none succeeds, the request continues as the anonymous consumer.
 //!
 //! If one credential was verified, others that were not are removed from the request
-//! ([`unverified`]). Identity headers sent by the client never reach the service
+//! ([`troop_plugin::unverified`]). Identity headers sent by the client never reach the service
 //! after authentication. Those with what an earlier plugin has verified, such as scopes, do.
 
 pub mod acl_group;

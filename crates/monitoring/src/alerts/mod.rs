@@ -16,7 +16,7 @@
 //! | [`endpoint`] | what clients see |
 //! | [`saved`] | the copy on disk |
 //! | [`older_nodes`] | reads the messages of release 008ec616 |
-//! | [`testing`] | values for unit tests |
+//! | `testing` | values for unit tests |
 
 pub mod alert;
 mod cause;

@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`upstream_path`] | combines the service's path and the request's |
+//! | [`upstream_path`](mod@upstream_path) | combines the service's path and the request's |
 //! | [`pattern`] | hosts, server names and header values in routes |
 //! | [`entry`] | the conditions of a route, and its priority |
 //! | [`index`] | finds entries by host and path prefix |

@@ -2,7 +2,7 @@
 //!
 //! They expect decoded text and ignore case and their own spaces (`\#` is a `#`). Single words such
 //! as `select` or `or` are common in ordinary text, so each pattern needs something around them
-//! that isn't. [`super::tests`] has examples of both.
+//! that isn't. `tests.rs` has examples of both.
 
 /// The names in configurations.
 #[rustfmt::skip] // one line

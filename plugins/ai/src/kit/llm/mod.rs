@@ -12,13 +12,13 @@
 //! | [`client`] | asks a model to change a text |
 //! | [`convert`] | chooses the converters between two formats |
 //! | [`openai`], [`anthropic`], [`bedrock`], [`ollama`], [`llama2`] | the formats |
-//! | [`format`] | the converters for `serde_json`'s values |
+//! | [`format`](mod@format) | the converters for `serde_json`'s values |
 //! | [`answer`] | what a model has generated |
 //! | [`stream`] | streamed responses |
 //! | [`errors`] | errors in the client's format |
 //! | [`tokens`] | counts and estimates tokens |
 //! | [`budgets`] | reserves and settles budgets |
-//! | [`json`], [`editor`] | JSON that keeps its order, or its bytes |
+//! | [`json`](mod@json), [`editor`] | JSON that keeps its order, or its bytes |
 
 mod answer;
 pub mod anthropic;
