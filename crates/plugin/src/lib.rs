@@ -26,7 +26,7 @@
 //! | [`testing`] | for unit tests of plugins |
 //! | [`timed`] | records how long plugins take |
 //! | [`unusable`] | replaces invalid configurations |
-//! | [`entities`] | all entities: those of the gateway, from [`troop_model`], and those of plugins |
+//! | [`entities`] | all entities: those of [`troop_model`], and those of plugins |
 //! | [`registry`] | all plugins of this program |
 //! | [`unverified`] | removes unverified credentials |
 //!
