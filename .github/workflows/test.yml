@@ -12,6 +12,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
+    timeout-minutes: 90
     container:
       image: rust:1.95-bookworm
       # Tests create networks and mount file systems.

@@ -32,7 +32,8 @@ check_python() {
 check_go() {
     local folder
     files '*.go' | xargs --no-run-if-empty dirname | sort -u | while read -r folder; do
-        (cd "$folder" && golangci-lint run --config "$OLDPWD/.config/golangci.yml" .)
+        # Go would keep statistics in the home folder.
+        (cd "$folder" && XDG_CONFIG_HOME=$TOOLS/cache golangci-lint run --config "$OLDPWD/.config/golangci.yml" .)
     done
 }
 

@@ -28,7 +28,8 @@ for index in "${!arguments[@]}"; do
 done
 
 # Optimizing tests would take longer than they run. Cargo's profiles can't say that.
-clippy-driver "$@" -C opt-level=0 -C relocation-model=static
+# Lints only warn, so that a test can use `dbg!` while you work. `./test` fails for any warning.
+clippy-driver "$@" --cap-lints warn -C opt-level=0 -C relocation-model=static
 
 # Cargo only sets this variable for integration tests, which have no documentation.
 if [ -z "${CARGO_TARGET_TMPDIR-}" ]; then

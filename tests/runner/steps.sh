@@ -1,10 +1,7 @@
 # shellcheck shell=bash
 # Runs steps one after the other or side by side, and ends with a report.
 
-# Tests put their files into this folder, so that nothing is left of them. Some run programs as another user.
-TMPDIR=$(mktemp -d -t troop.XXXX)
-chmod 755 "$TMPDIR"
-export TMPDIR RESULTS=$TMPDIR/results
+export RESULTS=$TMPDIR/results
 mkdir "$RESULTS"
 touch "$RESULTS/steps"
 
@@ -49,15 +46,11 @@ await() {
 
 finish() {
     local status=$?
-    # This shell is the first process of a namespace, so these are only its own descendants.
-    [ $$ != 1 ] || kill -KILL -1 2> /dev/null || true
 
     # Without Python, the installation has failed and said why.
     if [ -x "$TOOLS/conda/bin/python3" ]; then
         python3 tests/runner/report.py "$RESULTS" "$SECONDS" || status=1
     fi
-    rm -rf "$TMPDIR"
     exit "$status"
 }
 trap finish EXIT
-trap 'exit 130' INT TERM

@@ -24,11 +24,10 @@ build_program() {
 
 # build_tests SELECTION...: builds these tests through rustc.sh, which lints them.
 build_tests() {
-    local programs program
+    local program
     without_warnings test --no-run "$@"
 
-    programs=$(cargo test --no-run --quiet --message-format json "$@" | jq -r 'select(.profile.test).executable')
-    for program in $programs; do
+    cargo test --no-run --quiet --message-format json "$@" | jq -r 'select(.profile.test).executable' | while read -r program; do
         [[ -e $program.linted && ! $program -nt $program.linted ]] || rm "$program"
     done
     without_warnings test --no-run "$@"
@@ -55,17 +54,24 @@ rust() {
     return "$status"
 }
 
-stock_area() {
-    local output status=0
-    output=$(tests/stock/run.sh "$1" --junit-xml "$RESULTS/stock-$1.xml" 2>&1) || status=$?
-    [ "$status" != 0 ] || { echo "$1: ${output##*$'\n'}"; return; }
-
-    # Only with status 1 has pytest run all tests, and knows which have failed.
-    echo "$output"
-    [ "$status" = 1 ]
-    tests/stock/run.sh "$1" --last-failed --junit-xml "$RESULTS/stock-$1.retry.xml"
+# twice_at_most SUITE FUNCTION ARGUMENT
+# Calls the function with the argument and the name of a JUnit file. If it fails, all of it runs again, because
+# a test that only passes without its neighbours has not passed.
+twice_at_most() {
+    local output
+    if output=$("${@:2}" "$RESULTS/$1.xml" 2>&1); then
+        echo "$1 passed"
+    else
+        echo "$output"
+        # Without results of the first attempt, the report couldn't name what has failed.
+        [ -s "$RESULTS/$1.xml" ] && "${@:2}" "$RESULTS/$1.retry.xml"
+    fi
 }
 
+run_stock_area() { tests/stock/run.sh "$1" --junit-xml "$2"; }
+stock_area() { twice_at_most "stock-$1" run_stock_area "$1"; }
+
+# The largest areas start first, so that none of them runs alone at the end.
 stock() {
     du --summarize --apparent-size tests/stock/[a-z]*/ | sort -rn | cut -f 2 | xargs -n 1 basename \
         | xargs -n 1 -P 3 "$self" stock_area
@@ -73,21 +79,13 @@ stock() {
 
 # run_in_browser FILE JUNIT_FILE
 run_in_browser() {
-    (cd console && node --test --test-reporter spec --test-reporter-destination stdout \
+    (cd console && node --test --test-force-exit --test-reporter spec --test-reporter-destination stdout \
         --test-reporter junit --test-reporter-destination "$2" "tests/$1")
 }
 
-browser_file() {
-    local output results=$RESULTS/console-${1%.test.js}
-    if output=$(run_in_browser "$1" "$results.xml" 2>&1); then
-        echo "$1 passed"
-    else
-        echo "$output"
-        run_in_browser "$1" "$results.retry.xml"
-    fi
-}
+browser_file() { twice_at_most "console-${1%.test.js}" run_in_browser "$1"; }
 
-# The largest files start first, so that none of them runs alone at the end. Each lane has its own ports.
+# Here too, the largest start first. Each lane has its own ports.
 browser() {
     find console/tests -name '*.test.js' -printf '%s %f\n' | sort -rn | cut -d ' ' -f 2 \
         | xargs -n 1 -P 2 --process-slot-var LANE "$self" browser_file

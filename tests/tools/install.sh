@@ -36,8 +36,9 @@ create_conda_environment() {
     [ -n "$channel" ] || fail "micromamba doesn't know the address of conda-forge"
 
     awk -v channel="$channel" 'BEGIN { print "@EXPLICIT" } !/^#/ { print channel "/" $1 "#" $2 }' "$conda_lock" > "$explicit"
-    # The user's own list of environments stays as it is.
-    MAMBA_REGISTER_ENVS=false micromamba create --yes --quiet --no-pyc --prefix "$TOOLS/conda" --file "$explicit" > /dev/null
+    # micromamba would add the environment to a list in the home folder. It still gets the user's settings.
+    CONDARC=${CONDARC:-~/.condarc} MAMBARC=${MAMBARC:-~/.mambarc} HOME=$TOOLS/downloads \
+        micromamba create --yes --no-pyc --prefix "$TOOLS/conda" --file "$explicit" > /dev/null
 }
 
 # wrap PROGRAM WRAPPER: puts a script on PATH under the name of the program, which starts it through the wrapper.
@@ -95,11 +96,11 @@ create_npm_folder() {
 install_npm() {
     local lock code
     # People who work on the console use npm in its folder, so its packages are in the usual place.
-    once "$PWD/console/node_modules" console/package-lock.json -- npm ci --silent --ignore-scripts --prefix console
+    once "$PWD/console/node_modules" console/package{,-lock}.json -- npm ci --silent --ignore-scripts --prefix console
 
     for lock in tests/plugins/*/*/package-lock.json tests/stock/*/package-lock.json; do
         code=${lock%/*}
-        once "$TOOLS/npm/$code" "$lock" -- create_npm_folder "$TOOLS/npm/$code" "$code"
+        once "$TOOLS/npm/$code" "$code"/package{,-lock}.json -- create_npm_folder "$TOOLS/npm/$code" "$code"
         # Node.js looks for packages beside the code that imports them.
         rm -rf "$code/node_modules"
         ln -s "$TOOLS/npm/$code/node_modules" "$code/node_modules"
