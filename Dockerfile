@@ -1,4 +1,4 @@
-# Build it with: docker build --build-arg TROOP_COMMIT="$(git rev-parse HEAD)" -t troop .
+# Build it with: docker build --build-arg BUILT_FROM_COMMIT="$(git rev-parse HEAD)" -t troop .
 # Runs as user 10001 and stores its data in /var/lib/troop. Configure it with TROOP_* or KONG_* variables.
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /troop
@@ -7,7 +7,7 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 COPY . .
 # The commit that `troop version` shows. Git can't tell, as .git isn't copied.
-ARG TROOP_COMMIT
+ARG BUILT_FROM_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry cargo build --release --locked --bin troop
 
 FROM debian:12-slim

@@ -1,5 +1,5 @@
 # A cluster of three nodes with a load balancer, a test service and Prometheus. See docs/cluster.md.
-#   docker compose -f docker-compose.cluster.yml up -d --build --wait
+#   BUILT_FROM_COMMIT=$(git rev-parse HEAD) docker compose -f docker-compose.cluster.yml up -d --build --wait
 #   docker compose -f docker-compose.cluster.yml up -d --scale troop=5 --no-recreate
 #   docker compose -f docker-compose.cluster.yml --profile grafana --profile redis up -d
 name: troop
@@ -9,9 +9,9 @@ services:
     image: troop
     build:
       context: .
-      # The commit that `troop version` shows. Set the variable to the output of `git rev-parse HEAD`.
+      # The commit that `troop version` shows.
       args:
-        TROOP_COMMIT: ${TROOP_COMMIT:-}
+        BUILT_FROM_COMMIT: ${BUILT_FROM_COMMIT:-}
     command: ["/start.sh"]
     deploy:
       replicas: 3

@@ -60,10 +60,7 @@ fn settings_named_in_deployment_files_exist() {
     let single = ["Dockerfile", COMPOSE].map(|name| root().join(name));
     for path in below("deploy").into_iter().chain(single) {
         let text = std::fs::read_to_string(&path).expect("a text");
-        let mut variables = words(&text, &["TROOP_", "KONG_"]);
-        // This one is an argument of the build, which no node gets.
-        variables.remove("TROOP_COMMIT");
-        for word in variables {
+        for word in words(&text, &["TROOP_", "KONG_"]) {
             let name = word
                 .trim_start_matches("TROOP_")
                 .trim_start_matches("KONG_")

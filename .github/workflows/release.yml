@@ -31,7 +31,7 @@ jobs:
       - name: Build packages
         # In the container, Git doesn't read the checkout, as it belongs to another user.
         run: |
-          docker run --rm --env TROOP_COMMIT="$(git rev-parse HEAD)" --volume "$PWD:/troop" --workdir /troop rust:1.95-bookworm \
+          docker run --rm --env BUILT_FROM_COMMIT="$(git rev-parse HEAD)" --volume "$PWD:/troop" --workdir /troop rust:1.95-bookworm \
             sh -c 'rustup component add llvm-tools && ./release'
       - name: Send requests through the program and its image
         run: |

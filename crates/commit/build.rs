@@ -1,5 +1,5 @@
-//! Tells the crate which commit is being built. The variable `TROOP_COMMIT` names it where Git
-//! can't, such as in the build of an image.
+//! Tells the crate which commit is being built. The variable `BUILT_FROM_COMMIT` names it where
+//! Git can't, such as in the build of an image.
 
 #[path = "src/checkout.rs"]
 mod checkout;
@@ -13,18 +13,18 @@ const DIGITS: usize = 8;
 fn main() {
     // Without a file to watch, Cargo would watch the whole package.
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-env-changed=TROOP_COMMIT");
+    println!("cargo::rerun-if-env-changed=BUILT_FROM_COMMIT");
 
     let mut commit = given_commit().or_else(checked_out).unwrap_or_default();
     commit.truncate(DIGITS);
-    println!("cargo::rustc-env=BUILT_FROM_COMMIT={commit}");
+    println!("cargo::rustc-env=SHORT_COMMIT={commit}");
 }
 
 fn given_commit() -> Option<String> {
-    let commit = env::var("TROOP_COMMIT").unwrap_or_default();
+    let commit = env::var("BUILT_FROM_COMMIT").unwrap_or_default();
     assert!(
         commit.bytes().all(|digit| digit.is_ascii_hexdigit()),
-        "TROOP_COMMIT is {commit:?}: expected the hash that `git rev-parse HEAD` prints"
+        "BUILT_FROM_COMMIT is {commit:?}: expected the hash that `git rev-parse HEAD` prints"
     );
     (!commit.is_empty()).then_some(commit)
 }

@@ -197,7 +197,7 @@ pub enum Command {
         #[command(flatten)]
         nginx: NginxOptions,
     },
-    /// Check a settings file.
+    /// Check a settings file, and the configuration that the node has stored.
     Check {
         conf: Option<PathBuf>,
         /// The same, as other commands take it.
@@ -208,6 +208,9 @@ pub enum Command {
             conflicts_with = "conf"
         )]
         file: Option<PathBuf>,
+        /// Data directory of the node. Overrides the setting `prefix`.
+        #[arg(short, long)]
+        prefix: Option<PathBuf>,
         #[command(flatten)]
         verbosity: Verbosity,
     },

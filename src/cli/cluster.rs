@@ -431,10 +431,9 @@ fn status(location: &NodeLocation, name: Program) -> CommandResult {
     let mut nodes = status["nodes"].as_array().cloned().unwrap_or_default();
     let names = nodes.iter().filter_map(|node| node["name"].as_str());
     let width = names.map(str::len).fold(20, usize::max);
-    // Scripts count columns, so new ones go at the end.
     print_line(&format!(
-        "{:36}  {:width$}  {:5}  {:8}  {:>8}  {:10}  {:32}  {}",
-        "id", "name", "alive", "ready", "lag ms", "version", "digest", "commit"
+        "{:36}  {:width$}  {:5}  {:8}  {:>8}  {:14}  {}",
+        "id", "name", "alive", "ready", "lag ms", "version", "digest"
     ));
     // only each node itself knows this; a node that is still joining can't ask the others
     let reports = call(location, name, "GET", "/cluster/nodes").unwrap_or_else(|error| {
@@ -452,19 +451,22 @@ fn status(location: &NodeLocation, name: Program) -> CommandResult {
         }
     }
     for node in &nodes {
-        let fields = [
-            "id", "name", "alive", "ready", "lag", "version", "digest", "commit",
-        ];
-        let [id, name, alive, ready, lag, version, digest, commit] =
-            fields.map(|field| match &node[field] {
-                Value::Null => "-".to_owned(),
-                Value::String(text) if text.is_empty() => "-".to_owned(),
-                Value::String(text) => text.clone(),
-                other => other.to_string(),
+        let [id, name, alive, ready, lag, version, digest] =
+            ["id", "name", "alive", "ready", "lag", "version", "digest"].map(|field| {
+                match &node[field] {
+                    Value::Null => "-".to_owned(),
+                    Value::String(text) if text.is_empty() => "-".to_owned(),
+                    Value::String(text) => text.clone(),
+                    other => other.to_string(),
+                }
             });
+        // Scripts count columns from both ends, so the commit doesn't get one of its own.
+        let version = match node["commit"].as_str() {
+            Some(commit) => format!("{version}+{commit}"),
+            None => version,
+        };
         print_line(&format!(
-            "{id:36}  {name:width$}  {alive:5}  {ready:8}  {lag:>8}  {version:10}  \
-             {digest:32}  {commit}"
+            "{id:36}  {name:width$}  {alive:5}  {ready:8}  {lag:>8}  {version:14}  {digest}"
         ));
     }
     for error in nodes.iter().filter_map(last_error) {

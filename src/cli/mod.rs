@@ -156,11 +156,12 @@ fn execute(command: Command, name: Program) -> CommandResult {
         Command::Check {
             conf,
             file,
+            prefix,
             verbosity,
         } => check(&NodeLocation {
             conf: conf.or(file),
+            prefix,
             verbosity,
-            ..NodeLocation::default()
         }),
         Command::Version { all, .. } => {
             print_version(all, name);

@@ -148,14 +148,16 @@ fn the_status_shows_the_version_and_commit_of_each_node() {
     }
 
     let table = cluster.nodes[0].run(&["cluster", "status"]).stdout;
-    let rows_with = |version: &str, commit: &str| {
-        let rows = table.lines();
-        rows.filter(|row| row.contains(version) && row.ends_with(commit))
-            .count()
-    };
-    assert_eq!(rows_with("version", "commit"), 1, "{table}");
-    assert_eq!(rows_with(version, commit.unwrap_or("-")), 2, "{table}");
-    assert_eq!(rows_with(LATER, "-"), 1, "{table}");
+    let before_digests = table
+        .lines()
+        .filter_map(|row| row.split_whitespace().nth_back(1));
+    let mut shown = Vec::from_iter(before_digests.take(4));
+    shown.sort_unstable();
+
+    let own = commit.map_or(version.to_owned(), |commit| format!("{version}+{commit}"));
+    let mut expected = ["version", &own, &own, LATER];
+    expected.sort_unstable();
+    assert_eq!(shown, expected, "{table}");
 }
 
 #[test]

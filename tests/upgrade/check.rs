@@ -1,7 +1,7 @@
 //! `troop check` builds the stored configuration.
 
 use serde_json::json;
-use support::{Node, Output, PostgresServer, Upstream, free_ports, wait_for};
+use support::{Node, Output, PostgresServer, Upstream, free_ports, troop, wait_for};
 
 use super::format_1::edit_rows;
 use super::{PATIENT, patiently, stop};
@@ -63,6 +63,9 @@ fn an_invalid_entity_is_named() {
     stop(&mut node);
     edit_rows(node.prefix(), "routes", |row| row["paths"] = 7.into());
     assert_fails(&node.check(&[]), "(r): required fields");
+
+    let with_option = troop(&["check", "-p", node.prefix_text()], &[]);
+    assert_fails(&with_option, "(r): required fields");
 }
 
 #[test]

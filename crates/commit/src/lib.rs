@@ -9,5 +9,5 @@ mod checkout;
 /// The first digits of the commit's hash, or `None` if the build couldn't tell. Changes that
 /// weren't committed don't show in it.
 pub fn commit() -> Option<&'static str> {
-    Some(env!("BUILT_FROM_COMMIT")).filter(|commit| !commit.is_empty())
+    Some(env!("SHORT_COMMIT")).filter(|commit| !commit.is_empty())
 }
