@@ -4,13 +4,15 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../deploy/aws"
 
+# Terraform writes files into the home folder and beside the configuration, so it gets a folder for both.
+# It doesn't ask for newer versions.
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+export HOME=$work CHECKPOINT_DISABLE=1
+
 bash -n node.sh
 terraform fmt -check -diff
 
-# Terraform writes files beside the configuration, so it gets a copy. It doesn't ask for newer versions.
-export CHECKPOINT_DISABLE=1
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
 cp ./* "$work"
 terraform -chdir="$work" init -backend=false "-plugin-dir=$TOOLS/conda/plugins" > /dev/null
 terraform -chdir="$work" validate

@@ -79,8 +79,9 @@ fn a_check_warns_about_settings_without_effect() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), "prxy_listen = 0.0.0.0:80\nlog_level = info\n").expect("written");
     let path = file.path().display().to_string();
-    let done = troop(&["check", &path], &[]);
-    assert!(done.success);
+    let folder = Folder::create();
+    let done = troop(&["check", &path], &[("prefix", &folder.path("prefix"))]);
+    assert!(done.success, "{}", done.stderr);
     let valid = format!("configuration at {path} is valid, with 1 warning\n");
     assert_eq!(done.stdout, valid);
     assert_eq!(
@@ -94,7 +95,12 @@ fn a_check_warns_about_settings_without_effect() {
 fn check(lines: &str, settings: &[(&str, &str)]) -> (bool, String) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), lines).expect("written");
-    let done = troop(&["check", &file.path().display().to_string()], settings);
+
+    // Only root could create the default data directory.
+    let folder = Folder::create();
+    let prefix = folder.path("prefix");
+    let settings = [&[("prefix", prefix.as_str())], settings].concat();
+    let done = troop(&["check", &file.path().display().to_string()], &settings);
     (done.success, done.stderr)
 }
 

@@ -178,7 +178,7 @@ fn only_clients_of_protected_server_names_are_asked() {
     );
     let shown = handshake(&node, "a.test");
     assert!(shown.contains(ASKED) && shown.contains(NAMES), "{shown}");
-    assert!(shown.contains("CN = Test CA"), "{shown}");
+    assert!(shown.contains("CN=Test CA"), "{shown}");
     assert!(!handshake(&node, "b.test").contains(ASKED));
 
     // a connection to one name can't be used for the other
