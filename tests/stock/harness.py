@@ -83,7 +83,8 @@ def request(port, method, path, body=None, headers=None):
 class Process:
     def __init__(self, folder, command, port, env, **options):
         self.folder, self.command, self.port, self.options = folder, [str(word) for word in command], port, options
-        self.env = {**os.environ, **{name: str(value) for name, value in env.items()}}
+        # Some servers, such as Vault, write into the home folder.
+        self.env = {**os.environ, "HOME": str(folder), **{name: str(value) for name, value in env.items()}}
         self.spawn()
 
     def spawn(self):

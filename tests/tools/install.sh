@@ -30,15 +30,17 @@ once() {
 require_lock() { is_locked "$@" || fail "$1 is missing or outdated: run tests/tools/lock.sh, and commit the result"; }
 
 create_conda_environment() {
-    local channel explicit=$TOOLS/downloads/explicit.txt
+    local channel settings explicit=$TOOLS/downloads/explicit.txt
     # The lock file has no address in it, so that a mirror in micromamba's settings is used.
     channel=$(CONDA_CHANNELS=conda-forge micromamba info --json | sed -n 's|^ *"\(.*/conda-forge\)/noarch",\?$|\1|p' | head -n 1)
     [ -n "$channel" ] || fail "micromamba doesn't know the address of conda-forge"
 
     awk -v channel="$channel" 'BEGIN { print "@EXPLICIT" } !/^#/ { print channel "/" $1 "#" $2 }' "$conda_lock" > "$explicit"
-    # micromamba would add the environment to a list in the home folder. It still gets the user's settings.
-    CONDARC=${CONDARC:-~/.condarc} MAMBARC=${MAMBARC:-~/.mambarc} HOME=$TOOLS/downloads \
-        micromamba create --yes --no-pyc --prefix "$TOOLS/conda" --file "$explicit" > /dev/null
+    # micromamba adds the environment to a list in the home folder, so it gets another one with the user's settings.
+    for settings in ~/.condarc ~/.mambarc; do
+        [ ! -f "$settings" ] || cp "$settings" "$TOOLS/downloads"
+    done
+    HOME=$TOOLS/downloads micromamba create --yes --no-pyc --prefix "$TOOLS/conda" --file "$explicit" > /dev/null
 }
 
 # wrap PROGRAM WRAPPER: puts a script on PATH under the name of the program, which starts it through the wrapper.
