@@ -30,9 +30,10 @@ use crate::service::program;
 use crate::troop::{ConfigStore, LaunchCommand, ScenarioError};
 
 /// The scenarios with committed counts.
-const COUNTED: [&str; 5] = [
+const COUNTED: [&str; 6] = [
     "plain",
     "key-auth-rate-limiting",
+    "proxy-cache",
     "mcp",
     "mcp-guarded",
     "mcp-listener",

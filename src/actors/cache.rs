@@ -1,18 +1,23 @@
-//! Owns the cached responses: deletes expired ones, purges them, and frees their memory. Workers
-//! find and store responses themselves, so that the next request is a hit.
+//! Owns the cache: decides which request fetches a response, and which responses are stored,
+//! evicted and deleted. Workers find responses without a message.
+//!
+//! Responses and offers survive a restart. Who is fetching what doesn't, so requests that were
+//! waiting then fetch their own responses.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use actix::{Actor, AsyncContext, Context, Handler};
 use actix_rt::ArbiterHandle;
-use troop_kit::cache::{Cache, Evicted, Purge};
+use troop_kit::cache::fetches::Fetches;
+use troop_kit::cache::locks::{CatchUp, LockRequest};
+use troop_kit::cache::{Cache, CacheStorage, Evicted, Offer, Purge};
 use troop_runtime::services::counters::Moment;
 
 use crate::actors::supervise::{Supervised, supervise};
 
-/// Capacity of the mailbox. Small, as evicted responses in it no longer count towards the budget.
-const MAILBOX: usize = 4;
+/// Capacity of the mailbox. Each miss sends a message, and they come in bursts.
+const MAILBOX: usize = 4096;
 /// Pause between two sweeps.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Pause between two steps of a sweep.
@@ -20,6 +25,7 @@ const SHORT_PAUSE: Duration = Duration::from_millis(5);
 
 pub struct CacheActor {
     cache: Arc<Cache>,
+    fetches: Fetches,
 }
 
 impl CacheActor {
@@ -27,11 +33,48 @@ impl CacheActor {
     pub fn start(cache: Arc<Cache>, arbiter: &ArbiterHandle) -> Supervised<Self> {
         supervise("cache", arbiter, MAILBOX, move || Self {
             cache: Arc::clone(&cache),
+            fetches: Fetches::new(Arc::clone(&cache.locks)),
         })
+    }
+
+    /// Handles the offered responses and the fetches that have ended. Every handler calls this, as
+    /// its message may have taken the place of a [`CatchUp`] in a full mailbox.
+    fn catch_up(&mut self) {
+        for offer in self.cache.take_offers() {
+            self.store(offer);
+        }
+        self.fetches.release_ended(Instant::now());
+    }
+
+    /// Decides whether a response is stored, and which others make room for it.
+    fn store(&self, offer: Offer) {
+        let (memory, key) = (&self.cache.memory, offer.key);
+        if !memory.can_store(&key, &offer.response, offer.epoch) {
+            tracing::debug!(%key, "response not cached: too large, or purged during its fetch");
+            return;
+        }
+
+        match offer.storage.clone() {
+            CacheStorage::Memory(_) => {
+                let response = Arc::clone(&offer.response);
+                if let Some(Evicted(evicted)) = memory.admit(key, response, offer.epoch) {
+                    tracing::debug!(%key, evicted = evicted.len(), "response cached");
+                }
+            }
+            CacheStorage::Redis(redis) => {
+                tracing::debug!(%key, "writing a response to Redis");
+                actix_rt::spawn(async move {
+                    // This node's requests use the offer until Redis has the response.
+                    redis.write(key, &offer.response, offer.epoch).await;
+                    drop(offer);
+                });
+            }
+        }
     }
 
     /// Deletes expired responses, in small steps.
     fn sweep(&mut self, ctx: &mut Context<Self>) {
+        self.catch_up();
         let more = self.cache.memory.sweep(Moment::from(SystemTime::now()));
         ctx.run_later(if more { SHORT_PAUSE } else { PAUSE }, Self::sweep);
     }
@@ -43,16 +86,31 @@ impl Actor for CacheActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         let cache = &self.cache;
         cache.purges.connect(ctx.address().recipient());
-        cache.memory.evictions.connect(ctx.address().recipient());
+        cache.locks.requests.connect(ctx.address().recipient());
+        cache.locks.catch_up.connect(ctx.address().recipient());
         self.sweep(ctx);
     }
 }
 
-impl Handler<Evicted> for CacheActor {
+impl Handler<LockRequest> for CacheActor {
     type Result = ();
 
-    fn handle(&mut self, responses: Evicted, _: &mut Self::Context) {
-        drop(responses);
+    fn handle(&mut self, request: LockRequest, _: &mut Self::Context) {
+        self.catch_up();
+        if !request.reply.is_closed()
+            && let Some(decision) = self.fetches.decide(request.miss, Instant::now())
+        {
+            // If the request has ended by now, dropping the decision ends its fetch.
+            let _ = request.reply.send(decision);
+        }
+    }
+}
+
+impl Handler<CatchUp> for CacheActor {
+    type Result = ();
+
+    fn handle(&mut self, _: CatchUp, _: &mut Self::Context) {
+        self.catch_up();
     }
 }
 
@@ -64,22 +122,34 @@ impl Handler<Purge> for CacheActor {
             // freeing a whole cache would hold up the other actors
             tokio::task::spawn_blocking(move || drop(responses));
         }
+        self.catch_up();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::ready;
     use std::sync::Weak;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use actix_rt::Arbiter;
+    use futures_util::FutureExt;
+    use futures_util::future::{join, join_all};
+    use tokio::task::yield_now;
+    use troop_kit::cache::caching::{CacheHeaders, CachePolicy, ResponseCaching};
     use troop_kit::cache::response::CacheStatus;
     use troop_kit::cache::{CacheKey, CachedResponse, receive};
+    use troop_kit::media_type::MediaType;
     use troop_plugin::Services;
+    use troop_plugin::exchange::ResponseSource;
+    use troop_plugin::testing::{env, exchange, run};
 
     use super::*;
     use crate::actors::testing::{caught_up, restart, wait_for};
 
     const NEVER: u64 = u64::MAX;
+    /// A `lock_timeout` that no test reaches.
+    const PATIENT: u64 = 60_000;
 
     async fn start() -> (Services, Arc<Cache>, Supervised<CacheActor>) {
         let services = Services {
@@ -115,18 +185,6 @@ mod tests {
         stored
     }
 
-    /// Evicts this many small responses and a large one at once. Returns the large one.
-    fn evict(cache: &Cache, small: u8) -> Weak<CachedResponse> {
-        drop(cache.memory.purge_all());
-        for n in 0..small {
-            store(cache, n, 0, NEVER);
-        }
-        let large = cache.memory.largest() * 3 / 4;
-        let [first, ..] = [200, 201, 202].map(|n| store(cache, n, large, NEVER));
-        assert_eq!(cache.memory.sizes().entries, 2);
-        first
-    }
-
     #[actix_rt::test]
     async fn expired_responses_are_deleted_and_others_purged() {
         let services = Services::default();
@@ -157,33 +215,221 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn only_large_evictions_are_freed_by_the_actor() {
-        let (_, cache, actor) = start().await;
-        assert_eq!(evict(&cache, 2).strong_count(), 0);
-        let evicted = evict(&cache, 50);
-        assert_eq!(evicted.strong_count(), 1);
-        caught_up(&actor).await;
-        assert_eq!(evicted.strong_count(), 0);
-    }
-
-    #[actix_rt::test]
-    async fn a_full_mailbox_loses_nothing() {
-        let (services, cache, _actor) = start().await;
-        for _ in 0..MAILBOX {
-            evict(&cache, 50);
-        }
-        assert_eq!(evict(&cache, 50).strong_count(), 0);
-        receive(&services, None);
-        assert_eq!(cache.memory.sizes().entries, 0);
-    }
-
-    #[actix_rt::test]
     async fn responses_and_their_expiry_survive_a_panic() {
         let (_, cache, actor) = start().await;
         let stored = [store(&cache, 1, 0, 1), store(&cache, 2, 0, NEVER)];
         restart(&actor).await;
         caught_up(&actor).await;
         assert_eq!(stored.map(|response| response.strong_count()), [0, 1]);
-        assert_eq!(evict(&cache, 50).strong_count(), 1, "in the new mailbox");
+    }
+
+    fn proxy_cache(services: Services, lock_timeout: u64) -> ResponseCaching {
+        let policy = CachePolicy {
+            methods: vec![troop_http::Method::Get],
+            statuses: vec![200],
+            content_types: MediaType::parse("text/plain").into_iter().collect(),
+            ttl: 600,
+            storage_ttl: None,
+            cache_control: false,
+            serve_stale: false,
+            lock_timeout: Duration::from_millis(lock_timeout),
+            ignored: Default::default(),
+            bypass_on_error: true,
+            is_cacheable_body: |_, _| true,
+            key: Default::default(),
+            shown: CacheHeaders {
+                age: true,
+                status: true,
+                key: true,
+            },
+        };
+        ResponseCaching::new(policy, CacheStorage::Memory(Cache::of(&services)), &env())
+    }
+
+    /// Sends a request through the plugin, and returns whether it has reached the upstream. The
+    /// upstream responds with the path when `upstream` completes.
+    async fn get(plugin: &ResponseCaching, path: usize, upstream: impl Future) -> bool {
+        let path = format!("/{path}");
+        let mut x = exchange("GET", &path, &[]);
+        if let Err(hit) = plugin.access(&mut x).await {
+            assert_eq!(hit.status, 200);
+            assert_eq!(x.response.body.collect(100).await.expect("a body"), path);
+            return false;
+        }
+
+        upstream.await;
+        x.source = ResponseSource::Upstream;
+        x.response.status = 200;
+        x.response.headers.append("Content-Type", "text/plain");
+        plugin.header_filter(&mut x);
+        plugin.body_filter(&mut x, path.as_bytes(), true);
+        true
+    }
+
+    /// Sends requests for one path at once, and returns how many have reached the upstream.
+    async fn burst(plugin: &ResponseCaching, path: usize, requests: usize) -> usize {
+        let requests = (0..requests).map(|_| get(plugin, path, yield_now()));
+        join_all(requests).await.into_iter().map(usize::from).sum()
+    }
+
+    #[actix_rt::test]
+    async fn only_the_actor_stores_a_response_but_the_next_request_is_a_hit() {
+        let (services, cache, actor) = start().await;
+        let plugin = proxy_cache(services, PATIENT);
+        assert!(get(&plugin, 1, ready(())).await);
+
+        // The actor can't run here, so the hit needs no reply from it.
+        assert_eq!(get(&plugin, 1, ready(())).now_or_never(), Some(false));
+        assert_eq!(cache.memory.sizes().bytes, 0);
+
+        caught_up(&actor).await;
+        assert!(cache.memory.sizes().bytes > 0);
+        assert_eq!(get(&plugin, 1, ready(())).now_or_never(), Some(false));
+    }
+
+    #[actix_rt::test]
+    async fn a_response_that_is_purged_while_on_offer_is_rejected() {
+        let (services, cache, actor) = start().await;
+        let plugin = proxy_cache(services, PATIENT);
+        get(&plugin, 1, ready(())).await;
+
+        drop(cache.memory.purge_all());
+        assert_eq!(cache.memory.sizes().entries, 0);
+        caught_up(&actor).await;
+        assert_eq!(cache.memory.sizes().entries, 0);
+    }
+
+    #[actix_rt::test]
+    async fn fetches_that_are_abandoned_again_and_again_do_not_serialize_requests() {
+        let (services, _, _actor) = start().await;
+        let plugin = proxy_cache(services, PATIENT);
+        let at_upstream = Arc::new(());
+
+        // Each request leaves without a response, and returns how many were at the upstream.
+        let requests = (0..20).map(|_| async {
+            let mut x = exchange("GET", "/", &[]);
+            plugin.access(&mut x).await.expect("a miss");
+            let _present = Arc::clone(&at_upstream);
+            yield_now().await;
+            Arc::strong_count(&at_upstream) - 1
+        });
+        assert_eq!(join_all(requests).await.into_iter().max(), Some(17));
+    }
+
+    #[actix_rt::test]
+    async fn offers_are_limited_without_an_actor() {
+        let services = Services {
+            cache_size: Some(64 << 10),
+            ..Services::default()
+        };
+        let cache = Cache::of(&services);
+        let plugin = proxy_cache(services, PATIENT);
+        for path in 0..200 {
+            assert!(get(&plugin, path, ready(())).await);
+        }
+
+        let offers = cache.take_offers();
+        let bytes: usize = offers.iter().map(|offer| offer.response.size()).sum();
+        assert!((8 << 10..=16 << 10).contains(&bytes), "{bytes}");
+    }
+
+    #[actix_rt::test]
+    async fn a_request_does_not_depend_on_a_stalled_actor() {
+        let services = Services::default();
+        let cache = Cache::of(&services);
+        let never_runs = Context::<CacheActor>::new();
+        cache
+            .locks
+            .requests
+            .connect(never_runs.address().recipient());
+
+        assert!(get(&proxy_cache(services, 10), 1, ready(())).await);
+        assert_eq!(cache.locks.undecided(), 1);
+    }
+
+    #[actix_rt::test]
+    async fn a_purge_happens_although_the_mailbox_is_full() {
+        let (services, cache, _actor) = start().await;
+        store(&cache, 1, 0, NEVER);
+        while cache.locks.catch_up.notify(CatchUp) {}
+        receive(&services, None);
+        assert_eq!(cache.memory.sizes().entries, 0);
+    }
+
+    #[actix_rt::test]
+    async fn a_full_mailbox_loses_no_request_and_no_response() {
+        let (services, cache, _actor) = start().await;
+        let plugin = proxy_cache(services, PATIENT);
+        let mut queued = Vec::new();
+
+        // While 500 requests wait for a fetch, other misses fill the mailbox. Then the fetch ends.
+        let flood = async {
+            wait_for(|| cache.locks.totals().0 == 500).await;
+            for n in 0..MAILBOX {
+                let mut request = Box::pin(get(&plugin, 1 + n % 10, yield_now()));
+                assert_eq!(request.as_mut().now_or_never(), None);
+                queued.push(request);
+            }
+            for path in 100..200 {
+                assert_eq!(get(&plugin, path, ready(())).now_or_never(), Some(true));
+            }
+        };
+        let fetched = join(get(&plugin, 0, flood), burst(&plugin, 0, 500)).await;
+        assert_eq!(fetched, (true, 0));
+        assert_eq!(cache.locks.undecided(), 100);
+
+        let fetched: usize = join_all(queued).await.into_iter().map(usize::from).sum();
+        assert_eq!(fetched, 10);
+        assert_eq!(burst(&plugin, 200, 500).await, 1);
+        assert_eq!(cache.memory.sizes().entries, 112);
+    }
+
+    #[actix_rt::test]
+    async fn a_restart_releases_the_waiting_requests() {
+        let (services, cache, actor) = start().await;
+        let plugin = proxy_cache(services, PATIENT);
+
+        // The first fetch only ends after one of the waiting requests has fetched the response.
+        let hanging = async {
+            wait_for(|| cache.locks.totals().0 == 500).await;
+            restart(&actor).await;
+            wait_for(|| cache.memory.sizes().bytes > 0).await;
+        };
+        let (_, fetched) = join(get(&plugin, 0, hanging), burst(&plugin, 0, 500)).await;
+        assert!(fetched > 0);
+        assert_eq!(burst(&plugin, 1, 500).await, 1);
+    }
+
+    #[actix_rt::test]
+    async fn requests_on_other_threads_succeed_during_restarts() {
+        let services = Services::default();
+        let cache = Cache::of(&services);
+        let actor = CacheActor::start(Arc::clone(&cache), &Arbiter::current());
+        let plugin = Arc::new(proxy_cache(services, PATIENT));
+        let is_over = Arc::new(AtomicBool::new(false));
+
+        let workers = [(); 2].map(|()| {
+            let (plugin, is_over) = (Arc::clone(&plugin), Arc::clone(&is_over));
+            tokio::task::spawn_blocking(move || {
+                run(async {
+                    for path in (1..10_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                        burst(&plugin, path, 50).await;
+                        assert!(!get(&plugin, path, ready(())).await, "a hit follows a miss");
+                    }
+                });
+            })
+        });
+        for _ in 0..3 {
+            let waited = cache.locks.totals().0;
+            wait_for(|| cache.locks.totals().0 > waited + 200).await;
+            restart(&actor).await;
+        }
+
+        is_over.store(true, Ordering::Relaxed);
+        for worker in workers {
+            worker.await.expect("all requests have succeeded");
+        }
+        caught_up(&actor).await;
+        assert_eq!(burst(&plugin, 0, 500).await, 1);
     }
 }

@@ -31,6 +31,7 @@ mod openid_connect;
 mod options;
 mod outages;
 mod proxy_cache;
+mod proxy_cache_misses;
 mod redis;
 mod statsd;
 mod threats;

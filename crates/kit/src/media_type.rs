@@ -105,6 +105,11 @@ impl MediaType {
         })
     }
 
+    /// Whether this is a stream of server-sent events.
+    pub fn is_event_stream(&self) -> bool {
+        self.essence == "text" && self.subtype == "event-stream"
+    }
+
     /// Whether this is gRPC, whose responses end with trailers.
     pub fn is_grpc(&self) -> bool {
         self.essence == "application" && self.subtype.starts_with("grpc")

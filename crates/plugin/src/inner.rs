@@ -87,6 +87,14 @@ pub trait InnerSender {
         route: &'a RouteHandle,
         routing: InnerRouting,
     ) -> Pin<Box<dyn Future<Output = InnerResult> + 'a>>;
+
+    /// Copies the parent in the middle of its access phase, with all changes that plugins have
+    /// made, but without the values that they keep. `None` if a plugin may depend on those.
+    fn fork(&self, parent: &Exchange) -> Option<Box<Exchange>>;
+
+    /// Continues a copy from [`InnerSender::fork`] with the next plugin. Earlier plugins only
+    /// filter and log its response. Unlike other inner requests, it can outlive its parent.
+    fn resume(self: Rc<Self>, copy: Box<Exchange>) -> Pin<Box<dyn Future<Output = InnerResult>>>;
 }
 
 thread_local! {

@@ -14,6 +14,9 @@
 //! upstream: see [cache keys](proxy-cache.md#cache-key). Add other headers on which responses
 //! depend to `vary_headers`, also those that other plugins set, such as `opa`.
 //!
+//! Equal queries that arrive together [wait for one response](proxy-cache.md#concurrent-misses),
+//! for at most `lock_timeout`.
+//!
 //! The plugin has to read responses, so it removes all encodings except gzip from the
 //! `Accept-Encoding` of queries.
 //!
@@ -53,6 +56,7 @@
 //! | 500 | Redis doesn't respond (without `bypass_on_err`) |
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use apollo_parser::cst::Definition;
 use bytes::Bytes;
@@ -63,6 +67,7 @@ use troop_kit::cache::admin::{CachePaths, add_endpoints};
 use troop_kit::cache::caching::{CacheHeaders, CachePolicy, IgnoredHeaders};
 use troop_kit::cache::config::{CacheConfig, MemoryConfig};
 use troop_kit::cache::key::KeyOptions;
+use troop_kit::cache::locks::LOCK_TIMEOUT;
 use troop_kit::cache::{self, CacheStorage, ResponseCaching};
 use troop_kit::gzip::{self, BodyCoding};
 use troop_kit::media_type::MediaType;
@@ -98,6 +103,10 @@ pub struct Config {
     /// Additional request headers in the cache key.
     #[field(comma_separated)]
     vary_headers: Option<Vec<String>>,
+    /// Maximum time to wait for other requests that fetch the same response, in milliseconds.
+    /// Unset: 1000.
+    #[field(extension, between(1, 60_000))]
+    lock_timeout: Option<u64>,
 }
 
 impl Plugin for GraphqlProxyCacheAdvanced {
@@ -152,6 +161,10 @@ impl Plugin for GraphqlProxyCacheAdvanced {
             ttl: config.cache_ttl.unwrap_or(300),
             storage_ttl: None,
             cache_control: false,
+            serve_stale: false,
+            lock_timeout: config
+                .lock_timeout
+                .map_or(LOCK_TIMEOUT, Duration::from_millis),
             ignored: IgnoredHeaders::default(),
             bypass_on_error: config.bypass_on_err.unwrap_or(false),
             is_cacheable_body: is_without_errors,

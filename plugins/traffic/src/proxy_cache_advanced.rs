@@ -15,7 +15,7 @@
 //! With `storage_ttl`, responses are kept for longer than they are fresh. With `cache_control`,
 //! clients can ask for them: `Cache-Control: max-stale=600` accepts a response that has been stale
 //! for up to ten minutes, and `max-stale` without a value accepts any. Other clients only get fresh
-//! responses.
+//! responses, unless you turn on [`serve_stale`](proxy-cache.md#stale-responses).
 //!
 //! # Redis
 //! With `strategy: redis`, all nodes share their responses:

@@ -1,4 +1,4 @@
-//! `Cache-Control` (RFC 9111, section 5.2).
+//! `Cache-Control` (RFC 9111, section 5.2, and RFC 5861).
 
 use std::time::SystemTime;
 
@@ -18,6 +18,11 @@ pub struct Directives {
     /// In seconds. Without a value, the client accepts any stale response.
     pub max_stale: Option<u64>,
     pub min_fresh: Option<u64>,
+    /// Also set by `proxy-revalidate`, which means the same to a shared cache.
+    pub must_revalidate: bool,
+    /// In seconds after the response has become stale.
+    pub stale_while_revalidate: Option<u64>,
+    pub stale_if_error: Option<u64>,
 }
 
 impl Directives {
@@ -38,8 +43,8 @@ impl Directives {
 
     fn add(&mut self, name: &[u8], value: Option<&[u8]>) {
         let seconds = value.map(seconds);
-        // the longest name has 14 letters
-        let mut lower = [0; 14];
+        // This is the longest name.
+        let mut lower = [0; "stale-while-revalidate".len()];
         let Some(lower) = lower.get_mut(..name.len()) else {
             return;
         };
@@ -54,8 +59,22 @@ impl Directives {
             b"max-stale" => self.max_stale = Some(seconds.unwrap_or(u64::MAX)),
             b"min-fresh" => self.min_fresh = Some(seconds.unwrap_or(0)),
             b"only-if-cached" => self.only_if_cached = true,
+            b"must-revalidate" | b"proxy-revalidate" => self.must_revalidate = true,
+            b"stale-while-revalidate" => self.stale_while_revalidate = Some(seconds.unwrap_or(0)),
+            b"stale-if-error" => self.stale_if_error = Some(seconds.unwrap_or(0)),
             _ => {}
         }
+    }
+
+    /// Whether a shared cache must never serve the response stale (RFC 9111, section 4.2.4).
+    pub fn forbids_stale(&self) -> bool {
+        self.must_revalidate || self.no_cache || self.s_maxage.is_some()
+    }
+
+    /// For how many seconds the response is of use after it has become stale.
+    pub fn stale_lifetime(&self) -> u64 {
+        let longest = self.stale_while_revalidate.max(self.stale_if_error);
+        longest.filter(|_| !self.forbids_stale()).unwrap_or(0)
     }
 
     /// How long a response is fresh, in seconds, from `s-maxage`, `max-age` or `Expires`, in this
@@ -145,7 +164,7 @@ mod tests {
     fn directives_are_read() {
         let none = Directives::default();
         assert_eq!(directives(&[]), none);
-        assert_eq!(directives(&["public, must-revalidate,,", ""]), none);
+        assert_eq!(directives(&["public, no-transform,,", ""]), none);
         assert_eq!(
             directives(&[
                 "No-Store , no-cache=\"set-cookie\"",

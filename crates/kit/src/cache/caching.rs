@@ -1,11 +1,11 @@
 //! Caches responses.
 //!
 //! access: responds from the cache if possible. header_filter: decides whether the response can be
-//! cached. body_filter: copies the body while it is sent, and stores it at the end. Incomplete
-//! responses are not stored, also if the client closes the connection early.
+//! cached. body_filter: copies the body while it is sent, and offers it to the cache actor at the
+//! end. Incomplete responses are not stored, also if the client closes the connection early.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use troop_http::{Body, Headers, Method, Need, Response, grpc};
@@ -17,12 +17,11 @@ use uuid::Uuid;
 
 use crate::cache::cache_control::Directives;
 use crate::cache::key::KeyOptions;
+use crate::cache::locks::LockReleased;
+use crate::cache::miss::FetchRole;
 use crate::cache::response::{CacheKey, CacheStatus, CachedResponse};
 use crate::cache::vary::{Vary, VaryHeaders};
-use crate::cache::{
-    Cache, CacheLock, CacheStorage, CacheUnavailable, FetchGuard, LockKey, ReceivedBody,
-    conditional,
-};
+use crate::cache::{Cache, CacheStorage, CacheUnavailable, ReceivedBody, conditional, stale};
 use crate::form::{self, MAX_BODY};
 use crate::media_type::MediaType;
 
@@ -60,6 +59,10 @@ pub struct CachePolicy {
     pub storage_ttl: Option<u64>,
     /// Whether to follow `Cache-Control` and `Expires` in requests and responses.
     pub cache_control: bool,
+    /// Whether to follow `stale-while-revalidate` and `stale-if-error`.
+    pub serve_stale: bool,
+    /// Maximum time to wait for the actor and for other requests.
+    pub lock_timeout: Duration,
     pub ignored: IgnoredHeaders,
     /// Whether requests are sent to the upstream if Redis doesn't respond. Otherwise they fail.
     pub bypass_on_error: bool,
@@ -90,31 +93,45 @@ pub struct CacheHeaders {
 #[derive(Default)]
 pub struct CacheHit;
 
+/// In [`Exchange::shared`] if a stale response has replaced an error.
+#[derive(Default)]
+pub(super) struct ServedStale;
+
 /// The caching of one plugin configuration.
 pub struct ResponseCaching {
     /// ID of the plugin.
-    plugin: Uuid,
-    policy: CachePolicy,
-    storage: CacheStorage,
-    access_result: RequestState<AccessResult>,
+    pub(super) plugin: Uuid,
+    pub(super) policy: CachePolicy,
+    pub(super) storage: CacheStorage,
+    pub(super) access_result: RequestState<AccessResult>,
     copy: RequestState<ResponseCopy>,
 }
 
 /// The result of the access phase for later phases. Not set for cache hits.
-enum AccessResult {
+pub(super) enum AccessResult {
     Bypass,
     /// The request is sent to the upstream.
     Fetch {
-        guard: FetchGuard,
-        status: CacheStatus,
-        slot: CacheSlot,
+        role: FetchRole,
+        lookup: CacheLookup,
     },
 }
 
+/// What the cache has for a request.
+#[derive(Clone)]
+pub(super) struct CacheLookup {
+    pub slot: CacheSlot,
+    /// The response, even if it is stale.
+    pub found: Option<Arc<CachedResponse>>,
+    /// The offer count of the slot's key from before the lookup.
+    offer_count: u32,
+}
+
 /// Where to store a response. Each key has the purge counter from the start of the request.
-struct CacheSlot {
+#[derive(Clone)]
+pub(super) struct CacheSlot {
     /// The key of the request.
-    first: (CacheKey, u32),
+    pub first: (CacheKey, u32),
     /// If another variant is stored under the first key: the headers that it depends on, and the
     /// key for this request's values.
     other: Option<(VaryHeaders, CacheKey, u32)>,
@@ -122,7 +139,7 @@ struct CacheSlot {
 
 /// A response that is being sent to the client and copied to the cache.
 struct ResponseCopy {
-    guard: FetchGuard,
+    role: FetchRole,
     key: (CacheKey, u32),
     status: CacheStatus,
     headers: Headers,
@@ -132,8 +149,23 @@ struct ResponseCopy {
 }
 
 impl CacheSlot {
-    fn key(&self) -> CacheKey {
-        self.other.as_ref().map_or(self.first.0, |(_, key, _)| *key)
+    pub fn key(&self) -> CacheKey {
+        self.place().0
+    }
+
+    /// The key of this request's variant, and its purge counter.
+    pub fn place(&self) -> (CacheKey, u32) {
+        match &self.other {
+            Some((_, key, epoch)) => (*key, *epoch),
+            None => self.first,
+        }
+    }
+}
+
+impl CacheLookup {
+    /// Whether this node may have fetched the response since the lookup.
+    pub fn is_outdated(&self, cache: &Cache) -> bool {
+        cache.memory.offer_count(&self.slot.key()) != self.offer_count
     }
 }
 
@@ -174,61 +206,15 @@ impl ResponseCaching {
         }
         let first = self.policy.key.key(x, &body);
         let now = Moment::from(x.timing.started_at);
-        let Ok((mut slot, mut found)) = self.find(x, first, now).await else {
+        let Ok(lookup) = self.find(x, first, now).await else {
             return self.access_without_cache(x);
         };
-        if let Some(entry) = found
-            .as_deref()
-            .filter(|entry| self.accepts(entry, now, &request_directives))
-        {
-            return Err(self.serve(x, &slot.key(), entry, now));
+        if let Some(hit) = self.hit(x, &lookup, now, &request_directives, false) {
+            return Err(hit);
         }
-        if request_directives.only_if_cached {
-            let reply = Reply::empty(504);
-            return Err(if self.shown(x).key {
-                reply.header("X-Cache-Key", slot.key().hex())
-            } else {
-                reply
-            });
-        }
-        let locks = &self.storage.local().locks;
-        let lock = LockKey {
-            plugin: self.plugin,
-            response: slot.key(),
-        };
-        let guard = match locks.lock(lock, now) {
-            CacheLock::Fetch(guard) => guard,
-            CacheLock::Wait(waiting) => {
-                // boxed to keep the future small for requests that do not wait
-                let waited = Box::pin(waiting.released()).await;
-                let now = Moment::from(SystemTime::now());
-                let Ok(again) = self.find(x, first, now).await else {
-                    return self.access_without_cache(x);
-                };
-                (slot, found) = again;
-                if let Some(entry) = found
-                    .as_deref()
-                    .filter(|entry| self.accepts(entry, now, &request_directives))
-                {
-                    return Err(self.serve(x, &slot.key(), entry, now));
-                }
-                waited.fetched_anyway()
-            }
-        };
-        let status = if found.is_some() {
-            CacheStatus::Refresh
-        } else {
-            CacheStatus::Miss
-        };
-        self.access_result.set(
-            x,
-            AccessResult::Fetch {
-                guard,
-                status,
-                slot,
-            },
-        );
-        Ok(())
+
+        // boxed to keep the future small for hits
+        Box::pin(self.miss(x, lookup, &request_directives)).await
     }
 
     /// Sends a request to the upstream and doesn't cache the response. Call this instead of
@@ -238,7 +224,7 @@ impl ResponseCaching {
     }
 
     /// Handles a request while Redis is away.
-    fn access_without_cache(&self, x: &mut Exchange) -> PhaseResult {
+    pub(super) fn access_without_cache(&self, x: &mut Exchange) -> PhaseResult {
         if !self.policy.bypass_on_error {
             return Err(Reply::unexpected("Redis is unavailable"));
         }
@@ -248,12 +234,13 @@ impl ResponseCaching {
 
     /// The cached response for this request, even if it is stale, and where it is stored or would
     /// be.
-    async fn find(
+    pub(super) async fn find(
         &self,
         x: &Exchange,
         first: CacheKey,
         now: Moment,
-    ) -> Result<(CacheSlot, Option<Arc<CachedResponse>>), CacheUnavailable> {
+    ) -> Result<CacheLookup, CacheUnavailable> {
+        let offer_count = self.cache().memory.offer_count(&first);
         let epoch = self.storage.epoch(&first);
         let found = self.storage.find(&first, now).await?;
         let vary = found.as_ref().and_then(|entry| entry.vary.as_ref());
@@ -264,14 +251,24 @@ impl ResponseCaching {
                 first: (first, epoch),
                 other: None,
             };
-            return Ok((slot, found));
+            return Ok(CacheLookup {
+                slot,
+                found,
+                offer_count,
+            });
         };
         let other = Some((vary.names.clone(), key, self.storage.epoch(&key)));
         let slot = CacheSlot {
             first: (first, epoch),
             other,
         };
-        Ok((slot, self.storage.find(&key, now).await?))
+        let offer_count = self.cache().memory.offer_count(&key);
+        let found = self.storage.find(&key, now).await?;
+        Ok(CacheLookup {
+            slot,
+            found,
+            offer_count,
+        })
     }
 
     pub fn header_filter(&self, x: &mut Exchange) {
@@ -279,24 +276,32 @@ impl ResponseCaching {
             return;
         };
         let shown = self.shown(x);
-        let AccessResult::Fetch {
-            guard,
-            status,
-            slot,
-        } = *outcome
-        else {
+        let AccessResult::Fetch { mut role, lookup } = *outcome else {
             add_cache_headers(&mut x.response, shown, CacheStatus::Bypass, None);
             return;
         };
-        let Some((ttl, names)) = self.freshness(x) else {
-            add_cache_headers(
-                &mut x.response,
-                shown,
-                CacheStatus::Bypass,
-                Some(&slot.key()),
-            );
-            guard.not_cacheable(Moment::from(SystemTime::now()));
+        if x.find_shared::<ServedStale>().is_some() {
+            role.release(LockReleased::Failed);
             return;
+        }
+        let Some((ttl, names)) = self.freshness(x) else {
+            let key = lookup.slot.key();
+            add_cache_headers(&mut x.response, shown, CacheStatus::Bypass, Some(&key));
+            role.release(self.after_uncacheable(x, &lookup));
+            return;
+        };
+
+        // An event stream may never end, so nobody waits for it, even if its type is cached.
+        if MediaType::of(&x.response.headers).is_some_and(|found| found.is_event_stream()) {
+            role.release(LockReleased::NotCacheable);
+        } else if let Some(guard) = &role.guard {
+            guard.headers_received();
+        }
+
+        let CacheLookup { slot, found, .. } = lookup;
+        let status = match found {
+            Some(_) => CacheStatus::Refresh,
+            None => CacheStatus::Miss,
         };
         let key = match slot.other {
             Some((known, key, epoch)) if known == names => (key, epoch),
@@ -310,7 +315,7 @@ impl ResponseCaching {
         self.copy.set(
             x,
             ResponseCopy {
-                guard,
+                role,
                 key,
                 status,
                 headers,
@@ -321,6 +326,33 @@ impl ResponseCaching {
         );
     }
 
+    /// Says what a response that can't be cached means for other requests. Deletes the stale
+    /// response if the upstream has withdrawn it.
+    fn after_uncacheable(&self, x: &Exchange, lookup: &CacheLookup) -> LockReleased {
+        let status = x.response.status;
+        if conditional::is_result_of_condition(status) && conditional::is_conditional(&x.request) {
+            return LockReleased::Conditional;
+        }
+
+        let now = Moment::from(SystemTime::now());
+        let Some((entry, _)) = self.stale(lookup, &Directives::default(), now) else {
+            return LockReleased::NotCacheable;
+        };
+        if stale::is_error(status) {
+            return LockReleased::Failed;
+        }
+
+        // Other errors may be the fault of this client, who must not delete what others need.
+        let is_withdrawn =
+            x.source == ResponseSource::Upstream && matches!(status, 200..400 | 404 | 410);
+        if is_withdrawn && now >= entry.stale_for(0) {
+            let (key, epoch) = lookup.slot.place();
+            tracing::debug!(%key, status, "deleting a stale response: the new one can't be cached");
+            self.storage.store(key, CachedResponse::tombstone(), epoch);
+        }
+        LockReleased::NotCacheable
+    }
+
     pub fn body_filter(&self, x: &mut Exchange, chunk: &[u8], last: bool) {
         let Some(copy) = self.copy.get(x) else {
             return;
@@ -329,7 +361,7 @@ impl ResponseCaching {
         if fits && !last {
             return;
         }
-        let Some(copy) = self.copy.take(x) else {
+        let Some(mut copy) = self.copy.take(x) else {
             return;
         };
         let now = Moment::from(SystemTime::now());
@@ -337,7 +369,7 @@ impl ResponseCaching {
         if fits && x.source == ResponseSource::Upstream {
             self.store(x, *copy, now);
         } else {
-            copy.guard.not_cacheable(now);
+            copy.role.release(LockReleased::NotCacheable);
         }
     }
 
@@ -366,6 +398,7 @@ impl ResponseCaching {
         entry: &CachedResponse,
         now: Moment,
         request_directives: &Directives,
+        is_awaited: bool,
     ) -> bool {
         if entry.is_from_the_future(now) {
             return false;
@@ -374,6 +407,17 @@ impl ResponseCaching {
         if !self.policy.cache_control {
             return age <= self.policy.ttl;
         }
+
+        // Stale responses are kept, so whole seconds are too coarse to tell them from fresh ones.
+        if self.policy.serve_stale
+            && !is_awaited
+            && now >= entry.stale_for(0)
+            && (request_directives.max_stale.is_none()
+                || Directives::of(&entry.headers).forbids_stale())
+        {
+            return false;
+        }
+
         request_directives.max_age.is_none_or(|most| age <= most)
             && age.saturating_sub(entry.ttl) <= request_directives.max_stale.unwrap_or(0)
             && request_directives
@@ -396,8 +440,7 @@ impl ResponseCaching {
         if x.find_shared::<ConnectionLogin>().is_some() {
             return None;
         }
-        // partial responses and results of conditions are only valid for this request
-        if matches!(response.status, 206 | 304 | 412 | 416)
+        if conditional::is_result_of_condition(response.status)
             || response.headers.contains("content-range")
         {
             return None;
@@ -436,12 +479,18 @@ impl ResponseCaching {
             return Some((self.policy.ttl, names));
         }
         let lifetime = response_directives.lifetime(&response.headers, SystemTime::now());
-        (lifetime > 0 && !response_directives.no_cache).then_some((lifetime, names))
+        // With `Age`, a response that is stale from the start may have used up its windows too.
+        let is_useful_when_stale = self.policy.serve_stale
+            && response_directives.max_age == Some(0)
+            && response_directives.stale_lifetime() > 0
+            && response.headers.get("age").is_none_or(|age| age == b"0");
+        let is_useful = lifetime > 0 || is_useful_when_stale;
+        (is_useful && !response_directives.no_cache).then_some((lifetime, names))
     }
 
     fn store(&self, x: &Exchange, copy: ResponseCopy, now: Moment) {
         let ResponseCopy {
-            guard,
+            mut role,
             key: (key, epoch),
             status,
             mut headers,
@@ -451,7 +500,7 @@ impl ResponseCaching {
         } = copy;
         let body = body.take();
         if !(self.policy.is_cacheable_body)(&headers, &body) {
-            return guard.not_cacheable(now);
+            return role.release(LockReleased::NotCacheable);
         }
         let announced = x.response.headers.get("content-length");
         if x.request.method == Method::Head {
@@ -466,9 +515,13 @@ impl ResponseCaching {
             headers.append("Content-Length", length);
         }
         headers.shrink_to_fit();
+        let useful_for = match self.policy.serve_stale {
+            true => ttl.saturating_add(Directives::of(&headers).stale_lifetime()),
+            false => ttl,
+        };
         let kept_for = match self.policy.storage_ttl {
             Some(0) => u64::MAX,
-            seconds => seconds.unwrap_or(ttl).saturating_mul(1000),
+            seconds => seconds.unwrap_or(useful_for).saturating_mul(1000),
         };
         let expires = Moment(now.0.saturating_add(kept_for));
         let entry = CachedResponse {
@@ -482,50 +535,31 @@ impl ResponseCaching {
             vary,
         };
         self.storage.store(key, entry, epoch);
-        guard.done();
+        role.release(LockReleased::Cached);
     }
 
-    /// Copies a cached response to the exchange.
-    fn serve(
+    /// Responds with what was found, if the client accepts it. `is_awaited` says that it was
+    /// fetched while this request waited, which may then use it even with `max-age=0`.
+    pub(super) fn hit(
         &self,
         x: &mut Exchange,
-        key: &CacheKey,
-        entry: &CachedResponse,
+        lookup: &CacheLookup,
         now: Moment,
-    ) -> Reply {
-        x.shared::<CacheHit>();
-        let shown = self.shown(x);
-        let known = conditional::is_known(&x.request, entry);
-        let response = &mut x.response;
-        response.status = entry.status;
-        response.reason = None;
-        response.headers.copy_from(&entry.headers);
-        response.body = entry.body.clone().into();
-        if known {
-            response.status = 304;
-            response.body = Body::Empty;
-            conditional::strip(&mut response.headers);
+        request_directives: &Directives,
+        is_awaited: bool,
+    ) -> Option<Reply> {
+        let entry = lookup.found.as_deref()?;
+        if !self.accepts(entry, now, request_directives, is_awaited) {
+            return None;
         }
-        // the cached headers contain none of these, so there is no need to search
-        if shown.age {
-            response.headers.append_checked(
-                b"Age",
-                itoa::Buffer::new().format(entry.age(now)).as_bytes(),
-            );
-        }
-        if shown.status {
-            response
-                .headers
-                .append_checked(b"X-Cache-Status", CacheStatus::Hit.as_str().as_bytes());
-        }
-        if shown.key {
-            response.headers.append_checked(b"X-Cache-Key", &key.hex());
-        }
-        Reply::in_place(x)
+
+        let (shown, key) = (self.shown(x), lookup.slot.key());
+        respond_with(x, shown, CacheStatus::Hit, &key, entry, now);
+        Some(Reply::in_place(x))
     }
 
     /// Clients that send `Kong-Debug` receive all headers.
-    fn shown(&self, x: &Exchange) -> CacheHeaders {
+    pub(super) fn shown(&self, x: &Exchange) -> CacheHeaders {
         if x.request.headers.contains("kong-debug") {
             CacheHeaders {
                 age: true,
@@ -535,6 +569,44 @@ impl ResponseCaching {
         } else {
             self.policy.shown
         }
+    }
+}
+
+/// Copies a cached response to the exchange.
+pub(super) fn respond_with(
+    x: &mut Exchange,
+    shown: CacheHeaders,
+    status: CacheStatus,
+    key: &CacheKey,
+    entry: &CachedResponse,
+    now: Moment,
+) {
+    x.shared::<CacheHit>();
+    let known = conditional::is_known(&x.request, entry);
+    let response = &mut x.response;
+    response.status = entry.status;
+    response.reason = None;
+    response.headers.copy_from(&entry.headers);
+    response.body = entry.body.clone().into();
+    if known {
+        response.status = 304;
+        response.body = Body::Empty;
+        conditional::strip(&mut response.headers);
+    }
+    // the cached headers contain none of these, so there is no need to search
+    if shown.age {
+        response.headers.append_checked(
+            b"Age",
+            itoa::Buffer::new().format(entry.age(now)).as_bytes(),
+        );
+    }
+    if shown.status {
+        response
+            .headers
+            .append_checked(b"X-Cache-Status", status.as_str().as_bytes());
+    }
+    if shown.key {
+        response.headers.append_checked(b"X-Cache-Key", &key.hex());
     }
 }
 

@@ -6,6 +6,33 @@ use troop_http::{Headers, Method, Request};
 
 use crate::cache::CachedResponse;
 
+/// Request headers that can make an upstream send less than the whole response.
+const CONDITIONS: [&str; 6] = [
+    "if-match",
+    "if-modified-since",
+    "if-none-match",
+    "if-range",
+    "if-unmodified-since",
+    "range",
+];
+
+/// Whether the request has a condition or asks for a range.
+pub(super) fn is_conditional(request: &Request) -> bool {
+    CONDITIONS.iter().any(|name| request.headers.contains(name))
+}
+
+/// Removes the request's conditions and its range.
+pub(super) fn make_unconditional(request: &mut Request) {
+    for name in CONDITIONS {
+        request.headers.remove(name);
+    }
+}
+
+/// Whether a status is the result of a condition or a range, and so only valid for one request.
+pub(super) fn is_result_of_condition(status: u16) -> bool {
+    matches!(status, 206 | 304 | 412 | 416)
+}
+
 /// Whether the client already has the cached response, so that 304 is sent. `If-Match` and similar
 /// headers are only evaluated by the origin.
 pub fn is_known(request: &Request, entry: &CachedResponse) -> bool {

@@ -1,5 +1,7 @@
 //! The configuration of plugins that cache responses.
 
+use std::time::Duration;
+
 use schema::types::{HeaderName, Set};
 use schema::{Check, Record, ValidationContext, Violations};
 use serde::Deserialize;
@@ -9,6 +11,7 @@ use troop_plugin::Env;
 
 use crate::cache::caching::{CacheHeaders, CachePolicy, IgnoredHeaders};
 use crate::cache::key::KeyOptions;
+use crate::cache::locks::LOCK_TIMEOUT;
 use crate::cache::redis::RedisCache;
 use crate::cache::{Cache, CacheStorage, ResponseCaching};
 use crate::media_type::MediaType;
@@ -72,6 +75,14 @@ pub struct CacheConfig {
     /// `Cache-Control`, `Set-Cookie` and `Vary`.
     ignore_headers: Option<Set<HeaderName>>,
     response_headers: ResponseHeaders,
+    /// Maximum time to wait for other requests that fetch the same response, in milliseconds.
+    /// Unset: 1000.
+    #[field(extension, between(1, 60_000))]
+    lock_timeout: Option<u64>,
+    /// Serves stale responses as `stale-while-revalidate` and `stale-if-error` allow. Needs
+    /// `cache_control`. Unset: false.
+    #[field(extension)]
+    serve_stale: Option<bool>,
     /// Where Redis is, for `strategy: redis`.
     #[field(extension)]
     redis: RedisOptions,
@@ -103,7 +114,10 @@ struct ResponseHeaders {
 
 impl CacheConfig {
     pub fn checks() -> Vec<Check> {
-        vec![Check::contextual(&["config"], check_dictionary)]
+        vec![
+            Check::contextual(&["config"], check_dictionary),
+            Check::contextual(&["config"], check_serve_stale),
+        ]
     }
 
     /// The phases of a plugin with this configuration. `bypass_on_error`: whether requests are sent
@@ -141,6 +155,10 @@ impl CacheConfig {
                 .storage_ttl
                 .and_then(|seconds| u64::try_from(seconds).ok()),
             cache_control: self.cache_control,
+            serve_stale: self.serve_stale.unwrap_or_default(),
+            lock_timeout: self
+                .lock_timeout
+                .map_or(LOCK_TIMEOUT, Duration::from_millis),
             ignored,
             bypass_on_error,
             is_cacheable_body: |_, _| true,
@@ -187,6 +205,15 @@ fn check_dictionary(
         }
         _ => Ok(()),
     }
+}
+
+/// Without `cache_control`, the directives that allow stale responses aren't read.
+fn check_serve_stale(row: &Map<String, Value>, _: &ValidationContext) -> Result<(), Violations> {
+    let config = row.get("config").unwrap_or(&Value::Null);
+    if config["serve_stale"] == true && config["cache_control"] != true {
+        return Err(Violations::entity("serve_stale needs cache_control"));
+    }
+    Ok(())
 }
 
 fn contains_name(names: &[String], name: &str) -> bool {

@@ -1,31 +1,25 @@
-//! Prevents several requests from filling the same cache entry.
+//! How a request asks the cache actor who fetches a response, and reports what came of its fetch.
 //!
-//! After a cache miss, the first request is sent to the upstream. Others with the same key wait for
-//! its response, but only once and until a timeout; then they are sent to the upstream as well.
-//! They stop waiting as soon as it is known that the response cannot be cached, and in any case
-//! when the first request ends. After a response that could not be cached, requests with its key do
-//! not wait for a few seconds.
+//! The actor's side is in [`fetches`](super::fetches). No request depends on the actor: without a
+//! decision in time, it fetches its own response.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lru::LruCache;
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
-use troop_runtime::services::counters::Moment;
+use actix::Message;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout_at};
+use troop_runtime::services::mailbox::Mailbox;
 use uuid::Uuid;
 
 use crate::cache::CacheKey;
 
-const SHARDS: usize = 16;
-/// Maximum time to wait for another request.
+/// Maximum time to wait for other requests, unless a plugin has a `lock_timeout`.
 pub const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long requests do not wait after a response that could not be cached, in milliseconds.
-const NO_WAIT_FOR: u64 = 10_000;
-/// Number of such keys to remember per shard.
-const MAX_UNCACHEABLE: usize = 512;
+/// Maximum number of running fetches that the actor keeps track of.
+pub(super) const MAX_FETCHES: usize = 65_536;
 
 /// What a request waits for. Two caching plugins on a route would otherwise wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -35,22 +29,41 @@ pub struct LockKey {
     pub response: CacheKey,
 }
 
-/// The requests that are filling entries.
-#[derive(Debug)]
-pub struct CacheLocks {
-    shards: Box<[Mutex<LockShard>]>,
-    waited: AtomicU64,
-    fetched_anyway: AtomicU64,
+/// Why a request wants a response to be fetched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum FetchKind {
+    /// The client needs the whole response.
+    Whole,
+    /// The client has sent `Range` or a condition, so the response may be of no use to others.
+    Conditional,
+    /// The client can have a stale response meanwhile, so it never waits for another request.
+    Revalidation,
 }
 
-#[derive(Debug)]
-struct LockShard {
-    fetching: HashMap<LockKey, watch::Receiver<()>, ahash::RandomState>,
-    /// Keys for which requests do not wait, and until when.
-    uncacheable: LruCache<LockKey, Moment, ahash::RandomState>,
+/// A request that has found no fresh response.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheMiss {
+    pub key: LockKey,
+    pub kind: FetchKind,
+    /// The plugin's `lock_timeout`.
+    pub timeout: Duration,
 }
 
-/// What to do after a cache miss.
+/// Asks the actor who fetches a response. The actor drops `reply` if it has reached a limit.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct LockRequest {
+    pub miss: CacheMiss,
+    pub reply: oneshot::Sender<CacheLock>,
+}
+
+/// Tells the actor that a fetch has ended or a response was offered. Both wait in queues that the
+/// actor reads with every message, so nothing is lost if this one doesn't fit in the mailbox.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct CatchUp;
+
+/// The actor's decision after a cache miss.
 pub enum CacheLock {
     /// Send the request to the upstream.
     Fetch(FetchGuard),
@@ -58,75 +71,91 @@ pub enum CacheLock {
     Wait(LockWait),
 }
 
-/// A request that fills an entry. Others may wait until this is dropped.
+/// How a fetch has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LockReleased {
+    /// The response is in the cache.
+    Cached,
+    /// The response can't be cached, and the next one probably can't either.
+    NotCacheable,
+    /// The response only fits the range or condition of its request.
+    Conditional,
+    /// The upstream has failed to replace a stale response, which can still be served.
+    Failed,
+    /// There is no result: the client has left, the body is incomplete, or the actor has restarted.
+    #[default]
+    Abandoned,
+}
+
+/// The connection between requests and the actor. It outlives restarts of the actor.
+#[derive(Debug)]
+pub struct CacheLocks {
+    pub requests: Mailbox<LockRequest>,
+    pub catch_up: Mailbox<CatchUp>,
+    /// Each fetch reserves its place in this queue when it starts, so its end is never lost.
+    reports: mpsc::Sender<FetchReport>,
+    unread_reports: Mutex<mpsc::Receiver<FetchReport>>,
+    pub(super) waited: AtomicU64,
+    pub(super) fetched_anyway: AtomicU64,
+    undecided: AtomicU64,
+}
+
+/// What a fetching request shares with the actor.
+#[derive(Debug)]
+pub(super) struct FetchProgress {
+    pub key: LockKey,
+    /// Whether the response's headers have arrived.
+    pub has_headers: AtomicBool,
+}
+
+/// The end of a fetch.
+#[derive(Debug)]
+pub(super) struct FetchReport {
+    pub fetch: Arc<FetchProgress>,
+    pub outcome: LockReleased,
+}
+
+/// A request that fetches a response. Others may wait until this is dropped.
 #[derive(Debug)]
 pub struct FetchGuard {
     locks: Arc<CacheLocks>,
-    key: LockKey,
-    /// Wakes waiting requests when dropped. `None` if nobody can wait.
-    waiters: Option<watch::Sender<()>>,
+    pub(super) progress: Arc<FetchProgress>,
+    report: Option<mpsc::OwnedPermit<FetchReport>>,
+    outcome: LockReleased,
 }
 
 /// A request that waits for another one.
-pub struct LockWait {
-    locks: Arc<CacheLocks>,
-    key: LockKey,
-    end: watch::Receiver<()>,
-}
+pub struct LockWait(pub(super) watch::Receiver<LockReleased>);
 
 impl Default for CacheLocks {
     fn default() -> Self {
-        let remembered = std::num::NonZeroUsize::new(MAX_UNCACHEABLE).expect("more than none");
-        let mut shards = Vec::with_capacity(SHARDS);
-        for _ in 0..SHARDS {
-            shards.push(Mutex::new(LockShard {
-                fetching: HashMap::default(),
-                uncacheable: LruCache::with_hasher(remembered, ahash::RandomState::new()),
-            }));
-        }
+        let (reports, unread_reports) = mpsc::channel(MAX_FETCHES);
         Self {
-            shards: shards.into(),
+            requests: Mailbox::default(),
+            catch_up: Mailbox::default(),
+            reports,
+            unread_reports: Mutex::new(unread_reports),
             waited: AtomicU64::new(0),
             fetched_anyway: AtomicU64::new(0),
+            undecided: AtomicU64::new(0),
         }
     }
 }
 
 impl CacheLocks {
-    /// Decides what to do after a cache miss.
-    pub fn lock(self: &Arc<Self>, key: LockKey, now: Moment) -> CacheLock {
-        let mut shard = self.shard(&key);
-        if shard
-            .uncacheable
-            .get(&key)
-            .is_some_and(|until| *until > now)
+    /// Asks the actor what to do after a cache miss. Returns `None` if the actor is restarting or
+    /// overloaded, or hasn't decided by the deadline.
+    pub async fn lock(&self, miss: CacheMiss, deadline: Instant) -> Option<CacheLock> {
+        let (reply, decision) = oneshot::channel();
+        if self.requests.notify(LockRequest { miss, reply })
+            && let Ok(Ok(lock)) = timeout_at(deadline, decision).await
         {
-            drop(shard);
-            return CacheLock::Fetch(self.unshared(key));
+            return Some(lock);
         }
-        if let Some(end) = shard.fetching.get(&key) {
-            return CacheLock::Wait(LockWait {
-                locks: Arc::clone(self),
-                key,
-                end: end.clone(),
-            });
-        }
-        let (sender, receiver) = watch::channel(());
-        shard.fetching.insert(key, receiver);
-        CacheLock::Fetch(FetchGuard {
-            locks: Arc::clone(self),
-            key,
-            waiters: Some(sender),
-        })
-    }
 
-    /// A request that is sent to the upstream in any case, and for which no other one waits.
-    pub fn unshared(self: &Arc<Self>, key: LockKey) -> FetchGuard {
-        FetchGuard {
-            locks: Arc::clone(self),
-            key,
-            waiters: None,
-        }
+        tracing::debug!(key = %miss.key.response, "no decision from the cache actor");
+        self.undecided.fetch_add(1, Ordering::Relaxed);
+        None
     }
 
     /// Number of requests that waited, and of those that were then sent to the upstream themselves.
@@ -137,159 +166,62 @@ impl CacheLocks {
         )
     }
 
-    fn shard(&self, key: &LockKey) -> MutexGuard<'_, LockShard> {
-        self.shards[usize::from(key.response.0[0]) % SHARDS].lock()
+    /// Number of requests that got no decision from the actor.
+    pub fn undecided(&self) -> u64 {
+        self.undecided.load(Ordering::Relaxed)
+    }
+
+    /// Starts a fetch, unless [`MAX_FETCHES`] are running.
+    pub(super) fn start_fetch(self: &Arc<Self>, key: LockKey) -> Option<FetchGuard> {
+        let Ok(report) = self.reports.clone().try_reserve_owned() else {
+            tracing::debug!(key = %key.response, "too many responses are being fetched");
+            return None;
+        };
+
+        let has_headers = AtomicBool::new(false);
+        Some(FetchGuard {
+            locks: Arc::clone(self),
+            progress: Arc::new(FetchProgress { key, has_headers }),
+            report: Some(report),
+            outcome: LockReleased::Abandoned,
+        })
+    }
+
+    pub(super) fn next_report(&self) -> Option<FetchReport> {
+        self.unread_reports.lock().try_recv().ok()
     }
 }
 
 impl FetchGuard {
-    /// The response cannot be cached: waiting requests continue, and no request waits for this key
-    /// for a few seconds.
-    pub fn not_cacheable(self, now: Moment) {
-        self.locks
-            .shard(&self.key)
-            .uncacheable
-            .put(self.key, Moment(now.0.saturating_add(NO_WAIT_FOR)));
+    /// Notes that only the body is missing, which arrives as fast as the client reads it.
+    pub fn headers_received(&self) {
+        self.progress.has_headers.store(true, Ordering::Relaxed);
     }
 
-    /// The response is cached.
-    pub fn done(self) {
-        self.locks.shard(&self.key).uncacheable.pop(&self.key);
+    /// Ends the fetch, so that waiting requests continue.
+    pub fn release(mut self, outcome: LockReleased) {
+        self.outcome = outcome;
     }
 }
 
 impl Drop for FetchGuard {
     fn drop(&mut self) {
-        if self.waiters.is_some() {
-            self.locks.shard(&self.key).fetching.remove(&self.key);
+        if let Some(report) = self.report.take() {
+            report.send(FetchReport {
+                fetch: Arc::clone(&self.progress),
+                outcome: self.outcome,
+            });
+            self.locks.catch_up.notify(CatchUp);
         }
     }
 }
 
 impl LockWait {
-    /// Waits until the other request is done, or for [`LOCK_TIMEOUT`].
+    /// Waits until the fetch has ended.
     pub async fn released(mut self) -> LockReleased {
-        self.locks.waited.fetch_add(1, Ordering::Relaxed);
-        // nothing is ever sent, but the channel is closed
-        if tokio::time::timeout(LOCK_TIMEOUT, self.end.changed())
-            .await
-            .is_err()
-        {
-            tracing::debug!(
-                key = %self.key.response,
-                "timed out waiting for another request to fill the cache; contacting the upstream"
-            );
+        match self.0.changed().await {
+            Ok(()) => *self.0.borrow(),
+            Err(_) => LockReleased::Abandoned,
         }
-        LockReleased {
-            locks: self.locks,
-            key: self.key,
-        }
-    }
-}
-
-/// A request that has waited.
-pub struct LockReleased {
-    locks: Arc<CacheLocks>,
-    key: LockKey,
-}
-
-impl LockReleased {
-    /// The response is still not cached: sends this request to the upstream.
-    pub fn fetched_anyway(self) -> FetchGuard {
-        self.locks.fetched_anyway.fetch_add(1, Ordering::Relaxed);
-        self.locks.unshared(self.key)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn key(n: u8) -> LockKey {
-        LockKey {
-            plugin: Uuid::nil(),
-            response: CacheKey([n; 32]),
-        }
-    }
-
-    fn ask(turn: CacheLock) -> FetchGuard {
-        match turn {
-            CacheLock::Fetch(guard) => guard,
-            CacheLock::Wait(_) => panic!("waits"),
-        }
-    }
-
-    fn wait(turn: CacheLock) -> LockWait {
-        match turn {
-            CacheLock::Wait(waiting) => waiting,
-            CacheLock::Fetch(_) => panic!("asks"),
-        }
-    }
-
-    #[actix_rt::test]
-    async fn one_asks_and_the_others_wait() {
-        let locks = Arc::<CacheLocks>::default();
-        let first = ask(locks.lock(key(1), Moment(0)));
-        let waiting: Vec<_> = (0..3)
-            .map(|_| wait(locks.lock(key(1), Moment(0))))
-            .collect();
-        drop(ask(locks.lock(key(2), Moment(0))));
-        let end = async {
-            tokio::task::yield_now().await;
-            first.done();
-        };
-        let waits = futures_util::future::join_all(waiting.into_iter().map(LockWait::released));
-        let (_, mut waited) =
-            tokio::time::timeout(LOCK_TIMEOUT / 2, futures_util::future::join(end, waits))
-                .await
-                .expect("they are woken");
-        waited.pop().expect("three").fetched_anyway();
-        assert_eq!(locks.totals(), (3, 1));
-        drop(ask(locks.lock(key(1), Moment(0))));
-    }
-
-    #[actix_rt::test]
-    async fn they_go_on_when_the_first_one_ends_without_an_answer() {
-        let locks = Arc::<CacheLocks>::default();
-        let first = ask(locks.lock(key(1), Moment(0)));
-        let waiting = wait(locks.lock(key(1), Moment(0)));
-        drop(first);
-        tokio::time::timeout(LOCK_TIMEOUT / 2, waiting.released())
-            .await
-            .expect("it is woken");
-    }
-
-    #[actix_rt::test]
-    async fn patience_ends() {
-        let locks = Arc::<CacheLocks>::default();
-        let first = ask(locks.lock(key(1), Moment(0)));
-        let started = std::time::Instant::now();
-        let guard = wait(locks.lock(key(1), Moment(0)))
-            .released()
-            .await
-            .fetched_anyway();
-        assert!(started.elapsed() >= LOCK_TIMEOUT);
-        // the one that asks for itself does not end the wait of others
-        drop(guard);
-        wait(locks.lock(key(1), Moment(0)));
-        drop(first);
-    }
-
-    #[test]
-    fn what_cannot_be_kept_is_not_waited_for() {
-        let locks = Arc::<CacheLocks>::default();
-        ask(locks.lock(key(1), Moment(0))).not_cacheable(Moment(0));
-        let (one, two) = (
-            ask(locks.lock(key(1), Moment(NO_WAIT_FOR - 1))),
-            ask(locks.lock(key(1), Moment(1))),
-        );
-        drop(one);
-        // an answer that is kept after all makes it worth waiting for again
-        two.done();
-        let first = ask(locks.lock(key(1), Moment(1)));
-        wait(locks.lock(key(1), Moment(1)));
-        first.not_cacheable(Moment(1));
-        let _again = ask(locks.lock(key(1), Moment(1 + NO_WAIT_FOR)));
-        wait(locks.lock(key(1), Moment(1 + NO_WAIT_FOR)));
     }
 }

@@ -1,19 +1,19 @@
 //! The strategy `memory`: responses in memory, shared by all workers.
 //!
+//! Workers only read them. The cache actor stores, evicts and deletes them.
+//!
 //! If the budget is exceeded, the least recently used responses are evicted. Keys are distributed
 //! over shards, each with a list and a lock. A lock is only held for a single lookup or change,
 //! well below a microsecond, and never while memory is freed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use actix::Message;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use troop_runtime::services::counters::Moment;
-use troop_runtime::services::mailbox::Mailbox;
 
 use crate::cache::{CacheKey, CachedResponse};
 
@@ -26,8 +26,6 @@ const LARGEST: usize = 16;
 const EPOCHS: usize = 1024;
 /// Maximum number of entries to delete at once.
 const SWEEP_BATCH: usize = 64;
-/// A worker frees up to this many entries itself, instead of sending them to the actor.
-const MAX_FREED_BY_WORKER: usize = 32;
 
 /// The cached responses.
 #[derive(Debug)]
@@ -35,9 +33,10 @@ pub struct MemoryCache {
     shards: Box<[Mutex<CacheShard>]>,
     /// How often keys were purged. Indexed by a part of the key.
     epochs: Box<[AtomicU32]>,
+    /// How often responses were offered. Indexed like `epochs`.
+    offer_counts: Box<[AtomicU32]>,
     /// Budget of a shard, in bytes.
     part: usize,
-    pub evictions: Mailbox<Evicted>,
 }
 
 type CachedResponses = LruCache<CacheKey, Arc<CachedResponse>, ahash::RandomState>;
@@ -47,6 +46,8 @@ type CachedResponses = LruCache<CacheKey, Arc<CachedResponse>, ahash::RandomStat
 #[repr(align(64))]
 struct CacheShard {
     entries: CachedResponses,
+    /// Responses that wait for the actor. They are newer than entries with the same key.
+    offered: HashMap<CacheKey, Arc<CachedResponse>, ahash::RandomState>,
     by_expiry: BTreeSet<(Moment, CacheKey)>,
     bytes: usize,
     counts: CacheCounters,
@@ -63,6 +64,7 @@ struct CacheCounters {
 /// Contents and statistics since the node's start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheStats {
+    /// Number of responses that lookups can find, including those on offer.
     pub entries: usize,
     pub bytes: usize,
     /// Maximum memory, in bytes.
@@ -81,12 +83,8 @@ pub struct PurgedResponses(
     #[expect(dead_code, reason = "it is there to be dropped")] Vec<CachedResponses>,
 );
 
-/// Many responses had to make room for a large one. Dropping this frees them.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct Evicted {
-    _responses: Vec<Option<Arc<CachedResponse>>>,
-}
+/// The responses that had to make room for a new one. Dropping this frees them.
+pub struct Evicted(pub Vec<Arc<CachedResponse>>);
 
 impl MemoryCache {
     /// Uses at most `budget` bytes.
@@ -95,6 +93,7 @@ impl MemoryCache {
         for _ in 0..SHARDS {
             shards.push(Mutex::new(CacheShard {
                 entries: none(),
+                offered: HashMap::default(),
                 by_expiry: BTreeSet::new(),
                 bytes: 0,
                 counts: CacheCounters::default(),
@@ -104,7 +103,7 @@ impl MemoryCache {
             shards: shards.into(),
             epochs: (0..EPOCHS).map(|_| AtomicU32::new(0)).collect(),
             part: budget / SHARDS,
-            evictions: Mailbox::default(),
+            offer_counts: (0..EPOCHS).map(|_| AtomicU32::new(0)).collect(),
         }
     }
 
@@ -116,30 +115,49 @@ impl MemoryCache {
     /// The entry with this key, unless it has expired.
     pub fn find(&self, key: &CacheKey, now: Moment) -> Option<Arc<CachedResponse>> {
         let mut shard = self.shard(key);
-        if let Some(entry) = shard.entries.get(key) {
-            if entry.expires > now {
-                let entry = Arc::clone(entry);
-                shard.counts.hits += 1;
-                return Some(entry);
-            }
-            let over = shard.remove(key);
-            shard.counts.expired += 1;
-            shard.counts.misses += 1;
-            drop(shard);
-            drop(over);
-            return None;
+        let shard = &mut *shard;
+        let newest = shard.offered.get(key).or_else(|| shard.entries.get(key));
+        let found = newest.filter(|entry| entry.expires > now).cloned();
+        match found {
+            Some(_) => shard.counts.hits += 1,
+            None => shard.counts.misses += 1,
         }
-        shard.counts.misses += 1;
-        None
+        found
     }
 
     /// Like `find`, but does not count as a use of the entry.
     pub fn peek(&self, key: &CacheKey, now: Moment) -> Option<Arc<CachedResponse>> {
-        self.shard(key)
-            .entries
-            .peek(key)
-            .filter(|entry| entry.expires > now)
-            .cloned()
+        let shard = self.shard(key);
+        let newest = shard.offered.get(key).or_else(|| shard.entries.peek(key));
+        newest.filter(|entry| entry.expires > now).cloned()
+    }
+
+    /// The response with this key that is on offer, even if it has expired.
+    pub(super) fn offered(&self, key: &CacheKey) -> Option<Arc<CachedResponse>> {
+        self.shard(key).offered.get(key).cloned()
+    }
+
+    /// Lets lookups find an offered response, unless the actor is going to reject it.
+    pub(super) fn show_offer(&self, key: CacheKey, entry: &Arc<CachedResponse>, epoch: u32) {
+        let mut shard = self.shard(&key);
+        if self.can_store(&key, entry, epoch) {
+            shard.offered.insert(key, Arc::clone(entry));
+            self.offer_counts[counter_of(&key)].fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// Hides an offered response again, unless a newer one has replaced it.
+    pub(super) fn withdraw_offer(&self, key: &CacheKey, entry: &Arc<CachedResponse>) {
+        let mut shard = self.shard(key);
+        let shown = shard.offered.get(key);
+        if shown.is_some_and(|shown| Arc::ptr_eq(shown, entry)) {
+            shard.offered.remove(key);
+        }
+    }
+
+    /// A number that changes whenever a response with this key is offered, and rarely otherwise.
+    pub(super) fn offer_count(&self, key: &CacheKey) -> u32 {
+        self.offer_counts[counter_of(key)].load(Ordering::Acquire)
     }
 
     /// The purge counter of this key.
@@ -147,47 +165,53 @@ impl MemoryCache {
         self.epoch_of(key).load(Ordering::Relaxed)
     }
 
-    /// Stores an entry and evicts others if necessary. Does nothing if the entry is larger than
-    /// [`MemoryCache::largest`], or if the key was purged since `epoch`, as the response may be
-    /// older than the purge.
+    /// Returns false if the entry is larger than [`MemoryCache::largest`], or if the key was purged
+    /// since `epoch`, as the response may be older than the purge.
+    pub fn can_store(&self, key: &CacheKey, entry: &CachedResponse, epoch: u32) -> bool {
+        entry.size() <= self.largest() && self.epoch(key) == epoch
+    }
+
+    /// Like [`MemoryCache::admit`], but only returns whether the entry was stored.
     pub fn store(&self, key: CacheKey, entry: Arc<CachedResponse>, epoch: u32) -> bool {
-        let size = entry.size();
-        if size > self.largest() {
-            return false;
-        }
-        let mut gone: SmallVec<[Option<Arc<CachedResponse>>; 4]> = SmallVec::new();
+        self.admit(key, entry, epoch).is_some()
+    }
+
+    /// Stores an entry if [`MemoryCache::can_store`] allows it, and evicts others if necessary.
+    pub fn admit(&self, key: CacheKey, entry: Arc<CachedResponse>, epoch: u32) -> Option<Evicted> {
         let mut shard = self.shard(&key);
         // a purge increments the counter before it takes the lock; if that is not visible yet, the
         // purge will delete this entry
-        if self.epoch(&key) != epoch {
-            return false;
+        if !self.can_store(&key, &entry, epoch) {
+            return None;
         }
-        gone.push(shard.remove(&key));
-        shard.bytes += size;
+
+        let replaced = shard.remove(&key);
+        shard.bytes += entry.size();
         shard.by_expiry.insert((entry.expires, key));
         shard.entries.put(key, entry);
+
+        let mut evicted = Vec::new();
         while shard.bytes > self.part {
             let Some((oldest, _)) = shard.entries.peek_lru() else {
                 break;
             };
             let oldest = *oldest;
-            gone.push(shard.remove(&oldest));
+            evicted.extend(shard.remove(&oldest));
             shard.counts.evicted += 1;
         }
+
         drop(shard);
-        if gone.len() > MAX_FREED_BY_WORKER {
-            self.evictions.notify(Evicted {
-                _responses: gone.into_vec(),
-            });
-        }
-        true
+        drop(replaced);
+        Some(Evicted(evicted))
     }
 
     /// Deletes an entry. Returns whether it existed.
     pub fn purge(&self, key: &CacheKey) -> bool {
         self.epoch_of(key).fetch_add(1, Ordering::Relaxed);
-        let gone = self.shard(key).remove(key);
-        gone.is_some()
+        let mut shard = self.shard(key);
+        let (stored, offered) = (shard.remove(key), shard.offered.remove(key));
+        drop(shard);
+        stored.is_some() || offered.is_some()
     }
 
     /// Deletes all entries. Dropping the result frees their memory.
@@ -199,6 +223,7 @@ impl MemoryCache {
         for shard in &self.shards {
             let mut shard = shard.lock();
             shard.by_expiry = BTreeSet::new();
+            shard.offered.clear();
             shard.bytes = 0;
             purged.push(std::mem::replace(&mut shard.entries, none()));
         }
@@ -231,7 +256,9 @@ impl MemoryCache {
         };
         for shard in &self.shards {
             let shard = shard.lock();
-            sizes.entries += shard.entries.len();
+            let offered = shard.offered.keys();
+            let new = offered.filter(|key| !shard.entries.contains(*key));
+            sizes.entries += shard.entries.len() + new.count();
             sizes.bytes += shard.bytes;
             sizes.hits += shard.counts.hits;
             sizes.misses += shard.counts.misses;
@@ -246,8 +273,13 @@ impl MemoryCache {
     }
 
     fn epoch_of(&self, key: &CacheKey) -> &AtomicU32 {
-        &self.epochs[usize::from(u16::from_le_bytes([key.0[1], key.0[2]])) % EPOCHS]
+        &self.epochs[counter_of(key)]
     }
+}
+
+/// The index of a key's counters.
+fn counter_of(key: &CacheKey) -> usize {
+    usize::from(u16::from_le_bytes([key.0[1], key.0[2]])) % EPOCHS
 }
 
 fn none() -> CachedResponses {
@@ -297,6 +329,7 @@ mod tests {
         assert_eq!(memory.peek(&key(1), Moment(2000)).map(|_| ()), None);
         assert_eq!(body(&memory, &key(1), 2000), None);
         assert_eq!(body(&memory, &key(2), NEVER - 1), Some("two".into()));
+        memory.sweep(Moment(2000));
         let sizes = memory.sizes();
         assert_eq!(
             (

@@ -1,5 +1,6 @@
 //! Metrics about cached responses.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use prometheus::core::{Collector, Desc};
@@ -45,6 +46,8 @@ impl Collector for CacheMetrics {
     fn collect(&self) -> Vec<MetricFamily> {
         let sizes = self.0.memory.sizes();
         let (waited, in_vain) = self.0.locks.totals();
+        let revalidating = self.0.stale_revalidating.load(Ordering::Relaxed);
+        let after_error = self.0.stale_after_error.load(Ordering::Relaxed);
         vec![
             gauge(ENTRIES, ENTRIES_HELP, [(vec![], sizes.entries as f64)]),
             counter(
@@ -59,6 +62,19 @@ impl Collector for CacheMetrics {
                     "reason",
                     [("evicted", sizes.evicted), ("expired", sizes.expired)],
                 ),
+            ),
+            counter(
+                "troop_cache_stale_total",
+                "Stale responses that were served",
+                by(
+                    "reason",
+                    [("revalidating", revalidating), ("error", after_error)],
+                ),
+            ),
+            counter(
+                "troop_cache_undecided_total",
+                "Cache misses that got no decision from the cache actor",
+                [(vec![], self.0.locks.undecided())],
             ),
             counter(
                 "troop_cache_waits_total",

@@ -13,7 +13,11 @@
 //! | [`conditional`] | `If-None-Match` and `If-Modified-Since` |
 //! | [`memory`] | the strategy `memory` |
 //! | [`redis`] | the strategy `redis` |
-//! | [`locks`] | prevents several requests from filling the same entry |
+//! | [`miss`] | what a request does if it finds no fresh response |
+//! | [`stale`] | when stale responses may be served (RFC 5861) |
+//! | [`locks`] | asks `actors::cache` which request fetches a response |
+//! | [`fetches`] | how `actors::cache` decides that |
+//! | [`offers`] | asks `actors::cache` to store responses |
 //! | [`purge`] | asks `actors::cache` to purge responses |
 //! | [`metrics`] | metrics about the cache |
 //!
@@ -25,19 +29,25 @@ pub mod cache_control;
 pub mod caching;
 pub mod conditional;
 pub mod config;
+pub mod fetches;
 pub mod identifying_headers;
 pub mod key;
 pub mod locks;
 pub mod memory;
 mod metrics;
+mod miss;
+mod offers;
 mod purge;
 pub mod redis;
 pub mod response;
+mod stale;
 pub mod vary;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use troop_runtime::services::Services;
 use troop_runtime::services::counters::Moment;
 use troop_runtime::services::mailbox::Mailbox;
@@ -45,11 +55,14 @@ use troop_runtime::services::mailbox::Mailbox;
 pub use caching::ResponseCaching;
 pub use locks::{CacheLock, CacheLocks, FetchGuard, LockKey};
 pub use memory::{CacheStats, Evicted, MemoryCache};
+pub use offers::Offer;
 pub use purge::Purge;
 pub use response::{CacheKey, CachedResponse};
 
-/// Responses that are being received may use this fraction of the budget (1/n).
+/// Responses that are being received or are on offer may use this fraction of the budget (1/n).
 const RECEIVING_SHARE: usize = 4;
+/// Maximum number of stale responses that are being revalidated in the background.
+const MAX_BACKGROUND_FETCHES: usize = 256;
 /// The default of the setting `mem_cache_size`.
 const DEFAULT_BUDGET: usize = 128 << 20;
 
@@ -83,7 +96,14 @@ pub struct Cache {
     pub memory: MemoryCache,
     pub locks: Arc<CacheLocks>,
     pub purges: Mailbox<Purge>,
-    /// Memory used by responses that are being received, in bytes.
+    /// The responses that wait for the actor. `max_receiving` limits them.
+    offers: Mutex<Vec<Offer>>,
+    /// Has a permit for each background fetch that may start.
+    background: Arc<Semaphore>,
+    /// Number of stale responses that were served, by reason.
+    stale_revalidating: AtomicU64,
+    stale_after_error: AtomicU64,
+    /// Memory used by responses that are being received or are on offer, in bytes.
     receiving: AtomicUsize,
     max_receiving: usize,
 }
@@ -108,6 +128,10 @@ impl Cache {
             memory: MemoryCache::new(budget),
             locks: Arc::default(),
             purges: Mailbox::default(),
+            offers: Mutex::default(),
+            background: Arc::new(Semaphore::new(MAX_BACKGROUND_FETCHES)),
+            stale_revalidating: AtomicU64::new(0),
+            stale_after_error: AtomicU64::new(0),
             receiving: AtomicUsize::new(0),
             max_receiving: budget / RECEIVING_SHARE,
         }
@@ -142,14 +166,6 @@ impl CacheStorage {
     /// The purge counter of this key. To be passed to `store` with the response.
     pub fn epoch(&self, key: &CacheKey) -> u32 {
         self.local().memory.epoch(key)
-    }
-
-    /// Stores a response, unless it is too large or the key was purged since `epoch`.
-    pub fn store(&self, key: CacheKey, entry: CachedResponse, epoch: u32) {
-        match self {
-            Self::Memory(cache) => drop(cache.memory.store(key, Arc::new(entry), epoch)),
-            Self::Redis(cache) => cache.store(key, &entry, epoch),
-        }
     }
 
     /// This node's cache. It also coordinates requests if another strategy is used.

@@ -19,7 +19,7 @@ use troop_runtime::services::redis::{RedisClient, RedisError};
 
 use crate::cache::response::CacheStatus;
 use crate::cache::vary::{Vary, VaryHeaders};
-use crate::cache::{Cache, CacheKey, CacheUnavailable, CachedResponse, ReceivedBody};
+use crate::cache::{Cache, CacheKey, CacheUnavailable, CachedResponse};
 
 const GENERATION: &str = "troop:proxy-cache:generation";
 /// Responses are stored for at most this time, in milliseconds: a year.
@@ -78,6 +78,10 @@ impl RedisCache {
         key: &CacheKey,
         now: Moment,
     ) -> Result<Option<Arc<CachedResponse>>, CacheUnavailable> {
+        if let Some(offered) = self.local.memory.offered(key) {
+            return Ok(Some(offered).filter(|entry| entry.expires > now));
+        }
+
         let mut commands = Pipeline::with_capacity(2);
         commands.cmd("GET").arg(GENERATION);
         commands.cmd("GET").arg(redis_key(key));
@@ -113,13 +117,12 @@ impl RedisCache {
         }
     }
 
-    /// Stores a response in the background, unless it is too large or the key was purged since
+    /// Writes a response that the cache actor has accepted, unless the key was purged since
     /// `epoch`.
-    pub fn store(self: &Arc<Self>, key: CacheKey, entry: &CachedResponse, epoch: u32) {
+    pub async fn write(&self, key: CacheKey, entry: &CachedResponse, epoch: u32) {
         let lifetime = entry.expires.0.saturating_sub(entry.stored.0);
         let text = encode(entry, self.generation.load(Ordering::Relaxed));
-        let mut reservation = ReceivedBody::new(Arc::clone(&self.local), None);
-        if !reservation.push(&text) || self.local.memory.epoch(&key) != epoch {
+        if self.local.memory.epoch(&key) != epoch {
             return;
         }
         let mut commands = Pipeline::with_capacity(1);
@@ -129,12 +132,8 @@ impl RedisCache {
             .arg(text)
             .arg("PX")
             .arg(lifetime.clamp(1, MAX_TIME));
-        let cache = Arc::clone(self);
-        tokio::task::spawn_local(async move {
-            // failures are already logged
-            let _ = cache.client.execute(commands).await;
-            drop(reservation);
-        });
+        // failures are already logged
+        let _ = self.client.execute(commands).await;
     }
 
     /// Deletes a response. Returns whether there was one.

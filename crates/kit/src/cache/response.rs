@@ -63,6 +63,8 @@ pub enum CacheStatus {
     Refresh,
     /// The request or response cannot be cached.
     Bypass,
+    /// The response is from the cache although it is too old, as RFC 5861 allows.
+    Stale,
 }
 
 impl CacheStatus {
@@ -72,6 +74,7 @@ impl CacheStatus {
             Self::Miss => "Miss",
             Self::Refresh => "Refresh",
             Self::Bypass => "Bypass",
+            Self::Stale => "Stale",
         }
     }
 }
@@ -100,6 +103,26 @@ impl CachedResponse {
     /// Seconds since the response was complete. Counts full seconds of the clock, like Kong.
     pub fn age(&self, now: Moment) -> u64 {
         (now.0 / 1000).saturating_sub(self.stored.0 / 1000)
+    }
+
+    /// The moment at which the response has been stale for this many seconds.
+    pub fn stale_for(&self, seconds: u64) -> Moment {
+        let age = self.ttl.saturating_add(seconds).saturating_mul(1000);
+        Moment(self.stored.0.saturating_add(age))
+    }
+
+    /// An entry that has already expired. Storing it deletes the response with the same key.
+    pub(super) fn tombstone() -> Self {
+        Self {
+            status: 0,
+            headers: Headers::new(),
+            body: Bytes::new(),
+            stored: Moment(0),
+            ttl: 0,
+            expires: Moment(0),
+            fetched_as: CacheStatus::Bypass,
+            vary: None,
+        }
     }
 
     /// Whether it was stored before the clock was set back, so that its age is unknown.

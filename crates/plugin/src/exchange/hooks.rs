@@ -15,6 +15,9 @@ pub struct ProxyHooks {
     pub target: Option<PinnedTarget>,
     /// Set in the access phase.
     pub failover: Option<Box<dyn Failover>>,
+    /// Called before header filters run, also for the gateway's errors. It can replace `x.response`
+    /// with an earlier response of an upstream, and then returns true. Set in the access phase.
+    pub fallback: Option<Box<dyn FnOnce(&mut Exchange) -> bool>>,
     /// Whether `read_timeout` only applies until the response's headers have arrived. Set in the
     /// access phase.
     pub body_may_idle: bool,

@@ -61,6 +61,14 @@ impl ProxyEngine {
     }
 }
 
+/// Lets a plugin replace the response, and returns whether it has. `x.error` and `x.attempts` stay
+/// as they are, so that circuit breakers still see a failure.
+#[inline(never)]
+pub(super) fn fall_back(x: &mut Exchange) -> bool {
+    let fallback = x.hooks.as_mut().and_then(|hooks| hooks.fallback.take());
+    fallback.is_some_and(|fallback| fallback(x))
+}
+
 #[inline]
 pub(super) fn pinned_address(x: &Exchange) -> Option<SocketAddr> {
     Some(x.hooks.as_ref()?.target.as_ref()?.address)

@@ -27,16 +27,7 @@ impl InnerSender for ProxyEngine {
     }
 
     fn later_plugins(&self, parent: &Exchange, route: &RouteHandle) -> Vec<Instance> {
-        let (Some(entry), Some(running)) = (entry_of(route), parent.plugins.last()) else {
-            return Vec::new();
-        };
-        let consumer = parent.authenticated.consumer.as_ref().map(|own| own.id);
-        let slots = entry.plan.plugins.iter();
-        let later = slots
-            .skip_while(|slot| slot.name != running.descriptor.name)
-            .skip(1);
-        let later = later.filter_map(|slot| slot.pick(consumer, &parent.authenticated.groups));
-        later.map(|instance| entry.plan.prepare(instance)).collect()
+        entry_of(route).map_or_else(Vec::new, |entry| remaining_plugins(parent, &entry))
     }
 
     fn prepare(&self, parent: &Exchange) -> Box<Exchange> {
@@ -71,23 +62,17 @@ impl InnerSender for ProxyEngine {
             let result = self
                 .run_inner(parent, x, snapshot, &entry, &mut origin)
                 .await;
-            match result {
-                Ok(()) => {}
-                Err(failed) if failed.reply.body == ReplyBody::InPlace => {
-                    origin = ResponseOrigin::Cache;
-                    if x.find_shared::<ServiceResponse>().is_some() {
-                        Box::pin(self.after_service(x, &mut origin)).await;
-                    }
-                }
-                Err(failed) => {
-                    x.error = failed.error();
-                    self.render(x, failed);
-                }
-            }
-            self.complete(x, origin);
-            self.filter_unless_streamed(x, true);
+            self.complete_inner(x, result, origin).await;
             Ok(open as Box<dyn InnerResponse>)
         })
+    }
+
+    fn fork(&self, parent: &Exchange) -> Option<Box<Exchange>> {
+        self.copy_request(parent)
+    }
+
+    fn resume(self: Rc<Self>, copy: Box<Exchange>) -> Pin<Box<dyn Future<Output = InnerResult>>> {
+        Box::pin(self.resume_copy(copy))
     }
 }
 
@@ -142,6 +127,41 @@ impl ProxyEngine {
             rewritten.map_err(|reply| ErrorReply::of_plugin(reply, instance))?;
         }
         access(parent, x, entry).await?;
+        self.proxy_inner(x, snapshot, entry, origin).await
+    }
+
+    /// Turns the result of the earlier phases into a response, and runs the header filters.
+    pub(super) async fn complete_inner(
+        &self,
+        x: &mut Exchange,
+        result: Result<(), ErrorReply>,
+        mut origin: ResponseOrigin,
+    ) {
+        match result {
+            Ok(()) => {}
+            Err(failed) if failed.reply.body == ReplyBody::InPlace => {
+                origin = ResponseOrigin::Cache;
+                if x.find_shared::<ServiceResponse>().is_some() {
+                    Box::pin(self.after_service(x, &mut origin)).await;
+                }
+            }
+            Err(failed) => {
+                x.error = failed.error();
+                self.render(x, failed);
+            }
+        }
+        self.complete(x, origin);
+        self.filter_unless_streamed(x, true);
+    }
+
+    /// Sends a request that has passed the access phase to its upstream.
+    pub(super) async fn proxy_inner(
+        &self,
+        x: &mut Exchange,
+        snapshot: &Snapshot,
+        entry: &RouteEntry,
+        origin: &mut ResponseOrigin,
+    ) -> Result<(), ErrorReply> {
         let Some(service) = &entry.service else {
             return Err(Reply::error(503, "no Service found with those values").into());
         };
@@ -173,8 +193,7 @@ async fn access(parent: &Exchange, x: &mut Exchange, entry: &RouteEntry) -> Resu
         let Some(instance) = slot.pick(consumer, &x.authenticated.groups) else {
             continue;
         };
-        let runs_once = authenticates(instance) || instance.descriptor.limits.is_some();
-        if runs_once && has_passed(parent, instance) {
+        if runs_once(instance) && has_passed(parent, instance) {
             continue;
         }
         let instance = plan.prepare(instance);
@@ -187,6 +206,25 @@ async fn access(parent: &Exchange, x: &mut Exchange, entry: &RouteEntry) -> Resu
         }
     }
     Ok(())
+}
+
+/// The plugins of the route that come after the one that is running.
+pub(super) fn remaining_plugins(x: &Exchange, entry: &RouteEntry) -> Vec<Instance> {
+    let Some(running) = x.plugins.last() else {
+        return Vec::new();
+    };
+    let consumer = x.authenticated.consumer.as_ref().map(|own| own.id);
+    let slots = entry.plan.plugins.iter();
+    let later = slots
+        .skip_while(|slot| slot.name != running.descriptor.name)
+        .skip(1);
+    let later = later.filter_map(|slot| slot.pick(consumer, &x.authenticated.groups));
+    later.map(|instance| entry.plan.prepare(instance)).collect()
+}
+
+/// Whether the plugin is skipped in inner requests if their parent has passed it.
+pub(super) fn runs_once(instance: &Instance) -> bool {
+    authenticates(instance) || instance.descriptor.limits.is_some()
 }
 
 fn authenticates(instance: &Instance) -> bool {
@@ -213,9 +251,9 @@ fn entry_of(route: &RouteHandle) -> Option<Arc<RouteEntry>> {
 }
 
 /// An inner request until its log phase.
-struct InnerExchange {
-    engine: Rc<ProxyEngine>,
-    exchange: Option<Box<Exchange>>,
+pub(super) struct InnerExchange {
+    pub engine: Rc<ProxyEngine>,
+    pub exchange: Option<Box<Exchange>>,
 }
 
 impl InnerExchange {

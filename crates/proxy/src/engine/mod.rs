@@ -21,6 +21,7 @@
 //! | [`failures`] | what a failed attempt means |
 //! | [`hooks`] | pinned targets and failover, for plugins |
 //! | [`inner`] | requests that plugins send to routes |
+//! | [`fork`] | copies of requests that continue without a client |
 //! | [`buffering`] | `request_buffering` and `response_buffering` |
 //! | [`calls`] | follows gRPC calls to their status |
 //! | [`compression`] | gzip for responses |
@@ -36,6 +37,7 @@ mod compression;
 mod config_refs;
 pub mod error_body;
 mod failures;
+mod fork;
 mod hooks;
 mod inner;
 mod options;
@@ -341,7 +343,10 @@ impl ProxyEngine {
     }
 
     /// Completes `x.response`: adds the gateway's headers and runs header filters.
-    fn complete(&self, x: &mut Exchange, origin: ResponseOrigin) {
+    fn complete(&self, x: &mut Exchange, mut origin: ResponseOrigin) {
+        if x.hooks.is_some() && hooks::fall_back(x) {
+            origin = ResponseOrigin::Cache;
+        }
         x.source = origin.source();
         if origin == ResponseOrigin::Upstream {
             response_headers::remove_internal(x, &self.options.added);

@@ -16,6 +16,7 @@
 //! | `Hit` | The response came from the cache. `Age` is its age in seconds. |
 //! | `Miss` | There was no cached response. The new one is cached. |
 //! | `Refresh` | The cached response was too old. The new one replaces it. |
+//! | `Stale` | The cached response was too old, but [was allowed](#stale-responses). |
 //! | `Bypass` | The request or the response can't be cached. |
 //!
 //! # Cache key
@@ -70,6 +71,43 @@
 //!
 //! The upstream's `Age` is subtracted from `s-maxage` and `max-age`. The `Age` of a hit only counts
 //! the time in Troop's cache.
+//!
+//! # Concurrent misses
+//! If several requests to a node need the same response, one of them fetches it, and the others
+//! wait for at most `lock_timeout`. After that, each of them goes to the upstream. Set the timeout
+//! to more than twice the time that your upstream needs.
+//!
+//! - If the response can't be cached, the waiting requests all go to the upstream at once. Further
+//!   requests for it don't wait for the next 10 seconds, unless one of them is cached. After a
+//!   response such as 206 or 304, that only applies to requests with a range or a condition.
+//! - If the fetching client disconnects, one of the waiting requests takes over. That also happens
+//!   if the body is still being sent after half of `lock_timeout`, for example to a slow client.
+//!
+//! # Stale responses
+//! With `cache_control` and `serve_stale`, upstreams can allow responses to be served for some
+//! seconds after they have become stale (RFC 5861):
+//!
+//! ```text
+//! Cache-Control: max-age=60, stale-while-revalidate=30, stale-if-error=3600
+//! ```
+//!
+//! With **`stale-while-revalidate`**, clients get the stale response while Troop fetches a new one
+//! in the background. That request is a copy of a client's request. It appears in logs and metrics,
+//! but doesn't count against rate limits. Clients that send `max-age` or `min-fresh` wait for the
+//! new response.
+//!
+//! Only GET and HEAD requests are copied, and only on routes without Lua plugins, `pre-function`,
+//! `post-function`, AI proxies, and plugins with a `response` phase such as `jq`. Otherwise, one
+//! client waits for the new response while the others get the stale one.
+//!
+//! With **`stale-if-error`**, clients get the stale response instead of 500, 502, 503 or 504. This
+//! includes Troop's own errors, such as timeouts and open circuits. Health checks and
+//! `circuit-breaker` still count the failure. Clients can send this directive too, to set their own
+//! limit for a response that is still stored.
+//!
+//! Responses with `must-revalidate`, `proxy-revalidate` or **`s-maxage`** are never served stale
+//! (RFC 9111, section 4.2.4). A stale response is deleted if the upstream replaces it with one that
+//! can't be cached, such as a private one. If you set `storage_ttl`, it has to cover the stale time.
 //!
 //! # Memory
 //! All plugins share `mem_cache_size`. When it is full, the least recently used responses are

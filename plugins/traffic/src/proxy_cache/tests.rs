@@ -277,69 +277,48 @@ fn a_client_that_has_the_answer_is_told_so() {
     assert_eq!((got.status, got.body.as_str()), (200, "one"));
 }
 
-/// Begins the upstream's response to a request.
-fn respond(plugin: &ProxyCache, x: &mut Exchange, status: u16) {
-    x.source = ResponseSource::Upstream;
-    x.response.status = status;
-    x.response.headers.append("Content-Type", "text/plain");
-    plugin.header_filter(x);
+/// The `X-Cache-Status` of a request that comes this many seconds after a response was cached.
+fn status_after(config: Value, response: &str, request: &str, seconds: u64) -> String {
+    let plugin = cache(config);
+    let headers = [("Content-Type", "text/plain"), ("Cache-Control", response)];
+    pass(&plugin, &mut get("/", &[]), 200, &headers, &["x"]);
+
+    let mut x = later(get("/", &[("Cache-Control", request)]), seconds);
+    pass(&plugin, &mut x, 200, &headers, &["x"]).fared
 }
 
-/// One request asks; what others do meanwhile.
-#[actix_rt::test]
-async fn requests_that_come_together_ask_once() {
-    let plugin = cache(json!({}));
-    let (mut first, mut second, mut third) =
-        (get("/", &[]), get("/", &[]), exchange("HEAD", "/", &[]));
-    Plugin::access(&plugin, &mut first).await.unwrap();
-    Plugin::access(&plugin, &mut third).await.unwrap();
-    let fill = async {
-        tokio::task::yield_now().await;
-        respond(&plugin, &mut first, 200);
-        plugin.body_filter(&mut first, &mut Bytes::from("one"), true);
-    };
-    let soon = std::time::Duration::from_millis(500);
-    let both = futures_util::future::join(Plugin::access(&plugin, &mut second), fill);
-    let (waited, ()) = tokio::time::timeout(soon, both)
-        .await
-        .expect("nobody waits for long");
-    assert_eq!(waited.expect_err("a hit").body, ReplyBody::InPlace);
-    assert_eq!(values(&second.response.headers, "x-cache-status"), ["Hit"]);
+#[test]
+fn stale_responses_are_kept_and_served_for_their_windows() {
+    let config = json!({"cache_control": true, "serve_stale": true});
+    let response = "max-age=100, stale-while-revalidate=100, stale-if-error=200";
+    assert_eq!(
+        [0, 100, 200, 300].map(|seconds| status_after(config.clone(), response, "", seconds)),
+        ["Hit", "Stale", "Refresh", "Miss"]
+    );
 
-    // an answer that is not kept lets the others go as soon as its head is there; after that nobody
-    // waits
-    let (mut first, mut second, mut third) = (get("/b", &[]), get("/b", &[]), get("/b", &[]));
-    Plugin::access(&plugin, &mut first).await.unwrap();
-    let refuse = async {
-        tokio::task::yield_now().await;
-        respond(&plugin, &mut first, 500);
-    };
-    let both = futures_util::future::join(Plugin::access(&plugin, &mut second), refuse);
-    let (waited, ()) = tokio::time::timeout(soon, both)
-        .await
-        .expect("nobody waits for long");
-    waited.expect("it asks for itself");
-    tokio::time::timeout(soon, Plugin::access(&plugin, &mut third))
-        .await
-        .expect("it does not wait")
-        .unwrap();
+    let without_option = json!({"cache_control": true, "storage_ttl": 0});
+    assert_eq!(status_after(without_option, response, "", 110), "Refresh");
+}
 
-    // a client that leaves lets the others go
-    let (mut first, mut second) = (get("/c", &[]), get("/c", &[]));
-    Plugin::access(&plugin, &mut first).await.unwrap();
-    respond(&plugin, &mut first, 200);
-    plugin.body_filter(&mut first, &mut Bytes::from("half"), false);
-    let leave = async {
-        tokio::task::yield_now().await;
-        first.clear(&nothing());
-    };
-    let both = futures_util::future::join(Plugin::access(&plugin, &mut second), leave);
-    let (waited, ()) = tokio::time::timeout(soon, both)
-        .await
-        .expect("nobody waits for long");
-    waited.expect("it asks for itself");
-    respond(&plugin, &mut second, 200);
-    assert_eq!(values(&second.response.headers, "x-cache-status"), ["Miss"]);
+#[test]
+fn must_revalidate_overrides_max_stale_with_serve_stale() {
+    let config = json!({"cache_control": true, "serve_stale": true, "storage_ttl": 0});
+    for (response, expected) in [
+        ("max-age=1", "Hit"),
+        ("max-age=1, must-revalidate", "Refresh"),
+    ] {
+        assert_eq!(
+            status_after(config.clone(), response, "max-stale", 10),
+            expected
+        );
+    }
+}
+
+#[test]
+fn serve_stale_needs_cache_control() {
+    let config = json!({"strategy": "memory", "serve_stale": true});
+    let errors = json!({"@entity": ["serve_stale needs cache_control"]});
+    assert_eq!(rejected_config::<ProxyCache>(config), errors);
 }
 
 #[test]
