@@ -7,6 +7,7 @@
 
 mod acknowledgements;
 mod background;
+mod cache_actor;
 mod certificates;
 mod cli;
 #[path = "../conformance/mod.rs"]

@@ -107,7 +107,7 @@
 //!
 //! Responses with `must-revalidate`, `proxy-revalidate` or **`s-maxage`** are never served stale
 //! (RFC 9111, section 4.2.4). A stale response is deleted if the upstream replaces it with one that
-//! can't be cached, such as a private one. If you set `storage_ttl`, it has to cover the stale time.
+//! can't be cached, such as a private one. If you set `storage_ttl`, it must cover the stale time.
 //!
 //! # Memory
 //! All plugins share `mem_cache_size`. When it is full, the least recently used responses are
