@@ -13,8 +13,9 @@ use std::sync::{Arc, Weak};
 
 use troop_http::Body;
 use troop_model::{Route, Service};
+use uuid::Uuid;
 
-use crate::{Exchange, Instance};
+use crate::{Exchange, Instance, PhaseResult};
 
 /// A route of one version of the configuration. Keeps no plugin alive, so plugins can store it.
 #[derive(Clone)]
@@ -35,9 +36,58 @@ pub type PluginRoute = (RouteHandle, Instance);
 pub struct IsInner;
 
 /// Marks a request that a plugin responds to by means of inner requests. Has the number of
-/// `Exchange::plugins` that the request has passed; the others are only there for its log phase.
+/// `Exchange::plugins` up to and including that plugin.
 #[derive(Default)]
 pub struct SendsInner(pub usize);
+
+/// A plugin that takes the place of the upstream: see [`respond_after_access`].
+#[derive(Clone, Copy)]
+pub struct Responder {
+    /// The plugin's position in `Exchange::plugins`.
+    pub position: usize,
+    pub later_plugins: LaterPlugins,
+    pub respond: Respond,
+}
+
+/// Gets the plugin that has asked to respond. `Err` is its response, and `Ok` proxies the request.
+pub type Respond =
+    for<'a> fn(&'a Instance, &'a mut Exchange) -> Pin<Box<dyn Future<Output = PhaseResult> + 'a>>;
+
+/// Whether the plugins after a [`Responder`] have an access phase. They always filter and log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LaterPlugins {
+    Run,
+    Skip,
+}
+
+/// Lets the running plugin respond by means of inner requests, once the request has passed the rest
+/// of the access phase. Call it in [`Plugin::access`](crate::Plugin::access).
+pub fn respond_after_access(x: &mut Exchange, later_plugins: LaterPlugins, respond: Respond) {
+    let passed = x.plugins.len();
+    x.shared::<SendsInner>().0 = passed;
+    x.hooks().responder = Some(Responder {
+        position: passed.saturating_sub(1),
+        later_plugins,
+        respond,
+    });
+}
+
+/// The plugins of `parent` up to the one that sends inner requests.
+pub fn passed_plugins(parent: &Exchange) -> &[Instance] {
+    let sends = parent.find_shared::<SendsInner>();
+    let passed = sends.and_then(|sends| parent.plugins.get(..sends.0));
+    passed.unwrap_or(&parent.plugins)
+}
+
+/// Tells the later plugins that inner requests will follow: see
+/// [`Plugin::before_inner_requests`](crate::Plugin::before_inner_requests).
+pub fn announce(parent: &mut Exchange) {
+    for position in passed_plugins(parent).len()..parent.plugins.len() {
+        parent.plugins[position]
+            .clone()
+            .before_inner_requests(parent);
+    }
+}
 
 /// How an inner request gets to its route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +126,14 @@ pub trait InnerSender {
 
     /// The plugins of the parent's route that come after the running one.
     fn later_plugins(&self, parent: &Exchange, route: &RouteHandle) -> Vec<Instance>;
+
+    /// The plugins that run on a route for this consumer and these groups.
+    fn plugins_on(
+        &self,
+        route: &RouteHandle,
+        consumer: Option<Uuid>,
+        groups: &[Uuid],
+    ) -> Vec<Instance>;
 
     /// An exchange with an empty request, for the caller to fill in.
     fn prepare(&self, parent: &Exchange) -> Box<Exchange>;

@@ -6,11 +6,14 @@ use std::pin::Pin;
 use tokio::sync::watch;
 use troop_http::Headers;
 
+use crate::inner::Responder;
 use crate::{Exchange, Reply};
 
 /// What plugins have set with [`Exchange::hooks`].
 #[derive(Default)]
 pub struct ProxyHooks {
+    /// Set by [`respond_after_access`](crate::inner::respond_after_access).
+    pub responder: Option<Responder>,
     /// Set in the access phase.
     pub target: Option<PinnedTarget>,
     /// Set in the access phase.

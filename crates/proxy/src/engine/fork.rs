@@ -7,8 +7,9 @@ use troop_plugin::inner::{InnerError, InnerResult, InnerSender};
 use troop_plugin::{Exchange, Instance, Phases};
 use troop_snapshot::{RouteEntry, Snapshot};
 
-use crate::engine::inner::{InnerExchange, remaining_plugins, runs_once};
-use crate::engine::{ErrorReply, ProxyEngine, ResponseOrigin};
+use crate::engine::access::{Entrant, runs_once};
+use crate::engine::inner::{InnerExchange, remaining_plugins};
+use crate::engine::{ProxyEngine, ResponseOrigin};
 
 impl ProxyEngine {
     pub(super) fn copy_request(&self, parent: &Exchange) -> Option<Box<Exchange>> {
@@ -55,7 +56,7 @@ impl ProxyEngine {
         });
         let x: &mut Exchange = open.exchange.insert(copy);
         let mut origin = ResponseOrigin::Gateway;
-        let mut result = finish_access(x, entry).await;
+        let mut result = self.access(x, entry, Entrant::Copy).await;
         if result.is_ok() {
             result = self.proxy_inner(x, snapshot, entry, &mut origin).await;
         }
@@ -63,21 +64,6 @@ impl ProxyEngine {
         self.complete_inner(x, result, origin).await;
         Ok(open)
     }
-}
-
-/// Runs the access phase of the plugins that come after the one that has copied the request.
-async fn finish_access(x: &mut Exchange, entry: &RouteEntry) -> Result<(), ErrorReply> {
-    let mut remaining = remaining_plugins(x, entry).into_iter();
-    while let Some(instance) = remaining.next() {
-        x.plugins.push(instance.clone());
-        if instance.phases.has(Phases::ACCESS)
-            && let Err(reply) = instance.access(x).await
-        {
-            x.plugins.extend(remaining);
-            return Err(ErrorReply::of_plugin(reply, &instance));
-        }
-    }
-    Ok(())
 }
 
 /// Whether the plugin may depend on values that were kept in the access phase, which a copy lacks.

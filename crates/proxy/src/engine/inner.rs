@@ -9,15 +9,16 @@ use bytes::Bytes;
 use troop_http::message::path_of;
 use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, BodyError, BodySource, Method, Version};
-use troop_plugin::exchange::EntityRef;
 use troop_plugin::inner::{
     self, InnerError, InnerResponse, InnerResult, InnerRouting, InnerSender, IsInner, PluginRoute,
-    RouteHandle, SendsInner,
+    RouteHandle,
 };
 use troop_plugin::reply::{ReplyBody, ServiceResponse};
-use troop_plugin::{Exchange, Instance, Phases, Purpose, Reply};
+use troop_plugin::{Exchange, Instance, Reply};
 use troop_snapshot::{RouteEntry, Snapshot};
+use uuid::Uuid;
 
+use crate::engine::access::{Entrant, next_slot};
 use crate::engine::{ErrorReply, ProxyEngine, ResponseOrigin, ambiguous_path};
 use crate::handler::{ClientConnection, ExchangeEnd, RequestHandler};
 
@@ -28,6 +29,19 @@ impl InnerSender for ProxyEngine {
 
     fn later_plugins(&self, parent: &Exchange, route: &RouteHandle) -> Vec<Instance> {
         entry_of(route).map_or_else(Vec::new, |entry| remaining_plugins(parent, &entry))
+    }
+
+    fn plugins_on(
+        &self,
+        route: &RouteHandle,
+        consumer: Option<Uuid>,
+        groups: &[Uuid],
+    ) -> Vec<Instance> {
+        let entry = entry_of(route);
+        let slots = entry.iter().flat_map(|entry| &entry.plan.plugins);
+        slots
+            .filter_map(|slot| slot.pick(consumer, groups).cloned())
+            .collect()
     }
 
     fn prepare(&self, parent: &Exchange) -> Box<Exchange> {
@@ -52,7 +66,7 @@ impl InnerSender for ProxyEngine {
         Box::pin(async move {
             let snapshot = snapshot_of(parent).ok_or(InnerError::NoClient)?;
             let entry = entry_of(route).ok_or(InnerError::OtherRoute)?;
-            self.route_inner(&mut request, snapshot, &entry, routing)?;
+            let prefix = self.route_inner(&mut request, snapshot, &entry, routing)?;
             let mut open = Box::new(InnerExchange {
                 engine: Rc::clone(&self),
                 exchange: None,
@@ -60,7 +74,7 @@ impl InnerSender for ProxyEngine {
             let x: &mut Exchange = open.exchange.insert(request);
             let mut origin = ResponseOrigin::Gateway;
             let result = self
-                .run_inner(parent, x, snapshot, &entry, &mut origin)
+                .run_inner(parent, x, snapshot, &entry, prefix, &mut origin)
                 .await;
             self.complete_inner(x, result, origin).await;
             Ok(open as Box<dyn InnerResponse>)
@@ -83,13 +97,14 @@ impl ProxyEngine {
         inner::register(&sender);
     }
 
+    /// Returns the length of the path that the route has matched.
     fn route_inner(
         &self,
         x: &mut Exchange,
         snapshot: &Snapshot,
         entry: &Arc<RouteEntry>,
         routing: InnerRouting,
-    ) -> Result<(), InnerError> {
+    ) -> Result<Option<usize>, InnerError> {
         x.path.push_str(&normalize(x.request.raw_path()));
         let mut prefix = Some(x.path.len());
         if routing == InnerRouting::Checked {
@@ -105,13 +120,8 @@ impl ProxyEngine {
             }
             (x.captures, prefix) = (found.captures, found.prefix);
         }
-        x.route = Some(EntityRef::new(Arc::clone(entry)));
-        if let Some(service) = &entry.service {
-            x.service = Some(EntityRef::new(Arc::clone(service)));
-            service.set_upstream(x, prefix, entry.rewrite);
-        }
         x.size.request = x.request.memory() as u64 + x.request.body.length().unwrap_or_default();
-        Ok(())
+        Ok(prefix)
     }
 
     async fn run_inner(
@@ -119,14 +129,17 @@ impl ProxyEngine {
         parent: &Exchange,
         x: &mut Exchange,
         snapshot: &Snapshot,
-        entry: &RouteEntry,
+        entry: &Arc<RouteEntry>,
+        prefix: Option<usize>,
         origin: &mut ResponseOrigin,
     ) -> Result<(), ErrorReply> {
+        self.enter_route(x, snapshot, entry, prefix)
+            .map_err(|rejected| *rejected)?;
         for instance in snapshot.rewriters() {
             let rewritten = instance.rewrite(x).await;
             rewritten.map_err(|reply| ErrorReply::of_plugin(reply, instance))?;
         }
-        access(parent, x, entry).await?;
+        self.access(x, entry, Entrant::Inner(parent)).await?;
         self.proxy_inner(x, snapshot, entry, origin).await
     }
 
@@ -180,66 +193,12 @@ impl ProxyEngine {
     }
 }
 
-/// The access phase. Authentication that the parent has passed may have removed its credential,
-/// and limits have already counted the client's request.
-async fn access(parent: &Exchange, x: &mut Exchange, entry: &RouteEntry) -> Result<(), ErrorReply> {
-    let plan = &*entry.plan;
-    let mut for_anyone = plan.plugins.iter().filter_map(|slot| slot.pick(None, &[]));
-    if !for_anyone.any(|instance| authenticates(instance) && !has_passed(parent, instance)) {
-        x.authenticated.clone_from(&parent.authenticated);
-    }
-    for (at, slot) in plan.plugins.iter().enumerate() {
-        let consumer = x.authenticated.consumer.as_ref().map(|own| own.id);
-        let Some(instance) = slot.pick(consumer, &x.authenticated.groups) else {
-            continue;
-        };
-        if runs_once(instance) && has_passed(parent, instance) {
-            continue;
-        }
-        let instance = plan.prepare(instance);
-        x.plugins.push(instance.clone());
-        if instance.phases.has(Phases::ACCESS)
-            && let Err(reply) = instance.access(x).await
-        {
-            plan.add_remaining_plugins(x, at + 1);
-            return Err(ErrorReply::of_plugin(reply, &instance));
-        }
-    }
-    Ok(())
-}
-
 /// The plugins of the route that come after the one that is running.
 pub(super) fn remaining_plugins(x: &Exchange, entry: &RouteEntry) -> Vec<Instance> {
-    let Some(running) = x.plugins.last() else {
-        return Vec::new();
-    };
     let consumer = x.authenticated.consumer.as_ref().map(|own| own.id);
-    let slots = entry.plan.plugins.iter();
-    let later = slots
-        .skip_while(|slot| slot.name != running.descriptor.name)
-        .skip(1);
+    let later = entry.plan.plugins.iter().skip(next_slot(x, entry));
     let later = later.filter_map(|slot| slot.pick(consumer, &x.authenticated.groups));
     later.map(|instance| entry.plan.prepare(instance)).collect()
-}
-
-/// Whether the plugin is skipped in inner requests if their parent has passed it.
-pub(super) fn runs_once(instance: &Instance) -> bool {
-    authenticates(instance) || instance.descriptor.limits.is_some()
-}
-
-fn authenticates(instance: &Instance) -> bool {
-    matches!(instance.descriptor.purpose, Purpose::Authentication(_))
-}
-
-fn has_passed(parent: &Exchange, instance: &Instance) -> bool {
-    let count = parent
-        .find_shared::<SendsInner>()
-        .map_or(usize::MAX, |sends| sends.0);
-    parent
-        .plugins
-        .iter()
-        .take(count)
-        .any(|passed| passed.id == instance.id)
 }
 
 fn snapshot_of(x: &Exchange) -> Option<&Snapshot> {

@@ -5,6 +5,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`access`] | the access phase |
 //! | [`access_log`] | the access log |
 //! | [`response_headers`] | response headers |
 //! | [`response_phase`] | the `response` phase |
@@ -29,6 +30,7 @@
 //! | [`protocols`] | the protocols and upgrades that a route allows |
 //! | [`options`] | the engine's options |
 
+mod access;
 mod access_log;
 mod attempts;
 mod buffering;
@@ -69,17 +71,18 @@ use troop_http::grpc::GrpcStatus;
 use troop_http::message::path_of;
 use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, Headers, LineText, Response, date};
-use troop_plugin::exchange::{EntityRef, GatewayError, RequestId, ResponseSource};
+use troop_plugin::exchange::{GatewayError, RequestId, ResponseSource};
 use troop_plugin::reply::{ReplyBody, ServiceResponse, default_message};
 use troop_plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply};
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use troop_runtime::services::config_view::EmptyConfig;
-use troop_snapshot::{RouteEntry, Snapshot};
+use troop_snapshot::Snapshot;
 
 use crate::client::UpstreamClient;
 use crate::future::out_of_line;
 use crate::handler::{ClientConnection, ExchangeEnd, RejectedRequest, RequestHandler};
 use crate::spool::Spool;
+pub(crate) use access::Entrant;
 use config_refs::SpareConfigRefs;
 use error_body::{ErrorFormat, FallbackFormat};
 pub use options::{GzipOptions, ProxyOptions, RetryOptions};
@@ -244,31 +247,14 @@ impl ProxyEngine {
             return Err(ambiguous_path());
         }
         x.captures = found.captures;
-        x.route = Some(EntityRef::new(Arc::clone(entry)));
-        x.service = entry
-            .service
-            .as_ref()
-            .map(|service| EntityRef::new(Arc::clone(service)));
-        if let Err(reply) = protocols::check(x, entry.protocols) {
-            entry.plan.add_remaining_plugins(x, 0);
-            return Err(reply.into());
+
+        self.enter_route(x, snapshot, entry, found.prefix)
+            .map_err(|rejected| *rejected)?;
+        self.access(x, entry, Entrant::Client).await?;
+        if let Some(responder) = access::responder(x) {
+            access::respond(x, responder).await?;
         }
-        if let Some(service) = &entry.service {
-            service.set_upstream(x, found.prefix, entry.rewrite);
-            if x.upstream.composed
-                && self.options.ambiguous_paths != AmbiguousPaths::Allow
-                && snapshot.bypasses_by_missing_slash(x, entry, found.prefix)
-            {
-                entry.plan.add_remaining_plugins(x, 0);
-                return Err(Reply::error(400, "ambiguous path: a slash is missing").into());
-            }
-        }
-        // plugins may read the body
-        if let Err(reply) = self.limit_body(x) {
-            entry.plan.add_remaining_plugins(x, 0);
-            return Err(ErrorReply::proxy(reply));
-        }
-        self.access(x, entry).await?;
+
         let Some(service) = &entry.service else {
             return Err(Reply::error(503, "no Service found with those values").into());
         };
@@ -287,40 +273,6 @@ impl ProxyEngine {
         let options = x.upstream.options.as_ref();
         if entry.plan.buffers_responses || options.is_some_and(|set| set.buffers_response) {
             out_of_line(|| self.response_phase(x, origin)).await?;
-        }
-        Ok(())
-    }
-
-    async fn access(&self, x: &mut Exchange, entry: &RouteEntry) -> Result<(), ErrorReply> {
-        let plan = &*entry.plan;
-        let mut stopwatch = self.sampler.start(entry);
-        for (at, slot) in plan.plugins.iter().enumerate() {
-            let Some(instance) = slot.pick(
-                x.authenticated.consumer.as_ref().map(|c| c.id),
-                &x.authenticated.groups,
-            ) else {
-                continue;
-            };
-            let timed = plan.times_plugins.then(|| instance.timed());
-            let instance = timed.as_ref().unwrap_or(instance);
-            x.plugins.push(instance.clone());
-            if !instance.phases.has(Phases::ACCESS) {
-                continue;
-            }
-            if let Err(reply) = instance.access(x).await {
-                if let Some(stopwatch) = &mut stopwatch {
-                    stopwatch.lap(slot.name);
-                    stopwatch.stop(entry);
-                }
-                plan.add_remaining_plugins(x, at + 1);
-                return Err(ErrorReply::of_plugin(reply, instance));
-            }
-            if let Some(stopwatch) = &mut stopwatch {
-                stopwatch.lap(slot.name);
-            }
-        }
-        if let Some(stopwatch) = stopwatch {
-            stopwatch.stop(entry);
         }
         Ok(())
     }
@@ -651,11 +603,11 @@ fn for_each_plugin(
 
 /// A response of the gateway and its format.
 pub(crate) struct ErrorReply {
-    reply: Reply,
+    pub reply: Reply,
     /// A transport error, as raised by nginx, not by the gateway's logic.
     transport: bool,
     /// The plugin that has responded.
-    plugin: Option<&'static Descriptor>,
+    pub plugin: Option<&'static Descriptor>,
 }
 
 impl ErrorReply {

@@ -19,6 +19,7 @@ use troop_snapshot::{AddressSelection, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::client::UpstreamError;
 use crate::client::connection_limit::ConnectionPermit;
+use crate::engine::Entrant;
 use crate::streams::{SessionPermit, StreamWorker};
 
 /// A session. It is logged when it is dropped.
@@ -80,27 +81,30 @@ impl StreamSession {
             return None;
         };
         self.x.route = Some(EntityRef::new(Arc::clone(entry)));
-        entry.plan.add_remaining_plugins(&mut self.x, 0);
         if let Some(service) = &entry.service {
             self.x.service = Some(EntityRef::new(Arc::clone(service)));
             service.set_upstream(&mut self.x, None, entry.rewrite);
         }
         if let Some(instance) = entry.closing_plugin() {
+            entry.plan.add_remaining_plugins(&mut self.x, 0);
             let name = instance.descriptor.name;
             self.reject(503, "plugin can't run on streams", &name);
             return None;
         }
-        for instance in self.x.plugins.clone() {
-            if instance.phases.has(Phases::ACCESS)
-                && let Err(reply) = instance.access(&mut self.x).await
-            {
-                let name = instance.descriptor.name;
-                let rejections = &self.worker.proxy.rejections;
-                rejections.connection(self.x.client.peer, "rejected by a plugin", &name);
-                self.fail(reply, Some(name));
-                return None;
-            }
+
+        let engine = &self.worker.engine;
+        if let Err(rejected) = engine.access(&mut self.x, entry, Entrant::Client).await {
+            let plugin = rejected.plugin.map(|plugin| plugin.name);
+            let rejections = &self.worker.proxy.rejections;
+            rejections.connection(
+                self.x.client.peer,
+                "rejected by a plugin",
+                &plugin.unwrap_or_default(),
+            );
+            self.fail(rejected.reply, plugin);
+            return None;
         }
+
         if entry.service.is_none() {
             self.fail(
                 Reply::error(503, "no Service found with those values"),
