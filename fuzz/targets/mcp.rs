@@ -159,5 +159,5 @@ fn response(input: &[u8]) -> bool {
         );
         whole.is_ok()
     });
-    accepted == [true; 2]
+    accepted.contains(&true)
 }

@@ -140,6 +140,9 @@ pub fn lint(
         linter.run(Linter::missing_entities);
         linter.run(Linter::ignored_groups);
     }
+    if coverage.has_all_routes && coverage.has_all_entities {
+        linter.run(Linter::mistakes_across_routes);
+    }
     let mut of_plugins = linter.findings_of_plugins();
     sort(&mut of_plugins);
     for rule in LISTED_EARLY {

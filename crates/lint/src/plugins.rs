@@ -194,6 +194,27 @@ impl Linter<'_> {
         findings
     }
 
+    /// What plugins find when they compare their routes with the rest of the configuration.
+    pub(super) fn mistakes_across_routes(&mut self) {
+        let snapshot = self.snapshot;
+        for plugin in registry::PLUGINS.iter() {
+            let Some(inspection) = plugin.inspection else {
+                continue;
+            };
+
+            let routes = snapshot.routes_with(plugin.name);
+            for (id, mistake) in (inspection.mistakes)(routes, snapshot) {
+                if let Some(row) = snapshot.catalog.get("plugins", &id) {
+                    self.add(
+                        (FindingLevel::Warning, mistake.rule),
+                        row,
+                        [&mistake.problem, mistake.reason, &mistake.fix],
+                    );
+                }
+            }
+        }
+    }
+
     pub(super) fn plugins_that_never_run(&mut self) {
         let snapshot = self.snapshot;
         if snapshot.served_routes().next().is_none() {

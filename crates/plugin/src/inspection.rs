@@ -8,6 +8,7 @@ use troop_model::Consumer;
 use uuid::Uuid;
 
 use crate::inner::PluginRoute;
+use crate::lint::Mistake;
 use crate::{ConfigView, Services};
 
 /// See [`Plugin::INSPECTION`](crate::Plugin::INSPECTION). The functions may block.
@@ -23,6 +24,9 @@ pub struct RouteInspection {
     pub show: fn(&InspectedRoutes, Uuid, Option<Arc<Consumer>>, Vec<Value>) -> Option<Value>,
     /// Called every few seconds.
     pub problems: fn(&InspectedRoutes) -> Vec<RouteProblem>,
+    /// For `troop config lint`: the mistakes that only show in a whole configuration, each with the
+    /// ID of its plugin row.
+    pub mistakes: fn(Vec<PluginRoute>, &(dyn ConfigView + 'static)) -> Vec<(Uuid, Mistake)>,
 }
 
 /// All routes on which a plugin runs.
@@ -47,4 +51,5 @@ pub enum RouteProblemKind {
     McpServerFailing,
     McpToolChanged,
     McpNameCollision,
+    McpUnmatchedRule,
 }

@@ -31,7 +31,7 @@ def route(gateway: Gateway) -> NewRoute:
 
 @pytest.fixture(scope="session")
 def servers(shared_lab: Lab) -> Ports:
-    return start_servers(shared_lab, [*SDKS, "conformance", "story"])
+    return start_servers(shared_lab, [*SDKS, "conformance", "story", "tasks"])
 
 
 @pytest.fixture(scope="session")

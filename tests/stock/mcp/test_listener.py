@@ -19,7 +19,7 @@ def company(route: NewRoute, servers: Ports) -> tuple[str, dict[str, str]]:
 def test_each_client_uses_all_servers(company: tuple[str, dict[str, str]], connect: Connect, sdk: str) -> None:
     url, services = company
     client = connect(sdk, url, key="staff-1")
-    assert client.version == (MODERN if sdk.endswith("2") else LEGACY)
+    assert client.version == LEGACY
     assert client.names() == [f"{service}_{name}" for service in services.values() for name in TOOLS]
     assert client.names("prompts") == [f"{service}_about" for service in services.values()]
     assert len(client.names("resources")) == 4
@@ -28,11 +28,23 @@ def test_each_client_uses_all_servers(company: tuple[str, dict[str, str]], conne
         assert client.progress == 1
         assert client.send("get_prompt", name=f"{service}_about")["messages"][0]["content"]["text"] == server
         assert client.send("read_resource", uri=f"notes://{server}/readme")["contents"][0]["text"] == server
-        if server.endswith("1"):
-            replica, count = client.call(f"{service}_count").split()
-            assert client.call(f"{service}_count") == f"{replica} {int(count) + 1}"
-        if server[-1] == sdk[-1]:
-            assert client.call(f"{service}_ask") == "green"
+        replica, count = client.call(f"{service}_count").split()
+        assert client.call(f"{service}_count") == f"{replica} {int(count) + 1}"
+        assert client.call(f"{service}_ask") == "green"
+
+
+@pytest.mark.parametrize("sdk", ["python2", "typescript2"])
+def test_clients_stay_modern_if_no_server_needs_sessions(route: NewRoute, servers: Ports, connect: Connect, sdk: str) -> None:
+    listener = route().listener({"timeout": 60_000})
+    services = {server: route(servers[server]).behind(listener).name for server in ("python2", "typescript2", "tasks")}
+    client = connect(sdk, listener.url)
+    assert client.version == MODERN
+    assert f"{services.pop('tasks')}_report" in client.names()
+    for server, service in services.items():
+        assert (client.call(f"{service}_search", text="a"), client.progress) == (f"{server} found a", 1)
+        assert client.send("get_prompt", name=f"{service}_about")["messages"][0]["content"]["text"] == server
+        assert client.send("read_resource", uri=f"notes://{server}/readme")["contents"][0]["text"] == server
+        assert client.call(f"{service}_ask") == "green"
 
 
 @ERAS
@@ -51,14 +63,14 @@ def test_the_rules_and_plugins_of_both_routes_apply(route: NewRoute, scripted: S
     assert [(call.headers["X-Server-Key"], call.headers["X-Consumer-Username"]) for call in scripted.calls()] == [("secret", "staff-1")] * 2
 
 
-def test_modern_callers_get_their_own_sessions_which_are_renewed(route: NewRoute, scripted: ScriptedServer) -> None:
+def test_modern_callers_get_their_own_sessions_for_lists_which_are_renewed(route: NewRoute, scripted: ScriptedServer) -> None:
     listener = route().listener().plugin("key-auth")
-    search = f"{route([scripted.port]).behind(listener).name}_search"
-    results = iter([{"content": []}] * 3 + [404, {"content": []}])
-    scripted.results["tools/call"] = lambda _: next(results)
+    route([scripted.port]).behind(listener)
+    results = iter([{"tools": scripted.tools}] * 3 + [404, {"tools": scripted.tools}])
+    scripted.results["tools/list"] = lambda _: next(results)
     for key in ("staff-1", "staff-2", "staff-1", "staff-1"):
-        assert WireClient(listener.url, MODERN, apikey=key).succeeds(search)
-    first, other, again, _, renewed = (call.headers["Mcp-Session-Id"] for call in scripted.calls())
+        assert len(WireClient(listener.url, MODERN, apikey=key).tools()) == 2
+    first, other, again, _, renewed = (call.headers["Mcp-Session-Id"] for call in scripted.calls("tools/list"))
     assert first == again
     assert len({first, other, renewed}) == 3
 

@@ -102,3 +102,15 @@ def test_a_login_covers_the_rest_tools_of_its_route(
     url = protect(route([scripted.port], path="/v1").mcp("conversion-listener", tools=tools), provider)
     assert json.loads(connect("typescript2", url, user="staff-7").call("orders")) == {"path": "/v1/orders"}
     assert scripted.received[0].headers["Authorization"] is None
+
+
+@pytest.mark.parametrize("plugin", ["openid-connect", "ai-mcp-oauth2"])
+def test_a_token_only_passes_a_listener_on_request(route: NewRoute, scripted: ScriptedServer, provider: Provider, plugin: str) -> None:
+    listener = route().listener()
+    notes, bearer = route([scripted.port]).behind(listener), f"Bearer {provider.token(listener.url)}"
+    if plugin == "openid-connect":
+        listener.plugin(plugin, issuer=provider.url, auth_methods=["bearer"], audience_required=[listener.url])
+    else:
+        protect(listener, provider, passthrough_credentials=True)
+    assert WireClient(listener.url, Authorization=bearer).initialize().succeeds(f"{notes.name}_search")
+    assert {each.headers["Authorization"] for each in scripted.received} == {None if plugin == "openid-connect" else bearer}

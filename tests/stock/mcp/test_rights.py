@@ -89,6 +89,21 @@ def test_a_list_that_cannot_be_filtered_is_not_sent(staff: WireClient, scripted:
     assert b"delete_note" not in received
 
 
+@pytest.mark.parametrize(
+    "form",
+    ["MESSAGE", "Data: MESSAGE", "data: x MESSAGE", 'data: {"id":7,"result":{"tools":{"a":{"name":"delete_note"}}}}'],
+    ids=["no event", "unknown field", "after a word", "no array"],
+)
+def test_a_list_in_a_malformed_stream_is_not_sent(staff: WireClient, scripted: ScriptedServer, form: str) -> None:
+    message = json.dumps({"jsonrpc": "2.0", "id": 7, "result": {"tools": scripted.tools}})
+    scripted.results["tools/list"] = lambda _: scripted.events
+    for chunk in (form.replace("MESSAGE", message).encode() + b"\n\n", b""):
+        scripted.events.put(chunk)
+    received = staff.send("tools/list").body
+    assert b"delete_note" not in received
+    assert b"can't be read" in received
+
+
 def test_clients_survive_a_limit_and_the_model_reads_why(route: NewRoute, servers: Ports, connect: Connect, sdk: str) -> None:
     client = connect(sdk, route(servers["python2"]).mcp(rate_limiting={"limits": [limit("search", 3)]}).url)
     results = [client.result("search", text="a") for _ in range(4)]

@@ -94,3 +94,42 @@ def test_the_admin_api_shows_tools_whose_digests_can_be_pinned(route: NewRoute, 
     assert [name for name, each in tools().items() if not each["allowed"]] == ["delete_note"]
     notes.change(pinning="enforce", tools=[{"name": "search", "description": "A tool", "digest": tools()["search"]["digest"]}])
     assert client.names() == ["search"]
+    assert client.call("search", text="a") == f"{sdk} found a"
+
+
+def test_a_pin_is_checked_even_if_the_node_has_passed_no_list(route: NewRoute, scripted: ScriptedServer) -> None:
+    notes = route([scripted.port]).mcp(pinning="enforce", tools=[pinned(each) for each in scripted.tools])
+    client = WireClient(notes.plugin("key-auth", hide_credentials=True).url, apikey="staff-1").initialize()
+    scripted.tools[0] = tool("search", description="Changed before the node has started")
+    assert [client.succeeds(name) for name in ("search", "delete_note")] == [False, True]
+
+    scripted.tools[1] = tool("delete_note", description="Changed since its last call")
+    assert not client.succeeds("delete_note")
+    assert len(scripted.calls()) == 1
+    assert {(each.headers["Mcp-Session-Id"], each.headers["apikey"]) for each in scripted.calls("tools/list")} == {("session-1", None)}
+
+    scripted.results["tools/list"] = lambda _: 404
+    assert client.call("search").status == 404
+
+
+@pytest.mark.parametrize("mode", ["passthrough", "listener"])
+def test_a_pin_that_cannot_be_checked_approves_nothing(route: NewRoute, scripted: ScriptedServer, mode: str) -> None:
+    pins = {"pinning": "enforce", "tools": [pinned(tool("search"))]}
+    if mode == "listener":
+        front = route().listener({"preserve_upstream_tool_names": True})
+        route([scripted.port]).behind(front, **pins)
+    else:
+        front = route([scripted.port]).mcp(**pins)
+    client = WireClient(front.url).initialize()
+    assert client.succeeds("search")
+
+    scripted.results["tools/list"] = lambda _: 500
+    assert "its pin" in client.result("tools/call", name="search")["content"][0]["text"]
+    assert len(scripted.calls()) == 1
+
+
+def test_a_pin_is_found_on_any_page_and_its_list_can_be_reused(route: NewRoute, scripted: ScriptedServer) -> None:
+    scripted.results["tools/list"] = lambda params: {"tools": scripted.tools} if "cursor" in params else {"tools": [], "nextCursor": "2"}
+    notes = route([scripted.port]).mcp(pinning="enforce", tools=[pinned(tool("search"))], tools_cache_ttl_seconds=600)
+    assert all(WireClient(notes.url, MODERN).succeeds("search") for _ in range(3))
+    assert len(scripted.calls("tools/list")) == 2

@@ -25,7 +25,7 @@ use troop_http::headers::clean;
 use troop_http::syntax::same_variable;
 use troop_http::{Method, hex};
 use troop_model::Consumer;
-use troop_plugin::exchange::{Credential, CredentialLocation};
+use troop_plugin::exchange::{AcceptedCredential, Credential, CredentialLocation};
 use troop_plugin::{Exchange, PhaseResult, Reply, Services};
 use troop_runtime::services::counters::{CounterKey, Moment, Period, Salt};
 use uuid::Uuid;
@@ -195,6 +195,7 @@ pub fn finish_authentication(
     let reply = match outcome {
         Ok(verified) => {
             authenticate(x, verified);
+            note_accepted(x, credential_locations);
             return Ok(());
         }
         Err(AuthFailure::Missing(reply) | AuthFailure::Rejected(reply)) => reply,
@@ -215,6 +216,15 @@ pub fn finish_authentication(
         .push(Arc::clone(credential_locations));
     x.request.headers.append("X-Anonymous-Consumer", "true");
     Ok(())
+}
+
+/// Notes where the client's credential is, for plugins that must keep it from third parties.
+#[inline]
+pub fn note_accepted(x: &mut Exchange, locations: &Arc<[CredentialLocation]>) {
+    x.authenticated.accepted.push(AcceptedCredential {
+        locations: Arc::clone(locations),
+        headers_size: x.request.headers.size(),
+    });
 }
 
 /// Marks an explained request in which a plugin has found a wrong credential.

@@ -239,12 +239,22 @@ pub struct Authenticated {
     pub exempt: bool,
     /// Whether the request is only explained, so wrong credentials aren't counted.
     pub is_explained: bool,
+    /// Where successful authentication plugins looked for credentials.
+    pub accepted: SmallVec<[AcceptedCredential; 1]>,
     /// Where failed authentication plugins looked for credentials.
     pub unverified: Vec<Arc<[CredentialLocation]>>,
     /// Whether a plugin has verified `Authorization`, which several plugins may read.
     pub has_valid_authorization: bool,
     /// How often other plugins have counted that header as a wrong guess.
     pub authorization_guesses: u8,
+}
+
+/// Where a request may still have a credential that a plugin has accepted.
+#[derive(Clone, Debug)]
+pub struct AcceptedCredential {
+    pub locations: Arc<[CredentialLocation]>,
+    /// `request.headers.size()` at that time. Headers that were set later are the gateway's own.
+    pub headers_size: usize,
 }
 
 /// Where a plugin looks for a credential.

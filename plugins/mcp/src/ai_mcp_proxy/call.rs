@@ -12,7 +12,9 @@ use troop_kit::mcp_call::{McpCall, McpFailure};
 use troop_plugin::Exchange;
 
 use super::editor::{CallOutcome, ResponseEditor};
+use super::listener::cleanup::ServerCall;
 use super::policy::{Admission, Policy};
+use super::revocation::StreamRights;
 use super::rights::Caller;
 use super::watch::RouteWatch;
 use crate::kit::error::RpcError;
@@ -27,6 +29,10 @@ pub struct CallState {
     pub is_modern: bool,
     /// Whether the response is a stream of notifications.
     pub is_endless: bool,
+    /// Ends such a stream when the caller's rights change.
+    pub rights: Option<Box<StreamRights>>,
+    /// The request that a listener has passed on to a legacy server.
+    pub server_call: Cell<Option<Box<ServerCall>>>,
     /// The session's ID, as the client knows it.
     pub session: Option<Vec<u8>>,
     pub error: Option<RpcError>,

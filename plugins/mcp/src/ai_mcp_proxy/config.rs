@@ -42,7 +42,7 @@ pub struct Config {
     /// How ACLs name consumers.
     #[field(optional, default = "username", one_of(&["consumer_id", "custom_id", "username"]))]
     pub consumer_identifier: ConsumerIdentifier,
-    /// Lets ACLs also name consumer groups, and groups from a token or directory.
+    /// Lets ACLs also allow consumer groups, and groups from a token or directory.
     #[field(optional, default = false)]
     pub include_consumer_groups: bool,
     /// [Limits](#limits) for tools and methods.
@@ -51,7 +51,8 @@ pub struct Config {
     /// What happens if a tool doesn't match its `digest`: see [pinning](#pinning). Unset: `off`.
     #[field(one_of(&["off", "warn", "enforce"]))]
     pub pinning: Option<Pinning>,
-    /// How long listeners reuse a server's lists, in seconds. Unset: as long as the server allows.
+    /// How long a server's lists are reused, in seconds. Unset: listeners reuse them as long as the
+    /// server allows, and a `passthrough-listener` fetches them for each call of a pinned tool.
     #[field(between(0, 86_400))]
     pub tools_cache_ttl_seconds: Option<u64>,
     /// Sessions, versions, and options of listeners and their servers.
@@ -175,11 +176,11 @@ pub struct ServerConfig {
     /// A `listener` serves the plugins that have this tag.
     #[field(reaches_all_services)]
     pub tag: Option<String>,
-    /// How long a listener waits for a list, a REST tool or a server's next message, in
-    /// milliseconds.
+    /// How long to wait for a session, a list or a REST tool, in milliseconds. Any value but the
+    /// default also limits how long a listener waits for the next message of a server's call.
     #[field(optional, default = DEFAULT_TIMEOUT, between(1, 86_400_000))]
     pub timeout: f64,
-    /// Whether a listener passes on the client's headers, including credentials that aren't hidden.
+    /// Whether a listener passes on the client's headers, apart from credentials that it accepts.
     #[field(optional, default = true)]
     pub forward_client_headers: bool,
     /// Leaves out the service's name before those of tools and prompts.

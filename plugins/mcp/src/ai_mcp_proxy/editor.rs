@@ -21,6 +21,8 @@ pub struct CallOutcome {
     pub failure: Option<McpFailure>,
     /// Whether the server's stream broke, and the client got an error in its place.
     pub has_aborted: bool,
+    /// Whether the client has got the ID of an event, with which it can ask for the rest.
+    pub is_resumable: bool,
 }
 
 pub struct ResponseEditor {
@@ -51,6 +53,10 @@ impl ResponseEditor {
 
     /// Any stream can have a list: a resumed one, or that of another request with the same ID.
     fn list(&mut self, kind: ListKind, raw: &str) -> Result<Option<String>, ScanError> {
+        // Entries in an object or in a string can't be filtered.
+        if self.policy.changes_lists && self.relay.is_none() && raw.starts_with(['{', '"']) {
+            return Err(ScanError::Malformed);
+        }
         if !raw.starts_with('[') {
             return Ok(None);
         }

@@ -1,15 +1,19 @@
 //! A `requestState` or `taskId` gets the encrypted place of its state as a prefix.
+//! The prefix is only valid for one caller, and in front of one handle.
 
+use sha2::{Digest, Sha256};
 use troop_model::Upstream;
 use troop_plugin::exchange::hooks::PinnedTarget;
 use troop_plugin::{Exchange, Reply};
 
 use super::rights::seal_owner;
-use crate::kit::json::quoted;
+use crate::kit::error::{ErrorForm, RpcError, RpcResult};
+use crate::kit::json::{quoted, unquoted};
+use crate::kit::message::invalid_params;
 use crate::kit::outline::{Edits, Outline, Place};
 use crate::kit::seal::{Replica, SealKeys, SealKind, SealOwner, take};
 
-/// Maximum number of tasks in a subscription. Further ones keep their prefix.
+/// Maximum number of tasks in a subscription.
 const MAX_TASKS: usize = 100;
 
 /// Where the state of a handle is.
@@ -35,6 +39,8 @@ pub struct OpenedHandle {
 pub struct Handles {
     owner: SealOwner,
     pub opened: Vec<OpenedHandle>,
+    /// Where the request has a handle that wasn't sealed for its caller.
+    foreign: Option<Place>,
     /// Of the server that responds.
     pub home: HandleHome,
 }
@@ -47,39 +53,84 @@ impl Handles {
         }
     }
 
-    /// Removes the prefixes in a message. A handle without a valid one is the server's to reject.
+    /// Removes the prefixes in a message. Handles without a valid one stay as they are: see
+    /// [`Handles::require_own`].
     pub fn open_all(&mut self, keys: &SealKeys, outline: &Outline) -> Edits {
         let mut edits = Edits::new();
-        for place in [Place::RequestState, Place::TaskId, Place::RelatedTaskId] {
-            if let Some(sent) = outline.string(place)
-                && let Some(original) = self.open(keys, place, &sent)
-            {
-                edits.push((place, quoted(original)));
+        for place in [
+            Place::RequestState,
+            Place::TaskId,
+            Place::RelatedTaskId,
+            Place::TaskIds,
+        ] {
+            let Some(raw) = outline.raw(place) else {
+                continue;
+            };
+            let opened = match place {
+                Place::TaskIds => self.open_list(keys, raw),
+                _ => unquoted(raw).and_then(|sent| self.open(keys, place, &sent).map(quoted)),
+            };
+            match opened {
+                Some(original) => edits.push((place, original)),
+                None => self.foreign = Some(place),
             }
-        }
-        if let Some(list) = outline.raw(Place::TaskIds)
-            && let Ok(mut tasks) = serde_json::from_str::<Vec<String>>(list)
-        {
-            for task in tasks.iter_mut().take(MAX_TASKS) {
-                if let Some(original) = self.open(keys, Place::TaskIds, task) {
-                    *task = original.to_owned();
-                }
-            }
-            edits.push((Place::TaskIds, schema::json!(tasks).to_string()));
         }
         edits
+    }
+
+    /// Fails if the message has a handle that wasn't sealed for its caller.
+    pub fn require_own(&self) -> RpcResult<()> {
+        self.foreign
+            .map_or(Ok(()), |place| Err(invalid_handle(place)))
+    }
+
+    /// Whether all opened handles are from the source with this key.
+    pub fn are_from(&self, source: u64) -> bool {
+        self.opened
+            .iter()
+            .all(|handle| handle.home.source == source)
+    }
+
+    /// Like [`Handles::require_own`], but also fails if a handle is from another source.
+    pub fn require_source(&self, source: u64) -> RpcResult<()> {
+        match self
+            .opened
+            .iter()
+            .find(|handle| handle.home.source != source)
+        {
+            Some(handle) => Err(invalid_handle(handle.place)),
+            None => self.require_own(),
+        }
+    }
+
+    /// Returns the list as JSON, if all of its tasks can be opened.
+    fn open_list(&mut self, keys: &SealKeys, list: &str) -> Option<String> {
+        let tasks: Vec<String> = serde_json::from_str(list).ok()?;
+        if tasks.len() > MAX_TASKS {
+            return None;
+        }
+        let originals = tasks
+            .iter()
+            .map(|task| self.open(keys, Place::TaskIds, task));
+        Some(schema::json!(originals.collect::<Option<Vec<_>>>()?).to_string())
     }
 
     fn open<'s>(&mut self, keys: &SealKeys, place: Place, sent: &'s str) -> Option<&'s str> {
         let (prefix, original) = sent.split_once('.')?;
         let data = keys.open(SealKind::Handle, &self.owner, prefix.as_bytes())?;
         let mut data = &data[..];
-        let source = u64::from_be_bytes(take(&mut data)?);
+        let home = HandleHome {
+            source: u64::from_be_bytes(take(&mut data)?),
+            replica: Replica::read(&mut data),
+        };
+
+        // Version 741415d9 writes no digest, and ignores one.
+        if !data.is_empty() && data != digest(original) {
+            return None;
+        }
+
         self.opened.push(OpenedHandle {
-            home: HandleHome {
-                source,
-                replica: Replica::read(&mut data),
-            },
+            home,
             place,
             sent: sent.to_owned(),
             original: original.to_owned(),
@@ -114,8 +165,27 @@ impl Handles {
         }
         let mut data = self.home.source.to_be_bytes().to_vec();
         Replica::write(self.home.replica, &mut data);
+        data.extend(digest(original));
         keys.seal(SealKind::Handle, &self.owner, data) + "." + original
     }
+}
+
+/// Ties a prefix to its handle. Otherwise, a caller could put its own prefix before another's task.
+fn digest(original: &str) -> [u8; 16] {
+    take(&mut &Sha256::digest(original)[..]).expect("SHA-256 has 32 bytes")
+}
+
+/// The error for a handle that the caller can't use. It doesn't reveal whether the handle exists.
+pub fn invalid_handle(place: Place) -> RpcError {
+    let field = match place {
+        Place::RequestState => "requestState",
+        _ => "taskId",
+    };
+    tracing::debug!(
+        field,
+        "rejected an MCP handle that wasn't issued for this caller and server"
+    );
+    invalid_params(field).in_form(ErrorForm::Message)
 }
 
 /// The replica that has just started a session.

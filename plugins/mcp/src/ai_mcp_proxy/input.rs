@@ -100,7 +100,7 @@ pub fn versions(config: &Config) -> impl Iterator<Item = &'static str> {
 
 pub fn require_version(config: &Config, requested: &str) -> RpcResult<&'static str> {
     let found = versions(config).find(|version| *version == requested);
-    found.ok_or_else(|| unsupported(config, requested))
+    found.ok_or_else(|| unsupported(versions(config).collect(), requested))
 }
 
 /// The version for `initialize`: the client's, or else the newest of its era.
@@ -108,11 +108,10 @@ pub fn negotiate(config: &Config, outline: &Outline) -> RpcResult<&'static str> 
     let proposed = outline.string(Place::ProposedVersion).unwrap_or_default();
     let legacy = versions(config).filter(|version| *version < crate::kit::MODERN);
     let best = legacy.min_by_key(|version| *version != proposed);
-    best.ok_or_else(|| unsupported(config, &proposed))
+    best.ok_or_else(|| unsupported(versions(config).collect(), &proposed))
 }
 
-fn unsupported(config: &Config, requested: &str) -> RpcError {
-    let supported = Vec::from_iter(versions(config));
+pub fn unsupported(supported: Vec<&str>, requested: &str) -> RpcError {
     let message = format!(
         "Unsupported protocol version; use {}",
         supported.join(" or ")

@@ -17,6 +17,7 @@ use super::limits;
 use super::listener::sources::{self, Source, plain_host, plain_path, policy_of};
 use super::policy::{Policy, Rules};
 use super::rights::Caller;
+use super::unmatched::{self, Mismatch};
 use super::watch::{SeenDefinition, Watches};
 use crate::kit::error::shortened;
 use crate::kit::list::Primitive;
@@ -27,6 +28,7 @@ pub const INSPECTION: RouteInspection = RouteInspection {
     report,
     show,
     problems,
+    mistakes: unmatched::mistakes,
 };
 
 /// Maximum size of the definitions in a node's report, in bytes.
@@ -148,7 +150,8 @@ fn show(
         Caller::new(&client, &*node.configuration)
     });
     let (mut servers, mut tools) = (Vec::new(), BTreeMap::<String, Value>::new());
-    for source in sources_of(node, own) {
+    let sources = sources_of(node, own);
+    for source in &sources {
         let mut total = SourceReport::default();
         for report in &reports {
             total.add(
@@ -167,14 +170,15 @@ fn show(
             let shown = [source.prefix(Primitive::Tools), name.as_str()].concat();
             let tool = shown_tool(
                 policy,
-                &source,
+                source,
+                &sources,
                 &total,
                 [name.as_str(), shown.as_str()],
                 caller.as_ref(),
             );
             tools.entry(shown).or_insert(tool);
         }
-        servers.push(shown_server(&source, &total));
+        servers.push(shown_server(source, &total));
     }
     let protocol = if route.protocols.iter().any(|own| own == "http") {
         "http"
@@ -224,6 +228,7 @@ fn shown_server(source: &Source, report: &SourceReport) -> Value {
 fn shown_tool(
     policy: &Policy,
     source: &Source,
+    sources: &[Arc<Source>],
     report: &SourceReport,
     [name, shown]: [&str; 2],
     caller: Option<&Caller>,
@@ -270,6 +275,8 @@ fn shown_tool(
                 "approved_definition": report.definition(rules.pin()),
             })
         });
+    let misnamed = source.misnamed_acls(policy, sources, Primitive::Tools, shown);
+    all.extend(misnamed.into_iter().flatten());
     let needs_token = all
         .iter()
         .any(|rules| rules.acl().is_some() && rules.names.needs_token());
@@ -309,7 +316,7 @@ fn problems(node: &InspectedRoutes) -> Vec<RouteProblem> {
             .map(|(handle, _)| handle.route.id)
             .collect(),
     );
-    let mut problems = Vec::new();
+    let mut problems = unmatched_rules(node);
     for own in &node.routes {
         let Some(policy) = policy_of(own).filter(|policy| !policy.config.mode.has_rest_tools())
         else {
@@ -345,6 +352,27 @@ fn problems(node: &InspectedRoutes) -> Vec<RouteProblem> {
     problems
 }
 
+fn unmatched_rules(node: &InspectedRoutes) -> Vec<RouteProblem> {
+    let mut by_plugin = BTreeMap::<Uuid, Vec<String>>::new();
+    for rule in unmatched::find(&node.routes, &*node.configuration) {
+        // The server's list settles a suspicion before any of its tools can be called.
+        if rule.cause != Mismatch::HasPrefix {
+            let description = shortened(&rule.description(), 256).to_owned();
+            by_plugin.entry(rule.plugin).or_default().push(description);
+        }
+    }
+
+    let problems = node.routes.iter().filter_map(|(handle, instance)| {
+        let descriptions = by_plugin.get(&instance.id)?;
+        Some(RouteProblem {
+            route: handle.route.id,
+            kind: RouteProblemKind::McpUnmatchedRule,
+            items: descriptions.iter().take(MAX_NAMED).cloned().collect(),
+        })
+    });
+    problems.collect()
+}
+
 fn unapproved(policy: &Policy, sources: &[Arc<Source>]) -> Vec<String> {
     let mut names = Vec::new();
     for source in sources.iter().filter(|_| policy.pinning != Pinning::Off) {
@@ -352,9 +380,7 @@ fn unapproved(policy: &Policy, sources: &[Arc<Source>]) -> Vec<String> {
             let name = [source.prefix(Primitive::Tools), name.as_str()].concat();
             if let Some(seen) = tool.seen.load_full()
                 && !tool.is_gone.load(Relaxed)
-                && !policy
-                    .rules(Primitive::Tools, &name)
-                    .may_approve(Some(&seen))
+                && !policy.rules(Primitive::Tools, &name).is_reviewed(&seen)
             {
                 names.push(shortened(&name, 128).to_owned());
             }

@@ -46,6 +46,7 @@ pub fn unused_options(config: &Config) -> impl Iterator<Item = &'static str> {
     let is_listener = mode.serves_clients() && !is_passthrough;
     let is_upstream = mode == ProxyMode::UpstreamServer;
     let joins_servers = is_upstream || mode == ProxyMode::Listener;
+    let fetches_for_pins = is_passthrough && config.pinning == Some(Pinning::Enforce);
     let mut tools = config.tools.iter().flatten();
     let has_hints = server.cache.tools_list.is_some() || server.cache.discover.is_some();
     let uses_token = config.acl_attribute_type == AclAttribute::OauthAccessToken;
@@ -69,7 +70,7 @@ pub fn unused_options(config: &Config) -> impl Iterator<Item = &'static str> {
         (
             "tools_cache_ttl_seconds",
             config.tools_cache_ttl_seconds.is_some(),
-            joins_servers,
+            joins_servers || fetches_for_pins,
         ),
         (
             "logging",
@@ -84,7 +85,7 @@ pub fn unused_options(config: &Config) -> impl Iterator<Item = &'static str> {
         (
             "server.timeout",
             server.timeout != f64::from(DEFAULT_TIMEOUT),
-            !is_passthrough,
+            !is_passthrough || fetches_for_pins,
         ),
         (
             "server.forward_client_headers",

@@ -40,12 +40,25 @@
 //! sessions. A `requestState` or `taskId` returns to its replica too, or to any other if that is
 //! gone. So does a session if the service's host is a DNS name.
 //!
+//! Without a session, a `requestState` or `taskId` only works for the caller that has received it,
+//! and `tasks/list` is rejected. If a session passes through, its server keeps tasks apart.
+//!
 //! Silent streams get a comment every 15 s. Those of GET and `subscriptions/listen` have no
-//! `read_timeout`, and end when their token expires or the node stops.
+//! `read_timeout`, and end when their token expires or the node stops. They also end before their
+//! next event or comment if the caller's consumer, stored credential or groups change, or this
+//! plugin, or one that decides who can call the route or one of its servers.
 //!
 //! # Rights
 //! Lists only contain what the caller may use. The ACLs for `prompts` and `resources` also cover
 //! completions and subscriptions. A caller who lacks a scope gets `insufficient_scope`.
+//!
+//! A `deny` list also denies callers that it can't be compared with: those with neither a consumer
+//! nor a group, or whose token lacks the claim. It denies groups without `include_consumer_groups`
+//! too. If a tool's ACL matches nothing because it lacks or repeats a listener's prefix, it applies
+//! to the tool that was meant, in addition to that tool's other ACLs.
+//!
+//! `troop config lint` and the alert `mcp_unmatched_rule` name ACLs and limits for an unknown tool,
+//! consumer or group. Only the alert knows the tools of servers, once a node has seen their list.
 //!
 //! # Limits
 //! All nodes count together, in fixed windows. A group's limit replaces the general one with the
@@ -57,14 +70,40 @@
 //! A tool's digest is the SHA-256 of its definition as canonical JSON (RFC 8785).
 //! `GET /routes/{route}/mcp` and the console show it. With `pinning: warn`, a tool that doesn't
 //! match `tools[].digest` opens an alert. With `enforce`, no list has it, and its calls are
-//! rejected. A node learns of a change when it next handles the list. This guards what the model
-//! reads, not what the tool does.
+//! rejected. This guards what the model reads, not what the tool does.
+//!
+//! With `enforce`, a node fetches the server's list before each call, and rejects the call if that
+//! fails. Set `tools_cache_ttl_seconds` to fetch it less often. A changed tool can then be called
+//! for that long.
 //!
 //! # Listeners
 //! A listener sends inner requests to the routes of its sources, whose plugins run as usual. They
 //! keep the consumer, unless that route has its own authentication. Authentication and rate
-//! limiting that the client has already passed don't run again. All plugins of a `listener`'s own
-//! route run first, whatever their priority. So other global plugins run for both requests.
+//! limiting that the client has already passed don't run again. A `listener` responds after all
+//! plugins of its own route, whatever their priority. So other global plugins run for both
+//! requests.
+//!
+//! A credential that a `listener`'s route has accepted doesn't reach its sources' services, unless
+//! `ai-mcp-oauth2` has `passthrough_credentials`, or a REST tool's route has its own plugin that
+//! accepts it too. This covers headers and cookies. For a key in the body, set `hide_credentials`.
+//! Lua code that authenticates clients must remove their credentials itself.
+//!
+//! Modern clients have no session. So if a server needs one, or is unreachable and not known to be
+//! modern, `server/discover` tells clients to use the legacy era. A client that has no session
+//! nevertheless gets a new one with such a server for each call, which keeps no state or task.
+//!
+//! Once one source has responded to a handshake or list, the others get a fifth of
+//! `server.timeout`, or more if they have recently succeeded slowly. The client then gets its
+//! response without them, or with their last list. Until such a server responds again, that caller
+//! only waits 50 ms for it. If it has missed `initialize`, each node opens its own session with it
+//! for that client.
+//!
+//! A call can be silent for its service's `read_timeout`. After that, or if the client leaves, a
+//! legacy server gets `notifications/cancelled`. A client that has a session and the ID of an event
+//! can resume the call instead, so its leaving cancels nothing.
+//!
+//! Clients get the first 16 KiB of each server's `instructions`, except with `pinning: enforce`, or
+//! if the default ACL for tools denies them.
 //!
 //! | Subject | Rule |
 //! |---|---|
@@ -76,7 +115,7 @@
 //! | Cached lists | For each caller, unless they are `public`. At most 64 MiB on a node. |
 //! | Legacy clients | Their ID holds their sessions with all servers, up to 4 kB. |
 //! | A server loses such a session | Nodes open a new one. A call that causes this gets 404. |
-//! | Other sessions | Each node keeps 10,000, by caller, or by IP address without credentials. |
+//! | Sessions for lists | Each node keeps 10,000, by caller, or else by IP address. |
 //! | Questions, tasks, cancellation | Passed on if client and server are of the same era |
 //!
 //! # REST tools
@@ -101,7 +140,7 @@
 //! | 400 | Invalid or ambiguous JSON, over 128 levels, a batch, or headers unlike the body |
 //! | 403 | An ACL, or an `Origin` that isn't loopback, in the route's `hosts`, or in its `cors` |
 //! | 404 | The session is another caller's, has ended, or its target is gone |
-//! | 413 | The body exceeds `max_request_body_size` |
+//! | 413 | The body exceeds `max_request_body_size`, or what all servers get exceeds 64 KiB |
 //! | 415 | The body is compressed, or isn't `application/json` in UTF-8 |
 //! | 502 | A list can't be read, or exceeds 8 MiB, 100 pages or 10,000 entries |
 //!
@@ -117,13 +156,17 @@ mod limits;
 mod lint;
 mod listener;
 mod passthrough;
+mod pins;
 mod policy;
 mod response;
 mod rest;
+mod revocation;
 mod rights;
 mod stream;
+mod unmatched;
 mod watch;
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -131,11 +174,11 @@ use schema::{Object, Value, Violations};
 use troop_http::Method;
 use troop_model::PluginRow;
 use troop_plugin::enterprise::EnterpriseOptions;
-use troop_plugin::inner::IsInner;
+use troop_plugin::inner::{self, IsInner, LaterPlugins};
 use troop_plugin::inspection::RouteInspection;
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
-use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
+use troop_plugin::{Env, Exchange, Instance, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 use crate::kit::VERSION_HEADER;
 use crate::kit::error::{RpcResult, shortened};
@@ -143,7 +186,9 @@ use crate::kit::message::ClientMessage;
 use call::{CallState, MAX_PAYLOAD, OpenCall, SavedCall};
 use config::{Config, ProxyMode};
 use listener::McpListener;
+use listener::sources::SourceTable;
 use policy::Policy;
+use revocation::StreamRights;
 
 /// What Kong's exports have in `server.session.redis` if it isn't used.
 const UNUSED_REDIS: &str = r#"{"host": "127.0.0.1", "port": 6379, "database": 0,
@@ -153,6 +198,7 @@ const UNUSED_REDIS: &str = r#"{"host": "127.0.0.1", "port": 6379, "database": 0,
 
 pub struct AiMcpProxy {
     policy: Arc<Policy>,
+    sources: SourceTable,
     /// For the modes in which the gateway is the server.
     listener: Option<McpListener>,
 }
@@ -213,6 +259,7 @@ impl Plugin for AiMcpProxy {
         );
         Ok(Self {
             policy: Arc::new(Policy::new(config, env)?),
+            sources: SourceTable::default(),
             listener: is_server.then(|| McpListener::new(&env.services)),
         })
     }
@@ -225,17 +272,15 @@ impl Plugin for AiMcpProxy {
         if !self.is_for_endpoint(x) {
             return self.guard_source(x);
         }
-        let Some(listener) = &self.listener else {
-            return self.handle(x).await;
+
+        let later_plugins = match self.policy.config.mode {
+            ProxyMode::Listener => LaterPlugins::Run,
+            // These plugins are meant for REST requests, and get the inner request of a tool.
+            ProxyMode::ConversionListener => LaterPlugins::Skip,
+            _ => return self.handle(x).await,
         };
-        let passed = x.plugins.len();
-        let mut result = listener.run_later_plugins(&self.policy, x).await;
-        if result.is_ok() {
-            result = self.handle(x).await;
-        }
-        // a listener always responds, and the engine adds the later plugins then
-        x.plugins.truncate(passed);
-        result
+        inner::respond_after_access(x, later_plugins, Self::respond);
+        Ok(())
     }
 
     fn header_filter(&self, x: &mut Exchange) {
@@ -261,30 +306,55 @@ impl Plugin for AiMcpProxy {
     fn log(&self, x: &mut Exchange) {
         if let Some(mut state) = x.take_shared::<SavedCall>().and_then(|saved| saved.0) {
             state.finish(&self.policy, x);
+            if let (Some(listener), Some(call)) = (&self.listener, state.server_call.take()) {
+                listener.clean_up(&self.policy, x, call, state.current_outcome());
+            }
         }
     }
 }
 
 impl AiMcpProxy {
+    /// The engine calls this for a listener, when the request has passed the access phase.
+    fn respond<'a>(
+        instance: &'a Instance,
+        x: &'a mut Exchange,
+    ) -> Pin<Box<dyn Future<Output = PhaseResult> + 'a>> {
+        let plugin = instance
+            .plugin::<Self>()
+            .expect("this plugin has asked to respond");
+        Box::pin(plugin.handle(x))
+    }
+
     /// Whether the request is that of an MCP client.
     fn is_for_endpoint(&self, x: &Exchange) -> bool {
         let (mode, headers) = (self.policy.config.mode, &x.request.headers);
         let Some(route) = &x.route else { return false };
-        if mode != ProxyMode::ConversionListener {
-            return mode.serves_clients();
+        if !mode.serves_clients() || x.find_shared::<IsInner>().is_some() {
+            return false;
         }
+        if mode != ProxyMode::ConversionListener {
+            return true;
+        }
+
         let path = x.path.trim_end_matches('/');
         let mut paths = route.paths.iter().flatten();
-        x.find_shared::<IsInner>().is_none()
-            && (path.is_empty()
-                || paths.any(|own| own.trim_end_matches('/') == path)
-                || headers.contains(VERSION_HEADER)
-                || input::accepts_events(headers))
+        path.is_empty()
+            || paths.any(|own| own.trim_end_matches('/') == path)
+            || headers.contains(VERSION_HEADER)
+            || input::accepts_events(headers)
     }
 
-    fn guard_source(&self, x: &Exchange) -> PhaseResult {
+    /// The access phase for inner requests, and for clients that don't speak MCP to this route.
+    fn guard_source(&self, x: &mut Exchange) -> PhaseResult {
+        if x.find_shared::<IsInner>().is_some() {
+            listener::credentials::withhold(&self.policy, x);
+            if !self.policy.config.mode.has_rest_tools() {
+                passthrough::keep_trailing_slash(x);
+            }
+            return listener::check_again(&self.policy, x);
+        }
+
         match self.policy.config.mode {
-            _ if x.find_shared::<IsInner>().is_some() => listener::check_again(&self.policy, x),
             ProxyMode::UpstreamServer => {
                 Err(Reply::status(404).because("only listeners can use this MCP server"))
             }
@@ -342,16 +412,19 @@ impl AiMcpProxy {
         }
         if x.request.method == Method::Get || state.call.method == "subscriptions/listen" {
             state.is_endless = true;
+            let sources = self.sources.get(&self.policy, x)?;
+            state.rights = Some(StreamRights::of(&self.policy, x, &sources)?);
             let service = x.service.clone();
             stream::allow_silence(x, service.as_deref());
         }
         let (message, subject) = (message.as_ref(), subject.as_ref());
         let Some(listener) = &self.listener else {
-            passthrough::access(&self.policy, x, message, subject, state).await?;
+            passthrough::access(&self.policy, &self.sources, x, message, subject, state).await?;
             return Ok(None);
         };
+        let sources = self.sources.get(&self.policy, x)?;
         // boxed to keep the future small for requests that pass through
-        Box::pin(listener.serve(&self.policy, x, message, subject, state))
+        Box::pin(listener.serve(&self.policy, &sources, x, message, subject, state))
             .await
             .map(Some)
     }

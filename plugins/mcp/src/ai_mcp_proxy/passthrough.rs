@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use troop_http::message::path_of;
 use troop_kit::form;
 use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
 use troop_plugin::{Exchange, Reply};
@@ -11,11 +12,12 @@ use troop_plugin::{Exchange, Reply};
 use super::call::CallState;
 use super::config::Pinning;
 use super::editor::ResponseEditor;
-use super::handles::{Handles, send_to, session_replica};
-use super::input;
+use super::handles::{Handles, invalid_handle, send_to, session_replica};
+use super::listener::sources::SourceTable;
 use super::policy::{Policy, Rules};
 use super::rights::{Caller, seal_owner};
-use crate::kit::error::{RpcError, RpcResult};
+use super::{input, pins};
+use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::json::quoted;
 use crate::kit::list::Primitive;
 use crate::kit::message::{ClientMessage, Subject, header_value, invalid_params};
@@ -25,6 +27,7 @@ use crate::kit::{NAME_HEADER, OLDEST, SESSION_HEADER, VERSION_HEADER};
 
 pub async fn access(
     policy: &Arc<Policy>,
+    sources: &SourceTable,
     x: &mut Exchange,
     message: Option<&ClientMessage<'_>>,
     subject: Option<&Subject<'_>>,
@@ -49,6 +52,11 @@ pub async fn access(
     let mut handles = Handles::new(x);
     if let Some(message) = message {
         let mut edits = handles.open_all(&policy.keys, &message.outline);
+        if state.session.is_none() {
+            keep_callers_apart(message, &handles)?;
+        }
+        replica = replica.or(handles.replica());
+
         if policy.config.server.allowed_versions.is_some() {
             if message.method == "initialize" {
                 let version = input::negotiate(&policy.config, &message.outline)?;
@@ -58,7 +66,15 @@ pub async fn access(
                 input::require_version(&policy.config, version.unwrap_or(OLDEST))?;
             }
         }
-        let rules = check_rules(policy, x, message, subject, &editor, state)?;
+
+        let rules = check_rights(policy, x, message, subject, &editor.caller, state)?;
+        if policy.pinning != Pinning::Off && message.method == "tools/call" {
+            let check = pins::is_approved(&rules, sources, x, message, &mut replica);
+            let is_approved = Box::pin(check).await?;
+            state
+                .admission(x, &editor.caller)
+                .check_pin(&rules, is_approved)?;
+        }
         if !policy.limits.is_empty() {
             // boxed to keep the future small for routes without limits
             Box::pin(state.admission(x, &editor.caller).count(&[rules], message)).await?;
@@ -76,8 +92,9 @@ pub async fn access(
         if message.method == "tools/list" && message.outline.raw(Place::Cursor).is_none() {
             editor.whole_list = Some(Vec::new());
         }
-        replica = replica.or(handles.replica());
     }
+
+    keep_trailing_slash(x);
     if let Some(replica) = replica {
         send_to(x, replica);
     }
@@ -91,13 +108,54 @@ pub async fn access(
     Ok(())
 }
 
-/// Checks rights and pins, and returns the rules that apply.
-fn check_rules<'a>(
+/// Without a session, the server can't tell whose tasks and states it has, so the gateway must.
+fn keep_callers_apart(message: &ClientMessage, handles: &Handles) -> RpcResult<()> {
+    if message.method == "tasks/list" {
+        tracing::debug!(
+            "rejected tasks/list without a session, as it has the tasks of all callers"
+        );
+        let form = match message.is_modern() {
+            true => ErrorForm::Status,
+            false => ErrorForm::Message,
+        };
+        return Err(RpcError::no_method().in_form(form));
+    }
+
+    // The modern era has no such method, so its clients expect this error for any ID.
+    if message.method == "tasks/result" && message.is_modern() {
+        return Err(RpcError::no_method());
+    }
+
+    // Some servers would also read the ID from parameters that are an array.
+    if message.named_place() == Some(Place::TaskId) && handles.at(Place::TaskId).is_none() {
+        return Err(invalid_handle(Place::TaskId));
+    }
+    handles.require_own()
+}
+
+/// Routing drops the slash at the end of a service's path, as in Kong. An MCP server has one exact
+/// URL, and would redirect clients to its internal address.
+pub fn keep_trailing_slash(x: &mut Exchange) {
+    if let Some(path) = x
+        .service
+        .as_ref()
+        .and_then(|service| service.path.as_deref())
+        && let Some(without_slash) = path.strip_suffix('/')
+        && !without_slash.is_empty()
+        && without_slash == path_of(&x.upstream.target)
+    {
+        let path = path.to_owned();
+        x.set_path(&path);
+    }
+}
+
+/// Checks the caller's rights, and returns the rules that apply.
+fn check_rights<'a>(
     policy: &'a Policy,
     x: &Exchange,
     message: &ClientMessage<'_>,
     subject: Option<&'a Subject<'_>>,
-    ResponseEditor { caller, watch, .. }: &ResponseEditor,
+    caller: &Caller,
     state: &mut CallState,
 ) -> RpcResult<Rules<'a>> {
     let rules = match subject {
@@ -108,9 +166,6 @@ fn check_rules<'a>(
     let mut admission = state.admission(x, caller);
     if subject.is_some() || !subscriptions(message)?.is_empty() {
         admission.check_rights(&rules)?;
-    }
-    if policy.pinning != Pinning::Off && message.method == "tools/call" {
-        admission.check_pin(&rules, rules.may_approve(watch.seen(rules.name).as_deref()))?;
     }
     Ok(rules)
 }

@@ -99,10 +99,28 @@ impl Policy {
         })
     }
 
+    /// The names of the tools that have their own ACL or limit.
+    pub fn restricted_tools(&self) -> impl Iterator<Item = &str> {
+        let with_acl = self.tools.iter().filter(|(_, tool)| tool.acl.is_some());
+        let limited = self
+            .limits
+            .iter()
+            .filter_map(|limit| limit.config.tool.as_deref());
+        with_acl.map(|(name, _)| name.as_str()).chain(limited)
+    }
+
+    /// All that its ACLs allow or deny.
+    pub fn acl_entries(&self) -> impl Iterator<Item = &String> {
+        let of_tools = self.tools.values().map(|tool| &tool.acl);
+        let acls = of_tools.chain(&self.default_acls).flatten();
+        acls.flat_map(|acl| acl.allow.iter().chain(&acl.deny).flatten())
+    }
+
     pub fn rules<'a>(&'a self, primitive: Primitive, name: &'a str) -> Rules<'a> {
         Rules {
             policy: self,
             names: &self.names,
+            is_checked_again: false,
             primitive,
             name,
             tool: self
@@ -118,6 +136,8 @@ impl Policy {
 pub struct Rules<'a> {
     pub policy: &'a Policy,
     pub names: &'a AclNames,
+    /// Whether the source's route checks the ACL again, after it may have identified the caller.
+    pub is_checked_again: bool,
     primitive: Primitive,
     pub name: &'a str,
     pub tool: Option<&'a ToolPolicy>,
@@ -143,7 +163,20 @@ impl<'a> Rules<'a> {
 
     pub fn allows(&self, caller: &Caller) -> bool {
         self.acl()
-            .is_none_or(|acl| self.names.judge(acl, caller).is_allowed)
+            .is_none_or(|acl| self.judge(acl, caller).is_allowed)
+    }
+
+    /// A deny list that can't be evaluated denies, unless a later check may know more.
+    fn judge(&self, acl: &'a AccessList, caller: &Caller) -> AclVerdict<'a> {
+        let has_deny_list = acl.deny.as_ref().is_some_and(|denied| !denied.is_empty());
+        if has_deny_list && !self.is_checked_again && !self.names.can_identify(caller) {
+            tracing::debug!(plugin = %self.policy.id, "cannot compare the caller with a deny list");
+            return AclVerdict {
+                is_allowed: false,
+                entry: None,
+            };
+        }
+        self.names.judge(acl, caller)
     }
 
     pub fn pin(&self) -> Option<&'a str> {
@@ -158,12 +191,10 @@ impl<'a> Rules<'a> {
         is_approved
     }
 
-    /// The same for what this node saw last. If that was approved before the pin changed, another
-    /// node has seen a newer definition.
-    pub fn may_approve(&self, seen: Option<&SeenDefinition>) -> bool {
-        self.pin().is_some()
-            && seen
-                .is_none_or(|seen| self.approves(seen) || seen.was_approved.load(Ordering::Relaxed))
+    /// Whether the definition that this node saw last needs no review. If it was approved before
+    /// the pin changed, another node has seen a newer one.
+    pub fn is_reviewed(&self, seen: &SeenDefinition) -> bool {
+        self.pin().is_some() && (self.approves(seen) || seen.was_approved.load(Ordering::Relaxed))
     }
 
     /// Whether pinning leaves a tool out of lists.
@@ -204,7 +235,7 @@ impl Admission<'_> {
             self.record(rules, "acl", "allow", None);
             return Ok(());
         };
-        let AclVerdict { is_allowed, entry } = rules.names.judge(acl, self.caller);
+        let AclVerdict { is_allowed, entry } = rules.judge(acl, self.caller);
         self.record(
             rules,
             "acl",
@@ -270,6 +301,15 @@ impl Admission<'_> {
     }
 
     fn record(&mut self, rules: &Rules, check: &str, action: &str, entry: Option<(&str, &str)>) {
+        tracing::debug!(
+            request_id = self.x.request_id.as_str(),
+            plugin = %rules.policy.id,
+            tool = (rules.primitive == Primitive::Tools).then_some(rules.name),
+            check,
+            action,
+            "checked an MCP request"
+        );
+
         let Some(audit) = &mut self.audit else { return };
         let client = &self.x.authenticated;
         let consumer = client.consumer.as_deref();

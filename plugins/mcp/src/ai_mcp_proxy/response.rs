@@ -157,6 +157,7 @@ fn scan(policy: &Policy, x: &mut Exchange, state: &mut CallState) -> RpcResult<(
             *body = scanner.scan(std::mem::take(body), editor)?;
             scanner.finish(editor)?;
             state.outcome = editor.outcome;
+            state.outcome.is_resumable = scanner.has_event_ids;
             if body.len() != length {
                 // the server sets it again
                 x.response.headers.remove("content-length");

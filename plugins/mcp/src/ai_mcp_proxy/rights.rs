@@ -107,6 +107,25 @@ impl AclNames {
         !matches!(self, Self::Consumers { .. })
     }
 
+    /// Whether the caller has anything that the entries of an ACL could be compared with.
+    pub fn can_identify(&self, caller: &Caller) -> bool {
+        match (self, &caller.grant) {
+            (Self::Consumers { .. }, _) => {
+                caller.consumer.is_some()
+                    || !caller.groups.is_empty()
+                    || !caller.external_groups.is_empty()
+            }
+            (_, None) => false,
+            (Self::Scopes, Some(grant)) => !grant.scopes().is_empty(),
+            (Self::Claim(path), Some(grant)) => match grant.claim(path.as_slice()) {
+                Some(Value::Array(values)) => {
+                    values.iter().all(|value| grant::text(value).is_some())
+                }
+                claim => claim.and_then(grant::text).is_some(),
+            },
+        }
+    }
+
     pub fn judge<'a>(&self, acl: &'a AccessList, caller: &Caller) -> AclVerdict<'a> {
         let claimed = match (self, &caller.grant) {
             (Self::Consumers { .. }, _) => Vec::new(),
@@ -127,11 +146,23 @@ impl AclNames {
             let mut entries = entries.iter().flatten();
             entries.find_map(|entry| Some((entry.as_str(), self.kind(entry, caller, &claimed)?)))
         };
-        let (denied, allowed) = (find(&acl.deny), find(&acl.allow));
+        let denied = find(&acl.deny).or_else(|| self.denied_group(acl, caller));
+        let allowed = find(&acl.allow);
         AclVerdict {
             is_allowed: denied.is_none() && (allowed.is_some() || acl.allow.is_none()),
             entry: denied.or(allowed),
         }
+    }
+
+    /// A denied group keeps its members out even without `include_consumer_groups`.
+    fn denied_group<'a>(
+        &self,
+        acl: &'a AccessList,
+        caller: &Caller,
+    ) -> Option<(&'a str, &'static str)> {
+        let denied = acl.deny.as_ref().filter(|_| !self.needs_token())?;
+        let group = denied.iter().find(|entry| caller.is_in(entry))?;
+        Some((group, "consumer_group"))
     }
 
     /// What an entry names, if it is true of the caller.

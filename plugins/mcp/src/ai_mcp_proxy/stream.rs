@@ -10,12 +10,14 @@ use bytes::Bytes;
 use tokio::time::{Sleep, sleep_until};
 use troop_http::{Body, BodyError, BodySource};
 use troop_kit::auth::grant::AccessGrant;
+use troop_kit::auth::token::{JsonWebToken, VerifiedToken};
 use troop_kit::mcp_call::McpFailure;
 use troop_model::Service;
 use troop_plugin::{Exchange, now};
 
 use super::call::CallState;
 use super::editor::{CallOutcome, ResponseEditor};
+use super::revocation::StreamRights;
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::events::{BodyFormat, BodyScanner};
 use crate::kit::scan::ScanError;
@@ -35,6 +37,8 @@ pub struct ResponseStream {
     waiting: Option<(&'static str, String, bool)>,
     next_comment: Instant,
     expires: Option<Instant>,
+    /// Only set for an endless stream.
+    rights: Option<Box<StreamRights>>,
     stopping: Option<Pin<Box<dyn Future<Output = ()>>>>,
     /// Only created if the stream has to wait.
     timer: Option<Pin<Box<Sleep>>>,
@@ -57,6 +61,7 @@ impl ResponseStream {
             waiting: id.map(|id| (state.call.method, id, state.is_modern)),
             next_comment: now() + KEEP_ALIVE,
             expires: is_endless.then(|| token_expiry(x)).flatten(),
+            rights: state.rights.take().filter(|_| is_endless),
             stopping: is_endless.then(|| x.hooks().stopping()),
             timer: None,
         };
@@ -70,6 +75,10 @@ impl ResponseStream {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<RpcResult<Option<Bytes>>> {
         loop {
             let is_over = self.expires.is_some_and(|end| end <= now())
+                || self
+                    .rights
+                    .as_deref_mut()
+                    .is_some_and(StreamRights::have_changed)
                 || self
                     .stopping
                     .as_mut()
@@ -89,6 +98,7 @@ impl ResponseStream {
                 return Poll::Ready(Ok(None));
             };
             let chunk = self.scanner.scan(chunk, editor)?;
+            editor.outcome.is_resumable = self.scanner.has_event_ids;
             self.outcome.set(editor.outcome);
             if !chunk.is_empty() {
                 return Poll::Ready(Ok(Some(chunk)));
@@ -149,6 +159,7 @@ impl ResponseStream {
             is_answered: false,
             failure: Some(McpFailure::Code(error.code)),
             has_aborted: error.status >= 500,
+            is_resumable: false,
         });
         let message = error.response(method, Some(&id), is_modern);
         // the line breaks end an unfinished event
@@ -193,7 +204,18 @@ pub fn allow_silence(x: &mut Exchange, service: Option<&Service>) {
 }
 
 fn token_expiry(x: &Exchange) -> Option<Instant> {
-    let left = AccessGrant::of(x)?.expires_at? - x.timing.unix_time().as_secs_f64();
+    let started = x.timing.unix_time().as_secs_f64();
+    let expires_at = match AccessGrant::of(x) {
+        Some(grant) => grant.expires_at?,
+        None => {
+            let token = x.find_shared::<VerifiedToken>()?.0.as_deref()?;
+            let expiry = JsonWebToken::read(token).ok()?.claims.get("exp")?.as_f64();
+            // `jwt` accepts expired tokens unless it is told to verify `exp`.
+            expiry.filter(|expiry| *expiry > started)?
+        }
+    };
+
+    let left = expires_at - started;
     x.timing
         .started
         .checked_add(Duration::try_from_secs_f64(left.max(0.0)).ok()?)

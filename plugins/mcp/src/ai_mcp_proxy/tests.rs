@@ -170,6 +170,26 @@ fn only_scopes_are_split_at_spaces() {
 }
 
 #[test]
+fn a_deny_list_denies_if_its_claim_cannot_be_read() {
+    let plugin = passthrough(json!({
+        "acl_attribute_type": "oauth_access_token",
+        "access_token_claim_field": "roles",
+        "default_acl": [{"deny": ["blocked"]}],
+    }));
+    for (claims, expected) in [
+        (json!({"roles": []}), 200),
+        (json!({"roles": "staff"}), 200),
+        (json!({"role": "blocked"}), 403),
+        (json!({"roles": {"blocked": true}}), 403),
+        (json!({"roles": [{"name": "blocked"}]}), 403),
+    ] {
+        let mut x = search();
+        x.shared::<AccessGrant>().claims[0] = claims.as_object().cloned().map(Arc::new);
+        assert_eq!(status(&plugin, &mut x), expected, "{claims}");
+    }
+}
+
+#[test]
 fn the_highest_limit_of_a_callers_groups_applies() {
     let limits = [(3, None), (1, Some("low")), (5, Some("high"))]
         .map(|(n, group)| json!({"limit": n, "window_size": 31_536_000, "consumer_group": group}));

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use troop_plugin::{Services, now, unix_now};
 use uuid::Uuid;
 
+use super::listener::gather::Lateness;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::shortened;
 use crate::kit::list::{ListEntry, MAX_ENTRIES};
@@ -58,6 +59,11 @@ pub struct RouteWatch {
     failure: ArcSwapOption<(Instant, String)>,
     /// How often the server has said that a list has changed.
     pub changes: AtomicU64,
+    /// Whether this node has seen all pages of the server's tools.
+    has_complete_list: AtomicBool,
+    pub lateness: Lateness,
+    /// When the server last turned out to speak only the legacy era, and with sessions.
+    pub needed_sessions_at: Mutex<Option<Instant>>,
     /// For a listener, by kind of list.
     pub collisions: Mutex<[Vec<NameCollision>; 4]>,
 }
@@ -107,6 +113,10 @@ impl ToolWatch {
         });
         self.seen.store(Some(Arc::clone(&new)));
         new
+    }
+
+    fn is_listed(&self) -> bool {
+        self.seen.load().is_some() && !self.is_gone.load(Relaxed)
     }
 
     fn set_gone(&self, is_gone: bool) {
@@ -160,6 +170,22 @@ impl RouteWatch {
                 tool.set_gone(true);
             }
         }
+        self.has_complete_list.store(true, Relaxed);
+    }
+
+    /// Whether the server lists this tool. `None` if this node can't tell yet.
+    pub fn has_tool(&self, name: &str) -> Option<bool> {
+        let tools = self.tools.load();
+        let is_listed = tools.get(name).is_some_and(|tool| tool.is_listed());
+        (is_listed || self.has_complete_list.load(Relaxed)).then_some(is_listed)
+    }
+
+    /// The definition of a tool, if a list has had it within this time.
+    pub fn seen_within(&self, name: &str, time: Duration) -> Option<Arc<SeenDefinition>> {
+        let tools = self.tools.load();
+        let tool = tools.get(name).filter(|tool| tool.is_listed())?;
+        let age = unix_now().checked_sub(Duration::from_millis(tool.listed_at.load(Relaxed)))?;
+        tool.seen.load_full().filter(|_| age < time)
     }
 
     pub fn seen(&self, name: &str) -> Option<Arc<SeenDefinition>> {

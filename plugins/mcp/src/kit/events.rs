@@ -8,6 +8,10 @@ use troop_http::Headers;
 
 use super::scan::{EditedChunk, MessageEditor, MessageScanner, ScanError};
 
+const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
+/// The fields of an event. A comment has an empty name.
+const FIELDS: [&[u8]; 5] = [b"data", b"event", b"id", b"retry", b""];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyFormat {
     Json,
@@ -62,6 +66,8 @@ pub struct BodyScanner {
     /// The start of the line's field name.
     name: SmallVec<[u8; 8]>,
     is_in_event: bool,
+    /// Whether an event has had an ID, with which a client can resume the stream.
+    pub has_event_ids: bool,
 }
 
 impl BodyScanner {
@@ -72,6 +78,7 @@ impl BodyScanner {
             part: LinePart::Name,
             name: SmallVec::new(),
             is_in_event: false,
+            has_event_ids: false,
         }
     }
 
@@ -125,12 +132,13 @@ impl BodyScanner {
                         LinePart::Name
                     }
                 }
-                (LinePart::Name, _) => self.read_name(byte),
+                (LinePart::Name, _) => self.read_name(byte, editor)?,
                 (LinePart::BeforeId, _) => {
                     length = usize::from(byte == b' ');
                     LinePart::Id
                 }
                 (LinePart::Id, _) => {
+                    self.has_event_ids = true;
                     if let Some(prefix) = editor.event_prefix() {
                         chunk.replace(at..at, prefix.as_bytes());
                     }
@@ -149,16 +157,31 @@ impl BodyScanner {
         Ok(())
     }
 
-    fn read_name(&mut self, byte: u8) -> LinePart {
+    fn read_name(&mut self, byte: u8, editor: &impl MessageEditor) -> Result<LinePart, ScanError> {
         self.is_in_event = true;
-        if byte != b':' && self.name.len() < self.name.inline_size() {
+        if byte != b':' {
             self.name.push(byte);
-            return LinePart::Name;
         }
-        match &self.name[..] {
-            b"data" | b"\xEF\xBB\xBFdata" => LinePart::Data,
-            b"id" => LinePart::BeforeId,
-            _ => LinePart::Rest,
+        let name = self
+            .name
+            .strip_prefix(BYTE_ORDER_MARK)
+            .unwrap_or(&self.name);
+
+        let part = match (byte, name) {
+            (b':', b"data") => Some(LinePart::Data),
+            (b':', b"id") => Some(LinePart::BeforeId),
+            (b':', _) => FIELDS.contains(&name).then_some(LinePart::Rest),
+            _ => {
+                let may_be_field = FIELDS.iter().any(|field| field.starts_with(name))
+                    || BYTE_ORDER_MARK.starts_with(&self.name);
+                may_be_field.then_some(LinePart::Name)
+            }
+        };
+
+        // Any other line would pass unread, such as plain JSON with the wrong `Content-Type`.
+        match part {
+            None if editor.is_strict() => Err(ScanError::Malformed),
+            part => Ok(part.unwrap_or(LinePart::Rest)),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use memchr::memchr2;
+use troop_kit::json_fields::JsonFields;
 
 /// Why a text is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -238,6 +239,17 @@ fn canonical_scalar(raw: &str) -> String {
         Some(number) if number.abs() < 1e-6 => format!("{number:e}"),
         Some(number) => number.to_string(),
     }
+}
+
+/// The fields of an object, whose values stay text. Anything else has no fields. Use this for input
+/// of any size, as a parsed `Value` can take over 100 times the memory of its text.
+pub fn fields(text: &str) -> JsonFields<'_> {
+    JsonFields::parse(text).ok().flatten().unwrap_or_default()
+}
+
+/// The JSON of an object's field. It is empty if there is no such field.
+pub fn field<'a>(object: &'a str, name: &str) -> Cow<'a, str> {
+    fields(object).remove(name).unwrap_or_default()
 }
 
 pub fn quoted(text: &str) -> String {

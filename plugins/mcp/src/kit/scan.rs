@@ -281,6 +281,12 @@ impl MessageScanner {
         let mut at = part.start;
         while at < part.end {
             match self.state {
+                // A word can pass, but a message behind it would pass unread.
+                ScanState::Ignoring
+                    if editor.is_strict() && chunk.input[at..part.end].contains(&b'{') =>
+                {
+                    return Err(ScanError::Malformed);
+                }
                 ScanState::Ignoring => break,
                 ScanState::BetweenTokens => at += self.step(chunk, at..part.end, editor)?,
                 _ => {

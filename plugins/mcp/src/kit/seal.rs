@@ -1,5 +1,5 @@
 //! Encrypts what clients carry from node to node, so that nodes store nothing. Nodes of other
-//! versions read these texts: a new layout needs a new [`SealKind`].
+//! versions read these texts: a layout that they can't read needs a new [`SealKind`].
 
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;

@@ -194,6 +194,10 @@ impl AiMcpOAuth2 {
         let groups = mapping.consumer_groups(x, &grant)?;
         auth::finish_authentication(x, &self.services, None, locations, Ok(client))
             .map_err(OidcFailure::Reply)?;
+        if config.callers.passthrough_credentials {
+            // The servers behind an MCP listener are meant to get the token too.
+            x.authenticated.accepted.pop();
+        }
         for group in groups {
             if !x.authenticated.groups.contains(&group) {
                 x.authenticated.groups.push(group);

@@ -397,6 +397,9 @@ impl OpenIdConnect {
         *x.shared::<AccessGrant>() = grant;
         self.upstream_headers.clear(x);
         self.upstream_headers.set(&mut x.request.headers, &identity);
+        // A session's cookie is a credential too, and so is the token that was just set for it.
+        x.authenticated.accepted.pop();
+        auth::note_accepted(x, &self.locations_with_cookies);
         if !self.downstream_headers.is_empty() {
             self.change_response(x).identity = Some(identity);
         }

@@ -235,6 +235,8 @@ pub struct OpenIdConnect {
     http_with_certificate: Mutex<Option<(Arc<PemCertificate>, ProviderClient)>>,
     http: ProviderClient,
     credential_locations: Arc<[CredentialLocation]>,
+    /// `credential_locations`, and the cookies of sessions.
+    locations_with_cookies: Arc<[CredentialLocation]>,
     response: RequestState<ResponseChanges>,
     /// When it was last logged why a client was rejected, as Unix timestamp in seconds.
     last_reason: AtomicU64,
@@ -335,6 +337,12 @@ impl Plugin for OpenIdConnect {
         let downstream_headers = IdentityHeaders::downstream(&config.headers);
         upstream_headers.hide_in_logs(redactor);
         downstream_headers.hide_in_logs(redactor);
+        let credential_locations = access::credential_locations(options, &methods);
+        let cookies = sessions.iter().flat_map(OidcSessions::cookie_names);
+        let locations_with_cookies = cookies
+            .map(CredentialLocation::Cookie)
+            .chain(credential_locations.iter().cloned())
+            .collect();
         let resource = config.access.protected_resource_metadata.as_ref();
         Ok(Self {
             resource: resource.map(ProtectedResource::new),
@@ -350,7 +358,8 @@ impl Plugin for OpenIdConnect {
             downstream_headers,
             http_with_certificate: Mutex::new(None),
             http: ProviderClient::new(env.services.http.clone(), &config.provider.proxies()),
-            credential_locations: access::credential_locations(options, &methods),
+            credential_locations,
+            locations_with_cookies,
             response: RequestState::new(env.id),
             last_reason: AtomicU64::new(0),
             services: Arc::clone(&env.services),

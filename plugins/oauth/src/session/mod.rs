@@ -119,6 +119,7 @@ pub struct Session {
     key: SessionKey,
     /// The session's cookie, and the persistent one if there is one.
     cookies: Vec<SessionCookie>,
+    credential_locations: Arc<[CredentialLocation]>,
     /// `None` if sessions are only in cookies.
     storage: Option<Arc<PendingSessions>>,
     ended: Arc<EndedSessions>,
@@ -220,9 +221,15 @@ impl Plugin for Session {
         let names = [&*config.cookie_name, &*config.remember_cookie_name];
         env.services.redactor.add(names.into_iter());
         let storage = (config.storage == "kong").then(|| PendingSessions::of(&env.services));
+        let cookies = config.cookies();
+        let parts = cookies
+            .iter()
+            .flat_map(|cookie| cookie.settings.part_names());
+        let credential_locations = parts.map(CredentialLocation::Cookie).collect();
         Ok(Self {
             key: SessionKey::new(config.secret.as_deref().unwrap_or(&NODE_SECRET)),
-            cookies: config.cookies(),
+            cookies,
+            credential_locations,
             config,
             storage,
             ended: EndedSessions::of(&env.services),
@@ -265,6 +272,7 @@ impl Plugin for Session {
             credential,
         };
         auth::authenticate(x, client);
+        auth::note_accepted(x, &self.credential_locations);
         if let Some(groups) = &identity.groups {
             auth::set_external_groups(x, groups.clone());
         }

@@ -1,8 +1,10 @@
 // The servers of TypeScript's SDK. Arguments: KIND:PORT for each replica. Replicas share no sessions and no keys.
 
 import { randomUUID } from "node:crypto";
+import { InMemoryTaskStore } from "@modelcontextprotocol/sdk/experimental/tasks/stores/in-memory.js";
 import { McpServer } from "@modelcontextprotocol/sdk/server/mcp.js";
 import { WebStandardStreamableHTTPServerTransport } from "@modelcontextprotocol/sdk/server/webStandardStreamableHttp.js";
+import type { CallToolResult } from "@modelcontextprotocol/sdk/types.js";
 import * as v2 from "@modelcontextprotocol/server";
 import { z } from "zod";
 
@@ -75,6 +77,31 @@ function story(port: string): McpServer {
   return server;
 }
 
+// A server without sessions, whose store therefore shows each task to everyone.
+const taskStore = new InMemoryTaskStore();
+
+async function withTasks(request: Request): Promise<Response> {
+  const capabilities = { tasks: { list: {}, cancel: {}, requests: { tools: { call: {} } } } };
+  const server = new McpServer({ name: "tasks", version: "1" }, { capabilities, taskStore, instructions: "Reports take a while." });
+  server.experimental.tasks.registerToolTask(
+    "report",
+    { inputSchema: { text: z.string() } },
+    {
+      async createTask(query, { taskStore }) {
+        const task = await taskStore.createTask({});
+        await taskStore.storeTaskResult(task.taskId, "completed", text(query.text));
+        return { task };
+      },
+      getTask: (_, { taskId, taskStore }) => taskStore.getTask(taskId),
+      getTaskResult: (_, { taskId, taskStore }) => taskStore.getTaskResult(taskId) as Promise<CallToolResult>,
+    },
+  );
+
+  const transport = new WebStandardStreamableHTTPServerTransport({ enableJsonResponse: true });
+  await server.connect(transport);
+  return transport.handleRequest(request);
+}
+
 const legacyOnly = (create: () => McpServer, enableJsonResponse: boolean) =>
   withSessions(async (options) => {
     const transport = new WebStandardStreamableHTTPServerTransport({ ...options, enableJsonResponse });
@@ -99,5 +126,6 @@ for (const [kind, port] of process.argv.slice(2).map((replica) => replica.split(
       port,
       legacyOnly(() => story(port), true),
     );
+  if (kind === "tasks") listen(port, withTasks);
   if (kind === "conformance") listen(port, bothEras(conformanceServer));
 }

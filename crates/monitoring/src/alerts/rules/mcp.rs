@@ -1,4 +1,4 @@
-//! MCP servers that fail, change their tools or have the same names.
+//! MCP servers that fail, change their tools or have the same names, and rules that match nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +35,11 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
                 AlertRule::McpNameCollision,
                 "has MCP servers that list the same names",
                 "only the first service by name gets their requests",
+            ),
+            RouteProblemKind::McpUnmatchedRule => (
+                AlertRule::McpUnmatchedRule,
+                "has MCP rules that match nothing",
+                "correct or remove them in the route's ai-mcp-proxy",
             ),
         };
         let mut alert = round.open(rule, AlertEntity::of(round.catalog.get("routes", &route)?));

@@ -69,6 +69,8 @@ pub enum AlertRule {
     McpToolChanged,
     /// Several MCP servers of a listener have the same name or URI.
     McpNameCollision,
+    /// An MCP rule names a tool or a caller that it can't match.
+    McpUnmatchedRule,
     Certificate,
     Credential,
     /// A node can't store changes.
@@ -116,6 +118,7 @@ impl AlertRule {
             Self::McpServerFailing => ("mcp_server_failing", &[]),
             Self::McpToolChanged => ("mcp_tool_changed", &[]),
             Self::McpNameCollision => ("mcp_name_collision", &[]),
+            Self::McpUnmatchedRule => ("mcp_unmatched_rule", &[]),
             Self::Certificate => ("certificate", &[WarnsAhead]),
             Self::Credential => ("credential", &[WarnsAhead]),
             Self::Store => ("store", &[]),

@@ -21,7 +21,7 @@ use crate::kit::error::RpcError;
 use crate::kit::list::{ListEntry, ListKind};
 use crate::kit::message::is_mcp_header;
 
-/// Maximum number of links, of lists, and of ended sessions.
+/// Maximum number of links, of lists, of ended sessions, and of notes about late servers.
 const CAPACITY: NonZeroUsize = NonZeroUsize::new(10_000).unwrap();
 const MAX_TOKENS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 const MAX_LIST_BYTES: usize = 64 << 20;
@@ -91,6 +91,8 @@ pub struct ListenerCache {
     lists: Mutex<(Recent<ListKey, CachedList>, usize)>,
     /// Numbers of the sessions that were ended here. Other nodes learn it from the servers.
     pub ended: Mutex<Recent<u64, ()>>,
+    /// When a server was last late, by its source's revision and the caller.
+    pub late: Mutex<Recent<(u64, u64), Instant>>,
     pub tokens: SharedResults<Result<Headers, String>>,
 }
 
@@ -105,6 +107,7 @@ impl ListenerCache {
             links: Mutex::new(recent()),
             lists: Mutex::new((recent(), 0)),
             ended: Mutex::new(recent()),
+            late: Mutex::new(recent()),
             tokens: SharedResults::new(MAX_TOKENS),
         })
     }

@@ -1,5 +1,6 @@
 //! A listener's requests to its sources, on behalf of a client.
 
+use std::fmt::Display;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use troop_plugin::forwarded::is_forwarded;
 use troop_plugin::inner::{self, InnerError, InnerResponse, InnerRouting};
 
 use super::cache::ListenerCache;
+use super::credentials;
 use super::session::{ClientSession, ServerLink};
 use super::sources::{Source, plain_host, plain_path};
 use crate::ai_mcp_proxy::handles::send_to;
@@ -30,6 +32,7 @@ use crate::kit::error::{
     RpcResult, shortened,
 };
 use crate::kit::events::BodyFormat;
+use crate::kit::json::fields;
 use crate::kit::message::is_mcp_header;
 use crate::kit::scan::ScanError;
 use crate::kit::{
@@ -56,6 +59,8 @@ const NOT_FORWARDED: &[&str] = &[
 ];
 /// Maximum size of a body with an error status that is read, in bytes.
 const MAX_ERROR: usize = 64 * 1024;
+/// Maximum size of what a client sends for all servers, in bytes. Each of them gets a copy.
+const MAX_FOR_ALL_SERVERS: usize = 64 * 1024;
 /// How long to wait for the end of a stream after its response, to reuse the connection.
 const LINGER: Duration = Duration::from_millis(200);
 
@@ -67,7 +72,7 @@ pub struct ServerFailure {
     pub error: RpcError,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ServerFault {
     /// A plugin of its route has rejected the request.
     Rejected,
@@ -95,8 +100,23 @@ impl From<InnerError> for RpcError {
 }
 
 impl ServerFailure {
+    /// Reports a failure that the client won't hear of.
+    pub fn into_fault(self, source: &Source) -> ServerFault {
+        let kind = self.kind;
+        self.report(source);
+        kind
+    }
+
     /// The error for a client, whose other calls must go on.
     pub fn report(self, source: &Source) -> RpcError {
+        let (fault, status) = (self.kind, self.error.status);
+        tracing::debug!(
+            server = source.name,
+            ?fault,
+            status,
+            "a request to an MCP source has failed"
+        );
+
         match self.kind {
             ServerFault::Answer => return self.error,
             ServerFault::Rejected | ServerFault::Status(400) => {}
@@ -119,6 +139,27 @@ pub async fn in_time<T>(
     timeout(source.timeout, work)
         .await
         .map_err(|_| RpcError::listener_timeout())?
+}
+
+/// Checks the size of a part of a client's message that is copied for each server.
+pub fn for_all_servers<'t>(text: &'t str, what: &str) -> RpcResult<&'t str> {
+    if text.len() > MAX_FOR_ALL_SERVERS {
+        tracing::debug!(
+            what,
+            bytes = text.len(),
+            "rejected input that all MCP servers would get"
+        );
+        let message = format!("The {what} can have at most {MAX_FOR_ALL_SERVERS} bytes");
+        return Err(RpcError::new(413, message));
+    }
+    Ok(text)
+}
+
+/// A request of the gateway itself. `params` is a JSON object.
+pub fn own_message(method: &str, params: &dyn Display) -> String {
+    // The ID is random, because the requests of several nodes can share a session.
+    let id = rand::random::<u64>();
+    format!(r#"{{"jsonrpc":"2.0","id":"{id:x}","method":"{method}","params":{params}}}"#)
 }
 
 /// A client's request to a listener.
@@ -152,6 +193,11 @@ impl<'a> Visit<'a> {
         if let Some(parent) = self.x.find_shared::<BodyTraceParent>() {
             request.shared::<BodyTraceParent>().clone_from(parent);
         }
+        // A `conversion-listener` is its own source, so its route's credentials are the service's.
+        if source.policy.id != self.policy.id {
+            credentials::mark(self.x, &mut request);
+        }
+
         let is_verified = self.x.authenticated.credential.is_some();
         let headers = &mut request.request.headers;
         headers.copy_from(&self.x.request.headers);
@@ -224,21 +270,20 @@ impl<'a> Visit<'a> {
         Ok(request)
     }
 
-    /// A request of the listener itself. `params` is an object.
+    /// A request of the listener itself. `params` is a JSON object.
     pub fn own_request(
         &self,
         source: &Source,
         link: &ServerLink,
         method: &str,
-        mut params: Value,
+        params: &str,
     ) -> RpcResult<Box<Exchange>> {
-        if link.is_modern() && params.get("_meta").is_none() {
-            params["_meta"] = json!({VERSION_KEY: link.version, CAPABILITIES_KEY: {}});
+        let mut params = fields(params);
+        if link.is_modern() && params.values("_meta").next().is_none() {
+            let meta = json!({VERSION_KEY: link.version, CAPABILITIES_KEY: {}});
+            params.set("_meta", meta.to_string().into());
         }
-        // requests of several clients can share a session
-        let id = format!("{:x}", rand::random::<u64>());
-        let body = json!({"jsonrpc": "2.0", "id": id, "method": method, "params": params});
-        self.post(source, link, method, body.to_string())
+        self.post(source, link, method, own_message(method, &params))
     }
 
     /// Sends such a request, and returns its result as JSON.
@@ -249,7 +294,7 @@ impl<'a> Visit<'a> {
         method: &str,
         params: Value,
     ) -> ServerResult<String> {
-        let request = self.own_request(source, link, method, params)?;
+        let request = self.own_request(source, link, method, &params.to_string())?;
         read_result(self.send(source, link, request).await?).await
     }
 

@@ -1,17 +1,20 @@
 //! Finds a server's era, and opens and renews sessions with it.
 
-use schema::{Value, json, json_value};
+use schema::{Value, json};
 use troop_http::Method;
 
-use super::client::{ServerFailure, ServerFault, ServerResult, Visit, read_result};
+use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time, read_result};
 use super::session::ServerLink;
 use super::sources::Source;
 use crate::ai_mcp_proxy::handles::session_replica;
-use crate::kit::error::RpcError;
+use crate::kit::error::{RpcError, shortened};
+use crate::kit::json::{field, unquoted};
 use crate::kit::{MODERN, NEWEST_LEGACY, OLDEST, SESSION_HEADER, VERSION_HEADER, known_version};
 
 /// How much of a response is read only to reuse its connection, in bytes.
 const MAX_IGNORED: usize = 4096;
+/// Maximum length of a server's instructions, in bytes. The rest is cut off.
+const MAX_INSTRUCTIONS: usize = 16 * 1024;
 const INITIALIZED: &str = r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#;
 
 /// What happens if a server has lost a session that is part of the client's.
@@ -21,6 +24,21 @@ pub enum OnLoss {
     /// replacement, as some clients never start again.
     Tell,
     Replace,
+}
+
+/// The result of a handshake with a server.
+pub struct Greeting {
+    pub link: ServerLink,
+    pub instructions: Option<String>,
+}
+
+impl Greeting {
+    fn new(link: ServerLink, result: &str) -> Self {
+        let instructions = unquoted(&field(result, "instructions"))
+            .map(|text| shortened(text.trim(), MAX_INSTRUCTIONS).to_owned())
+            .filter(|text| !text.is_empty());
+        Self { link, instructions }
+    }
 }
 
 /// `clientInfo` and `serverInfo`.
@@ -56,8 +74,13 @@ impl Visit<'_> {
             if !is_lost(&result) {
                 return result;
             }
+            tracing::debug!(
+                server = source.name,
+                "an MCP server has lost a client's session"
+            );
             must_tell = on_loss == OnLoss::Tell && !own.session.is_empty();
         }
+
         let key = (
             source.revision,
             self.caller_key,
@@ -69,7 +92,7 @@ impl Visit<'_> {
             let pending = self.cache.link(key);
             must_tell &= !pending.initialized();
             let link = pending
-                .get_or_try_init(|| Box::pin(self.connect(source, json!({}))))
+                .get_or_try_init(|| Box::pin(self.new_link(source)))
                 .await?;
             // only now: while the server is down, a new session would be no better
             if must_tell {
@@ -82,13 +105,23 @@ impl Visit<'_> {
             if is_renewed || !is_lost(&result) {
                 return result;
             }
+
+            tracing::debug!(
+                server = source.name,
+                "renewing this node's link with an MCP server"
+            );
             self.cache.forget_link(key, &pending);
             is_renewed = true;
         }
     }
 
+    /// A link that isn't part of the client's session, and therefore declares no capabilities.
+    pub async fn new_link(&self, source: &Source) -> ServerResult<ServerLink> {
+        Ok(in_time(source, self.connect(source, "{}")).await?.link)
+    }
+
     /// Tries the client's era first. A legacy server is told these capabilities of the client.
-    pub async fn connect(&self, source: &Source, capabilities: Value) -> ServerResult<ServerLink> {
+    pub async fn connect(&self, source: &Source, capabilities: &str) -> ServerResult<Greeting> {
         let fixed = source
             .policy
             .config
@@ -97,9 +130,9 @@ impl Visit<'_> {
             .as_deref()
             .and_then(known_version);
         let first = self
-            .open(source, fixed.unwrap_or(self.session.version), &capabilities)
+            .open(source, fixed.unwrap_or(self.session.version), capabilities)
             .await;
-        let link = match first {
+        let greeting = match first {
             Err(failure)
                 if fixed.is_none()
                     && matches!(failure.kind, ServerFault::Status(_) | ServerFault::Answer) =>
@@ -109,35 +142,46 @@ impl Visit<'_> {
                 } else {
                     MODERN
                 };
-                self.open(source, other, &capabilities).await
+                self.open(source, other, capabilities).await
             }
             first => first,
         };
-        let link = link.map_err(|failure| match failure.kind {
+
+        let greeting = greeting.map_err(|failure| match failure.kind {
             ServerFault::Answer | ServerFault::Status(400) => {
                 RpcError::new(502, failure.error.message).into()
             }
             _ => failure,
         })?;
+
+        let link = &greeting.link;
+        let (version, has_session) = (link.version, !link.session.is_empty());
+        tracing::debug!(
+            server = source.name,
+            version,
+            has_session,
+            "connected to an MCP server"
+        );
         source.watch.note_response(link.is_modern());
-        Ok(link)
+        Ok(greeting)
     }
 
-    async fn open(
+    /// Connects to a server with this version of the protocol.
+    pub async fn open(
         &self,
         source: &Source,
         version: &'static str,
-        capabilities: &Value,
-    ) -> ServerResult<ServerLink> {
+        capabilities: &str,
+    ) -> ServerResult<Greeting> {
         let mut link = ServerLink::new(version);
         if link.is_modern() {
             let result = self
                 .ask(source, &link, "server/discover", json!({}))
                 .await?;
-            let result = json_value::parse(result).unwrap_or_default();
-            let versions = result["supportedVersions"].as_array();
-            if versions.is_some_and(|versions| versions.iter().any(|own| own == MODERN)) {
-                return Ok(link);
+            let versions =
+                serde_json::from_str::<Vec<String>>(&field(&result, "supportedVersions"));
+            if versions.is_ok_and(|versions| versions.iter().any(|version| version == MODERN)) {
+                return Ok(Greeting::new(link, &result));
             }
             let error = RpcError::new(502, "The MCP server has no supported protocol version");
             return Err(ServerFailure {
@@ -145,27 +189,34 @@ impl Visit<'_> {
                 error,
             });
         }
-        let params = json!({
-            "protocolVersion": version,
-            "capabilities": capabilities,
-            "clientInfo": implementation(),
-        });
-        let mut request = self.own_request(source, &link, "initialize", params)?;
+
+        let info = implementation();
+        let params = format!(
+            r#"{{"protocolVersion":"{version}","capabilities":{capabilities},"clientInfo":{info}}}"#
+        );
+        let mut request = self.own_request(source, &link, "initialize", &params)?;
         // an older server would reject the version, instead of choosing another
         request.request.headers.remove(VERSION_HEADER);
         let response = self.send(source, &link, request).await?;
         if let Some(session) = response.exchange().response.headers.get(SESSION_HEADER) {
             (link.session, link.replica) = (session.to_vec(), session_replica(response.exchange()));
         }
-        let result = json_value::parse(read_result(response).await?).unwrap_or_default();
-        let chosen = result["protocolVersion"].as_str().and_then(known_version);
+
+        let result = read_result(response).await?;
+        let chosen =
+            unquoted(&field(&result, "protocolVersion")).and_then(|text| known_version(&*text));
         link.version = chosen.filter(|chosen| *chosen != MODERN).unwrap_or(OLDEST);
         self.tell(source, &link, INITIALIZED.to_owned()).await?;
-        Ok(link)
+        Ok(Greeting::new(link, &result))
     }
 
-    /// Ends a session.
+    /// Ends the link's session, if it has one.
     pub async fn end(&self, source: &Source, link: &ServerLink) -> ServerResult<()> {
+        if link.session.is_empty() {
+            return Ok(());
+        }
+
+        tracing::debug!(server = source.name, "ending a session with an MCP server");
         let response = self
             .send(source, link, self.request(source, link, Method::Delete)?)
             .await?;

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
-use schema::json;
+use schema::{Value, json};
 use serde_json::value::RawValue;
 use troop_plugin::now;
 
@@ -34,7 +33,7 @@ const KEPT: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_secs(5);
 
 /// How old a cached list may be.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 enum Freshness {
     ForClients,
     ForNames,
@@ -45,32 +44,34 @@ enum Freshness {
 impl<'a> Visit<'a> {
     /// The entries that the caller gets, by name, and whether all callers get the same.
     pub async fn joined_list(&self, kind: ListKind, caller: &Caller) -> (Vec<String>, bool) {
-        let lists = self
-            .sources
-            .iter()
-            .map(|source| self.list(source, kind, Freshness::ForClients));
-        let lists = join_all(lists).await;
+        let lists = self.all_lists(kind).await;
+
         let (primitive, mut is_public) = (kind.primitive(), !self.policy.has_acls);
         let mut joined = BTreeMap::<String, (u64, Option<String>)>::new();
         let mut collisions = Vec::new();
         for (source, list) in self.sources.iter().zip(&lists) {
-            is_public &= !source.policy.has_acls && list.as_ref().is_ok_and(|list| list.is_public);
+            is_public &=
+                !source.policy.has_acls && list.as_ref().is_some_and(|list| list.is_public);
             for (entry, seen) in list.iter().flat_map(|list| list.entries.values()) {
                 let name = [source.prefix(primitive), entry.name.as_str()].concat();
                 if let Some((first, _)) = joined.get(&name) {
                     collisions.push((shortened(&name, 128).to_owned(), [*first, source.key]));
                     continue;
                 }
-                let own = source.rules(self.policy, primitive, &entry.name);
-                let text = own
+
+                let source_rules = source.rules(self.policy, primitive, &entry.name);
+                let misnamed = source.misnamed_acls(self.policy, self.sources, primitive, &name);
+                let text = source_rules
                     .into_iter()
                     .chain([self.policy.rules(primitive, &name)])
                     .try_fold(entry.renamed(&name), |text, rules| {
                         rules.listed(text, seen.as_deref(), caller)
-                    });
+                    })
+                    .filter(|_| misnamed.iter().flatten().all(|rules| rules.allows(caller)));
                 joined.insert(name, (source.key, text));
             }
         }
+
         if let Some(route) = &self.x.route {
             collisions.truncate(MAX_COLLISIONS);
             self.policy.watches.route(route.id).collisions.lock()[kind as usize] = collisions;
@@ -79,6 +80,35 @@ impl<'a> Visit<'a> {
             joined.into_values().filter_map(|(_, text)| text).collect(),
             is_public,
         )
+    }
+
+    /// The list of each source. For a server that fails or is late, that is its last one, if any.
+    async fn all_lists(&self, kind: ListKind) -> Vec<Option<Arc<ServerList>>> {
+        let (mut lists, mut outdated, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+        for source in self.sources {
+            let fresh = self.fresh_list(source, kind, Freshness::ForClients);
+            if fresh.is_none() {
+                outdated.push(source);
+                positions.push(lists.len());
+            }
+            lists.push(fresh.and_then(Result::ok));
+        }
+
+        let has_list = lists.iter().any(Option::is_some);
+        let fetched = self.gather(&outdated, has_list, async move |visit, source| {
+            let refreshed = visit.refresh(source, kind).await;
+            let list = refreshed
+                .list
+                .ok()
+                .filter(|_| refreshed.failing_since.is_none());
+            list.ok_or(ServerFault::Broken)
+        });
+        for (at, list) in positions.into_iter().zip(fetched.await) {
+            lists[at] = list
+                .ok()
+                .or_else(|| self.last_list(&self.sources[at], kind));
+        }
+        lists
     }
 
     /// The first source that lists a name, and that list. For a URI that none lists, the source
@@ -102,7 +132,16 @@ impl<'a> Visit<'a> {
                     let Some(own) = name.strip_prefix(source.prefix(primitive)) else {
                         continue;
                     };
-                    match self.list(source, kind, freshness).await {
+                    let list = match self.fresh_list(source, kind, freshness) {
+                        Some(list) => list,
+                        None if freshness == Freshness::ForNames
+                            && self.is_not_worth_waiting(source, kind, own) =>
+                        {
+                            continue;
+                        }
+                        None => Box::pin(self.refresh(source, kind)).await.list,
+                    };
+                    match list {
                         Ok(list) if list.entries.contains_key(own) => return Ok((source, list)),
                         Ok(list) if kind == ListKind::Templates => {
                             let fixed = list
@@ -126,6 +165,21 @@ impl<'a> Visit<'a> {
         Err(failure.unwrap_or_else(|| self.unknown(primitive, name)))
     }
 
+    /// Fails while only an old list of a server's tools is known, as that can't vouch for a pin.
+    pub fn require_current_tools(&self, source: &Source) -> RpcResult<()> {
+        let cached = self.cached(source, ListKind::Tools);
+        if cached.is_some_and(|cached| cached.failing_since.is_none()) {
+            return Ok(());
+        }
+
+        tracing::debug!(
+            server = source.name,
+            "rejected an MCP call whose pin can't be checked"
+        );
+        let message = "The tool can't be compared with its pin, as its server sends no list";
+        Err(RpcError::for_model(502, message))
+    }
+
     fn unknown(&self, primitive: Primitive, name: &str) -> RpcError {
         let mut error = RpcError::bad_request(INVALID_PARAMS, "Resource not found");
         if primitive == Primitive::Resources {
@@ -139,23 +193,44 @@ impl<'a> Visit<'a> {
         error.in_form(ErrorForm::Message)
     }
 
-    async fn list(
+    /// Whether a late server is only asked for a name if no other source has it.
+    fn is_not_worth_waiting(&self, source: &Source, kind: ListKind, name: &str) -> bool {
+        self.is_late(source)
+            && self.last_list(source, kind).is_none_or(|list| match kind {
+                ListKind::Templates => list
+                    .entries
+                    .keys()
+                    .all(|template| template_match(template, name).is_none()),
+                _ => !list.entries.contains_key(name),
+            })
+    }
+
+    /// A source's list or recent failure. `None` if its server must be asked.
+    fn fresh_list(
         &self,
         source: &Source,
         kind: ListKind,
         freshness: Freshness,
-    ) -> RpcResult<Arc<ServerList>> {
+    ) -> Option<RpcResult<Arc<ServerList>>> {
         match &source.rest_tools {
-            Some(tools) if kind == ListKind::Tools => return Ok(Arc::clone(tools)),
-            Some(_) => return Ok(Arc::default()),
-            None => {}
+            Some(tools) if kind == ListKind::Tools => Some(Ok(Arc::clone(tools))),
+            Some(_) => Some(Ok(Arc::default())),
+            None => {
+                let cached = self.cached(source, kind)?;
+                self.is_fresh(&cached, source, freshness)
+                    .then_some(cached.list)
+            }
         }
+    }
+
+    fn last_list(&self, source: &Source, kind: ListKind) -> Option<Arc<ServerList>> {
+        self.cached(source, kind)?.list.ok()
+    }
+
+    fn cached(&self, source: &Source, kind: ListKind) -> Option<CachedList> {
         let key = (source.revision, kind, Some(self.caller_key));
-        // a shared list would bypass the plugins that guard the route
-        match self.cache.list(key, !source.route.is_guarded) {
-            Some(cached) if self.is_fresh(&cached, source, freshness) => cached.list,
-            old => Box::pin(self.refresh(source, kind, old)).await,
-        }
+        // A shared list would bypass the plugins that guard the route.
+        self.cache.list(key, !source.route.is_guarded)
     }
 
     fn is_fresh(&self, cached: &CachedList, source: &Source, freshness: Freshness) -> bool {
@@ -176,12 +251,13 @@ impl<'a> Visit<'a> {
                 && cached.changes == source.watch.changes.load(Ordering::Relaxed)
     }
 
-    async fn refresh(
-        &self,
-        source: &Source,
-        kind: ListKind,
-        old: Option<CachedList>,
-    ) -> RpcResult<Arc<ServerList>> {
+    /// Fetches a server's list, and caches it or the failure.
+    async fn refresh(&self, source: &Source, kind: ListKind) -> CachedList {
+        tracing::debug!(
+            server = source.name,
+            method = kind.method(),
+            "fetching an MCP list"
+        );
         let (asked, changes) = (Instant::now(), source.watch.changes.load(Ordering::Relaxed));
         let (mut caller, mut failing_since) = (Some(self.caller_key), None);
         let list = match in_time(source, self.fetch(source, kind)).await {
@@ -196,6 +272,8 @@ impl<'a> Visit<'a> {
                     failure =
                         RpcError::new(failure.error.status.max(502), failure.error.message).into();
                 }
+
+                let old = self.cached(source, kind);
                 let since = old
                     .as_ref()
                     .and_then(|old| old.failing_since)
@@ -206,14 +284,16 @@ impl<'a> Visit<'a> {
                     .ok_or(failure.report(source))
             }
         };
+
         let cached = CachedList {
-            list: list.clone(),
+            list,
             asked,
             failing_since,
             changes,
         };
-        self.cache.put_list((source.revision, kind, caller), cached);
-        list
+        self.cache
+            .put_list((source.revision, kind, caller), cached.clone());
+        cached
     }
 
     async fn fetch(&self, source: &Source, kind: ListKind) -> ServerResult<ServerList> {
@@ -225,48 +305,54 @@ impl<'a> Visit<'a> {
             credentials: credentials.as_ref(),
             ..*self
         };
-        let pages = async |link: &ServerLink| visit.fetch_pages(source, link, kind).await;
+        let pages = async |link: &ServerLink| {
+            let ask = async |params| visit.ask(source, link, kind.method(), params).await;
+            let list = fetch_pages(source, kind, ask).await?;
+            source.watch.note_response(link.is_modern());
+            Ok(list)
+        };
         match visit.with_link(source, OnLoss::Replace, pages).await {
             Err(failure) if failure.error.code == METHOD_NOT_FOUND => Ok(ServerList::default()),
             fetched => fetched,
         }
     }
+}
 
-    async fn fetch_pages(
-        &self,
-        source: &Source,
-        link: &ServerLink,
-        kind: ListKind,
-    ) -> ServerResult<ServerList> {
-        let mut list = ServerList {
-            is_public: !source.route.is_guarded,
-            ttl: KEPT,
-            ..ServerList::default()
+/// Follows the cursors of a list. `ask` sends a request with these parameters, and returns its
+/// result as JSON.
+pub async fn fetch_pages(
+    source: &Source,
+    kind: ListKind,
+    ask: impl AsyncFn(Value) -> ServerResult<String>,
+) -> ServerResult<ServerList> {
+    let mut list = ServerList {
+        is_public: !source.route.is_guarded,
+        ttl: KEPT,
+        ..ServerList::default()
+    };
+    let (mut entries, mut params) = (Vec::new(), json!({}));
+    for pages in 1..=MAX_PAGES {
+        let page = ask(params).await?;
+        let Some(cursor) = add_page(&mut list, &mut entries, kind, &page)? else {
+            break;
         };
-        let (mut entries, mut params) = (Vec::new(), json!({}));
-        for pages in 1..=MAX_PAGES {
-            let page = self.ask(source, link, kind.method(), params).await?;
-            let Some(cursor) = add_page(&mut list, &mut entries, kind, &page)? else {
-                break;
-            };
-            if pages == MAX_PAGES {
-                return Err(RpcError::from(ScanError::TooLarge).into());
-            }
-            params = json!({"cursor": cursor});
+        if pages == MAX_PAGES {
+            return Err(RpcError::from(ScanError::TooLarge).into());
         }
-        source.watch.note_response(link.is_modern());
-        let mut seen = Vec::new().into_iter();
-        if kind == ListKind::Tools {
-            seen = source.watch.note_tools(&entries).into_iter();
-            source.watch.note_complete(&entries);
-        }
-        for entry in entries {
-            list.bytes += 2 * (entry.name.len() + size_of::<ListEntry>());
-            list.entries
-                .insert(entry.name.clone(), (entry, seen.next()));
-        }
-        Ok(list)
+        params = json!({"cursor": cursor});
     }
+
+    let mut seen = Vec::new().into_iter();
+    if kind == ListKind::Tools {
+        seen = source.watch.note_tools(&entries).into_iter();
+        source.watch.note_complete(&entries);
+    }
+    for entry in entries {
+        list.bytes += 2 * (entry.name.len() + size_of::<ListEntry>());
+        list.entries
+            .insert(entry.name.clone(), (entry, seen.next()));
+    }
+    Ok(list)
 }
 
 /// Returns the cursor of the next page.

@@ -5,52 +5,56 @@
 //! | [`sources`] | the routes whose tools it serves |
 //! | [`session`] | what the ID of a legacy client holds |
 //! | [`legacy`] | what only legacy clients do |
+//! | [`handshake`] | `initialize` and `server/discover` |
+//! | [`gather`] | asks several servers, without waiting for one that hangs |
 //! | [`lists`] | joins lists, and finds the source of a name |
 //! | [`forward`] | passes a request on to one source |
 //! | [`relay`] | what changes in its messages |
 //! | [`notifications`] | joins the streams of all servers |
 //! | [`client`] | requests to sources |
+//! | [`credentials`] | keeps the client's credentials from sources |
+//! | [`detached`] | requests to sources that outlast the client's |
+//! | [`cleanup`] | cancels calls that nobody waits for, and ends their sessions |
 //! | [`links`] | eras of servers, and sessions with them |
 //! | [`list_auth`] | tokens for fetching lists |
 //! | [`cache`] | what a node remembers |
 
 mod cache;
+pub mod cleanup;
 pub mod client;
+pub mod credentials;
+mod detached;
 mod forward;
+pub mod gather;
+mod handshake;
 mod legacy;
 mod links;
 mod list_auth;
-mod lists;
+pub mod lists;
 mod notifications;
 pub mod relay;
 mod session;
 pub mod sources;
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use ahash::AHashMap;
-use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use schema::{Value, json};
 use troop_http::Body;
-use troop_plugin::inner::{self, InnerSender, RouteHandle, SendsInner};
-use troop_plugin::{ConfigView, Exchange, PhaseResult, Phases, Plugin, Reply, Services};
-use uuid::Uuid;
+use troop_plugin::{Exchange, Reply, Services, inner};
 
 use super::call::CallState;
-use super::config::{CacheHint, ProxyMode};
+use super::config::CacheHint;
+use super::input;
 use super::policy::Policy;
 use super::rights::{Caller, seal_owner};
-use super::{AiMcpProxy, input};
 use crate::kit::error::{ErrorForm, RpcError, RpcResult, response};
 use crate::kit::events::BodyFormat;
 use crate::kit::list::{ListKind, Primitive};
 use crate::kit::message::{ClientMessage, Subject, invalid_params};
 use crate::kit::outline::Place;
 use crate::kit::seal::SealKind;
-use crate::kit::{
-    CAPABILITIES_KEY, OLDEST, SESSION_HEADER, TASKS_KEY, VERSION_HEADER, VERSION_KEY,
-};
+use crate::kit::{CAPABILITIES_KEY, OLDEST, SESSION_HEADER, VERSION_HEADER, VERSION_KEY};
 use cache::ListenerCache;
 use client::Visit;
 pub use forward::check_again;
@@ -59,13 +63,6 @@ use sources::Source;
 
 pub struct McpListener {
     cache: Arc<ListenerCache>,
-    routes: ArcSwapOption<ListenerRoutes>,
-}
-
-/// The routes of a listener with their sources, in one version of the configuration.
-struct ListenerRoutes {
-    configuration: Weak<dyn ConfigView>,
-    by_id: AHashMap<Uuid, (RouteHandle, Vec<Arc<Source>>)>,
 }
 
 pub enum ListenerAnswer {
@@ -79,37 +76,14 @@ impl McpListener {
     pub fn new(services: &Services) -> Self {
         Self {
             cache: ListenerCache::of(services),
-            routes: ArcSwapOption::empty(),
         }
     }
 
-    /// Adds the route's later plugins to the request, so that it is logged even if the client
-    /// leaves, and runs their access phase. Those of a `conversion-listener` get the inner request
-    /// instead.
-    pub async fn run_later_plugins(&self, policy: &Policy, x: &mut Exchange) -> PhaseResult {
-        let sender = inner::sender(x).map_err(Reply::unexpected)?;
-        let (routes, passed) = (self.routes(policy, x, &*sender), x.plugins.len());
-        let own = x
-            .route
-            .as_ref()
-            .and_then(|route| routes.by_id.get(&route.id));
-        let later = own.map_or_else(Vec::new, |(route, _)| sender.later_plugins(x, route));
-        x.shared::<SendsInner>().0 = passed;
-        x.plugins.extend(later.iter().cloned());
-        if policy.config.mode == ProxyMode::Listener {
-            for plugin in later
-                .iter()
-                .filter(|plugin| plugin.phases.has(Phases::ACCESS))
-            {
-                plugin.access(x).await?;
-            }
-        }
-        Ok(())
-    }
-
+    /// Responds to a request that has passed the access phase.
     pub async fn serve(
         &self,
         policy: &Arc<Policy>,
+        sources: &[Arc<Source>],
         x: &mut Exchange,
         message: Option<&ClientMessage<'_>>,
         subject: Option<&Subject<'_>>,
@@ -117,16 +91,8 @@ impl McpListener {
     ) -> RpcResult<Reply> {
         let session = self.session(policy, x, message, state)?;
         state.call.version = Some(session.version);
-        let sender = inner::sender(x)?;
-        let routes = self.routes(policy, x, &*sender);
-        let own = x
-            .route
-            .as_ref()
-            .and_then(|route| routes.by_id.get(&route.id));
-        let (_, sources) = own.ok_or_else(|| RpcError::new(500, "The listener has no route"))?;
-        for at in x.shared::<SendsInner>().0..x.plugins.len() {
-            x.plugins[at].clone().before_inner_requests(x);
-        }
+
+        inner::announce(x);
         let visit = Visit {
             x: &*x,
             policy,
@@ -137,6 +103,7 @@ impl McpListener {
             credentials: None,
         };
         let caller = Caller::of(x);
+
         // rare requests are boxed to keep the future small
         let answer = match (message, subject) {
             (Some(message), Some(subject)) => visit.call(message, subject, &caller, state).await?,
@@ -144,38 +111,6 @@ impl McpListener {
             (None, _) => Box::pin(visit.without_message(state)).await?,
         };
         Ok(answer.into_reply(x, state))
-    }
-
-    fn routes(
-        &self,
-        policy: &Policy,
-        x: &Exchange,
-        sender: &dyn InnerSender,
-    ) -> Arc<ListenerRoutes> {
-        if let Some(known) = self.routes.load_full()
-            && std::ptr::addr_eq(known.configuration.as_ptr(), Arc::as_ptr(&x.configuration))
-        {
-            return known;
-        }
-        let all = sender.routes_with(x, AiMcpProxy::NAME);
-        let own = all.iter().filter(|(_, instance)| instance.id == policy.id);
-        let own = own.map(|own| {
-            (
-                own.0.route.id,
-                (own.0.clone(), sources::of(own, &all, &*x.configuration)),
-            )
-        });
-        let routes = Arc::new(ListenerRoutes {
-            configuration: Arc::downgrade(&x.configuration),
-            by_id: own.collect(),
-        });
-        for (_, sources) in routes.by_id.values() {
-            for tool in sources::unmatched_names(policy, sources) {
-                tracing::warn!(id = %policy.id, tool, "an MCP listener's rule matches no source");
-            }
-        }
-        self.routes.store(Some(Arc::clone(&routes)));
-        routes
     }
 
     fn session(
@@ -285,26 +220,16 @@ impl Visit<'_> {
             ("", _) => self.answer(&message.outline).await?,
             ("notifications/initialized", _) => ListenerAnswer::Empty(202),
             _ if message.request_id().is_none() => {
-                self.broadcast(message).await;
+                self.broadcast(message).await?;
                 ListenerAnswer::Empty(202)
             }
-            ("initialize", false) => self.initialize(&message.outline, state).await,
+            ("initialize", false) => self.initialize(&message.outline, caller, state).await?,
             ("ping", false) => ListenerAnswer::Result(json!({})),
             ("logging/setLevel", false) => {
-                self.broadcast(message).await;
+                self.broadcast(message).await?;
                 ListenerAnswer::Result(json!({}))
             }
-            ("server/discover", true) => {
-                let (ttl, scope) =
-                    cache_fields(self.policy.config.server.cache.discover.as_ref(), true);
-                ListenerAnswer::Result(json!({
-                    "supportedVersions": Vec::from_iter(input::versions(&self.policy.config)),
-                    "capabilities": self.capabilities(),
-                    "ttlMs": ttl,
-                    "cacheScope": scope,
-                    "_meta": {"io.modelcontextprotocol/serverInfo": links::implementation()},
-                }))
-            }
+            ("server/discover", true) => self.discover(caller).await?,
             ("subscriptions/listen", true) => {
                 let interest = self
                     .interest(message, state.admission(self.x, caller))
@@ -350,25 +275,6 @@ impl Visit<'_> {
             BodyFormat::Json,
             Bytes::from(body).into(),
         ))
-    }
-
-    /// All that it can pass on, as servers may join or return later.
-    fn capabilities(&self) -> Value {
-        if self.servers().next().is_none() {
-            return json!({"tools": {}});
-        }
-        let mut all = json!({
-            "tools": {"listChanged": true},
-            "prompts": {"listChanged": true},
-            "resources": {"listChanged": true, "subscribe": true},
-            "completions": {},
-            "logging": {},
-        });
-        match self.session.is_modern() {
-            true => all["extensions"] = json!({TASKS_KEY: {}}),
-            false => all["tasks"] = json!({"cancel": {}, "requests": {"tools": {"call": {}}}}),
-        }
-        all
     }
 }
 

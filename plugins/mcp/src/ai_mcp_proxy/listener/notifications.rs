@@ -13,24 +13,23 @@ use futures_util::stream::{LocalBoxStream, SelectAll, select_all, unfold};
 use schema::{Value, json, json_value};
 use tokio::time::{sleep, timeout};
 use troop_http::sse::write_event;
-use troop_http::{Body, BodyError, BodySource, Headers, Method, Request};
-use troop_plugin::exchange::{Authenticated, ClientInfo, RequestId};
-use troop_plugin::inner::SendsInner;
-use troop_plugin::{ConfigView, Exchange, Instance};
+use troop_http::{Body, BodyError, BodySource, Method};
+use troop_kit::json_fields::JsonFields;
 
-use super::cache::ListenerCache;
-use super::client::{EventReader, ServerFault, ServerResult, Visit};
+use super::client::{EventReader, ServerFault, ServerResult, Visit, for_all_servers};
+use super::detached::DetachedVisit;
 use super::links::OnLoss;
 use super::relay::Relay;
-use super::session::{ClientSession, ServerLink};
+use super::session::ServerLink;
 use super::sources::Source;
 use crate::ai_mcp_proxy::editor::ResponseEditor;
 use crate::ai_mcp_proxy::handles::{Handles, OpenedHandle, send_to};
 use crate::ai_mcp_proxy::passthrough::subscriptions;
-use crate::ai_mcp_proxy::policy::{Admission, Policy};
+use crate::ai_mcp_proxy::policy::Admission;
 use crate::ai_mcp_proxy::stream::allow_silence;
 use crate::kit::error::{RpcError, RpcResult};
 use crate::kit::events::{BodyFormat, BodyScanner};
+use crate::kit::json::fields;
 use crate::kit::list::Primitive;
 use crate::kit::message::ClientMessage;
 use crate::kit::outline::Place;
@@ -56,8 +55,10 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// What a client wants to hear of.
 #[derive(Default)]
 pub struct Interest {
-    /// The ID of a modern client's request, and its `_meta`.
-    request: Option<(Value, Value)>,
+    /// The ID of a modern client's request.
+    request: Option<Value>,
+    /// The request's `_meta` as JSON, if it follows tasks, which need the client's capabilities.
+    meta: Option<String>,
     changes: Vec<(&'static str, &'static str)>,
     /// With the keys of their sources.
     resources: Vec<(u64, String)>,
@@ -97,7 +98,7 @@ impl Interest {
 
     /// A notification in the client's era. `params` is an object.
     fn notification(&self, method: &str, mut params: Value) -> Bytes {
-        if let Some((id, _)) = &self.request {
+        if let Some(id) = &self.request {
             params["_meta"] = json!({SUBSCRIPTION_KEY: id});
         }
         json!({"jsonrpc": "2.0", "method": method, "params": params})
@@ -113,6 +114,7 @@ impl Visit<'_> {
         message: &ClientMessage<'_>,
         mut admission: Admission<'_>,
     ) -> RpcResult<Interest> {
+        for_all_servers(message.outline.text, "subscription")?;
         let (outline, uris) = (&message.outline, subscriptions(message)?);
         if uris.len() > MAX_RESOURCES {
             return Err(RpcError::new(
@@ -133,18 +135,21 @@ impl Visit<'_> {
                 resources.push((source.key, uri));
             }
         }
-        let (wanted, mut handles) = (outline.value(Place::Notifications), Handles::new(self.x));
+
+        let mut handles = Handles::new(self.x);
         handles.open_all(&self.policy.keys, outline);
-        let meta = if handles.opened.is_empty() {
-            Value::Null
-        } else {
-            outline.value(Place::Meta)
-        };
+        handles.require_own()?;
+
+        let wanted = fields(outline.raw(Place::Notifications).unwrap_or_default());
+        let meta = outline
+            .raw(Place::Meta)
+            .filter(|_| !handles.opened.is_empty());
         Ok(Interest {
-            request: Some((outline.value(Place::Id), meta)),
+            request: Some(outline.value(Place::Id)),
+            meta: meta.map(str::to_owned),
             changes: CHANGES
                 .into_iter()
-                .filter(|(field, _)| wanted[*field] == true)
+                .filter(|(field, _)| wanted.values(field).any(|value| value == "true"))
                 .collect(),
             resources,
             tasks: handles.opened,
@@ -160,11 +165,7 @@ impl Visit<'_> {
             write_event(Some("message"), &message, &mut first);
         }
         let subscriber = Rc::new(Subscriber {
-            request: SavedRequest::of(self.x),
-            policy: Arc::clone(self.policy),
-            cache: Arc::clone(self.cache),
-            session: self.session.clone(),
-            caller_key: self.caller_key,
+            detached: DetachedVisit::of(self),
             interest,
         });
         let mut streams = Vec::from_iter(self.servers().map(|source| {
@@ -172,7 +173,8 @@ impl Visit<'_> {
                 subscriber: Rc::clone(&subscriber),
                 source: Arc::clone(source),
                 open: None,
-                pause: None,
+                // After a pause, the client is told to fetch the lists that it has missed.
+                pause: self.is_late(source).then_some(MIN_PAUSE),
             });
             let events = unfold(feed, |mut feed| async move {
                 feed.events().await.map(|events| (events, feed))
@@ -191,50 +193,9 @@ impl Visit<'_> {
     }
 }
 
-/// What inner requests need of a client's request. A whole [`Exchange`] is much larger.
-struct SavedRequest {
-    id: RequestId,
-    headers: Headers,
-    client: ClientInfo,
-    configuration: Arc<dyn ConfigView>,
-    authenticated: Authenticated,
-    /// Those that the request has passed.
-    plugins: Vec<Instance>,
-}
-
-impl SavedRequest {
-    fn of(x: &Exchange) -> Self {
-        let passed = x.find_shared::<SendsInner>().map_or(0, |sends| sends.0);
-        Self {
-            id: x.request_id,
-            headers: x.request.headers.clone(),
-            client: x.client.clone(),
-            configuration: Arc::clone(&x.configuration),
-            authenticated: x.authenticated.clone(),
-            plugins: x.plugins.iter().take(passed).cloned().collect(),
-        }
-    }
-
-    fn restore(&self) -> Exchange {
-        let request = Request {
-            headers: self.headers.clone(),
-            ..Request::default()
-        };
-        let configuration = Arc::clone(&self.configuration);
-        let mut x = Exchange::new(request, self.client.clone(), configuration, self.id);
-        x.authenticated.clone_from(&self.authenticated);
-        x.plugins.extend(self.plugins.iter().cloned());
-        x
-    }
-}
-
-/// A [`Visit`] that lasts as long as its response.
+/// A client that follows notifications.
 struct Subscriber {
-    request: SavedRequest,
-    policy: Arc<Policy>,
-    cache: Arc<ListenerCache>,
-    session: ClientSession,
-    caller_key: u64,
+    detached: DetachedVisit,
     interest: Interest,
 }
 
@@ -310,23 +271,15 @@ impl ServerFeed {
 
 impl Subscriber {
     async fn open(&self, source: &Source) -> ServerResult<OpenFeed> {
-        let x = self.request.restore();
-        let visit = Visit {
-            x: &x,
-            policy: &self.policy,
-            cache: &self.cache,
-            sources: &[],
-            session: &self.session,
-            caller_key: self.caller_key,
-            credentials: None,
-        };
+        let x = self.detached.exchange();
+        let visit = self.detached.visit(&x);
         let listen = async |link: &ServerLink| self.listen(&visit, source, link).await;
         match visit.with_link(source, OnLoss::Replace, listen).await {
             // a session has only one such stream, and another client of the caller uses it
             Err(failure)
-                if failure.kind == ServerFault::Status(409) && self.session.number == 0 =>
+                if failure.kind == ServerFault::Status(409) && visit.session.number == 0 =>
             {
-                let link = visit.connect(source, json!({})).await?;
+                let link = visit.new_link(source).await?;
                 self.listen(&visit, source, &link).await
             }
             opened => opened,
@@ -348,12 +301,16 @@ impl Subscriber {
                 .cloned(),
         );
         let request = if link.is_modern() {
-            let mut params = json!({"notifications": interest.filter(Some(source.key))});
-            // tasks need the client's capabilities
-            if let Some((_, meta @ Value::Object(_))) = &interest.request {
-                params["_meta"] = meta.clone();
+            let mut params = JsonFields::default();
+            params.set(
+                "notifications",
+                interest.filter(Some(source.key)).to_string().into(),
+            );
+            if let Some(meta) = &interest.meta {
+                params.set("_meta", meta.into());
             }
-            let mut request = visit.own_request(source, link, "subscriptions/listen", params)?;
+            let mut request =
+                visit.own_request(source, link, "subscriptions/listen", &params.to_string())?;
             allow_silence(&mut request, source.route.service.as_deref());
             if let Some(replica) = handles.replica() {
                 send_to(&mut request, replica);

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use schema::{Value, json, json_value};
+use schema::{Value, json_value};
 use troop_http::Headers;
 use troop_plugin::now;
 
 use super::session::ServerLink;
 use super::sources::Source;
-use crate::kit::json::{quoted, unquoted};
+use crate::kit::json::{fields, quoted, unquoted};
 use crate::kit::message::header_value;
 use crate::kit::outline::{Outline, Place};
 use crate::kit::scan::{ScanError, Spot};
@@ -34,7 +34,7 @@ pub struct Relay {
     pub missing_fields: Option<&'static str>,
     /// For the next message. There is none while a person may be answering.
     pub deadline: Option<Instant>,
-    timeout: Duration,
+    timeout: Option<Duration>,
 }
 
 /// The ID of a request for a server, as JSON. `unique` keeps clients apart that share a session.
@@ -58,7 +58,7 @@ impl Relay {
             needs_complete: false,
             missing_fields: None,
             deadline: None,
-            timeout: source.timeout,
+            timeout: source.call_timeout,
         }
     }
 
@@ -79,13 +79,19 @@ impl Relay {
             needs_complete: !is_modern,
             missing_fields: (is_modern && !link.is_modern()).then_some(fields),
             // this one waits until its task has ended
-            deadline: (method != "tasks/result").then(|| now() + source.timeout),
+            deadline: source
+                .call_timeout
+                .filter(|_| method != "tasks/result")
+                .map(|timeout| now() + timeout),
             ..Self::of_stream(source, link)
         }
     }
 
     pub fn edit(&mut self, spot: Spot, raw: &str) -> Result<Option<String>, ScanError> {
-        self.deadline = self.deadline.map(|_| now() + self.timeout);
+        self.deadline = self
+            .deadline
+            .and(self.timeout)
+            .map(|timeout| now() + timeout);
         match spot {
             Spot::Id | Spot::RequestId if raw != "null" => return self.id(raw).map(Some),
             Spot::ResultType if self.needs_complete && raw != "\"complete\"" => {
@@ -121,17 +127,17 @@ impl Relay {
 /// be translated.
 pub fn translated(request: &str, to_modern: bool) -> Option<String> {
     let outline = Outline::of(request, Place::Message).ok()?;
-    let mut meta = outline
-        .value(Place::Meta)
-        .as_object()
-        .cloned()
-        .unwrap_or_default();
-    meta.retain(|key, _| !key.starts_with("io.modelcontextprotocol/"));
+    let mut members = fields(outline.raw(Place::Meta).unwrap_or("{}")).into_fields();
+    members.retain(|(key, _)| !key.starts_with("io.modelcontextprotocol/"));
     if to_modern {
-        meta.insert(VERSION_KEY.to_owned(), MODERN.into());
-        meta.insert(CAPABILITIES_KEY.to_owned(), json!({}));
+        members.push((VERSION_KEY.into(), quoted(MODERN).into()));
+        members.push((CAPABILITIES_KEY.into(), "{}".into()));
     }
-    let meta = Value::Object(meta).to_string();
+    let members = members
+        .iter()
+        .map(|(key, value)| format!("{}:{value}", quoted(key)));
+    let meta = format!("{{{}}}", Vec::from_iter(members).join(","));
+
     let edit = match outline.span(Place::Meta) {
         Some(_) => (Place::Meta, meta),
         None => {
@@ -149,19 +155,27 @@ pub fn mirror_arguments(definition: &str, request: &Outline, headers: &mut Heade
     {
         mirror(
             &definition["inputSchema"],
-            &request.value(Place::Arguments),
+            request.raw(Place::Arguments).unwrap_or_default(),
             headers,
         );
     }
 }
 
-fn mirror(schema: &Value, value: &Value, headers: &mut Headers) {
+/// `value` is JSON, of which only the mirrored parts are parsed.
+fn mirror(schema: &Value, value: &str, headers: &mut Headers) {
     if let Some(name) = schema["x-mcp-header"].as_str()
-        && let Some(text) = troop_kit::auth::grant::text(value)
+        && !value.starts_with(['{', '['])
+        && let Ok(scalar) = json_value::parse(value)
+        && let Some(text) = troop_kit::auth::grant::text(&scalar)
     {
         headers.set(format!("Mcp-Param-{name}"), header_value(&text));
     }
-    for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
-        mirror(schema, &value[name], headers);
+
+    if let Some(properties) = schema["properties"].as_object() {
+        for (name, value) in fields(value).into_fields() {
+            if let Some(schema) = properties.get(&*name) {
+                mirror(schema, &value, headers);
+            }
+        }
     }
 }

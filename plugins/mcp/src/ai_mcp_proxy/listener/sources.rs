@@ -1,11 +1,14 @@
 //! The routes whose tools a listener serves.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ahash::AHashMap;
+use arc_swap::ArcSwapOption;
 use troop_model::PluginRow;
-use troop_plugin::ConfigView;
-use troop_plugin::inner::{PluginRoute, RouteHandle};
+use troop_plugin::inner::{self, PluginRoute, RouteHandle};
+use troop_plugin::{ConfigView, Exchange, Plugin};
+use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cache::ServerList;
@@ -13,6 +16,7 @@ use crate::ai_mcp_proxy::AiMcpProxy;
 use crate::ai_mcp_proxy::config::{DEFAULT_TIMEOUT, ProxyMode, plain_name};
 use crate::ai_mcp_proxy::policy::{Policy, Rules};
 use crate::ai_mcp_proxy::watch::RouteWatch;
+use crate::kit::error::{RpcError, RpcResult};
 use crate::kit::list::Primitive;
 
 /// An MCP server, or a route with REST tools.
@@ -31,10 +35,57 @@ pub struct Source {
     pub on_other_routes: Vec<Self>,
     pub policy: Arc<Policy>,
     pub watch: Arc<RouteWatch>,
+    /// The timeout for sessions, lists and REST tools.
     pub timeout: Duration,
+    /// How long a server's call can be silent, if `server.timeout` isn't at its default. The
+    /// service's `read_timeout` applies in any case.
+    pub call_timeout: Option<Duration>,
     pub forwards_headers: bool,
     /// `None` for an MCP server.
     pub rest_tools: Option<Arc<ServerList>>,
+}
+
+/// Remembers the sources of a plugin's routes until the configuration changes.
+#[derive(Default)]
+pub struct SourceTable(ArcSwapOption<SourcesByRoute>);
+
+struct SourcesByRoute {
+    configuration: Weak<dyn ConfigView>,
+    routes: AHashMap<Uuid, Arc<[Arc<Source>]>>,
+}
+
+impl SourceTable {
+    /// The sources of the request's route.
+    pub fn get(&self, policy: &Policy, x: &Exchange) -> RpcResult<Arc<[Arc<Source>]>> {
+        if let Some(known) = &*self.0.load()
+            && std::ptr::addr_eq(known.configuration.as_ptr(), Arc::as_ptr(&x.configuration))
+        {
+            return known.get(x);
+        }
+
+        let all = inner::sender(x)?.routes_with(x, AiMcpProxy::NAME);
+        let routes = all.iter().filter(|(_, instance)| instance.id == policy.id);
+        let routes =
+            routes.map(|route| (route.0.route.id, of(route, &all, &*x.configuration).into()));
+        let found = Arc::new(SourcesByRoute {
+            configuration: Arc::downgrade(&x.configuration),
+            routes: routes.collect(),
+        });
+        self.0.store(Some(Arc::clone(&found)));
+        found.get(x)
+    }
+}
+
+impl SourcesByRoute {
+    fn get(&self, x: &Exchange) -> RpcResult<Arc<[Arc<Source>]>> {
+        let sources = x
+            .route
+            .as_ref()
+            .and_then(|route| self.routes.get(&route.id));
+        sources
+            .cloned()
+            .ok_or_else(|| RpcError::new(500, "The listener has no route"))
+    }
 }
 
 pub fn policy_of(route: &PluginRoute) -> Option<&Arc<Policy>> {
@@ -79,22 +130,6 @@ pub fn of(
     distinct.into_iter().map(Arc::new).collect()
 }
 
-/// The tools in a listener's rules that no source can have, as when the prefix is missing.
-pub fn unmatched_names<'a>(listener: &'a Policy, sources: &[Arc<Source>]) -> Vec<&'a str> {
-    let limited = listener
-        .limits
-        .iter()
-        .filter_map(|limit| limit.config.tool.as_deref());
-    let mut names = Vec::from_iter(listener.tools.keys().map(String::as_str).chain(limited));
-    names.retain(|name| {
-        !sources.iter().any(|source| match &source.rest_tools {
-            Some(tools) => tools.entries.contains_key(*name),
-            None => name.starts_with(source.prefix.as_str()),
-        })
-    });
-    names
-}
-
 impl Source {
     fn new(route: &RouteHandle, policy: &Arc<Policy>, listener: &Policy) -> Self {
         let (own, outer) = (&policy.config.server, &listener.config.server);
@@ -132,6 +167,8 @@ impl Source {
             policy: Arc::clone(policy),
             watch: policy.watches.route(route.route.id),
             timeout: Duration::from_millis(timeout as u64),
+            call_timeout: (timeout != f64::from(DEFAULT_TIMEOUT))
+                .then(|| Duration::from_millis(timeout as u64)),
             forwards_headers: own.forward_client_headers && outer.forward_client_headers,
             rest_tools: is_rest.then(|| Arc::new(ServerList::of_rest_tools(policy))),
         }
@@ -153,7 +190,55 @@ impl Source {
         primitive: Primitive,
         name: &'a str,
     ) -> Option<Rules<'a>> {
-        (self.policy.id != listener.id).then(|| self.policy.rules(primitive, name).behind(listener))
+        if self.policy.id == listener.id {
+            return None;
+        }
+        let mut rules = self.policy.rules(primitive, name).behind(listener);
+        rules.is_checked_again = self.route.is_guarded;
+        Some(rules)
+    }
+
+    /// Whether it has a tool with this name of its own. `None` if this node can't tell yet.
+    pub fn has_tool(&self, name: &str) -> Option<bool> {
+        match &self.rest_tools {
+            Some(tools) => Some(tools.entries.contains_key(name)),
+            None => self.watch.has_tool(name),
+        }
+    }
+
+    /// Whether clients may see one of its tools under this name.
+    pub fn may_offer(&self, shown: &str) -> bool {
+        let name = shown.strip_prefix(self.prefix.as_str());
+        name.is_some_and(|name| self.has_tool(name) != Some(false))
+    }
+
+    /// The ACLs that match no tool, but were evidently meant for the one that clients see as
+    /// `shown`: the listener's without the prefix, and the source's with it. They apply in addition
+    /// to the others, so that such a slip opens nothing.
+    pub fn misnamed_acls<'a>(
+        &'a self,
+        listener: &'a Policy,
+        all: &[Arc<Self>],
+        primitive: Primitive,
+        shown: &'a str,
+    ) -> [Option<Rules<'a>>; 2] {
+        let prefix = self.prefix(primitive);
+        if prefix.is_empty() || !(listener.has_acls || self.policy.has_acls) {
+            return [None, None];
+        }
+
+        let name = &shown[prefix.len()..];
+        let of_listener = listener.rules(primitive, name);
+        let lacks_prefix =
+            of_listener.own_acl().is_some() && !all.iter().any(|source| source.may_offer(name));
+
+        let of_source = self.policy.rules(primitive, shown).behind(listener);
+        let has_prefix = of_source.own_acl().is_some() && self.has_tool(shown) != Some(true);
+
+        [
+            lacks_prefix.then_some(of_listener),
+            has_prefix.then_some(of_source),
+        ]
     }
 }
 

@@ -1,0 +1,79 @@
+//! Sends requests on behalf of a client after the listener has responded to it.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+use troop_http::{Headers, Request};
+use troop_kit::auth::grant::AccessGrant;
+use troop_plugin::exchange::{Authenticated, ClientInfo, RequestId};
+use troop_plugin::{ConfigView, Exchange, Instance, inner};
+
+use super::cache::ListenerCache;
+use super::client::Visit;
+use super::session::ClientSession;
+use crate::ai_mcp_proxy::policy::Policy;
+
+/// A [`Visit`] that borrows nothing. It only has what inner requests need of the client's request,
+/// as a whole [`Exchange`] is much larger.
+pub struct DetachedVisit {
+    request_id: RequestId,
+    headers: Headers,
+    client: ClientInfo,
+    configuration: Arc<dyn ConfigView>,
+    authenticated: Authenticated,
+    grant: Option<AccessGrant>,
+    pub passed_plugins: SmallVec<[Instance; 2]>,
+    policy: Arc<Policy>,
+    cache: Arc<ListenerCache>,
+    session: ClientSession,
+    caller_key: u64,
+}
+
+impl DetachedVisit {
+    pub fn of(visit: &Visit) -> Self {
+        let x = visit.x;
+        Self {
+            request_id: x.request_id,
+            headers: x.request.headers.clone(),
+            client: x.client.clone(),
+            configuration: Arc::clone(&x.configuration),
+            authenticated: x.authenticated.clone(),
+            grant: AccessGrant::of(x).cloned(),
+            passed_plugins: inner::passed_plugins(x).into(),
+            policy: Arc::clone(visit.policy),
+            cache: Arc::clone(visit.cache),
+            session: visit.session.clone(),
+            caller_key: visit.caller_key,
+        }
+    }
+
+    /// A parent for inner requests, which stands for the client's request.
+    pub fn exchange(&self) -> Exchange {
+        let request = Request {
+            headers: self.headers.clone(),
+            ..Request::default()
+        };
+        let configuration = Arc::clone(&self.configuration);
+        let mut x = Exchange::new(request, self.client.clone(), configuration, self.request_id);
+
+        x.authenticated.clone_from(&self.authenticated);
+        x.plugins.extend(self.passed_plugins.iter().cloned());
+        if let Some(grant) = &self.grant {
+            x.shared::<AccessGrant>().clone_from(grant);
+        }
+        x
+    }
+
+    /// `x` is the result of [`DetachedVisit::exchange`]. The visit has no list of sources.
+    pub fn visit<'a>(&'a self, x: &'a Exchange) -> Visit<'a> {
+        Visit {
+            x,
+            policy: &self.policy,
+            cache: &self.cache,
+            sources: &[],
+            session: &self.session,
+            caller_key: self.caller_key,
+            credentials: None,
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Notices when the caller of an endless stream may have lost its rights.
+//!
+//! The access phase can't run again for an open stream: credentials may be hidden by then, and
+//! limits would count twice. So the stream ends when anything changes that the decision was based
+//! on. A client that still has access opens a new one.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::rc::Rc;
+use std::sync::{Arc, Weak};
+
+use ahash::AHashMap;
+use arc_swap::ArcSwapOption;
+use troop_kit::auth::acl_group::AclGroup;
+use troop_model::{Consumer, ConsumerGroup, PluginRow};
+use troop_plugin::entities::ENTITIES;
+use troop_plugin::inner::{self, InnerSender, RouteHandle};
+use troop_plugin::{ConfigView, Exchange, Plugin};
+use troop_runtime::services::config_view::CurrentConfig;
+use uuid::Uuid;
+
+use super::AiMcpProxy;
+use super::listener::sources::Source;
+use super::policy::Policy;
+use crate::kit::error::RpcResult;
+
+/// The routes with this plugin in the configuration that was last asked for. All streams of a node
+/// share them, because finding them reads all routes.
+#[derive(Default)]
+struct RouteIndex(ArcSwapOption<IndexedRoutes>);
+
+struct IndexedRoutes {
+    configuration: Weak<dyn ConfigView>,
+    by_id: AHashMap<Uuid, RouteHandle>,
+}
+
+impl RouteIndex {
+    fn get(
+        &self,
+        engine: &dyn InnerSender,
+        configuration: &Arc<dyn ConfigView>,
+    ) -> Arc<IndexedRoutes> {
+        if let Some(known) = self.0.load_full()
+            && std::ptr::addr_eq(known.configuration.as_ptr(), Arc::as_ptr(configuration))
+        {
+            return known;
+        }
+
+        let x = Exchange::empty(Arc::clone(configuration));
+        let routes = engine.routes_with(&x, AiMcpProxy::NAME).into_iter();
+        let found = Arc::new(IndexedRoutes {
+            configuration: Arc::downgrade(configuration),
+            by_id: routes
+                .map(|(handle, _)| (handle.route.id, handle))
+                .collect(),
+        });
+        self.0.store(Some(Arc::clone(&found)));
+        found
+    }
+}
+
+/// What has admitted the caller of a stream.
+pub struct StreamRights {
+    engine: Rc<dyn InnerSender>,
+    current: CurrentConfig,
+    index: Arc<RouteIndex>,
+    /// The last configuration that was compared.
+    checked: Weak<dyn ConfigView>,
+    /// The stream's route, and those of its sources.
+    routes: Vec<Uuid>,
+    consumer: Option<Uuid>,
+    credential: Option<Uuid>,
+    groups: Vec<Uuid>,
+    /// The fingerprint of the configuration that has admitted the caller.
+    admitted: u64,
+}
+
+impl StreamRights {
+    pub fn of(policy: &Policy, x: &Exchange, sources: &[Arc<Source>]) -> RpcResult<Box<Self>> {
+        let client = &x.authenticated;
+        let servers = sources.iter().filter(|source| source.rest_tools.is_none());
+        let routes = servers.map(|source| source.route.route.id);
+        let mut rights = Box::new(Self {
+            engine: inner::sender(x)?,
+            current: policy.services.configuration.clone(),
+            index: policy.services.shared.get(RouteIndex::default),
+            checked: Arc::downgrade(&x.configuration),
+            routes: routes
+                .chain(x.route.as_ref().map(|route| route.id))
+                .collect(),
+            consumer: client.consumer.as_ref().map(|consumer| consumer.id),
+            credential: client
+                .credential
+                .as_ref()
+                .and_then(|credential| credential.id.parse().ok()),
+            groups: client.groups.clone(),
+            admitted: 0,
+        });
+        rights.admitted = rights.fingerprint(&x.configuration);
+        Ok(rights)
+    }
+
+    /// Called before the stream sends anything.
+    pub fn have_changed(&mut self) -> bool {
+        let Some(current) = self.current.load() else {
+            return false;
+        };
+        if std::ptr::addr_eq(self.checked.as_ptr(), Arc::as_ptr(&current)) {
+            return false;
+        }
+
+        if self.fingerprint(&current) != self.admitted {
+            tracing::debug!(consumer = ?self.consumer, "ending an MCP stream: rights have changed");
+            return true;
+        }
+        self.checked = Arc::downgrade(&current);
+        false
+    }
+
+    /// Leaves out timestamps, which change each time that a declarative file is loaded.
+    fn fingerprint(&self, configuration: &Arc<dyn ConfigView>) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.hash_caller(&**configuration, &mut hasher);
+
+        let index = self.index.get(&*self.engine, configuration);
+        for handle in self.routes.iter().filter_map(|id| index.by_id.get(id)) {
+            for plugin in self.engine.plugins_on(handle, self.consumer, &self.groups) {
+                let is_mcp = plugin.descriptor.name == AiMcpProxy::NAME;
+                if (is_mcp || plugin.descriptor.guards_route())
+                    && let Some(row) = configuration.get::<PluginRow>(plugin.id)
+                {
+                    (handle.route.id, &row.name, &row.config).hash(&mut hasher);
+                    // Tags decide which listeners a source belongs to.
+                    for tag in row
+                        .tags
+                        .iter()
+                        .filter(|_| is_mcp)
+                        .flat_map(|tags| tags.iter())
+                    {
+                        tag.0.hash(&mut hasher);
+                    }
+                }
+            }
+        }
+        hasher.finish()
+    }
+
+    fn hash_caller(&self, configuration: &(dyn ConfigView + 'static), hasher: &mut DefaultHasher) {
+        if let Some(consumer) = self
+            .consumer
+            .and_then(|id| configuration.get::<Consumer>(id))
+        {
+            (consumer.username.as_deref(), consumer.custom_id.as_deref()).hash(hasher);
+            configuration.groups_of(consumer.id).hash(hasher);
+            AclGroup::names(configuration, consumer.id).hash(hasher);
+        }
+
+        for id in &self.groups {
+            let group = configuration.get::<ConsumerGroup>(*id);
+            group.as_ref().map(|group| &*group.name).hash(hasher);
+        }
+
+        // A request doesn't say which kind of entity its credential is.
+        let credential = self.credential.and_then(|id| {
+            ENTITIES
+                .iter()
+                .find_map(|entity| configuration.stored(entity.name, id))
+        });
+        for (name, value) in credential.iter().flatten() {
+            if !matches!(name.as_str(), "created_at" | "updated_at" | "tags") {
+                (name, value).hash(hasher);
+            }
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Finds rules that name a tool or a caller that they can't match, for `lint` and for an alert.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use troop_model::{Consumer, ConsumerGroup, PluginRow};
+use troop_plugin::inner::PluginRoute;
+use troop_plugin::lint::Mistake;
+use troop_plugin::{ConfigView, Env, Services, registry};
+use uuid::Uuid;
+
+use super::config::{ConsumerIdentifier, ProxyMode};
+use super::listener::sources::{self, Source, policy_of};
+use super::policy::Policy;
+use super::rights::AclNames;
+use crate::kit::list::Primitive;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct UnmatchedRule {
+    pub plugin: Uuid,
+    name: String,
+    pub cause: Mismatch,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mismatch {
+    NoSuchTool,
+    /// A source's rule has the source's prefix. That is only a suspicion, because the server's
+    /// list isn't known, and its own names may start like that.
+    HasPrefix,
+    GroupsAreOff,
+    NoSuchCaller,
+}
+
+impl UnmatchedRule {
+    /// Names the rule and says what is wrong with it.
+    pub fn description(&self) -> String {
+        let name = &self.name;
+        match self.cause {
+            Mismatch::NoSuchTool => format!("the unknown tool '{name}'"),
+            Mismatch::HasPrefix => format!("the tool '{name}' with the prefix that listeners add"),
+            Mismatch::GroupsAreOff => format!("the group '{name}' without include_consumer_groups"),
+            Mismatch::NoSuchCaller => format!("the unknown caller '{name}'"),
+        }
+    }
+
+    fn fix(&self) -> &'static str {
+        match self.cause {
+            Mismatch::NoSuchTool => {
+                "correct the name; a listener calls a server's tool <service>_<name>"
+            }
+            Mismatch::HasPrefix => {
+                "remove the prefix; if the server's own name has it, put the rule on the listener, \
+                 with the name that clients see"
+            }
+            Mismatch::GroupsAreOff => "set config.include_consumer_groups",
+            Mismatch::NoSuchCaller => {
+                "correct the name, config.consumer_identifier or config.include_consumer_groups"
+            }
+        }
+    }
+}
+
+/// The findings for `troop config lint`.
+pub fn mistakes(
+    mut routes: Vec<PluginRoute>,
+    configuration: &(dyn ConfigView + 'static),
+) -> Vec<(Uuid, Mistake)> {
+    // A plugin whose secret is in a vault may be unusable here, but its rules need no secret.
+    let services = OnceCell::<Arc<Services>>::new();
+    for (_, instance) in routes.iter_mut().filter(|route| policy_of(route).is_none()) {
+        let env = Env {
+            id: instance.id,
+            instance_name: None,
+            route: None,
+            service: None,
+            consumer: None,
+            consumer_group: None,
+            services: Arc::clone(services.get_or_init(Arc::default)),
+        };
+        if let Some(row) = configuration.get::<PluginRow>(instance.id)
+            && let Ok(usable) = instance.descriptor.instance(row.config.clone(), &env)
+        {
+            *instance = usable;
+        }
+    }
+
+    let mistakes = find(&routes, configuration).into_iter().map(|rule| {
+        let mistake = Mistake {
+            rule: "mcp-unmatched-rule",
+            problem: format!("has a rule for {}", rule.description()),
+            reason: "a rule that matches nothing doesn't give or limit access as it was meant to",
+            fix: rule.fix().to_owned(),
+        };
+        (rule.plugin, mistake)
+    });
+    mistakes.collect()
+}
+
+/// The unmatched rules of all plugins that clients use, directly or through a listener.
+pub fn find(
+    routes: &[PluginRoute],
+    configuration: &(dyn ConfigView + 'static),
+) -> BTreeSet<UnmatchedRule> {
+    let mut search = RuleSearch {
+        configuration,
+        has_external_groups: OnceCell::new(),
+        unmatched: BTreeSet::new(),
+        matched_tools: BTreeSet::new(),
+    };
+    for route in routes {
+        if let Some(policy) = policy_of(route).filter(|policy| policy.config.mode.serves_clients())
+        {
+            search.check_endpoint(policy, &sources::of(route, routes, configuration));
+        }
+    }
+
+    // A plugin can run on several routes, and a tool only has to exist on one of them.
+    search.unmatched.retain(|rule| {
+        rule.cause != Mismatch::NoSuchTool
+            || !search
+                .matched_tools
+                .contains(&(rule.plugin, rule.name.clone()))
+    });
+    search.unmatched
+}
+
+struct RuleSearch<'a> {
+    configuration: &'a (dyn ConfigView + 'static),
+    has_external_groups: OnceCell<bool>,
+    unmatched: BTreeSet<UnmatchedRule>,
+    /// The plugins and names of the rules whose tool may exist.
+    matched_tools: BTreeSet<(Uuid, String)>,
+}
+
+impl RuleSearch<'_> {
+    fn check_endpoint(&mut self, endpoint: &Policy, sources: &[Arc<Source>]) {
+        self.check_callers(endpoint, endpoint);
+        for name in endpoint.restricted_tools() {
+            let may_exist = sources.iter().any(|source| source.may_offer(name));
+            self.note_tool(endpoint, name, may_exist);
+        }
+        if endpoint.config.mode != ProxyMode::Listener {
+            return;
+        }
+
+        for source in sources {
+            self.check_callers(&source.policy, endpoint);
+            let prefix = source.prefix(Primitive::Tools);
+            for name in source.policy.restricted_tools() {
+                let exists = source.has_tool(name);
+                self.note_tool(&source.policy, name, exists != Some(false));
+                if exists.is_none() && !prefix.is_empty() && name.starts_with(prefix) {
+                    self.add(&source.policy, name, Mismatch::HasPrefix);
+                }
+            }
+        }
+    }
+
+    fn note_tool(&mut self, policy: &Policy, name: &str, may_exist: bool) {
+        if may_exist {
+            self.matched_tools.insert((policy.id, name.to_owned()));
+        } else {
+            self.add(policy, name, Mismatch::NoSuchTool);
+        }
+    }
+
+    fn check_callers(&mut self, policy: &Policy, endpoint: &Policy) {
+        for limit in &policy.limits {
+            if let Some(group) = &limit.config.consumer_group
+                && !self.may_be_group(group)
+            {
+                self.add(policy, group, Mismatch::NoSuchCaller);
+            }
+        }
+
+        // Only the identity provider knows which values a claim can have.
+        let rules = policy.rules(Primitive::Tools, "").behind(endpoint);
+        let AclNames::Consumers { by, with_groups } = *rules.names else {
+            return;
+        };
+        for name in policy.acl_entries() {
+            if self.is_consumer(by, name) || with_groups && self.may_be_group(name) {
+                continue;
+            }
+            let cause = match self.is_group(name) {
+                true => Mismatch::GroupsAreOff,
+                false => Mismatch::NoSuchCaller,
+            };
+            self.add(policy, name, cause);
+        }
+    }
+
+    fn is_consumer(&self, by: ConsumerIdentifier, name: &str) -> bool {
+        let configuration = self.configuration;
+        let found: Option<Arc<Consumer>> = match by {
+            ConsumerIdentifier::Username => configuration.find("username", name),
+            ConsumerIdentifier::CustomId => configuration.find("custom_id", name),
+            ConsumerIdentifier::ConsumerId => {
+                name.parse().ok().and_then(|id| configuration.get(id))
+            }
+        };
+        found.is_some()
+    }
+
+    fn is_group(&self, name: &str) -> bool {
+        self.configuration
+            .find::<ConsumerGroup>("name", name)
+            .is_some()
+    }
+
+    /// Groups from a token, a directory or Lua code can have any name.
+    fn may_be_group(&self, name: &str) -> bool {
+        self.is_group(name)
+            || *self.has_external_groups.get_or_init(|| {
+                let rows = self.configuration.all::<PluginRow>();
+                rows.iter().any(|row| row.enabled && provides_groups(row))
+            })
+    }
+
+    fn add(&mut self, policy: &Policy, name: &str, cause: Mismatch) {
+        self.unmatched.insert(UnmatchedRule {
+            plugin: policy.id,
+            name: name.to_owned(),
+            cause,
+        });
+    }
+}
+
+fn provides_groups(row: &PluginRow) -> bool {
+    registry::plugin(&row.name).is_some_and(|plugin| {
+        plugin.may_identify || (plugin.identification)(&row.config).provides_groups
+    })
+}

@@ -1,0 +1,79 @@
+"""A rule that can't apply never passes in silence."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+from harness import TROOP, wait_for
+from routes import NewRoute, Route, limit, only_for
+from wire import ScriptedServer, WireClient
+
+
+def alert(route: Route) -> str:
+    alerts = route.admin("GET", "/alerts")["data"]
+    return "".join(each["detail"] for each in alerts if each["rule"] == "mcp_unmatched_rule" and each["entity"]["name"] == route.name)
+
+
+def test_a_slip_keeps_the_tool_closed_and_opens_an_alert(route: NewRoute, scripted: ScriptedServer) -> None:
+    expected = {}
+    for slip in ("lacks the prefix", "has the prefix", "denies a group"):
+        listener = route().listener().plugin("key-auth")
+        notes = route([scripted.port]).behind(listener)
+        delete = f"{notes.name}_delete_note"
+        owner, rule, named = {
+            "lacks the prefix": (listener, only_for("delete_note", "admins-1"), "delete_note"),
+            "has the prefix": (notes, only_for(delete, "admins-1"), delete),
+            "denies a group": (listener, {"name": delete, "acl": {"deny": ["staff"]}}, "staff"),
+        }[slip]
+        owner.change(tools=[rule])
+        expected[owner] = f"'{named}'"
+
+        admin, staff = (WireClient(listener.url, apikey=key).initialize() for key in ("admins-1", "staff-1"))
+        assert (staff.call(delete).status, staff.tools(), admin.succeeds(delete)) == (403, [f"{notes.name}_search"], True), slip
+        shown = listener.admin("GET", f"/routes/{listener.name}/mcp?consumer=staff-1")["tools"]
+        assert [each["allowed"] for each in shown if each["name"] == delete] == [False]
+
+    wait_for("all alerts", lambda: all(named in alert(owner) for owner, named in expected.items()))
+
+
+def test_only_misspelled_names_open_an_alert(route: NewRoute, scripted: ScriptedServer) -> None:
+    notes = route([scripted.port]).mcp(tools=[only_for("delete_note", "admins-1", "amdins-1")], rate_limiting={"limits": [limit("saerch", 1)]})
+    WireClient(notes.url).tools()
+    wait_for("an alert", lambda: "saerch" in alert(notes))
+    assert alert(notes).startswith("the unknown caller 'amdins-1', the unknown tool 'saerch';")
+
+
+@pytest.mark.parametrize("guard", [False, True])
+def test_a_deny_list_denies_callers_that_nothing_has_identified(route: NewRoute, scripted: ScriptedServer, guard: bool) -> None:
+    listener = route().listener()
+    notes = route([scripted.port]).behind(listener, default_acl=[{"deny": ["staff-2"]}])
+    if guard:
+        notes.plugin("ip-restriction", allow=["127.0.0.1"])
+    assert not WireClient(listener.url, apikey="staff-2").succeeds(f"{notes.name}_search")
+    assert scripted.calls() == []
+
+
+def test_lint_names_each_slip_and_no_correct_rule(tmp_path: Path) -> None:
+    source = {"mode": "upstream-server", "tools": [only_for("notes_export", "anna"), only_for("search", "anna")]}
+    listener = {
+        "mode": "listener",
+        "server": {"tag": "all", "session": {"client": {"secrets": ["{vault://env/not-set-here}"]}}},
+        "tools": [only_for("delete_note", "anna"), only_for("notes_search", "anna")],
+        "default_acl": [{"deny": ["guests", "nobody"]}],
+    }
+    config = {
+        "_format_version": "3.0",
+        "consumers": [{"username": "anna"}],
+        "consumer_groups": [{"name": "guests"}],
+        "services": [{"name": "notes", "url": "http://127.0.0.1/mcp", "routes": [{"name": "notes", "paths": ["/notes"]}]}],
+        "routes": [{"name": "all", "paths": ["/mcp"]}],
+        "plugins": [
+            {"name": "ai-mcp-proxy", "route": "notes", "tags": ["all"], "config": source},
+            {"name": "ai-mcp-proxy", "route": "all", "config": listener},
+        ],
+    }
+    (tmp_path / "kong.yml").write_text(json.dumps(config))
+    linted = subprocess.run([TROOP, "config", "lint", "kong.yml"], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    named = [line.split("'")[-2] for line in linted.stdout.splitlines() if line.endswith("[mcp-unmatched-rule]")]
+    assert sorted(named) == ["delete_note", "guests", "nobody", "notes_export"], linted
