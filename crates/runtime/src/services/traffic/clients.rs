@@ -13,7 +13,7 @@ use super::{CountedRequests, TrafficKey, size_in_table};
 pub const KEPT_MINUTES: u32 = 120;
 
 /// The memory of a client without its minutes, in bytes.
-pub(super) const CLIENT_SIZE: usize = size_in_table::<RouteClient, VecDeque<ClientMinute>>();
+const CLIENT_SIZE: usize = size_in_table::<RouteClient, VecDeque<ClientMinute>>();
 
 /// A route, and the consumer if there is one.
 pub type RouteClient = (Uuid, Option<Uuid>);

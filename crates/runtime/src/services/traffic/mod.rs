@@ -32,7 +32,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::metrics::{MemoryTable, Metrics};
 use crate::services::tasks::Tasks;
 use crate::services::usage::LastUse;
-use clients::{CLIENT_SIZE, ClientTraffic};
+use clients::ClientTraffic;
 use counts::TrafficCounts;
 use series::TrafficSeries;
 use sparse::SparseCounts;
@@ -184,7 +184,7 @@ impl TrafficHistory {
                         continue;
                     };
                     all.merge(now());
-                    if ticks >= SWEEP_EVERY || all.has_too_many(traffic.limit) {
+                    if ticks >= SWEEP_EVERY || all.size() > traffic.limit {
                         all.sweep(now(), traffic.limit);
                         ticks = 0;
                     }
@@ -307,11 +307,6 @@ impl AllSeries {
         self.series.values().map(size_of_series).sum::<usize>() + self.clients.size()
     }
 
-    /// Whether the number of series and clients alone exceeds the limit. Reads none of them.
-    fn has_too_many(&self, limit: usize) -> bool {
-        self.series.len() * SERIES_SIZE + self.clients.minutes.len() * CLIENT_SIZE > limit
-    }
-
     /// Drops old counts and what exceeds the limit, and frees their memory.
     fn sweep(&mut self, now: u64, limit: usize) {
         self.clients.sweep(now, limit / 4);
@@ -431,7 +426,7 @@ mod tests {
         traffic.send((0..5_000).map(|id| requests(&[route(id)], 1)).collect());
         let mut all = traffic.all.lock();
         all.merge(NOW);
-        assert!(all.has_too_many(traffic.limit));
+        assert!(all.size() > traffic.limit);
         all.sweep(NOW, traffic.limit);
         let table = all.series.capacity() * size_of::<(TrafficKey, TrafficSeries)>();
         assert!(table < traffic.limit, "{table}");
