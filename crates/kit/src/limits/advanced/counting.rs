@@ -56,7 +56,8 @@ struct WindowCounts {
     previous: i64,
 }
 
-/// A request while it is counted with all nodes of the cluster.
+/// A request while it is counted with all nodes of the cluster. Dropping it returns what it has
+/// spent, so a client that disconnects while it waits for an owner pays nothing.
 struct ClusterRequest<'a> {
     quota: &'a dyn Quota,
     client: &'a str,
@@ -70,8 +71,8 @@ struct ClusterRequest<'a> {
     spent: Vec<CounterKey>,
 }
 
-impl ClusterRequest<'_> {
-    fn refund(&self) {
+impl Drop for ClusterRequest<'_> {
+    fn drop(&mut self) {
         for key in &self.spent {
             self.quota.refund(*key, self.cost);
         }
@@ -395,15 +396,13 @@ impl LimitCounters {
         };
         let mut counts = Vec::with_capacity(self.limits.len());
         for limit in &self.limits {
-            let Some(found) = self.count_in_cluster(*limit, &mut request).await else {
-                request.refund();
-                return None;
-            };
-            counts.push(found);
+            counts.push(self.count_in_cluster(*limit, &mut request).await?);
         }
+
         let is_allowed = self.all_have_room(&counts, cost, now);
-        if !is_allowed && !has_penalty {
-            request.refund();
+        if is_allowed || has_penalty {
+            // The cost stays counted.
+            request.spent.clear();
         }
         Some((counts, is_allowed))
     }

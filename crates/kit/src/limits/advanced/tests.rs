@@ -124,3 +124,19 @@ fn attempts_before_the_last_one_have_no_penalty() {
         assert_eq!(take(&limits, 6, 0), Some([0.0, 5.0]), "{strategy}");
     }
 }
+
+#[test]
+fn a_request_that_is_canceled_while_it_waits_costs_nothing() {
+    let limits = limits("cluster", true);
+    let mut canceled = Box::pin(limits.take("c", 4, Moment(1_709_294_400_000)));
+
+    // It counts the previous minute, spends in this minute, and waits for the previous hour.
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    for _ in 0..3 {
+        assert!(canceled.as_mut().poll(&mut context).is_pending());
+    }
+    assert_eq!(take(&limits, 10, 0), None);
+
+    drop(canceled);
+    assert_eq!(take(&limits, 10, 0), Some([0.0, 5.0]));
+}
