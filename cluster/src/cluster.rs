@@ -2,6 +2,7 @@
 
 mod conflict_log;
 mod driver;
+mod lease_keeper;
 mod leases;
 mod queries;
 mod quota_log;
@@ -27,6 +28,7 @@ use crate::mesh::{self, Mesh, MeshError};
 use crate::record::{Record, RecordVersion};
 use crate::replica::{Conflict, Conflicts, RecordChange};
 use crate::wire::Message;
+pub use lease_keeper::{KeeperCell, LeaseKeeper, LeaseQuestion, LeaseReply};
 pub use leases::{LeaseHandle, LeaseStats};
 pub use queries::{MAX_QUERY_RESPONSE, QueryHandle, QueryHandler};
 
@@ -230,6 +232,7 @@ pub struct Handle {
     ready: watch::Receiver<bool>,
     changes: broadcast::Sender<Arc<Vec<RecordChange>>>,
     leases: LeaseHandle,
+    lease_keeper: KeeperCell,
     queries: QueryHandle,
 }
 
@@ -255,25 +258,19 @@ pub async fn start(
     let (ready, is_ready) = watch::channel(false);
     let (changes, _) = broadcast::channel(MAX_BEHIND);
     let sender = mesh.sender();
-    let leases = LeaseHandle::new(config.mesh.node, move |to, message| {
+    let mut lease_keeper = LeaseKeeper::new(config.mesh.node, move |to, message| {
         sender.message(to, &Message::Lease(message));
     });
+    lease_keeper.use_storage(Arc::clone(&storage)).await;
+    let leases = lease_keeper.handle();
     let queries = QueryHandle::new(mesh.sender());
-    match storage.load_quota().await {
-        Ok((totals, complete)) => leases.restore(totals, complete),
-        Err(error) => {
-            tracing::error!(
-                error,
-                "cannot read saved rate-limit counters; relying on other nodes"
-            )
-        }
-    }
     let handle = Handle {
         node: config.mesh.node,
         calls,
         ready: is_ready,
         changes: changes.clone(),
         leases: leases.clone(),
+        lease_keeper: KeeperCell::new(lease_keeper),
         queries: queries.clone(),
     };
     let driver = driver::Driver::new(
@@ -493,6 +490,11 @@ impl Handle {
     /// Limits shared by nodes.
     pub fn leases(&self) -> &LeaseHandle {
         &self.leases
+    }
+
+    /// The state of the shared limits. Whoever starts the node must [run](LeaseKeeper::advance) it.
+    pub fn lease_keeper(&self) -> KeeperCell {
+        self.lease_keeper.clone()
     }
 
     /// Asks the program on other nodes.

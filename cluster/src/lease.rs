@@ -4,6 +4,10 @@
 //! quota, which is a part of the limit, to nodes, which use it without asking. The granted total
 //! never exceeds the limit, so if all nodes are connected, the limit is exact.
 //!
+//! A node only holds a few seconds' worth of what its requests use. In windows of up to a minute,
+//! each node also starts with a small initial share, so that a client's first requests in every
+//! new window needn't wait for the owner.
+//!
 //! Failures: quota granted to a dead node counts as used. The owner sends totals to its successor,
 //! and only uses its own portions when the successor has confirmed them. A new owner asks all live
 //! nodes about their quota before it grants any. So if a single node dies, the limit is not
@@ -17,12 +21,14 @@
 //! | module | contents |
 //! |---|---|
 //! | [`grant`] | the quota that requests use |
+//! | [`demand`] | how much quota a node gets in advance, and when it returns it |
 //! | [`holder`] | requests quota from owners |
 //! | [`leaving`] | returns quota when the node stops |
 //! | [`storage`] | what is stored for a restart of all nodes |
 //! | [`owner`] | grants quota to nodes |
 //! | [`ledger`] | the quota granted for a window |
 
+mod demand;
 mod grant;
 mod holder;
 mod leaving;
@@ -38,6 +44,7 @@ use bincode::{Decode, Encode};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::id::NodeId;
+use demand::Review;
 pub use grant::Grant;
 use holder::{Lease, OwnerResponse};
 pub use ledger::QuotaTotals;
@@ -50,6 +57,9 @@ pub const MAX_WINDOWS: usize = 1 << 17;
 /// A limit is divided between nodes if it is at least this many times their number. Otherwise, the
 /// owner decides each request.
 pub const DIVIDED_FROM: u64 = 20;
+/// Maximum lifetime of a window in which nodes have initial shares, in milliseconds. The window of
+/// a minute can last for two, because a sliding limit reads it during the next minute.
+const MAX_SHORT_WINDOW: u64 = 120_000;
 /// How long an owner waits for recalled quota and for its successor, in milliseconds.
 const RECALL_TIMEOUT: u64 = 100;
 /// Pause before a request is sent again, in milliseconds.
@@ -82,6 +92,12 @@ const MAX_WAITING: usize = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Encode, Decode)]
 pub struct WindowId(pub u128);
 
+impl std::fmt::Display for WindowId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
 /// A window of a limit, for one plugin, identifier and period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct QuotaWindow {
@@ -96,6 +112,26 @@ impl QuotaWindow {
     /// Whether the window can be deleted.
     fn is_over(&self, now: u64) -> bool {
         self.end.saturating_add(WINDOW_GRACE) < now
+    }
+
+    /// Whether nodes get quota in advance. Otherwise, the owner decides each request.
+    fn is_divided(&self, members: usize) -> bool {
+        self.possible_share(members) > 0
+    }
+
+    /// What each member may use without telling anyone. A crash loses it for every client, so long
+    /// windows have none.
+    fn initial_share(&self, members: usize) -> u64 {
+        match self.end.saturating_sub(self.start) <= MAX_SHORT_WINDOW {
+            true => self.possible_share(members),
+            false => 0,
+        }
+    }
+
+    /// The initial share of a member whose version isn't known. Nodes of version 0.1.0 take one in
+    /// long windows too.
+    fn possible_share(&self, members: usize) -> u64 {
+        self.limit / (DIVIDED_FROM * members.max(1) as u64)
     }
 }
 
@@ -150,7 +186,7 @@ pub enum LeaseMessage {
     /// Confirms `ReplicateTotals`.
     TotalsAck { number: u64, id: WindowId },
     /// Totals of many windows, sent to owners and successors after nodes have changed.
-    /// Also tells owners what was counted above their limits.
+    /// Also tells owners what was returned, or counted above their limits.
     BulkTotals(Vec<WindowTotals>),
     /// Sent by a stopping node to the next owners: what it received and returned, and for windows
     /// that it owned, the totals of all nodes.
@@ -242,10 +278,12 @@ pub struct Leases {
     /// Windows with a pending request, and with a pending recall.
     requested: HashSet<WindowId>,
     recalled: HashSet<WindowId>,
-    /// Windows that were charged above their limit since the last tick.
-    overspent: HashSet<WindowId>,
+    /// Windows whose owners get this node's totals with the next tick.
+    to_report: HashSet<WindowId>,
+    /// The pending reviews of held quota, oldest first.
+    reviews: VecDeque<Review>,
     /// Windows whose totals must be sent.
-    unsent_totals: VecDeque<WindowId>,
+    unsent_totals: BTreeSet<WindowId>,
     waiting: usize,
     /// Owners with a request that they have not responded to.
     silent_owners: BTreeMap<NodeId, SilentOwner>,
@@ -297,11 +335,6 @@ fn has_passed(since: u64, millis: u64, now: u64) -> bool {
     since > now || since + millis <= now
 }
 
-/// The initial share of each member; 0 if the limit is not divided.
-fn initial_share(limit: u64, members: usize) -> u64 {
-    limit / (DIVIDED_FROM * members.max(1) as u64)
-}
-
 impl Leases {
     /// `seed` must differ between starts, so that old requests are not taken for new ones.
     pub fn new(node: NodeId, seed: u64, now: u64) -> Self {
@@ -324,8 +357,9 @@ impl Leases {
             ledgers: HashMap::new(),
             requested: HashSet::new(),
             recalled: HashSet::new(),
-            overspent: HashSet::new(),
-            unsent_totals: VecDeque::new(),
+            to_report: HashSet::new(),
+            reviews: VecDeque::new(),
+            unsent_totals: BTreeSet::new(),
             waiting: 0,
             silent_owners: BTreeMap::new(),
             numbers: seed >> 1,
@@ -362,7 +396,7 @@ impl Leases {
                 .values_mut()
                 .filter(|ledger| ledger.row(*gone).is_none())
             {
-                let granted = initial_share(ledger.window.limit, before.len());
+                let granted = ledger.window.initial_share(before.len());
                 ledger.update_totals(
                     *gone,
                     QuotaTotals {
@@ -501,16 +535,16 @@ impl Leases {
         }
     }
 
-    /// Whether a tick has nothing to do but delete ended windows.
+    /// Whether a tick has nothing to do but return spare quota and delete ended windows.
     pub fn is_at_rest(&self) -> bool {
         self.requested.is_empty()
             && self.recalled.is_empty()
-            && self.overspent.is_empty()
+            && self.to_report.is_empty()
             && self.unsent_totals.is_empty()
     }
 
-    /// Repeats requests without a response, continues recalls that timed out, and deletes ended
-    /// windows.
+    /// Repeats requests without a response, continues recalls that timed out, returns spare quota,
+    /// and deletes ended windows.
     pub fn tick(&mut self, now: u64) -> Vec<LeaseAction> {
         let due: Vec<WindowId> = self
             .requested
@@ -535,7 +569,8 @@ impl Leases {
             self.recalled.remove(&id);
             self.grant_requests(id, now);
         }
-        self.report_all_overspent(now);
+        self.return_spare_quota(now);
+        self.report_all_totals(now);
         self.send_pending_totals();
         if has_passed(self.swept_at, SWEEP, now) {
             self.swept_at = now;
@@ -547,10 +582,7 @@ impl Leases {
     /// Sends some of the pending totals to owners and successors.
     fn send_pending_totals(&mut self) {
         let mut messages: HashMap<NodeId, Vec<WindowTotals>> = HashMap::new();
-        for id in self
-            .unsent_totals
-            .drain(..self.unsent_totals.len().min(MAX_TOTALS))
-        {
+        for id in std::iter::from_fn(|| self.unsent_totals.pop_first()).take(MAX_TOTALS) {
             let Some(ledger) = self.ledgers.get(&id) else {
                 continue;
             };

@@ -20,6 +20,7 @@ pub const MAX_MEMBERS: usize = 64;
 
 pub use cluster::{
     ClusterConfig, ClusterError, ClusterStartError, ConsistencyToken, Handle, InvalidToken,
-    LeaseHandle, LeaseStats, MAX_QUERY_RESPONSE, NetworkStats, NodeStopped, Overview, QueryHandle,
-    QueryHandler, Storage, WriteReceipt, start,
+    KeeperCell, LeaseHandle, LeaseKeeper, LeaseQuestion, LeaseReply, LeaseStats,
+    MAX_QUERY_RESPONSE, NetworkStats, NodeStopped, Overview, QueryHandle, QueryHandler, Storage,
+    WriteReceipt, start,
 };

@@ -9,7 +9,7 @@
 //! | [`health_checker`] | active health checks of an upstream |
 //! | [`moved`] | released paths of modules that are now in another crate |
 //! | [`probe`] | a single health check |
-//! | [`rate_limits`] | owns the counters for rate limits |
+//! | [`rate_limits`] | owns the counters of limits and budgets, and the cluster's leases |
 //! | [`redis`] | connections to Redis servers |
 //! | [`resolver`] | DNS lookups and their cache |
 //! | [`supervise`] | restarts actors after panics |

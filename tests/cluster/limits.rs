@@ -192,10 +192,9 @@ fn sliding_windows_only_count_requests() {
         }
     }
     let all: Vec<&Node> = cluster.nodes.iter().collect();
-    // nodes that started after the previous window may have used their initial share of it
-    for (limit, least) in [(1, 1), (3, 3), (100, 97)] {
+    for limit in [1, 3, 100] {
         let allowed = allowed_in_turns(&all, &format!("/all-{limit}-"), limit + 5);
-        assert!((least..=limit).contains(&allowed), "{allowed} of {limit}");
+        assert_eq!(allowed, limit);
     }
 
     cluster.nodes[2].signal(Signal::SIGKILL);
@@ -313,11 +312,12 @@ fn a_stopped_node_returns_its_unused_share_of_a_rate_limit() {
         let all: Vec<&Node> = cluster.nodes.iter().collect();
         total += allowed(&burst(&all, "/limit", limit));
         total += exhaust(&all, "/limit");
+        // A killed node held at most twice what its 30 requests had used.
+        let least = if stopped { limit } else { limit - 60 };
         assert!(
-            total <= limit && (total == limit) == stopped,
+            (least..=limit).contains(&total),
             "{total} of {limit}, stopped: {stopped}"
         );
-        assert!(total + limit / 3 >= limit, "{total} of {limit}");
     }
 }
 

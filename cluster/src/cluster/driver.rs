@@ -9,7 +9,6 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 
 use super::conflict_log::ConflictLogWriter;
-use super::quota_log::QuotaWriter;
 use super::replacements::Replacements;
 use super::{
     Call, ClusterConfig, ClusterStartError, LeaseHandle, NetworkStats, Overview, QueryHandle,
@@ -40,8 +39,8 @@ const MAX_WAITING: usize = 10_000;
 const GOSSIP_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a newly connected node is considered live for rate limits before gossip knows it.
 const NEWLY_CONNECTED: Duration = Duration::from_secs(2);
-/// How long a stopping node waits for others to confirm the quota that it returns.
-const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a stopping node waits until its quota is returned and its counters are saved.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 static TICKETS: AtomicU64 = AtomicU64::new(1);
 
@@ -57,7 +56,6 @@ pub(super) struct Driver {
     sender: mesh::MeshSender,
     engine: Engine,
     conflict_log: ConflictLogWriter,
-    quota_log: QuotaWriter,
     membership: Membership,
     gossip_sender: GossipSender,
     gossip_receiver: GossipReceiver,
@@ -133,7 +131,6 @@ impl Driver {
     ) -> Result<Self, ClusterStartError> {
         let mut engine = Engine::new(config.engine.clone(), stored);
         let conflict_log = ConflictLogWriter::new(storage.clone(), &conflicts);
-        let quota_log = QuotaWriter::new(storage.clone(), leases.clone());
         engine.restore_conflicts(conflicts.ignoring(config.without_conflicts.clone()));
         let (gossip_sender, gossip_receiver) = membership::channel();
         let own = Member {
@@ -161,7 +158,6 @@ impl Driver {
             sender,
             engine,
             conflict_log,
-            quota_log,
             membership,
             gossip_sender,
             gossip_receiver,
@@ -237,7 +233,6 @@ impl Driver {
                     self.update_alive().await;
                     self.tick().await;
                 }
-                () = self.leases.woken(), if at_rest => (),
                 _ = dropping.tick() => {
                     self.disconnect_removed();
                     self.find_replaced().await;
@@ -246,23 +241,19 @@ impl Driver {
                     self.no_gossip_until) => self.restart_gossip(&reason).await,
             }
             let left = self.stopping.as_ref().is_some_and(|(_, since)| {
-                self.leases.has_left() || since.elapsed() >= LEAVE_TIMEOUT
+                self.leases.has_stopped() || since.elapsed() >= LEAVE_TIMEOUT
             });
-            // the final counters include what other nodes return until then
-            let quota_saved = if left {
-                self.quota_log.close().await
-            } else {
-                self.quota_log.write_changes().await
-            };
             let conflicts_saved = self
                 .conflict_log
                 .write_changes(self.engine.replica().conflicts())
                 .await;
             if conflicts_saved
-                && quota_saved
                 && self.running_tasks == 0
                 && let Some((stopping, _)) = self.stopping.take_if(|_| left)
             {
+                if !self.leases.has_stopped() {
+                    tracing::warn!("timed out saving the counts of rate limits");
+                }
                 let _ = stopping.send(());
                 return;
             }
@@ -271,7 +262,6 @@ impl Driver {
 
     async fn tick(&mut self) {
         self.handle_event(Event::Tick).await;
-        self.leases.tick();
     }
 
     /// Whether nothing needs frequent ticks, and gossip is unlikely to have news.
@@ -284,7 +274,6 @@ impl Driver {
                 .connected
                 .values()
                 .all(|since| *since + NEWLY_CONNECTED <= now)
-            && self.leases.is_at_rest()
     }
 
     /// Puts the stored records into effect before connecting to peers.

@@ -1,13 +1,13 @@
 //! Stores the counters of rate limits with long windows. Only the node's shutdown waits for it.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::runtime;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::{LeaseHandle, Storage};
-use crate::lease::WindowTotals;
+use super::Storage;
+use crate::lease::{Leases, WindowTotals};
 
 /// How often changed counters are stored. Later changes are lost if all nodes are killed at once.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -16,65 +16,67 @@ const MAX_WINDOWS: usize = 4_096;
 
 pub(super) struct QuotaWriter {
     storage: Arc<dyn Storage>,
-    leases: LeaseHandle,
-    writing: Option<JoinHandle<Result<(), String>>>,
+    /// The runtime in which the node uses its storage.
+    runtime: runtime::Handle,
+    /// A write in progress. It sends its totals back if it fails, and nothing if it succeeds.
+    writing: Option<oneshot::Receiver<Vec<WindowTotals>>>,
     next: Instant,
     /// The final counters are being stored.
     closed: bool,
 }
 
 impl QuotaWriter {
-    pub fn new(storage: Arc<dyn Storage>, leases: LeaseHandle) -> Self {
+    pub fn new(storage: Arc<dyn Storage>) -> Self {
         Self {
             storage,
-            leases,
+            runtime: runtime::Handle::current(),
             writing: None,
             next: Instant::now() + SAVE_INTERVAL,
             closed: false,
         }
     }
 
-    /// Stores changes periodically. Always returns false, as this never ends by itself.
-    pub async fn write_changes(&mut self) -> bool {
-        if !self.is_busy().await && self.next <= Instant::now() && self.leases.has_unsaved() {
+    /// Starts storing the changed counters, if that is due.
+    pub fn write_changes(&mut self, leases: &mut Leases, now: u64) {
+        if !self.is_busy(leases) && self.next <= Instant::now() && leases.has_unsaved() {
             self.next = Instant::now() + SAVE_INTERVAL;
-            self.write(MAX_WINDOWS, false);
+            self.write(leases.take_unsaved(MAX_WINDOWS, now), false);
         }
-        false
     }
 
     /// Stores everything for the next start. Returns true when this is done or has failed.
-    pub async fn close(&mut self) -> bool {
-        if self.is_busy().await {
+    pub fn close(&mut self, leases: &mut Leases, now: u64) -> bool {
+        if self.is_busy(leases) {
             return false;
         }
         if !std::mem::replace(&mut self.closed, true) {
-            self.write(usize::MAX, true);
+            self.write(leases.take_unsaved(usize::MAX, now), true);
             return false;
         }
         true
     }
 
-    fn write(&mut self, max: usize, complete: bool) {
-        let (storage, leases) = (Arc::clone(&self.storage), self.leases.clone());
-        let totals: Vec<WindowTotals> = leases.take_unsaved(max);
-        self.writing = Some(tokio::spawn(async move {
-            let result = storage
-                .store_quota(&totals, crate::mesh::wall_millis(), complete)
-                .await;
-            if result.is_err() {
-                leases.restore_unsaved(&totals);
+    fn write(&mut self, totals: Vec<WindowTotals>, complete: bool) {
+        let storage = Arc::clone(&self.storage);
+        let (send_back, writing) = oneshot::channel();
+        self.writing = Some(writing);
+
+        self.runtime.spawn(async move {
+            let now = crate::mesh::wall_millis();
+            if let Err(reason) = storage.store_quota(&totals, now, complete).await {
+                tracing::debug!(reason, "cannot save rate-limit counters yet");
+                let _ = send_back.send(totals);
             }
-            result
-        }));
+        });
     }
 
-    async fn is_busy(&mut self) -> bool {
-        if let Some(writing) = self.writing.take_if(|writing| writing.is_finished())
-            && let Err(reason) = writing.await.unwrap_or_else(|error| Err(error.to_string()))
-        {
-            tracing::debug!(reason, "cannot save rate-limit counters yet");
+    fn is_busy(&mut self, leases: &mut Leases) -> bool {
+        match self.writing.as_mut().map(oneshot::Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) => return true,
+            Some(Ok(unsaved)) => leases.restore_unsaved(&unsaved),
+            Some(Err(TryRecvError::Closed)) | None => {}
         }
-        self.writing.is_some()
+        self.writing = None;
+        false
     }
 }

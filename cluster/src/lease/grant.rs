@@ -15,6 +15,11 @@ pub struct Grant {
     low: AtomicI64,
     /// Whether more was already requested.
     asked: AtomicBool,
+    /// What requests have used beyond the quota, and the totals don't include yet. Negative if they
+    /// have returned more.
+    owed: AtomicI64,
+    /// Whether the grant is waiting for [`Leases::settle`](super::Leases::settle).
+    is_unsettled: AtomicBool,
     /// When the limit was last known to be used up, in milliseconds since 1970.
     used_up: AtomicU64,
     used: AtomicBool,
@@ -37,6 +42,8 @@ impl Grant {
             left_at_owner: AtomicI64::new(signed(window.limit.saturating_sub(share))),
             low: AtomicI64::new(signed(share / 2)),
             asked: AtomicBool::new(false),
+            owed: AtomicI64::new(0),
+            is_unsettled: AtomicBool::new(false),
             used_up: AtomicU64::new(0),
             used: AtomicBool::new(true),
             count: AtomicI64::new(-1),
@@ -44,8 +51,8 @@ impl Grant {
         }
     }
 
-    /// Uses quota if there is enough; `None` if the owner must be asked. Returns whether the caller
-    /// should request more in advance, which is only true for one caller. Usually a single atomic
+    /// Uses quota if there is enough; `None` if the owner must be asked. Returns whether the grant
+    /// runs low and must be settled, which is only true for one caller. Usually a single atomic
     /// operation.
     pub fn try_spend(&self, cost: u64) -> Option<bool> {
         let cost = signed(cost);
@@ -62,13 +69,53 @@ impl Grant {
         )
     }
 
+    /// Counts `cost`, even if the limit is exceeded. A negative cost is returned to the owner, as
+    /// other nodes may have exceeded the limit. Returns whether the grant must be settled.
+    pub fn charge(&self, cost: i64) -> bool {
+        let mut owed = cost;
+        if let Ok(cost) = u64::try_from(cost) {
+            if let Some(runs_low) = self.try_spend(cost) {
+                return runs_low;
+            }
+            owed -= signed(self.spend_available(cost));
+        }
+
+        self.adjust_left(owed.saturating_neg());
+        let add = |before: i64| Some(before.saturating_add(owed));
+        let _ = self
+            .owed
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, add);
+        true
+    }
+
+    /// Returns false if the grant is already waiting to be settled.
+    pub(crate) fn mark_unsettled(&self) -> bool {
+        !self.is_unsettled.swap(true, Ordering::SeqCst)
+    }
+
+    /// Takes what is owed. Any later charge marks the grant as unsettled again.
+    pub(super) fn take_owed(&self) -> i64 {
+        self.is_unsettled.swap(false, Ordering::SeqCst);
+        self.owed.swap(0, Ordering::SeqCst)
+    }
+
+    /// Whether a request has found that the quota runs low.
+    pub(super) fn wants_more(&self) -> bool {
+        self.asked.load(Ordering::Relaxed)
+    }
+
+    /// The quota that requests can still use without asking.
+    pub(super) fn unused(&self) -> i64 {
+        self.remaining.load(Ordering::Acquire)
+    }
+
     /// Whether there is this much quota.
     pub fn has(&self, amount: u64) -> bool {
         self.remaining.load(Ordering::Acquire) >= signed(amount)
     }
 
     /// Uses up to `cost` of the quota, and returns how much.
-    pub(super) fn spend_available(&self, cost: u64) -> u64 {
+    fn spend_available(&self, cost: u64) -> u64 {
         let mut taken = 0;
         let _ = self
             .remaining
@@ -135,12 +182,15 @@ impl Grant {
         self.left_at_owner.fetch_add(change, Ordering::Relaxed);
     }
 
-    /// Takes all unused quota to return it.
-    pub(super) fn take_unused(&self) -> u64 {
-        let taken = self.remaining.swap(0, Ordering::AcqRel);
-        self.low.store(0, Ordering::Relaxed);
+    /// Takes the unused quota that exceeds `kept`, to return it.
+    pub(super) fn take_above(&self, kept: u64) -> u64 {
+        let kept = signed(kept);
+        let before = self.remaining.fetch_min(kept, Ordering::AcqRel);
+        let taken = before.saturating_sub(kept).max(0);
+
+        self.low.fetch_min(kept / 2, Ordering::Relaxed);
         self.left_at_owner.fetch_add(taken, Ordering::Relaxed);
-        taken.max(0) as u64
+        taken as u64
     }
 
     /// Whether any quota was used since the last call.

@@ -7,7 +7,7 @@ use super::ledger::QuotaTotals;
 use super::{
     Decision, Grant, LeaseAction, LeaseMessage, Leases, MAX_TOTALS, MAX_WAITING, MAX_WINDOWS,
     PROBE_EVERY, QuotaWindow, RESEND_AFTER, SILENT_AFTER, SilentOwner, WindowId, WindowTotals,
-    has_passed, initial_share, owner_and_successor, weight,
+    has_passed, owner_and_successor, weight,
 };
 use crate::id::NodeId;
 
@@ -59,6 +59,8 @@ pub(super) struct Lease {
     /// Number of the last request with a response.
     last_response: u64,
     pub waiting: Vec<WaitingRequest>,
+    /// Whether a review of its quota is pending.
+    pub has_review: bool,
 }
 
 impl Lease {
@@ -78,7 +80,20 @@ impl Lease {
 
     /// Returns all unused quota.
     pub fn refund(&mut self) {
-        self.totals.returned += self.grant.take_unused();
+        self.refund_above(0);
+    }
+
+    /// Returns the unused quota that exceeds `kept`.
+    pub fn refund_above(&mut self, kept: u64) {
+        let taken = self.grant.take_above(kept);
+        self.totals.returned = self.totals.returned.saturating_add(taken);
+    }
+
+    /// What the requests of this node have used.
+    pub fn used(&self) -> i64 {
+        self.totals
+            .outstanding()
+            .saturating_sub(self.grant.unused())
     }
 }
 
@@ -112,7 +127,7 @@ impl Leases {
             .ledgers
             .get(&window.id)
             .and_then(|ledger| ledger.row(self.node));
-        let part = initial_share(window.limit, self.members.len());
+        let part = window.initial_share(self.members.len());
         let older = self.is_older(window);
         let share = if older || before.is_some() || self.leaving.is_some() {
             0
@@ -136,10 +151,16 @@ impl Leases {
             request: None,
             last_response: 0,
             waiting: Vec::new(),
+            has_review: false,
         };
         self.held.insert(window.id, lease);
         self.changed(window);
         Some(grant)
+    }
+
+    /// The grant of a window that this node uses.
+    pub fn existing_grant(&self, id: WindowId) -> Option<Arc<Grant>> {
+        self.held.get(&id).map(|lease| Arc::clone(&lease.grant))
     }
 
     /// Decides a request, locally or by asking the owner. With `reserve_only`, only
@@ -240,45 +261,45 @@ impl Leases {
         !probe
     }
 
-    /// Counts `cost`, even if the limit is exceeded. A negative value returns quota.
-    pub fn charge(&mut self, window: &QuotaWindow, cost: i64, now: u64) -> Vec<LeaseAction> {
-        let Some(grant) = self.grant(window, now) else {
-            return Vec::new();
-        };
-        self.changed(window);
-        let was_used_up = grant.left() <= 0;
-        let amount = cost.unsigned_abs();
-        let over = if cost < 0 {
-            amount
-        } else {
-            amount - grant.spend_available(amount)
-        };
-        if over > 0
-            && let Some(lease) = self.held.get_mut(&window.id)
-        {
-            // returned quota goes to the owner, as other nodes may have exceeded the limit
-            let totals = lease.unreported.as_mut().unwrap_or(&mut lease.totals);
-            let sum = if cost < 0 {
-                &mut totals.returned
-            } else {
-                &mut totals.granted
-            };
-            *sum = sum.saturating_add(over);
-            grant.adjust_left(if cost < 0 {
-                cost.saturating_neg()
-            } else {
-                -(over.min(i64::MAX as u64) as i64)
-            });
-            if lease.unreported.is_some() {
-                self.request_quota(window.id, now);
-            } else if was_used_up && cost > 0 {
-                // a flood of rejected requests must not cause a flood of messages
-                self.overspent.insert(window.id);
-            } else {
-                self.report_overspent(window.id, now);
-            }
+    /// Adds what requests have charged to the totals, and requests more quota if it runs low.
+    pub fn settle(&mut self, grant: &Grant, now: u64) -> Vec<LeaseAction> {
+        let owed = grant.take_owed();
+        if owed != 0 {
+            self.count_owed(grant, owed, now);
+        }
+        if grant.wants_more() {
+            self.request_quota(grant.window.id, now);
         }
         std::mem::take(&mut self.actions)
+    }
+
+    fn count_owed(&mut self, grant: &Grant, owed: i64, now: u64) {
+        let id = grant.window.id;
+        if !self.held.contains_key(&id) {
+            // The window was evicted while a request was in progress.
+            self.grant(&grant.window, now);
+        }
+        let Some(lease) = self.held.get_mut(&id) else {
+            return;
+        };
+
+        let totals = lease.unreported.as_mut().unwrap_or(&mut lease.totals);
+        let sum = match owed < 0 {
+            true => &mut totals.returned,
+            false => &mut totals.granted,
+        };
+        *sum = sum.saturating_add(owed.unsigned_abs());
+
+        let was_used_up = grant.left().saturating_add(owed) <= 0;
+        if lease.unreported.is_some() {
+            self.request_quota(id, now);
+        } else if was_used_up && owed > 0 {
+            // A flood of rejected requests must not cause a flood of messages.
+            self.to_report.insert(id);
+        } else {
+            self.report_overspent(id, now);
+        }
+        self.changed(&grant.window);
     }
 
     /// Tells the owner about quota that was used or returned without asking it.
@@ -294,10 +315,10 @@ impl Leases {
         self.send(owner, message, now);
     }
 
-    /// Tells owners what was counted above their limits since the last tick, in few messages.
-    pub(super) fn report_all_overspent(&mut self, now: u64) {
+    /// Tells owners what was returned or counted above their limits, in few messages.
+    pub(super) fn report_all_totals(&mut self, now: u64) {
         let mut reports: HashMap<NodeId, Vec<WindowTotals>> = HashMap::new();
-        for id in std::mem::take(&mut self.overspent) {
+        for id in std::mem::take(&mut self.to_report) {
             if let Some(lease) = self.held.get(&id) {
                 let owner = owner_and_successor(id, &self.live).0.unwrap_or(self.node);
                 let totals = (lease.window, vec![(self.node, lease.totals)]);
@@ -315,19 +336,6 @@ impl Leases {
     /// restart.
     pub(super) fn is_older(&self, window: &QuotaWindow) -> bool {
         window.start < self.started
-    }
-
-    /// Requests more quota in advance.
-    pub fn refill(&mut self, id: WindowId, now: u64) -> Vec<LeaseAction> {
-        self.request_quota(id, now);
-        std::mem::take(&mut self.actions)
-    }
-
-    /// Returns the quota of a request that has stopped waiting.
-    pub fn refund(&self, id: WindowId, amount: u64) {
-        if let Some(lease) = self.held.get(&id) {
-            lease.grant.refund(amount);
-        }
     }
 
     /// Called when a request stops waiting for the decision.
@@ -351,7 +359,7 @@ impl Leases {
         // for limits that are not divided, only request what is needed
         if lease.waiting.is_empty()
             && lease.unreported.is_none()
-            && (lease.grant.is_used_up(now) || initial_share(lease.window.limit, members) == 0)
+            && (lease.grant.is_used_up(now) || !lease.window.is_divided(members))
         {
             lease.grant.allow_request();
             return;
@@ -478,6 +486,7 @@ impl Leases {
         lease.totals.granted = lease.totals.granted.saturating_add(unreported.granted);
         lease.totals.returned = lease.totals.returned.saturating_add(unreported.returned);
         self.changed(&window);
+        self.schedule_review(id, now);
         let Some(lease) = self.held.get_mut(&id) else {
             return;
         };
@@ -498,6 +507,7 @@ impl Leases {
         if amount == 0 && need > 0 && left <= 0 {
             lease.grant.mark_used_up(now);
         }
+        let mut has_rejected = false;
         for waiting in std::mem::take(&mut lease.waiting) {
             let WaitingRequest {
                 ticket,
@@ -519,6 +529,7 @@ impl Leases {
                     allowed: true,
                 });
             } else if rejected && cost > 0 {
+                has_rejected = true;
                 self.actions.push(LeaseAction::Decide {
                     ticket,
                     id,
@@ -534,7 +545,14 @@ impl Leases {
         // allow the next request in advance, as none is pending
         lease.grant.allow_request();
         let waits = !lease.waiting.is_empty();
-        if unreported != QuotaTotals::default() {
+
+        // For a request that was too large, the owner has sent all that is left of the limit.
+        let has_surplus = has_rejected && lease.grant.has(1);
+        if has_surplus {
+            lease.refund();
+        }
+
+        if has_surplus || unreported != QuotaTotals::default() {
             self.report_overspent(id, now);
         }
         if waits {
@@ -545,7 +563,7 @@ impl Leases {
     /// The owner asks for unused quota.
     pub(super) fn handle_recall(&mut self, from: NodeId, window: QuotaWindow, now: u64) {
         // also return the initial share, even if it was never used
-        if initial_share(window.limit, self.members.len()) > 0 {
+        if window.initial_share(self.members.len()) > 0 {
             self.grant(&window, now);
         }
         let totals = self.held.get_mut(&window.id).map(|lease| {

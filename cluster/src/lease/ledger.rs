@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bincode::{Decode, Encode};
 
+use super::demand::Demand;
 use super::{QuotaWindow, RECALL_TIMEOUT, WINDOW_GRACE, has_passed};
 use crate::id::NodeId;
 
@@ -19,7 +20,7 @@ pub struct QuotaTotals {
 
 impl QuotaTotals {
     /// Held or used quota. Negative if a service returned more than was used.
-    fn outstanding(self) -> i64 {
+    pub(super) fn outstanding(self) -> i64 {
         i64::try_from(self.granted)
             .unwrap_or(i64::MAX)
             .saturating_sub(i64::try_from(self.returned).unwrap_or(i64::MAX))
@@ -42,6 +43,8 @@ struct LedgerRow {
     last: Option<(u64, u64)>,
     /// The node has returned its unused quota, so it needs what it gets afterwards.
     recalled: bool,
+    /// Only known once the node has asked this owner for quota.
+    demand: Option<Demand>,
 }
 
 /// A recall of unused quota.
@@ -99,6 +102,7 @@ impl Ledger {
                 totals,
                 last: None,
                 recalled: false,
+                demand: None,
             });
         }
         room
@@ -119,8 +123,20 @@ impl Ledger {
     }
 
     /// The quota that nodes hold or have used. Includes the initial share of all members.
-    pub fn outstanding(&self, share: u64, members: &BTreeSet<NodeId>) -> i64 {
-        let initial = members
+    pub fn outstanding(&self, members: &BTreeSet<NodeId>) -> i64 {
+        self.outstanding_with(self.window.initial_share(members.len()), members)
+    }
+
+    /// The quota that can't be granted. A live node that hasn't reported its totals may be of an
+    /// earlier version, so its possible share is held back until it has responded to a recall.
+    pub fn reserved(&self, members: &BTreeSet<NodeId>, live: &BTreeSet<NodeId>) -> i64 {
+        let possible = self.outstanding_with(self.window.possible_share(members.len()), live);
+        possible.max(self.outstanding(members))
+    }
+
+    /// The sum of all rows, and this share for each of these nodes that has no row.
+    fn outstanding_with(&self, share: u64, nodes: &BTreeSet<NodeId>) -> i64 {
+        let initial = nodes
             .iter()
             .filter(|node| self.row(**node).is_none())
             .count() as u64;
@@ -129,6 +145,16 @@ impl Ledger {
             .iter()
             .map(|row| row.totals.outstanding())
             .fold(initial, i64::saturating_add)
+    }
+
+    /// Notes that a node asks for quota. Returns how much it should get in advance.
+    pub fn measure_demand(&mut self, node: NodeId, now: u64) -> u64 {
+        let Some(row) = self.rows.iter_mut().find(|row| row.node == node) else {
+            return 0;
+        };
+        let outstanding = row.totals.outstanding();
+        let demand = row.demand.get_or_insert(Demand::new(outstanding, now));
+        demand.measure(outstanding, now)
     }
 
     pub fn record_grant(&mut self, to: NodeId, number: u64, amount: u64) {
@@ -154,7 +180,7 @@ impl Ledger {
     pub fn possible_holders(
         &mut self,
         among: impl Iterator<Item = NodeId>,
-        share: u64,
+        members: usize,
     ) -> BTreeSet<NodeId> {
         let mut holders = BTreeSet::new();
         for node in among {
@@ -162,7 +188,7 @@ impl Ledger {
                 Some(row) => {
                     row.totals.outstanding() > 0 && !std::mem::replace(&mut row.recalled, true)
                 }
-                None => share > 0,
+                None => self.window.possible_share(members) > 0,
             };
             if holds {
                 holders.insert(node);

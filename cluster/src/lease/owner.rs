@@ -6,7 +6,7 @@ use super::holder::OwnerResponse;
 use super::ledger::{Ledger, QuotaRequest, QuotaTotals};
 use super::{
     ALONE_GRACE, LeaseMessage, Leases, MAX_TOTALS, MAX_WINDOWS, QuotaWindow, RECALL_TIMEOUT,
-    WindowId, WindowTotals, YIELD_FOR, has_passed, initial_share, others, owner_and_successor,
+    WindowId, WindowTotals, YIELD_FOR, has_passed, others, owner_and_successor,
 };
 use crate::id::NodeId;
 
@@ -21,14 +21,11 @@ fn cap(limit: u64, live: usize, members: usize) -> i64 {
     i64::try_from(cap).unwrap_or(i64::MAX)
 }
 
-/// The amount to grant. For limits that are not divided, only what is needed.
-fn portion(pool: u64, need: u64, share: u64, members: u64) -> u64 {
-    let portion = if share == 0 {
-        need
-    } else {
-        (pool / (2 * members)).max(need).max(1)
-    };
-    portion.min(pool)
+/// The amount to grant: what the node needs now, and `spare` in advance. As the pool empties, the
+/// node gets less in advance, so that little has to be recalled for others.
+fn portion(pool: u64, need: u64, spare: u64, members: usize) -> u64 {
+    let fair = (pool / (2 * members as u64)).max(1);
+    need.saturating_add(spare).min(fair).max(need).min(pool)
 }
 
 impl Leases {
@@ -64,6 +61,12 @@ impl Leases {
             });
             if changed {
                 self.changed(&window);
+                // The successor must know what was returned or overspent, in case this node dies.
+                if let (Some(owner), Some(_)) = owner_and_successor(window.id, &self.live)
+                    && owner == self.node
+                {
+                    self.unsent_totals.insert(window.id);
+                }
             }
         }
     }
@@ -127,8 +130,8 @@ impl Leases {
         {
             return;
         }
-        let (me, members) = (self.node, self.members.len() as u64);
-        let share = initial_share(ledger.window.limit, self.members.len());
+        let (me, members) = (self.node, self.members.len());
+        let share = ledger.window.initial_share(members);
         let cap = cap(ledger.window.limit, self.live.len(), self.members.len());
         let mut messages = Vec::new();
         let (mut collected, mut changed) = (false, false);
@@ -162,7 +165,7 @@ impl Leases {
                 None => {
                     let need = i64::try_from(request.need).unwrap_or(i64::MAX);
                     if request.is_count
-                        || cap.saturating_sub(ledger.outstanding(share, &self.members)) < need
+                        || cap.saturating_sub(ledger.reserved(&self.members, &self.live)) < need
                     {
                         if request.from != me {
                             let own = self.held.get_mut(&id).map(|lease| {
@@ -180,9 +183,10 @@ impl Leases {
                         }
                         let among = others(&self.live, me)
                             .filter(|node| *node != request.from && !collected);
-                        let holders = ledger.possible_holders(among, share);
+                        let holders = ledger.possible_holders(among, members);
                         if !holders.is_empty() {
                             self.stats.recalls += 1;
+                            tracing::debug!(window = %id, ?holders, "recalling unused quota");
                             let window = ledger.window;
                             messages.extend(
                                 holders
@@ -195,12 +199,15 @@ impl Leases {
                         }
                     }
                     let pool = cap
-                        .saturating_sub(ledger.outstanding(share, &self.members))
+                        .saturating_sub(ledger.reserved(&self.members, &self.live))
                         .max(0) as u64;
-                    let amount = match request.is_count {
-                        true => request.need.min(pool),
-                        false => portion(pool, request.need, share, members),
+                    let spare = match ledger.window.is_divided(members) && !request.is_count {
+                        true => ledger.measure_demand(request.from, now).max(share),
+                        false => 0,
                     };
+                    let amount = portion(pool, request.need, spare, members);
+                    let to = request.from;
+                    tracing::debug!(window = %id, %to, need, amount, pool, "granted quota");
                     ledger.record_grant(request.from, request.number, amount);
                     self.stats.granted += u64::from(amount > 0);
                     amount
@@ -229,7 +236,7 @@ impl Leases {
                 self.stats.unresponsive_nodes += 1;
                 ledger.unconfirmed = None;
             }
-            let outstanding = ledger.outstanding(share, &self.members);
+            let outstanding = ledger.outstanding(&self.members);
             let totals = ledger.row(request.from).unwrap_or_default();
             messages.push((
                 request.from,
@@ -281,9 +288,8 @@ impl Leases {
             .is_some()
             && let Some(amount) = ledger.previous_response(&request)
         {
-            let share = initial_share(ledger.window.limit, self.members.len());
             let cap = cap(ledger.window.limit, self.live.len(), self.members.len());
-            let outstanding = ledger.outstanding(share, &self.members);
+            let outstanding = ledger.outstanding(&self.members);
             let response = OwnerResponse {
                 number,
                 amount,

@@ -1,3 +1,4 @@
+mod demand;
 mod failures;
 
 use rand::rngs::SmallRng;
@@ -15,6 +16,15 @@ fn window(limit: u64) -> QuotaWindow {
         limit,
         start: 0,
         end: BEGIN + 1_000_000,
+    }
+}
+
+/// A window in which nodes have initial shares.
+fn short_window(limit: u64, start: u64) -> QuotaWindow {
+    QuotaWindow {
+        start,
+        end: start + MAX_SHORT_WINDOW,
+        ..window(limit)
     }
 }
 
@@ -147,12 +157,16 @@ impl LeaseSimulation {
     }
 
     fn request(&mut self, node: usize, window: &QuotaWindow) {
+        self.request_with_cost(node, window, 1);
+    }
+
+    fn request_with_cost(&mut self, node: usize, window: &QuotaWindow, cost: u64) {
         self.tickets += 1;
         let (ticket, now) = (self.tickets, self.now);
         let Some(leases) = &mut self.nodes[node] else {
             return;
         };
-        let (decision, actions) = leases.spend(ticket, window, 1, false, now);
+        let (decision, actions) = leases.spend(ticket, window, cost, false, now);
         match decision {
             Decision::Allowed => self.count(true),
             Decision::Rejected => self.count(false),
@@ -170,8 +184,11 @@ impl LeaseSimulation {
     fn charge(&mut self, node: usize, window: &QuotaWindow, cost: i64) {
         let now = self.now;
         let leases = self.nodes[node].as_mut().expect("a node");
-        let actions = leases.charge(window, cost, now);
-        self.act(node, actions);
+        let grant = leases.grant(window, now).expect("a grant");
+        if grant.charge(cost) {
+            let actions = leases.settle(&grant, now);
+            self.act(node, actions);
+        }
     }
 
     /// Waits until nodes have reported what they have used.
@@ -243,13 +260,15 @@ fn exactly_the_limit_is_allowed_if_there_are_no_faults() {
     for nodes in [1, 2, 3, 10] {
         for limit in [1, 5, 10, 59, 60, 100, 1_000, 10_000] {
             for pattern in 0..4 {
-                for fresh in [false, true] {
-                    let mut world = LeaseSimulation::new(nodes, limit + pattern);
-                    let start = if fresh { BEGIN + WINDOW_GRACE } else { 0 };
-                    let window = QuotaWindow {
+                let windows = [0, BEGIN + WINDOW_GRACE].into_iter().flat_map(|start| {
+                    let long = QuotaWindow {
                         start,
                         ..window(limit)
                     };
+                    [long, short_window(limit, start)]
+                });
+                for window in windows {
+                    let mut world = LeaseSimulation::new(nodes, limit + pattern);
                     world.now = BEGIN + WINDOW_GRACE + 5;
                     for n in 0..limit * 2 + 20 {
                         let node = match pattern {
@@ -297,7 +316,7 @@ fn a_burst_does_not_exceed_the_limit() {
 fn few_requests_of_a_large_limit_wait() {
     for (limit, most) in [(1_000, 30), (10_000, 30)] {
         let mut world = LeaseSimulation::new(3, 1);
-        let window = window(limit);
+        let window = short_window(limit, 0);
         for n in 0..limit as usize * 9 / 10 {
             world.request(n % 3, &window);
             if n % 2 == 0 {

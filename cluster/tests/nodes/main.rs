@@ -1,5 +1,6 @@
 //! Nodes in one process with real connections on 127.0.0.x and certificates, but records in memory.
 
+mod limits;
 mod queries;
 mod rejected_connections;
 mod relay;
@@ -325,7 +326,7 @@ async fn a_limit_holds_across_nodes() {
         let mut tasks = tokio::task::JoinSet::new();
         for turn in 0..limit * 2 {
             let (handle, window) = (cloud.nodes[turn as usize % 3].handle.clone(), window);
-            tasks.spawn(async move { handle.leases().spend(&window, 1, PATIENCE).await });
+            tasks.spawn(async move { limits::spend(&handle, &window).await });
         }
         let decisions = tasks.join_all().await;
         let allowed = decisions
@@ -343,7 +344,7 @@ async fn a_limit_holds_across_nodes() {
         let allowed = Cell::new(allowed as u64);
         until("the whole limit is used", async || {
             for node in &cloud.nodes {
-                while node.handle.leases().spend(&window, 1, PATIENCE).await == Decision::Allowed {
+                while limits::spend(&node.handle, &window).await == Decision::Allowed {
                     allowed.set(allowed.get() + 1);
                     assert!(allowed.get() <= limit, "more than {limit} are allowed");
                 }

@@ -241,9 +241,11 @@ async fn run(
         config.engine.dialed_within = 0;
     }
 
-    cluster::start(config, storage.clone())
+    let node = cluster::start(config, storage.clone())
         .await
-        .expect("a node")
+        .expect("a node");
+    crate::limits::run_leases(&node);
+    node
 }
 
 impl TestCluster {

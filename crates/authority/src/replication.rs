@@ -62,7 +62,7 @@ use crate::{ChangeOrigin, ChangeSource};
 pub use commands::{Commands, is_command};
 pub use inactive::in_time;
 pub use load::{MeasuredChange, NodeLoad};
-pub use quota::{LimitStats, SharedLimits};
+pub use quota::{AllowanceNeeded, LimitStats, SharedLimits};
 pub use unsupported::stored_rows;
 
 /// How often to update the status for metrics.
@@ -220,6 +220,11 @@ impl Replication {
         &self.limits
     }
 
+    /// The cluster's leases, which only the rate-limit actor may use.
+    pub fn lease_keeper(&self) -> cluster::KeeperCell {
+        self.handle.lease_keeper()
+    }
+
     pub fn load(&self) -> &NodeLoad {
         &self.load
     }
@@ -318,16 +323,14 @@ impl Replication {
         }
     }
 
-    /// Deletes expired limits, expired rows, and health overrides of deleted targets. Rows and
-    /// overrides are deleted by the live node with the smallest ID; if it does not do so, by the
-    /// next one.
+    /// Deletes expired rows, and health overrides of deleted targets. They are deleted by the live
+    /// node with the smallest ID; if it does not do so, by the next one.
     async fn sweep(self: Arc<Self>) {
         let mut tick = interval(SWEEP_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut recalled = false;
         loop {
             tick.tick().await;
-            self.limits.sweep();
             let Ok(overview) = self.handle.status().await else {
                 return;
             };

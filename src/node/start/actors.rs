@@ -27,7 +27,6 @@ use troop_snapshot::{ServiceDefaults, Snapshot, SnapshotBuilder};
 use crate::actors::cache::CacheActor;
 use crate::actors::catalog::{BuildSnapshot, CatalogHandle, PublishSnapshot};
 use crate::actors::circuit_breakers::CircuitBreakers;
-use crate::actors::rate_limits::RateLimits;
 use crate::actors::redis::RedisConnections;
 use crate::actors::resolver;
 use crate::actors::upstreams::Upstreams;
@@ -43,6 +42,8 @@ const APPLY_BUCKETS: &[f64] = &[
 /// The running actors, and what they maintain.
 pub struct Actors {
     pub thread: Arbiter,
+    /// In a cluster, requests wait for the rate-limit actor, so other work must not delay it.
+    pub limits_thread: Option<Arbiter>,
     pub identity: NodeIdentity,
     pub services: Arc<Services>,
     pub upstreams: Arc<Upstreams>,
@@ -97,7 +98,6 @@ impl Actors {
         );
         let network = options::network(resolver.clone(), &defaults);
         let services = new_services(settings, log, &arbiter, node, network, &redis);
-        let _ = RateLimits::start(Arc::clone(&services.counters), &arbiter);
         let _ = CircuitBreakers::start(Arc::clone(&services.circuits), &arbiter);
         let _ = CacheActor::start(Cache::of(&services), &arbiter);
         services.encoder.start(&services.tasks);
@@ -138,6 +138,7 @@ impl Actors {
         secrets.follow(&configuration);
         Ok(Self {
             thread,
+            limits_thread: storage.membership.is_some().then(Arbiter::new),
             identity,
             services,
             upstreams,

@@ -9,6 +9,7 @@ use troop_authority::{Authority, Dbless};
 use troop_settings::Settings;
 
 use crate::actors::database_limits::DatabaseLimits;
+use crate::actors::rate_limits::{ClusterCounters, RateLimits};
 use crate::actors::vaults::SecretAuthority;
 use crate::node::StartError;
 use crate::node::saved_limits::SavedLimits;
@@ -62,6 +63,7 @@ pub async fn choose(
             Some(replication)
         }
     };
+    start_rate_limits(actors, replication.as_deref());
     let saved_limits = match services.quota.get() {
         None if !storage.dbless => Some(SavedLimits::start(services).await),
         _ => None,
@@ -86,6 +88,19 @@ pub async fn choose(
         replication,
         saved_limits,
     })
+}
+
+fn start_rate_limits(actors: &Actors, replication: Option<&Replication>) {
+    let cluster = replication.map(|replication| ClusterCounters {
+        leases: replication.lease_keeper(),
+        allowances: Arc::clone(replication.limits()),
+    });
+    let thread = actors.limits_thread.as_ref().unwrap_or(&actors.thread);
+    RateLimits::start_with(
+        Arc::clone(&actors.services.counters),
+        cluster,
+        &thread.handle(),
+    );
 }
 
 /// An error and its causes.

@@ -3,6 +3,7 @@
 import json
 import math
 import secrets
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -126,6 +127,23 @@ def test_100_parallel_streams_over_three_nodes(nodes: list[Gateway], provider: P
     # one node can use what all have returned
     wait_for("the rest is used", lambda: not stream(1) and len(provider.requests) * actual > limit - reserved)
     assert len(provider.requests) * actual <= max(limit, admitted * actual)
+
+
+def test_a_crash_takes_nothing_from_idle_consumers(lab: Lab, provider: Provider) -> None:
+    nodes = lab.cluster()
+    consumers = [new_consumer(nodes[0]) for _ in range(12)]
+    route = Route(nodes[0], budgeted(provider.target(), 1_000_000, **CLUSTER))
+    nodes[0].admin("POST", "/cluster/barrier", {})
+    clients = [Clients(f"{node.url}/{route.name}") for node in nodes]
+    for number, consumer in enumerate(consumers):
+        for _ in range(4):
+            clients[number % 3].ask(extra_headers=consumer)
+
+    # Five seconds without requests are the documented condition. Asking for the count would recall the allowances.
+    time.sleep(7)
+    nodes[1].restart()
+    wait_for("the node is back", lambda: all("\ntroop_cluster_alive 3\n" in node.metrics() for node in nodes))
+    assert [used(route, consumer) for consumer in consumers] == [4 * 42] * len(consumers)
 
 
 def test_a_wrong_content_type_hides_no_prompt(new_route: NewRoute, provider: Provider) -> None:

@@ -157,7 +157,7 @@ fn a_stopping_node_returns_unused_quota() {
 #[test]
 fn a_stopping_node_neither_grants_nor_uses_quota() {
     let mut world = LeaseSimulation::new(2, 1);
-    let window = window(100);
+    let window = short_window(100, 0);
     let owner = world.owner(&window);
     world.request(owner, &window);
     let now = world.now;
@@ -217,10 +217,7 @@ fn a_stopping_node_neither_grants_nor_uses_quota() {
 fn nodes_that_join_during_a_window_allow_the_whole_limit() {
     for limit in [10, 100, 1_000] {
         let mut world = LeaseSimulation::new(3, limit);
-        let window = QuotaWindow {
-            start: BEGIN + 5,
-            ..window(limit)
-        };
+        let window = short_window(limit, BEGIN + 5);
         world.now = BEGIN + 10;
         for number in 0..3 {
             world.start(number);
@@ -234,7 +231,7 @@ fn nodes_that_join_during_a_window_allow_the_whole_limit() {
         }
         world.exhaust(&window);
         let parts = if older {
-            3 * initial_share(limit, 3)
+            3 * window.initial_share(3)
         } else {
             0
         };
@@ -260,9 +257,7 @@ fn a_restarted_node_continues_with_its_former_totals() {
             world.settle();
         }
         world.exhaust(&window);
-        // it may have used everything that it held when it was killed
-        let lost = initial_share(limit, 3).saturating_sub(6);
-        assert_eq!(world.allowed, limit - 7 - lost);
+        assert_eq!(world.allowed, limit - 7);
     }
 }
 
@@ -323,7 +318,6 @@ fn both_sides_of_a_partition_share_the_limit() {
             .retain(|(_, from, to, _)| (*from == id(0)) == (*to == id(0)));
         world.pass();
     }
-    // each side reserves the initial shares of the other side's nodes
     assert!((270..=300).contains(&world.allowed), "{}", world.allowed);
     // after the partition, exactly the rest is granted
     world.see(0..3, 0..3);

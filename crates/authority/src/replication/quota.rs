@@ -1,4 +1,7 @@
-//! Limits shared by nodes, based on the cluster's leases. Plugins use the granted quota directly.
+//! The workers' side of limits that a cluster shares.
+//!
+//! The rate-limit actor publishes this node's allowance for each window here. A request that fits
+//! the allowance only changes an atomic. Any other sends [`AllowanceNeeded`] to the actor.
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -6,23 +9,40 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use actix::Message;
 use cluster::lease::{Decision, Grant, QuotaWindow, WindowId};
-use cluster::{LeaseHandle, LeaseStats};
+use cluster::{LeaseHandle, LeaseQuestion, LeaseReply, LeaseStats};
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::oneshot;
 use troop_runtime::services::counters::{CounterKey, KeyHasher, Moment};
+use troop_runtime::services::mailbox::Mailbox;
 use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome};
 
 /// Number of shards: enough to avoid contention.
 const SHARDS: usize = 64;
-/// Maximum number of windows per shard. A full shard is cleared, as the leases have all windows.
-const MAX_WINDOWS: usize = 4096;
+/// A shard with this many windows drops those that the leases have evicted. That makes room,
+/// because all shards together hold twice as many as the leases do.
+const MAX_WINDOWS: usize = 2 * cluster::lease::MAX_WINDOWS / SHARDS;
+/// Pause before a request asks again, while the actor's mailbox is full or the actor is restarting.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 /// Minimum time between two log messages about the same problem.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 type GrantShard = HashMap<CounterKey, Arc<Grant>, BuildHasherDefault<KeyHasher>>;
 
-/// The quota granted to this node, by the plugins' keys.
+/// Asks the rate-limit actor to decide a request that the node's allowance doesn't cover.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct AllowanceNeeded {
+    pub key: CounterKey,
+    pub window: QuotaWindow,
+    pub question: LeaseQuestion,
+    pub reply_to: oneshot::Sender<LeaseReply>,
+}
+
+/// The allowances of this node, by the plugins' keys.
 pub struct SharedLimits {
+    pub actor: Mailbox<AllowanceNeeded>,
     leases: LeaseHandle,
     grants: Box<[RwLock<GrantShard>]>,
     locally_counted: AtomicU64,
@@ -63,6 +83,7 @@ impl SharedLimits {
     pub fn new(leases: LeaseHandle) -> Self {
         let grants = (0..SHARDS).map(|_| RwLock::default()).collect();
         Self {
+            actor: Mailbox::default(),
             leases,
             grants,
             locally_counted: AtomicU64::new(0),
@@ -75,15 +96,45 @@ impl SharedLimits {
         &self.grants[key.shard_of(SHARDS)]
     }
 
-    /// Stores the window's grant where [`Quota::attempt`] finds it.
-    fn open(&self, key: CounterKey, window: &QuotaWindow) -> Option<Arc<Grant>> {
-        let grant = self.leases.grant(window)?;
-        let mut shard = self.shard(key).write();
-        if shard.len() >= MAX_WINDOWS && !shard.contains_key(&key) {
-            shard.clear();
+    /// Lets the workers spend from this allowance. Only the actor calls this.
+    pub fn publish(&self, key: CounterKey, grant: Arc<Grant>) {
+        let shard = self.shard(key);
+        let is_same = |published| Arc::ptr_eq(published, &grant);
+        if shard.read().get(&key).is_some_and(is_same) {
+            return;
         }
-        shard.insert(key, grant.clone());
-        Some(grant)
+
+        let mut shard = shard.write();
+        if shard.len() >= MAX_WINDOWS {
+            shard.retain(|_, grant| Arc::strong_count(grant) > 1);
+        }
+        shard.insert(key, grant);
+    }
+
+    /// Asks the actor until it replies.
+    async fn ask(&self, key: CounterKey, window: QuotaWindow, action: QuotaAction) -> LeaseReply {
+        let question = match action {
+            QuotaAction::Spend(cost) => LeaseQuestion::Spend(cost.unsigned_abs()),
+            QuotaAction::Check => LeaseQuestion::Check,
+            QuotaAction::Count { .. } => LeaseQuestion::Count,
+        };
+
+        loop {
+            let (reply_to, reply) = oneshot::channel();
+            self.actor.notify(AllowanceNeeded {
+                key,
+                window,
+                question,
+                reply_to,
+            });
+            if let Ok(reply) = reply.await {
+                return reply;
+            }
+
+            // The message was dropped, so nothing has been counted for it.
+            tracing::debug!(window = %window.id, "the rate-limit actor is busy; asking again");
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        }
     }
 
     /// Deletes expired windows.
@@ -105,7 +156,8 @@ impl SharedLimits {
         }
     }
 
-    fn last_logged(&self, decision: Decision) -> QuotaOutcome {
+    /// Counts and logs a request that was neither allowed nor rejected.
+    fn undecided(&self, decision: Decision) -> QuotaOutcome {
         if decision == Decision::Full {
             if let Some(others) = self.too_many_windows.lock().should_log() {
                 tracing::warn!(
@@ -115,6 +167,8 @@ impl SharedLimits {
             }
             return QuotaOutcome::TooManyWindows;
         }
+
+        self.leases.note_unanswered();
         if let Some(others) = self.owner_timeouts.lock().should_log() {
             tracing::warn!(others, "the node that owns a rate limit does not respond");
         }
@@ -161,9 +215,7 @@ impl Quota for SharedLimits {
         match spent {
             Some(false) => QuotaOutcome::Left(left),
             Some(true) => {
-                let id = grant.window.id;
-                drop(shard);
-                self.leases.refill(id);
+                self.leases.settle(grant);
                 QuotaOutcome::Left(left)
             }
             None if grant.is_used_up(now.0) => QuotaOutcome::UsedUp(left.min(action.needed() - 1)),
@@ -179,18 +231,14 @@ impl Quota for SharedLimits {
         timeout: Duration,
     ) -> QuotaFuture<'_> {
         Box::pin(async move {
-            let window = quota_window(window);
-            let Some(grant) = self.open(key, &window) else {
-                return self.last_logged(Decision::Full);
+            let reply = self.ask(key, quota_window(window), action);
+            let Ok(reply) = tokio::time::timeout(timeout, reply).await else {
+                return self.undecided(Decision::Unanswered);
             };
-            let decision = match action {
-                QuotaAction::Spend(cost) => {
-                    let cost = cost.unsigned_abs();
-                    self.leases.spend(&window, cost, timeout).await
-                }
-                QuotaAction::Check => self.leases.ensure(&window, 1, timeout).await,
-                QuotaAction::Count { .. } => self.leases.count(&window, timeout).await,
+            let (decision, Some(grant)) = reply.accept() else {
+                return self.undecided(Decision::Full);
             };
+
             match decision {
                 Decision::Allowed if matches!(action, QuotaAction::Count { .. }) => {
                     last_count(&grant, Moment(0))
@@ -203,9 +251,7 @@ impl Quota for SharedLimits {
                     }))
                 }
                 Decision::Rejected => QuotaOutcome::UsedUp(grant.left().min(action.needed() - 1)),
-                Decision::Wait | Decision::Unanswered | Decision::Full => {
-                    self.last_logged(decision)
-                }
+                Decision::Wait | Decision::Unanswered | Decision::Full => self.undecided(decision),
             }
         })
     }
@@ -221,15 +267,10 @@ impl Quota for SharedLimits {
     }
 
     fn charge(&self, key: CounterKey, cost: i64) {
-        let grant = self.shard(key).read().get(&key).cloned();
-        let Some(grant) = grant else { return };
-        match u64::try_from(cost)
-            .ok()
-            .and_then(|cost| grant.try_spend(cost))
+        if let Some(grant) = self.shard(key).read().get(&key)
+            && grant.charge(cost)
         {
-            Some(false) => {}
-            Some(true) => self.leases.refill(grant.window.id),
-            None => self.leases.charge(&grant.window, cost),
+            self.leases.settle(grant);
         }
     }
 
@@ -241,6 +282,3 @@ impl Quota for SharedLimits {
         self.locally_counted.fetch_add(1, Ordering::Relaxed);
     }
 }
-
-#[cfg(test)]
-mod tests;
