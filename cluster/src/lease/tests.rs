@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 
 /// The time when the simulation starts, in milliseconds.
-const BEGIN: u64 = 100_000;
+const BEGIN: u64 = 10_000;
 
 fn window(limit: u64) -> QuotaWindow {
     QuotaWindow {

@@ -2,6 +2,14 @@
 
 use super::*;
 
+/// Half of the seeds get a window with initial shares.
+fn either_window(limit: u64, seed: u64) -> QuotaWindow {
+    match seed % 4 {
+        0 | 1 => window(limit),
+        _ => short_window(limit, 0),
+    }
+}
+
 /// The owner of a window is killed while it is used, and its last messages are lost.
 #[test]
 fn the_limit_holds_if_the_owner_is_killed() {
@@ -9,7 +17,7 @@ fn the_limit_holds_if_the_owner_is_killed() {
         for limit in [10, 100, 300, 1_000] {
             for seed in 0..25 {
                 let mut world = LeaseSimulation::new(nodes, seed);
-                let window = window(limit);
+                let window = either_window(limit, seed);
                 let owner = world.owner(&window);
                 let dies_at = world.rng.random_range(0..limit * 2 / 3);
                 // whether requests are sent to the owner while it lives, or to random nodes
@@ -52,7 +60,8 @@ fn the_limit_holds_if_the_owner_is_killed() {
                 let rest: Vec<usize> = (0..nodes).filter(|number| *number != owner).collect();
                 world.see(rest.clone(), rest);
                 world.exhaust(&window);
-                let taken = limit / 5 + 3;
+                // It was sent more than a usual portion if more requests than that died with it.
+                let taken = (limit / 5 + 3).max(world.waiting.len() as u64);
                 assert!(
                     world.allowed <= limit,
                     "{nodes} nodes, limit {limit}, seed {seed}: {}",
@@ -77,7 +86,7 @@ fn a_restarted_node_gets_at_most_its_initial_share_again() {
     {
         {
             let mut world = LeaseSimulation::new(3, seed);
-            let window = window(limit);
+            let window = either_window(limit, seed);
             let node = if seed % 2 == 0 {
                 world.owner(&window)
             } else {
@@ -123,7 +132,7 @@ fn a_stopping_node_returns_unused_quota() {
     for limit in [10, 59, 100, 1_000] {
         for seed in 0..30 {
             let mut world = LeaseSimulation::new(3, seed);
-            let window = window(limit);
+            let window = either_window(limit, seed);
             let owner = world.owner(&window);
             let node = if seed % 2 == 0 {
                 owner
@@ -266,7 +275,7 @@ fn a_new_owner_grants_no_quota_twice() {
     for limit in [10, 100, 1_000] {
         for seed in 0..30 {
             let mut world = LeaseSimulation::new(4, seed);
-            let window = window(limit);
+            let window = either_window(limit, seed);
             let new = world.owner(&window);
             let old: Vec<usize> = (0..4).filter(|number| *number != new).collect();
             world.nodes[new] = None;
@@ -329,7 +338,7 @@ fn both_sides_of_a_partition_share_the_limit() {
 fn lost_and_repeated_messages_grant_no_quota_twice() {
     for seed in 0..50 {
         let mut world = LeaseSimulation::new(3, seed);
-        let window = window(200);
+        let window = either_window(200, seed);
         for _ in 0..600 {
             let node = world.rng.random_range(0..3);
             world.request(node, &window);
