@@ -68,12 +68,8 @@ pub fn serve(
 ) -> io::Result<(ControlSocket, Server, mpsc::Receiver<ReloadRequest>)> {
     let path = settings.control_socket();
     let directory = path.parent().unwrap_or(&settings.prefix);
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory)?;
-    std::fs::set_permissions(directory, Permissions::from_mode(0o700))?;
     let _ = std::fs::remove_file(&path);
+    create_private(directory)?;
     let socket = within(&path, |path| UnixListener::bind(path))?;
     let (orders, received) = mpsc::channel(MAX_PENDING_RELOADS);
     let mut table = admin_table(&context);
@@ -115,6 +111,21 @@ pub fn serve(
     .listen_uds(socket)?
     .run();
     Ok((control, server, received))
+}
+
+/// Provides a directory that only this user can open. One that another user ID has left on the
+/// volume is replaced, as only its owner could restrict it.
+fn create_private(directory: &Path) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    builder.recursive(true).mode(0o700).create(directory)?;
+
+    match std::fs::set_permissions(directory, Permissions::from_mode(0o700)) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            std::fs::remove_dir(directory)?;
+            builder.recursive(false).create(directory)
+        }
+        result => result,
+    }
 }
 
 /// Connects to the node that runs in the prefix.

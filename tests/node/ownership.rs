@@ -1,9 +1,10 @@
-//! Commands that root runs for a node of another user, as with the systemd unit.
+//! Commands that root runs for a node of another user, as with the systemd unit, and nodes
+//! whose files belong to another user.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
-use support::{Folder, troop};
+use support::{Folder, Node, program, shell, troop};
 
 /// `nobody` on Debian. The user need not exist.
 const USER: u32 = 65534;
@@ -71,4 +72,40 @@ fn files_of_commands_belong_to_the_owner_of_the_prefix() {
             );
         }
     }
+}
+
+#[test]
+#[ignore = "needs root, because the user namespace of an ordinary user has only one user"]
+fn a_node_starts_on_a_volume_that_it_can_only_write_through_the_group() {
+    let mut node = Node::start(&[]);
+    node.admin
+        .add("/consumers", serde_json::json!({"username": "anna"}));
+    node.kill();
+
+    // Without its capabilities, root is like any other user, but can still reach the program.
+    let folder = Folder::create();
+    let script = format!(
+        "#!/bin/sh\nexec setpriv --bounding-set=-all --inh-caps=-all {} \"$@\"\n",
+        program()
+    );
+    let unprivileged = folder.write("troop", &script);
+
+    // Kubernetes gives the files to the pod's `fsGroup`, and they keep their former owner.
+    let prefix = node.prefix_text();
+    let prepared = shell(&format!(
+        "chown -R {USER}:0 {prefix} && chmod -R g+rwX {prefix} && chmod +x {unprivileged}"
+    ));
+    assert!(prepared.success, "{}", prepared.stderr);
+
+    let node = node.restart_program(&unprivileged, &[]);
+    support::wait_for("the node warns", || {
+        node.log().contains("the store belongs to another user")
+    });
+    node.admin.get("/consumers/anna").expect(200);
+    node.admin.delete("/consumers/anna").expect(204);
+
+    let drained = node.run(&["drain"]);
+    assert!(drained.success, "{drained:?}");
+    let control = node.prefix().join("control").metadata().expect("a folder");
+    assert_eq!(control.mode() & 0o777, 0o700);
 }

@@ -215,13 +215,18 @@ impl Node {
     }
 
     /// The same with more settings.
-    pub fn restart_with(mut self, settings: &[(&str, String)]) -> Self {
+    pub fn restart_with(self, settings: &[(&str, String)]) -> Self {
+        self.restart_program(program(), settings)
+    }
+
+    /// The same with another program, as in a rollback.
+    pub fn restart_program(mut self, program: &str, settings: &[(&str, String)]) -> Self {
         self.kill();
         for (name, value) in settings {
             self.settings.push(((*name).to_owned(), value.clone()));
         }
         Self::launch(
-            Command::new(program()),
+            Command::new(program),
             self.prefix.clone(),
             self._directory.take(),
             std::mem::take(&mut self.settings),

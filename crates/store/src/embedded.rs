@@ -320,6 +320,27 @@ fn create(path: &Path) -> Result<(), StoreError> {
         .map_err(StoreError::io(path))
 }
 
+/// Takes access to the file away from other users, if this one may do that. On a volume that
+/// another user ID has written, the node itself only has access through the group.
+fn make_private(path: &Path) -> io::Result<()> {
+    let mode = path.metadata()?.permissions().mode();
+    if mode & 0o077 == 0 {
+        return Ok(());
+    }
+
+    match std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            tracing::warn!(
+                path = %path.display(),
+                mode = format!("{:o}", mode & 0o777),
+                "the store belongs to another user, so its permissions stay as they are"
+            );
+            Ok(())
+        }
+        result => result,
+    }
+}
+
 fn open(path: &Path) -> Result<Database, StoreError> {
     if path.metadata().map_err(StoreError::io(path))?.len() == 0 {
         return Err(StoreError::Damaged {
@@ -327,15 +348,7 @@ fn open(path: &Path) -> Result<Database, StoreError> {
             reason: "the file is empty".to_owned(),
         });
     }
-    let mode = path
-        .metadata()
-        .map_err(StoreError::io(path))?
-        .permissions()
-        .mode();
-    if mode & 0o077 != 0 {
-        std::fs::set_permissions(path, PermissionsExt::from_mode(0o600))
-            .map_err(StoreError::io(path))?;
-    }
+    make_private(path).map_err(StoreError::io(path))?;
     let database = guarded(path, || {
         Ok(Builder::new()
             .set_cache_size(CACHE)
