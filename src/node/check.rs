@@ -23,6 +23,7 @@ use troop_snapshot::instance::guards_all_requests;
 use troop_store::{EmbeddedStore, StoreError};
 
 use crate::node::cluster::ClusterIdentity;
+use crate::node::listeners::is_left_out;
 use crate::node::{
     StartError, certificates, database, declared, enabled_plugins, options, schemas,
 };
@@ -37,9 +38,15 @@ pub fn problems(
 ) -> Vec<String> {
     let mut problems = Vec::new();
     problems.extend(directories(settings).err());
-    for (setting, listen) in settings.listeners() {
-        match BoundListener::probe(&listen) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && may_be_taken(&listen) => {}
+    let listeners = settings.listeners();
+    for (setting, listen) in &listeners {
+        let of_setting = listeners.iter().filter(|(name, _)| name == setting);
+        if is_left_out(listen, of_setting.map(|(_, other)| other)) {
+            continue;
+        }
+
+        match BoundListener::probe(listen) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && may_be_taken(listen) => {}
             Err(error) => problems.push(StartError::Listen {
                 setting,
                 address: listen.address,

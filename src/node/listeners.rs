@@ -1,9 +1,13 @@
 //! The sockets of a node and their TLS configuration.
 
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use nix::errno::Errno;
+use socket2::{Domain, Socket, Type};
 use troop_admin::server::AdminListener;
+use troop_model::listen::Listen;
 use troop_plugin::Services;
 use troop_proxy::server::tls::CertificateSelector;
 use troop_proxy::server::{BoundListener, TlsListener};
@@ -15,6 +19,34 @@ use troop_snapshot::Snapshot;
 use crate::node::certificates::{self, ReplaceableCertificate};
 use crate::node::{StartError, options};
 
+/// The listeners of a setting that this host can have.
+fn usable(listens: &[Listen]) -> impl Iterator<Item = &Listen> {
+    listens.iter().filter(|listen| {
+        let is_skipped = is_left_out(listen, listens.iter());
+        if is_skipped {
+            tracing::info!(address = %listen.address, "listener skipped: the kernel has no IPv6");
+        }
+        !is_skipped
+    })
+}
+
+/// On a kernel without IPv6, `[::]` is left out if its setting also has `0.0.0.0` with that port,
+/// so that one configuration fits all hosts.
+pub(super) fn is_left_out<'a>(
+    listen: &Listen,
+    mut of_setting: impl Iterator<Item = &'a Listen>,
+) -> bool {
+    let twin = SocketAddr::from((Ipv4Addr::UNSPECIFIED, listen.address.port()));
+    listen.address.ip() == Ipv6Addr::UNSPECIFIED
+        && of_setting.any(|other| other.address == twin && other.udp == listen.udp)
+        && lacks_ipv6()
+}
+
+fn lacks_ipv6() -> bool {
+    let socket = Socket::new(Domain::IPV6, Type::STREAM, None);
+    socket.is_err_and(|error| error.raw_os_error() == Some(Errno::EAFNOSUPPORT as i32))
+}
+
 /// Opens the proxy's listeners. Sockets in `bound` whose addresses are still configured are reused
 /// with the new options.
 pub fn proxy(
@@ -23,14 +55,8 @@ pub fn proxy(
 ) -> Result<Vec<BoundListener>, StartError> {
     let workers = settings.workers();
     let mut sockets = Vec::new();
-    let http = settings
-        .proxy_listen
-        .iter()
-        .map(|listen| ("proxy_listen", listen));
-    let streams = settings
-        .stream_listen
-        .iter()
-        .map(|listen| ("stream_listen", listen));
+    let http = usable(&settings.proxy_listen).map(|listen| ("proxy_listen", listen));
+    let streams = usable(&settings.stream_listen).map(|listen| ("stream_listen", listen));
     for (setting, listen) in http.chain(streams) {
         let kept = bound
             .iter()
@@ -145,7 +171,7 @@ pub fn api(
         _ => certificates::client_verifier(settings)?,
     };
     let mut listeners = Vec::new();
-    for listen in listens.iter() {
+    for listen in usable(listens) {
         if listen.http2 {
             tracing::info!(setting, address = %listen.address, "the http2 flag has no effect: this \
                 listener only supports HTTP/1.1");
