@@ -22,6 +22,10 @@ const PAGE_SIZE: usize = 1_000;
 const TAG_FILTERS: [&str; 4] = ["", "&tags=half", "&tags=all,half", "&tags=all/half"];
 /// The number of writes to a cluster in a round.
 const WRITES: usize = 100;
+/// How long a write may take to reach all nodes before it counts as lost.
+const REPLICATED_WITHIN: Duration = Duration::from_secs(30);
+/// How often to ask a node that doesn't have a write yet.
+const POLL_EVERY: Duration = Duration::from_millis(5);
 
 impl Bench {
     pub(super) async fn stored(
@@ -71,8 +75,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Measures how long a write takes in a cluster. The Admin API responds when the write is in
-    /// effect on all nodes.
+    /// Measures how long a write takes to be in effect on all nodes of a cluster.
     pub(super) async fn replicated(
         &self,
         scenario: &Scenario,
@@ -174,10 +177,16 @@ async fn replicate(cluster: &mut [Troop], number: usize) -> Result<Duration> {
 
     let began = Instant::now();
     cluster[turn].admin.must("PUT", &path, &json!({})).await?;
-    let took = began.elapsed();
+    let mut took = began.elapsed();
 
+    // The response only waits 500 ms for the other nodes. If one is slower, as on a busy machine,
+    // the write counts until that node has it.
     for node in cluster {
-        node.admin.must("GET", &path, &Value::Null).await?;
+        while let Err(error) = node.admin.must("GET", &path, &Value::Null).await {
+            ensure!(began.elapsed() < REPLICATED_WITHIN, error);
+            tokio::time::sleep(POLL_EVERY).await;
+            took = began.elapsed();
+        }
     }
     Ok(took)
 }
