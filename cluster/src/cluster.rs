@@ -18,6 +18,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
+use crate::contact::SeedFailure;
 use crate::engine::{
     self, Acks, Commit, Draft, EngineResponse, NodeStatus, RecordStatus, Rejection, StoredState,
 };
@@ -173,11 +174,14 @@ impl WriteReceipt {
 pub struct Overview {
     pub node: NodeId,
     pub address: SocketAddr,
+    pub cluster_name: Option<String>,
     pub status: NodeStatus,
     pub alive: BTreeMap<NodeId, Member>,
     pub traffic: NetworkStats,
     /// Connection problems, by node.
     pub problems: BTreeMap<NodeId, String>,
+    /// Addresses of the seeds that should lead to a peer but don't, apart from those of members.
+    pub missing_seeds: BTreeMap<SocketAddr, SeedFailure>,
     /// How long the last ping of each connected peer took.
     pub round_trips: BTreeMap<NodeId, Duration>,
     /// Why the last changes could not be stored, if they could not.
@@ -230,6 +234,7 @@ pub struct Handle {
     node: NodeId,
     calls: mpsc::Sender<Call>,
     ready: watch::Receiver<bool>,
+    serving: watch::Receiver<bool>,
     changes: broadcast::Sender<Arc<Vec<RecordChange>>>,
     leases: LeaseHandle,
     lease_keeper: KeeperCell,
@@ -253,9 +258,9 @@ pub async fn start(
             .await
             .map_err(ClusterStartError::Load)?,
     );
-    let mesh = Mesh::start(config.mesh.clone(), events).await?;
+    let mesh = Mesh::start(config.mesh.clone(), stored.members(), events).await?;
     let (calls, received_calls) = mpsc::channel(MAX_CALLS);
-    let (ready, is_ready) = watch::channel(false);
+    let ready = driver::ReadinessSenders::default();
     let (changes, _) = broadcast::channel(MAX_BEHIND);
     let sender = mesh.sender();
     let mut lease_keeper = LeaseKeeper::new(config.mesh.node, move |to, message| {
@@ -267,7 +272,8 @@ pub async fn start(
     let handle = Handle {
         node: config.mesh.node,
         calls,
-        ready: is_ready,
+        ready: ready.ready.subscribe(),
+        serving: ready.serving.subscribe(),
         changes: changes.clone(),
         leases: leases.clone(),
         lease_keeper: KeeperCell::new(lease_keeper),
@@ -382,6 +388,17 @@ impl Handle {
         }
     }
 
+    /// Opens a closed node with the records that it has, although they may be outdated.
+    pub async fn resume(&self) -> Result<(), ClusterError> {
+        match self
+            .request(|ticket| engine::Event::Resume { ticket })
+            .await?
+        {
+            EngineResponse::Rejected(rejection) => Err(rejection.into()),
+            _ => Ok(()),
+        }
+    }
+
     /// Releases a record from quarantine, or all of them. Returns their number.
     pub async fn release(&self, key: Option<RecordKey>) -> Result<usize, ClusterError> {
         match self
@@ -460,6 +477,12 @@ impl Handle {
     /// Becomes true when the node is ready.
     pub fn readiness(&self) -> watch::Receiver<bool> {
         self.ready.clone()
+    }
+
+    /// Whether the node may handle requests. Unlike its readiness, this stays true while it can't
+    /// store or decode changes.
+    pub fn serving(&self) -> watch::Receiver<bool> {
+        self.serving.clone()
     }
 
     /// The node's own configuration is in the cluster now: new nodes that waited for it can be

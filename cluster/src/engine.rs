@@ -7,6 +7,7 @@
 mod arrivals;
 mod batch;
 mod claims;
+mod closing;
 mod lifecycle;
 mod peers;
 mod quarantine;
@@ -31,6 +32,7 @@ pub use types::*;
 pub use writes::MAX_DRAFTS;
 
 use crate::clock::{Clock, ClockMonitor};
+use crate::contact::{Refusal, SeedSurvey};
 use crate::effective::UniqueValue;
 use crate::id::{NodeId, RecordKey};
 use crate::record::{BUCKETS, RecordVersion};
@@ -41,6 +43,7 @@ use crate::wire::Message;
 use arrivals::Arrivals;
 use batch::{Batch, Job, JobQueue};
 use claims::{ClaimRound, ValueReservation};
+use closing::Closing;
 use peers::{PeerInfo, is_recent};
 use quarantine::Suspects;
 use sync::BarrierWait;
@@ -71,12 +74,12 @@ pub struct Engine {
     peer_connected_at: Option<u64>,
     ready: bool,
     ever_ready: bool,
-    /// Number of other members at the start.
-    others: usize,
+    closing: Closing,
+    other_members: BTreeSet<NodeId>,
     /// Whether this node has a membership record.
     is_member: bool,
-    /// The nodes found at the seeds, if all seeds responded the last time.
-    seeds: Option<BTreeSet<NodeId>>,
+    /// What was last found at the seeds.
+    seeds: Option<SeedSurvey>,
     /// When this node was last synchronized with a ready peer, by the cluster's wall clock, in
     /// milliseconds.
     synced_at_wall: u64,
@@ -142,6 +145,7 @@ pub struct Engine {
 impl Engine {
     /// Creates a node from its stored state.
     pub fn new(config: EngineConfig, stored: StoredState) -> Self {
+        let closing = Closing::restore(&stored.meta);
         let replica = Replica::load(stored.records, stored.meta.horizon);
         let clock = Clock::new(config.node);
         let (suspects, quarantined) = Suspects::at_start(
@@ -159,7 +163,8 @@ impl Engine {
             numbers: 0,
             peer_connected_at: None,
             ready: false,
-            others: 0,
+            closing,
+            other_members: BTreeSet::new(),
             is_member: false,
             seeds: None,
             ever_ready: stored.meta.ever_ready,
@@ -236,14 +241,16 @@ impl Engine {
             Event::Applied { commit, rejected } => self.applied(commit, rejected, now),
             Event::Message { from, message } => self.handle_message(from, message, now),
             Event::Connected(node) => self.peer_connected(node, now),
-            Event::Seeds(nodes) => self.seeds = nodes,
+            Event::Seeds(survey) => self.seeds = Some(survey),
+            Event::Refusals(refusals) => self.closing.refusals = refusals,
+            Event::Resume { ticket } => self.resume(ticket, now),
             Event::Undecodable(node) => self.note_undecodable(node, now),
             Event::PeerUp(node) => self.peer_up(node),
             Event::PeerDown(node) => self.peer_down(node, now),
-            Event::Stopping(node) => drop(self.stopped.insert(node)),
+            Event::Stopping(node) => self.note_stopping(node),
             Event::Replaced(nodes) => self.replaced = nodes,
             Event::PeerState { node, state } => self.peer_state(node, state, now),
-            Event::ClockOffset { node, millis } => self.set_clock_offset(node, millis),
+            Event::ClockOffset { node, millis } => self.set_clock_offset(node, millis, now),
             Event::Barrier { ticket, timeout } => self.barrier(ticket, None, timeout, now),
             Event::CatchUp { ticket, timeout } => {
                 self.barrier(ticket, Some(BTreeMap::new()), timeout, now)
@@ -349,6 +356,11 @@ impl Engine {
         self.removed
     }
 
+    /// What was last found at the seeds.
+    pub fn seeds(&self) -> Option<&SeedSurvey> {
+        self.seeds.as_ref()
+    }
+
     pub fn counters(&self) -> EngineCounters {
         self.counters
     }
@@ -426,6 +438,10 @@ impl Engine {
                 .map(|(key, reason)| (key.clone(), reason.clone()))
                 .collect(),
             peers,
+            refused_by: self
+                .refusals()
+                .map(|(node, refusal)| (node, refusal.cause))
+                .collect(),
             undecodable_peers: self.undecodable_peers(),
             counters: self.counters,
         }

@@ -3,6 +3,7 @@
 
 pub mod clock;
 mod cluster;
+pub mod contact;
 pub mod effective;
 pub mod engine;
 pub mod id;

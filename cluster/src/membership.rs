@@ -359,13 +359,16 @@ mod tests {
         let config = mesh::MeshConfig {
             node,
             cluster: "test".to_owned(),
+            name: None,
             listen: ([127, 0, 0, 1], 0).into(),
             advertise: String::new(),
             seeds: Vec::new(),
             security: mesh::Security::Plaintext,
         };
         let (events, _heard) = mpsc::channel(1);
-        let mesh = mesh::Mesh::start(config, events).await.expect("a mesh");
+        let mesh = mesh::Mesh::start(config, [].into(), events)
+            .await
+            .expect("a mesh");
         let own = Member {
             name: "n".into(),
             advertise: mesh.advertise().into(),

@@ -4,31 +4,37 @@
 //! sender of all messages.
 
 pub mod ca;
+mod dial;
 pub mod frame;
 mod inbound;
 mod limit;
+mod names;
 mod outbound;
 mod peers;
+mod refusals;
 pub mod secret;
 mod seeds;
 pub mod tls;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
+use crate::contact::{Refusal, SeedSurvey};
 use crate::id::NodeId;
 use crate::wire::Message;
-use frame::{Frame, Hello};
+use dial::{DialError, DialPurpose};
+use frame::{Frame, Greeting, Hello};
+use names::{Encounter, NameCheck};
 use peers::PeerLink;
-use tls::{CertifiedNode, MeshStream, Tls, TlsError};
+use refusals::Refusals;
+use tls::{CertifiedNode, Tls};
 
 /// Timeout for a handshake, including the first frame.
 const HANDSHAKE: Duration = Duration::from_secs(5);
@@ -58,8 +64,12 @@ pub enum Security {
 #[derive(Clone, Debug)]
 pub struct MeshConfig {
     pub node: NodeId,
-    /// Nodes of other clusters are rejected, even if their certificates are valid.
+    /// Must be equal on all nodes, whatever their version, so a running cluster can't change it.
     pub cluster: String,
+    /// The name that the operator has given the cluster. Nodes with another one are rejected, even
+    /// if their certificates are valid.
+    pub name: Option<String>,
+    /// With `0.0.0.0` or `[::]`, the node listens on all address families that the host has.
     pub listen: SocketAddr,
     /// The address for other nodes, as host:port. They resolve names for each connection.
     pub advertise: String,
@@ -99,8 +109,8 @@ pub enum MeshEvent {
         from: NodeId,
         bytes: Vec<u8>,
     },
-    /// The nodes at the seeds, without this one; `None` if a seed doesn't respond.
-    Seeds(Option<BTreeSet<NodeId>>),
+    /// The seeds were contacted, with another result than before.
+    Seeds(SeedSurvey),
     /// A node has sent something that can't be decoded, or has no protocol version in common.
     Undecodable(NodeId),
     /// How far the peer's clock is ahead of this one, in milliseconds.
@@ -151,6 +161,8 @@ struct MeshState {
     revoked: Mutex<HashMap<NodeId, i64>>,
     /// The last certificate of this node that a peer rejected because it is revoked.
     rejected: Mutex<Option<CertifiedNode>>,
+    names: Mutex<NameCheck>,
+    refusals: Mutex<Refusals>,
 }
 
 /// Limits the log to one message in ten seconds, as strangers can cause rejections. Counts the
@@ -185,9 +197,10 @@ pub(crate) fn wall_millis() -> u64 {
 
 impl Mesh {
     /// Starts listening and looking for other nodes. Events are sent to `events`; if they are not
-    /// received, peers wait.
+    /// received, peers wait. `members` are those that the node has stored.
     pub async fn start(
         config: MeshConfig,
+        members: BTreeSet<NodeId>,
         events: mpsc::Sender<MeshEvent>,
     ) -> Result<Self, MeshError> {
         match &config.security {
@@ -202,7 +215,7 @@ impl Mesh {
             }
             _ => (),
         }
-        let listener = TcpListener::bind(config.listen)
+        let listener = inbound::bind(config.listen)
             .await
             .map_err(|error| MeshError::Listen(config.listen, error))?;
         let address = listener
@@ -213,6 +226,8 @@ impl Mesh {
             config.advertise = address.to_string();
         }
         let shared = Arc::new(MeshState {
+            names: Mutex::new(NameCheck::new(config.name.clone(), members)),
+            refusals: Mutex::default(),
             config,
             peers: Mutex::default(),
             events,
@@ -269,6 +284,19 @@ impl Mesh {
     /// Drops all nodes except these.
     pub fn retain(&self, keep: impl Fn(&NodeId) -> bool) {
         lock(&self.shared.peers).retain(|node, _| keep(node));
+        lock(&self.shared.names)
+            .peer_names
+            .retain(|node, _| keep(node));
+    }
+
+    /// Sets the members, which are accepted even if they don't have the cluster's name yet.
+    pub fn set_members(&self, members: BTreeSet<NodeId>) {
+        lock(&self.shared.names).members = members;
+    }
+
+    /// The nodes that currently don't accept this one.
+    pub fn refusals(&self) -> BTreeMap<NodeId, Refusal> {
+        lock(&self.shared.refusals).current()
     }
 
     /// Rejects certificates of these nodes that were issued until the given time, in seconds since
@@ -333,15 +361,33 @@ impl MeshSender {
 }
 
 impl MeshState {
-    fn hello(&self, probe: bool) -> Hello {
-        Hello {
+    fn greeting(&self, probe: bool) -> Greeting {
+        let hello = Hello {
             protocol: frame::PROTOCOL,
             oldest: frame::PROTOCOL,
             cluster: self.config.cluster.clone(),
             node: self.config.node,
             advertise: self.config.advertise.clone(),
             probe,
+        };
+        Greeting {
+            hello,
+            name: self.config.name.clone(),
         }
+    }
+
+    /// Fails if the sender of a greeting belongs to another cluster.
+    fn check_cluster(&self, greeting: &Greeting, encounter: Encounter) -> Result<(), DialError> {
+        let (node, name) = (greeting.hello.node, greeting.name.as_deref());
+        let is_peer = lock(&self.peers).contains_key(&node);
+        if greeting.hello.cluster == self.config.cluster
+            && lock(&self.names).admits(node, name, is_peer, encounter)
+        {
+            return Ok(());
+        }
+
+        let name = name.unwrap_or_default().to_owned();
+        Err(DialError::OtherCluster { node, name })
     }
 
     /// Checks a peer's first frame. Returns the reason if it must be rejected.
@@ -355,9 +401,6 @@ impl MeshState {
         }
         if certified.is_some_and(|certified| certified.node != hello.node) {
             return Some("node ID doesn't match the certificate");
-        }
-        if hello.cluster != self.config.cluster {
-            return Some("the node belongs to another cluster");
         }
         if hello.oldest > frame::PROTOCOL || hello.protocol < frame::PROTOCOL {
             self.undecodable(hello.node);
@@ -405,103 +448,6 @@ impl MeshState {
         drop(rejection_log);
         tracing::warn!(who, reason, others, "cluster connection rejected");
     }
-
-    /// Connects to a node. If another one has its address, that one is only probed: it would take
-    /// the connection for a replacement of the one that it has from this node.
-    async fn dial_node(
-        &self,
-        node: NodeId,
-        address: SocketAddr,
-    ) -> Result<Box<dyn MeshStream>, DialError> {
-        // without a certificate, only a probe tells who is there
-        if self.own().is_some() || self.dial(address, None).await?.1.node == node {
-            let (stream, hello) = self.dial(address, Some(node)).await?;
-            if hello.node == node {
-                return Ok(stream);
-            }
-        }
-        Err(DialError::Rejected("another node responds at its address"))
-    }
-
-    /// Connects to an address and exchanges the first frames. It is a probe unless the `wanted`
-    /// node is there.
-    async fn dial(
-        &self,
-        address: SocketAddr,
-        wanted: Option<NodeId>,
-    ) -> Result<(Box<dyn MeshStream>, Hello), DialError> {
-        let own = self.own();
-        let (mut stream, certified) = self.open(address).await?;
-        let probe = wanted.is_none_or(|node| certified.is_some_and(|found| found.node != node));
-        frame::write(&mut stream, &Frame::Hello(self.hello(probe))).await?;
-        tokio::io::AsyncWriteExt::flush(&mut stream)
-            .await
-            .map_err(frame::FrameError::Io)?;
-        let bytes = frame::read(&mut stream, frame::MAX_HELLO)
-            .await?
-            .ok_or(DialError::Closed)?;
-        let hello = match Frame::decode(&bytes)? {
-            Frame::Hello(hello) => hello,
-            // a node that is revoked itself can't revoke others
-            Frame::Revoked if !self.is_revoked(certified) => {
-                *lock(&self.rejected) = own;
-                return Err(DialError::Rejected(
-                    "this node was removed from the cluster",
-                ));
-            }
-            _ => return Err(DialError::Closed),
-        };
-        match self.rejection_reason(&hello, certified) {
-            Some(reason) => Err(DialError::Rejected(reason)),
-            None => Ok((stream, hello)),
-        }
-    }
-
-    async fn open(
-        &self,
-        address: SocketAddr,
-    ) -> Result<(Box<dyn MeshStream>, Option<CertifiedNode>), DialError> {
-        let socket = if address.is_ipv4() {
-            tokio::net::TcpSocket::new_v4()
-        } else {
-            tokio::net::TcpSocket::new_v6()
-        };
-        let socket = socket.map_err(TlsError::Io)?;
-        // use the listener's address as the source, as other nodes and firewalls expect it
-        let own = self.config.listen.ip();
-        if !own.is_unspecified() && own.is_ipv4() == address.is_ipv4() {
-            socket.bind(SocketAddr::new(own, 0)).map_err(TlsError::Io)?;
-        }
-        let connected = timeout(CONNECT, socket.connect(address))
-            .await
-            .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
-        let stream: TcpStream = connected.map_err(TlsError::Io)?;
-        stream.set_nodelay(true).map_err(TlsError::Io)?;
-        match &self.config.security {
-            Security::Tls(tls) => {
-                let (stream, certified) = tls.connect(stream).await?;
-                Ok((stream, Some(certified)))
-            }
-            Security::Plaintext if address.ip().is_loopback() => Ok((Box::new(stream), None)),
-            Security::Plaintext => Err(DialError::Rejected(
-                "without TLS, only loopback addresses are allowed",
-            )),
-        }
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum DialError {
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    #[error(transparent)]
-    Frame(#[from] frame::FrameError),
-    #[error("connection closed by the other node; see its log")]
-    Closed,
-    #[error("{0}")]
-    Rejected(&'static str),
-    #[error("connection timed out")]
-    Slow(#[from] tokio::time::error::Elapsed),
 }
 
 #[cfg(test)]
@@ -513,12 +459,18 @@ mod tests {
         let config = MeshConfig {
             node: NodeId::random(),
             cluster: "test".to_owned(),
+            name: None,
             listen: ([127, 0, 0, 1], 0).into(),
             advertise: String::new(),
             seeds,
             security: Security::Plaintext,
         };
-        (Mesh::start(config, events).await.expect("a mesh"), received)
+        (
+            Mesh::start(config, [].into(), events)
+                .await
+                .expect("a mesh"),
+            received,
+        )
     }
 
     #[tokio::test]

@@ -692,6 +692,12 @@ pub enum ClusterCommand {
         #[command(flatten)]
         location: NodeLocation,
     },
+    /// Make a node that is cut off from its cluster serve the configuration that it has, which may
+    /// be outdated. Use this if the other nodes are gone for good.
+    Resume {
+        #[command(flatten)]
+        location: NodeLocation,
+    },
     /// Leave the cluster and stop this node. It joins again when it is started.
     Leave {
         #[command(flatten)]

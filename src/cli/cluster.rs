@@ -50,6 +50,7 @@ pub fn run(command: &ClusterCommand, name: Program) -> CommandResult {
         }
         ClusterCommand::Release { location } => release(location, name),
         ClusterCommand::Status { location } => status(location, name),
+        ClusterCommand::Resume { location } => resume(location, name),
         ClusterCommand::Leave { location } => leave(location, name),
         ClusterCommand::Forget {
             node,
@@ -364,6 +365,20 @@ fn unexpected<T>(response: &api::ApiResponse) -> anyhow::Result<T> {
         response.status,
         response.body.trim_end()
     ))
+}
+
+fn resume(location: &NodeLocation, name: Program) -> CommandResult {
+    let settings = running_settings(location)?;
+    let response = call_node(&settings, name, "POST", "/cluster/resume")?;
+    if response.status != 204 {
+        return unexpected(&response);
+    }
+
+    print_line(
+        "the node serves its own configuration; repeat the changes that it has missed, and remove \
+            the lost nodes with `troop cluster forget`",
+    );
+    Ok(ExitCode::SUCCESS)
 }
 
 fn leave(location: &NodeLocation, name: Program) -> CommandResult {

@@ -351,6 +351,7 @@ pub fn must_be_healthy(settings: &Settings) -> anyhow::Result<String> {
     let unhealthy = [
         Readiness::Joining,
         Readiness::Removed,
+        Readiness::CutOff,
         Readiness::NotStored,
         Readiness::NotDecoded,
         Readiness::NotFollowing,

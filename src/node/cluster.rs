@@ -1,6 +1,6 @@
 //! Cluster options from the settings.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use crate::node::StartError;
 
-/// The name of all clusters. They are distinguished by their certificates.
+/// What all nodes send in handshakes and gossip, beside `cluster_name`. Version 0.1.0 requires it.
 const NAME: &str = "troop";
 /// In clusters with more nodes, each one gossips less often.
 const SMALL_CLUSTER: u32 = 16;
@@ -27,8 +27,8 @@ const SLOW_GOSSIP_INTERVAL: u64 = 1_000;
 pub const RENEW_EVERY: Duration = Duration::from_secs(24 * 3_600);
 /// Timeout for resolving the seeds at the start.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
-/// Reserved for documentation. Finds the default route, as nothing is sent there.
-const ANYWHERE: &str = "192.0.2.1:9";
+/// Reserved for documentation. They find the default routes, and nothing is sent there.
+const ANYWHERE: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
 
 /// The node's certificate, if TLS is enabled, and its ID, which is part of the certificate.
 pub struct ClusterIdentity {
@@ -76,7 +76,7 @@ impl ClusterIdentity {
             .expect("the settings were checked: with cluster = on there is one")
             .address;
         let advertise = match &settings.cluster_advertise {
-            Some(address) => address.clone(),
+            Some(address) => with_brackets(address),
             None if !listen.ip().is_unspecified() => listen.to_string(),
             None => match own_address(&settings.cluster_seeds).await {
                 Some(address) => SocketAddr::new(address, listen.port()).to_string(),
@@ -86,6 +86,7 @@ impl ClusterIdentity {
         let mesh = mesh::MeshConfig {
             node: NodeId(self.node.as_u128()),
             cluster: NAME.to_owned(),
+            name: settings.cluster_name.clone(),
             listen,
             advertise,
             seeds: settings.cluster_seeds.clone(),
@@ -105,13 +106,23 @@ impl ClusterIdentity {
         config.engine.seeds_complete = settings.cluster_seeds_complete;
         let forget_after = settings.cluster_forget_after.0.as_millis() as u64;
         config.engine.remove_absent_after = (forget_after > 0).then_some(forget_after);
+        let max_isolation = settings.cluster_max_isolation.0.as_millis() as u64;
+        config.engine.max_isolation = (max_isolation > 0).then_some(max_isolation);
         config
+    }
+}
+
+/// Puts an IPv6 address before a port in brackets. A template such as `$(POD_IP):8005` has none.
+fn with_brackets(address: &str) -> String {
+    match address.rsplit_once(':') {
+        Some((host, port)) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
+        _ => address.to_owned(),
     }
 }
 
 /// The address from which this node reaches the others.
 async fn own_address(seeds: &[String]) -> Option<IpAddr> {
-    let seeds = seeds.iter().map(String::as_str).chain([ANYWHERE]);
+    let seeds = seeds.iter().map(String::as_str).chain(ANYWHERE);
     // together, so that a node without DNS only waits once
     let lookups = join_all(seeds.map(|seed| timeout(LOOKUP_TIMEOUT, lookup_host(seed)))).await;
     let addresses = lookups.into_iter().flatten().flatten().flatten();
@@ -119,6 +130,8 @@ async fn own_address(seeds: &[String]) -> Option<IpAddr> {
         match source_address(address).await {
             // the seed is this node
             Ok(own) if own.is_loopback() => {}
+            // Other nodes could only use such an address together with an interface.
+            Ok(IpAddr::V6(own)) if own.is_unicast_link_local() => {}
             Ok(own) => return Some(own),
             Err(error) => tracing::debug!(%address, %error, "no route to a seed"),
         }

@@ -71,6 +71,7 @@ impl LocalNode {
         Some(
             match overview.and_then(|overview| overview.status.unready) {
                 Some(Unready::Removed) => Readiness::Removed,
+                Some(Unready::Closed(_)) => Readiness::CutOff,
                 Some(Unready::NotStored) => Readiness::NotStored,
                 Some(Unready::Undecodable) => Readiness::NotDecoded,
                 _ => Readiness::Joining,

@@ -45,8 +45,7 @@ struct ShutdownLimit {
 }
 
 impl Proxy {
-    /// Starts the workers with open sockets. They accept connections when the node is `ready`;
-    /// until then, these wait for a while.
+    /// Starts the workers with open sockets. They reject requests while the node isn't `ready`.
     pub fn start(
         settings: &Settings,
         sockets: Vec<BoundListener>,

@@ -9,18 +9,27 @@ use support::{Node, Upstream, free_ports, program, wait_for};
 
 use super::{agree, nodes, proxies, publish, ready, status, write};
 
-struct Replicas {
+pub(super) const SECRET: &str = "a secret with more than enough characters";
+
+pub(super) struct Replicas {
     program: String,
-    addresses: Vec<SocketAddr>,
-    nodes: Vec<Node>,
+    /// Further settings of replicas with an empty volume.
+    settings: &'static [(&'static str, &'static str)],
+    pub addresses: Vec<SocketAddr>,
+    pub nodes: Vec<Node>,
     upstream: Upstream,
 }
 
 impl Replicas {
     /// Starts a cluster that serves `/first`.
-    fn start(program: &str, count: usize) -> Self {
+    pub fn start(program: &str, count: usize) -> Self {
+        Self::start_with(program, count, &[])
+    }
+
+    pub fn start_with(program: &str, count: usize, settings: &'static [(&str, &str)]) -> Self {
         let mut replicas = Self {
             program: program.to_owned(),
+            settings,
             addresses: free_ports::<5>()[..count].to_vec(),
             nodes: Vec::new(),
             upstream: Upstream::start("from upstream"),
@@ -40,43 +49,50 @@ impl Replicas {
     fn empty(&self, number: usize) -> Node {
         let settings = [
             ("cluster", "on"),
-            (
-                "cluster_secret",
-                "a secret with more than enough characters",
-            ),
+            ("cluster_secret", SECRET),
             ("cluster_listen", &self.addresses[number].to_string()),
             ("cluster_seeds", &self.seeds()),
             ("cluster_seeds_complete", "on"),
             ("node_name", &format!("kong-{number}")),
         ];
-        Node::start_program(&self.program, &settings)
+        Node::start_program(&self.program, &[&settings[..], self.settings].concat())
     }
 
-    fn stop(&mut self, number: usize) {
+    pub fn stop(&mut self, number: usize) {
         self.nodes[number].signal(Signal::SIGTERM);
         assert_eq!(self.nodes[number].exit_code(), Some(0));
     }
 
     /// Starts a replica again with its volume, the current seeds and this version's program.
-    fn resume(&mut self, number: usize) {
-        let seeds = [("cluster_seeds", self.seeds())];
-        let node = self.nodes.remove(number).restart_with(&seeds);
+    pub fn resume(&mut self, number: usize) {
+        self.resume_with(number, &[]);
+    }
+
+    pub fn resume_with(&mut self, number: usize, changed: &[(&str, &str)]) {
+        let mut settings = vec![("cluster_seeds", self.seeds())];
+        settings.extend(
+            changed
+                .iter()
+                .map(|&(name, value)| (name, value.to_owned())),
+        );
+
+        let node = self.nodes.remove(number).restart_with(&settings);
         self.nodes.insert(number, node);
     }
 
-    fn replace_pod(&mut self, number: usize) {
+    pub fn replace_pod(&mut self, number: usize) {
         self.stop(number);
         self.resume(number);
         wait_for("the replica is ready", || ready(&self.nodes[number]));
     }
 
-    fn keep(&mut self, count: usize) {
+    pub fn keep(&mut self, count: usize) {
         self.nodes.truncate(count);
         self.addresses.truncate(count);
     }
 
     /// Waits until exactly the running replicas are members, and have the same configuration.
-    fn until_clean(&self) {
+    pub fn until_clean(&self) {
         for node in &self.nodes {
             wait_for("the replica is ready", || ready(node));
             wait_for("the cluster's status is clean", || {
@@ -184,13 +200,25 @@ fn replicas_with_empty_volumes_wait_for_a_late_peer() {
     replicas.assert_whole("limited");
 }
 
-/// With the path of an earlier version's program in `PREVIOUS_TROOP`, this is a rolling upgrade.
+/// The replicas get a cluster name one by one, and then the first loses it again. With the path of
+/// an earlier version's program in `PREVIOUS_TROOP`, this is a rolling upgrade and a rollback.
 #[test]
 fn all_replicas_exchange_changes_at_each_step_of_a_rollout() {
     let previous = std::env::var("PREVIOUS_TROOP");
     let mut replicas = Replicas::start(previous.as_deref().unwrap_or(program()), 3);
-    for step in 0..3 {
-        replicas.replace_pod(step);
+    for step in 0..4 {
+        replicas.stop(step % 3);
+        if step < 3 {
+            replicas.resume_with(step, &[("cluster_name", "shop/kong")]);
+        } else {
+            let unnamed = [("cluster_name", String::new())];
+            let node = replicas
+                .nodes
+                .remove(0)
+                .restart_program(&replicas.program, &unnamed);
+            replicas.nodes.insert(0, node);
+        }
+
         replicas.assert_whole(&format!("step-{step}"));
         for (number, writer) in replicas.nodes.iter().enumerate() {
             let path = format!("/consumers/of-{step}-{number}");

@@ -1,8 +1,6 @@
 //! Clusters whose nodes share a secret instead of having certificates.
 
-use std::io::Read;
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::SocketAddr;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -78,10 +76,7 @@ fn nodes_with_another_secret_are_rejected() {
     assert_eq!(nodes(&cluster[0]).len(), 1);
     assert!(!stranger.status.is_ok("/status/ready"));
     // clients don't wait for it forever
-    let mut client = TcpStream::connect(stranger.proxy.address).expect("a connection");
-    let limit = Some(Duration::from_secs(60));
-    client.set_read_timeout(limit).expect("a timeout");
-    assert_eq!(client.read(&mut [0]).expect("it is closed"), 0);
+    assert_eq!(stranger.proxy.get("/").status, 503);
 }
 
 #[test]

@@ -85,6 +85,7 @@ async fn later(cluster: &Cluster) -> (Handle, Arc<TestStorage>) {
     let mesh = mesh::MeshConfig {
         node,
         cluster: "troop".to_owned(),
+        name: None,
         listen,
         advertise: listen.to_string(),
         seeds: vec![cluster.listens[0].to_string()],

@@ -1,11 +1,13 @@
 //! The task that runs the node's state machine: passes events to it and executes its actions.
 
+mod reports;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 
 use super::conflict_log::ConflictLogWriter;
@@ -14,6 +16,7 @@ use super::{
     Call, ClusterConfig, ClusterStartError, LeaseHandle, NetworkStats, Overview, QueryHandle,
     Storage,
 };
+use crate::contact::Refusal;
 use crate::engine::{
     Action, Engine, EngineResponse, Event, FORGOTTEN, MAX_SHOWN, MEMBER, NodeState, Now,
     StoredState, Unready,
@@ -25,6 +28,8 @@ use crate::mesh::{self, Mesh, wall_millis};
 use crate::record::RecordVersion;
 use crate::replica::{Conflicts, RecordChange};
 use crate::wire::Message;
+use reports::LoggedCounter;
+pub(super) use reports::ReadinessSenders;
 
 const TICK: Duration = Duration::from_millis(20);
 /// Replaces the frequent timers while nothing happens, as wake-ups are most of an idle node's cost.
@@ -60,7 +65,7 @@ pub(super) struct Driver {
     gossip_sender: GossipSender,
     gossip_receiver: GossipReceiver,
     own: Member,
-    ready: watch::Sender<bool>,
+    ready: ReadinessSenders,
     changes: broadcast::Sender<Arc<Vec<RecordChange>>>,
     leases: LeaseHandle,
     queries: QueryHandle,
@@ -70,6 +75,8 @@ pub(super) struct Driver {
     alive: BTreeMap<NodeId, Member>,
     live: BTreeSet<NodeId>,
     replacements: Replacements,
+    /// The nodes that don't accept this one, as the engine knows them.
+    refusals: BTreeMap<NodeId, Refusal>,
     /// Nodes considered live for rate limits.
     quota_nodes: BTreeSet<NodeId>,
     published: Option<NodeState>,
@@ -97,24 +104,6 @@ pub(super) struct Driver {
     unready: Option<Unready>,
 }
 
-/// A counter whose increases are logged, at most once in `LOG_EVERY`.
-#[derive(Default)]
-struct LoggedCounter {
-    at: Option<Instant>,
-    count: u64,
-}
-
-impl LoggedCounter {
-    /// The increase since the last report, if it is time for another one.
-    fn increase(&mut self, count: u64) -> Option<u64> {
-        if count == self.count || self.at.is_some_and(|at| at.elapsed() < LOG_EVERY) {
-            return None;
-        }
-        self.at = Some(Instant::now());
-        Some(count - std::mem::replace(&mut self.count, count))
-    }
-}
-
 impl Driver {
     #[allow(clippy::too_many_arguments)]
     pub async fn new(
@@ -124,7 +113,7 @@ impl Driver {
         stored: StoredState,
         conflicts: Conflicts,
         generation: u64,
-        ready: watch::Sender<bool>,
+        ready: ReadinessSenders,
         changes: broadcast::Sender<Arc<Vec<RecordChange>>>,
         leases: LeaseHandle,
         queries: QueryHandle,
@@ -170,6 +159,7 @@ impl Driver {
             alive: BTreeMap::new(),
             live: BTreeSet::new(),
             replacements: Replacements::default(),
+            refusals: BTreeMap::new(),
             quota_nodes: BTreeSet::new(),
             published: None,
             member_commit: None,
@@ -314,6 +304,7 @@ impl Driver {
 
     /// Updates the mesh after members have changed.
     fn update_members(&self) {
+        self.mesh.set_members(self.engine.members());
         self.mesh.revoke(self.engine.forgotten());
         self.update_leases();
     }
@@ -331,14 +322,6 @@ impl Driver {
             self.quota_nodes = quota_nodes;
             self.update_leases();
         }
-    }
-
-    /// The node is ready when it is synchronized with its peers and the stored records are in
-    /// effect.
-    fn show_ready(&self) {
-        let now = self.started && self.published.is_some_and(|state| state.ready);
-        self.ready
-            .send_if_modified(|ready| std::mem::replace(ready, now) != now);
     }
 
     /// Limits log messages, as peers repeat changes that cannot be stored, and the log may be on
@@ -435,50 +418,13 @@ impl Driver {
                     if state.ready && !was_ready && state.digest.count == 0 {
                         tracing::info!("no existing cluster found; starting a new one");
                     }
-                    self.show_ready();
                     self.membership.publish(state).await;
                 }
             }
         }
+        self.show_ready();
         self.report_losses();
         self.notify_waiting();
-    }
-
-    /// Logs changes that found a queue full.
-    fn report_losses(&mut self) {
-        let counters = self.engine.counters();
-        if let Some(dropped) = self.dropped.increase(counters.dropped) {
-            tracing::warn!(
-                dropped,
-                "changes dropped because a queue is full; they will be synced later"
-            );
-        }
-    }
-
-    fn report_undecodable(&mut self) {
-        let peers = self.engine.undecodable_peers();
-        for node in peers.difference(&self.undecodable) {
-            let member = self.alive.get(node);
-            tracing::error!(
-                %node,
-                name = member.map(|member| member.name.as_str()),
-                version = member.map(|member| member.version.as_str()),
-                "cannot decode messages of a peer; run the same version on all nodes"
-            );
-        }
-        self.undecodable = peers;
-    }
-
-    /// Logs why the node isn't ready, if it needs attention.
-    fn report_unready(&mut self) {
-        let unready = self.engine.unready(self.now());
-        if unready == std::mem::replace(&mut self.unready, unready) {
-            return;
-        }
-        match unready {
-            Some(reason) if reason != Unready::Joining => tracing::warn!(%reason, "node not ready"),
-            _ => (),
-        }
     }
 
     /// Notifies callers whose version is now in effect.
@@ -506,6 +452,8 @@ impl Driver {
                 let overview = Overview {
                     node: self.config.mesh.node,
                     address: self.mesh.address(),
+                    cluster_name: self.config.mesh.name.clone(),
+                    missing_seeds: self.missing_seeds(),
                     status: self.engine.status(self.now()),
                     alive: self.alive.clone(),
                     traffic: NetworkStats::of(self.mesh.counters()),
@@ -591,7 +539,10 @@ impl Driver {
                     self.mesh.counters().dropped.fetch_add(1, Ordering::Relaxed);
                 }
             }
-            mesh::MeshEvent::Seeds(nodes) => self.handle_event(Event::Seeds(nodes)).await,
+            mesh::MeshEvent::Seeds(survey) => {
+                self.update_refusals().await;
+                self.handle_event(Event::Seeds(survey)).await;
+            }
             mesh::MeshEvent::Undecodable(node) => self.handle_event(Event::Undecodable(node)).await,
             mesh::MeshEvent::ClockOffset { node, millis } => {
                 self.handle_event(Event::ClockOffset { node, millis }).await
@@ -605,6 +556,7 @@ impl Driver {
         if removed != self.engine.is_removed() {
             self.handle_event(Event::Removed(removed)).await;
         }
+        self.update_refusals().await;
         self.report_undecodable();
         self.report_unready();
         let alive = self.membership.alive().await;
@@ -623,6 +575,21 @@ impl Driver {
                 self.handle_event(Event::PeerState { node, state }).await;
             }
         }
+    }
+
+    async fn update_refusals(&mut self) {
+        let refusals = self.mesh.refusals();
+        if refusals == self.refusals {
+            return;
+        }
+
+        for (node, refusal) in &refusals {
+            if !self.refusals.contains_key(node) {
+                tracing::warn!(%node, reason = %refusal.cause, "rejected by another node");
+            }
+        }
+        self.refusals.clone_from(&refusals);
+        self.handle_event(Event::Refusals(refusals)).await;
     }
 
     async fn update_live(&mut self) {

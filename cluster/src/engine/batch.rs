@@ -343,6 +343,7 @@ impl Engine {
                 synced_at_wall: self.synced_at_wall,
                 ever_ready: self.ever_ready,
                 suspects: self.suspects.list(),
+                contact: Some(self.closing.stored),
             };
             removed.sort();
             removed.dedup();

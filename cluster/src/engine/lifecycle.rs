@@ -40,6 +40,7 @@ impl Engine {
         self.suspects.begin(now.mono);
         // store the number of crashes before anything is put into effect
         self.queue.push(Job::Meta);
+        self.start_closing(now);
         self.start_without_peers(now);
     }
 
@@ -76,6 +77,7 @@ impl Engine {
             self.compare_digest(node, now);
         }
         self.check_undecodable(now);
+        self.check_contact(now);
         self.start_without_peers(now);
         self.begin_session(now);
         self.write_own_membership(now);
@@ -122,12 +124,15 @@ impl Engine {
             .is_none_or(|at| at + REJOIN_INTERVAL <= now.mono);
         if due && (!was_member || self.live().next().is_some()) {
             self.member_asked_at = Some(now.mono);
-            let body = Some(self.config.name.as_bytes().into());
-            let draft = Draft {
-                body,
-                ..Draft::deletion(key)
-            };
+            let draft = self.own_membership();
             self.prepare(0, vec![draft], None, Acks::None, now.mono, now);
+        }
+    }
+
+    pub(super) fn own_membership(&self) -> Draft {
+        Draft {
+            body: Some(self.config.name.as_bytes().into()),
+            ..Draft::deletion(RecordKey::new(MEMBER, self.config.node.to_string()))
         }
     }
 

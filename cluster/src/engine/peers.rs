@@ -25,6 +25,8 @@ pub(super) struct PeerInfo {
     /// When this node last received everything that the peer had, by the monotonic clock.
     pub synced_at_mono: u64,
     pub clock_offset: Option<i64>,
+    /// When it last responded to a ping.
+    pub heard_at: Option<u64>,
     /// When both digests were last equal, by the cluster's wall clock.
     pub equal_at_wall: u64,
     /// The version vector that it has reported, and when, if some of these writes have not arrived
@@ -127,7 +129,7 @@ impl Engine {
                 peer.equal_at_wall = time;
                 if state.ready {
                     self.synced_at_wall = self.synced_at_wall.max(time);
-                    self.join();
+                    self.join(now);
                 }
             }
         } else if self
@@ -145,9 +147,11 @@ impl Engine {
 
     /// Sets the offset of a peer's clock. The first one is measured when the peer is connected,
     /// which can be before [`Event::PeerUp`].
-    pub(super) fn set_clock_offset(&mut self, node: NodeId, millis: i64) {
+    pub(super) fn set_clock_offset(&mut self, node: NodeId, millis: i64, now: Now) {
         if self.has_room_for(node) {
-            self.peers.entry(node).or_default().clock_offset = Some(millis);
+            let peer = self.peers.entry(node).or_default();
+            peer.clock_offset = Some(millis);
+            peer.heard_at = Some(now.mono);
             self.last_median_offset = self.median_offset();
         }
     }

@@ -335,6 +335,7 @@ impl Engine {
 
     /// Clears all suspects with the last commit when the node stops normally.
     pub(super) fn stop(&mut self) {
+        self.note_stopping(self.config.node);
         self.suspects.clear_all(&self.quarantined);
         self.queue.push(Job::Meta);
     }

@@ -1,14 +1,23 @@
 //! Determines when a node is ready: when it is synchronized with a ready peer. If there is none, it
-//! continues with its own records after a while.
+//! continues with its own records after a while, unless it is [closed](super::closing).
 
 use super::*;
 
 impl Engine {
     /// Continues with the node's own records if there is nobody to synchronize with.
     pub(super) fn start_without_peers(&mut self, now: Now) {
-        if self.ready || self.removed || self.session.is_some() || self.waits_for_undecodable() {
+        if self.ready || self.removed {
             return;
         }
+        if self.closed_because(now).is_some() || self.waits_for_member() {
+            // The time for catching up only begins when the obstacle is gone.
+            self.readmitted_at = now.mono;
+            return;
+        }
+        if self.session.is_some() || self.waits_for_undecodable() {
+            return;
+        }
+
         let started = self
             .started
             .map_or(now.mono, |started| started.mono)
@@ -31,9 +40,9 @@ impl Engine {
                 .live_peers()
                 .any(|(_, peer)| peer.state.is_some_and(|state| state.ready));
         let patience = match self.ever_ready {
-            true if self.others == 0 && !self.config.has_seeds => 0,
+            true if self.other_members.is_empty() && !self.config.has_seeds => 0,
             // a majority has all acknowledged changes
-            true if live > 0 && (live + 1) * 2 > self.others + 1 => 0,
+            true if live > 0 && (live + 1) * 2 > self.other_members.len() + 1 => 0,
             true => self.config.restart_patience,
             false if !self.config.has_seeds || self.is_connected_to_seeds() => {
                 self.config.dialed_within
@@ -44,14 +53,42 @@ impl Engine {
             return;
         }
         if (agree && alone_for >= patience && up_for >= patience) || stuck {
-            self.become_ready();
+            self.become_ready(now);
         }
     }
 
     /// The other nodes at the seeds, if all seeds have responded and these nodes are live.
-    pub(super) fn live_seeds(&self) -> Option<&BTreeSet<NodeId>> {
-        let seeds = self.seeds.as_ref();
-        seeds.filter(|seeds| seeds.iter().all(|node| self.is_live(*node)))
+    pub(super) fn live_seeds(&self) -> Option<BTreeSet<NodeId>> {
+        let seeds = self.seeds.as_ref()?;
+        let others = seeds.found.iter().filter(|node| **node != self.config.node);
+        (seeds.all_resolved && self.reaches_all_of(seeds)).then(|| others.copied().collect())
+    }
+
+    /// Whether each address of the seeds belongs to this node or to a live one.
+    pub(super) fn reaches_all_of(&self, seeds: &SeedSurvey) -> bool {
+        let mut found = seeds.found.iter();
+        seeds.failed.is_empty()
+            && found.all(|node| *node == self.config.node || self.is_live(*node))
+    }
+
+    /// The time since the node's start, in milliseconds.
+    pub(super) fn up_for(&self, now: Now) -> u64 {
+        self.started
+            .map_or(0, |started| now.mono.saturating_sub(started.mono))
+    }
+
+    /// Whether this node is new, and has its records from a member that isn't ready. Only that
+    /// member knows whether they may be served, so it has to become ready first.
+    fn waits_for_member(&self) -> bool {
+        // Nodes that have lost their disks but kept their IDs must not wait for each other.
+        if self.ever_ready || (self.is_member && self.has_live_majority()) {
+            return false;
+        }
+
+        self.live().any(|node| {
+            let membership = RecordKey::new(MEMBER, node.to_string());
+            self.replica.version(&membership) != RecordVersion::NONE
+        })
     }
 
     fn is_connected_to_seeds(&self) -> bool {
@@ -64,7 +101,7 @@ impl Engine {
         if self.config.seeds_complete {
             return self.live_seeds().is_some();
         }
-        let only_seed = self.seeds.as_ref().is_some_and(BTreeSet::is_empty);
+        let only_seed = self.live_seeds().is_some_and(|seeds| seeds.is_empty());
         !self.config.has_seeds
             || self.config.has_configuration
             || only_seed
@@ -73,9 +110,20 @@ impl Engine {
 
     /// Why the node isn't ready, unless it is.
     pub fn unready(&self, now: Now) -> Option<Unready> {
-        let up_for = self
-            .started
-            .map_or(0, |started| now.mono.saturating_sub(started.mono));
+        let up_for = self.up_for(now);
+
+        // Most nodes that start have caught up before anyone needs to hear why they wait.
+        if !self.ready
+            && !self.removed
+            && up_for >= self.config.restart_patience
+            && let Some(closure) = self.closed_because(now)
+        {
+            return Some(match self.ever_ready {
+                true => Unready::Closed(closure),
+                false => Unready::CannotJoin(closure),
+            });
+        }
+
         match () {
             () if self.removed => Some(Unready::Removed),
             () if self.missing_changes.is_some() => Some(Unready::NotStored),
@@ -100,15 +148,15 @@ impl Engine {
     /// changes. When it is added again, it first has to synchronize.
     pub(super) fn set_removed(&mut self, removed: bool, now: Now) {
         self.removed = removed;
-        self.ready = false;
-        self.readmitted_at = now.mono;
+        self.set_absence(Some(Absence::Left));
+        self.close(now);
         self.count_others();
     }
 
     pub(super) fn count_others(&mut self) {
         let mut members = self.members();
         self.is_member = members.remove(&self.config.node);
-        self.others = members.len();
+        self.other_members = members;
     }
 
     /// Whether this node would serve an incomplete configuration, because another node is still
@@ -125,19 +173,25 @@ impl Engine {
     }
 
     /// Becomes ready after synchronizing with a ready peer.
-    pub(super) fn join(&mut self) {
+    pub(super) fn join(&mut self, now: Now) {
         if !self.ready && self.merging_peers.is_empty() {
             // the cluster has a configuration, so nobody waits for this node's
             self.merging = false;
         }
-        self.become_ready();
+        self.become_ready(now);
     }
 
-    fn become_ready(&mut self) {
-        if self.removed || self.waits_for_merge() {
+    fn become_ready(&mut self, now: Now) {
+        if self.ready || self.removed || self.waits_for_merge() {
             return;
         }
+        // A ready peer may be cut off together with this node, and be about to close too.
+        if self.is_outvoted() || self.is_isolated(now) {
+            return;
+        }
+
         self.ready = true;
+        self.set_absence(None);
         if !self.ever_ready {
             self.ever_ready = true;
             self.queue.push(Job::Meta);

@@ -191,7 +191,7 @@ impl Engine {
         if session.peer_ready {
             self.missing_changes = None;
             self.synced_at_wall = self.synced_at_wall.max(self.time(now));
-            self.join();
+            self.join(now);
         }
         // the peer may lack something that this node had before
         self.send(

@@ -1,4 +1,5 @@
 mod claims;
+mod closing;
 mod delayed;
 mod fresh;
 mod peers;

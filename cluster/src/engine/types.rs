@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 
+use crate::contact::{Refusal, RefusalCause, SeedSurvey};
 use crate::id::{NodeId, RecordKey};
 use crate::record::{Record, RecordBody, RecordVersion};
 use crate::replica::{Digest, RecordChange};
@@ -48,6 +49,8 @@ pub struct EngineConfig {
     pub restart_patience: u64,
     /// Removes members from the cluster that have been unreachable for this long; `None` for never.
     pub remove_absent_after: Option<u64>,
+    /// How long the node serves without contact with a majority; `None` for no limit.
+    pub max_isolation: Option<u64>,
     /// Maximum number of pending batches of peers and writers.
     pub max_queued: usize,
     pub quarantine: QuarantineRules,
@@ -92,6 +95,7 @@ impl EngineConfig {
             dialed_within: 2_000,
             restart_patience: 3_000,
             remove_absent_after: None,
+            max_isolation: None,
             max_queued: 1_024,
             quarantine: QuarantineRules::default(),
             seed: 0,
@@ -109,25 +113,70 @@ pub struct Suspect {
 }
 
 /// Data that is stored with each commit, in addition to the records.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meta {
     pub horizon: u64,
     /// When the node was last synchronized, by the cluster's wall clock.
     pub synced_at_wall: u64,
     pub ever_ready: bool,
     pub suspects: Vec<Suspect>,
+    /// Follows the other fields, where version 0.1.0 ignores it. That version doesn't write it.
+    pub contact: Option<StoredContact>,
 }
 
 impl Meta {
     pub fn encode(&self) -> Vec<u8> {
-        bincode::encode_to_vec(self, bincode::config::standard())
-            .expect("encoding into a vector cannot fail")
+        let config = bincode::config::standard();
+        let fields = (
+            self.horizon,
+            self.synced_at_wall,
+            self.ever_ready,
+            &self.suspects,
+        );
+        let encoded = match self.contact {
+            Some(contact) => bincode::encode_to_vec((fields, contact), config),
+            None => bincode::encode_to_vec(fields, config),
+        };
+        encoded.expect("encoding into a vector cannot fail")
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, bincode::error::DecodeError> {
         let config = bincode::config::standard().with_limit::<{ 8 * 1024 * 1024 }>();
-        bincode::decode_from_slice(bytes, config).map(|(meta, _)| meta)
+        let ((horizon, synced_at_wall, ever_ready, suspects), length) =
+            bincode::decode_from_slice(bytes, config)?;
+        let contact = match &bytes[length..] {
+            [] => None,
+            rest => Some(bincode::decode_from_slice(rest, config)?.0),
+        };
+
+        Ok(Self {
+            horizon,
+            synced_at_wall,
+            ever_ready,
+            suspects,
+            contact,
+        })
     }
+}
+
+/// What a node stores about its contact with the cluster, so that a restart doesn't open it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct StoredContact {
+    /// When the node was last ready and in contact with a majority, by its own wall clock.
+    pub majority_at_wall: u64,
+    /// Why the cluster may have gone on without the node. It is cleared when the node is ready.
+    pub absence: Option<Absence>,
+}
+
+/// How a node has lost its place in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Absence {
+    /// It has stopped normally while other nodes kept running.
+    Stopped,
+    /// It has left the cluster, or was removed from it.
+    Left,
+    /// Other members have rejected it.
+    Rejected,
 }
 
 /// The stored state of a node.
@@ -139,6 +188,17 @@ pub struct StoredState {
     pub before: Vec<Record>,
     /// Whether the program crashed the last time, as opposed to being stopped or killed.
     pub crashed: bool,
+}
+
+impl StoredState {
+    /// The members at the time when the node stopped.
+    pub fn members(&self) -> BTreeSet<NodeId> {
+        self.records
+            .iter()
+            .filter(|record| &*record.key.kind == super::MEMBER && record.is_alive())
+            .filter_map(|record| record.key.id.parse().ok())
+            .collect()
+    }
 }
 
 /// Changes that are stored atomically.
@@ -256,8 +316,14 @@ pub enum Event {
     },
     /// A node was connected, whose state is unknown.
     Connected(NodeId),
-    /// The nodes at the seeds, without this one; `None` if a seed doesn't respond.
-    Seeds(Option<BTreeSet<NodeId>>),
+    /// The seeds were contacted, with another result than before.
+    Seeds(SeedSurvey),
+    /// All nodes that currently don't accept this one.
+    Refusals(BTreeMap<NodeId, Refusal>),
+    /// Opens a closed node with the records that it has.
+    Resume {
+        ticket: u64,
+    },
     /// A node has sent something that can't be decoded, or has no protocol version in common.
     Undecodable(NodeId),
     /// A node is alive and connected.
@@ -321,6 +387,7 @@ impl Event {
             | Self::CatchUp { ticket, .. }
             | Self::Forget { ticket, .. }
             | Self::Leave { ticket }
+            | Self::Resume { ticket }
             | Self::Release { ticket, .. } => Some(*ticket),
             _ => None,
         }
@@ -384,6 +451,10 @@ pub enum EngineResponse {
 pub enum Rejection {
     #[error("the node has not received the cluster's configuration yet")]
     NotReady,
+    #[error(transparent)]
+    Closed(Closure),
+    #[error("the node isn't closed for lack of contact with its cluster; see `troop health`")]
+    NotClosed,
     #[error("the node was removed from the cluster")]
     Removed,
     /// How far the cluster's clock is ahead of the node's, in milliseconds.
@@ -416,6 +487,11 @@ pub enum Rejection {
 /// Why a node isn't ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unready {
+    #[error(transparent)]
+    Closed(Closure),
+    /// The same for a new node, which has nothing that it could serve instead.
+    #[error(transparent)]
+    CannotJoin(Closure),
     #[error("changes of other nodes cannot be stored; the log has the reason")]
     NotStored,
     #[error("waiting for the cluster's configuration")]
@@ -439,6 +515,37 @@ pub enum Unready {
             `troop reload`"
     )]
     Removed,
+}
+
+impl Unready {
+    /// Whether an operator should look at the node, as waiting may not help.
+    pub fn is_lasting(&self) -> bool {
+        !matches!(self, Self::Joining | Self::Merging)
+    }
+}
+
+/// Why a node doesn't serve the records that it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Closure {
+    #[error("other members reject this node: {0}")]
+    Rejected(RefusalCause),
+    #[error(
+        "other members have rejected this node, and it has not caught up since; if they are gone \
+            for good, run `troop cluster resume`"
+    )]
+    WasRejected,
+    #[error(
+        "the node had left the cluster, and has not caught up since; if the other nodes are gone \
+            for good, run `troop cluster resume`"
+    )]
+    Left,
+    #[error(
+        "the node left a running cluster when it stopped, and can't reach all cluster_seeds to \
+            catch up; if the other nodes are gone for good, run `troop cluster resume`"
+    )]
+    Outlasted,
+    #[error("the node has had no contact with a majority within cluster_max_isolation")]
+    Isolated,
 }
 
 /// Counters since the node's start.
@@ -507,6 +614,8 @@ pub struct NodeStatus {
     /// Records that this node cannot use, with reasons.
     pub unusable: Vec<(RecordKey, String)>,
     pub peers: Vec<PeerStatus>,
+    /// The members that are running, but don't accept this node.
+    pub refused_by: BTreeMap<NodeId, RefusalCause>,
     /// The peers that have recently sent something that can't be decoded.
     pub undecodable_peers: BTreeSet<NodeId>,
     pub counters: EngineCounters,

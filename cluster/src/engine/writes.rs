@@ -148,6 +148,9 @@ impl Engine {
         timeout: u64,
         now: Now,
     ) {
+        if let Some(Unready::Closed(closure)) = self.unready(now) {
+            return self.respond(ticket, EngineResponse::Rejected(Rejection::Closed(closure)));
+        }
         if let Some(rejection) = self.rejection() {
             return self.respond(ticket, EngineResponse::Rejected(rejection));
         }
@@ -332,7 +335,7 @@ impl Engine {
             return;
         }
         let peers: Vec<NodeId> = self.live().collect();
-        let members = self.others.max(peers.len()) + 1;
+        let members = self.other_members.len().max(peers.len()) + 1;
         let tickets: Vec<u64> = written.iter().map(|(ticket, ..)| *ticket).collect();
         let mut records = Vec::new();
         for (ticket, own, write) in written {

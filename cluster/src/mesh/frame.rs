@@ -30,6 +30,44 @@ pub struct Hello {
     pub probe: bool,
 }
 
+/// A [`Hello`] with the name of the sender's cluster. The name follows the other fields in the same
+/// frame, where version 0.1.0 ignores it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Greeting {
+    pub hello: Hello,
+    pub name: Option<String>,
+}
+
+impl Greeting {
+    /// Includes the length.
+    pub fn encode(&self) -> Vec<u8> {
+        let frame = Frame::Hello(self.hello.clone());
+        match &self.name {
+            Some(name) => with_length((frame, name)),
+            None => with_length(frame),
+        }
+    }
+
+    /// Returns `None` for a frame of another type.
+    pub fn decode(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
+        let config = bincode::config::standard().with_limit::<{ MAX_HELLO * 2 }>();
+        let (Frame::Hello(hello), length) = bincode::decode_from_slice(bytes, config)? else {
+            return Ok(None);
+        };
+
+        let name = match &bytes[length..] {
+            [] => None,
+            rest => Some(bincode::decode_from_slice(rest, config)?.0),
+        };
+        Ok(Some(Self { hello, name }))
+    }
+
+    pub async fn send(&self, writer: &mut (impl AsyncWrite + Unpin)) -> Result<(), FrameError> {
+        writer.write_all(&self.encode()).await?;
+        Ok(writer.flush().await?)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Frame {
     Hello(Hello),
@@ -60,15 +98,19 @@ pub enum FrameError {
     Decode(#[from] bincode::error::DecodeError),
 }
 
+fn with_length(content: impl Encode) -> Vec<u8> {
+    let mut bytes = vec![0; 4];
+    bincode::encode_into_std_write(content, &mut bytes, bincode::config::standard())
+        .expect("encoding into a vector cannot fail");
+    let length = (bytes.len() - 4) as u32;
+    bytes[..4].copy_from_slice(&length.to_be_bytes());
+    bytes
+}
+
 impl Frame {
     /// Includes the length.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![0; 4];
-        bincode::encode_into_std_write(self, &mut bytes, bincode::config::standard())
-            .expect("encoding into a vector cannot fail");
-        let length = (bytes.len() - 4) as u32;
-        bytes[..4].copy_from_slice(&length.to_be_bytes());
-        bytes
+        with_length(self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {

@@ -1,24 +1,28 @@
 //! Connections opened by peers. They are used to receive messages and respond to pings, and to send
 //! messages if this node cannot connect to the peer.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustls::{AlertDescription, CertificateError};
+use socket2::SockRef;
 use tokio::io::{AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-use super::frame::{self, Frame, FrameError};
+use super::frame::{self, Frame, FrameError, Greeting};
 use super::limit::ReadLimiter;
+use super::names::Encounter;
 use super::peers::{MAX_INCOMING, learn_contacted, set_incoming};
+use super::refusals::{cause_of, tls_cause};
 use super::tls::MeshStream;
 use super::{HANDSHAKE, MeshEvent, MeshState, MessagePermit, REVOKED, Security, lock, wall_millis};
 use crate::MAX_MEMBERS;
+use crate::contact::RefusalCause;
 use crate::id::NodeId;
 use crate::wire::Message;
 
@@ -30,6 +34,33 @@ const SILENCE: Duration = Duration::from_secs(15);
 /// Maximum size of a gossip message, in bytes. They are designed for UDP.
 const MAX_GOSSIP: usize = 64 * 1024;
 
+/// Maximum number of connections that wait to be accepted.
+const BACKLOG: u32 = 1_024;
+
+/// Opens the listener. An unspecified address stands for IPv4 and IPv6, as far as they exist.
+pub(super) async fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    if !address.ip().is_unspecified() {
+        return TcpListener::bind(address).await;
+    }
+
+    match bind_both_families(address.port()) {
+        Ok(listener) => Ok(listener),
+        Err(error) if address.is_ipv6() => Err(error),
+        Err(error) => {
+            tracing::info!(%error, "cannot use IPv6 for the cluster; listening on IPv4 only");
+            TcpListener::bind(address).await
+        }
+    }
+}
+
+fn bind_both_families(port: u16) -> std::io::Result<TcpListener> {
+    let socket = TcpSocket::new_v6()?;
+    SockRef::from(&socket).set_only_v6(false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    socket.listen(BACKLOG)
+}
+
 pub(super) async fn listen(shared: Arc<MeshState>, listener: TcpListener) {
     let pending = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     let mut connections = JoinSet::new();
@@ -39,7 +70,10 @@ pub(super) async fn listen(shared: Arc<MeshState>, listener: TcpListener) {
             Some(_) = connections.join_next() => continue,
         };
         let (stream, from) = match accepted {
-            Ok(accepted) => accepted,
+            Ok((stream, from)) => (
+                stream,
+                SocketAddr::new(from.ip().to_canonical(), from.port()),
+            ),
             Err(error) => {
                 // for example, there are no file descriptors, so wait
                 tracing::warn!(%error, "cannot accept cluster connection");
@@ -124,19 +158,37 @@ async fn accept_handshake(
         .await
         .map_err(|error| source_of(&error))?
         .ok_or("connection closed by the other node")?;
+    let Ok(Some(greeting)) = Greeting::decode(&bytes) else {
+        return Err("invalid handshake".to_owned());
+    };
+
+    let encounter = match (greeting.hello.probe, certified) {
+        (false, _) => Encounter::Connecting,
+        (true, Some(_)) => Encounter::ProbedBy,
+        // Without TLS, each connection to a peer starts with a probe.
+        (true, None) => Encounter::Passing,
+    };
+    let mut response = shared.greeting(false);
+
+    // This comes before revocations, as a restored copy of a cluster has the same node IDs.
+    if let Err(error) = shared.check_cluster(&greeting, encounter) {
+        // Nodes of all versions take this to mean that they have reached another cluster.
+        response.hello.cluster.clear();
+        let _ = response.send(&mut stream).await;
+        return Err(error.to_string());
+    }
     if shared.is_revoked(certified) {
         // the node may not know that it was removed
         let _ = frame::write(&mut stream, &Frame::Revoked).await;
         let _ = stream.shutdown().await;
         return Err(REVOKED.to_owned());
     }
-    let Ok(Frame::Hello(hello)) = Frame::decode(&bytes) else {
-        return Err("invalid handshake".to_owned());
-    };
-    frame::write(&mut stream, &Frame::Hello(shared.hello(false)))
+
+    response
+        .send(&mut stream)
         .await
         .map_err(|error| source_of(&error))?;
-    stream.flush().await.map_err(|error| error.to_string())?;
+    let hello = greeting.hello;
     if let Some(reason) = shared.rejection_reason(&hello, certified) {
         return Err(reason.to_owned());
     }
@@ -163,15 +215,13 @@ pub(super) fn source_of(error: &dyn std::error::Error) -> String {
 fn certificate_hint(error: &dyn std::error::Error) -> Option<&'static str> {
     use rustls::Error::{AlertReceived, InvalidCertificate};
 
-    let cause = error.source()?.downcast_ref::<std::io::Error>()?;
-    match cause.get_ref()?.downcast_ref::<rustls::Error>()? {
+    match tls_cause(error)? {
         // nodes only tell each other that a certificate is expired, and not by whose clock
         InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. })
         | AlertReceived(AlertDescription::CertificateExpired) => {
             Some("; renew it, or correct the clock if it is wrong")
         }
-        InvalidCertificate(CertificateError::UnknownIssuer)
-        | AlertReceived(AlertDescription::UnknownCA) => {
+        other if cause_of(other) == Some(RefusalCause::Authority) => {
             Some("; the nodes have different cluster secrets or certificate authorities")
         }
         _ => None,

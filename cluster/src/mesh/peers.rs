@@ -103,6 +103,15 @@ impl Mesh {
             .collect()
     }
 
+    /// The peer that was last known to have this address.
+    pub fn peer_at(&self, address: SocketAddr) -> Option<NodeId> {
+        let peers = lock(&self.shared.peers);
+        let found = peers
+            .iter()
+            .find(|(_, peer)| peer.found == Some(address) || peer.advertise.parse() == Ok(address));
+        found.map(|(node, _)| *node)
+    }
+
     /// Problems with peers, and with this node's advertised address.
     pub fn problems(&self) -> BTreeMap<NodeId, String> {
         let peers = lock(&self.shared.peers);

@@ -1,7 +1,8 @@
 //! Finds other nodes. The seeds' names are resolved repeatedly, and all nodes found there are added
 //! as peers. Peers also learn about each other through gossip.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +13,9 @@ use tokio::time::timeout;
 
 use super::inbound::source_of;
 use super::peers::learn_contacted;
-use super::{HANDSHAKE, MeshEvent, MeshState, lock};
+use super::tls::TlsError;
+use super::{DialError, DialPurpose, HANDSHAKE, MeshEvent, MeshState, lock};
+use crate::contact::{SeedFailure, SeedSurvey};
 use crate::id::NodeId;
 
 /// How often to contact seeds: without connected peers, while a seed or peer is missing, and else.
@@ -37,7 +40,7 @@ pub(super) async fn find_duplicate(shared: &Arc<MeshState>) -> Option<String> {
     for address in addresses.flatten().take(MAX_ADDRESSES) {
         let shared = Arc::clone(shared);
         probes.spawn(timeout(FIRST_PROBE, async move {
-            let (_, hello) = shared.dial(address, None).await.ok()?;
+            let (_, hello) = shared.dial(address, DialPurpose::Seed).await.ok()?;
             let own = &shared.config;
             (hello.node == own.node && hello.advertise != own.advertise).then_some(hello.advertise)
         }));
@@ -52,18 +55,20 @@ pub(super) async fn find_duplicate(shared: &Arc<MeshState>) -> Option<String> {
 pub(super) async fn find_nodes(shared: Arc<MeshState>) {
     let mut known: HashMap<SocketAddr, NodeId> = HashMap::new();
     let mut reported = None;
-    let mut failures = SeedFailures::default();
+    let mut failures = FailureLog::default();
     loop {
         known.retain(|_, node| *node == shared.config.node || is_up(&shared, *node));
         let found = contact_seeds(&shared, &mut known, &mut failures).await;
-        if found != reported {
-            reported.clone_from(&found);
+        let found = found.unwrap_or_default();
+        let all_responded = found.all_resolved && found.failed.is_empty();
+        if reported.as_ref() != Some(&found) {
+            reported = Some(found.clone());
             if shared.events.send(MeshEvent::Seeds(found)).await.is_err() {
                 return;
             }
         }
         let contacted = Instant::now();
-        while contacted.elapsed() < interval(&shared, reported.is_some()) {
+        while contacted.elapsed() < interval(&shared, all_responded) {
             let jitter = rand::rng().random_range(1.0..1.25);
             tokio::time::sleep(EVERY_ALONE.mul_f64(jitter)).await;
         }
@@ -80,12 +85,12 @@ fn interval(shared: &MeshState, all_responded: bool) -> Duration {
 }
 
 /// Contacts all addresses of the seeds that aren't `known` yet, at the same time, so that a dead
-/// one delays no other. Returns the other nodes at the seeds, if all have responded.
+/// one delays no other. Returns `None` if one of its tasks has failed.
 async fn contact_seeds(
     shared: &Arc<MeshState>,
     known: &mut HashMap<SocketAddr, NodeId>,
-    failures: &mut SeedFailures,
-) -> Option<BTreeSet<NodeId>> {
+    failures: &mut FailureLog,
+) -> Option<SeedSurvey> {
     let mut lookups = JoinSet::new();
     for seed in shared.config.seeds.iter().cloned() {
         lookups.spawn(async move { (resolve(&seed).await, seed) });
@@ -107,16 +112,34 @@ async fn contact_seeds(
             }
         }
     }
+    let mut failed = BTreeMap::new();
     while let Some(probed) = probes.join_next().await {
         match probed.ok()? {
             (Ok(node), address) => drop(known.insert(address, node)),
-            (Err(error), address) => failures.add(&address.to_string(), error),
+            (Err(error), address) => {
+                failed.insert(address, failure_of(&error));
+                failures.add(&address.to_string(), source_of(&error));
+            }
         }
     }
-    let nodes = addresses.iter().map(|address| known.get(address).copied());
-    let mut nodes = nodes.collect::<Option<BTreeSet<NodeId>>>()?;
-    nodes.remove(&shared.config.node);
-    all_resolved.then_some(nodes)
+
+    let found = addresses.iter().filter_map(|address| known.get(address));
+    Some(SeedSurvey {
+        found: found.copied().collect(),
+        failed,
+        all_resolved,
+    })
+}
+
+fn failure_of(error: &DialError) -> SeedFailure {
+    match error {
+        DialError::Tls(TlsError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+            SeedFailure::PortClosed
+        }
+        _ => error
+            .refusal_cause()
+            .map_or(SeedFailure::Silent, SeedFailure::Refused),
+    }
 }
 
 async fn resolve(seed: &str) -> Result<Vec<SocketAddr>, String> {
@@ -128,25 +151,20 @@ async fn resolve(seed: &str) -> Result<Vec<SocketAddr>, String> {
 }
 
 /// Adds the node at this address as a peer.
-async fn probe(shared: &Arc<MeshState>, address: SocketAddr) -> Result<NodeId, String> {
-    match timeout(HANDSHAKE, shared.dial(address, None)).await {
-        Ok(Ok((_, hello))) => {
-            learn_contacted(shared, hello.node, &hello.advertise, Some(address));
-            Ok(hello.node)
-        }
-        Ok(Err(error)) => Err(source_of(&error)),
-        Err(_) => Err("it does not respond".to_owned()),
-    }
+async fn probe(shared: &Arc<MeshState>, address: SocketAddr) -> Result<NodeId, DialError> {
+    let (_, hello) = timeout(HANDSHAKE, shared.dial(address, DialPurpose::Seed)).await??;
+    learn_contacted(shared, hello.node, &hello.advertise, Some(address));
+    Ok(hello.node)
 }
 
 /// Why seeds can't be reached.
-struct SeedFailures {
+struct FailureLog {
     since: Instant,
     /// The last error of each, to log it once.
     logged: HashMap<String, String>,
 }
 
-impl Default for SeedFailures {
+impl Default for FailureLog {
     fn default() -> Self {
         Self {
             since: Instant::now(),
@@ -155,7 +173,7 @@ impl Default for SeedFailures {
     }
 }
 
-impl SeedFailures {
+impl FailureLog {
     fn add(&mut self, seed: &str, error: String) {
         if self.since.elapsed() < PATIENCE || self.logged.get(seed) == Some(&error) {
             return;

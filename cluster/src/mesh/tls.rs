@@ -1,7 +1,7 @@
 //! TLS between nodes. Only supports version 1.3. Both sides need a certificate of the cluster's
 //! authority, which contains the node's ID. Certificates can be replaced for new connections.
 
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
@@ -44,7 +44,8 @@ pub enum TlsError {
 
 struct Configs {
     server: Arc<ServerConfig>,
-    client: Arc<ClientConfig>,
+    client: ClientConfig,
+    servers: Arc<WebPkiServerVerifier>,
     own: CertifiedNode,
     /// Seconds since 1970.
     expires: i64,
@@ -56,6 +57,14 @@ pub struct CertifiedNode {
     pub node: NodeId,
     /// When the certificate was issued, in seconds since 1970.
     pub issued: i64,
+}
+
+/// What a certificate says before it is verified. Anyone can make such a certificate.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClaimedNode {
+    pub node: NodeId,
+    /// A hash of the authority's name.
+    pub issuer: u64,
 }
 
 /// The node's certificate and trusted authorities.
@@ -125,9 +134,28 @@ impl Tls {
         &self,
         stream: TcpStream,
     ) -> Result<(Box<dyn MeshStream>, CertifiedNode), TlsError> {
+        self.connect_noting(stream, Arc::default()).await
+    }
+
+    /// Like [`Self::connect`], and sets `claimed` even if the peer's certificate is rejected.
+    pub(super) async fn connect_noting(
+        &self,
+        stream: TcpStream,
+        claimed: Arc<OnceLock<ClaimedNode>>,
+    ) -> Result<(Box<dyn MeshStream>, CertifiedNode), TlsError> {
+        let configs = self.configs();
+        let verifier = NodeVerifier {
+            inner: configs.servers.clone(),
+            claimed,
+        };
+        let mut client = configs.client.clone();
+        client
+            .dangerous()
+            .set_certificate_verifier(Arc::new(verifier));
+
         // not sent: the verifier uses the name in the certificate
         let anyone = ServerName::try_from("node.troop").map_err(|_| TlsError::NoNode)?;
-        let stream = TlsConnector::from(self.configs().client.clone())
+        let stream = TlsConnector::from(Arc::new(client))
             .connect(anyone, stream)
             .await?;
         let peer = peer(stream.get_ref().1.peer_certificates())?;
@@ -158,19 +186,17 @@ fn configs(certificate: &[u8], key: &[u8], ca: &[u8]) -> Result<Configs, TlsErro
         .with_single_cert(chain.clone(), PrivateKeyDer::from_pem_slice(key)?)?;
     // require a full handshake for each connection, so that replaced certificates take effect
     server.send_tls13_tickets = 0;
-    let verifier = NodeVerifier {
-        inner: WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()?,
-    };
+    let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()?;
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_webpki_verifier(servers.clone())
         .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key)?)?;
     client.resumption = rustls::client::Resumption::disabled();
     client.enable_sni = false;
     Ok(Configs {
         server: Arc::new(server),
-        client: Arc::new(client),
+        client,
+        servers,
         own,
         expires,
     })
@@ -282,6 +308,7 @@ impl ClientCertVerifier for ClientVerifier {
 #[derive(Debug)]
 struct NodeVerifier {
     inner: Arc<WebPkiServerVerifier>,
+    claimed: Arc<OnceLock<ClaimedNode>>,
 }
 
 impl ServerCertVerifier for NodeVerifier {
@@ -296,6 +323,11 @@ impl ServerCertVerifier for NodeVerifier {
         let (node, _) = named(certificate).map_err(|_| {
             rustls::Error::General("not a certificate of a cluster node".to_owned())
         })?;
+        if let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) {
+            let issuer = xxhash_rust::xxh3::xxh3_64(parsed.issuer().as_raw());
+            self.claimed.get_or_init(|| ClaimedNode { node, issuer });
+        }
+
         let name = ServerName::try_from(node.dns_name())
             .map_err(|_| rustls::Error::General("invalid node name".to_owned()))?;
         self.inner.verify_server_cert(

@@ -8,12 +8,12 @@ use std::path::Path;
 
 use bincode::error::DecodeError;
 use chitchat::Serializable;
-use cluster::engine::{Meta, NodeState};
+use cluster::engine::{Absence, Meta, NodeState, StoredContact};
 use cluster::id::NodeId;
 use cluster::lease::{self, LeaseMessage, WindowId};
 use cluster::membership;
 use cluster::mesh::ca::JoinToken;
-use cluster::mesh::frame::{Frame, PROTOCOL};
+use cluster::mesh::frame::{Frame, Greeting, PROTOCOL};
 use cluster::mesh::secret::certify;
 use cluster::record::{BUCKETS, Record, bucket_of};
 use cluster::replica::{Conflict, ConflictReason, Replica};
@@ -124,6 +124,40 @@ fn what_nodes_store_only_changes_with_the_format_of_records() {
         lines.push(format!("conflict {}", hex(&conflict.encode())));
     }
     assert_recorded(&format!("records-{}", record.encode()[0]), &lines);
+}
+
+#[test]
+fn the_cluster_name_follows_a_hello_that_earlier_versions_can_read() {
+    let frame = samples::frames().remove(0);
+    let earlier = &frame.encode()[4..];
+    let mut greeting = Greeting::decode(earlier)
+        .expect("a frame")
+        .expect("a hello");
+    assert_eq!(greeting.name, None);
+
+    greeting.name = Some("a/b".to_owned());
+    let bytes = &greeting.encode()[4..];
+    assert_eq!(bytes, [earlier, b"\x03a/b"].concat());
+    assert_eq!(Frame::decode(bytes).expect("a frame"), frame);
+    assert_eq!(Greeting::decode(bytes).expect("a frame"), Some(greeting));
+}
+
+#[test]
+fn the_contact_follows_metadata_that_earlier_versions_can_read() {
+    for (number, absence) in (0..).zip([Absence::Stopped, Absence::Left, Absence::Rejected]) {
+        let contact = Some(StoredContact {
+            majority_at_wall: 9,
+            absence: Some(absence),
+        });
+        let meta = Meta {
+            contact,
+            ..samples::meta()
+        };
+
+        let bytes = [samples::meta().encode(), vec![9, 1, number]].concat();
+        assert_eq!(meta.encode(), bytes);
+        assert_eq!(Meta::decode(&bytes).expect("metadata"), meta);
+    }
 }
 
 #[test]

@@ -66,6 +66,7 @@ pub fn meta() -> Meta {
         synced_at_wall: 4,
         ever_ready: true,
         suspects,
+        contact: None,
     }
 }
 

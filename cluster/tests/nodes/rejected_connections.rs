@@ -189,6 +189,7 @@ async fn a_connection_to_an_unexpected_node_is_closed() {
     let config = mesh::MeshConfig {
         node: impostor,
         cluster: "test".into(),
+        name: None,
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: String::new(),
         seeds: vec![],
@@ -196,7 +197,7 @@ async fn a_connection_to_an_unexpected_node_is_closed() {
     };
     let (events, _heard) = tokio::sync::mpsc::channel(1);
     assert!(matches!(
-        Mesh::start(config, events).await,
+        Mesh::start(config, [].into(), events).await,
         Err(MeshError::OtherNode { .. })
     ));
 }
@@ -358,6 +359,7 @@ fn without_tls(listen: [u8; 4]) -> mesh::MeshConfig {
     mesh::MeshConfig {
         node: NodeId::random(),
         cluster: "test".into(),
+        name: None,
         listen: (listen, 0).into(),
         advertise: String::new(),
         seeds: vec![],
@@ -369,9 +371,9 @@ fn without_tls(listen: [u8; 4]) -> mesh::MeshConfig {
 async fn without_tls_only_loopback_addresses_are_allowed() {
     let (events, _heard) = tokio::sync::mpsc::channel(1);
     assert!(matches!(
-        Mesh::start(without_tls([0, 0, 0, 0]), events.clone()).await,
+        Mesh::start(without_tls([0, 0, 0, 0]), [].into(), events.clone()).await,
         Err(MeshError::NotLoopback(_))
     ));
     let loopback = without_tls([127, 0, 0, 1]);
-    assert!(Mesh::start(loopback, events).await.is_ok());
+    assert!(Mesh::start(loopback, [].into(), events).await.is_ok());
 }

@@ -225,6 +225,7 @@ async fn run(
     let mesh = mesh::MeshConfig {
         node,
         cluster: "test".to_owned(),
+        name: None,
         listen,
         advertise: advertise.to_owned(),
         seeds: seeds.to_vec(),

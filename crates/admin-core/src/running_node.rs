@@ -29,6 +29,8 @@ pub enum Readiness {
     Joining,
     /// Another node removed this one from the cluster.
     Removed,
+    /// The cluster may have gone on without this node, so it rejects requests and changes.
+    CutOff,
     /// Changes of other nodes cannot be stored, so the configuration is outdated.
     NotStored,
     /// Changes of another node cannot be decoded, so the configuration is outdated.
@@ -56,6 +58,7 @@ impl Readiness {
             Self::NoConfiguration => "no configuration available (empty configuration present)",
             Self::Joining => "waiting for the configuration of the cluster",
             Self::Removed => "the node was removed from the cluster",
+            Self::CutOff => "cut off from the cluster",
             Self::NotStored => "changes of other nodes cannot be stored; the log has the reason",
             Self::NotDecoded => "changes of another node cannot be decoded; the log names it",
             Self::NotFollowing => "changes of other nodes cannot be read from PostgreSQL",

@@ -73,6 +73,9 @@ pub fn endpoints(table: &mut EndpointTable) {
         )
         .summary("Change the log level of a node for some time");
     table.set("/cluster/leave", "POST", handler(leave));
+    table
+        .set("/cluster/resume", "POST", handler(resume))
+        .summary("Make a node that is cut off serve its own configuration");
 }
 
 fn cluster(call: &AdminRequest) -> Result<Arc<Replication>, AdminResponse> {
@@ -165,7 +168,8 @@ async fn status(call: AdminRequest) -> AdminResult {
             let skipped = peer.filter(|peer| peer.skipped).map(|_| slow.to_owned());
             let undecodable = status.undecodable_peers.contains(&node);
             let undecodable = undecodable.then(|| "its messages cannot be decoded".to_owned());
-            let problem = overview.problems.get(&node).cloned();
+            let refusal = status.refused_by.get(&node).map(ToString::to_string);
+            let problem = refusal.or_else(|| overview.problems.get(&node).cloned());
             shown["last_error"] = undecodable.or(problem).or(skipped).into();
         }
         nodes.push(shown);
@@ -190,6 +194,7 @@ async fn status(call: AdminRequest) -> AdminResult {
         .iter()
         .map(|key| json!({"kind": kind(key), "id": &*key.id}));
     Ok(AdminResponse::ok(&json!({
+        "name": overview.cluster_name,
         "nodes": nodes,
         "accepts_writes": status.accepts_writes,
         "repairing": status.repairing.map(|node| node.to_string()),
@@ -204,8 +209,7 @@ async fn status(call: AdminRequest) -> AdminResult {
 /// Why this node accepts no writes, unless it is just joining the cluster.
 pub fn write_problem(overview: &Overview) -> Option<String> {
     let status = &overview.status;
-    let is_lasting = |reason: &Unready| !matches!(reason, Unready::Joining | Unready::Merging);
-    if let Some(reason) = status.unready.filter(is_lasting) {
+    if let Some(reason) = status.unready.filter(Unready::is_lasting) {
         return Some(reason.to_string());
     }
     if let Some(reason) = &overview.unstored {
@@ -309,4 +313,18 @@ async fn leave(call: AdminRequest) -> AdminResult {
     cluster(&call)?.leave().await.map_err(stopped)?;
     call.context.running.drain(true);
     Ok(AdminResponse::empty(204))
+}
+
+/// Opens a node that is cut off, for an operator whose other nodes are lost.
+async fn resume(call: AdminRequest) -> AdminResult {
+    match cluster(&call)?.handle().resume().await {
+        Ok(()) => {
+            tracing::warn!("node resumed by an operator; its configuration may be outdated");
+            Ok(AdminResponse::empty(204))
+        }
+        Err(ClusterError::Rejected(rejection @ Rejection::NotClosed)) => {
+            Err(AdminResponse::message(409, rejection.to_string()))
+        }
+        Err(error) => Err(stopped(error)),
+    }
 }

@@ -1,5 +1,6 @@
 //! `/status` and the paths below it.
 
+use cluster::engine::Unready;
 use serde_json::{Map, Value, json};
 use troop_admin_core::declaration::Parameter;
 use troop_admin_core::query::QueryParams;
@@ -150,6 +151,12 @@ async fn ready(call: AdminRequest) -> AdminResult {
         && let Some(what) = call.catalog.unsupported()
     {
         message = format!("{message}: {what}");
+    }
+    if matches!(readiness, Readiness::CutOff | Readiness::Joining)
+        && let Some(overview) = call.context.peers.overview()
+        && let Some(reason) = overview.status.unready.filter(Unready::is_lasting)
+    {
+        message = format!("{message}: {reason}");
     }
     if readiness == Readiness::NotFollowing
         && let Some(reason) = running.store_problem()

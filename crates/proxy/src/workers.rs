@@ -29,10 +29,8 @@ use crate::streams::{StreamOptions, StreamPort, StreamWorker};
 
 /// How often to close expired idle connections to upstreams.
 const SWEEP: Duration = Duration::from_secs(5);
-/// How long connections wait for a node that isn't ready.
-const MAX_WAIT: Duration = Duration::from_secs(15);
-/// How often to close new connections after that.
-const CLOSE_EVERY: Duration = Duration::from_millis(50);
+/// How long connections wait for a cluster node that is starting. A restart usually takes less.
+const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// What is needed to create workers.
 #[derive(Clone)]
@@ -50,10 +48,10 @@ pub struct WorkerParts {
     pub streams: Option<Arc<StreamOptions>>,
     /// Maps the port of a listener to the one that clients use.
     pub external_port: Arc<dyn Fn(u16) -> u16 + Send + Sync>,
-    /// Runs on the thread of each worker, before it accepts connections.
+    /// Runs on the thread of each worker, before it serves its first request.
     pub on_start: Arc<dyn Fn() + Send + Sync>,
-    /// For cluster nodes, whether the node is synchronized. Before that, it might accept revoked
-    /// credentials.
+    /// For cluster nodes, whether the node may serve. Otherwise it might accept revoked
+    /// credentials, so all requests get 503.
     pub ready: Option<watch::Receiver<bool>>,
 }
 
@@ -169,14 +167,22 @@ async fn work(
             parts.connection_limit,
         )
     });
+
+    let mut following = None;
     if let Some(mut ready) = parts.ready {
         tokio::select! {
-            _ = ready.wait_for(|ready| *ready) => (),
-            () = close_waiting(&own) => (),
+            _ = tokio::time::timeout(MAX_WAIT, ready.wait_for(|ready| *ready)) => (),
             _ = stages.wait_for(|stage| *stage > ShutdownStage::Serving) => (),
         }
+
+        // This task is spawned before those of the listeners, so it runs before any request.
+        engine.is_closed.set(true);
+        let follow = follow_cluster(Rc::clone(&engine), ready, parts.on_start);
+        following = Some(actix_rt::spawn(follow));
+    } else {
+        (parts.on_start)();
     }
-    (parts.on_start)();
+
     for (port, socket) in own {
         let (address, started) = match (port, &streams) {
             (WorkerPort::Http(port), _) => {
@@ -203,20 +209,28 @@ async fn work(
         () = worker.end(stages.clone()) => (),
         () = engine.announce_stop(stages) => (),
     }
+    if let Some(following) = following {
+        following.abort();
+    }
 }
 
-/// Closes connections if the node takes long to become ready, so that clients can try another one.
-/// Never returns.
-async fn close_waiting(sockets: &[(WorkerPort, Socket)]) {
-    tokio::time::sleep(MAX_WAIT).await;
-    tracing::warn!("closing new connections to the proxy until the node is ready");
+/// Opens and closes a worker together with its cluster node. `on_start` may read the configuration,
+/// so it runs when the worker first opens.
+async fn follow_cluster(
+    engine: Rc<ProxyEngine>,
+    mut serving: watch::Receiver<bool>,
+    on_start: Arc<dyn Fn() + Send + Sync>,
+) {
+    if serving.wait_for(|serving| *serving).await.is_err() {
+        return;
+    }
+    on_start();
+
     loop {
-        for (_, socket) in sockets {
-            while socket.set_nonblocking(true).is_ok() && socket.accept().is_ok() {
-                tokio::task::yield_now().await;
-            }
+        engine.is_closed.set(!*serving.borrow_and_update());
+        if serving.changed().await.is_err() {
+            return;
         }
-        tokio::time::sleep(CLOSE_EVERY).await;
     }
 }
 

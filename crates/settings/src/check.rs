@@ -112,6 +112,16 @@ fn cluster(settings: &Settings, errors: &mut Vec<String>) {
                 .into(),
         );
     }
+    if settings
+        .cluster_name
+        .as_deref()
+        .is_some_and(|name| !is_cluster_name(name))
+    {
+        errors.push(format!(
+            "cluster_name must have at most {MAX_CLUSTER_NAME} ASCII letters, digits and \
+                characters of -_./:, as in shop/gateway"
+        ));
+    }
     if settings.cluster_seeds_complete && settings.cluster_seeds.is_empty() {
         errors.push("cluster_seeds_complete = on: cluster_seeds must not be empty".into());
     }
@@ -178,6 +188,15 @@ fn cluster(settings: &Settings, errors: &mut Vec<String>) {
             )),
         }
     }
+}
+
+/// Maximum length of `cluster_name`, in bytes.
+const MAX_CLUSTER_NAME: usize = 255;
+
+fn is_cluster_name(name: &str) -> bool {
+    let mut bytes = name.bytes();
+    name.len() <= MAX_CLUSTER_NAME
+        && bytes.all(|byte| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte))
 }
 
 /// Whether the name is probably a mistake for `bundled`, which enables all plugins.

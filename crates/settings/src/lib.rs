@@ -602,7 +602,11 @@ impl Settings {
                 if !self.cluster
                     && matches!(
                         name,
-                        "cluster_secret" | "cluster_seeds" | "cluster_seeds_complete"
+                        "cluster_secret"
+                            | "cluster_seeds"
+                            | "cluster_seeds_complete"
+                            | "cluster_name"
+                            | "cluster_max_isolation"
                     ) =>
             {
                 Some(NOT_CLUSTERED)

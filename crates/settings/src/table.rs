@@ -499,8 +499,12 @@ settings! {
     /// Shares the configuration with other nodes. See `docs/cluster.md`. Requires
     /// `database = embedded`.
     cluster: bool = "off";
-    /// Address and port for connections from other nodes. `[::]:8005` listens on all IPv4 and IPv6
-    /// addresses.
+    /// Name of the cluster, such as `shop/gateway`: up to 255 ASCII letters, digits and characters
+    /// of `-_./:`. Nodes with different names reject each other, even if they have the same secret.
+    /// A running cluster can get its first name one node at a time.
+    cluster_name: Option<String> = "";
+    /// Address and port for connections from other nodes. Both `0.0.0.0` and `[::]` stand for all
+    /// IPv4 and IPv6 addresses of the host.
     cluster_listen: Listeners = "0.0.0.0:8005";
     /// Address at which other nodes can reach this one, such as `node-a:8005`. Unset:
     /// `cluster_listen`, or if that is `0.0.0.0` or `[::]`, the address from which this node
@@ -532,6 +536,10 @@ settings! {
     /// when they return. Requires that a majority of the nodes is connected. Nodes whose address
     /// another one has taken are removed within a minute. 0: never.
     cluster_forget_after: TimeSpan = "1h";
+    /// The longest time that the node serves without contact with a majority of the nodes, in
+    /// seconds or with a unit. After that, it isn't ready and rejects requests and changes until it
+    /// has caught up. The time also passes while the node is stopped. 0: no limit.
+    cluster_max_isolation: TimeSpan = "0";
     /// Whether the node leaves the cluster when it stops. For nodes without a persistent disk, such
     /// as those of an autoscaling group.
     cluster_ephemeral: bool = "off";

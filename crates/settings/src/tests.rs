@@ -403,6 +403,22 @@ fn a_secret_without_a_cluster_has_no_effect() {
 }
 
 #[test]
+fn the_cluster_name_and_the_longest_isolation_are_checked() {
+    for (name, value, is_valid) in [
+        ("cluster_name", "eu-west-1/My_shop.2", true),
+        ("cluster_name", &"a".repeat(255), true),
+        ("cluster_name", &"a".repeat(256), false),
+        ("cluster_name", "$(NAMESPACE)/kong", false),
+        ("cluster_max_isolation", "30", true),
+        ("cluster_max_isolation", "-1", false),
+    ] {
+        let secret = ("cluster_secret", "0123456789abcdef0123456789abcdef");
+        let settings = Settings::from_pairs(&[("cluster", "on"), secret, (name, value)]);
+        assert_eq!(settings.is_ok(), is_valid, "{name} = {value}");
+    }
+}
+
+#[test]
 fn a_path_is_never_taken_for_the_secret() {
     let secrets = |entry: &str| {
         let settings = Settings::from_pairs(&[("encryption_keys", entry)]).expect("good settings");

@@ -98,7 +98,9 @@ impl StartingNode {
             counters,
             ConnectionLimit::new(shares.upstreams),
             Arc::clone(&actors.services),
-            replication.as_ref().map(|cluster| cluster.readiness()),
+            replication
+                .as_ref()
+                .map(|cluster| cluster.handle().serving()),
         )?;
         let pid = PidFile::write(&settings)?;
         // the socket must not keep the store open when the node stops

@@ -13,6 +13,14 @@ fn state_of(peer: &Engine, ready: bool, merging: bool) -> Event {
     }
 }
 
+fn only_seed(node: NodeId) -> Event {
+    Event::Seeds(SeedSurvey {
+        found: [node].into(),
+        failed: BTreeMap::new(),
+        all_resolved: true,
+    })
+}
+
 pub(super) fn tick(engine: &mut Engine, at: u64) {
     let actions = engine.handle(Event::Tick, now(at));
     settle(engine, actions, now(at));
@@ -61,7 +69,7 @@ fn a_new_node_starts_a_cluster_if_it_is_its_only_seed_or_has_a_configuration() {
         });
         tick(&mut node, 0);
         if !has_configuration {
-            node.handle(Event::Seeds(Some(BTreeSet::new())), now(1_000));
+            node.handle(only_seed(NodeId(1)), now(1_000));
         }
         tick(&mut node, 9_999);
         assert!(!node.is_ready());
@@ -150,7 +158,7 @@ fn with_complete_seeds_a_new_cluster_needs_all_of_them() {
         node.handle(state_of(&node, false, false), now(2));
         tick(&mut node, 1_000_000);
         assert_eq!(node.unready(now(1_000_000)), Some(Unready::SeedsMissing));
-        node.handle(Event::Seeds(Some([PEER].into())), now(1_000_001));
+        node.handle(only_seed(PEER), now(1_000_001));
         tick(&mut node, 1_000_002);
         assert!(node.is_ready());
     }

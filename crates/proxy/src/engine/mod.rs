@@ -101,6 +101,8 @@ pub struct ProxyEngine {
     draining: Arc<AtomicBool>,
     /// Unlike `draining`, this isn't set by a reload.
     is_stopping: watch::Sender<bool>,
+    /// Whether all requests are rejected, because the node may lack changes of its cluster.
+    pub(crate) is_closed: Cell<bool>,
     spool: Rc<Spool>,
     /// Added to `Via` in responses to gRPC calls.
     grpc_via: String,
@@ -116,6 +118,9 @@ pub struct ProxyEngine {
     /// Referenced by unused exchanges, so that they do not keep an old configuration alive.
     empty_config: Arc<dyn ConfigView>,
 }
+
+/// Why a closed cluster node rejects requests. Only operators get the details.
+pub(crate) const NOT_IN_SYNC: &str = "the gateway is not synchronized with its cluster";
 
 /// Maximum number of exchanges to keep, and the maximum memory of one.
 const MAX_SPARE: usize = 64;
@@ -164,6 +169,7 @@ impl ProxyEngine {
         let traffic = TrafficRecorder::new(Arc::clone(&options.traffic));
         Self {
             is_stopping: watch::Sender::new(false),
+            is_closed: Cell::new(false),
             spool: Rc::new(Spool {
                 options: options.spool.clone(),
                 descriptors: client.connection_limit().clone(),
@@ -222,6 +228,9 @@ impl ProxyEngine {
         x.path.clear();
         let path = normalize(x.request.raw_path());
         x.path.push_str(&path);
+        if self.is_closed.get() {
+            return Err(Reply::error(503, NOT_IN_SYNC).into());
+        }
         let mut has_parameters = false;
         if let Cow::Owned(path) = path {
             let ambiguity = Ambiguity::of(&path);

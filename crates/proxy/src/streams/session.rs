@@ -19,7 +19,7 @@ use troop_snapshot::{AddressSelection, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::client::UpstreamError;
 use crate::client::connection_limit::ConnectionPermit;
-use crate::engine::Entrant;
+use crate::engine::{Entrant, NOT_IN_SYNC};
 use crate::streams::{SessionPermit, StreamWorker};
 
 /// A session. It is logged when it is dropped.
@@ -64,6 +64,10 @@ impl StreamSession {
     /// Finds the route and runs its plugins. `None` if the session is rejected.
     pub async fn admit(&mut self) -> Option<Arc<ServiceEntry>> {
         let snapshot = Arc::clone(&self.snapshot);
+        if self.worker.engine.is_closed.get() {
+            self.reject(503, "node not ready", &NOT_IN_SYNC);
+            return None;
+        }
         if let Some(what) = snapshot.catalog.unsupported() {
             self.reject(503, "unsupported configuration", &what);
             return None;

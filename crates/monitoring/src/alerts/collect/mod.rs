@@ -132,9 +132,15 @@ async fn lags(
     let mut alerts = Vec::new();
     if let Some(overview) = context.peers.overview() {
         for (node, lag) in nodes.lags(&overview, round) {
+            let refusal = overview.status.refused_by.get(&node);
             let node = label(context, node.to_string()).await;
-            alerts.push(nodes.alert(&node, lag, round));
+            let mut alert = nodes.alert(&node, lag, round);
+            if let Some(cause) = refusal {
+                rules::lag::explain_refusal(&mut alert, *cause);
+            }
+            alerts.push(alert);
         }
+        alerts.extend(nodes.missing_seeds(&overview, round));
     }
     for (id, reporters) in rules::undecodable::peers(round) {
         let peer = label(context, id).await;

@@ -54,6 +54,9 @@ pub struct NodeReport {
     /// Whether the node may lack changes of others.
     #[serde(default)]
     pub is_outdated: bool,
+    /// Whether the node rejects all requests, because it isn't synchronized with its cluster.
+    #[serde(default)]
+    pub is_closed: bool,
     /// Whether the node tells load balancers to send it no requests.
     #[serde(default)]
     pub is_draining: bool,
@@ -168,6 +171,10 @@ impl NodeQuery for ReportQuery {
         NodeReport {
             store_problem: store_problem(context),
             is_outdated: is_outdated(context),
+            is_closed: context
+                .peers
+                .cluster()
+                .is_some_and(|cluster| !*cluster.handle().serving().borrow()),
             is_draining: context.running.readiness() == Readiness::Draining,
             last_reload_failed: context.node.last_reload_failed.load(Ordering::Relaxed),
             uptime: context.services.traffic.uptime(),

@@ -1,8 +1,10 @@
 //! Nodes that aren't reachable or have outdated configurations.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use cluster::Overview;
+use cluster::contact::{RefusalCause, SeedFailure};
 use cluster::id::NodeId;
 use troop_admin_core::all_nodes::NodeLabel;
 
@@ -20,6 +22,8 @@ pub struct UnreachableNodes {
     gone: BTreeMap<NodeId, u64>,
     /// When they last sent a report, which is several seconds earlier. By ID.
     last_heard: BTreeMap<String, u64>,
+    /// Since when these addresses of the seeds have not led to a peer.
+    seeds: BTreeMap<SocketAddr, u64>,
 }
 
 impl UnreachableNodes {
@@ -56,7 +60,9 @@ impl UnreachableNodes {
         self.gone = gone;
         let mut lags: BTreeMap<NodeId, Option<u64>> = BTreeMap::new();
         for (node, since) in &self.gone {
-            if is_overdue(&node.to_string(), now.abs_diff(*since), &round.known) {
+            if overview.status.refused_by.contains_key(node)
+                || is_overdue(&node.to_string(), now.abs_diff(*since), &round.known)
+            {
                 lags.insert(*node, None);
             }
         }
@@ -72,6 +78,41 @@ impl UnreachableNodes {
             lags.extend(behind.into_iter().map(|(node, lag)| (node, Some(lag))));
         }
         lags
+    }
+
+    /// Alerts about nodes that are running but aren't members, such as one that can't connect when
+    /// it returns after a scale-down. Only their addresses are known. Follows [`Self::lags`].
+    pub fn missing_seeds(&mut self, overview: &Overview, round: &AlertRound) -> Vec<Alert> {
+        let missing = &overview.missing_seeds;
+        self.seeds
+            .retain(|address, _| missing.contains_key(address));
+
+        // The addresses may be the new ones of unreachable members, which have their own alerts.
+        if missing.len() <= self.gone.len() {
+            return Vec::new();
+        }
+
+        let mut alerts = Vec::new();
+        for (address, failure) in missing {
+            let since = *self.seeds.entry(*address).or_insert(round.now);
+            let node = NodeLabel {
+                id: address.to_string(),
+                name: address.to_string(),
+            };
+            if !is_overdue(&node.id, round.now.abs_diff(since), &round.known) {
+                continue;
+            }
+
+            let mut alert = self.alert(&node, None, round);
+            if let SeedFailure::Refused(cause) = failure {
+                explain_refusal(&mut alert, *cause);
+            } else {
+                let detail = "it is in cluster_seeds, but has not joined the cluster or caught up";
+                alert.detail = Some(detail.to_owned());
+            }
+            alerts.push(alert);
+        }
+        alerts
     }
 
     pub fn alert(&self, node: &NodeLabel, lag: Option<u64>, round: &AlertRound) -> Alert {
@@ -90,6 +131,12 @@ impl UnreachableNodes {
         alert.extent.show("lag", lag);
         alert
     }
+}
+
+/// Rewrites the alert about an unreachable node that is in fact running.
+pub fn explain_refusal(alert: &mut Alert, cause: RefusalCause) {
+    alert.message = format!("{} rejects cluster connections", alert.entity.label());
+    alert.detail = Some(cause.to_string());
 }
 
 /// Whether a node that has been unreachable for `gone_for` milliseconds gets an alert. An open

@@ -10,7 +10,9 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
         let mut alert = round.open(AlertRule::Store, AlertEntity::node(node));
         alert.severity = AlertSeverity::Failing;
         alert.message = format!("{} can't store changes", node.name);
-        if report.is_outdated {
+        if report.is_closed {
+            alert.message = format!("{} rejects all requests and changes", node.name);
+        } else if report.is_outdated {
             alert.message += " and may be serving an outdated configuration";
         }
         alert.detail = Some(reason);

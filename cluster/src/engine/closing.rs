@@ -1,0 +1,233 @@
+//! Closes a node that has reason to believe that its cluster goes on without it. Such a node may
+//! lack a revocation, so it serves nothing until it has caught up. Being alone is no such reason,
+//! unless the operator has limited it. See docs/adr/cluster-membership.md.
+
+use super::*;
+use crate::contact::{RefusalCause, SeedFailure};
+
+/// How long a serving node continues after a majority has begun to reject it, in milliseconds.
+/// Those nodes have just restarted, and need this time to become ready and take over.
+const HAND_OVER_WITHIN: u64 = 5_000;
+/// How long a response to a ping counts as contact, in milliseconds. After a pause of this process,
+/// peers still seem to be live, but their responses are old.
+const CONTACT_LASTS: u64 = 5_000;
+
+/// The state from which a node decides whether it has to close.
+#[derive(Debug, Default)]
+pub(super) struct Closing {
+    pub stored: StoredContact,
+    pub refusals: BTreeMap<NodeId, Refusal>,
+    /// Since when a majority has been rejecting this node.
+    outvoted_since: Option<u64>,
+    /// When `max_isolation` is over, by the monotonic clock.
+    isolated_at: u64,
+    /// Whether the operator has opened the node. This lasts until it has contact with a majority.
+    resumed: bool,
+    stopping: bool,
+}
+
+impl Closing {
+    pub fn restore(meta: &Meta) -> Self {
+        // Earlier versions don't store how they have stopped.
+        let unknown = StoredContact {
+            majority_at_wall: 0,
+            absence: meta.ever_ready.then_some(Absence::Stopped),
+        };
+
+        Self {
+            stored: meta.contact.unwrap_or(unknown),
+            ..Self::default()
+        }
+    }
+}
+
+impl Engine {
+    /// Continues from what the node knew before its restart.
+    pub(super) fn start_closing(&mut self, now: Now) {
+        let own_key = RecordKey::new(MEMBER, self.config.node.to_string());
+        let has_left = !self.is_member && self.replica.version(&own_key) != RecordVersion::NONE;
+        let stored = &mut self.closing.stored;
+        if has_left {
+            stored.absence = Some(Absence::Left);
+        } else if !self.config.seeds_complete {
+            // Without complete seeds, the node can't find out whether the others have stopped too.
+            stored
+                .absence
+                .take_if(|absence| *absence == Absence::Stopped);
+        }
+
+        // If the clock was set back, the length of the isolation is unknown, so no time is left.
+        let elapsed = now.wall.checked_sub(stored.majority_at_wall);
+        let limit = self.config.max_isolation.unwrap_or(0);
+        let remaining = elapsed.map_or(0, |elapsed| limit.saturating_sub(elapsed));
+        self.closing.isolated_at = now.mono.saturating_add(remaining);
+    }
+
+    /// Closes the node if it is rejected, or has been isolated for too long.
+    pub(super) fn check_contact(&mut self, now: Now) {
+        if !self.ready {
+            // Right after the start, the members that accept this node may not be connected yet.
+            let has_waited = self.up_for(now) >= self.config.restart_patience;
+            if self.ever_ready && has_waited && self.refusal_at_start().is_some() {
+                self.set_absence(Some(Absence::Rejected));
+            }
+            return;
+        }
+
+        if self.has_contact(now) {
+            let limit = self.config.max_isolation.unwrap_or(0);
+            self.closing.isolated_at = now.mono.saturating_add(limit);
+            self.closing.stored.majority_at_wall = now.wall;
+            self.closing.resumed = false;
+        }
+
+        let since = self.closing.outvoted_since.unwrap_or(now.mono);
+        self.closing.outvoted_since = self.is_outvoted().then_some(since);
+        if self.closing.outvoted_since.is_some() && since + HAND_OVER_WITHIN <= now.mono {
+            self.set_absence(Some(Absence::Rejected));
+            self.close(now);
+        } else if self.is_isolated(now) {
+            self.queue.push(Job::Meta);
+            self.close(now);
+        }
+    }
+
+    pub(super) fn close(&mut self, now: Now) {
+        self.ready = false;
+        self.readmitted_at = now.mono;
+        self.closing.outvoted_since = None;
+    }
+
+    pub(super) fn set_absence(&mut self, absence: Option<Absence>) {
+        if std::mem::replace(&mut self.closing.stored.absence, absence) != absence {
+            self.queue.push(Job::Meta);
+        }
+    }
+
+    /// Notes that a node is stopping, which can be this one. If others outlast this node, they may
+    /// remove it, as after a scale-down, and it never hears of that.
+    pub(super) fn note_stopping(&mut self, node: NodeId) {
+        if node == self.config.node {
+            self.closing.stopping = true;
+        } else {
+            self.stopped.insert(node);
+        }
+
+        if self.closing.stopping && self.ready {
+            let is_outlasted = self.live().any(|peer| !self.stopped.contains(&peer));
+            self.set_absence(is_outlasted.then_some(Absence::Stopped));
+        }
+    }
+
+    /// Why a node that isn't ready must not continue with its own records.
+    pub(super) fn closed_because(&self, now: Now) -> Option<Closure> {
+        if let Some(cause) = self.refusal_at_start() {
+            return Some(Closure::Rejected(cause));
+        }
+
+        let absence = self.closing.stored.absence;
+        match absence.filter(|_| !self.is_cluster_restarting()) {
+            Some(Absence::Rejected) => Some(Closure::WasRejected),
+            Some(Absence::Left) => Some(Closure::Left),
+            Some(Absence::Stopped) if !self.reaches_all_running(now) => Some(Closure::Outlasted),
+            _ => self.is_isolated(now).then_some(Closure::Isolated),
+        }
+    }
+
+    /// Opens a closed node with the records that it has, because the operator says so.
+    pub(super) fn resume(&mut self, ticket: u64, now: Now) {
+        if !matches!(self.unready(now), Some(Unready::Closed(_))) {
+            return self.respond(ticket, EngineResponse::Rejected(Rejection::NotClosed));
+        }
+
+        self.closing.resumed = true;
+        self.join(now);
+
+        // A node that had left must be a member again, or its next start would close it.
+        let membership = vec![self.own_membership()];
+        self.prepare(ticket, membership, None, Acks::None, now.mono, now);
+    }
+
+    /// The refusals of members. A stranger at a member's address has another ID, so it doesn't
+    /// count. A new node knows no members, and counts all nodes at its seeds.
+    pub(super) fn refusals(&self) -> impl Iterator<Item = (NodeId, Refusal)> {
+        let all = self.closing.refusals.iter();
+        all.map(|(node, refusal)| (*node, *refusal))
+            .filter(|(node, _)| !self.is_live(*node))
+            .filter(|(node, _)| !self.ever_ready || self.other_members.contains(node))
+    }
+
+    /// Why the node is rejected, if at least half of the nodes that respond do so. A tie goes
+    /// against the node that is starting, as the other side may be serving.
+    fn refusal_at_start(&self) -> Option<RefusalCause> {
+        let (_, refusal) = self.refusals().next()?;
+        let accepting = self
+            .live()
+            .filter(|node| !self.ever_ready || self.other_members.contains(node));
+        (self.refusals().count() > accepting.count()).then_some(refusal.cause)
+    }
+
+    /// Whether the members that reject this node are a majority that can go on without it.
+    pub(super) fn is_outvoted(&self) -> bool {
+        let mut groups = BTreeMap::<Refusal, usize>::new();
+        for (node, refusal) in self.refusals() {
+            *groups.entry(refusal).or_default() += usize::from(self.other_members.contains(&node));
+        }
+
+        !self.closing.resumed && groups.into_values().any(|nodes| self.is_majority(nodes))
+    }
+
+    /// Whether `max_isolation` is over.
+    pub(super) fn is_isolated(&self, now: Now) -> bool {
+        self.config.max_isolation.is_some()
+            && !self.closing.resumed
+            && self.closing.isolated_at <= now.mono
+            && !self.has_contact(now)
+    }
+
+    /// Whether the node hears from a majority, or from all that remain after a scale-down.
+    fn has_contact(&self, now: Now) -> bool {
+        let is_heard = |node: &NodeId| {
+            let peer = self.peers.get(node).filter(|peer| peer.live);
+            let heard_at = peer.and_then(|peer| peer.heard_at);
+            heard_at.is_some_and(|at| at + CONTACT_LASTS > now.mono)
+        };
+
+        let heard = self.other_members.iter().filter(|node| is_heard(node));
+        let running = self.live_seeds().filter(|_| self.config.seeds_complete);
+        self.is_majority(heard.count() + 1)
+            || running.is_some_and(|nodes| nodes.iter().all(is_heard))
+    }
+
+    fn is_majority(&self, nodes: usize) -> bool {
+        nodes * 2 > self.other_members.len() + 1
+    }
+
+    pub(super) fn has_live_majority(&self) -> bool {
+        let live = self.live().filter(|node| self.other_members.contains(node));
+        self.is_majority(live.count() + 1)
+    }
+
+    /// Whether enough members are back to continue without one that is ready. The nodes that a
+    /// large scale-down has removed are a majority of the members that they remember, so there must
+    /// also be no sign of nodes that run out of reach.
+    fn is_cluster_restarting(&self) -> bool {
+        let none_silent = self.seeds.as_ref().is_some_and(|seeds| {
+            let mut failures = seeds.failed.values();
+            failures.all(|failure| *failure != SeedFailure::Silent)
+        });
+
+        self.has_live_majority() && (none_silent || !self.config.seeds_complete)
+    }
+
+    /// Whether this node is connected to all nodes that complete seeds lead to. A seed without an
+    /// address is a pod that doesn't exist. It gets some time, as it may be about to start.
+    fn reaches_all_running(&self, now: Now) -> bool {
+        self.seeds.as_ref().is_some_and(|seeds| {
+            let has_waited = self.up_for(now) >= self.config.alone_after;
+            self.reaches_all_of(seeds)
+                && !seeds.found.is_empty()
+                && (seeds.all_resolved || has_waited)
+        })
+    }
+}

@@ -1,0 +1,188 @@
+//! Opens a connection to an address, and finds out who is there and whether it accepts this node.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::frame::{self, Frame, Greeting, Hello};
+use super::names::Encounter;
+use super::tls::{CertifiedNode, ClaimedNode, MeshStream, TlsError};
+use super::{CONNECT, MeshState, Security, lock, refusals};
+use crate::contact::{Refusal, RefusalCause};
+use crate::id::NodeId;
+
+impl MeshState {
+    /// Connects to a node. If another one has its address, that one is only probed: it would take
+    /// the connection for a replacement of the one that it has from this node.
+    pub(super) async fn dial_node(
+        &self,
+        node: NodeId,
+        address: SocketAddr,
+    ) -> Result<Box<dyn MeshStream>, DialError> {
+        // without a certificate, only a probe tells who is there
+        if self.own().is_some()
+            || self
+                .dial(address, DialPurpose::Identify(node))
+                .await?
+                .1
+                .node
+                == node
+        {
+            let (stream, hello) = self.dial(address, DialPurpose::Connect(node)).await?;
+            if hello.node == node {
+                return Ok(stream);
+            }
+        }
+        Err(DialError::Rejected("another node responds at its address"))
+    }
+
+    /// Connects to an address, and notes whether the node there accepts this one.
+    pub(super) async fn dial(
+        &self,
+        address: SocketAddr,
+        purpose: DialPurpose,
+    ) -> Result<(Box<dyn MeshStream>, Hello), DialError> {
+        let claimed = Arc::new(OnceLock::new());
+        let result = self.greet(address, purpose, claimed.clone()).await;
+
+        let error = result.as_ref().err();
+        match (
+            error.and_then(|error| error.refusal(claimed.get())),
+            purpose,
+        ) {
+            (None, _) => lock(&self.refusals).remove(address),
+            // Another node has taken the peer's address.
+            (Some((node, _)), DialPurpose::Identify(peer) | DialPurpose::Connect(peer))
+                if node != peer =>
+            {
+                ()
+            }
+            (Some((node, refusal)), _) => lock(&self.refusals).add(address, node, refusal),
+        }
+        result
+    }
+
+    /// Connects to an address and exchanges the first frames. It is a probe unless the peer to
+    /// connect to is there.
+    async fn greet(
+        &self,
+        address: SocketAddr,
+        purpose: DialPurpose,
+        claimed: Arc<OnceLock<ClaimedNode>>,
+    ) -> Result<(Box<dyn MeshStream>, Hello), DialError> {
+        let own = self.own();
+        let (mut stream, certified) = self.open(address, claimed).await?;
+        let encounter = match purpose {
+            DialPurpose::Seed => Encounter::AtSeed,
+            DialPurpose::Connect(peer) if certified.is_none_or(|found| found.node == peer) => {
+                Encounter::Connecting
+            }
+            _ => Encounter::Passing,
+        };
+
+        let probe = encounter != Encounter::Connecting;
+        self.greeting(probe).send(&mut stream).await?;
+        let bytes = frame::read(&mut stream, frame::MAX_HELLO)
+            .await?
+            .ok_or(DialError::Closed)?;
+
+        // a node that is revoked itself can't revoke others
+        if Frame::decode(&bytes)? == Frame::Revoked && !self.is_revoked(certified) {
+            *lock(&self.rejected) = own;
+            return Err(DialError::Rejected(
+                "this node was removed from the cluster",
+            ));
+        }
+
+        let greeting = Greeting::decode(&bytes)?.ok_or(DialError::Closed)?;
+        self.check_cluster(&greeting, encounter)?;
+        match self.rejection_reason(&greeting.hello, certified) {
+            Some(reason) => Err(DialError::Rejected(reason)),
+            None => Ok((stream, greeting.hello)),
+        }
+    }
+
+    async fn open(
+        &self,
+        address: SocketAddr,
+        claimed: Arc<OnceLock<ClaimedNode>>,
+    ) -> Result<(Box<dyn MeshStream>, Option<CertifiedNode>), DialError> {
+        let socket = if address.is_ipv4() {
+            tokio::net::TcpSocket::new_v4()
+        } else {
+            tokio::net::TcpSocket::new_v6()
+        };
+        let socket = socket.map_err(TlsError::Io)?;
+        // use the listener's address as the source, as other nodes and firewalls expect it
+        let own = self.config.listen.ip();
+        if !own.is_unspecified() && own.is_ipv4() == address.is_ipv4() {
+            socket.bind(SocketAddr::new(own, 0)).map_err(TlsError::Io)?;
+        }
+        let connected = timeout(CONNECT, socket.connect(address))
+            .await
+            .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
+        let stream: TcpStream = connected.map_err(TlsError::Io)?;
+        stream.set_nodelay(true).map_err(TlsError::Io)?;
+        match &self.config.security {
+            Security::Tls(tls) => {
+                let (stream, certified) = tls.connect_noting(stream, claimed).await?;
+                Ok((stream, Some(certified)))
+            }
+            Security::Plaintext if address.ip().is_loopback() => Ok((Box::new(stream), None)),
+            Security::Plaintext => Err(DialError::Rejected(
+                "without TLS, only loopback addresses are allowed",
+            )),
+        }
+    }
+}
+
+/// Why this node opens a connection.
+#[derive(Clone, Copy)]
+pub(super) enum DialPurpose {
+    /// To learn which node is at an address of the seeds.
+    Seed,
+    /// To learn whether this peer is still at its address.
+    Identify(NodeId),
+    /// To send messages to this peer.
+    Connect(NodeId),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DialError {
+    #[error("the node belongs to another cluster; its cluster_name is {name:?}")]
+    OtherCluster { node: NodeId, name: String },
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    Frame(#[from] frame::FrameError),
+    #[error("connection closed by the other node; see its log")]
+    Closed,
+    #[error("{0}")]
+    Rejected(&'static str),
+    #[error("connection timed out")]
+    Slow(#[from] tokio::time::error::Elapsed),
+}
+
+impl DialError {
+    /// Why the other node doesn't accept this one, if that is what the error means.
+    pub(super) fn refusal_cause(&self) -> Option<RefusalCause> {
+        match self {
+            Self::OtherCluster { .. } => Some(RefusalCause::Name),
+            _ => refusals::cause_of(refusals::tls_cause(self)?),
+        }
+    }
+
+    /// The node that doesn't accept this one. `claimed` is from the certificate that it has shown.
+    fn refusal(&self, claimed: Option<&ClaimedNode>) -> Option<(NodeId, Refusal)> {
+        let cause = self.refusal_cause()?;
+        let (node, group) = match self {
+            Self::OtherCluster { node, name } => {
+                (*node, xxhash_rust::xxh3::xxh3_64(name.as_bytes()))
+            }
+            _ => claimed.map(|claimed| (claimed.node, claimed.issuer))?,
+        };
+        Some((node, Refusal { cause, group }))
+    }
+}
