@@ -55,10 +55,7 @@ impl MeshState {
             (None, _) => lock(&self.refusals).remove(address),
             // Another node has taken the peer's address.
             (Some((node, _)), DialPurpose::Identify(peer) | DialPurpose::Connect(peer))
-                if node != peer =>
-            {
-                ()
-            }
+                if node != peer => {}
             (Some((node, refusal)), _) => lock(&self.refusals).add(address, node, refusal),
         }
         result

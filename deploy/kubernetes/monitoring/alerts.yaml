@@ -139,8 +139,8 @@ spec:
           for: 2m
           labels: {severity: critical}
           annotations:
-            summary: "{{ $labels.instance }} has not received the configuration"
-            description: The node does not accept requests. Check whether it can reach port 8005 of the other nodes.
+            summary: "{{ $labels.instance }} is not synchronized with its cluster"
+            description: GET /status/ready on the node says why. Check its cluster secret and name, and whether it can reach port 8005 of the other nodes.
         - alert: TroopClusterRefusesWrites
           expr: troop_cluster_accepts_writes{job="troop"} == 0 and troop_cluster_ready{job="troop"} == 1
           for: 1m
@@ -212,7 +212,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.instance }} rejects connections on port 8005"
-            description: A node has an expired certificate, or something else tries to connect. The log has addresses and reasons.
+            description: A node has another secret or cluster name or an expired certificate, or something else tries to connect. The log has addresses and reasons.
         - alert: TroopClusterFramesNotUnderstood
           expr: increase(troop_cluster_undecodable_total{job="troop"}[15m]) > 0
           labels: {severity: warning}
