@@ -149,29 +149,44 @@ impl Engine {
     }
 
     /// The refusals of members. A stranger at a member's address has another ID, so it doesn't
-    /// count. A new node knows no members, and counts all nodes at its seeds.
+    /// count.
     pub(super) fn refusals(&self) -> impl Iterator<Item = (NodeId, Refusal)> {
         let all = self.closing.refusals.iter();
         all.map(|(node, refusal)| (*node, *refusal))
             .filter(|(node, _)| !self.is_live(*node))
-            .filter(|(node, _)| !self.ever_ready || self.other_members.contains(node))
+            .filter(|(node, _)| self.other_members.contains(node))
     }
 
     /// Why the node is rejected, if at least half of the nodes that respond do so. A tie goes
     /// against the node that is starting, as the other side may be serving.
     fn refusal_at_start(&self) -> Option<RefusalCause> {
+        if !self.ever_ready {
+            return self.refusal_by_seeds();
+        }
+
         let (_, refusal) = self.refusals().next()?;
-        let accepting = self
-            .live()
-            .filter(|node| !self.ever_ready || self.other_members.contains(node));
+        let accepting = self.live().filter(|node| self.other_members.contains(node));
         (self.refusals().count() > accepting.count()).then_some(refusal.cause)
+    }
+
+    /// A new node knows no members, so it counts the nodes at its seeds instead.
+    fn refusal_by_seeds(&self) -> Option<RefusalCause> {
+        let failures = self.seeds.as_ref()?.failed.values();
+        let causes: Vec<RefusalCause> = failures
+            .filter_map(|failure| match failure {
+                SeedFailure::Refused(cause) => Some(*cause),
+                SeedFailure::PortClosed | SeedFailure::Silent => None,
+            })
+            .collect();
+
+        (causes.len() > self.live().count()).then(|| causes[0])
     }
 
     /// Whether the members that reject this node are a majority that can go on without it.
     pub(super) fn is_outvoted(&self) -> bool {
         let mut groups = BTreeMap::<Refusal, usize>::new();
-        for (node, refusal) in self.refusals() {
-            *groups.entry(refusal).or_default() += usize::from(self.other_members.contains(&node));
+        for (_, refusal) in self.refusals() {
+            *groups.entry(refusal).or_default() += 1;
         }
 
         !self.closing.resumed && groups.into_values().any(|nodes| self.is_majority(nodes))

@@ -130,7 +130,8 @@ fn a_node_that_was_removed_is_not_ready_until_it_may_join_again() {
     let mut node = engine(|_| ());
     tick(&mut node, 0);
     assert!(node.is_ready());
-    node.handle(Event::Removed(true), now(1));
+    let stored = node.handle(Event::Removed(true), now(1));
+    settle(&mut node, stored, now(1));
     node.handle(Event::PeerUp(PEER), now(2));
     node.handle(state_of(&node, true, false), now(3));
     tick(&mut node, 100_000);
