@@ -17,13 +17,13 @@ services:
       replicas: 3
     environment:
       TROOP_CLUSTER: "on"
+      TROOP_CLUSTER_NAME: compose/${COMPOSE_PROJECT_NAME}
       # start.sh creates both.
       TROOP_PREFIX: /tmp/node
       TROOP_CLUSTER_SECRET: /var/lib/troop/secret
-      # Compose doesn't tell a node that it is stopped for good.
-      TROOP_CLUSTER_FORGET_AFTER: 2m
-      # Resolves to all nodes.
+      # This name resolves to all running nodes, so the cluster can tell which ones are gone.
       TROOP_CLUSTER_SEEDS: troop:8005
+      TROOP_CLUSTER_SEEDS_COMPLETE: "on"
       TROOP_PROXY_LISTEN: 0.0.0.0:8000 proxy_protocol, 0.0.0.0:8443 ssl http2 proxy_protocol
       TROOP_REAL_IP_HEADER: proxy_protocol
       TROOP_TRUSTED_IPS: 172.30.8.0/24

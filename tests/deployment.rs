@@ -88,7 +88,8 @@ fn environments() -> Vec<(String, BTreeMap<String, String>)> {
                 name.clone(),
                 environment
                     .iter()
-                    .map(|(k, v)| (k.clone(), v.as_str().expect("a text").to_owned()))
+                    .map(|(k, v)| (k.clone(), v.as_str().expect("a text")))
+                    .map(|(k, v)| (k, v.replace("${COMPOSE_PROJECT_NAME}", "troop")))
                     .collect(),
             ));
         }
@@ -100,6 +101,7 @@ fn environments() -> Vec<(String, BTreeMap<String, String>)> {
             // as Kubernetes replaces them
             let value = value
                 .replace("$(POD_IP)", "10.1.2.3")
+                .replace("$(POD_NAMESPACE)", "troop")
                 .replace("$(POD_NAME)", "troop-0");
             environment.insert(name.to_owned(), value);
         }
@@ -123,7 +125,7 @@ fn containers_have_valid_settings() {
         let settings = Settings::load(&sources).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(settings.without_effect(), [], "{name}");
         assert!(
-            settings.cluster && !settings.cluster_seeds.is_empty(),
+            settings.cluster && settings.cluster_seeds_complete,
             "{name}"
         );
         assert_eq!(

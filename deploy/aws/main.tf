@@ -69,6 +69,7 @@ locals {
       TROOP_LUA_SSL_TRUSTED_CERTIFICATE = "system, /etc/kong/rds.pem"
       } : {
       TROOP_CLUSTER           = "on"
+      TROOP_CLUSTER_NAME      = "${data.aws_region.current.region}/${var.name}"
       TROOP_CLUSTER_SECRET    = random_password.nodes.result
       TROOP_CLUSTER_EPHEMERAL = "on"
     },

@@ -43,6 +43,7 @@ spec:
               app.kubernetes.io/name: troop
       securityContext:
         runAsNonRoot: true
+        # On OpenShift, remove these three IDs.
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
@@ -57,19 +58,25 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
             - name: POD_IP
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
             - name: TROOP_CLUSTER
               value: "on"
+            - name: TROOP_CLUSTER_NAME
+              value: $(POD_NAMESPACE)/troop
             # The service leads to all pods that have an address. The names keep a pod with an empty volume from starting a second
             # cluster while the others wait for theirs. With fewer than three replicas, remove the names that don't exist.
             - name: TROOP_CLUSTER_SEEDS
               value: troop-nodes:8005, troop-0.troop-nodes:8005, troop-1.troop-nodes:8005, troop-2.troop-nodes:8005
             - name: TROOP_CLUSTER_SEEDS_COMPLETE
               value: "on"
-            # An address works immediately after a restart, while a name could still be cached. For IPv6: "[$(POD_IP)]:8005".
+            # An address works immediately after a restart, while a name could still be cached.
             - name: TROOP_CLUSTER_ADVERTISE
               value: $(POD_IP):8005
             - name: TROOP_CLUSTER_SECRET
@@ -82,8 +89,13 @@ spec:
             # Should match the CPU request below.
             - name: TROOP_NGINX_WORKER_PROCESSES
               value: "2"
+            # These are the default ports, also for IPv6. With this prefix, a patch can set the variable under either name.
+            - name: KONG_PROXY_LISTEN
+              value: >-
+                0.0.0.0:8000 reuseport backlog=16384, 0.0.0.0:8443 http2 ssl reuseport backlog=16384,
+                [::]:8000 reuseport backlog=16384, [::]:8443 http2 ssl reuseport backlog=16384
             - name: TROOP_STATUS_LISTEN
-              value: 0.0.0.0:8100
+              value: 0.0.0.0:8100, [::]:8100
             # The console contains the Admin API: if you turn that off or require client certificates, set this to "off".
             - name: TROOP_ADMIN_GUI_LISTEN
               value: 127.0.0.1:8002

@@ -22,6 +22,7 @@ finish() {
 trap finish EXIT
 fail() { echo "$*" >&2; exit 1; }
 request() { curl --silent --show-error --fail-with-body --max-time 10 "$@"; }
+has_three_nodes() { [ "$(request "$admin/cluster/status" | grep -o '"alive":[a-z]*' | xargs)" = "alive:true alive:true alive:true" ]; }
 
 BUILDKIT_PROGRESS=quiet ./release --image "$name" "$program"
 docker tag "$name" "$name:first"
@@ -93,7 +94,7 @@ wait
 after=$(compose ps --quiet troop)
 [ "$(docker inspect --format '{{.Config.Labels.upgraded}}' $after | xargs)" = "yes yes yes" ] || fail "not all nodes were replaced"
 [ "$(sort -u "$work/statuses")" = 200 ] || fail "requests failed: $(sort "$work/statuses" | uniq -c)"
-[ "$(request "$admin/cluster/status" | grep -o '"alive":[a-z]*' | xargs)" = "alive:true alive:true alive:true" ] || fail "the cluster doesn't have three nodes"
+has_three_nodes || fail "the cluster doesn't have three nodes"
 echo "$(wc -l < "$work/statuses") requests, none failed"
 
 echo "five nodes"
@@ -103,3 +104,18 @@ nodes=$(compose ps --quiet troop)
 for node in $nodes; do
     docker exec "$node" curl --silent --fail --haproxy-protocol 127.0.0.1:8000/demo > /dev/null || fail "$node doesn't serve the route"
 done
+
+echo "an exact limit after scaling down and upgrading"
+compose up --detach --wait --wait-timeout 120 --scale troop=3 --no-recreate troop
+deploy/compose/upgrade.sh "${options[@]}" > /dev/null
+# Without cluster_seeds_complete, the two nodes would remain members for an hour, and keep their shares of the limit.
+deadline=$((SECONDS + 60))
+until has_three_nodes; do
+    [ "$SECONDS" -lt "$deadline" ] || fail "the removed nodes are still members"
+    sleep 1
+done
+request "$admin/services/demo/plugins" --header 'X-Cluster-Wait: all' \
+    -d name=rate-limiting -d config.policy=cluster -d config.limit_by=service -d config.year=100 > /dev/null
+statuses=$(curl --silent --max-time 10 --output /dev/null --write-out '%{http_code}\n' --header "Connection: close" "$proxy/demo?[1-150]" |
+    sort | uniq -c | xargs)
+[ "$statuses" = "100 200 50 429" ] || fail "a limit of 100 gave these counts and statuses: $statuses"
