@@ -14,6 +14,8 @@ env:
   admin_access_log: /dev/stdout
   # All pods share this secret of at least 32 characters. Unset: generated at the installation.
   # cluster_secret:
+  # Pods reject nodes of a cluster with another name. Unset: NAMESPACE/RELEASE.
+  # cluster_name:
   # The token of the user `kong_admin`. If it is set, the Admin API requires a token.
   # password:
 
@@ -37,6 +39,7 @@ replicaCount:
 persistence:
   # Set this to run two kinds of pods: this many with a volume, such as `kong-0`, and `replicaCount` (unset: 1) without.
   replicaCount:
+  # To change this later, see "Enlarge the volumes" in README.md.
   size: 2Gi
   # Unset: the cluster's default.
   storageClass: ""
@@ -183,7 +186,8 @@ extraLabels: {}
 
 autoscaling:
   enabled: false
-  minReplicas: 2
+  # Unset: 3 if the pods have volumes, and otherwise 2.
+  minReplicas:
   maxReplicas: 5
   behavior: {}
   # Replaces the target for the CPU in `metrics`.
@@ -230,6 +234,8 @@ lifecycle:
 # 10 seconds for preStop and 30 for requests in progress, plus a reserve.
 terminationGracePeriodSeconds: 60
 
+# Whether the platform chooses the user and group IDs of pods. The ID 10001 below is then left out. Unset: true on OpenShift.
+platformAssignsIds:
 securityContext:
   fsGroup: 10001
   fsGroupChangePolicy: OnRootMismatch

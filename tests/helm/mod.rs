@@ -1,6 +1,7 @@
 //! The Helm chart: it takes the values of Kong's chart, and its pods start as it describes them.
 //! So do those of Kong's own chart, if only the image is replaced.
 
+mod gitops;
 mod kongs_chart;
 mod replicas;
 
@@ -182,9 +183,14 @@ fn a_host_for_postgres_selects_it_as_the_database() {
 
 #[test]
 fn the_autoscaler_alone_sets_the_number_of_pods_without_a_volume() {
-    let values = ["autoscaling.enabled=true", "autoscaling.maxReplicas=9"];
+    let values = [
+        "autoscaling.enabled=true",
+        "autoscaling.maxReplicas=9",
+        "persistence.replicaCount=3",
+    ];
     let objects = with_values(&values).expect("good values");
     let autoscaler = &find(&objects, "HorizontalPodAutoscaler", "kong-kong")["spec"];
+    assert_eq!(autoscaler["minReplicas"], 2);
     assert_eq!(autoscaler["maxReplicas"], 9);
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "kong-kong"});
     assert_eq!(autoscaler["scaleTargetRef"], target);
@@ -227,7 +233,10 @@ fn the_console_is_as_closed_as_the_admin_api() {
         (&certificates, "off"),
         (&["env.admin_gui_listen=0.0.0.0:1"], "0.0.0.0:1"),
         (&["manager.http.enabled=false"], "127.0.0.1:8445 ssl"),
-        (&[manager], "0.0.0.0:1, 0.0.0.0:8445 ssl"),
+        (
+            &[manager],
+            "0.0.0.0:1, [::]:1, 0.0.0.0:8445 ssl, [::]:8445 ssl",
+        ),
         (&[manager, "env.admin_listen=off"], "off"),
     ] {
         let objects = with_values(values).expect("good values");
@@ -356,7 +365,6 @@ fn pods_restart_only_if_a_given_secret_changes() {
         let [old, new] = ["old", "new"].map(|value| pods(&format!("env.{name}={value}")));
         assert_ne!(old, new, "{name}");
     }
-    // with a new generated cluster secret each time
     let [first, second] = ["env.password=same"; 2].map(pods);
     assert_eq!(first, second);
 }
@@ -453,4 +461,28 @@ fn the_registry_and_the_app_label_can_be_set() {
     assert_eq!(container(deployment)["image"], "a.example/troop:1");
     let labels = &deployment["spec"]["template"]["metadata"]["labels"];
     assert_eq!(labels["app"], "b");
+}
+
+#[test]
+fn pods_ask_for_no_ids_where_the_platform_assigns_them() {
+    let openshift = "--api-versions=security.openshift.io/v1";
+    let all = ["runAsUser", "runAsGroup", "fsGroup"];
+    for (options, expected) in [
+        (&[][..], &all[..]),
+        (&[openshift], &[]),
+        (&["--set=platformAssignsIds=true"], &[]),
+        (&[openshift, "--set=platformAssignsIds=false"], &all),
+        (
+            &[openshift, "--set=securityContext.fsGroup=7"],
+            &["fsGroup"],
+        ),
+    ] {
+        // With PostgreSQL, the chart has every kind of pod and container.
+        let objects = render(&[options, &["--set=postgresql.enabled=true"]].concat());
+        let text = json!(objects.expect("good values")).to_string();
+
+        let mut found = all.to_vec();
+        found.retain(|field| text.contains(&format!("\"{field}\":")));
+        assert_eq!(found, expected, "{options:?}");
+    }
 }

@@ -161,3 +161,40 @@ fn without_complete_seeds_pods_without_a_volume_do_not_find_each_other() {
         "kong-0.kong-kong-nodes:8005"
     );
 }
+
+#[test]
+fn the_autoscaler_scales_the_equal_pods() {
+    for (values, minimum) in [
+        ("", 3),
+        ("autoscaling.minReplicas=2", 2),
+        ("autoscaling.maxReplicas=2", 2),
+    ] {
+        let objects = with_values(&["autoscaling.enabled=true", values]).expect("good values");
+        assert!(objects.iter().all(|object| object["kind"] != "Deployment"));
+
+        let autoscaler = &find(&objects, "HorizontalPodAutoscaler", "kong-kong")["spec"];
+        let target = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "kong"});
+        assert_eq!(autoscaler["scaleTargetRef"], target);
+        assert_eq!(autoscaler["minReplicas"], minimum);
+
+        // A number would overrule the autoscaler with each sync.
+        let scaled = &find(&objects, "StatefulSet", "kong")["spec"];
+        assert_eq!(scaled.get("replicas"), None);
+
+        // In particular, the seeds only name pods that always exist.
+        let fixed = stateful_set(&format!("replicaCount={minimum}"));
+        assert_eq!(scaled["template"], fixed["spec"]["template"]);
+    }
+}
+
+#[test]
+fn the_cluster_is_named_after_the_namespace_and_the_release() {
+    for (values, expected) in [
+        ("", "kong/kong"),
+        ("namespace=edge", "edge/kong"),
+        ("env.cluster_name=own", "own"),
+    ] {
+        let name = variable(container(&stateful_set(values)), "KONG_CLUSTER_NAME");
+        assert_eq!(name, expected);
+    }
+}

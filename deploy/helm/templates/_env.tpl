@@ -32,6 +32,7 @@
 {{- end -}}
 {{- if eq $database "embedded" -}}
 {{- $_ := set $env "KONG_CLUSTER" "on" -}}
+{{- $_ := set $env "KONG_CLUSTER_NAME" (printf "%s/%s" (include "kong.namespace" $) $.Release.Name) -}}
 {{- $_ := set $env "KONG_CLUSTER_ADVERTISE" "$(POD_IP):8005" -}}
 {{- $_ := set $env "KONG_CLUSTER_EPHEMERAL" (ternary "off" "on" (last .)) -}}
 {{- $seeds := include "kong.seeds" $ -}}
@@ -77,7 +78,7 @@
 {{- if include "kong.reference" $value -}}
 {{- $_ := set $env $variable (include "kong.reference" $value | fromYaml) -}}
 {{- else if hasKey (include "kong.secrets" $ | fromYaml) $name -}}
-{{- $_ := set $env $variable (include "kong.secret" (list $fullname $name) | fromYaml) -}}
+{{- $_ := set $env $variable (include "kong.secret" (list (include "kong.envSecretName" $) $name) | fromYaml) -}}
 {{- else if not (or (kindIs "invalid" $value) (has $name (list "cluster_secret" "pg_password"))) -}}
 {{- $_ := set $env $variable (include "kong.setting" $value) -}}
 {{- end -}}
@@ -93,9 +94,9 @@
 {{- end -}}
 {{- $console := include "kong.listen" (list (omit $values.manager "addresses") (list "127.0.0.1")) -}}
 {{- if $values.manager.enabled -}}
-{{- $console = include "kong.listen" (list $values.manager (list "0.0.0.0")) -}}
+{{- $console = include "kong.listen" (list $values.manager $public) -}}
 {{- end -}}
-{{- $isImageDefault := eq $console "0.0.0.0:8002, 0.0.0.0:8445 ssl" -}}
+{{- $isImageDefault := eq $console "0.0.0.0:8002, [::]:8002, 0.0.0.0:8445 ssl, [::]:8445 ssl" -}}
 {{- /* The console contains the Admin API, so it is off if that is off or always requires a client certificate. */}}
 {{- if not (or $isImageDefault (hasKey $env "KONG_ADMIN_GUI_LISTEN")) -}}
 {{- $verifies := ne (toString ($env.KONG_NGINX_ADMIN_SSL_VERIFY_CLIENT | default "off")) "off" -}}

@@ -18,7 +18,7 @@ metadata:
     {{- with $values.dblessConfig.config }}
     checksum/dbless.config: {{ sha256sum . }}
     {{- end }}
-    {{- /* Without generated secrets, which can be different each time the chart is rendered. Short, so that it can't confirm a guess. */}}
+    {{- /* Generated secrets are left out, as they never change. The checksum is short, so that it can't confirm a guess. */}}
     {{- $secrets := include "kong.secrets" $ | fromYaml }}
     {{- with list $secrets $values.env.cluster_secret $values.env.pg_password $values.postgresql.auth.password | compact }}
     checksum/secrets: {{ toJson . | sha256sum | trunc 5 | quote }}
@@ -54,20 +54,7 @@ spec:
   dnsConfig:
     {{- toYaml . | nindent 4 }}
   {{- end }}
-  {{- with $values.image.pullSecrets }}
-  imagePullSecrets:
-    {{- range . }}
-    - name: {{ . }}
-    {{- end }}
-  {{- end }}
-  {{- with $values.nodeSelector }}
-  nodeSelector:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with $values.tolerations }}
-  tolerations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "kong.podBasics" $ | trim | nindent 2 }}
   affinity:
     {{- if $values.affinity }}
     {{- toYaml $values.affinity | nindent 4 }}
@@ -95,8 +82,6 @@ spec:
   topologySpreadConstraints:
     {{- toYaml . | nindent 4 }}
   {{- end }}
-  securityContext:
-    {{- toYaml $values.securityContext | nindent 4 }}
   {{- if or $deployment.initContainers (eq $database "postgres") }}
   initContainers:
     {{- with $deployment.initContainers }}
@@ -144,6 +129,25 @@ spec:
     {{- include "kong.volumes" . | nindent 4 }}
 {{- end -}}
 
+{{/* What every pod with Troop's image needs in order to be admitted and started. */}}
+{{- define "kong.podBasics" -}}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{ include "kong.securityContext" (list . .Values.securityContext 10001) }}
+{{- end -}}
+
 {{/*
 A probe: a list of the context and its name. The kubelet usually can't reach the Admin API, so probes of its status go to the status API.
 */}}
@@ -173,10 +177,7 @@ env:
 envFrom:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- if $values.containerSecurityContext.enabled }}
-securityContext:
-  {{- omit $values.containerSecurityContext "enabled" | toYaml | nindent 2 }}
-{{- end }}
+{{ include "kong.containerSecurity" $ }}
 volumeMounts:
   {{- include "kong.mounts" $ | nindent 2 }}
 {{- end -}}

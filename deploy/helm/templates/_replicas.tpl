@@ -1,8 +1,9 @@
 {{/*
 How the pods are divided, as YAML:
-  statefulSet  the number of its pods
+  statefulSet  the number of its pods, or their minimum if it is autoscaled
   deployment   the same; missing if that is left to Kubernetes, which starts one, or to an autoscaler
   equal        whether the StatefulSet takes the place of the Deployment
+  autoscaled   whether the autoscaler scales the StatefulSet, in which case there is no Deployment
 */}}
 {{- define "kong.replicas" -}}
 {{- $database := include "kong.database" . -}}
@@ -20,6 +21,9 @@ How the pods are divided, as YAML:
 {{- $statefulSet = 0 -}}
 {{- else if not (kindIs "invalid" .Values.persistence.replicaCount) -}}
 {{- $statefulSet = .Values.persistence.replicaCount -}}
+{{- else if and .Values.autoscaling.enabled (eq $database "embedded") (not $usesHost) -}}
+{{- $equal = true -}}
+{{- $statefulSet = .Values.autoscaling.minReplicas | default (min 3 .Values.autoscaling.maxReplicas) -}}
 {{- else if or $automatic (and $usesHost (not $hasCount)) -}}
 {{- /* Three pods with the host's ports would need three machines. */}}
 {{- $statefulSet = ternary 3 1 (eq $database "embedded") -}}
@@ -31,9 +35,26 @@ How the pods are divided, as YAML:
 {{- end -}}
 statefulSet: {{ $statefulSet }}
 equal: {{ $equal }}
-{{- if not (or $automatic (kindIs "invalid" $count)) }}
+autoscaled: {{ and $equal .Values.autoscaling.enabled }}
+{{- if $equal }}
+deployment: 0
+{{- else if not (or $automatic (kindIs "invalid" $count)) }}
 deployment: {{ $count }}
 {{- end }}
+{{- end -}}
+
+{{/*
+The field `replicas` of an autoscaled StatefulSet. It is best left out, so that no upgrade or rollback overrules the autoscaler. The
+annotation troop/replicas says that it was. But Kubernetes scales to one pod when the field disappears from a manifest. So a StatefulSet
+that has had it gets its current number, plus the pods of the Deployment that it replaces. Without `lookup`, files/prepare.sh does this.
+*/}}
+{{- define "kong.autoscaledReplicas" -}}
+{{- $namespace := include "kong.namespace" . -}}
+{{- $present := lookup "apps/v1" "StatefulSet" $namespace .Release.Name -}}
+{{- if and $present (not (dig "metadata" "annotations" "troop/replicas" "" $present)) -}}
+{{- $deployment := lookup "apps/v1" "Deployment" $namespace (include "kong.fullname" .) -}}
+{{- add $present.spec.replicas (dig "status" "readyReplicas" 0 $deployment) -}}
+{{- end -}}
 {{- end -}}
 
 {{/*

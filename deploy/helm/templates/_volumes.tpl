@@ -103,3 +103,29 @@
 {{ toYaml . }}
 {{- end }}
 {{- end -}}
+
+{{/* A size such as 1.5Gi, in bytes. Kubernetes stores sizes in another spelling than they were given in. */}}
+{{- define "kong.bytes" -}}
+{{- $unit := regexFind "[a-zA-Z]*$" . -}}
+{{- $factors := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 -}}
+{{- mulf (trimSuffix $unit .) (get $factors $unit) | int64 -}}
+{{- end -}}
+
+{{/*
+The size of a StatefulSet's volumes: a list of the context, the StatefulSet's name, the name of the value, and the size. It fails if the
+size has changed, because Kubernetes would reject that halfway through the upgrade, without naming the field.
+*/}}
+{{- define "kong.volumeSize" -}}
+{{- $name := index . 1 -}}
+{{- $value := index . 2 -}}
+{{- $size := last . -}}
+{{- $present := lookup "apps/v1" "StatefulSet" (include "kong.namespace" (first .)) $name -}}
+{{- range dig "spec" "volumeClaimTemplates" list $present -}}
+{{- $before := .spec.resources.requests.storage -}}
+{{- if ne (include "kong.bytes" $before) (include "kong.bytes" $size) -}}
+{{- $problem := printf "%s can't change from %s to %s while the StatefulSet %s exists" $value $before $size $name -}}
+{{- fail (printf "\n- %s: keep %s, or follow \"Enlarge the volumes\" in the chart's README.md" $problem $before) -}}
+{{- end -}}
+{{- end -}}
+{{- $size -}}
+{{- end -}}

@@ -1,18 +1,21 @@
 {{- /* Secrets of the settings, and files that are mounted. */}}
 {{- $fullname := include "kong.fullname" . }}
-{{- $present := lookup "v1" "Secret" (include "kong.namespace" .) $fullname }}
 {{- $secrets := include "kong.secrets" . | fromYaml }}
 {{- $given := .Values.env.cluster_secret }}
 {{- if and (eq (include "kong.database" .) "embedded") (not (include "kong.reference" $given)) }}
-{{- $generated := dig "data" "cluster_secret" "" $present | b64dec | default (randAlphaNum 64) }}
-{{- $_ := set $secrets "cluster_secret" (include "kong.setting" ($given | default $generated)) }}
+{{- with or $given (include "kong.generatedSecret" (list . $fullname "cluster_secret")) }}
+{{- $_ := set $secrets "cluster_secret" (include "kong.setting" .) }}
+{{- end }}
 {{- end }}
 {{- if $secrets }}
 ---
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "kong.metadata" (list . "" dict) | nindent 2 }}
+  name: {{ include "kong.envSecretName" . }}
+  namespace: {{ include "kong.namespace" . }}
+  labels:
+    {{- include "kong.labels" . | nindent 4 }}
 data:
   {{- range $name, $value := $secrets }}
   {{ $name }}: {{ $value | b64enc }}

@@ -1,4 +1,5 @@
 {{- if .Values.autoscaling.enabled }}
+{{- $replicas := include "kong.replicas" . | fromYaml }}
 ---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
@@ -11,9 +12,15 @@ metadata:
 spec:
   scaleTargetRef:
     apiVersion: apps/v1
+  {{- if $replicas.autoscaled }}
+    kind: StatefulSet
+    name: {{ .Release.Name }}
+  minReplicas: {{ $replicas.statefulSet }}
+  {{- else }}
     kind: Deployment
     name: {{ include "kong.fullname" . }}
-  minReplicas: {{ .Values.autoscaling.minReplicas }}
+  minReplicas: {{ kindIs "invalid" .Values.autoscaling.minReplicas | ternary 2 .Values.autoscaling.minReplicas }}
+  {{- end }}
   maxReplicas: {{ .Values.autoscaling.maxReplicas }}
   {{- with .Values.autoscaling.behavior }}
   behavior:

@@ -18,8 +18,7 @@
 {{- $labels := printf "app.kubernetes.io/name: postgresql\napp.kubernetes.io/instance: %s" (quote .Release.Name) }}
 {{- with .Values.postgresql }}
 {{- if not (or .auth.existingSecret (include "kong.reference" $.Values.env.pg_password)) }}
-{{- $present := dig "data" "password" "" (lookup "v1" "Secret" $namespace $name) | b64dec }}
-{{- $password := .auth.password | default $.Values.env.pg_password | default $present | default (randAlphaNum 32) }}
+{{- with $password := or .auth.password $.Values.env.pg_password (include "kong.generatedSecret" (list $ $name "password")) }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -30,6 +29,7 @@ metadata:
 data:
   password: {{ include "kong.text" $password | b64enc }}
 ---
+{{- end }}
 {{- end }}
 apiVersion: v1
 kind: Service
@@ -63,14 +63,9 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The user `postgres` of the official image.
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
-        fsGroup: 999
-        seccompProfile:
-          type: RuntimeDefault
+      {{- /* 999 is the user `postgres` of the official image. */}}
+      {{- $security := dict "runAsNonRoot" true "runAsUser" 999 "runAsGroup" 999 "fsGroup" 999 "seccompProfile" (dict "type" "RuntimeDefault") }}
+      {{- include "kong.securityContext" (list $ $security 999) | nindent 6 }}
       containers:
         - name: postgresql
           image: {{ list .image.registry (printf "%s:%s" .image.repository (include "kong.text" .image.tag)) | compact | join "/" }}
@@ -108,6 +103,6 @@ spec:
         {{- end }}
         resources:
           requests:
-            storage: {{ .primary.persistence.size }}
+            storage: {{ include "kong.volumeSize" (list $ $name "postgresql.primary.persistence.size" .primary.persistence.size) }}
 {{- end }}
 {{- end }}

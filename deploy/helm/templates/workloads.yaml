@@ -6,6 +6,7 @@
 {{- range $name, $value := .Values.deploymentAnnotations }}
 {{- $_ := set $annotations $name (tpl (include "kong.text" $value) $) }}
 {{- end }}
+{{- if not $replicas.autoscaled }}
 apiVersion: apps/v1
 kind: {{ ternary "DaemonSet" "Deployment" $daemons }}
 metadata:
@@ -34,7 +35,15 @@ spec:
       app.kubernetes.io/component: app
   template:
     {{- include "kong.pod" (list . false) | nindent 4 }}
+{{- end }}
 {{- if ne $database "off" }}
+{{- $count := toString $replicas.statefulSet }}
+{{- if $replicas.autoscaled }}
+{{- $count = include "kong.autoscaledReplicas" . }}
+{{- end }}
+{{- if not $count }}
+{{- $_ := set $annotations "troop/replicas" "autoscaler" }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -49,7 +58,9 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  replicas: {{ $replicas.statefulSet }}
+  {{- with $count }}
+  replicas: {{ . }}
+  {{- end }}
   {{- with and $replicas.equal .Values.deployment.minReadySeconds }}
   minReadySeconds: {{ . }}
   {{- end }}
@@ -73,7 +84,7 @@ spec:
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.persistence.size }}
+            storage: {{ include "kong.volumeSize" (list . .Release.Name "persistence.size" .Values.persistence.size) }}
   {{- end }}
 ---
 # For connections between nodes.
