@@ -1,5 +1,6 @@
 """Troop in a namespace of its own, and what a user can do with it and see of it."""
 
+import base64
 import json
 import secrets
 import subprocess
@@ -15,6 +16,10 @@ CHART = ROOT / "deploy/helm"
 # Seconds, for each command and each condition.
 TIMEOUT = 300
 STATUSES = r"curl -s -m 10 -o /dev/null -w '%{http_code}\n'"
+_OTHER_NODE = {"labelSelector": {"matchLabels": {"app": "kong"}}, "topologyKey": "kubernetes.io/hostname"}
+ONE_POD_PER_NODE = (
+    f"--set-json=affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution=[{json.dumps(_OTHER_NODE)}]"
+)
 
 
 class Failure(Exception):
@@ -29,9 +34,9 @@ class Pod(NamedTuple):
     has_volume: bool
 
 
-def run(*command: str) -> str:
+def run(*command: str, stdin: str = "") -> str:
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise Failure(error) from error
     if done.returncode:
@@ -74,8 +79,8 @@ class Release:
         self.proxy = "kong-kong-proxy"
         self.routes: list[str] = []
 
-    def kubectl(self, *arguments: str) -> str:
-        return run("kubectl", "-n", self.namespace, *arguments)
+    def kubectl(self, *arguments: str, stdin: str = "") -> str:
+        return run("kubectl", "-n", self.namespace, *arguments, stdin=stdin)
 
     def helm(self, *arguments: str) -> str:
         return run("helm", "-n", self.namespace, *arguments)
@@ -83,10 +88,26 @@ class Release:
     def shell(self, pod: str, script: str) -> str:
         return self.kubectl("exec", pod, "--", "sh", "-ec", script)
 
+    def values(self, image: str) -> str:
+        """The option for Helm that sets the image, and avoids a public load balancer."""
+        return f"--set=image.unifiedRepoTag={image or self.image},proxy.type=ClusterIP"
+
     def deploy(self, *options: str, chart: Path = CHART, image: str = "") -> str:
-        """Installs or upgrades the chart, without a public load balancer. Returns its notes."""
-        values = f"--set=image.unifiedRepoTag={image or self.image},proxy.type=ClusterIP"
-        return self.helm("upgrade", "--install", self.name, str(chart), values, *options)
+        """Installs or upgrades the chart. Returns its notes."""
+        return self.helm("upgrade", "--install", self.name, str(chart), self.values(image), *options)
+
+    def render(self, *options: str, chart: Path = CHART, image: str = "") -> str:
+        return self.helm("template", self.name, str(chart), self.values(image), *options)
+
+    def secret(self, name: str = "kong-kong", key: str = "cluster_secret") -> str:
+        return base64.b64decode(self.kubectl("get", "secret", name, "-o", f"jsonpath={{.data.{key}}}")).decode()
+
+    @contextmanager
+    def unchanged_secret(self, name: str = "kong-kong", key: str = "cluster_secret") -> Iterator[None]:
+        before = self.secret(name, key)
+        expect(f"{key} has at least 32 characters", len(before) >= 32, True)
+        yield
+        check(f"{key} is unchanged", self.secret(name, key) == before, True)
 
     def install(self, count: int, *options: str, chart: Path = CHART, image: str = "") -> None:
         self.deploy(*options, chart=chart, image=image)

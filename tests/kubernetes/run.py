@@ -3,63 +3,25 @@
 
 import argparse
 import json
-import os
 import re
 import secrets
-import shlex
 import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import autoscaling
+import gitops
+import isolation
+import platforms
+from environment import CannotRun, need_three_nodes, released_chart, switched_off, variable
 from mcp_story import run_story
-from release import ROOT, STATUSES, Failure, Release, check, eventually, expect, report, run
-
-RELEASED = "008ec616"
-
-
-class CannotRun(Exception):
-    """Something that a scenario needs is missing."""
-
-
-def variable(name: str) -> str:
-    if not os.environ.get(name):
-        raise CannotRun(f"{name} is not set")
-    return os.environ[name]
-
-
-def need_three_nodes() -> None:
-    nodes = json.loads(run("kubectl", "get", "nodes", "-o", "json"))["items"]
-    if sum(not node["spec"].get("taints") for node in nodes) < 3:
-        raise CannotRun("it needs three nodes without taints")
-
-
-@contextmanager
-def switched_off(hook: str, name: str) -> Iterator[None]:
-    run(*shlex.split(hook), name, "off")
-    try:
-        yield
-    finally:
-        run(*shlex.split(hook), name, "on")
-
-
-@contextmanager
-def old_chart() -> Iterator[Path]:
-    if path := os.environ.get("OLD_CHART"):
-        yield Path(path)
-        return
-    with TemporaryDirectory() as folder:
-        try:
-            run("git", "-C", str(ROOT), "archive", "-o", f"{folder}/chart.tar", RELEASED, "deploy/helm")
-        except Failure as error:
-            raise CannotRun(f"OLD_CHART is not set, and git can't read {RELEASED}") from error
-        run("tar", "-C", folder, "-xf", f"{folder}/chart.tar")
-        yield Path(folder, "deploy/helm")
+from release import ONE_POD_PER_NODE, ROOT, STATUSES, Failure, Release, check, eventually, expect, report, run
 
 
 def check_spread(release: Release) -> None:
@@ -75,9 +37,7 @@ def defaults(release: Release) -> None:
 
 def anti_affinity(release: Release) -> None:
     need_three_nodes()
-    term = {"labelSelector": {"matchLabels": {"app": "kong"}}, "topologyKey": "kubernetes.io/hostname"}
-    affinity = {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
-    release.install(3, "--set=replicaCount=3", f"--set-json=affinity={json.dumps(affinity)}")
+    release.install(3, "--set=replicaCount=3", ONE_POD_PER_NODE)
     with release.no_failed_requests():
         release.restart(3)
     check_spread(release)
@@ -119,12 +79,48 @@ def probes(release: Release) -> None:
 
 
 def upgrade(release: Release, before: int, after: int, values: str = "", reuse: bool = False) -> None:
-    with old_chart() as chart:
+    with released_chart("OLD_CHART") as chart:
         release.install(before, f"--set={values}", chart=chart, image=variable("OLD_IMAGE"))
     with release.no_failed_requests():
         release.deploy("--reuse-values" if reuse else "--reset-then-reuse-values")
         release.wait_for_rollout(after)
     check("pods with a volume", sum(pod.has_volume for pod in release.pods().values()), 1 if reuse else after)
+    release.check_cluster()
+
+
+def upgrade_previous(release: Release) -> None:
+    with released_chart("PREVIOUS_CHART") as chart:
+        release.install(3, chart=chart, image=variable("PREVIOUS_IMAGE"))
+
+    with release.unchanged_secret(), release.no_failed_requests():
+        release.deploy("--reset-then-reuse-values")
+        release.wait_for_rollout(3)
+    check("Jobs and Roles", release.kubectl("get", "jobs,roles", "-o", "name").split(), [])
+    release.add_route("upgraded")
+
+    with release.unchanged_secret(), release.no_failed_requests():
+        release.helm("rollback", release.name)
+        release.wait_for_rollout(3)
+    release.check_cluster()
+
+
+def volume_size(release: Release) -> None:
+    # Kubernetes stores this size as 1536Mi, which must not count as a change.
+    release.install(3, "--set=persistence.size=1.5Gi")
+    release.deploy("--set=persistence.size=1.5Gi")
+
+    try:
+        release.deploy("--set=persistence.size=3Gi")
+    except Failure as failure:
+        check("Helm says what to do", "Enlarge the volumes" in str(failure), True)
+    else:
+        raise Failure("Helm has accepted another size")
+
+    before = release.pods()
+    release.kubectl("delete", "statefulset/kong", "--cascade=orphan")
+    release.deploy("--set=persistence.size=3Gi")
+    release.wait_for_rollout(3)
+    expect("pods", release.pods(), before)
     release.check_cluster()
 
 
@@ -253,6 +249,21 @@ SCENARIOS: dict[str, Callable[[Release], None]] = {
     "upgrade": partial(upgrade, before=2, after=3),
     "upgrade-three": partial(upgrade, before=4, after=3, values="replicaCount=3"),
     "upgrade-reuse": partial(upgrade, before=2, after=2, reuse=True),
+    "upgrade-previous": upgrade_previous,
+    "gitops-apply": partial(gitops.install, sync=gitops.apply),
+    "gitops-hooks": partial(gitops.install, sync=gitops.sync_with_hooks),
+    "gitops-upgrade": gitops.upgrade,
+    "gitops-postgres": gitops.postgres_password,
+    "autoscaling": autoscaling.one_pod_per_node,
+    "autoscaling-upgrade": partial(autoscaling.upgrade, sync=Release.deploy),
+    "autoscaling-gitops": partial(autoscaling.upgrade, sync=gitops.sync_with_hooks),
+    "autoscaling-server-side": partial(autoscaling.upgrade, sync=partial(gitops.sync_with_hooks, server_side=True)),
+    "wrong-secret": isolation.wrong_secret,
+    "old-volumes": isolation.old_volumes,
+    "two-releases": isolation.two_releases,
+    "ipv6": platforms.ipv6,
+    "user-ids": platforms.user_ids,
+    "volume-size": volume_size,
     "scale-down": scale_down,
     "replaced-volume": replaced_volume,
     "reinstall": reinstall,
@@ -295,7 +306,7 @@ def main() -> int:
     except (CannotRun, Failure) as error:
         parser.error(str(error))
     for name, text in outcomes.items():
-        print(f"{name:16} {text}")
+        print(f"{name:24} {text}")
     if "FAILED" in outcomes.values():
         return 1
     return 0 if set(outcomes.values()) == {"passed"} else 2
