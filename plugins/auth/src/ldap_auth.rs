@@ -30,9 +30,10 @@
 //! Without `ldaps` or `start_tls`, passwords are sent to the server without encryption. Set
 //! `verify_ldap_host` to make sure that it is the right server.
 //!
-//! Upstreams get the username in `X-Credential-Identifier`. There is no consumer. As in Kong, it is
-//! spelled as the client sent it, and directories accept `ANNA` for `anna`. If your service must
-//! recognize its users, use `ldap-auth-advanced`, which sends the name from the directory.
+//! LDAP users have no consumer. The upstream gets the username in `X-Credential-Identifier`,
+//! spelled as the client sent it, as in Kong. Directories accept `ANNA` for `anna`, so one user can
+//! arrive under several spellings. If your service must recognize its users, use
+//! `ldap-auth-advanced`, which sends the name from the directory.
 //!
 //! # Scope
 //! Global, service or route.

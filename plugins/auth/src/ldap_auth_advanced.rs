@@ -35,9 +35,10 @@
 //! username, and checks the password of this entry. Without `bind_dn`, the entry must be directly
 //! below `base_dn`. Clients send their password as for [`ldap-auth`](ldap-auth.md).
 //!
-//! The consumer has the username or custom ID of the user, as the server writes it. With
-//! `consumer_optional`, there is no consumer. If the plugin may not read `attribute`, it uses the
-//! username in lower case.
+//! The plugin then looks for a consumer whose username or custom ID is the user's name, spelled as
+//! in the directory. If the server doesn't let the plugin read `attribute`, it takes the name that
+//! the client sent, in lower case. With `consumer_optional`, it looks for no consumer, and users
+//! get in without one.
 //!
 //! # Groups
 //! A user's groups are in its attribute `memberOf`, or another one in `group_member_attribute`.

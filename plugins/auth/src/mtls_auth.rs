@@ -25,11 +25,12 @@
 //!   - subject_name: anna@example.com
 //! ```
 //!
-//! The certificate must be issued by one of `ca_certificates`. The consumer is the one with a
-//! matching credential or, depending on `consumer_by`, the one whose username or custom ID is in
-//! the certificate. Only its subject alternative names count or, if it has none, its common name.
-//! Certificates need X.509 version 3, which `openssl x509 -req` only creates with extensions
-//! (`-extfile`).
+//! The certificate must be issued by one of `ca_certificates`. It must have X.509 version 3, which
+//! `openssl x509 -req` only creates with extensions (`-extfile`).
+//!
+//! A client is identified by the subject alternative names in its certificate, or by the common
+//! name if there are none. Its consumer is the one that has a credential for one of these names.
+//! Depending on `consumer_by`, a name can also be the consumer's username or custom ID.
 //!
 //! # Which clients are asked for a certificate
 //! Clients are asked when they connect, before the request is known. If all routes with the plugin
@@ -48,16 +49,16 @@
 //! the request that tries the server again waits for it.
 //!
 //! Intermediate CA certificates in the chain are checked in the same way, if they name an OCSP
-//! server or a list. The CA certificate at which the chain ends is not: a root or, with
-//! `allow_partial_chain`, any in `ca_certificates`.
+//! server or a list. The certificate at which the chain ends isn't checked. That is the root
+//! certificate or, with `allow_partial_chain`, any certificate in `ca_certificates`.
 //!
 //! If a certificate is accepted although its status is unknown, the log has a warning, once per
 //! `cache_ttl`. Use `SKIP` if your authority publishes no status.
 //!
 //! # Name constraints
-//! If a CA is limited to certain domains, this also applies to a common name that looks like a host
-//! name and identifies the client: with `skip_consumer_lookup`, or without alternative names.
-//! Names outside those domains get 401.
+//! A CA certificate can be limited to certain domains, and clients with names outside of them
+//! get 401. This includes a common name that looks like a host name, if it identifies the client.
+//! It does so if the certificate has no alternative names, or if you set `skip_consumer_lookup`.
 //!
 //! # Scope
 //! Global, service or route.

@@ -25,9 +25,10 @@
 //! | `application/json` | As in [grpc-gateway](grpc-gateway.md). Needs `proto`. | 4 MiB |
 //! | `application/grpc` | Native gRPC, which isn't converted | No limit |
 //!
-//! The plugin responds to CORS preflight requests, but runs after others. On a route with
-//! authentication or limits, add [cors](cors.md), so that browsers get past them and can read their
-//! errors. It then decides which origins are allowed.
+//! The plugin responds to CORS preflight requests, but plugins for authentication and limits run
+//! before it and can reject them. On a route with such plugins, add [cors](cors.md), so that
+//! preflight requests succeed and browsers can read the errors. `cors` then decides which origins
+//! are allowed.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -38,10 +38,11 @@
 //!       consumer_identifier: username
 //! ```
 //!
-//! A name alone stands for the metric with its default type and tags. Otherwise, `stat_type` is
-//! `counter`, `gauge`, `histogram`, `meter`, `set`, `timer` or `distribution`. Counters and gauges
-//! also need a `sample_rate`, which should be 1: as in Kong, all requests are sent, and the agent
-//! scales other counters. Without `consumer_identifier`, there is no tag for the consumer.
+//! If you only give a metric's name, it has its default type and tags. Otherwise, set `stat_type`
+//! to `counter`, `gauge`, `histogram`, `meter`, `set`, `timer` or `distribution`. Counters and
+//! gauges also need a `sample_rate`. Set it to 1: like Kong, Troop sends every request anyway, but
+//! with a lower rate, the agent multiplies the counts. A metric without `consumer_identifier` has
+//! no tag for the consumer.
 //!
 //! # An agent on each node
 //! If `host` or `port` is null (`config.host=` in a form), Troop uses the environment variable

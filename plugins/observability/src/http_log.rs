@@ -28,11 +28,13 @@
 //! records that are already waiting still go to its old URL, and can arrive after newer ones. If
 //! the URL is the same, they get the new headers and credentials.
 //!
-//! A batch that gets 400 or 413 is sent again in halves, in order, down to single records. Only
-//! those that the server still refuses are dropped. Servers such as Splunk HEC keep the records
-//! before a bad one, and so get them more than once: duplicates are better than loss. If the server
-//! has accepted nothing for a minute, a batch is only split 20 times because of 400. After that,
-//! its refused parts are dropped whole.
+//! If the server responds to a batch with 400 or 413, Troop splits it and sends each half again,
+//! down to single records. Only the records that the server still refuses are dropped. Some
+//! servers, such as Splunk HEC, keep the records before a bad one, so they get those more than
+//! once.
+//!
+//! A server that has accepted nothing for a minute may be refusing everything. If it responds with
+//! 400, Troop splits a batch at most 20 times, and drops the parts that are refused after that.
 //!
 //! If you set `queue.max_bytes`, a record can use an eighth of it, or 16 KiB if that is more.
 //! Larger ones are shortened, as in [udp-log](udp-log.md), so that they don't push out the others.

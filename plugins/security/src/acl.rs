@@ -29,10 +29,13 @@
 //! The plugin requires an authentication plugin, which identifies the consumer. With `allow`, the
 //! consumer needs at least one of these groups. With `deny`, it must not have any of them.
 //!
-//! The upstream gets the consumer's groups in `X-Consumer-Groups`. If an authentication plugin
-//! provides groups itself, they are used for requests without a consumer, and sent in
-//! `X-Authenticated-Groups`. For authenticated consumers, they are ignored, also in `deny`, unless
-//! you set `always_use_authenticated_groups`. They then replace the consumer's groups.
+//! The upstream gets the consumer's groups in `X-Consumer-Groups`.
+//!
+//! Some authentication plugins, such as `openid-connect`, provide groups from another system. If
+//! the client has no consumer, `acl` checks those groups, and sends them in
+//! `X-Authenticated-Groups`. **If the client is authenticated as a consumer, the provided groups
+//! are ignored, even in `deny`.** Set `always_use_authenticated_groups` to check them instead of
+//! the consumer's own groups.
 //!
 //! # Scope
 //! Global, service or route.

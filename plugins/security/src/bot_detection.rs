@@ -26,8 +26,11 @@
 //!
 //! curl, Node.js, python-requests and httpx aren't blocked.
 //!
-//! Requests without `User-Agent` are allowed. If a pattern with look-around or backreferences takes
-//! more than 3,000 steps, a warning is logged. It then matches in `deny`, but not in `allow`.
+//! Requests without `User-Agent` are allowed.
+//!
+//! A pattern with look-around or backreferences can take at most 3,000 steps. If it needs more,
+//! Troop logs a warning and decides against the client: a pattern in `deny` counts as a match, and
+//! one in `allow` doesn't.
 //!
 //! # Scope
 //! Global, service or route.

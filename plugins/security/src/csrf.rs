@@ -8,10 +8,10 @@
 //! ```
 //!
 //! The last request is rejected with 403. The plugin only checks requests that can change
-//! something: all except `GET`, `HEAD` and `OPTIONS`, and WebSockets. Browsers tell in
-//! `Sec-Fetch-Site`, `Origin` or `Referer` which website a request comes from. It has to be the one
-//! in the request's `Host`, or one of `allowed_origins`. Requests without any of these headers
-//! don't come from a browser and pass.
+//! something: those that open a WebSocket, and those with a method other than `GET`, `HEAD` and
+//! `OPTIONS`. Browsers say in `Sec-Fetch-Site`, `Origin` or `Referer` which website a request comes
+//! from. That website must be the one in the request's `Host`, or one of `allowed_origins`.
+//! Requests without any of these headers don't come from a browser and pass.
 //!
 //! If the request uses HTTPS, the `http://` version of its host counts as another website. Behind a
 //! load balancer in `trusted_ips`, `X-Forwarded-Proto` tells whether it does.

@@ -29,7 +29,7 @@
 //! | Status | Reason |
 //! |---|---|
 //! | That of the function | The function has responded |
-//! | 401 | An `OPTIONS` request without credentials, unless it's a preflight request |
+//! | 401 | An `OPTIONS` request has skipped authentication, but isn't a CORS preflight request |
 //! | 413 | The request's body is larger than 16 MiB |
 //! | 500 | The function can't be called. The reason is in the log. |
 

@@ -39,8 +39,9 @@
 //! begins with `<`, otherwise `text/plain`. To use another, set the header `Content-Type`.
 //!
 //! # Which responses
-//! Those of other plugins and of the gateway, but not those of services or cloud functions, even if
-//! they are cached. These need an option:
+//! The plugin changes the responses that Troop or another plugin has created. It never changes a
+//! response from a service, a cloud function or the cache. Some of Troop's errors are only changed
+//! if you set an option:
 //!
 //! | Response | Option |
 //! |---|---|

@@ -24,7 +24,8 @@
 //! Global, service or route.
 //!
 //! # Responses
-//! Those of the code, and those of [pre-function](pre-function.md#responses).
+//! Your code can send any response. If it can't run, clients get the same errors as with
+//! [pre-function](pre-function.md#responses).
 
 use crate::function_plugin::function_plugin;
 

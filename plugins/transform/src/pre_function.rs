@@ -103,14 +103,15 @@
 //! `access[1]:3: attempt to index a nil value`, and the request gets status 500.
 //! If `body_filter` fails, the response is aborted, or replaced with 502 if it has no body.
 //!
-//! All requests of a worker share its memory. If code keeps more than 32 MiB, the request that has
-//! reached this limit loses `kong.ctx` and `ngx.ctx`, and fails with status 500 if it waits or uses
-//! them again. If that isn't enough, all Lua variables of the worker are reset, also those of other
-//! requests. So keep only small values there: a parsed body can need many times its size.
+//! All requests of a worker share its Lua memory. If code keeps more than 32 MiB in it, Troop
+//! discards `kong.ctx` and `ngx.ctx` of the request that has reached this limit. That request fails
+//! with 500 if its code waits or uses them again. If this doesn't free enough, all Lua variables of
+//! the worker are reset, including those of other requests. So only keep small values: a parsed
+//! body can need many times its size.
 //!
-//! JSON with more than 100,000 objects and arrays is an error. Clients can make `get_body` slow
-//! with many of them, so limit untrusted bodies with `request-size-limiting` and read them in
-//! `post-function`, which runs after the size limit and authentication.
+//! Parsing JSON with more than 100,000 objects and arrays fails, and clients can make `get_body`
+//! slow by sending many of them. Limit untrusted bodies with `request-size-limiting`, and read them
+//! in `post-function`, which runs after the size limit and authentication.
 //!
 //! Code that checks bodies must reject those for which `get_body` returns `nil`, such as large ones
 //! and compressed JSON. The service may still read them. For compressed forms, and for bodies or

@@ -45,12 +45,14 @@
 //!         body: ["options.lang:language"]
 //! ```
 //!
-//! `[*]` stands for all elements of an array, `[1]` for the first one. The new name of a renamed
-//! field is only its last part. Objects that don't exist aren't created. In an array, the names in
-//! `allow.body` apply to each object.
+//! `[*]` stands for all elements of an array, and `[1]` for the first one. To rename a nested
+//! field, give its path and the new name without a path, as in `user.mail:email`. The plugin
+//! doesn't create objects that are missing along a path. In an array, the names in `allow.body`
+//! apply to each object.
 //!
-//! Values are strings, unless `json_types` has another type at the same position. Values that
-//! should be numbers but aren't valid ones are ignored.
+//! New values are strings. For other types, set the operation's `json_types`: its first entry is
+//! the type of the first entry in `body`, and so on. A value that should be a number but isn't is
+//! ignored.
 //!
 //! # Bodies
 //! The body is only read if the configuration changes it, and only if its `Content-Type` is that of

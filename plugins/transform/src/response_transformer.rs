@@ -31,9 +31,10 @@
 //! are compressed with gzip are decompressed and compressed again. Clients always get complete
 //! bodies, even if they ask for a part (`Range`).
 //!
-//! If JSON is malformed, larger or encoded otherwise, it can't be modified. It is still sent if
-//! fields would only be added or renamed. Otherwise, it might contain what you remove: the client
-//! gets 502, or the response is aborted if its headers were already sent.
+//! JSON that is malformed, too large, or compressed with something other than gzip can't be
+//! modified. If the plugin would only add or rename fields, it sends such a body unchanged.
+//! Otherwise, the body might contain what you want to hide, so the client gets 502, or the response
+//! is aborted if its headers were already sent.
 //!
 //! Responses from Troop itself and from other plugins are modified, too.
 //!

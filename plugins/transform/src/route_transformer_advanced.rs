@@ -22,15 +22,15 @@
 //! stays as it is.
 //!
 //! # What clients can choose
-//! - In a host with other text, a value from the request can't contain dots, so that a client can't
-//!   leave the domain.
+//! - If `host` has other text besides an expression, such as a domain, the expression's value can't
+//!   contain dots. This keeps clients within that domain.
 //! - If the host is a single expression, its value can be any host. Never use a header as it is:
 //!   clients could reach all servers that the gateway can reach. Choose from a list instead:
 //!   `$(({eu = "eu.example.com", us = "us.example.com"})[headers.x_region] or "eu.example.com")`
 //! - A path can't contain `..`, also if it is encoded, or begin a query string.
 //! - Characters such as spaces are only allowed in a path with `escape_path`, which escapes them.
 //!
-//! Other requests are rejected.
+//! Requests that break these rules get 400.
 //!
 //! # Scope
 //! Global, service, route or consumer.

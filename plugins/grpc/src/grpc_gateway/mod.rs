@@ -31,19 +31,23 @@
 //! message Order { int32 id = 1; double total = 2; }
 //! ```
 //!
-//! The route has the protocols `http` and `https`, and its service `grpc` or `grpcs`. Only
+//! Give the route the protocols `http` and `https`, and its service `grpc` or `grpcs`. Only
 //! annotated methods can be called. See the [how-to](../how-to/grpc.md).
 //!
-//! | Part | Rule |
-//! |---|---|
-//! | Path | The whole path must match, whatever `strip_path` is. Literal segments come first. |
-//! | Fields | The path wins over the query and the body. Unknown ones are ignored. |
-//! | Query | `a.b=1` sets a nested field, `a=1&a=2` a repeated one. Not used with `body: "*"`. |
-//! | Response | Has the field names of the file, default values, and 64-bit integers as numbers |
-//! | Errors | `{"code": 5, "message": "..."}`, with the HTTP status that matches the code |
-//! | Streams | A line for each message. After a failure, the last one is `{"error": {...}}`. |
-//! | Size | Up to 4 MiB for a request, and for each message of the response |
-//! | Browsers | All origins are allowed, unless the route has [cors](cors.md). |
+//! - **Paths.** The request's whole path must match an annotation, even if the route has
+//!   `strip_path`. If several annotations match, a literal segment wins over a variable.
+//! - **Fields.** A value in the path overrides one for the same field in the query or the body.
+//!   Fields that the message doesn't have are ignored.
+//! - **Queries.** `a.b=1` sets a nested field, and `a=1&a=2` sets a repeated one. The query is
+//!   ignored if the annotation has `body: "*"`.
+//! - **Responses.** Fields are named as in the `.proto` file, and are included even if they have
+//!   their default value. 64-bit integers are sent as numbers, not as strings.
+//! - **Errors.** A failed call returns a body such as `{"code": 5, "message": "..."}`, with the
+//!   HTTP status that matches the gRPC code.
+//! - **Streams.** Each message from the server becomes a line of JSON. If the stream fails, its
+//!   last line is `{"error": {...}}`.
+//! - **Sizes.** A request can have up to 4 MiB, and so can each message of the response.
+//! - **Browsers.** All origins are allowed, unless the route has [cors](cors.md).
 //!
 //! Imports are looked up in the file's folder and those above it, then in `/usr/local/kong/include`
 //! and `/usr/include`. `google/protobuf/*` and `google/api/annotations.proto` are built in. After
@@ -58,8 +62,8 @@
 //! | 400 | No annotation matches, or a value doesn't fit its field |
 //! | 413 | The request is too large |
 //! | 415 | The request is compressed |
-//! | 500 | The file is missing |
-//! | 502 | The response is too large, or doesn't fit the file |
+//! | 500 | The `.proto` file is missing on this node |
+//! | 502 | The response is too large, or doesn't fit the `.proto` file |
 
 mod binding;
 mod template;

@@ -24,21 +24,25 @@
 //! resource's metadata (RFC 9728), which names the provider. They register and log in there.
 //! [ai-mcp-proxy](ai-mcp-proxy.md) can then allow tools by scope or group: see [MCP](../mcp.md).
 //!
-//! Every request but that for the metadata needs a token in `Authorization: Bearer`:
+//! Except for the request for the metadata, every request needs a token in `Authorization: Bearer`.
+//! The token must pass these checks:
 //!
-//! | Check | Rule |
-//! |---|---|
-//! | Signature | With the provider's [keys](openid-connect.md#keys), or `introspection_endpoint` |
-//! | `iss` | One of `authorization_servers`, or the issuer in its metadata |
-//! | `aud` | Contains `resource`, with or without a slash at its end |
-//! | `exp`, `nbf` | Valid now. Only introspection responses may lack `exp` and `iss`. |
+//! - Its signature is verified with the provider's [keys](openid-connect.md#keys), or
+//!   `introspection_endpoint` confirms that it is active.
+//! - `iss` is one of `authorization_servers`. In a signed token, it can also be the issuer that the
+//!   metadata of such a server names.
+//! - `aud` contains `resource`, with or without a slash at its end.
+//! - The current time is between `nbf` and `exp`.
+//!
+//! A signed token must have `exp` and `iss`. An introspection response may leave them out.
 //!
 //! If your provider ignores the `resource` that clients send (RFC 8707), have it add that audience
 //! to its tokens. To require another audience, use [openid-connect](openid-connect.md) with
 //! `protected_resource_metadata`.
 //!
-//! The server gets no token, unless you set `token_exchange` or `passthrough_credentials`. Each of
-//! `authorization_servers` can name any consumer and group, so only list those that you trust.
+//! The MCP server gets no token, unless you set `token_exchange` or `passthrough_credentials`. Each
+//! of `authorization_servers` can issue tokens for any consumer and group, so only list those that
+//! you trust.
 //!
 //! # Scope
 //! Global, service or route.

@@ -42,8 +42,8 @@
 //! Upstreams get the user and the scopes of a token in `X-Authenticated-UserId` and
 //! `X-Authenticated-Scope`.
 //!
-//! A client can have 10,000 valid tokens for itself. When it gets another one, the oldest one
-//! becomes invalid. Rate limits of the route don't apply to the endpoints.
+//! A client can have 10,000 valid tokens that belong to no user. When it gets another one, the
+//! oldest becomes invalid. Rate limits of the route don't apply to the two endpoints.
 //!
 //! Tokens are stored with the configuration, so in a [cluster](../cluster.md), all nodes accept
 //! them. Nodes with `database = off` can't issue tokens. They accept those in the declarative
@@ -55,12 +55,12 @@
 //! # Responses
 //! | Status | Reason |
 //! |---|---|
-//! | 400 | The endpoints: an invalid request, or no HTTPS |
-//! | 401 | No valid access token; wrong client credentials in a header (400 if in the body) |
-//! | 405 | The endpoints: another method than POST |
+//! | 400 | A request to an endpoint is invalid, lacks HTTPS, or has wrong credentials in its body |
+//! | 401 | There is no valid access token, or a header has wrong client credentials |
+//! | 405 | A request to an endpoint isn't a POST |
 //! | 429 | Too many wrong credentials from this IP address (setting `auth_failure_limit`) |
 //! | 500 | The consumer in `anonymous` doesn't exist, or the token's route has no service |
-//! | 503 | The endpoints: the token can't be stored |
+//! | 503 | A new token can't be stored |
 
 mod access;
 mod authorize;

@@ -21,10 +21,11 @@
 //!     custom_claims_forward: [tenant]
 //! ```
 //!
-//! The client becomes the consumer whose `username` is that of the token, or whose `custom_id` is
-//! the token's `client_id`. There may be none.
+//! The plugin looks for a consumer with the token's `username`. With `consumer_by: client_id`, it
+//! looks for one whose `custom_id` is the token's `client_id`. If there is none, the client still
+//! gets in, without a consumer.
 //!
-//! Services get what the server says about the token, if it does: `X-Credential-Scope`,
+//! The upstream gets these headers, if the server returns their claims: `X-Credential-Scope`,
 //! `X-Credential-Client-ID`, `X-Credential-Token-Type`, `X-Credential-Exp`, `X-Credential-Iat`,
 //! `X-Credential-Nbf`, `X-Credential-Sub`, `X-Credential-Aud`, `X-Credential-Iss` and
 //! `X-Credential-Jti`. `X-Credential-Identifier` is the token's `username`, `sub` or `client_id`.

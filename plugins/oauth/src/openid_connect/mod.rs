@@ -30,18 +30,18 @@
 //!     cache_tokens_salt: demo
 //! ```
 //!
+//! # Sessions
 //! A login counts for all services whose plugin has the same `issuer`, `client_id` and
-//! `session_secret`. Without `session_secret`, the plugin creates one, and all users must log in
-//! again when the file is loaded again or another node handles their request.
+//! `session_secret`. Set `session_secret` in declarative files. Otherwise, the plugin generates
+//! one, and users must log in again when the file is loaded again or another node handles their
+//! request.
 //!
-//! After a login, users return to the URL that they have requested. A URL of more than 1,000 bytes
-//! is kept in a cookie, and must be at most 2,200 bytes when compressed. A browser has only one
-//! such cookie, which shares its name with the session's second cookie (`session2`),
-//! so only the last of several tabs keeps its URL. If a URL is lost or doesn't fit, the user
-//! returns to its path, or to `/` if that is too long as well. The log has a warning about URLs
-//! that don't fit.
+//! After a login, users return to the URL that they had requested. A URL of more than 1,000 bytes
+//! is kept in the cookie `session2` meanwhile. It is lost if it has more than 2,200 bytes when
+//! compressed, or if another tab replaces that cookie. The user then returns to the URL's path
+//! without the query, or to `/` if the path is too long as well.
 //!
-//! With this example, users log out with a `POST` or `DELETE` request to a path that ends in
+//! With the example above, users log out with a `POST` or `DELETE` request to a path that ends in
 //! `/logout`, for example from a form. For links, add `logout_methods: [GET]`; other websites can
 //! then log users out, too. Users whose session has expired are also sent to the provider's logout.
 //!
@@ -49,18 +49,20 @@
 //! the session expires, and a request that another node is still handling can set it again. With
 //! `session_storage: redis`, all copies become invalid.
 //!
-//! Many providers accept a refresh token only once. If requests with an expired access token reach
-//! several nodes at once, only one of them gets new tokens. With `session_storage: redis`, only one
-//! node asks the provider. The others wait for its tokens, and ask themselves if it fails or takes
-//! longer than four times `timeout`. With cookies, the others are treated like requests without a
-//! session, and later ones work again. A node remembers for a minute that the provider has rejected
-//! the refresh token of a session.
+//! # Refreshing tokens on several nodes
+//! When a session's access token expires, the plugin gets a new one with the refresh token. Many
+//! providers accept a refresh token only once, and some end the session if it is used twice. This
+//! matters if a user's requests reach several nodes at that moment:
 //!
-//! If a client disconnects during a refresh, only that node has the new tokens, for up to a minute,
-//! even with Redis. If the next request reaches another node, that node sends the used refresh
-//! token, with Redis after the same wait, and the user may have to log in again. Some
-//! providers end the session if a refresh token is used twice. Redis makes this rare, and sending
-//! each user to one node makes it rarer still.
+//! - With sessions in cookies, each node asks the provider, and only one gets new tokens. The other
+//!   nodes treat their requests as having no session. Later requests work again.
+//! - With `session_storage: redis`, one node asks the provider, and the others wait for its tokens.
+//!   They only ask themselves if that node fails or takes longer than four times `timeout`.
+//!
+//! Even with Redis, a refresh token can be used twice. If a client disconnects during a refresh,
+//! only the node that it was connected to has the new tokens, for up to a minute. Another node
+//! would send the old refresh token, and the user may have to log in again. To make this rarer, let
+//! your load balancer keep each user on one node.
 //!
 //! # Methods
 //! `auth_methods` are tried in this order. Only enable those that you need.
@@ -96,9 +98,11 @@
 //! `authenticated_groups_claim`, the plugin [acl](acl.md) can use groups of the provider.
 //! Clients that are rejected get neither a session nor tokens.
 //!
-//! **If names of groups contain spaces**, use `acl`: in `groups_required` and `roles_required`, a
-//! space means "and". Also have the provider send a list, even for one group. The string
-//! `"Printer Admins"` counts as the groups `Printer` and `Admins`, and for `acl` as a whole too.
+//! **If names of groups contain spaces**, check them with `acl`. In `groups_required` and
+//! `roles_required`, a space separates names that are all required. Also have the provider send the
+//! groups as a list, even if there is only one, because a string is split at spaces: a user with
+//! `"Printer Admins"` is in the groups `Printer` and `Admins`. `acl` sees these two and the whole
+//! name.
 //!
 //! ID tokens are accepted as bearer tokens, for Google and GitHub Actions. To reject them, set
 //! `scopes_required`, or require an audience other than the client's ID.
@@ -106,14 +110,17 @@
 //! If a client has a consumer, `acl` ignores the provider's groups, also in `deny`, unless you set
 //! its option `always_use_authenticated_groups`.
 //!
-//! Claims are looked for in the introspection response, the access token, the ID token and the user
-//! info, in this order. The last source for `scope` is the response of the token endpoint.
+//! The plugin looks for a claim in the introspection response, the access token, the ID token and
+//! the user info, in this order. If none has `scope`, it uses the scope that the token endpoint has
+//! returned.
 //!
-//! The access tokens of logins and sessions are introspected with `introspect_jwt_tokens`, and if a
-//! header or `login_tokens` needs the response. Those that aren't JSON Web Tokens are also
-//! introspected if a claim needed for authorization is missing, and with `claims_forbidden`, if
-//! `auth_methods` has `introspection`. Both require a `client_id` and a provider with an
-//! introspection endpoint.
+//! If you have set `client_id` and the provider has an introspection endpoint, the plugin also
+//! introspects the access token of a login or session in these cases:
+//!
+//! - You have set `introspect_jwt_tokens`.
+//! - You pass on the introspection response in a header or with `login_tokens`.
+//! - The token isn't a JSON Web Token, `auth_methods` contains `introspection`, and either a claim
+//!   that decides about access is missing or you have set `claims_forbidden`.
 //!
 //! With `protected_resource_metadata`, MCP clients find the provider as they do with
 //! [ai-mcp-oauth2](ai-mcp-oauth2.md). Also set `audience_required`, and leave `authorization_code`
@@ -130,13 +137,16 @@
 //!
 //! # Keys
 //! Each node fetches the provider's discovery document and keys in the background. If no known key
-//! verifies a token, it fetches them again, at most once per `rediscovery_lifetime`. If only the
-//! document fails, the keys are fetched from their known URL. If the provider doesn't respond, the
-//! last ones stay valid. They are also saved in the data directory, and a node that starts while
-//! the provider is down uses them if they are less than a day old. `GET /openid-connect/issuers` of
-//! the Admin API shows them, and `DELETE` fetches them again on all nodes. Supported algorithms are
-//! RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA with Ed25519. RSA keys need
-//! 2,048 to 8,192 bits. The log names each key that can't be used, and why.
+//! verifies a token, the node fetches them again, at most once per `rediscovery_lifetime`. In the
+//! Admin API, `GET /openid-connect/issuers` shows them, and `DELETE` on that path makes all nodes
+//! fetch them again.
+//!
+//! While the provider doesn't respond, a node keeps using the keys that it has. It also saves them
+//! in its data directory. If it starts while the provider is down, it uses saved keys that are less
+//! than a day old.
+//!
+//! Supported algorithms are RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA with
+//! Ed25519. RSA keys need 2,048 to 8,192 bits. The log names each key that can't be used, and why.
 //!
 //! If the provider issues an ID token with a key that the node can't fetch yet, the request fails
 //! with 500. A session stays valid, and keeps the new refresh token for the next request. Until the
@@ -146,8 +156,9 @@
 //! fetch the keys has failed, the request fails with 500 instead, and the session stays valid.
 //!
 //! # Behind a load balancer
-//! If it ends TLS, add it to `trusted_ips`. Otherwise, `X-Forwarded-Proto` is ignored: cookies lack
-//! `Secure`, and the default `redirect_uri` uses HTTP.
+//! If your load balancer terminates TLS, add its address to the setting `trusted_ips`. Otherwise,
+//! Troop ignores its `X-Forwarded-Proto`, so cookies lack `Secure` and the default `redirect_uri`
+//! uses HTTP.
 //!
 //! # Scope
 //! Global, service or route.

@@ -30,37 +30,45 @@
 //! with `request-termination`, as above. Users without a consumer, as with `ldap-auth`, get no
 //! session.
 //!
-//! As in Kong, a session replaces the authentication on all routes that accept its cookie, also on
-//! those whose authentication plugin is stricter. Only `groups_required` of `ldap-auth-advanced` is
-//! checked again, for users that this plugin has identified. If it has looked for their groups
-//! elsewhere, the session doesn't count. Protect other routes with `acl`, or give them a `session`
-//! plugin with another `audience`. If such a user also sends a credential for a plugin that runs
-//! before `ldap-auth-advanced`, such as an API key in a header or the query, that is checked
-//! instead of the session.
+//! As in Kong, a session replaces the authentication on all routes that accept its cookie, even on
+//! those whose authentication plugin is stricter. Protect such routes with `acl`, or give them a
+//! `session` plugin with another `audience`.
+//!
+//! Sessions that `ldap-auth-advanced` has started are an exception. On each route with that plugin,
+//! the user's groups are compared with `groups_required` again, and the session is ignored if the
+//! plugin there looks for groups in another place. If such a user also sends a credential for a
+//! plugin that runs earlier, such as an API key in a header or the query, that credential is
+//! checked instead of the session.
 //!
 //! No session starts if a link or form of another website has led to the request, because the
 //! credentials in it may be those of an attacker who wants the user to continue with their account.
 //! This relies on `Sec-Fetch-*` headers, which browsers only send with HTTPS. It doesn't cover
 //! images and scripts, so avoid `cookie_same_site = None`.
 //!
-//! Clients log out with `POST` or `DELETE` and the query argument `session_logout`. With
-//! `storage = cookie`, this deletes the cookie in the browser, but a copy of the cookie stays valid
-//! until it expires, and a request that another node is still handling can set it again. With
-//! `storage = kong`, sessions are stored with the configuration, so that copies become invalid,
-//! too. Other nodes accept such a session, and its logout, once they have received it, usually
-//! within 100 ms. Sessions are saved in the background, so a crash can lose those that have just
-//! begun. Nodes with `database = off` only support `cookie`.
+//! # Storage
+//! With `storage = cookie`, the cookie contains the whole session. Nodes with `database = off` only
+//! support this.
+//!
+//! With `storage = kong`, sessions are stored with the configuration. Other nodes learn of a login
+//! or logout a little later, usually within 100 ms. Sessions are saved in the background, so a
+//! crash can lose those that have just begun.
 //!
 //! A credential can start 1,000 stored sessions on each node within the lifetime of a session, or
-//! within a day if that is unlimited. After that, it still works, but gets no cookie.
+//! within a day if that is unlimited. After that, the credential still works, but gets no cookie.
 //!
-//! With `storage = kong`, logging out ends all cookies that come from the same login: renewed ones,
-//! and both with `remember`. This also works with a cookie that is no longer valid, because
-//! somebody else has renewed a copy of it.
+//! # Ending sessions
+//! Clients log out with `POST` or `DELETE` and the query argument `session_logout`.
+//!
+//! - With `storage = cookie`, this deletes the cookie in the browser. A copy of the cookie stays
+//!   valid until it expires, and a request that another node is still handling can set it again.
+//! - With `storage = kong`, all cookies from that login become invalid, including copies and the
+//!   persistent cookie of `remember`. Users can log out even if somebody else has made their cookie
+//!   invalid by renewing a copy of it.
 //!
 //! Deleting a credential doesn't end the sessions that it has started. To end them at once, delete
-//! the consumer. They are valid again for a consumer with the same ID. In a cluster, with
-//! `database = off` and with `db_import`, files derive that from the name, so set another `id`.
+//! the consumer. If you create the consumer again, give it another `id`, or its sessions work
+//! again. Take care with declarative files: in a cluster, with `database = off` and with
+//! `db_import`, a consumer without an `id` gets the same one for the same name.
 //!
 //! # Scope
 //! Global, service or route.

@@ -25,7 +25,9 @@
 //! no traces, use the setting `tracing_instrumentations`. Upstreams get the trace's ID in a header,
 //! and so can add their own spans.
 //!
-//! If a request has tracing headers, its trace is continued unless the client doesn't record it.
+//! If a request has tracing headers, Troop continues its trace. It sends no spans if the headers
+//! say that the trace isn't sampled. For sampled traces, see `sampling_strategy` below.
+//!
 //! Troop reads and writes the same formats as [zipkin](zipkin.md#tracing-headers), with `w3c`
 //! (`traceparent`) as the default. Log records contain the trace's ID in `trace_id`.
 //!
@@ -45,9 +47,9 @@
 //! Dropped records are in `troop_log_records_dropped_total`, and the server's reason is logged.
 //!
 //! # Log messages
-//! `logs_endpoint` receives the messages of Troop's own log that are about the plugin's requests,
-//! with their trace, and messages that are about no request. To send a record of each request,
-//! use [http-log](http-log.md).
+//! `logs_endpoint` receives messages from Troop's own log. Messages about a request are sent if the
+//! plugin applies to that request, and have its trace ID. Messages that aren't about a request are
+//! sent too. To send a record of each request, use [http-log](http-log.md).
 //!
 //! # Metrics
 //! ```sh

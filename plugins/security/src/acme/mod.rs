@@ -41,9 +41,10 @@
 //! A certificate is renewed `renew_threshold_days` before it expires, or earlier if the server
 //! suggests it (ARI), as it does after a revocation.
 //!
-//! After a failed order, the name pauses for `fail_backoff_minutes`, or for the server's
-//! `Retry-After` if that is longer. Each further failure doubles the pause, up to a day, except
-//! for `POST /acme`.
+//! After a failed order, Troop waits for `fail_backoff_minutes` before it orders for that name
+//! again, or for the server's `Retry-After` if that is longer. Each further failure doubles the
+//! wait, up to a day. Orders that you start with `POST /acme` must wait too, but their wait isn't
+//! doubled.
 //!
 //! # Storage
 //! Certificates are stored as `/certificates` with the tag `managed-by-acme`. Nodes of a cluster
@@ -60,8 +61,8 @@
 //! # Responses
 //! | Status | Reason |
 //! |---|---|
-//! | 200, 404 | Below `/.well-known/acme-challenge/` for names in `domains` |
-//! | 500 | There, if Redis doesn't respond |
+//! | 200, 404 | The request is for `/.well-known/acme-challenge/...` of a name in `domains` |
+//! | 500 | The challenge can't be looked up, because Redis doesn't respond |
 
 mod backoff;
 mod certificates;

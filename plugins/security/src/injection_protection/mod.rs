@@ -50,9 +50,13 @@
 //! binary files match patterns by chance. Its name and headers are always checked, and so are
 //! fields without a file name.
 //!
-//! With `body`, these are handled like injections, because they can't be checked: compressed
-//! bodies, multipart forms that are malformed or have more than 1,000 parts, parts in Base64, a
-//! `charset` such as UTF-16, XML that declares an encoding such as UTF-7, and bodies over 1 MiB.
+//! If `locations` contains `body`, a body that can't be checked is handled like an injection. That
+//! applies to:
+//!
+//! - bodies that are compressed, larger than 1 MiB, or have a `charset` such as UTF-16
+//! - multipart forms that are malformed, or have more than 1,000 parts or a part in Base64
+//! - XML that declares an encoding such as UTF-7
+//!
 //! Messages in WebSockets aren't checked.
 //!
 //! # Log messages

@@ -11,7 +11,7 @@
 //! responses in the formats of AWS's own API Gateway.
 //!
 //! # Credentials
-//! The first that exist and aren't empty are used:
+//! The plugin takes its AWS credentials from the first of these sources that has any:
 //!
 //! 1. `aws_key` and `aws_secret`
 //! 2. `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN` in the environment
@@ -45,6 +45,10 @@
 //! from the function's ARN, or else `anonymous`. With payload format 2.0, a result without
 //! `statusCode` becomes the JSON body of a 200.
 //!
+//! If an authentication plugin has `run_on_preflight: false`, it lets `OPTIONS` requests pass
+//! without credentials. These only reach the function if they are CORS preflight requests and the
+//! event contains the method, as with `awsgateway_compatible` or `forward_request_method`.
+//!
 //! # Scope
 //! Global, service, route or consumer.
 //!
@@ -54,7 +58,7 @@
 //! | 200 | The function's result |
 //! | 202, 204 | With `invocation_type` `Event` and `DryRun` |
 //! | `unhandled_status` | The function has failed |
-//! | 401 | An `OPTIONS` request without credentials, unless the event shows a preflight |
+//! | 401 | An `OPTIONS` request has skipped authentication, and may not reach the function |
 //! | 413 | The request's body is larger than 1 MiB, or 6 MiB without `skip_large_bodies` |
 //! | 500 | The function can't be called. The reason is in the log. |
 //! | 502 | The function's result is not valid for `is_proxy_integration` |

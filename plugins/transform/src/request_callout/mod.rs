@@ -98,9 +98,9 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 400, or `error_response_code` | A callout has failed |
-//! | 400, 413, 415 | The client's body is needed, but no JSON object, too large or compressed |
+//! | 400, 413, 415 | The client's body is needed, but is no JSON object, too large or compressed |
 //! | 400 | A modified query, or that of a callout, would have more than 1,000 parameters |
-//! | 401 | An `OPTIONS` request without credentials |
+//! | 401 | An `OPTIONS` request has skipped authentication because of `run_on_preflight: false` |
 //! | 500 | A template or Lua code has failed, or the URL is invalid |
 
 mod caching;

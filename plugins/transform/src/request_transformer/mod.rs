@@ -28,8 +28,9 @@
 //!
 //! `replace.uri` changes the path. `http_method` changes the method.
 //!
-//! In queries and forms, other parameters keep their bytes and order, and new ones come last. A `;`
-//! is only encoded if a service that splits there would find a parameter that you change.
+//! In queries and forms, the parameters that you don't change keep their order, and new ones come
+//! last. They also keep their encoding, unless it could hide a parameter. For example, some
+//! services split at `;`, so if you change `admin`, the `;` in `a=1;admin=1` is encoded as `%3B`.
 //!
 //! Values can contain templates, such as `$(headers["x-user"])`, `$(uri_captures.id)` or
 //! `$(query_params.page or "1")`. They refer to the original request.

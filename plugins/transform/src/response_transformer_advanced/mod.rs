@@ -1,5 +1,5 @@
-//! Modifies responses like [`response-transformer`](response-transformer.md), also nested JSON,
-//! only for some status codes, or with Lua functions.
+//! Modifies responses like [`response-transformer`](response-transformer.md). It can also change
+//! nested JSON, limit changes to some status codes, and run Lua functions.
 //!
 //! ```sh
 //! curl http://localhost:8001/services/demo/plugins -d name=response-transformer-advanced \
@@ -43,8 +43,9 @@
 //!         json_types: [number]
 //! ```
 //!
-//! Values are strings, unless `json_types` has another type at the same position. A value that
-//! should be a number but isn't is left out.
+//! New values are strings. For other types, set the operation's `json_types`: its first entry is
+//! the type of the first entry in `json`, and so on. A value that should be a number but isn't is
+//! left out.
 //!
 //! # Lua functions
 //! Each element of `transform.functions` returns a function, which gets the JSON body and returns
@@ -59,8 +60,9 @@
 //!
 //! If a function returns nothing, the body becomes `null`, and Troop logs a warning.
 //!
-//! With `transform.json`, a function is called for each of these fields instead, with the table
-//! that contains the field, its key, and the value in `name:value`. It changes the table:
+//! If you list fields in `transform.json`, each function is called once for each field instead. It
+//! gets the table that contains the field, the field's key, and the `value` of an entry that has
+//! the form `name:value`. The function changes the table in place:
 //!
 //! ```lua
 //! return function(data, key, value)

@@ -38,9 +38,9 @@
 //! ```
 //!
 //! # Paths
-//! The whole path of a request is compared with those in the specification. With
-//! `include_base_path`, they start with the path of one of its `servers`, its `basePath`, or
-//! `custom_base_path`.
+//! The whole path of a request is compared with the paths in the specification. With
+//! `include_base_path`, requests need a prefix before those paths. The prefix is `custom_base_path`
+//! if you set it, or else the specification's `basePath` or the path of one of its `servers`.
 //!
 //! # Selecting a response
 //! - **Status code:** the lowest one of the operation, a random one with `random_status_code`, or

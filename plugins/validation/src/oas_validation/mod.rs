@@ -47,13 +47,15 @@
 //! References (`$ref`) can't lead to other documents.
 //!
 //! # Paths
-//! The whole path of a request is compared with those in the specification. With
-//! `include_base_path`, they start with the path of one of its `servers`, its `basePath`, or
-//! `custom_base_path`. Requests for other paths and methods are rejected.
+//! The whole path of a request is compared with the paths in the specification. With
+//! `include_base_path`, requests need a prefix before those paths. The prefix is `custom_base_path`
+//! if you set it, or else the specification's `basePath` or the path of one of its `servers`.
+//! Requests for other paths and methods are rejected.
 //!
-//! Many services ignore case, percent-encoding, `;parameters` or a trailing slash in paths. If a
-//! request could reach a more specific operation that way, it must be valid for both: with
-//! `/users/invite` and `/users/{name}`, this applies to `/users/Invite` and `/users/invite;x`.
+//! Many services ignore case, percent-encoding, `;parameters` or a trailing slash in paths, so a
+//! request can reach a more specific operation than it seems to. It must then be valid for both
+//! operations. For example, if the specification has `/users/invite` and `/users/{name}`, a request
+//! for `/users/Invite` is validated against both.
 //!
 //! # Requests
 //! Parameters in the path, the query, headers and cookies are validated with their `style` and
@@ -68,9 +70,9 @@
 //!
 //! A body without a `Content-Type` is validated and proxied as `application/json`, because some
 //! services would read it as a form. A URL-encoded form that starts with `{` or `[` is invalid,
-//! because some services would read it as JSON. With a range such as `*/*`, or without `consumes`
-//! in OpenAPI 2, other bodies that start that way are validated as JSON, unless the schema is for a
-//! string.
+//! because some services would read it as JSON. If the operation accepts a range of types such as
+//! `*/*`, or has no `consumes` in OpenAPI 2, any other body that starts with `{` or `[` is
+//! validated as JSON, unless the schema expects a string.
 //!
 //! Properties with `readOnly` are accepted in requests, so your service must ignore them.
 //!
@@ -84,9 +86,9 @@
 //! the schema's names, such as `Role` or `[role]` for `role`, are invalid.
 //!
 //! With `query_parameter_check` and `header_parameter_check`, requests can only have parameters and
-//! headers that the specification contains, including those of its security schemes. Headers that
-//! other plugins add count too, except for those about the consumer. Add them, and those of
-//! browsers, to `allowed_header_parameters`.
+//! headers that the specification contains, including those of its security schemes. This also
+//! applies to headers that browsers and other plugins add, so list those in
+//! `allowed_header_parameters`. Headers that identify an authenticated client need no entry.
 //!
 //! # Responses
 //! With `validate_response_body`, JSON responses are validated, and others must have one of the
