@@ -10,6 +10,9 @@ white space is ignored. Comments in the page say the rest:
     <!-- test: run COMMAND -->    does what the prose asks the reader to do; see surroundings.sh
     <!-- test: repeat -->         repeats the next block until it has its output
     <!-- test: skip REASON -->    doesn't run the next block
+
+`run` may provide what the page says that the reader has, wait for a server, or check a result.
+Any other step belongs in an `sh` block, where the reader sees it.
 """
 
 import os

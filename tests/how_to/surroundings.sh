@@ -8,6 +8,7 @@ mount --bind hosts /etc/hosts
 mkdir bin
 ln -s "$PROGRAM" bin/troop
 ln -s "$PROJECT/config" config
+ln -s "$PROJECT/tests" tests
 export PATH=$PWD/bin:$PATH TROOP_PREFIX=$PWD/prefix
 
 # Requests to an Admin API must succeed. As on a terminal, there is no progress meter.
@@ -22,15 +23,14 @@ curl() {
 wait_for() { until "$@" > /dev/null 2>&1; do sleep 0.1; done; }
 wait_for_ports() { for port in "$@"; do wait_for curl "localhost:$port"; done; }
 
+# The node of the README's quick start, with the route that the reader has added there.
 start_troop() {
-  troop start > troop.log 2>&1 &
+  troop start > quick-start.log 2>&1 &
   wait_for curl --fail localhost:8007/status/ready
-}
 
-start_grpc_server() {
-  cp "$PROJECT/tests/stock/grpc/echo.proto" .
-  "$TOOLS/stock/grpc/python/bin/python" "$PROJECT/tests/stock/grpc/echo_server.py" 50051 > server.log 2>&1 &
-  wait_for grpcurl -plaintext localhost:50051 list
+  local commands
+  commands=$(sed -n '/^## Quick start/,/^## /p' "$PROJECT/README.md" | grep '^curl .*localhost:8001/')
+  eval "$commands"
 }
 
 # A limit must not start again while a page counts.
@@ -67,7 +67,11 @@ log_in_with_a_browser() { node "$provider/how-to.js" log-in "$1"; }
 
 # Kong's settings, and its tables with a protected route.
 start_kong_database() {
-  printf '%s\n' 'proxy_listen = 0.0.0.0:8000' 'anonymous_reports = off' > kong.conf
+  printf '%s\n' 'database = postgres' 'pg_host = kong-db' "prefix = $PWD/kong" \
+    'proxy_listen = 0.0.0.0:8000' 'anonymous_reports = off' > kong.conf
+  # Readers don't have this variable, and it would override the prefix in the page's settings file.
+  unset TROOP_PREFIX
+
   # The server's shared memory goes away with the page's processes.
   mount -t tmpfs none /dev/shm
   initdb --no-sync --username=kong --auth=trust --encoding=UTF8 -D database > postgres.log
