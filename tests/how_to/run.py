@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
-PART = re.compile(r"^<!-- test: (\w+) ?(.*?) -->$|^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+PART = re.compile(r"^<!-- test: (\w+) ?([^\n]*?) -->$|^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 SHELL = ["unshare", "--map-root-user", "--net", "--uts", "--pid", "--mount-proc", "--kill-child", "bash"]
 PAGE_SECONDS = 150
 REPEAT_SECONDS = 60
