@@ -17,7 +17,7 @@ use troop_runtime::services::counters::Moment;
 use crate::actors::supervise::{Supervised, supervise};
 
 /// Capacity of the mailbox. Each miss sends a message, and they come in bursts.
-const MAILBOX: usize = 4096;
+pub const MAILBOX: usize = 4096;
 /// Pause between two sweeps.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Pause between two steps of a sweep.

@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`cache`] | expires, purges and frees cached responses |
+//! | [`cache`] | decides what is cached, and which request fetches it |
 //! | [`catalog`] | the configuration: the only one that puts changes into effect |
 //! | [`circuit_breakers`] | opens and closes circuits |
 //! | [`database_limits`] | `policy: cluster` with PostgreSQL or on a single node |
@@ -31,8 +31,5 @@ pub mod supervise;
 pub mod upstream;
 pub mod upstreams;
 pub mod vaults;
-
-#[cfg(test)]
-mod testing;
 
 pub use moved::{authority, entity_writer, replication};

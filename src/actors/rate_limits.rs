@@ -7,9 +7,6 @@
 //! A local limit is this node's alone, so workers count it directly. The actor deletes its expired
 //! counters, one part of the table at a time, and frees those that had to make room.
 
-#[cfg(test)]
-mod cluster_tests;
-
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -23,9 +20,9 @@ use troop_runtime::services::counters::{Counters, GenerationRetired, Moment};
 use crate::actors::supervise::{Supervised, supervise};
 
 /// Capacity of the mailbox.
-const MAILBOX: usize = 16;
+pub const MAILBOX: usize = 16;
 /// Capacity of the mailbox in a cluster, where requests wait in it.
-const CLUSTER_MAILBOX: usize = 1_024;
+pub const CLUSTER_MAILBOX: usize = 1_024;
 /// Pause between two parts. The whole table takes 16 s.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -39,7 +36,7 @@ pub struct RateLimits {
 
 /// The counters that a node shares with its cluster.
 #[derive(Clone)]
-pub(crate) struct ClusterCounters {
+pub struct ClusterCounters {
     pub leases: KeeperCell,
     pub allowances: Arc<SharedLimits>,
 }
@@ -56,7 +53,7 @@ impl RateLimits {
     }
 
     /// Starts the owner of the local counters, and of those of the node's cluster if it has one.
-    pub(crate) fn start_with(
+    pub fn start_with(
         counters: Arc<Counters>,
         cluster: Option<ClusterCounters>,
         arbiter: &ArbiterHandle,
@@ -169,80 +166,5 @@ impl Handler<GenerationRetired> for RateLimits {
     fn handle(&mut self, retired: GenerationRetired, _: &mut Self::Context) {
         let now = Moment::from(SystemTime::now());
         self.counters.sweep_shard(retired.shard, now);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use troop_runtime::services::counters::{CounterKey, GENERATION, Period, Salt};
-
-    use super::*;
-    use crate::actors::testing::{caught_up, restart, wait_for};
-
-    /// The timer reaches it after the tests have ended.
-    const LAST_PART: usize = Counters::PARTS - 1;
-
-    async fn start() -> (Arc<Counters>, Supervised<RateLimits>) {
-        let counters = Arc::new(Counters::default());
-        let actor = RateLimits::start(Arc::clone(&counters), &actix_rt::Arbiter::current());
-        caught_up(&actor).await;
-        (counters, actor)
-    }
-
-    fn key_in(part: usize) -> CounterKey {
-        let mut keys = (0..u32::MAX).map(|n| Salt::new(&[]).key(&[&n.to_le_bytes()]));
-        let key = keys.find(|key| key.shard_of(Counters::PARTS) == part);
-        key.expect("a key in each part")
-    }
-
-    /// Adds expired keys to one shard of this part.
-    fn add_expired(counters: &Counters, part: usize, keys: usize) {
-        let first = key_in(part);
-        for n in 0..keys {
-            let key = first.within(Period::Day, Moment(n as u64));
-            counters.add_to(key, Period::Day, 1, Moment(0));
-        }
-    }
-
-    #[actix_rt::test]
-    async fn expired_keys_are_deleted() {
-        let (counters, _actor) = start().await;
-        add_expired(&counters, 0, 1);
-        wait_for(|| counters.is_empty()).await;
-    }
-
-    #[actix_rt::test]
-    async fn a_shard_is_swept_when_it_retires_a_generation() {
-        let (counters, actor) = start().await;
-        for (keys, left) in [(GENERATION, GENERATION), (GENERATION + 1, 0)] {
-            add_expired(&counters, LAST_PART, keys);
-            caught_up(&actor).await;
-            assert_eq!(counters.len(), left);
-        }
-    }
-
-    #[actix_rt::test]
-    async fn a_full_mailbox_loses_nothing() {
-        let (counters, actor) = start().await;
-        add_expired(&counters, LAST_PART, 2 * MAILBOX * GENERATION);
-        assert_eq!(counters.len(), 2 * GENERATION);
-        // retires another generation; a day ahead, so that midnight doesn't matter
-        let tomorrow = Moment::from(SystemTime::now()).end(Period::Day);
-        counters.add_to(key_in(LAST_PART), Period::Day, 1, tomorrow);
-        caught_up(&actor).await;
-        assert_eq!(counters.len(), 1);
-    }
-
-    #[actix_rt::test]
-    async fn counters_and_their_expiry_survive_a_panic() {
-        let (counters, actor) = start().await;
-        let tomorrow = Moment::from(SystemTime::now()).end(Period::Day);
-        counters.add_to(key_in(0), Period::Day, 7, tomorrow);
-        restart(&actor).await;
-        caught_up(&actor).await;
-        add_expired(&counters, LAST_PART, GENERATION + 1);
-        caught_up(&actor).await;
-        assert_eq!(counters.len(), 1);
-        assert_eq!(counters.read(key_in(0), tomorrow)[Period::Day as usize], 7);
     }
 }

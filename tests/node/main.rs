@@ -6,8 +6,8 @@
 )]
 
 mod acknowledgements;
+mod actors;
 mod background;
-mod cache_actor;
 mod certificates;
 mod cli;
 #[path = "../conformance/mod.rs"]

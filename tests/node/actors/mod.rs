@@ -1,18 +1,22 @@
-//! For tests of the actors that workers notify. An actor on the test's thread only runs while the
+//! The actors that workers notify. An actor on the test's thread only runs while the
 //! test awaits something, so a test can fill its mailbox.
+
+mod cache;
+mod circuit_breakers;
+mod cluster_limits;
+mod local_limits;
 
 use std::time::{Duration, Instant};
 
 use actix::{Actor, Context, Handler, Message};
-
-use crate::actors::cache::CacheActor;
-use crate::actors::circuit_breakers::CircuitBreakers;
-use crate::actors::rate_limits::RateLimits;
-use crate::actors::supervise::Supervised;
+use troop::actors::cache::CacheActor;
+use troop::actors::circuit_breakers::CircuitBreakers;
+use troop::actors::rate_limits::RateLimits;
+use troop::actors::supervise::Supervised;
 
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct TestMessage {
+struct TestMessage {
     panics: bool,
 }
 
@@ -31,7 +35,7 @@ macro_rules! handle_test_messages {
 handle_test_messages!(CacheActor, CircuitBreakers, RateLimits);
 
 /// Waits until the actor has started and handled all earlier messages.
-pub async fn caught_up<A>(actor: &Supervised<A>)
+async fn caught_up<A>(actor: &Supervised<A>)
 where
     A: Actor<Context = Context<A>> + Handler<TestMessage>,
 {
@@ -40,7 +44,7 @@ where
 }
 
 /// Makes the actor panic. Returns at the start of the pause before it runs again.
-pub async fn restart<A>(actor: &Supervised<A>)
+async fn restart<A>(actor: &Supervised<A>)
 where
     A: Actor<Context = Context<A>> + Handler<TestMessage>,
 {
@@ -49,7 +53,7 @@ where
     wait_for(|| actor.restarts() > before).await;
 }
 
-pub async fn wait_for(condition: impl Fn() -> bool) {
+async fn wait_for(condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !condition() {
         assert!(Instant::now() < deadline, "timed out");

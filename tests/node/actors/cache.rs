@@ -1,18 +1,16 @@
-//! The cache actor under load, with a full mailbox and during restarts. An actor on the test's
-//! thread only runs while the test awaits something, so a test can fill its mailbox.
+//! The cache actor under load, with a full mailbox and during restarts.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use actix::{AsyncContext, Context, Handler, Message};
+use actix::{AsyncContext, Context};
 use actix_rt::Arbiter;
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
-use support::PATIENCE;
 use tokio::task::yield_now;
-use troop::actors::cache::CacheActor;
+use troop::actors::cache::{CacheActor, MAILBOX};
 use troop::actors::supervise::Supervised;
 use troop_kit::cache::caching::{CacheHeaders, CachePolicy, ResponseCaching};
 use troop_kit::cache::locks::CatchUp;
@@ -24,43 +22,16 @@ use troop_plugin::exchange::ResponseSource;
 use troop_plugin::testing::{env, exchange, run};
 use troop_runtime::services::counters::Moment;
 
-/// Capacity of the actor's mailbox.
-const MAILBOX: usize = 4096;
+use super::{restart, wait_for};
+
 const NEVER: u64 = u64::MAX;
 /// A `lock_timeout` that no test reaches.
 const PATIENT: u64 = 60_000;
 
-#[derive(Message)]
-#[rtype(result = "()")]
-struct Panic;
-
-impl Handler<Panic> for CacheActor {
-    type Result = ();
-
-    fn handle(&mut self, _: Panic, _: &mut Self::Context) {
-        panic!("a panic that the test asks for");
-    }
-}
-
-/// Waits until the actor has started and handled all earlier messages.
+/// Waits until the actor has started, and has handled all earlier messages and offers.
 async fn caught_up(actor: &Supervised<CacheActor>) {
     let handled = actor.address().send(CatchUp).await;
     handled.expect("a running actor");
-}
-
-/// Makes the actor panic. Returns at the start of the pause before it runs again.
-async fn restart(actor: &Supervised<CacheActor>) {
-    let before = actor.restarts();
-    actor.address().do_send(Panic);
-    wait_for(|| actor.restarts() > before).await;
-}
-
-async fn wait_for(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out");
-        actix_rt::time::sleep(Duration::from_millis(1)).await;
-    }
 }
 
 async fn start() -> (Services, Arc<Cache>, Supervised<CacheActor>) {

@@ -1,25 +1,28 @@
 //! Plugins with `policy: cluster`, and the actors of their nodes.
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
 
-use actix_rt::{Arbiter, System};
-use cluster::LeaseHandle;
+use actix_rt::{Arbiter, ArbiterHandle, System};
 use cluster::id::NodeId;
+use cluster::{KeeperCell, LeaseHandle, LeaseKeeper};
 use futures_util::future::join_all;
 use schema::{EntityType, ValidationContext};
 use serde_json::{Value, json};
+use troop::actors::rate_limits::{CLUSTER_MAILBOX, ClusterCounters, RateLimits};
+use troop::actors::supervise::Supervised;
+use troop_authority::replication::SharedLimits;
 use troop_http::Headers;
 use troop_model::PluginRow;
 use troop_plugin::registry::PLUGINS;
 use troop_plugin::testing::{env, exchange, run};
 use troop_plugin::{Env, Exchange, Instance, Services};
-use troop_runtime::services::counters::{CounterKey, Salt};
+use troop_runtime::services::counters::{CounterKey, Moment, Salt};
 use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaOutcome};
 
-use super::*;
-use crate::actors::testing::{caught_up, restart, wait_for};
+use super::{TestMessage, caught_up, restart, wait_for};
 
 /// A plugin as the Admin API would store it.
 fn plugin(name: &str, config: Value, env: &Env) -> Instance {
@@ -436,7 +439,7 @@ async fn a_full_mailbox_neither_loses_requests_nor_exceeds_the_limit() {
         requests.push(request);
     }
     assert!(
-        !(0..2).all(|_| node.actor.notify(LeasesHaveNews)),
+        !(0..2).all(|_| node.actor.notify(TestMessage { panics: false })),
         "the mailbox is full"
     );
     node.limits.charge(counter.key, 99);
