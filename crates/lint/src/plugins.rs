@@ -198,12 +198,12 @@ impl Linter<'_> {
     pub(super) fn mistakes_across_routes(&mut self) {
         let snapshot = self.snapshot;
         for plugin in registry::PLUGINS.iter() {
-            let Some(inspection) = plugin.inspection else {
+            let Some(lint_routes) = plugin.lint_routes else {
                 continue;
             };
 
             let routes = snapshot.routes_with(plugin.name);
-            for (id, mistake) in (inspection.mistakes)(routes, snapshot) {
+            for (id, mistake) in lint_routes(routes, snapshot) {
                 if let Some(row) = snapshot.catalog.get("plugins", &id) {
                     self.add(
                         (FindingLevel::Warning, mistake.rule),

@@ -24,10 +24,11 @@ pub struct RouteInspection {
     pub show: fn(&InspectedRoutes, Uuid, Option<Arc<Consumer>>, Vec<Value>) -> Option<Value>,
     /// Called every few seconds.
     pub problems: fn(&InspectedRoutes) -> Vec<RouteProblem>,
-    /// For `troop config lint`: the mistakes that only show in a whole configuration, each with the
-    /// ID of its plugin row.
-    pub mistakes: fn(Vec<PluginRoute>, &(dyn ConfigView + 'static)) -> Vec<(Uuid, Mistake)>,
 }
+
+/// See [`Plugin::LINT_ROUTES`](crate::Plugin::LINT_ROUTES). It gets all routes on which the plugin
+/// runs, and returns each mistake with the ID of its plugin row.
+pub type LintRoutes = fn(Vec<PluginRoute>, &(dyn ConfigView + 'static)) -> Vec<(Uuid, Mistake)>;
 
 /// All routes on which a plugin runs.
 pub struct InspectedRoutes {

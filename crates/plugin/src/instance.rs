@@ -20,7 +20,7 @@ use troop_model::PluginRow;
 
 use crate::enterprise::EnterpriseOptions;
 use crate::identity::{GroupRules, Identification};
-use crate::inspection::RouteInspection;
+use crate::inspection::{LintRoutes, RouteInspection};
 use crate::limits::RequestLimits;
 use crate::lint::{Mistake, Templates};
 use crate::listing::Listing;
@@ -70,6 +70,8 @@ pub struct Descriptor {
     pub handles_streams: bool,
     /// See [`Plugin::INSPECTION`].
     pub inspection: Option<RouteInspection>,
+    /// See [`Plugin::LINT_ROUTES`].
+    pub lint_routes: Option<LintRoutes>,
     pub config: &'static (dyn Fn() -> &'static RecordSchema + Send + Sync),
     pub checks: &'static (dyn Fn() -> Vec<Check> + Send + Sync),
     pub entities: &'static [fn() -> &'static EntitySchema],
@@ -135,6 +137,7 @@ impl Descriptor {
             allowed_protocols: P::ALLOWED_PROTOCOLS,
             handles_streams: P::HANDLES_STREAMS,
             inspection: P::INSPECTION,
+            lint_routes: P::LINT_ROUTES,
             config: &<P::Config as RecordType>::record,
             checks: &P::checks,
             entities: P::ENTITIES,

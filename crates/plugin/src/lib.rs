@@ -71,7 +71,7 @@ pub use endpoint::PluginEndpoints;
 use enterprise::EnterpriseOptions;
 pub use exchange::{Exchange, RequestState};
 use identity::{GroupRules, Identification};
-use inspection::RouteInspection;
+use inspection::{LintRoutes, RouteInspection};
 pub use instance::{Descriptor, Instance};
 use limits::RequestLimits;
 use lint::{Mistake, Templates};
@@ -144,6 +144,8 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     const HANDLES_STREAMS: bool = false;
     /// Shows what the plugin has seen on a route, on all nodes together, and opens alerts.
     const INSPECTION: Option<RouteInspection> = None;
+    /// Finds the mistakes that only show in a whole configuration, for `troop config lint`.
+    const LINT_ROUTES: Option<LintRoutes> = None;
 
     /// Entities that belong to the plugin, such as credentials: `&[KeyAuthCredential::entity]`.
     /// The Admin API, storage, import, export and clusters handle them like any other entity.

@@ -56,7 +56,6 @@
 //! | 500 | Redis doesn't respond (without `bypass_on_err`) |
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use apollo_parser::cst::Definition;
 use bytes::Bytes;
@@ -67,7 +66,6 @@ use troop_kit::cache::admin::{CachePaths, add_endpoints};
 use troop_kit::cache::caching::{CacheHeaders, CachePolicy, IgnoredHeaders};
 use troop_kit::cache::config::{CacheConfig, MemoryConfig};
 use troop_kit::cache::key::KeyOptions;
-use troop_kit::cache::locks::LOCK_TIMEOUT;
 use troop_kit::cache::{self, CacheStorage, ResponseCaching};
 use troop_kit::gzip::{self, BodyCoding};
 use troop_kit::media_type::MediaType;
@@ -161,10 +159,6 @@ impl Plugin for GraphqlProxyCacheAdvanced {
             ttl: config.cache_ttl.unwrap_or(300),
             storage_ttl: None,
             cache_control: false,
-            serve_stale: false,
-            lock_timeout: config
-                .lock_timeout
-                .map_or(LOCK_TIMEOUT, Duration::from_millis),
             ignored: IgnoredHeaders::default(),
             bypass_on_error: config.bypass_on_err.unwrap_or(false),
             is_cacheable_body: is_without_errors,
@@ -178,7 +172,8 @@ impl Plugin for GraphqlProxyCacheAdvanced {
                 key: true,
             },
         };
-        Ok(Self(ResponseCaching::new(policy, storage, env)))
+        let caching = ResponseCaching::new(policy, storage, env);
+        Ok(Self(caching.with_lock_timeout(config.lock_timeout)))
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {

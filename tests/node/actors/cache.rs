@@ -3,7 +3,6 @@
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use actix_rt::Arbiter;
@@ -114,8 +113,6 @@ fn proxy_cache(services: Services, lock_timeout: u64) -> ResponseCaching {
         ttl: 600,
         storage_ttl: None,
         cache_control: false,
-        serve_stale: false,
-        lock_timeout: Duration::from_millis(lock_timeout),
         ignored: Default::default(),
         bypass_on_error: true,
         is_cacheable_body: |_, _| true,
@@ -127,6 +124,7 @@ fn proxy_cache(services: Services, lock_timeout: u64) -> ResponseCaching {
         },
     };
     ResponseCaching::new(policy, CacheStorage::Memory(Cache::of(&services)), &env())
+        .with_lock_timeout(Some(lock_timeout))
 }
 
 /// Sends a request through the plugin, and returns whether it has reached the upstream. The

@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use crate::cache::cache_control::Directives;
 use crate::cache::key::KeyOptions;
-use crate::cache::locks::LockReleased;
+use crate::cache::locks::{LOCK_TIMEOUT, LockReleased};
 use crate::cache::miss::FetchRole;
 use crate::cache::response::{CacheKey, CacheStatus, CachedResponse};
 use crate::cache::vary::{Vary, VaryHeaders};
@@ -59,10 +59,6 @@ pub struct CachePolicy {
     pub storage_ttl: Option<u64>,
     /// Whether to follow `Cache-Control` and `Expires` in requests and responses.
     pub cache_control: bool,
-    /// Whether to follow `stale-while-revalidate` and `stale-if-error`.
-    pub serve_stale: bool,
-    /// Maximum time to wait for the actor and for other requests.
-    pub lock_timeout: Duration,
     pub ignored: IgnoredHeaders,
     /// Whether requests are sent to the upstream if Redis doesn't respond. Otherwise they fail.
     pub bypass_on_error: bool,
@@ -102,6 +98,8 @@ pub struct ResponseCaching {
     /// ID of the plugin.
     pub(super) plugin: Uuid,
     pub(super) policy: CachePolicy,
+    pub(super) serve_stale: bool,
+    pub(super) lock_timeout: Duration,
     pub(super) storage: CacheStorage,
     pub(super) access_result: RequestState<AccessResult>,
     copy: RequestState<ResponseCopy>,
@@ -174,9 +172,28 @@ impl ResponseCaching {
         Self {
             plugin: env.id,
             policy,
+            serve_stale: false,
+            lock_timeout: LOCK_TIMEOUT,
             storage,
             access_result: RequestState::new(env.id),
             copy: RequestState::new(env.id),
+        }
+    }
+
+    /// Sets whether to follow `stale-while-revalidate` and `stale-if-error`.
+    pub fn with_serve_stale(self, serve_stale: bool) -> Self {
+        Self {
+            serve_stale,
+            ..self
+        }
+    }
+
+    /// Sets the maximum time to wait for the actor and for other requests, in milliseconds.
+    /// `None` means [`LOCK_TIMEOUT`].
+    pub fn with_lock_timeout(self, millis: Option<u64>) -> Self {
+        Self {
+            lock_timeout: millis.map_or(LOCK_TIMEOUT, Duration::from_millis),
+            ..self
         }
     }
 
@@ -409,7 +426,7 @@ impl ResponseCaching {
         }
 
         // Stale responses are kept, so whole seconds are too coarse to tell them from fresh ones.
-        if self.policy.serve_stale
+        if self.serve_stale
             && !is_awaited
             && now >= entry.stale_for(0)
             && (request_directives.max_stale.is_none()
@@ -480,7 +497,7 @@ impl ResponseCaching {
         }
         let lifetime = response_directives.lifetime(&response.headers, SystemTime::now());
         // With `Age`, a response that is stale from the start may have used up its windows too.
-        let is_useful_when_stale = self.policy.serve_stale
+        let is_useful_when_stale = self.serve_stale
             && response_directives.max_age == Some(0)
             && response_directives.stale_lifetime() > 0
             && response.headers.get("age").is_none_or(|age| age == b"0");
@@ -515,7 +532,7 @@ impl ResponseCaching {
             headers.append("Content-Length", length);
         }
         headers.shrink_to_fit();
-        let useful_for = match self.policy.serve_stale {
+        let useful_for = match self.serve_stale {
             true => ttl.saturating_add(Directives::of(&headers).stale_lifetime()),
             false => ttl,
         };

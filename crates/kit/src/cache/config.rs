@@ -1,7 +1,5 @@
 //! The configuration of plugins that cache responses.
 
-use std::time::Duration;
-
 use schema::types::{HeaderName, Set};
 use schema::{Check, Record, ValidationContext, Violations};
 use serde::Deserialize;
@@ -11,7 +9,6 @@ use troop_plugin::Env;
 
 use crate::cache::caching::{CacheHeaders, CachePolicy, IgnoredHeaders};
 use crate::cache::key::KeyOptions;
-use crate::cache::locks::LOCK_TIMEOUT;
 use crate::cache::redis::RedisCache;
 use crate::cache::{Cache, CacheStorage, ResponseCaching};
 use crate::media_type::MediaType;
@@ -155,10 +152,6 @@ impl CacheConfig {
                 .storage_ttl
                 .and_then(|seconds| u64::try_from(seconds).ok()),
             cache_control: self.cache_control,
-            serve_stale: self.serve_stale.unwrap_or_default(),
-            lock_timeout: self
-                .lock_timeout
-                .map_or(LOCK_TIMEOUT, Duration::from_millis),
             ignored,
             bypass_on_error,
             is_cacheable_body: |_, _| true,
@@ -174,7 +167,9 @@ impl CacheConfig {
                 key: shown.key.unwrap_or_default(),
             },
         };
-        Ok(ResponseCaching::new(policy, storage, env))
+        Ok(ResponseCaching::new(policy, storage, env)
+            .with_serve_stale(self.serve_stale.unwrap_or_default())
+            .with_lock_timeout(self.lock_timeout))
     }
 }
 

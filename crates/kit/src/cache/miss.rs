@@ -79,7 +79,7 @@ impl ResponseCaching {
         directives: &Directives,
     ) -> PhaseResult {
         let locks = &self.cache().locks;
-        let deadline = Instant::now() + self.policy.lock_timeout;
+        let deadline = Instant::now() + self.lock_timeout;
         let kind = match conditional::is_conditional(&x.request) {
             true => FetchKind::Conditional,
             false => FetchKind::Whole,
@@ -101,7 +101,7 @@ impl ResponseCaching {
                     }
 
                     // The request asks again halfway, as the actor may let it replace a slow fetch.
-                    let until = deadline.min(Instant::now() + self.policy.lock_timeout / 2);
+                    let until = deadline.min(Instant::now() + self.lock_timeout / 2);
                     outcome = timeout_at(until, wait.released()).await.ok();
                     awaited_fetches += usize::from(outcome.is_some());
                     may_wait_again =
@@ -284,7 +284,7 @@ impl ResponseCaching {
         now: Moment,
     ) -> Option<(Arc<CachedResponse>, StaleWindows)> {
         let entry = lookup.found.as_ref()?;
-        if !self.policy.serve_stale || entry.is_from_the_future(now) {
+        if !self.serve_stale || entry.is_from_the_future(now) {
             return None;
         }
 
@@ -301,7 +301,7 @@ impl ResponseCaching {
                 response: lookup.slot.key(),
             },
             kind,
-            timeout: self.policy.lock_timeout,
+            timeout: self.lock_timeout,
         }
     }
 }

@@ -28,7 +28,6 @@ pub const INSPECTION: RouteInspection = RouteInspection {
     report,
     show,
     problems,
-    mistakes: unmatched::mistakes,
 };
 
 /// Maximum size of the definitions in a node's report, in bytes.

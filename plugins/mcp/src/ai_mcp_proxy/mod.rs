@@ -175,7 +175,7 @@ use troop_http::Method;
 use troop_model::PluginRow;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::inner::{self, IsInner, LaterPlugins};
-use troop_plugin::inspection::RouteInspection;
+use troop_plugin::inspection::{LintRoutes, RouteInspection};
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, Instance, PhaseResult, Phases, Plugin, Reply, Scopes};
@@ -215,6 +215,7 @@ impl Plugin for AiMcpProxy {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const SERVES_REQUESTS: bool = true;
     const INSPECTION: Option<RouteInspection> = Some(inspection::INSPECTION);
+    const LINT_ROUTES: Option<LintRoutes> = Some(unmatched::mistakes);
     const ENTERPRISE: EnterpriseOptions = EnterpriseOptions {
         defaults: &[
             ("config.server.session.redis", UNUSED_REDIS),
