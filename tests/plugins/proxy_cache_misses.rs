@@ -102,6 +102,13 @@ impl CachingNode {
         expect_bodies(clients, "own");
     }
 
+    fn wait_for_deletion(&self) {
+        wait_for("the stale response is deleted", || {
+            let mut client = self.send(&[("Cache-Control", "only-if-cached")]);
+            client.response().status == 504
+        });
+    }
+
     fn wait_for_hit(&self, body: &str) {
         wait_for("the new response is cached", || {
             summary(&self.node.proxy.get("/")) == format!("200 Hit {body}")
@@ -393,13 +400,61 @@ fn a_failed_revalidation_is_repeated_and_a_private_one_ends_stale_responses() {
         });
         respond(fetch.expect("a revalidation"), response);
     }
-    wait_for("the stale response is deleted", || {
+    cache.wait_for_deletion();
+}
+
+#[test]
+fn a_client_that_the_upstream_rejects_loses_its_stale_response() {
+    let cache = CachingNode::start(json!({}));
+    for code in [401, 403] {
+        cache.fetch(text("old", WHILE_REVALIDATING));
+        cache.fetch(status(code));
+        cache.wait_for_deletion();
+    }
+}
+
+#[test]
+fn a_stale_response_does_not_hide_a_later_plugins_response() {
+    for (directives, code) in [
+        (WHILE_REVALIDATING, 403),
+        (WHILE_REVALIDATING, 202),
+        (IF_ERROR, 503),
+    ] {
+        let cache = CachingNode::start(json!({}));
+        cache.fetch(text("old", directives));
         cache
-            .send(&[("Cache-Control", "only-if-cached")])
-            .response()
-            .status
-            == 504
-    });
+            .node
+            .add_plugin("request-termination", json!({"status_code": code}));
+        wait_for("the plugin responds", || {
+            cache.node.proxy.get("/").status == code
+        });
+    }
+}
+
+#[test]
+fn a_revalidation_counts_for_response_ratelimiting() {
+    let cache = CachingNode::start(json!({}));
+    let config = json!({"limits": {"video": {"year": 2}}, "block_on_first_violation": true});
+    cache.node.add_plugin("response-ratelimiting", config);
+    for _ in 0..2 {
+        cache.fetch(text("old", WHILE_REVALIDATING).with("X-Kong-Limit", "video=1"));
+    }
+    assert_eq!(cache.node.proxy.get("/").status, 429);
+}
+
+#[test]
+fn an_overdue_fetch_does_not_overwrite_the_response_of_its_replacement() {
+    let cache = CachingNode::start(json!({"lock_timeout": 4_000}));
+    let (mut slow_client, mut slow_fetch) = cache.start_fetch(&[]);
+    let old = fresh("old").to_bytes("GET");
+    let (start, end) = old.split_at(old.len() - 1);
+    slow_fetch.send(start);
+
+    // This request takes over after half of the timeout.
+    assert_eq!(cache.fetch(fresh("new")).text(), "new");
+    slow_fetch.send(end);
+    assert_eq!(slow_client.response().text(), "old");
+    assert_eq!(summary(&cache.node.proxy.get("/")), "200 Hit new");
 }
 
 #[test]
@@ -425,7 +480,7 @@ fn a_stale_response_replaces_server_errors_only() {
         4.0
     );
 
-    for code in [403, 501] {
+    for code in [429, 501] {
         assert_eq!(cache.fetch(status(code)).status, code);
     }
     assert_eq!(summary(&cache.fetch(fresh("new"))), "200 Refresh new");

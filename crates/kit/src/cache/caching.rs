@@ -304,7 +304,8 @@ impl ResponseCaching {
         let Some((ttl, names)) = self.freshness(x) else {
             let key = lookup.slot.key();
             add_cache_headers(&mut x.response, shown, CacheStatus::Bypass, Some(&key));
-            role.release(self.after_uncacheable(x, &lookup));
+            let outcome = self.after_uncacheable(x, &lookup, &role);
+            role.release(outcome);
             return;
         };
 
@@ -344,8 +345,13 @@ impl ResponseCaching {
     }
 
     /// Says what a response that can't be cached means for other requests. Deletes the stale
-    /// response if the upstream has withdrawn it.
-    fn after_uncacheable(&self, x: &Exchange, lookup: &CacheLookup) -> LockReleased {
+    /// response if it was withdrawn.
+    fn after_uncacheable(
+        &self,
+        x: &Exchange,
+        lookup: &CacheLookup,
+        role: &FetchRole,
+    ) -> LockReleased {
         let status = x.response.status;
         if conditional::is_result_of_condition(status) && conditional::is_conditional(&x.request) {
             return LockReleased::Conditional;
@@ -355,14 +361,11 @@ impl ResponseCaching {
         let Some((entry, _)) = self.stale(lookup, &Directives::default(), now) else {
             return LockReleased::NotCacheable;
         };
-        if stale::is_error(status) {
+        if stale::is_error(x) {
             return LockReleased::Failed;
         }
 
-        // Other errors may be the fault of this client, who must not delete what others need.
-        let is_withdrawn =
-            x.source == ResponseSource::Upstream && matches!(status, 200..400 | 404 | 410);
-        if is_withdrawn && now >= entry.stale_for(0) {
+        if stale::is_withdrawal(x) && now >= entry.stale_for(0) && role.claim_result() {
             let (key, epoch) = lookup.slot.place();
             tracing::debug!(%key, status, "deleting a stale response: the new one can't be cached");
             self.storage.store(key, CachedResponse::tombstone(), epoch);
@@ -531,6 +534,11 @@ impl ResponseCaching {
             }
             headers.append("Content-Length", length);
         }
+        if !role.claim_result() {
+            tracing::debug!(%key, "response not cached: a later fetch has overtaken it");
+            return;
+        }
+
         headers.shrink_to_fit();
         let useful_for = match self.serve_stale {
             true => ttl.saturating_add(Directives::of(&headers).stale_lifetime()),

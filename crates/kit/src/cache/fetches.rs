@@ -62,7 +62,7 @@ impl Fetches {
         let key = miss.key.response;
         if self.is_uncacheable(miss, now) {
             tracing::debug!(%key, "request doesn't wait: the last response couldn't be cached");
-            return self.locks.start_fetch(miss.key).map(CacheLock::Fetch);
+            return self.locks.start_fetch(miss.key, None).map(CacheLock::Fetch);
         }
 
         if let Some(fetch) = self.running.get(&miss.key)
@@ -76,7 +76,8 @@ impl Fetches {
             return Some(CacheLock::Wait(LockWait(fetch.waiters.subscribe())));
         }
 
-        let guard = self.locks.start_fetch(miss.key)?;
+        let replaced = self.running.get(&miss.key).map(|fetch| &*fetch.progress);
+        let guard = self.locks.start_fetch(miss.key, replaced)?;
         let overdue = self.running.remove(&miss.key);
         let takes_over = overdue.is_some();
         tracing::debug!(%key, takes_over, "request fetches the response for the cache");
@@ -132,7 +133,7 @@ impl Fetches {
     }
 
     fn is_uncacheable(&mut self, miss: CacheMiss, now: Instant) -> bool {
-        // One revalidation is always enough, as nobody waits for it.
+        // Nobody waits for a revalidation, so there is no reason to start one for each request.
         if miss.kind == FetchKind::Revalidation {
             return false;
         }

@@ -106,6 +106,10 @@ pub(super) struct FetchProgress {
     pub key: LockKey,
     /// Whether the response's headers have arrived.
     pub has_headers: AtomicBool,
+    /// How many overdue fetches came before this one.
+    turn: u64,
+    /// The last of their turns that has changed the cache. They all share it.
+    stored_turn: Arc<AtomicU64>,
 }
 
 /// The end of a fetch.
@@ -171,17 +175,26 @@ impl CacheLocks {
         self.undecided.load(Ordering::Relaxed)
     }
 
-    /// Starts a fetch, unless [`MAX_FETCHES`] are running.
-    pub(super) fn start_fetch(self: &Arc<Self>, key: LockKey) -> Option<FetchGuard> {
+    /// Starts a fetch, unless [`MAX_FETCHES`] are running. It may replace an overdue one.
+    pub(super) fn start_fetch(
+        self: &Arc<Self>,
+        key: LockKey,
+        overdue: Option<&FetchProgress>,
+    ) -> Option<FetchGuard> {
         let Ok(report) = self.reports.clone().try_reserve_owned() else {
             tracing::debug!(key = %key.response, "too many responses are being fetched");
             return None;
         };
 
-        let has_headers = AtomicBool::new(false);
+        let progress = FetchProgress {
+            key,
+            has_headers: AtomicBool::new(false),
+            turn: overdue.map_or(0, |fetch| fetch.turn + 1),
+            stored_turn: overdue.map_or_else(Arc::default, |fetch| Arc::clone(&fetch.stored_turn)),
+        };
         Some(FetchGuard {
             locks: Arc::clone(self),
-            progress: Arc::new(FetchProgress { key, has_headers }),
+            progress: Arc::new(progress),
             report: Some(report),
             outcome: LockReleased::Abandoned,
         })
@@ -196,6 +209,13 @@ impl FetchGuard {
     /// Notes that only the body is missing, which arrives as fast as the client reads it.
     pub fn headers_received(&self) {
         self.progress.has_headers.store(true, Ordering::Relaxed);
+    }
+
+    /// Call this before the result changes the cache. Returns false if a fetch that has replaced
+    /// this one was faster, as its result is newer.
+    pub fn claim_result(&self) -> bool {
+        let turn = self.progress.turn;
+        self.progress.stored_turn.fetch_max(turn, Ordering::AcqRel) <= turn
     }
 
     /// Ends the fetch, so that waiting requests continue.

@@ -36,6 +36,11 @@ pub(super) struct FetchRole {
 }
 
 impl FetchRole {
+    /// See [`FetchGuard::claim_result`].
+    pub fn claim_result(&self) -> bool {
+        self.guard.as_ref().is_none_or(FetchGuard::claim_result)
+    }
+
     /// Reports how the fetch has ended. Only the first call has an effect.
     pub fn release(&mut self, outcome: LockReleased) {
         self.background = None;
@@ -241,9 +246,7 @@ impl ResponseCaching {
         directives: &Directives,
     ) {
         if let Some(fallback) = self.fallback(x, &lookup, directives) {
-            x.hooks().fallback = Some(Box::new(move |x| {
-                stale::is_error(x.response.status) && fallback(x)
-            }));
+            x.hooks().fallback = Some(Box::new(move |x| stale::is_error(x) && fallback(x)));
         }
         self.access_result
             .set(x, AccessResult::Fetch { role, lookup });

@@ -3,14 +3,32 @@
 //! The directives are read from the stored headers, so entries need no fields for them, and those
 //! that other versions have stored in Redis work too.
 
+use troop_plugin::Exchange;
+use troop_plugin::exchange::ResponseSource;
 use troop_runtime::services::counters::Moment;
 
 use crate::cache::CachedResponse;
 use crate::cache::cache_control::Directives;
 
-/// Whether `stale-if-error` applies to a response with this status (RFC 5861, section 4).
-pub fn is_error(status: u16) -> bool {
-    matches!(status, 500 | 502..=504)
+/// Whether `stale-if-error` applies to the response (RFC 5861, section 4).
+pub fn is_error(x: &Exchange) -> bool {
+    matches!(x.response.status, 500 | 502..=504) && !is_plugins_decision(x)
+}
+
+/// Whether the response, which can't be cached, means that the stale one must no longer be served.
+/// Other errors may be the fault of one client, who must not delete what others need.
+pub fn is_withdrawal(x: &Exchange) -> bool {
+    match x.source {
+        ResponseSource::Upstream => matches!(x.response.status, 200..400 | 401 | 403 | 404 | 410),
+        ResponseSource::Gateway => x.error.is_none() || is_plugins_decision(x),
+    }
+}
+
+/// Whether a plugin has rejected the request, as `request-termination` does. An open circuit only
+/// stands for the failures of the upstream.
+fn is_plugins_decision(x: &Exchange) -> bool {
+    let plugin = x.error.as_ref().and_then(|error| error.plugin);
+    plugin.is_some_and(|name| name != "circuit-breaker")
 }
 
 /// Until when a cached response may be served for one request.

@@ -67,10 +67,12 @@ impl ProxyEngine {
 }
 
 /// Whether the plugin may depend on values that were kept in the access phase, which a copy lacks.
-/// That is so for plugins that check or convert whole responses, and for Lua code with `kong.ctx`.
+/// That is so for plugins that check or convert whole responses, for Lua code with `kong.ctx`, and
+/// for limits that take their costs from the response.
 fn needs_request_state(instance: &Instance) -> bool {
     let plugin = instance.descriptor;
     let is_custom = plugin.version.is_some();
     let is_function = matches!(plugin.name, "pre-function" | "post-function");
-    instance.phases.has(Phases::RESPONSE) || is_custom || is_function
+    let counts_responses = plugin.name == "response-ratelimiting";
+    instance.phases.has(Phases::RESPONSE) || is_custom || is_function || counts_responses
 }

@@ -97,17 +97,24 @@
 //! new response.
 //!
 //! Only GET and HEAD requests are copied, and only on routes without Lua plugins, `pre-function`,
-//! `post-function`, AI proxies, and plugins with a `response` phase such as `jq`. Otherwise, one
-//! client waits for the new response while the others get the stale one.
+//! `post-function`, `response-ratelimiting`, AI proxies, and plugins with a `response` phase such
+//! as `jq`. Otherwise, one client waits for the new response while the others get the stale one.
 //!
 //! With **`stale-if-error`**, clients get the stale response instead of 500, 502, 503 or 504. This
 //! includes Troop's own errors, such as timeouts and open circuits. Health checks and
 //! `circuit-breaker` still count the failure. Clients can send this directive too, to set their own
 //! limit for a response that is still stored.
 //!
-//! Responses with `must-revalidate`, `proxy-revalidate` or **`s-maxage`** are never served stale
-//! (RFC 9111, section 4.2.4). A stale response is deleted if the upstream replaces it with one that
-//! can't be cached, such as a private one. If you set `storage_ttl`, it must cover the stale time.
+//! A rejection by a plugin such as `request-termination` isn't replaced. Neither is a body that
+//! breaks off, nor the response to a request with `no-cache`.
+//!
+//! With `serve_stale`, responses with `must-revalidate`, `proxy-revalidate` or **`s-maxage`** are
+//! never served stale (RFC 9111, section 4.2.4). If you set `storage_ttl`, it must cover the stale
+//! time.
+//!
+//! A stale response is deleted when the next fetch gets a success or redirect that can't be cached,
+//! 401, 403, 404, 410, or a plugin's response. Until that fetch ends, `stale-while-revalidate`
+//! still serves it.
 //!
 //! # Memory
 //! All plugins share `mem_cache_size`. When it is full, the least recently used responses are
