@@ -228,13 +228,16 @@ enum Call {
     Stop(oneshot::Sender<()>),
 }
 
+/// Whether a node may handle requests, and until when if `max_isolation` limits that.
+type Serving = (bool, Option<std::time::Instant>);
+
 /// Access to a running node. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     node: NodeId,
     calls: mpsc::Sender<Call>,
     ready: watch::Receiver<bool>,
-    serving: watch::Receiver<bool>,
+    serving: watch::Receiver<Serving>,
     changes: broadcast::Sender<Arc<Vec<RecordChange>>>,
     leases: LeaseHandle,
     lease_keeper: KeeperCell,
@@ -481,7 +484,7 @@ impl Handle {
 
     /// Whether the node may handle requests. Unlike its readiness, this stays true while it can't
     /// store or decode changes.
-    pub fn serving(&self) -> watch::Receiver<bool> {
+    pub fn serving(&self) -> watch::Receiver<Serving> {
         self.serving.clone()
     }
 

@@ -11,7 +11,7 @@ use troop_http::buffers::BODY_MEMORY;
 use troop_plugin::Services;
 use troop_proxy::client::connection_limit::ConnectionLimit;
 use troop_proxy::server::{BoundListener, ConnectionCounters, ShutdownStage};
-use troop_proxy::workers::{Threads, WorkerParts, Workers};
+use troop_proxy::workers::{MayServe, Threads, WorkerParts, Workers};
 use troop_settings::Settings;
 use troop_snapshot::Snapshot;
 
@@ -32,7 +32,7 @@ pub struct Proxy {
     counters: Arc<ConnectionCounters>,
     connection_limit: ConnectionLimit,
     services: Arc<Services>,
-    ready: Option<watch::Receiver<bool>>,
+    ready: Option<watch::Receiver<MayServe>>,
     limit: watch::Sender<ShutdownLimit>,
 }
 
@@ -53,7 +53,7 @@ impl Proxy {
         counters: Arc<ConnectionCounters>,
         connection_limit: ConnectionLimit,
         services: Arc<Services>,
-        ready: Option<watch::Receiver<bool>>,
+        ready: Option<watch::Receiver<MayServe>>,
     ) -> Result<Self, StartError> {
         apply_shared_limits(settings, &services);
         let mut threads = Threads::default();
@@ -245,7 +245,7 @@ fn start(
     counters: &Arc<ConnectionCounters>,
     connection_limit: &ConnectionLimit,
     services: &Arc<Services>,
-    ready: &Option<watch::Receiver<bool>>,
+    ready: &Option<watch::Receiver<MayServe>>,
 ) -> Result<Arc<Workers>, StartError> {
     let port_maps = settings.clone();
     let of_plugins = Arc::clone(services);

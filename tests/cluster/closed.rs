@@ -1,5 +1,8 @@
 //! Nodes that are cut off from their cluster, and so must not accept a key that it has revoked.
 
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
 use serde_json::json;
 use support::{Node, free_ports, program, wait_for};
 
@@ -126,6 +129,25 @@ fn a_replica_that_returns_after_a_scale_down_is_closed_until_it_has_caught_up() 
     replicas.addresses[1] = returned;
     replicas.replace_pod(0);
     until_key_is_rejected(&removed);
+}
+
+#[test]
+fn a_replica_that_was_paused_for_too_long_never_accepts_a_revoked_key() {
+    let mut replicas = protected(2);
+    replicas.resume_with(1, &[("cluster_max_isolation", "1")]);
+    replicas.until_clean();
+    let (running, paused) = (&replicas.nodes[0], &replicas.nodes[1]);
+
+    // The limit has to pass, and the five seconds that a node may take to notice it.
+    paused.signal(Signal::SIGSTOP);
+    std::thread::sleep(Duration::from_secs(7));
+    revoke_key(running);
+
+    let mut waiting = paused.proxy.connect();
+    waiting.send(paused.proxy.request("GET", WITH_KEY, &[], b""));
+    paused.signal(Signal::SIGCONT);
+    assert_ne!(waiting.response().status, 200);
+    until_key_is_rejected(paused);
 }
 
 #[test]

@@ -24,6 +24,9 @@ pub(super) struct Closing {
     /// Whether the operator has opened the node. This lasts until it has contact with a majority.
     resumed: bool,
     stopping: bool,
+    /// Whether the node has closed while it was running. What gossip says about its peers may be
+    /// from before that, so only a new session shows that it has caught up.
+    pub needs_session: bool,
 }
 
 impl Closing {
@@ -74,22 +77,42 @@ impl Engine {
             return;
         }
 
-        if self.has_contact(now) {
-            let limit = self.config.max_isolation.unwrap_or(0);
-            self.closing.isolated_at = now.mono.saturating_add(limit);
-            self.closing.stored.majority_at_wall = now.wall;
-            self.closing.resumed = false;
+        // After a pause of this process, responses that were waiting in sockets look like contact.
+        let has_overslept = self.serves_until().is_some_and(|end| end <= now.mono);
+        if !has_overslept {
+            self.note_contact(now);
         }
 
         let since = self.closing.outvoted_since.unwrap_or(now.mono);
         self.closing.outvoted_since = self.is_outvoted().then_some(since);
         if self.closing.outvoted_since.is_some() && since + HAND_OVER_WITHIN <= now.mono {
             self.set_absence(Some(Absence::Rejected));
-            self.close(now);
-        } else if self.is_isolated(now) {
+        } else if has_overslept || self.is_isolated(now) {
             self.queue.push(Job::Meta);
-            self.close(now);
+        } else {
+            return;
         }
+
+        self.close(now);
+        self.abort_session(now);
+        self.closing.needs_session = true;
+    }
+
+    /// Starts `max_isolation` anew if the node has contact with a majority.
+    pub(super) fn note_contact(&mut self, now: Now) {
+        if self.has_contact(now) {
+            let limit = self.config.max_isolation.unwrap_or(0);
+            self.closing.isolated_at = now.mono.saturating_add(limit);
+            self.closing.stored.majority_at_wall = now.wall;
+            self.closing.resumed = false;
+        }
+    }
+
+    /// When the node must stop serving even if the engine doesn't get to run, by the monotonic
+    /// clock. `None` if its isolation isn't limited.
+    pub fn serves_until(&self) -> Option<u64> {
+        let is_limited = self.config.max_isolation.is_some() && !self.closing.resumed;
+        is_limited.then(|| self.closing.isolated_at.saturating_add(CONTACT_LASTS))
     }
 
     pub(super) fn close(&mut self, now: Now) {

@@ -127,7 +127,7 @@ impl Engine {
             if settled && peer.live {
                 self.missing_changes = None;
                 peer.equal_at_wall = time;
-                if state.ready {
+                if state.ready && !self.closing.needs_session {
                     self.synced_at_wall = self.synced_at_wall.max(time);
                     self.join(now);
                 }

@@ -192,6 +192,8 @@ impl Engine {
 
         self.ready = true;
         self.set_absence(None);
+        self.closing.needs_session = false;
+        self.note_contact(now);
         if !self.ever_ready {
             self.ever_ready = true;
             self.queue.push(Job::Meta);

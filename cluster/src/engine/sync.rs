@@ -72,10 +72,13 @@ impl Engine {
         if self.lacks_writes_of(node, now) {
             return true;
         }
+        let ready = peer.state.is_some_and(|state| state.ready);
+        if self.closing.needs_session && ready {
+            return peer.synced_at_mono + self.config.gossip_interval <= now.mono;
+        }
         let Some(differs_since) = peer.differs_since else {
             return false;
         };
-        let ready = peer.state.is_some_and(|state| state.ready);
         let merging = peer.state.is_some_and(|state| state.merging);
         // a node that is not ready does not wait for changes that are still on their way
         let is_due = differs_since.max(peer.synced_at_mono) + self.config.gossip_interval

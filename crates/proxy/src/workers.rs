@@ -9,7 +9,7 @@ use std::io;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix_rt::Arbiter;
 use arc_swap::ArcSwap;
@@ -32,6 +32,10 @@ const SWEEP: Duration = Duration::from_secs(5);
 /// How long connections wait for a cluster node that is starting. A restart usually takes less.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
+/// Whether a node may serve, and until when. Workers watch that time themselves, because after a
+/// pause of the process, they would handle waiting requests before anything could tell them.
+pub type MayServe = (bool, Option<Instant>);
+
 /// What is needed to create workers.
 #[derive(Clone)]
 pub struct WorkerParts {
@@ -52,7 +56,7 @@ pub struct WorkerParts {
     pub on_start: Arc<dyn Fn() + Send + Sync>,
     /// For cluster nodes, whether the node may serve. Otherwise it might accept revoked
     /// credentials, so all requests get 503.
-    pub ready: Option<watch::Receiver<bool>>,
+    pub ready: Option<watch::Receiver<MayServe>>,
 }
 
 /// The TLS configuration of listeners with and without HTTP/2.
@@ -171,12 +175,12 @@ async fn work(
     let mut following = None;
     if let Some(mut ready) = parts.ready {
         tokio::select! {
-            _ = tokio::time::timeout(MAX_WAIT, ready.wait_for(|ready| *ready)) => (),
+            _ = tokio::time::timeout(MAX_WAIT, ready.wait_for(|(is_open, _)| *is_open)) => (),
             _ = stages.wait_for(|stage| *stage > ShutdownStage::Serving) => (),
         }
 
         // This task is spawned before those of the listeners, so it runs before any request.
-        engine.is_closed.set(true);
+        engine.may_serve.set((false, None));
         let follow = follow_cluster(Rc::clone(&engine), ready, parts.on_start);
         following = Some(actix_rt::spawn(follow));
     } else {
@@ -218,16 +222,16 @@ async fn work(
 /// so it runs when the worker first opens.
 async fn follow_cluster(
     engine: Rc<ProxyEngine>,
-    mut serving: watch::Receiver<bool>,
+    mut serving: watch::Receiver<MayServe>,
     on_start: Arc<dyn Fn() + Send + Sync>,
 ) {
-    if serving.wait_for(|serving| *serving).await.is_err() {
+    if serving.wait_for(|(is_open, _)| *is_open).await.is_err() {
         return;
     }
     on_start();
 
     loop {
-        engine.is_closed.set(!*serving.borrow_and_update());
+        engine.may_serve.set(*serving.borrow_and_update());
         if serving.changed().await.is_err() {
             return;
         }

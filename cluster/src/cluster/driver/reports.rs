@@ -14,7 +14,7 @@ use crate::engine::Unready;
 #[derive(Default)]
 pub(in crate::cluster) struct ReadinessSenders {
     pub ready: watch::Sender<bool>,
-    pub serving: watch::Sender<bool>,
+    pub serving: watch::Sender<crate::cluster::Serving>,
 }
 
 /// A counter whose increases are logged, at most once in `LOG_EVERY`.
@@ -35,20 +35,26 @@ impl LoggedCounter {
     }
 }
 
+fn send_if_changed<T: Copy + PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|shown| std::mem::replace(shown, value) != value);
+}
+
 impl Driver {
     /// The node is ready when it is synchronized with its peers and the stored records are in
     /// effect. From then on, it serves until the engine closes it.
     pub(super) fn show_ready(&self) {
         let is_ready = self.started && self.published.is_some_and(|state| state.ready);
-        let is_serving = is_ready || (*self.ready.serving.borrow() && self.engine.is_ready());
+        let is_serving = is_ready || (self.ready.serving.borrow().0 && self.engine.is_ready());
+
+        // With whole seconds, the workers are woken at most once a second.
+        let until = self.engine.serves_until().and_then(|millis| {
+            let uptime = std::time::Duration::from_secs(millis / 1_000);
+            self.begin.into_std().checked_add(uptime)
+        });
 
         // The proxy opens before load balancers hear that the node is ready.
-        for (sender, value) in [
-            (&self.ready.serving, is_serving),
-            (&self.ready.ready, is_ready),
-        ] {
-            sender.send_if_modified(|shown| std::mem::replace(shown, value) != value);
-        }
+        send_if_changed(&self.ready.serving, (is_serving, until));
+        send_if_changed(&self.ready.ready, is_ready);
     }
 
     /// See [`crate::Overview::missing_seeds`].

@@ -11,6 +11,8 @@ struct TestMember {
     engine: Engine,
     stored: StoredState,
     time: Now,
+    /// Whether ready peers respond in sessions. They have the same records as the node.
+    peers_respond: bool,
 }
 
 fn membership(node: u128) -> Record {
@@ -45,6 +47,7 @@ impl TestMember {
             engine,
             stored,
             time: now(0),
+            peers_respond: true,
         };
         (2..=members).for_each(|peer| node.meet(peer, true));
         assert_eq!(node.after(1), None);
@@ -67,6 +70,14 @@ impl TestMember {
                         commit: *commit,
                         rejected: vec![],
                     });
+                }
+                Action::Send { to, message } if self.peers_respond => {
+                    let engine = &self.engine;
+                    if let Some(message) =
+                        crate::repair::respond(engine.replica(), &engine.seen, true, message)
+                    {
+                        self.give(Event::Message { from: *to, message });
+                    }
                 }
                 _ => (),
             }
@@ -275,6 +286,23 @@ fn isolation_continues_across_a_restart_and_ends_with_a_majority() {
     assert_eq!(node.after(60), Some(Closure::Isolated));
     node.meet(3, true);
     assert_eq!(node.after(1), None);
+}
+
+#[test]
+fn a_node_that_was_paused_does_not_trust_what_it_last_heard() {
+    let mut node = TestMember::of(3, |config| config.max_isolation = Some(100_000));
+    node.time.mono += 105_000;
+    node.time.wall += 105_000;
+    assert!(node.engine.serves_until().expect("a limit") <= node.time.mono);
+
+    // Its peers still seem to be live, ready and equal.
+    node.peers_respond = false;
+    node.pass(3);
+    assert!(!node.engine.is_ready());
+
+    node.peers_respond = true;
+    assert_eq!(node.after(10), None);
+    assert!(node.engine.serves_until().expect("a limit") > node.time.mono);
 }
 
 #[test]

@@ -101,8 +101,8 @@ pub struct ProxyEngine {
     draining: Arc<AtomicBool>,
     /// Unlike `draining`, this isn't set by a reload.
     is_stopping: watch::Sender<bool>,
-    /// Whether all requests are rejected, because the node may lack changes of its cluster.
-    pub(crate) is_closed: Cell<bool>,
+    /// See [`ProxyEngine::is_closed`].
+    pub(crate) may_serve: Cell<crate::workers::MayServe>,
     spool: Rc<Spool>,
     /// Added to `Via` in responses to gRPC calls.
     grpc_via: String,
@@ -169,7 +169,7 @@ impl ProxyEngine {
         let traffic = TrafficRecorder::new(Arc::clone(&options.traffic));
         Self {
             is_stopping: watch::Sender::new(false),
-            is_closed: Cell::new(false),
+            may_serve: Cell::new((true, None)),
             spool: Rc::new(Spool {
                 options: options.spool.clone(),
                 descriptors: client.connection_limit().clone(),
@@ -228,7 +228,7 @@ impl ProxyEngine {
         x.path.clear();
         let path = normalize(x.request.raw_path());
         x.path.push_str(&path);
-        if self.is_closed.get() {
+        if self.is_closed() {
             return Err(Reply::error(503, NOT_IN_SYNC).into());
         }
         let mut has_parameters = false;
@@ -284,6 +284,12 @@ impl ProxyEngine {
             out_of_line(|| self.response_phase(x, origin)).await?;
         }
         Ok(())
+    }
+
+    /// Whether all requests are rejected, because the node may lack changes of its cluster.
+    pub(crate) fn is_closed(&self) -> bool {
+        let (is_open, until) = self.may_serve.get();
+        !is_open || until.is_some_and(|until| until <= std::time::Instant::now())
     }
 
     /// Whether this ambiguous path is allowed (`ambiguous_paths`).

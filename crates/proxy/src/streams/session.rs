@@ -64,7 +64,7 @@ impl StreamSession {
     /// Finds the route and runs its plugins. `None` if the session is rejected.
     pub async fn admit(&mut self) -> Option<Arc<ServiceEntry>> {
         let snapshot = Arc::clone(&self.snapshot);
-        if self.worker.engine.is_closed.get() {
+        if self.worker.engine.is_closed() {
             self.reject(503, "node not ready", &NOT_IN_SYNC);
             return None;
         }

@@ -174,7 +174,7 @@ impl NodeQuery for ReportQuery {
             is_closed: context
                 .peers
                 .cluster()
-                .is_some_and(|cluster| !*cluster.handle().serving().borrow()),
+                .is_some_and(|cluster| !cluster.handle().serving().borrow().0),
             is_draining: context.running.readiness() == Readiness::Draining,
             last_reload_failed: context.node.last_reload_failed.load(Ordering::Relaxed),
             uptime: context.services.traffic.uptime(),
