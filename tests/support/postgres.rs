@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
-use super::{Node, Process, certificates, free_ports, output, wait_for};
+use super::{Node, Process, certificates, free_ports, output, tool_path, wait_for};
 
 const PASSWORD: &str = "kongpass";
 /// [`PASSWORD`] as the server stores it (RFC 5803), with one iteration. With the usual 4,096,
@@ -99,7 +99,7 @@ impl PostgresServer {
 
     fn launch(folder: TempDir, port: u16, options: Vec<String>) -> Self {
         let mut server = Self {
-            process: spawn(&folder, port, &options),
+            process: spawn(&folder, port, &options, &[]),
             port,
             options,
             folder,
@@ -129,8 +129,21 @@ impl PostgresServer {
 
     /// Starts the server again, on the same port and with its data.
     pub fn restart(&mut self) {
+        self.restart_with(&[]);
+    }
+
+    /// Restarts the server with a clock that is this many seconds ahead, or behind if negative.
+    pub fn shift_clock(&mut self, seconds: i64) {
+        self.restart_with(&[
+            ("LD_PRELOAD", &tool_path("LIBFAKETIME")),
+            ("FAKETIME", &format!("{seconds:+}")),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ]);
+    }
+
+    fn restart_with(&mut self, environment: &[(&str, &str)]) {
         self.kill();
-        self.process = spawn(&self.folder, self.port, &self.options);
+        self.process = spawn(&self.folder, self.port, &self.options, environment);
         self.wait_until_ready();
     }
 
@@ -230,7 +243,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(copied.success, "{}", copied.stderr);
 }
 
-fn spawn(folder: &TempDir, port: u16, options: &[String]) -> Process {
+fn spawn(folder: &TempDir, port: u16, options: &[String], environment: &[(&str, &str)]) -> Process {
     let log = File::create(folder.path().join("log")).expect("created");
     let mut command = Command::new("postgres");
     command
@@ -240,6 +253,7 @@ fn spawn(folder: &TempDir, port: u16, options: &[String]) -> Process {
         // only the tests' processes are killed, not the machine
         .args(["-c", "fsync=off", "-c", "unix_socket_directories="])
         .args(options)
+        .envs(environment.iter().copied())
         .stdin(Stdio::null())
         .stdout(log.try_clone().expect("a second handle"))
         .stderr(log);

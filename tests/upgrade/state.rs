@@ -39,7 +39,15 @@ fn sessions_pins_and_budgets_of_a_cluster_node_hold() {
 #[test]
 fn sessions_pins_and_budgets_in_postgres_hold() {
     for recorded in recordings() {
-        let server = restored(&recorded);
+        // Nodes follow the database's clock, so it is set to noon of the recorded budget's day.
+        // That counter expires at the end of the following day.
+        let mut server = restored(&recorded);
+        let offset = server.query(
+            "SELECT extract(epoch FROM max(expires_at) - interval '36 hours' - now())::bigint \
+             FROM troop_counters",
+        );
+        server.shift_clock(offset.parse().expect("seconds"));
+
         check(&recorded, &["postgres", &server.address("kong")]);
     }
 }

@@ -335,12 +335,24 @@ fn a_cost_is_spent_completely_or_not_at_all() {
     assert_eq!(spend(1000), QuotaOutcome::Left(0));
 }
 
-/// A node of two whose peer is connected but never responds.
+/// A node of two whose peer owns the hourly counter of the tests' client, and never responds.
 fn with_a_silent_peer() -> Arc<SharedLimits> {
-    let node = CountingNode::start(unconnected(), &new_thread());
     let both = BTreeSet::from([NodeId(1), NodeId(2)]);
-    node.leases.members(both.clone(), both);
-    node.limits
+    let start = |id: NodeId| {
+        let node = CountingNode::start(LeaseKeeper::new(id, |_, _| ()), &new_thread());
+        node.leases.members(both.clone(), both.clone());
+        run(caught_up(&node.actor));
+        node
+    };
+
+    // The owner depends on the date, so a trial finds out which of the two it is.
+    let trial = start(NodeId(1));
+    let config = json!({"hour": 4, "policy": "cluster", "limit_by": "ip"});
+    requests(&plugin("rate-limiting", config, &on(&trial.limits)), &[0]);
+    run(caught_up(&trial.actor));
+    let is_owner = trial.leases.stats().owned > 0;
+
+    start(NodeId(if is_owner { 2 } else { 1 })).limits
 }
 
 #[test]

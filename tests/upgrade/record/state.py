@@ -27,7 +27,7 @@ from typing import Any
 from gateway import SETTINGS, TIMEOUT, Gateway, Json, Strings
 from record import CLUSTER, dump_database, pack, postgres_settings
 
-# The start of the year 2100. PostgreSQL keeps the real time, and would delete counters of the past.
+# The start of the year 2100. With PostgreSQL, nodes follow the database's clock instead.
 RECORDED_AT = 4_102_444_800
 CHECKED_AT = RECORDED_AT + 3600
 # A sealed ID contains the address of its replica, so the check needs the same one. Each recording
