@@ -19,7 +19,7 @@ pub fn is_error(x: &Exchange) -> bool {
 /// Other errors may be the fault of one client, who must not delete what others need.
 pub fn is_withdrawal(x: &Exchange) -> bool {
     match x.source {
-        ResponseSource::Upstream => matches!(x.response.status, 200..400 | 401 | 403 | 404 | 410),
+        ResponseSource::Upstream => matches!(x.response.status, 200..=399 | 401 | 403 | 404 | 410),
         ResponseSource::Gateway => x.error.is_none() || is_plugins_decision(x),
     }
 }
