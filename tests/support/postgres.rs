@@ -134,6 +134,10 @@ impl PostgresServer {
 
     /// Restarts the server with a clock that is this many seconds ahead, or behind if negative.
     pub fn shift_clock(&mut self, seconds: i64) {
+        // It stops normally, because a crash would empty the unlogged tables.
+        self.process.signal(Signal::SIGINT);
+        self.process.exit_code();
+
         self.restart_with(&[
             ("LD_PRELOAD", &tool_path("LIBFAKETIME")),
             ("FAKETIME", &format!("{seconds:+}")),
