@@ -144,6 +144,10 @@ export async function start(settings = {}, files = {}) {
     },
     /** Starts a killed gateway again. */
     async restart() {
+      // Until the killed process has ended, it holds the ports and the store.
+      const { exitCode, signalCode } = this.child;
+      if (exitCode === null && signalCode === null) await once(this.child, "exit");
+
       this.child = run();
       await isUp(this);
     },
