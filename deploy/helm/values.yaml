@@ -107,6 +107,19 @@ admin:
     path: /
     pathType: ImplementationSpecific
 
+# Serves Ingresses, with Kong's kinds and annotations. The controller runs in the gateway's pods. See "Ingress" in README.md.
+ingressController:
+  enabled: false
+  ingressClass: kong
+  createIngressClass: true
+  ingressClassAnnotations: {}
+  # The namespaces whose objects it serves, and whose Secrets it can read. Empty: all.
+  watchNamespaces: []
+  # Whether `helm upgrade` adds missing definitions of Kong's kinds. `helm install` always does, unless you give it --skip-crds.
+  installCRDs: true
+  rbac:
+    create: true
+
 # Probes and metrics. Without a service.
 status:
   enabled: true
@@ -262,9 +275,6 @@ manager:
     containerPort: 8445
 
 # Kong's values for what Troop doesn't have or need. Those that would change how requests are handled can't be enabled.
-ingressController:
-  # `true` installs no controller, and prints a warning. See "Ingress" in README.md.
-  enabled: false
 certificates:
   enabled: false
 cluster:

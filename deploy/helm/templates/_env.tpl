@@ -72,6 +72,9 @@
 {{- if dig "rbac" "enabled" false $values.enterprise -}}
 {{- $_ := set $env "KONG_ENFORCE_RBAC" "on" -}}
 {{- end -}}
+{{- if $values.ingressController.enabled -}}
+{{- $env = merge $env (include "kong.controller.env" $ | fromYaml) -}}
+{{- end -}}
 {{- /* The values of `env` have precedence. */}}
 {{- range $name, $value := $values.env -}}
 {{- $variable := printf "KONG_%s" (upper $name) -}}

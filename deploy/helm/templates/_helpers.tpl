@@ -210,6 +210,9 @@ labels:
 {{- if and ($values.udpProxy).enabled (not $values.udpProxy.stream) -}}
 {{- $problems = append $problems "udpProxy.enabled requires a port in udpProxy.stream" -}}
 {{- end -}}
+{{- if $values.ingressController.enabled -}}
+{{- $problems = concat $problems (include "kong.controller.problems" . | fromYamlArray) -}}
+{{- end -}}
 {{- if $problems -}}
 {{- fail (printf "\n- %s" (join "\n- " $problems)) -}}
 {{- end -}}

@@ -122,6 +122,10 @@ spec:
       {{- end }}
       {{- end }}
       {{- include "kong.container" . | nindent 6 }}
+        {{- /* The list of mounts continues here, as only this container gets the controller's rights. */}}
+        {{- if $values.ingressController.enabled }}
+        - {name: controller-account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+        {{- end }}
     {{- with $deployment.sidecarContainers }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -40,6 +40,15 @@
   emptyDir:
     sizeLimit: {{ $values.deployment.prefixDir.sizeLimit }}
 {{- end }}
+{{- if $values.ingressController.enabled }}
+# What automountServiceAccountToken would give to sidecars too.
+- name: controller-account
+  projected:
+    sources:
+      - serviceAccountToken: {path: token}
+      - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+      - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
+{{- end }}
 {{- with $values.dblessConfig }}
 {{- if .secret }}
 {{ include "kong.volume" (list "dbless" "secrets" .secret) }}

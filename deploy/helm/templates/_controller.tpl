@@ -1,0 +1,112 @@
+{{/* The values of the ingress controller, as YAML. The defaults are repeated here, as `--reuse-values` keeps those of the old chart. */}}
+{{- define "kong.controller" -}}
+{{- $values := .Values.ingressController -}}
+class: {{ $values.ingressClass | default "kong" | quote }}
+# Kubernetes can't change the controller of a class, so a name per release keeps one from taking the class of another.
+name: troop.internal/{{ include "kong.namespace" . }}/{{ include "kong.fullname" . }}
+lease: {{ include "kong.fullname" . }}-ingress
+namespaces: {{ $values.watchNamespaces | default list | toStrings | uniq | toJson }}
+createsClass: {{ ne (toString $values.createIngressClass) "false" }}
+createsRoles: {{ ne (toString ($values.rbac).create) "false" }}
+addsDefinitions: {{ ne (toString $values.installCRDs) "false" }}
+{{- end -}}
+
+{{/* The settings of the controller, as YAML. */}}
+{{- define "kong.controller.env" -}}
+{{- $controller := include "kong.controller" . | fromYaml -}}
+{{- $fullname := include "kong.fullname" . -}}
+KONG_INGRESS_CONTROLLER: "on"
+KONG_INGRESS_CLASS: {{ quote $controller.class }}
+KONG_INGRESS_CONTROLLER_NAME: {{ $controller.name }}
+KONG_INGRESS_LEASE: {{ $controller.lease }}
+{{- if .Values.proxy.enabled }}
+KONG_INGRESS_PUBLISH_SERVICE: {{ tpl (.Values.proxy.nameOverride | default (printf "%s-proxy" $fullname)) . | quote }}
+{{- else }}
+# This service has no address to show, but tells the controller which pods are its own.
+KONG_INGRESS_PUBLISH_SERVICE: {{ $fullname }}-nodes
+{{- end }}
+{{- with $controller.namespaces }}
+KONG_INGRESS_WATCH_NAMESPACES: {{ join "," . | quote }}
+{{- end }}
+{{- end -}}
+
+{{/* The definitions of Kong's kinds that Kubernetes doesn't have, as a list in YAML. */}}
+{{- define "kong.controller.missingDefinitions" -}}
+{{- $files := (index .Subcharts "kong-crds").Files -}}
+{{- $missing := list -}}
+{{- range $path, $_ := $files.Glob "crds/*.yaml" -}}
+{{- $definition := $files.Get $path | fromYaml -}}
+{{- $kind := printf "%s/%s/%s" $definition.spec.group (first $definition.spec.versions).name $definition.spec.names.kind -}}
+{{- if not ($.Capabilities.APIVersions.Has $kind) -}}
+{{- $missing = append $missing $definition -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $missing -}}
+{{- end -}}
+
+{{/*
+The given values that Troop's controller doesn't use, as YAML with two lists of names:
+  harmless  those for the container of Kong's controller, its webhook, and its way to the Admin API
+  rejected  all others, as they may be meant to change what is served
+*/}}
+{{- define "kong.controller.otherValues" -}}
+{{- $values := .Values.ingressController -}}
+{{- $given := omit $values "enabled" "ingressClass" "createIngressClass" "ingressClassAnnotations" "watchNamespaces" "installCRDs" "rbac" "env" -}}
+{{- range $name, $value := $values.env -}}
+{{- $_ := set $given (printf "env.%s" $name) true -}}
+{{- end -}}
+{{- range $name, $value := omit ($values.rbac | default dict) "create" "enableClusterRoles" -}}
+{{- $_ := set $given (printf "rbac.%s" $name) $value -}}
+{{- end -}}
+
+{{- $harmless := "image|resources|.*Probe|userDefinedVolumeMounts|admissionWebhook|adminApi|rbac.gatewayAPI" -}}
+{{- $harmless = printf "^(%s|env.(kong_admin_.*|log_level|log_format|anonymous_reports))$" $harmless -}}
+{{- $names := dict "harmless" list "rejected" list -}}
+{{- range $name, $value := $given -}}
+{{- $isOff := and (kindIs "map" $value) (eq (toString $value.enabled) "false") -}}
+{{- if and $value (not $isOff) -}}
+{{- $list := regexMatch $harmless $name | ternary "harmless" "rejected" -}}
+{{- $_ := set $names $list (append (get $names $list) (printf "ingressController.%s" $name)) -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $names -}}
+{{- end -}}
+
+{{/* Why the controller can't be enabled with these values or in this cluster, as a list in YAML. */}}
+{{- define "kong.controller.problems" -}}
+{{- $controller := include "kong.controller" . | fromYaml -}}
+{{- $problems := list -}}
+
+{{- if eq (include "kong.database" .) "off" -}}
+{{- $problems = append $problems "ingressController.enabled can't be used with env.database=off or a declarative file: remove those, as the pods store what the controller writes" -}}
+{{- end -}}
+{{- if and $controller.createsRoles (eq (include "kong.serviceAccount" .) "default") -}}
+{{- $problems = append $problems "ingressController.enabled requires deployment.serviceAccount.create or .name: with the account `default`, other pods could read all Secrets" -}}
+{{- end -}}
+{{- if and $controller.createsRoles (eq (toString (.Values.ingressController.rbac).enableClusterRoles) "false") -}}
+{{- $problems = append $problems "ingressController.rbac.enableClusterRoles can't be false: the controller must read IngressClasses and KongClusterPlugins; to grant its rights yourself, set ingressController.rbac.create=false" -}}
+{{- end -}}
+{{- range (include "kong.controller.otherValues" . | fromYaml).rejected -}}
+{{- $problems = append $problems (printf "%s can't be used: Troop's controller doesn't have it; see \"Ingress\" in the chart's README.md" .) -}}
+{{- end -}}
+
+{{- if $controller.createsClass -}}
+{{- $owner := dig "spec" "controller" $controller.name (lookup "networking.k8s.io/v1" "IngressClass" "" $controller.class) -}}
+{{- if ne $owner $controller.name -}}
+{{- $advice := "set another ingressController.ingressClass or ingressController.enabled=false, or delete the class if Troop replaces that controller" -}}
+{{- $problems = append $problems (printf "the IngressClass %s belongs to the controller %s: %s" $controller.class $owner $advice) -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Kong's chart makes its definitions a part of the release with `installCRDs=true`, and Helm deletes what a new chart lacks. */}}
+{{- if and .Release.IsUpgrade $controller.createsRoles -}}
+{{- $definition := lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "kongplugins.configuration.konghq.com" -}}
+{{- $annotations := dig "metadata" "annotations" dict $definition -}}
+{{- $release := list (get $annotations "meta.helm.sh/release-namespace") (get $annotations "meta.helm.sh/release-name") -}}
+{{- if and (deepEqual $release (list .Release.Namespace .Release.Name)) (ne (get $annotations "helm.sh/resource-policy") "keep") -}}
+{{- $problems = append $problems "this upgrade would delete Kong's CRDs and all their objects: first annotate each of them with helm.sh/resource-policy=keep" -}}
+{{- end -}}
+{{- end -}}
+
+{{- toYaml $problems -}}
+{{- end -}}

@@ -1,0 +1,142 @@
+{{- /* The class and the rights of the ingress controller, which runs in the gateway's pods. */}}
+
+{{/* What the controller may do in the namespaces that it watches. */}}
+{{- define "kong.controller.watchRules" -}}
+- apiGroups: [networking.k8s.io]
+  resources: [ingresses]
+  verbs: [list, watch]
+- apiGroups: [networking.k8s.io]
+  resources: [ingresses/status]
+  verbs: [patch]
+{{ include "kong.controller.serviceRules" . }}
+- apiGroups: [""]
+  resources: [secrets]
+  verbs: [get, list, watch]
+- apiGroups: [""]
+  resources: [events]
+  verbs: [create]
+- apiGroups: [configuration.konghq.com]
+  resources: [kongplugins, kongconsumers, kongconsumergroups, kongupstreampolicies]
+  verbs: [list, watch]
+- apiGroups: [configuration.konghq.com]
+  resources: [kongconsumers/status, kongconsumergroups/status]
+  verbs: [patch]
+# The controller reads the following kinds to report that it doesn't support them.
+- apiGroups: [configuration.konghq.com]
+  resources: [kongingresses, tcpingresses, udpingresses, kongcustomentities]
+  verbs: [list, watch]
+- apiGroups: [incubator.ingress-controller.konghq.com]
+  resources: [kongservicefacades]
+  verbs: [list, watch]
+{{- end -}}
+
+{{- define "kong.controller.serviceRules" -}}
+- apiGroups: [""]
+  resources: [services]
+  verbs: [list, watch]
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices]
+  verbs: [list, watch]
+{{- end -}}
+
+{{/* What it may do with kinds that have no namespace. */}}
+{{- define "kong.controller.clusterRules" -}}
+- apiGroups: [networking.k8s.io]
+  resources: [ingressclasses]
+  verbs: [list, watch]
+- apiGroups: [configuration.konghq.com]
+  resources: [kongclusterplugins, kongvaults, konglicenses]
+  verbs: [list, watch]
+{{- end -}}
+
+{{/* What it may do in its own namespace: elect the pod that writes, and find its own address and pods. */}}
+{{- define "kong.controller.ownRules" -}}
+# Kubernetes can't restrict `create` to a name.
+- apiGroups: [coordination.k8s.io]
+  resources: [leases]
+  verbs: [create]
+- apiGroups: [coordination.k8s.io]
+  resources: [leases]
+  resourceNames: [{{ (include "kong.controller" . | fromYaml).lease }}]
+  verbs: [get, update]
+{{ include "kong.controller.serviceRules" . }}
+{{- end -}}
+
+{{/* A role of the gateway's account, and its binding: a list of the context, the name, the namespace or "" for all, and the rules. */}}
+{{- define "kong.controller.role" -}}
+{{- $ := first . -}}
+{{- $name := index . 1 -}}
+{{- $namespace := index . 2 -}}
+{{- $kind := empty $namespace | ternary "ClusterRole" "Role" -}}
+{{- $metadata := dict "name" $name "labels" (include "kong.labels" $ | fromYaml) -}}
+{{- if $namespace -}}
+{{- $_ := set $metadata "namespace" $namespace -}}
+{{- end -}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+rules:
+  {{- last . | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: {{ $kind }}
+  name: {{ $name }}
+subjects:
+  - kind: ServiceAccount
+    name: {{ include "kong.serviceAccount" $ }}
+    namespace: {{ include "kong.namespace" $ }}
+{{- end -}}
+
+{{- if .Values.ingressController.enabled }}
+{{- $controller := include "kong.controller" . | fromYaml }}
+{{- if $controller.createsClass }}
+---
+apiVersion: networking.k8s.io/v1
+kind: IngressClass
+metadata:
+  name: {{ quote $controller.class }}
+  labels:
+    {{- include "kong.labels" . | nindent 4 }}
+  {{- with .Values.ingressController.ingressClassAnnotations }}
+  annotations:
+    {{- range $name, $value := . }}
+    {{ $name }}: {{ include "kong.text" $value | quote }}
+    {{- end }}
+  {{- end }}
+spec:
+  controller: {{ $controller.name }}
+{{- end }}
+
+{{- if $controller.createsRoles }}
+{{- /* Roles outside of the release's namespace have that namespace in their name, so that releases of the same name don't collide. */}}
+{{- $shared := printf "troop:%s:%s" (include "kong.namespace" .) (include "kong.fullname" .) }}
+{{- $watchRules := include "kong.controller.watchRules" . }}
+{{- $clusterRules := include "kong.controller.clusterRules" . }}
+{{- range $controller.namespaces }}
+{{ include "kong.controller.role" (list $ $shared . $watchRules) }}
+{{- else }}
+{{- $clusterRules = printf "%s\n%s" $clusterRules $watchRules }}
+{{- end }}
+{{ include "kong.controller.role" (list . $shared "" $clusterRules) }}
+{{ include "kong.controller.role" (list . $controller.lease (include "kong.namespace" .) (include "kong.controller.ownRules" .)) }}
+{{- end }}
+
+{{- /*
+Only `helm install` reads the folder `crds`, so an upgrade adds the missing definitions here. They are hooks, which don't belong to the
+release: uninstalling it would otherwise delete every object of these kinds.
+*/}}
+{{- if and .Release.IsUpgrade $controller.addsDefinitions }}
+{{- range include "kong.controller.missingDefinitions" . | fromYamlArray }}
+{{- $_ := set .metadata "annotations" (dict "helm.sh/hook" "pre-upgrade") }}
+---
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+{{- end }}
