@@ -6,8 +6,3 @@ type: application
 version: 0.2.0
 appVersion: "0.2.0"
 kubeVersion: ">=1.27.0-0"
-dependencies:
-  # Helm always installs a chart's own `crds` folder, which takes rights outside of the namespace. A subchart can have a condition.
-  - name: kong-crds
-    version: 0.2.0
-    condition: ingressController.enabled

@@ -115,7 +115,7 @@ ingressController:
   ingressClassAnnotations: {}
   # The namespaces whose objects it serves, and whose Secrets it can read. Empty: all.
   watchNamespaces: []
-  # Whether `helm upgrade` adds missing definitions of Kong's kinds. `helm install` always does, unless you give it --skip-crds.
+  # Whether upgrades and `helm template` add missing definitions of Kong's kinds. `helm install` always does, as with Kong's chart.
   installCRDs: true
   rbac:
     create: true

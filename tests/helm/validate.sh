@@ -14,7 +14,7 @@ render dbless --set "dblessConfig.config=_format_version: '3.0'"
 render high-availability --values tests/helm/high-availability.yaml
 render daemons --set deployment.daemonset=true
 render autoscaling --set autoscaling.enabled=true,resources.requests.cpu=1,podDisruptionBudget.enabled=true
-render ingress --set 'ingressController.enabled=true,ingressController.watchNamespaces={shop}' --include-crds
+render ingress --set 'ingressController.enabled=true,ingressController.watchNamespaces={shop}'
 render public --set admin.enabled=true,proxy.ingress.enabled=true,proxy.ingress.hostname=a.example
 cp deploy/kubernetes/*.yaml "$work"
 rm "$work/kustomization.yaml"

@@ -8,7 +8,8 @@ lease: {{ include "kong.fullname" . }}-ingress
 namespaces: {{ $values.watchNamespaces | default list | toStrings | uniq | toJson }}
 createsClass: {{ ne (toString $values.createIngressClass) "false" }}
 createsRoles: {{ ne (toString ($values.rbac).create) "false" }}
-addsDefinitions: {{ ne (toString $values.installCRDs) "false" }}
+# With Kong's chart, `helm install` adds the definitions in spite of installCRDs=false, and guides rely on that.
+addsDefinitions: {{ or (ne (toString $values.installCRDs) "false") (and .Release.IsInstall (not (include "kong.isOffline" .))) }}
 {{- end -}}
 
 {{/* The settings of the controller, as YAML. */}}
@@ -32,10 +33,9 @@ KONG_INGRESS_WATCH_NAMESPACES: {{ join "," . | quote }}
 
 {{/* The definitions of Kong's kinds that Kubernetes doesn't have, as a list in YAML. */}}
 {{- define "kong.controller.missingDefinitions" -}}
-{{- $files := (index .Subcharts "kong-crds").Files -}}
 {{- $missing := list -}}
-{{- range $path, $_ := $files.Glob "crds/*.yaml" -}}
-{{- $definition := $files.Get $path | fromYaml -}}
+{{- range $path, $_ := .Files.Glob "files/crds/*.yaml" -}}
+{{- $definition := $.Files.Get $path | fromYaml -}}
 {{- $kind := printf "%s/%s/%s" $definition.spec.group (first $definition.spec.versions).name $definition.spec.names.kind -}}
 {{- if not ($.Capabilities.APIVersions.Has $kind) -}}
 {{- $missing = append $missing $definition -}}

@@ -129,12 +129,16 @@ spec:
 {{- end }}
 
 {{- /*
-Only `helm install` reads the folder `crds`, so an upgrade adds the missing definitions here. They are hooks, which don't belong to the
-release: uninstalling it would otherwise delete every object of these kinds.
+The definitions aren't in Helm's folder `crds`, because Helm 4 applies that over existing ones, which would replace Kong's. Deleting a
+definition deletes all objects of its kind. So for Helm they are hooks, which don't belong to the release, and Argo CD is told to keep them.
 */}}
-{{- if and .Release.IsUpgrade $controller.addsDefinitions }}
+{{- if $controller.addsDefinitions }}
+{{- $annotations := dict "helm.sh/hook" "pre-install,pre-upgrade" }}
+{{- if include "kong.isOffline" . }}
+{{- $annotations = dict "argocd.argoproj.io/sync-options" "Prune=false,Delete=false" "argocd.argoproj.io/compare-options" "IgnoreExtraneous" }}
+{{- end }}
 {{- range include "kong.controller.missingDefinitions" . | fromYamlArray }}
-{{- $_ := set .metadata "annotations" (dict "helm.sh/hook" "pre-upgrade") }}
+{{- $_ := set .metadata "annotations" $annotations }}
 ---
 {{ toYaml . }}
 {{- end }}
