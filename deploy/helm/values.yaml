@@ -119,6 +119,8 @@ ingressController:
   installCRDs: true
   rbac:
     create: true
+    # `false` gives the controller no rights outside of `watchNamespaces` and its own. It then doesn't see KongClusterPlugins.
+    enableClusterRoles: true
 
 # Probes and metrics. Without a service.
 status:

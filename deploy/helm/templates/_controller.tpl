@@ -8,6 +8,7 @@ lease: {{ include "kong.fullname" . }}-ingress
 namespaces: {{ $values.watchNamespaces | default list | toStrings | uniq | toJson }}
 createsClass: {{ ne (toString $values.createIngressClass) "false" }}
 createsRoles: {{ ne (toString ($values.rbac).create) "false" }}
+readsClusterObjects: {{ ne (toString ($values.rbac).enableClusterRoles) "false" }}
 # With Kong's chart, `helm install` adds the definitions in spite of installCRDs=false, and guides rely on that.
 addsDefinitions: {{ or (ne (toString $values.installCRDs) "false") (and .Release.IsInstall (not (include "kong.isOffline" .))) }}
 {{- end -}}
@@ -25,6 +26,9 @@ KONG_INGRESS_PUBLISH_SERVICE: {{ tpl (.Values.proxy.nameOverride | default (prin
 {{- else }}
 # This service has no address to show, but tells the controller which pods are its own.
 KONG_INGRESS_PUBLISH_SERVICE: {{ $fullname }}-nodes
+{{- end }}
+{{- if not $controller.readsClusterObjects }}
+KONG_INGRESS_WATCH_CLUSTER_OBJECTS: "off"
 {{- end }}
 {{- with $controller.namespaces }}
 KONG_INGRESS_WATCH_NAMESPACES: {{ join "," . | quote }}
@@ -83,8 +87,8 @@ The given values that Troop's controller doesn't use, as YAML with two lists of 
 {{- if and $controller.createsRoles (eq (include "kong.serviceAccount" .) "default") -}}
 {{- $problems = append $problems "ingressController.enabled requires deployment.serviceAccount.create or .name: with the account `default`, other pods could read all Secrets" -}}
 {{- end -}}
-{{- if and $controller.createsRoles (eq (toString (.Values.ingressController.rbac).enableClusterRoles) "false") -}}
-{{- $problems = append $problems "ingressController.rbac.enableClusterRoles can't be false: the controller must read IngressClasses and KongClusterPlugins; to grant its rights yourself, set ingressController.rbac.create=false" -}}
+{{- if not (or $controller.readsClusterObjects $controller.namespaces) -}}
+{{- $problems = append $problems "ingressController.rbac.enableClusterRoles=false requires ingressController.watchNamespaces" -}}
 {{- end -}}
 {{- range (include "kong.controller.otherValues" . | fromYaml).rejected -}}
 {{- $problems = append $problems (printf "%s can't be used: Troop's controller doesn't have it; see \"Ingress\" in the chart's README.md" .) -}}
@@ -99,7 +103,7 @@ The given values that Troop's controller doesn't use, as YAML with two lists of 
 {{- end -}}
 
 {{- /* Kong's chart makes its definitions a part of the release with `installCRDs=true`, and Helm deletes what a new chart lacks. */}}
-{{- if and .Release.IsUpgrade $controller.createsRoles -}}
+{{- if and .Release.IsUpgrade $controller.createsRoles $controller.readsClusterObjects -}}
 {{- $definition := lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "kongplugins.configuration.konghq.com" -}}
 {{- $annotations := dig "metadata" "annotations" dict $definition -}}
 {{- $release := list (get $annotations "meta.helm.sh/release-namespace") (get $annotations "meta.helm.sh/release-name") -}}

@@ -124,7 +124,9 @@ spec:
 {{- else }}
 {{- $clusterRules = printf "%s\n%s" $clusterRules $watchRules }}
 {{- end }}
+{{- if $controller.readsClusterObjects }}
 {{ include "kong.controller.role" (list . $shared "" $clusterRules) }}
+{{- end }}
 {{ include "kong.controller.role" (list . $controller.lease (include "kong.namespace" .) (include "kong.controller.ownRules" .)) }}
 {{- end }}
 
