@@ -140,8 +140,8 @@ impl UpstreamActor {
         let Some((target, _)) = self.targets.get(index) else {
             return;
         };
-        let (resolver, host) = (self.resolver.clone(), target.host.clone());
-        let lookup = async move { resolver.resolve_fresh(&host).await };
+        let (resolver, target) = (self.resolver.clone(), target.clone());
+        let lookup = async move { resolver.resolve_target(&target).await };
         let wait = ctx.spawn(
             lookup
                 .into_actor(self)

@@ -224,7 +224,7 @@ fn flush(limit: Duration) {
 
 /// Maps Kong's eight levels to the five available ones. Messages of the Admin API's server are only
 /// logged at `debug`. Messages of the h2 crate are ignored, as any client could flood the log with
-/// them, and the proxy logs why a connection ends.
+/// them, and the proxy logs why a connection ends. The ingress controller logs what fails in kube.
 fn filter(level: LogLevel) -> Targets {
     let (level, of_server) = match level {
         LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::DEBUG),
@@ -238,6 +238,7 @@ fn filter(level: LogLevel) -> Targets {
         .with_default(level)
         .with_target("actix_server", of_server)
         .with_target("h2", LevelFilter::ERROR)
+        .with_target("kube_client::client::builder", LevelFilter::OFF)
 }
 
 impl Log {

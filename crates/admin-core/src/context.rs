@@ -110,6 +110,8 @@ pub fn configuration(settings: &Settings) -> Value {
 pub struct AdminOptions {
     /// `database = off`: only `/config` and `troop reload` can change the configuration.
     pub dbless: bool,
+    /// Whether a controller runs, whose entities the Admin API must not change.
+    pub respects_owners: bool,
     /// Maximum size of a request body, in bytes (`nginx_admin_client_max_body_size`).
     pub max_body: usize,
     /// Whether to send `Server` (`headers` contains `server_tokens` or `Server`).
@@ -130,6 +132,7 @@ impl Default for AdminOptions {
     fn default() -> Self {
         Self {
             dbless: false,
+            respects_owners: false,
             max_body: 10 << 20,
             server_header: true,
             latency_header: true,
@@ -145,6 +148,7 @@ impl AdminOptions {
     pub fn of(settings: &Settings) -> Self {
         Self {
             dbless: settings.database == Database::Off,
+            respects_owners: settings.ingress_controller,
             max_body: match settings.nginx_admin_client_max_body_size.0 {
                 0 => usize::MAX,
                 bytes => usize::try_from(bytes).unwrap_or(usize::MAX),

@@ -9,6 +9,7 @@
 //! | [`Dbless`] | a node with `database = off`: only accepts complete configurations |
 
 pub mod entity_writer;
+pub mod owners;
 pub mod replication;
 
 #[cfg(test)]
@@ -86,6 +87,9 @@ pub struct ChangeOrigin {
     /// What the user may change. `None` for changes without limits.
     #[serde(skip)]
     pub guard: Option<Arc<dyn ChangeGuard>>,
+    /// Whether the change is rejected if it affects [entities with an owner](owners).
+    #[serde(skip)]
+    pub respects_owners: bool,
 }
 
 /// Decides whether a user may make a change. Every [`Authority`] asks it when a change is planned,
@@ -120,6 +124,8 @@ pub enum ChangeSource {
     Expiry,
     /// A request to the proxy, for example for a token.
     Plugin,
+    /// The ingress controller.
+    Controller,
 }
 
 /// A program that changes the configuration.
@@ -145,6 +151,7 @@ impl ChangeOrigin {
             reverts_only: None,
             is_default: false,
             guard: None,
+            respects_owners: false,
         }
     }
 
@@ -152,6 +159,9 @@ impl ChangeOrigin {
     pub fn permit(&self, before: &Catalog, plan: Plan) -> Result<Plan, WriteError> {
         if let Some(guard) = &self.guard {
             guard.check(before, &plan)?;
+        }
+        if self.respects_owners {
+            owners::check(before, &plan)?;
         }
         Ok(plan)
     }

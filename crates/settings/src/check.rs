@@ -7,7 +7,7 @@ use troop_model::{VaultKind, pem};
 use troop_plugin::registry::{self, UnavailablePlugin};
 
 use crate::value::{ClientVerification, Database, Role};
-use crate::{Settings, enterprise, source};
+use crate::{Settings, enterprise, ingress, source};
 
 const DNS_TYPES: &[&str] = &["LAST", "SRV", "A", "AAAA", "CNAME"];
 
@@ -46,6 +46,7 @@ pub fn all(settings: &Settings, errors: &mut Vec<String>) {
     cluster(settings, errors);
     directives(settings, errors);
     enterprise::check(settings, errors);
+    ingress::check(settings, errors);
 }
 
 /// nginx directives that restrict access. Ignoring them would expose what the operator has

@@ -14,6 +14,7 @@
 //! | [`listen`] | addresses and options of listeners |
 //! | [`headers`] | which headers the gateway adds |
 //! | [`check`] | validates combinations of settings |
+//! | [`ingress`] | validates the settings of the ingress controller |
 //! | [`files`] | files that settings refer to or that a node creates |
 
 mod admin_api;
@@ -24,6 +25,7 @@ mod environment;
 pub mod files;
 pub mod headers;
 pub mod ignored;
+mod ingress;
 pub mod listen;
 pub mod source;
 pub mod table;

@@ -549,6 +549,40 @@ settings! {
     /// often.
     cluster_size_hint: u32 = "3";
 
+    // Kubernetes.
+    /// Whether to serve the Ingresses of a Kubernetes cluster. All nodes with the same
+    /// `ingress_lease` must share their configuration, in a cluster or in PostgreSQL.
+    ingress_controller: bool = "off";
+    /// The class of the Ingresses and other objects to serve.
+    ingress_class: String = "kong";
+    /// The controller's name. If an IngressClass named `ingress_class` has another one in
+    /// `spec.controller`, the class belongs to that controller, and Troop doesn't serve it.
+    ingress_controller_name: String = "troop.internal/ingress";
+    /// The namespaces whose objects are served. Unset: all.
+    ingress_watch_namespaces: Vec<String> = "";
+    /// Whether to watch objects that have no namespace. With `off`, Troop needs no cluster-wide
+    /// rights, but has no KongClusterPlugins, and can't tell if its class belongs to another
+    /// controller.
+    ingress_watch_cluster_objects: bool = "on";
+    /// Namespaces whose objects may run Lua, name files and vaults, and reach other namespaces and
+    /// Troop's own ports. `*` stands for all.
+    ingress_trusted_namespaces: Vec<String> = "";
+    /// The name of the proxy's Service, in Troop's own namespace. Ingresses show its address, and
+    /// its endpoints tell Troop which pods are its own.
+    ingress_publish_service: Option<String> = "";
+    /// IP addresses or host names that Ingresses show, instead of the address of
+    /// `ingress_publish_service`.
+    ingress_publish_addresses: Vec<String> = "";
+    /// The name of the Lease, in Troop's own namespace, that elects the node that writes the
+    /// configuration.
+    ingress_lease: String = "troop-ingress";
+    /// How long a node can be without contact to the API server before another one takes over the
+    /// Lease, and before it sends requests to the cluster IPs of Services. From 2 s to 10 minutes.
+    ingress_failover_timeout: TimeSpan = "15s";
+    /// A kubeconfig file, whose current context gives the API server, the credentials and Troop's
+    /// own namespace. Unset: those of the pod's service account.
+    ingress_kubeconfig: Option<PathBuf> = "";
+
     // Names.
     /// Addresses of the name servers, such as `10.0.0.2, 10.0.0.3:5353`. Unset: those in
     /// `/etc/resolv.conf`.

@@ -4,8 +4,8 @@
 //! waits if its name is not in the cache, or if an address has just failed.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ahash::RandomState;
@@ -18,6 +18,7 @@ use troop_base::striped_counter::StripedCounter;
 use xxhash_rust::xxh32::xxh32;
 
 use super::clock::nanos;
+use super::endpoints::EndpointSource;
 use super::weighted_round_robin::WeightedRoundRobin;
 
 /// The type of the records found for a name.
@@ -241,6 +242,7 @@ pub struct DnsCache {
     /// When an entry was last inserted, in nanoseconds of the clock.
     inserted: AtomicU64,
     pub counts: DnsCounts,
+    pub(super) endpoint_source: OnceLock<Arc<dyn EndpointSource>>,
 }
 
 type CachedNames = GenericHashMap<Arc<str>, Arc<CachedName>, RandomState, DefaultSharedPtr>;

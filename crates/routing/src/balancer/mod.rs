@@ -15,12 +15,14 @@
 //! | [`weighted_round_robin`] | exact shares by weight |
 //! | [`clock`] | converts instants to numbers |
 //! | [`dns`] | DNS results and access to them |
+//! | [`endpoints`] | addresses that come from another source than DNS |
 //! | [`names`] | selects addresses of targets that have host names |
 //! | [`upstream_health`] | reads and sets the health of targets |
 
 pub mod address;
 mod clock;
 pub mod dns;
+pub mod endpoints;
 pub mod hash;
 pub mod health;
 mod names;
@@ -120,7 +122,8 @@ impl Balancer {
         now: Instant,
     ) -> Self {
         let targets = targets.into_iter().map(|target| {
-            let known = resolver.cached(&target.host);
+            let known = resolver.current_endpoints(&target).map(Ok);
+            let known = known.or_else(|| resolver.cached(&target.host));
             let known = known.or_else(|| resolver.last_known(&target.host).map(Ok));
             let resolution = known.map_or(TargetResolution::Pending, TargetResolution::from);
             (target, resolution)

@@ -150,6 +150,7 @@ impl Balancer {
         let ring = self.ring();
         let hosts: Vec<&str> = (ring.targets.iter())
             .filter(|each| may_have_moved(each, failed))
+            .filter(|each| self.resolver.current_endpoints(&each.target).is_none())
             .map(|each| &*each.target.host)
             .collect();
         let mut has_started = false;

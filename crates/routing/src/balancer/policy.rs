@@ -7,6 +7,7 @@ use troop_model::{Target, Upstream};
 use uuid::Uuid;
 
 use super::dns::{self, DnsError, DnsResult, ResolvedName};
+use super::endpoints::ENDPOINTS_TAG;
 use super::hash::Hashing;
 use super::health::HealthChecks;
 
@@ -69,18 +70,23 @@ pub struct BalancerTarget {
     pub host: Arc<str>,
     pub port: u16,
     pub weight: u32,
+    /// The value of [`ENDPOINTS_TAG`], if the target has it.
+    pub endpoints_port: Option<Arc<str>>,
 }
 
 impl BalancerTarget {
     pub fn of(target: &Target) -> Self {
         let (host, port) = split(&target.target);
         let weight = target.weight.unwrap_or(100);
+        let mut tags = target.tags.iter().flat_map(|tags| &tags.0);
+        let endpoints_port = tags.find_map(|tag| tag.strip_prefix(ENDPOINTS_TAG));
         Self {
             id: target.id,
             name: (*target.target).into(),
             host: host.into(),
             port,
             weight,
+            endpoints_port: endpoints_port.map(Arc::from),
         }
     }
 

@@ -87,6 +87,7 @@ fn target(target: &str, weight: u32) -> BalancerTarget {
         host: host.into(),
         port,
         weight,
+        endpoints_port: None,
     }
 }
 

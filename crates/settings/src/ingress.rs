@@ -1,0 +1,104 @@
+//! Validates the settings of the ingress controller.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use crate::Settings;
+use crate::value::Database;
+
+/// The permitted values of `ingress_failover_timeout`, in seconds.
+const FAILOVER_SECONDS: RangeInclusive<u64> = 2..=600;
+
+pub fn check(settings: &Settings, errors: &mut Vec<String>) {
+    if !settings.ingress_controller {
+        return;
+    }
+
+    if settings.database == Database::Off {
+        errors.push(
+            "ingress_controller = on: the controller stores the configuration; set database to \
+             embedded or postgres"
+                .into(),
+        );
+    }
+    if !FAILOVER_SECONDS.contains(&settings.ingress_failover_timeout.0.as_secs()) {
+        errors.push("ingress_failover_timeout must be between 2s and 10m".into());
+    }
+
+    let trusted = settings.ingress_trusted_namespaces.iter();
+    let addresses = settings.ingress_publish_addresses.iter();
+    let names: [(&str, Vec<&String>); 6] = [
+        ("ingress_class", vec![&settings.ingress_class]),
+        ("ingress_lease", vec![&settings.ingress_lease]),
+        (
+            "ingress_publish_service",
+            Vec::from_iter(&settings.ingress_publish_service),
+        ),
+        (
+            "ingress_watch_namespaces",
+            Vec::from_iter(&settings.ingress_watch_namespaces),
+        ),
+        (
+            "ingress_trusted_namespaces",
+            Vec::from_iter(trusted.filter(|name| *name != "*")),
+        ),
+        (
+            "ingress_publish_addresses",
+            Vec::from_iter(addresses.filter(|address| address.parse::<IpAddr>().is_err())),
+        ),
+    ];
+    for (setting, values) in names {
+        for value in values.into_iter().filter(|value| !is_name(value)) {
+            errors.push(format!(
+                "{setting}: '{value}' is not a name; use up to 253 lower-case letters, digits, \
+                 '-' and '.', with a letter or digit at each end"
+            ));
+        }
+    }
+}
+
+/// Whether Kubernetes accepts this as the name of an object, or as a host name.
+fn is_name(text: &str) -> bool {
+    let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_label = |label: &str| {
+        label.starts_with(is_alphanumeric)
+            && label.ends_with(is_alphanumeric)
+            && label.chars().all(|c| is_alphanumeric(c) || c == '-')
+    };
+    text.len() <= 253 && text.split('.').all(is_label)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Settings;
+
+    fn with(name: &str, value: &str) -> Result<Settings, String> {
+        let pairs = [("ingress_controller", "on"), (name, value)];
+        Settings::from_pairs(&pairs).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn names_and_addresses_are_accepted() {
+        for (name, value) in [
+            ("ingress_watch_namespaces", "shop, team-2"),
+            ("ingress_trusted_namespaces", "*"),
+            ("ingress_publish_addresses", "2001:db8::1, lb.example.com"),
+        ] {
+            assert_eq!(with(name, value).err(), None);
+        }
+    }
+
+    #[test]
+    fn values_that_cannot_work_are_rejected() {
+        for (name, value, expected) in [
+            ("database", "off", "set database to"),
+            ("ingress_failover_timeout", "1s", "between 2s and 10m"),
+            ("ingress_watch_namespaces", "*", "'*' is not a name"),
+            ("ingress_publish_service", "kong/proxy", "is not a name"),
+            ("ingress_publish_addresses", "lb:80", "is not a name"),
+        ] {
+            let error = with(name, value).err().expect("an error");
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}
