@@ -277,6 +277,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("nginx_worker_processes", "Connections and limits"),
     ("database", "Configuration"),
     ("cluster", "Cluster"),
+    ("ingress_controller", "Kubernetes"),
     ("dns_resolver", "DNS"),
     ("passive_recovery_interval", "Load balancing"),
     ("tracing_instrumentations", "Tracing"),
