@@ -97,7 +97,7 @@ mod tests {
             ("ingress_publish_service", "kong/proxy", "is not a name"),
             ("ingress_publish_addresses", "lb:80", "is not a name"),
         ] {
-            let error = with(name, value).err().expect("an error");
+            let error = with(name, value).expect_err("an error");
             assert!(error.contains(expected), "{error}");
         }
     }
