@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use troop_kit::unique_json;
+use troop_mcp::ai_mcp_proxy::openapi::{ConversionOptions, convert};
 use troop_mcp::kit::events::{BodyFormat, BodyScanner};
 use troop_mcp::kit::json::{JsonError, canonical, is_alike};
 use troop_mcp::kit::list::{ListEntry, ListKind};
@@ -16,6 +17,7 @@ use super::FuzzTarget;
 pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget::new("mcp_request", request),
     FuzzTarget::new("mcp_response", response),
+    FuzzTarget::new("openapi_tools", openapi_tools),
 ];
 
 /// Places, and their JSON pointers.
@@ -160,4 +162,13 @@ fn response(input: &[u8]) -> bool {
         whole.is_ok()
     });
     accepted.contains(&true)
+}
+
+/// An OpenAPI description is accepted if all of its operations become tools.
+fn openapi_tools(input: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(input);
+    convert(&text, &ConversionOptions::default()).is_ok_and(|converted| {
+        let mut operations = converted.operations.iter();
+        operations.all(|operation| operation.skipped.is_none())
+    })
 }

@@ -492,6 +492,8 @@ pub enum ConfigCommand {
     /// Write the configuration of a running node as a file for `sync`. decK can read it too, unless
     /// it has passwords.
     Dump(Box<DumpCommand>),
+    /// Write a file that offers the operations of an OpenAPI description as MCP tools.
+    Openapi2mcp(Box<super::openapi2mcp::OpenApiOptions>),
     /// Export the configuration to a file.
     #[command(name = "db_export")]
     DbExport {

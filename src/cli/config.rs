@@ -64,6 +64,7 @@ pub fn run(command: &ConfigCommand, name: Program) -> CommandResult {
             options,
         } => sync::sync(options, *dry_run, *in_parts, name),
         ConfigCommand::Lint(options) => lint::run(options, name),
+        ConfigCommand::Openapi2mcp(options) => super::openapi2mcp::run(options),
         ConfigCommand::Dump(options) => sync::dump_config(options, name),
     }
 }

@@ -23,6 +23,7 @@
 //! | [`running_rows`] | reads the configuration of a running node |
 //! | [`sync`] | compares the configuration of a node with files, and changes it |
 //! | [`lint`] | finds mistakes in a configuration |
+//! | [`openapi2mcp`] | writes MCP tools for an OpenAPI description |
 //! | [`vault`] | reads secrets from vaults |
 //! | [`api`] | calls the Admin API of a running node |
 //! | [`api_text`] | reads what errors of the Admin API only say in their text |
@@ -44,6 +45,7 @@ mod lint;
 mod migrate_from_kong;
 mod migrations;
 mod missing_plugins;
+mod openapi2mcp;
 mod output;
 mod privileges;
 mod process;

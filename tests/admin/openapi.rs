@@ -107,6 +107,7 @@ fn responses_during_an_incident_fit_their_description() {
     }
     for path in described["post"].as_object().expect("paths").keys() {
         let body = match path.as_str() {
+            "/ai-mcp-proxy/openapi" => json!({"spec": "{openapi: 3.1.0, paths: {/a: {get: {}}}}"}),
             "/plugins/dry-run" => json!({"name": "rate-limiting", "config": {"minute": 1}}),
             "/schemas/{name}/validate" => json!({"paths": ["/[0-9]+"]}),
             "/search" => json!({"credential": "secret"}),

@@ -1,10 +1,11 @@
-//! JSON Schema without access to other servers.
+//! JSON Schema and OpenAPI, without access to other servers.
 
 mod budget;
 mod metered;
 mod nesting;
 #[cfg(test)]
 mod official_tests;
+pub mod openapi;
 mod pattern;
 
 pub use jsonschema::Draft;

@@ -134,6 +134,7 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
                 ("/cluster/nodes", READ, false),
                 ("/cluster/barrier", &["create"], false),
                 ("/clustering/*", READ, false),
+                ("/ai-mcp-proxy/openapi", &["create"], false),
                 ("/circuit-breakers", READ, false),
                 ("/canaries", READ, false),
                 ("/canaries/*/rollback", DELETE, false),

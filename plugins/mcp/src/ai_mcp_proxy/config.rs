@@ -433,7 +433,8 @@ fn check(config: &Object) -> Result<(), Violations> {
                 tool.tool_name()
             ))
         } else if config.mode.has_rest_tools() {
-            RestTool::new(tool).err()
+            let problem = RestTool::new(tool).err();
+            problem.map(|problem| format!("tool '{}': {problem}", tool.tool_name()))
         } else {
             tool.name
                 .is_none()

@@ -124,6 +124,14 @@
 //! Those in the path can't contain slashes, or lead to the path of another tool or route. A status
 //! from 400 gives `isError` with the body. So do redirects other than 303, which aren't followed.
 //!
+//! Models' APIs only accept 64 letters, digits, `_` and `-` as a name. So `include[]` is listed as
+//! `query_include` and `date<` as `query_date_lt`. Calls can also use the unchanged name.
+//!
+//! A response becomes an image or audio if its type says so. A PDF, or anything else that isn't
+//! text in UTF-8 or ISO-8859-1, becomes a resource with a `blob`.
+//!
+//! `troop config openapi2mcp` writes [tools from an OpenAPI description](../openapi-tools.md).
+//!
 //! A `conversion-listener` passes REST requests below its path to the service. If it has ACLs,
 //! they get 403, because they would bypass them.
 //!
@@ -155,6 +163,7 @@ mod inspection;
 mod limits;
 mod lint;
 mod listener;
+pub mod openapi;
 mod passthrough;
 mod pins;
 mod policy;
@@ -173,6 +182,7 @@ use bytes::Bytes;
 use schema::{Object, Value, Violations};
 use troop_http::Method;
 use troop_model::PluginRow;
+use troop_plugin::endpoint::PluginEndpoints;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::inner::{self, IsInner, LaterPlugins};
 use troop_plugin::inspection::{LintRoutes, RouteInspection};
@@ -248,6 +258,13 @@ impl Plugin for AiMcpProxy {
 
     fn lint(row: &PluginRow) -> Vec<Mistake> {
         lint::mistakes(row)
+    }
+
+    fn endpoints(endpoints: &mut PluginEndpoints) {
+        endpoints
+            .declare("POST", "/ai-mcp-proxy/openapi", openapi::endpoint::respond)
+            .summary("Convert an OpenAPI description to MCP tools, without storing them")
+            .for_operators();
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -235,12 +235,12 @@ fn a_tool_that_cannot_work_is_rejected_with_the_reason() {
         ),
         (json!({"input_schema": {"type": "text"}}), "/type"),
     ] {
+        tool["name"] = "find".into();
         tool["description"] = "A tool".into();
         let errors =
             rejected_config::<AiMcpProxy>(json!({"mode": "conversion-only", "tools": [tool]}));
-        assert!(
-            errors["config"]["tools"][0].to_string().contains(reason),
-            "{errors}"
-        );
+        let error = errors["config"]["tools"][0].to_string();
+        assert!(error.contains("tool 'find': "), "{errors}");
+        assert!(error.contains(reason), "{errors}");
     }
 }

@@ -2,10 +2,12 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`names`] | names that the APIs of models accept |
 //! | [`route`] | its route, method and path |
 //! | [`request`] | turns arguments into a request |
 //! | [`result`] | turns the response into a result |
 
+pub mod names;
 mod request;
 mod result;
 mod route;
@@ -17,6 +19,8 @@ use troop_kit::media_type::is_json_type;
 
 use super::config::ToolConfig;
 use crate::kit::list::{ListEntry, ListKind};
+use names::ModelNames;
+pub use request::is_reserved_header;
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
@@ -43,8 +47,10 @@ enum ParameterPlace {
 struct RestParameter {
     place: ParameterPlace,
     name: String,
-    /// Such as `path_id`.
+    /// The name in the tool's schema, such as `path_id`.
     argument: String,
+    /// The name that calls can also use, if `argument` had to differ from it: `query_include[]`.
+    alias: Option<String>,
     style: ParameterStyle,
 }
 
@@ -65,18 +71,10 @@ impl RestTool {
             .description
             .as_ref()
             .ok_or("description is required")?;
+
         let (mut properties, mut required) = (Object::new(), Vec::new());
         let mut parameters = Vec::new();
-        let declared = match &config.parameters {
-            None => &[][..],
-            Some(Value::Array(list)) => list.as_slice(),
-            Some(_) => return Err("parameters must be an array".to_owned()),
-        };
-        for declared in declared {
-            let parameter = RestParameter::new(declared)?;
-            if parameter.is_configured(config) {
-                continue;
-            }
+        for (parameter, declared) in arguments(config)? {
             if declared["required"] == true || parameter.place == ParameterPlace::Path {
                 required.push(parameter.argument.clone());
             }
@@ -178,6 +176,7 @@ impl RestParameter {
             place,
             name: name.to_owned(),
             argument: format!("{location}_{name}"),
+            alias: None,
             style,
         })
     }
@@ -194,6 +193,37 @@ impl RestParameter {
             .flatten()
             .any(|(name, _)| same_variable(name.as_bytes(), self.name.as_bytes()))
     }
+}
+
+/// The parameters that calls can set, each with its declaration.
+fn arguments(config: &ToolConfig) -> Result<Vec<(RestParameter, &Value)>, String> {
+    let declarations = match &config.parameters {
+        None => &[][..],
+        Some(Value::Array(list)) => list.as_slice(),
+        Some(_) => return Err("parameters must be an array".to_owned()),
+    };
+    let mut all = Vec::new();
+    for declared in declarations {
+        let parameter = RestParameter::new(declared)?;
+        if !parameter.is_configured(config) {
+            all.push((parameter, declared));
+        }
+    }
+
+    let mut names = ModelNames::reserving(all.iter().map(|(each, _)| each.argument.as_str()));
+    for (parameter, _) in &mut all {
+        if names::is_accepted(&parameter.argument) {
+            continue;
+        }
+
+        // A configured schema decides for itself which of the two names it uses.
+        let accepted = names.assign(&parameter.argument, &parameter.argument);
+        let configured = config.input_schema.as_ref();
+        if configured.is_none_or(|schema| schema["properties"].get(&accepted).is_some()) {
+            parameter.alias = Some(std::mem::replace(&mut parameter.argument, accepted));
+        }
+    }
+    Ok(all)
 }
 
 fn check_path(path: &str, parameters: &[RestParameter]) -> Result<(), String> {
@@ -223,20 +253,27 @@ fn content(holder: &Value) -> Option<(String, &Value)> {
         .as_object()?
         .iter()
         .filter_map(|(name, media)| {
-            let name = match name.split(';').next()?.trim() {
-                "*/*" => "application/json".to_owned(),
-                name => name.to_ascii_lowercase(),
-            };
-            let kinds = [
-                is_json_type(&name),
-                name == FORM,
-                media["schema"]["type"] == "string",
-            ];
-            Some((kinds.iter().position(|is_it| *is_it)?, name, media))
+            let (rank, name) = rank_media_type(name, &media["schema"])?;
+            Some((rank, name, media))
         });
     ranked
         .min_by_key(|(rank, ..)| *rank)
         .map(|(_, name, media)| (name, media))
+}
+
+/// How well a tool can use a media type, 0 being the best, and the type to send. `None` if a tool
+/// can't use it.
+pub fn rank_media_type(name: &str, schema: &Value) -> Option<(usize, String)> {
+    let name = match name.split(';').next()?.trim() {
+        "*/*" | "application/*+json" => "application/json".to_owned(),
+        name => name.to_ascii_lowercase(),
+    };
+    let kinds = [
+        is_json_type(&name),
+        name == FORM,
+        schema["type"] == "string",
+    ];
+    Some((kinds.iter().position(|is_it| *is_it)?, name))
 }
 
 fn success_schema(config: &ToolConfig) -> Option<Value> {
@@ -266,11 +303,8 @@ fn modernize(schema: &mut Value) {
     let Some(fields) = schema.as_object_mut() else {
         return;
     };
-    if fields.remove("nullable") == Some(Value::Bool(true))
-        && let Some(kind) = fields.get_mut("type").filter(|kind| kind.is_string())
-    {
-        *kind = Value::Array(vec![kind.take(), "null".into()]);
-    }
+    let is_nullable = fields.remove("nullable") == Some(Value::Bool(true));
+
     for (flag, bound) in [
         ("exclusiveMinimum", "minimum"),
         ("exclusiveMaximum", "maximum"),
@@ -282,7 +316,8 @@ fn modernize(schema: &mut Value) {
             }
         }
     }
-    for (name, value) in fields {
+
+    for (name, value) in fields.iter_mut() {
         match (name.as_str(), value) {
             ("properties", Value::Object(all)) => all.values_mut().for_each(modernize),
             ("items" | "additionalProperties" | "allOf" | "anyOf" | "oneOf" | "not", inner) => {
@@ -290,5 +325,31 @@ fn modernize(schema: &mut Value) {
             }
             _ => {}
         }
+    }
+
+    if is_nullable {
+        allow_null(fields);
+    }
+}
+
+fn allow_null(schema: &mut Object) {
+    // The parts of a combined schema would each reject null.
+    let combiners = ["allOf", "anyOf", "oneOf"];
+    if combiners.iter().any(|name| schema.contains_key(*name)) {
+        let mut combined = std::mem::take(schema);
+        schema.extend(combined.remove_entry("description"));
+        schema.insert("anyOf".to_owned(), json!([combined, {"type": "null"}]));
+        return;
+    }
+
+    if let Some(kind) = schema.get_mut("type")
+        && kind.as_str().is_some_and(|kind| kind != "null")
+    {
+        *kind = Value::Array(vec![kind.take(), "null".into()]);
+    }
+    if let Some(Value::Array(values)) = schema.get_mut("enum")
+        && !values.contains(&Value::Null)
+    {
+        values.push(Value::Null);
     }
 }

@@ -68,7 +68,9 @@ impl RestTool {
 
     fn set_arguments(&self, x: &mut Exchange, source: &Source, text: &str) -> Result<(), String> {
         let (route, redactor) = (&source.route.route, &source.policy.services.redactor);
-        let arguments = json_value::parse(text).map_err(|error| error.to_string())?;
+        let mut arguments = json_value::parse(text).map_err(|error| error.to_string())?;
+        self.replace_aliases(&mut arguments)?;
+
         let mut budget = ValidationBudget::default().with_body(text.len());
         validate(&self.input, &arguments, &mut budget).map_err(|error| error.to_string())?;
         let is_form = self.body_type.as_deref() == Some(FORM);
@@ -136,6 +138,23 @@ impl RestTool {
         Ok(())
     }
 
+    /// Gives each argument the name that it has in the tool's schema.
+    fn replace_aliases(&self, arguments: &mut Value) -> Result<(), String> {
+        let Some(arguments) = arguments.as_object_mut() else {
+            return Ok(());
+        };
+        for parameter in &self.parameters {
+            let argument = &parameter.argument;
+            if let Some(alias) = &parameter.alias
+                && let Some(value) = arguments.remove(alias)
+                && arguments.insert(argument.clone(), value).is_some()
+            {
+                return Err(format!("{alias} is another name for {argument}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether no configured value, other argument or credential has this name in the query.
     fn is_free(&self, name: &str, redactor: &Redactor) -> bool {
         let configured = self
@@ -154,15 +173,9 @@ impl RestParameter {
     /// Fails for a header that the request has: it may be a credential, or a plugin has set it.
     fn set_header(&self, value: &Value, headers: &mut Headers) -> bool {
         let (name, value) = (self.name.as_bytes(), joined(value, self.style, plain));
-        let [is_replaceable, is_reserved] = [REPLACEABLE, RESERVED]
-            .map(|names| names.iter().any(|own| same_variable(name, own.as_bytes())));
+        let is_replaceable = is_among(name, &REPLACEABLE);
         let is_taken = !is_replaceable && headers.iter().any(|(own, _)| same_variable(own, name));
-        if is_taken
-            || is_reserved
-            || is_identity(name)
-            || is_forwarded(name)
-            || !is_value(value.as_bytes())
-        {
+        if is_taken || is_reserved_header(name) || !is_value(value.as_bytes()) {
             return false;
         }
         headers.set(name, value);
@@ -178,6 +191,16 @@ impl RestParameter {
         headers.set("Cookie", all);
         true
     }
+}
+
+/// Whether no argument can ever set this header.
+pub fn is_reserved_header(name: &[u8]) -> bool {
+    is_among(name, &RESERVED) || is_identity(name) || is_forwarded(name)
+}
+
+fn is_among(header: &[u8], names: &[&str]) -> bool {
+    let mut names = names.iter();
+    names.any(|name| same_variable(header, name.as_bytes()))
 }
 
 fn plain(value: &Value) -> String {

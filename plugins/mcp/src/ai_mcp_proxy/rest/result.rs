@@ -1,5 +1,7 @@
 //! Sends the request of a REST tool, and turns its response into a result.
 
+use std::borrow::Cow;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use schema::{Value, json, json_value};
@@ -8,6 +10,7 @@ use troop_json_schema::{ValidationBudget, validate};
 use troop_kit::form;
 use troop_plugin::Exchange;
 use troop_plugin::inner::{self, InnerRouting};
+use uuid::Uuid;
 
 use super::RestTool;
 use crate::ai_mcp_proxy::listener::client::{ServerFailure, ServerFault, ServerResult, in_time};
@@ -30,7 +33,14 @@ impl RestTool {
                 .note_failure(&format!("The route responded with {status}")),
             _ => source.watch.note_response(false),
         }
-        let text = String::from_utf8_lossy(&body);
+
+        let content_type = headers.get_str("content-type").unwrap_or_default();
+        let media_type = media_type(content_type);
+        let decoded = as_text(content_type, &body);
+        let is_text = decoded.is_some();
+        let text =
+            decoded.unwrap_or_else(|| format!("({} bytes of {media_type})", body.len()).into());
+
         if status >= 400 {
             return Ok(tool_result(&format!("HTTP {status}: {text}"), true));
         }
@@ -42,7 +52,7 @@ impl RestTool {
                 true,
             ));
         }
-        let media_type = headers.get_str("content-type").unwrap_or_default();
+
         let Some(schema) = &self.output else {
             return Ok(match media_type.split_once('/') {
                 _ if body.is_empty() => tool_result(&format!("HTTP {status}"), false),
@@ -50,9 +60,11 @@ impl RestTool {
                     let data = BASE64_STANDARD.encode(&body);
                     json!({"content": [{"type": kind, "mimeType": media_type, "data": data}]})
                 }
-                _ => tool_result(&text, false),
+                _ if is_text => tool_result(&text, false),
+                _ => blob_result(&media_type, &body),
             });
         };
+
         let mut structured = json_value::parse(&body).unwrap_or_default();
         if self.wraps_output {
             structured = json!({"result": structured});
@@ -67,6 +79,43 @@ impl RestTool {
         result["structuredContent"] = structured;
         Ok(result)
     }
+}
+
+/// The type in a `Content-Type`, in lower case and without parameters.
+fn media_type(content_type: &str) -> String {
+    match content_type.split(';').next().unwrap_or_default().trim() {
+        "" => "application/octet-stream".to_owned(),
+        named => named.to_ascii_lowercase(),
+    }
+}
+
+/// The body as text, or `None` if it is binary. The bytes decide, because text has too many media
+/// types to list, and servers often label it wrongly.
+fn as_text<'a>(content_type: &str, body: &'a [u8]) -> Option<Cow<'a, str>> {
+    // A PDF can consist of ASCII alone.
+    if body.contains(&0) || media_type(content_type) == "application/pdf" {
+        return None;
+    }
+    if let Ok(text) = std::str::from_utf8(body) {
+        return Some(text.into());
+    }
+
+    let mut parameters = content_type.split(';').map(str::trim);
+    let is_latin_1 = parameters.any(|parameter| {
+        let unquoted = parameter.replace('"', "");
+        unquoted.eq_ignore_ascii_case("charset=iso-8859-1")
+    });
+    is_latin_1.then(|| body.iter().copied().map(char::from).collect())
+}
+
+/// A result with an embedded resource. That needs a URI, although it can't be read again.
+fn blob_result(media_type: &str, body: &[u8]) -> Value {
+    let resource = json!({
+        "uri": Uuid::new_v4().urn().to_string(),
+        "mimeType": media_type,
+        "blob": BASE64_STANDARD.encode(body),
+    });
+    json!({"content": [{"type": "resource", "resource": resource}]})
 }
 
 /// The status, headers and body of the response.

@@ -1,11 +1,11 @@
-//! OpenAPI specifications.
+//! OpenAPI specifications. [`specification`] parses them, finds operations and follows references.
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`specification`] | parses specifications; finds operations and follows references |
 //! | [`parameter`] | parameters of requests |
 //! | [`shape`] | converts texts to the JSON that a schema expects |
 
 pub mod parameter;
 pub mod shape;
-pub mod specification;
+
+pub use troop_json_schema::openapi as specification;

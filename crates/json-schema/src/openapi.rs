@@ -297,14 +297,7 @@ impl Specification {
         let mut paths: Vec<_> = servers
             .into_iter()
             .flatten()
-            .filter_map(|server| {
-                let mut url = server["url"].as_str()?.to_owned();
-                for (name, variable) in server["variables"].as_object().into_iter().flatten() {
-                    let default = variable["default"].as_str().unwrap_or_default();
-                    url = url.replace(&format!("{{{name}}}"), default);
-                }
-                Some(path_of_url(&url).to_owned())
-            })
+            .filter_map(|server| Some(path_of_url(&server_url(server)?).to_owned()))
             .chain(base_path.map(str::to_owned))
             .map(|path| normalize(path.trim_end_matches('/')).into_owned())
             .map(|path| path.trim_end_matches('/').to_owned())
@@ -359,6 +352,20 @@ impl Specification {
     pub fn produces(&self) -> &Value {
         &self.document["produces"]
     }
+}
+
+/// The URL of an entry of `servers`, with the defaults of its variables. It can be relative.
+pub fn server_url(server: &Value) -> Option<String> {
+    let mut url = server["url"].as_str()?.to_owned();
+    for (name, variable) in server["variables"].as_object().into_iter().flatten() {
+        let default = match &variable["default"] {
+            // In YAML, a port often lacks the quotes that it should have.
+            Value::Number(number) => number.to_string(),
+            text => text.as_str().unwrap_or_default().to_owned(),
+        };
+        url = url.replace(&format!("{{{name}}}"), &default);
+    }
+    Some(url)
 }
 
 /// The path of an absolute or relative URL.

@@ -1,0 +1,335 @@
+//! Turns one operation of an OpenAPI description into an entry of `tools`.
+
+use std::collections::{BTreeMap, HashSet};
+
+use schema::{RecordType, Value, json};
+use troop_http::query;
+use troop_json_schema::openapi::{Specification, server_url};
+
+use super::OperationReport;
+use super::schemas::{KnownPatterns, MAX_DEPTH, MAX_TOOL_SIZE, SchemaCopier, description};
+use crate::ai_mcp_proxy::config::ToolConfig;
+use crate::ai_mcp_proxy::rest::names::ModelNames;
+use crate::ai_mcp_proxy::rest::{RestTool, is_reserved_header, rank_media_type};
+
+const TOOL_METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+
+pub struct ApiOperation<'a> {
+    specification: &'a Specification,
+    /// The name of its tool.
+    pub name: String,
+    /// In upper case.
+    pub method: String,
+    path: &'a str,
+    /// The entry of `paths`. Its parameters and servers apply to all of its operations.
+    item: &'a Value,
+    definition: &'a Value,
+}
+
+pub struct ConvertedTool {
+    pub tool: Value,
+    /// Whether deeper levels of its schemas are left out.
+    pub is_shortened: bool,
+}
+
+/// Why an operation can't be a tool.
+#[derive(Debug, thiserror::Error)]
+pub enum SkipReason {
+    #[error("tools can't use the method {0}")]
+    Method(String),
+    #[error("it has its own server, {0}")]
+    OtherServer(String),
+    #[error("its body is {0}, but tools can only send JSON, a URL-encoded form or text")]
+    Body(String),
+    #[error("its path has a parameter after the '?'")]
+    QueryTemplate,
+    #[error("{0}")]
+    Reference(String),
+    #[error("its arguments exceed {} KiB, even without nested fields", MAX_TOOL_SIZE >> 10)]
+    TooLarge,
+    /// The plugin would reject the tool.
+    #[error("{0}")]
+    Rejected(String),
+}
+
+impl<'a> ApiOperation<'a> {
+    /// `method` is the operation's field in `item`.
+    pub fn new(
+        specification: &'a Specification,
+        method: &str,
+        path: &'a str,
+        item: &'a Value,
+        names: &mut ModelNames,
+    ) -> Self {
+        let definition = &item[method];
+        let identity = format!("{method} {path}");
+        let id = definition["operationId"].as_str();
+        let wanted = id.filter(|id| id.contains(|c: char| c.is_ascii_alphanumeric()));
+
+        Self {
+            specification,
+            name: names.assign(wanted.unwrap_or(&identity), &identity),
+            method: method.to_ascii_uppercase(),
+            path,
+            item,
+            definition,
+        }
+    }
+
+    pub fn id(&self) -> Option<&'a str> {
+        self.definition["operationId"].as_str()
+    }
+
+    pub fn tags(&self) -> impl Iterator<Item = &'a str> {
+        list(&self.definition["tags"])
+            .iter()
+            .filter_map(Value::as_str)
+    }
+
+    /// The servers that replace those of the description. Usually there are none.
+    pub fn servers(&self) -> &'a [Value] {
+        match list(&self.definition["servers"]) {
+            [] => list(&self.item["servers"]),
+            own => own,
+        }
+    }
+
+    pub fn report(&self) -> OperationReport {
+        OperationReport {
+            name: self.name.clone(),
+            method: self.method.clone(),
+            path: self.path.to_owned(),
+            summary: self.text("summary").map(description),
+            tags: self.tags().map(str::to_owned).collect(),
+            skipped: None,
+            shortened: false,
+        }
+    }
+
+    /// The tool for a route with this path, whose service is `server` in the description.
+    pub fn to_tool(
+        &self,
+        server: Option<&str>,
+        route_path: &str,
+        patterns: &mut KnownPatterns,
+    ) -> Result<ConvertedTool, SkipReason> {
+        self.follow(self.item)?;
+        if !TOOL_METHODS.contains(&self.method.as_str()) {
+            return Err(SkipReason::Method(self.method.clone()));
+        }
+        self.require_server(server)?;
+
+        // Leave out one level of nested fields after the other, until the schemas fit.
+        for depth in (0..=MAX_DEPTH).rev() {
+            let mut copier = SchemaCopier::new(self.specification, patterns);
+            let tool = match self.tool(route_path, &mut copier, depth) {
+                Err(SkipReason::TooLarge) => continue,
+                other => other?,
+            };
+
+            let config = schema::read::<ToolConfig>(ToolConfig::record(), tool.clone())
+                .map_err(|error| SkipReason::Rejected(error.to_string()))?;
+            RestTool::new(&config).map_err(SkipReason::Rejected)?;
+            return Ok(ConvertedTool {
+                tool,
+                is_shortened: copier.has_left_out,
+            });
+        }
+        Err(SkipReason::TooLarge)
+    }
+
+    fn require_server(&self, server: Option<&str>) -> Result<(), SkipReason> {
+        let own = Vec::from_iter(self.servers().iter().filter_map(server_url));
+        let server = server.map(|url| url.trim_end_matches('/'));
+        let is_included = own
+            .iter()
+            .any(|url| Some(url.trim_end_matches('/')) == server);
+        match own.first() {
+            Some(first) if !is_included => Err(SkipReason::OtherServer(first.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    fn tool(
+        &self,
+        route_path: &str,
+        copier: &mut SchemaCopier<'a, '_>,
+        depth: usize,
+    ) -> Result<Value, SkipReason> {
+        // Some descriptions tell operations apart by a fixed query, as in `/responses?beta=true`.
+        let (path, fixed_query) = self.path.split_once('?').unwrap_or((self.path, ""));
+        let mut tool = json!({
+            "name": self.name,
+            "description": self.description(),
+            "method": self.method,
+            "path": tool_path(route_path, path),
+        });
+        if !fixed_query.is_empty() {
+            tool["query"] = query_values(fixed_query)?;
+        }
+        if self.method == "GET" {
+            tool["annotations"] = json!({"read_only_hint": true});
+        }
+
+        let mut parameters = Vec::new();
+        for declared in self.parameters()? {
+            let name = declared["name"].as_str().unwrap_or_default();
+            let is_header = declared["in"] == "header";
+            if is_header && name.eq_ignore_ascii_case("accept") {
+                // Some APIs choose their version by this header.
+                if let Some(default) = self.follow(&declared["schema"])?["default"].as_str() {
+                    tool["headers"] = json!({"Accept": [default]});
+                }
+            } else if is_argument(declared, path) {
+                parameters.push(self.parameter(declared, copier, depth)?);
+            }
+        }
+        add_undeclared_placeholders(path, &mut parameters, copier)?;
+        if !parameters.is_empty() {
+            tool["parameters"] = parameters.into();
+        }
+
+        let body = self.follow(&self.definition["requestBody"])?;
+        if let Some(content) = self.content(body, copier, depth)? {
+            tool["request_body"] = copier.pick(body, &["description", "required"])?;
+            tool["request_body"]["content"] = content;
+        }
+        Ok(tool)
+    }
+
+    /// The summary and the description, or else the method and path.
+    fn description(&self) -> String {
+        let mut parts = Vec::from_iter(self.text("summary"));
+        parts.extend(self.text("description"));
+        parts.dedup();
+        match parts.is_empty() {
+            true => description(&format!("{} {}", self.method, self.path)),
+            false => description(&parts.join("\n\n")),
+        }
+    }
+
+    fn text(&self, field: &str) -> Option<&'a str> {
+        let text = self.definition[field].as_str()?.trim();
+        (!text.is_empty()).then_some(text)
+    }
+
+    /// The operation's parameters, and those of its path that it doesn't replace.
+    fn parameters(&self) -> Result<Vec<&'a Value>, SkipReason> {
+        let own = list(&self.definition["parameters"]);
+        let (mut all, mut seen) = (Vec::new(), HashSet::new());
+        for declared in own.iter().chain(list(&self.item["parameters"])) {
+            let declared = self.follow(declared)?;
+            if seen.insert((declared["in"].as_str(), declared["name"].as_str())) {
+                all.push(declared);
+            }
+        }
+        Ok(all)
+    }
+
+    fn parameter(
+        &self,
+        declared: &'a Value,
+        copier: &mut SchemaCopier<'a, '_>,
+        depth: usize,
+    ) -> Result<Value, SkipReason> {
+        let fields = ["name", "in", "description", "required", "style", "explode"];
+        let mut parameter = copier.pick(declared, &fields)?;
+        match self.content(declared, copier, depth)? {
+            Some(content) => parameter["content"] = content,
+            None => parameter["schema"] = copier.copy(&declared["schema"], depth)?,
+        }
+        Ok(parameter)
+    }
+
+    /// The `content` of a body or parameter, with only the media type that suits a tool best.
+    fn content(
+        &self,
+        holder: &'a Value,
+        copier: &mut SchemaCopier<'a, '_>,
+        depth: usize,
+    ) -> Result<Option<Value>, SkipReason> {
+        let Some(content) = holder["content"].as_object().filter(|all| !all.is_empty()) else {
+            return Ok(None);
+        };
+
+        let mut usable = Vec::new();
+        for (name, media) in content {
+            let schema = self.follow(&media["schema"])?;
+            // A model can't write the bytes of a file.
+            let is_file = schema["format"] == "binary" && !name.starts_with("text/");
+            if let Some((rank, name)) = rank_media_type(name, schema).filter(|_| !is_file) {
+                usable.push((rank, name, &media["schema"]));
+            }
+        }
+
+        let Some((_, name, schema)) = usable.into_iter().min_by_key(|(rank, ..)| *rank) else {
+            let names = Vec::from_iter(content.keys().map(String::as_str));
+            return Err(SkipReason::Body(description(&names.join(" or "))));
+        };
+        Ok(Some(json!({name: {"schema": copier.copy(schema, depth)?}})))
+    }
+
+    fn follow(&self, value: &'a Value) -> Result<&'a Value, SkipReason> {
+        let followed = self.specification.follow(value);
+        followed.map_err(SkipReason::Reference)
+    }
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// The plugin puts the route's path before a tool's, unless that starts with it. So the tools keep
+/// working if the route gets another path, and only such a path needs the prefix.
+fn tool_path(route_path: &str, path: &str) -> String {
+    let prefix = route_path.trim_end_matches('/');
+    match path.strip_prefix(prefix) {
+        Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{prefix}{path}"),
+        _ => path.to_owned(),
+    }
+}
+
+fn query_values(text: &str) -> Result<Value, SkipReason> {
+    if text.contains('{') {
+        return Err(SkipReason::QueryTemplate);
+    }
+
+    let mut values = BTreeMap::<_, Vec<_>>::new();
+    for (name, value) in query::raw_arguments(text) {
+        let value = query::decode(value.unwrap_or_default());
+        values.entry(query::decode(name)).or_default().push(value);
+    }
+    Ok(json!(values))
+}
+
+/// Whether a model should set a parameter. Credentials come from the client or from plugins, and
+/// the body decides its own type.
+fn is_argument(declared: &Value, path: &str) -> bool {
+    let name = declared["name"].as_str().unwrap_or_default();
+    match declared["in"].as_str() {
+        Some("header") => {
+            !is_reserved_header(name.as_bytes()) && !name.eq_ignore_ascii_case("content-type")
+        }
+        Some("path") => path.contains(&format!("{{{name}}}")),
+        _ => true,
+    }
+}
+
+/// Descriptions that are written by hand often lack the parameter for a `{name}` in the path.
+fn add_undeclared_placeholders(
+    path: &str,
+    parameters: &mut Vec<Value>,
+    copier: &mut SchemaCopier,
+) -> Result<(), SkipReason> {
+    let parts = path.split('{').skip(1);
+    for (name, _) in parts.filter_map(|part| part.split_once('}')) {
+        let mut declared = parameters.iter();
+        if !declared.any(|each| each["in"] == "path" && each["name"] == name) {
+            let parameter =
+                json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}});
+            copier.count(parameter.to_string().len())?;
+            parameters.push(parameter);
+        }
+    }
+    Ok(())
+}
