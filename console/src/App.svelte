@@ -358,6 +358,7 @@
             {#if first === "explain"}<pages.Explain />
             {:else if first === "changes"}<pages.Changes />
             {:else if first === "cluster"}<pages.Cluster />
+            {:else if first === "new" && place.segments[1] === "openapi"}<pages.OpenApiTools />
             {:else if first === "new"}<pages.New />
             {:else if first === "plugins" && isList}<pages.Plugins />
             {:else if first === "services" && isList}<pages.Services />

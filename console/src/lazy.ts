@@ -7,6 +7,7 @@ export { default as Create } from "./pages/Create.svelte";
 export { default as Entity } from "./pages/Entity.svelte";
 export { default as Explain } from "./pages/Explain.svelte";
 export { default as New } from "./pages/New.svelte";
+export { default as OpenApiTools } from "./pages/OpenApiTools.svelte";
 export { default as Plugins } from "./pages/Plugins.svelte";
 export { default as Request } from "./pages/Request.svelte";
 export { default as Services } from "./pages/Services.svelte";

@@ -34,6 +34,7 @@ export type Responses = {
 
 /** What POST returns, by path. */
 export type PostResponses = {
+  "/ai-mcp-proxy/openapi": OpenApiConversion;
   "/explain": Explanation;
   "/plugins/dry-run": LimitPreview;
   "/reachability": Reachability;
@@ -783,6 +784,32 @@ export type ExplainedService = {
     available: number;
     total: number;
   };
+};
+
+export type OpenApiConversion = {
+  /** As in a declarative file, with its route and that route's plugin. */
+  service: {
+    name: string;
+    url: string | null;
+    routes: {
+      name: string;
+      paths: string[];
+      plugins: Record<string, unknown>[];
+    }[];
+  };
+  operations: OpenApiOperation[];
+};
+
+export type OpenApiOperation = {
+  name: string;
+  method: string;
+  path: string;
+  summary: string | null;
+  tags: string[];
+  /** Why it is no tool. */
+  skipped: string | null;
+  /** Whether deeper levels of its schemas are left out. */
+  shortened: boolean;
 };
 
 export type Reachability = {

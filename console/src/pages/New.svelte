@@ -557,6 +557,12 @@
           </button>{/each}
       </div>
     </div>
+    {#if isMcp}
+      <p class="hint">
+        A REST API needs no MCP server. Make tools from its
+        <a class="link" href={to("new", "openapi")}>OpenAPI description</a>.
+      </p>
+    {/if}
     <fieldset class="ask" disabled={!!created}>
       <legend><span class="dim">1</span>Service URL</legend>
       <div class="row">

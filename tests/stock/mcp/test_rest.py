@@ -1,11 +1,14 @@
 """REST routes as tools."""
 
+import base64
 import json
+import re
+import sys
 from pathlib import Path
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pytest
-from harness import Lab
+from harness import Lab, free_port
 from routes import NewRoute, Route
 from sdks import SDKS, Connect
 from wire import MODERN, ScriptedServer, WireClient
@@ -97,3 +100,47 @@ def test_a_file_in_the_form_of_openapi2mcp(lab: Lab, scripted: ScriptedServer, c
         client.call("add-item", path_orderId=7, body={"article": "pen"})
         added = scripted.received[-1]
         assert (added.method, added.path, json.loads(added.body)) == ("POST", "/v1/orders/7/items", {"article": "pen"})
+
+
+def test_arguments_have_names_that_models_accept_and_keep_their_own(route: NewRoute, scripted: ScriptedServer) -> None:
+    names = ["include[]", "include", "date<", "date>", "projects.any", "x" * 70]
+    parameters = [{"in": "query", "name": name, "schema": {"type": "string"}} for name in names]
+    tool = {"name": "find", "description": "Finds", "path": "/find", "parameters": parameters}
+    client = WireClient(route([scripted.port], path="/v1").mcp("conversion-listener", tools=[tool]).url, MODERN)
+
+    listed = client.result("tools/list")["tools"][0]["inputSchema"]["properties"]
+    assert all(re.fullmatch(r"[A-Za-z0-9_-]{1,64}", argument) for argument in listed), listed
+    for arguments in (listed, [f"query_{name}" for name in names]):
+        assert client.succeeds("find", **dict.fromkeys(arguments, "a"))
+        assert dict(parse_qsl(urlsplit(scripted.received[-1].path).query)) == dict.fromkeys(names, "a")
+
+    assert not client.succeeds("find", **{"query_date<": 7})
+    assert not client.succeeds("find", **{"query_date<": "a", "query_date_lt": "b"})
+
+
+def test_binary_responses_arrive_unchanged(lab: Lab, route: NewRoute, connect: Connect, tmp_path: Path) -> None:
+    binary = bytes(range(256))
+    files = {
+        "a.pdf": b"%PDF-1.4 in ASCII",
+        "a.zip": binary,
+        "a.png": binary,
+        "a.mp3": binary,
+        "a.txt": b"caf\xe9",
+        "a.bin": "café".encode(),
+    }
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(content)
+    port = free_port()
+    lab.start(sys.executable, "-m", "http.server", "--bind", "127.0.0.1", "--directory", tmp_path, port, port=port)
+    tool = {"name": "read", "description": "Reads a file", "path": "/{name}", "parameters": [{"in": "path", "name": "name"}]}
+    url = route([port], path="/").mcp("conversion-listener", tools=[tool]).url
+
+    for sdk in SDKS:
+        client = connect(sdk, url)
+        for name, media_type in [("a.pdf", "application/pdf"), ("a.zip", "application/zip"), ("a.txt", "text/plain")]:
+            resource = client.result("read", path_name=name)["content"][0]["resource"]
+            assert (resource["mimeType"], base64.b64decode(resource["blob"])) == (media_type, files[name])
+        for name, kind in [("a.png", "image"), ("a.mp3", "audio")]:
+            (content,) = client.result("read", path_name=name)["content"]
+            assert (content["type"], base64.b64decode(content["data"])) == (kind, binary)
+        assert client.call("read", path_name="a.bin") == "café"

@@ -111,9 +111,10 @@ fn parameters_of_the_path_apply_unless_the_operation_replaces_them() {
 
 #[test]
 fn headers_that_a_model_cannot_set_are_no_arguments() {
-    let headers = ["Accept", "Content-Type", "Authorization", "Cookie", "From"].map(
-        |name| json!({"name": name, "in": "header", "required": true, "schema": {"default": "a/b"}}),
-    );
+    let headers = ["Accept", "Content-Type", "Authorization", "Cookie", "From"].map(|name| {
+        let schema = json!({"default": "a/b"});
+        json!({"name": name, "in": "header", "required": true, "schema": schema})
+    });
     let paths = json!({"/a": {"get": {"parameters": headers}}});
     let conversion = converted(&document(paths, json!({})));
     assert_eq!(

@@ -1,0 +1,141 @@
+"""Tools from an OpenAPI description."""
+
+import json
+import re
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+from urllib.parse import parse_qsl
+
+import pytest
+from harness import REPOSITORY, TROOP, Gateway, Lab, request
+from sdks import SDKS, Connect
+from wire import ScriptedServer
+
+DESCRIPTION = """
+openapi: 3.0.3
+info: {title: Pets}
+servers: [{url: "http://127.0.0.1:{port}/v1", variables: {port: {default: "PORT"}}}]
+paths:
+  /pets:
+    get:
+      operationId: pets.list
+      tags: [public]
+      parameters:
+      - {name: "include[]", in: query, schema: {type: array, items: {type: string}}}
+      - {name: ids, in: query, explode: false, schema: {type: array, items: {type: integer}}}
+    post:
+      operationId: addPet
+      summary: 'Adds a pet for ${{ env "DECK_OWNER" }}'
+      requestBody: {content: {application/json: {schema: {$ref: "#/components/schemas/Pet"}}}}
+  /pets-mcp/{id}?beta=true:
+    parameters: [{$ref: "#/components/parameters/Id"}]
+    post:
+      operationId: renamePet
+      tags: [public]
+      requestBody: {content: {application/x-www-form-urlencoded: {schema: {type: object}}}}
+  /photos:
+    post:
+      operationId: addPhoto
+      requestBody: {content: {multipart/form-data: {}}}
+    get:
+      operationId: listPhotos
+      parameters: [{$ref: "http://127.0.0.1:PORT/common.yaml#/Page"}]
+components:
+  parameters:
+    Id: {name: id, in: path, required: true, schema: {type: integer}}
+  schemas:
+    Pet:
+      type: object
+      required: [id, name]
+      properties:
+        id: {type: integer, readOnly: true}
+        name: {type: string}
+        color: {type: string, enum: [black, null], nullable: true}
+        mother: {nullable: true, allOf: [{$ref: "#/components/schemas/Pet"}]}
+"""
+Convert = Callable[..., subprocess.CompletedProcess]
+
+
+def troop(*arguments: object) -> subprocess.CompletedProcess:
+    return subprocess.run([TROOP, *map(str, arguments)], capture_output=True, text=True, timeout=60, check=False)
+
+
+@pytest.fixture
+def convert(tmp_path: Path, scripted: ScriptedServer) -> Convert:
+    (tmp_path / "pets.yaml").write_text(DESCRIPTION.replace("PORT", str(scripted.port)))
+    return lambda *options: troop("config", "openapi2mcp", tmp_path / "pets.yaml", *options)
+
+
+def test_stock_clients_call_the_tools_of_the_file(convert: Convert, lab: Lab, scripted: ScriptedServer, connect: Connect) -> None:
+    gateway = lab.gateway(convert().stdout)
+    for sdk in SDKS:
+        client = connect(sdk, f"{gateway.url}/pets-mcp")
+        assert client.names() == ["addPet", "pets_list", "renamePet"]
+
+        pet = {"name": "Rex", "color": None, "mother": {"name": "Bella", "mother": None}}
+        client.call("pets_list", query_include=["a", "b"], query_ids=[1, 2])
+        client.call("addPet", body=pet)
+        client.call("renamePet", path_id=7, body={"name": "Rex II"})
+
+        listed, added, renamed = scripted.received[-3:]
+        assert listed.path == "/v1/pets?include%5B%5D=a&include%5B%5D=b&ids=1,2"
+        assert json.loads(added.body) == pet
+        assert (renamed.path, parse_qsl(renamed.body.decode())) == ("/v1/pets-mcp/7?beta=true", [("name", "Rex II")])
+
+
+def test_skipped_operations_are_named_and_references_are_not_fetched(convert: Convert, scripted: ScriptedServer) -> None:
+    result = convert()
+    assert result.returncode == 0
+    assert "Skipped addPhoto (POST /photos): its body is multipart/form-data" in result.stderr
+    assert "Skipped listPhotos (GET /photos): references to other documents" in result.stderr
+    assert "Converted 3 of 5 operations" in result.stderr
+    assert scripted.received == []
+
+
+@pytest.mark.parametrize("name", ["tools.yml", "tools.json"])
+def test_the_file_passes_lint(convert: Convert, tmp_path: Path, name: str) -> None:
+    assert convert("-o", tmp_path / name).returncode == 0
+    assert troop("config", "lint", tmp_path / name).stdout == "No mistakes found.\n"
+
+
+def test_operations_are_chosen_by_all_options(convert: Convert) -> None:
+    for options, expected in [
+        (["--tags", "public"], {"pets_list", "renamePet"}),
+        (["--tags", "public", "--methods", "get"], {"pets_list"}),
+        (["--operations", "pets.list,addPet"], {"pets_list", "addPet"}),
+    ]:
+        assert set(re.findall(r"name: (pets_list|\w+Pet)\n", convert(*options).stdout)) == expected
+
+
+def test_wrong_options_write_nothing(convert: Convert) -> None:
+    for options, reason in [
+        (["--tags", "publik"], "no operation has the tag 'publik'"),
+        (["--operations", "addPhoto"], "there is no tool to write"),
+        (["--name", "my pets"], "my pets"),
+        (["--path", "pets"], "must start with /"),
+    ]:
+        result = convert(*options)
+        assert (result.returncode, result.stdout) == (1, "")
+        assert reason in result.stderr
+
+
+def test_rest_requests_cannot_reach_other_operations(convert: Convert, lab: Lab, scripted: ScriptedServer) -> None:
+    gateway = lab.gateway(convert("--methods", "get").stdout)
+    assert gateway.request("POST", "/pets-mcp/pets", {"name": "Rex"}).status == 403
+    assert scripted.received == []
+
+
+def test_the_documented_authentication(convert: Convert, lab: Lab, scripted: ScriptedServer, connect: Connect) -> None:
+    plugins = re.search(r"```yaml\n(.*?)```", (REPOSITORY / "docs/openapi-tools.md").read_text(), re.DOTALL)[1]
+    consumers = "consumers: [{username: agent, keyauth_credentials: [{key: agent-key}]}]\n"
+    gateway = lab.gateway(convert().stdout + plugins + consumers)
+    connect("python2", f"{gateway.url}/pets-mcp", key="agent-key").call("pets_list")
+    (received,) = scripted.received
+    assert (received.headers["Authorization"], received.headers["apikey"]) == ("Bearer replace-this-token", None)
+
+
+def test_the_admin_api_rejects_unknown_options(gateway: Gateway) -> None:
+    response = request(gateway.admin_port, "POST", "/ai-mcp-proxy/openapi", {"spec": DESCRIPTION, "tag": ["public"]})
+    assert response.status == 400
+    assert "unknown field `tag`" in response.json()["message"]
