@@ -204,7 +204,7 @@ impl Mocking {
         let accept = headers.get_str("accept").unwrap_or("*/*");
         let reply = match response {
             None => Err(no_example(accept)),
-            Some((status, response)) => match operation.offers(response) {
+            Some((status, response)) => match offers::of_response(&operation, response) {
                 Offers::NoBody => Ok(Reply::empty(status)),
                 _ if matches!(status, 204 | 304) => Ok(Reply::empty(status)),
                 Offers::Bodies(offers) => {

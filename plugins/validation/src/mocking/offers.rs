@@ -22,78 +22,79 @@ pub struct Offer<'a> {
     pub examples: Vec<(Option<&'a str>, Cow<'a, Value>)>,
 }
 
-impl<'a> Operation<'a> {
-    pub fn offers(&self, response: &'a Value) -> Offers<'a> {
-        let mut offers: Vec<Offer<'a>> = match response["content"].as_object() {
-            Some(content) => content
-                .iter()
-                .map(|(media_type, media)| Offer {
-                    media_type: concrete(media_type),
-                    examples: self.examples(media),
-                })
-                .collect(),
-            None => self.examples_of_version_2(response),
-        };
-        if offers.iter().all(|offer| offer.examples.is_empty()) {
-            return Offers::NoBody;
-        }
-        offers.retain(|offer| {
-            let mut examples = offer.examples.iter();
-            examples.any(|(_, value)| can_contain(offer.media_type, value))
-        });
-        Offers::Bodies(offers)
-    }
-
-    fn examples(&self, media: &'a Value) -> Vec<(Option<&'a str>, Cow<'a, Value>)> {
-        let specification = self.specification;
-        let named = media["examples"].as_object().into_iter().flatten();
-        let named: Vec<_> = named
-            .filter_map(|(name, example)| {
-                let value = specification.resolve(example).get("value")?;
-                Some((Some(name.as_str()), Cow::Borrowed(value)))
-            })
-            .collect();
-        if !named.is_empty() {
-            return named;
-        }
-        let example = match (media.get("example"), media.get("schema")) {
-            (Some(example), _) => Cow::Borrowed(example),
-            (None, Some(schema)) => Cow::Owned(Sampler::new(specification).sample(schema)),
-            (None, None) => return Vec::new(),
-        };
-        vec![(None, example)]
-    }
-
-    /// OpenAPI 2 has examples by media type, and a schema for all of them.
-    fn examples_of_version_2(&self, response: &'a Value) -> Vec<Offer<'a>> {
-        if let Some(examples) = response["examples"].as_object() {
-            let examples = examples.iter().map(|(media_type, example)| Offer {
+pub fn of_response<'a>(operation: &Operation<'a>, response: &'a Value) -> Offers<'a> {
+    let mut offers: Vec<Offer<'a>> = match response["content"].as_object() {
+        Some(content) => content
+            .iter()
+            .map(|(media_type, media)| Offer {
                 media_type: concrete(media_type),
-                examples: vec![(None, Cow::Borrowed(example))],
-            });
-            return examples.collect();
-        }
-        let Some(schema) = response.get("schema") else {
-            return Vec::new();
-        };
-        let sample = Sampler::new(self.specification).sample(schema);
-        let produces = self.value["produces"]
-            .as_array()
-            .or(self.specification.produces().as_array());
-        let mut media_types: Vec<_> = produces
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        if media_types.is_empty() {
-            media_types.push("application/json");
-        }
-        let offers = media_types.into_iter().map(|media_type| Offer {
-            media_type: concrete(media_type),
-            examples: vec![(None, Cow::Owned(sample.clone()))],
-        });
-        offers.collect()
+                examples: examples(operation, media),
+            })
+            .collect(),
+        None => examples_of_version_2(operation, response),
+    };
+    if offers.iter().all(|offer| offer.examples.is_empty()) {
+        return Offers::NoBody;
     }
+    offers.retain(|offer| {
+        let mut examples = offer.examples.iter();
+        examples.any(|(_, value)| can_contain(offer.media_type, value))
+    });
+    Offers::Bodies(offers)
+}
+
+fn examples<'a>(
+    operation: &Operation<'a>,
+    media: &'a Value,
+) -> Vec<(Option<&'a str>, Cow<'a, Value>)> {
+    let specification = operation.specification;
+    let named = media["examples"].as_object().into_iter().flatten();
+    let named: Vec<_> = named
+        .filter_map(|(name, example)| {
+            let value = specification.resolve(example).get("value")?;
+            Some((Some(name.as_str()), Cow::Borrowed(value)))
+        })
+        .collect();
+    if !named.is_empty() {
+        return named;
+    }
+    let example = match (media.get("example"), media.get("schema")) {
+        (Some(example), _) => Cow::Borrowed(example),
+        (None, Some(schema)) => Cow::Owned(Sampler::new(specification).sample(schema)),
+        (None, None) => return Vec::new(),
+    };
+    vec![(None, example)]
+}
+
+/// OpenAPI 2 has examples by media type, and a schema for all of them.
+fn examples_of_version_2<'a>(operation: &Operation<'a>, response: &'a Value) -> Vec<Offer<'a>> {
+    if let Some(examples) = response["examples"].as_object() {
+        let examples = examples.iter().map(|(media_type, example)| Offer {
+            media_type: concrete(media_type),
+            examples: vec![(None, Cow::Borrowed(example))],
+        });
+        return examples.collect();
+    }
+    let Some(schema) = response.get("schema") else {
+        return Vec::new();
+    };
+    let sample = Sampler::new(operation.specification).sample(schema);
+    let produces = operation.value["produces"]
+        .as_array()
+        .or(operation.specification.produces().as_array());
+    let mut media_types: Vec<_> = produces
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .collect();
+    if media_types.is_empty() {
+        media_types.push("application/json");
+    }
+    let offers = media_types.into_iter().map(|media_type| Offer {
+        media_type: concrete(media_type),
+        examples: vec![(None, Cow::Owned(sample.clone()))],
+    });
+    offers.collect()
 }
 
 /// Specifications can have ranges such as `*/*`, which no response can have as its type.
