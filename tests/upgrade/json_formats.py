@@ -93,6 +93,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
     migrations = [file.stem for file in Path("crates/store/src/postgres").glob("*.sql")]
     migration = max(name for name in migrations if not name.endswith("_additive"))[:3]
     cookies = ["SessionTicket", "StoredLogin", "OidcTicket", "OidcIdentity", "PendingLogin"]
+    logins = re.findall(r"impl SealedValue for (\w+)", SOURCE)
     commands = ["PluginMessages", "HealthOverrides", "HEALTH_OVERRIDES"]
     # in the response to the query "inspection"
     queries.append("SourceReport")
@@ -109,6 +110,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
         f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "ProviderData"],
         # they have no place for a version, so they can only be extended
         "cookies-and-redis.1": [*cookies, "StoredHead"],
+        "mcp-login.1": logins,
     }
     return {name: with_types(lines) for name, lines in roots.items()}
 

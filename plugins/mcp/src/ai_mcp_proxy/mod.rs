@@ -302,7 +302,11 @@ impl Plugin for AiMcpProxy {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        if x.find_shared::<SavedCall>().is_some() || x.error.is_some() && self.is_for_endpoint(x) {
+        let is_error = x
+            .error
+            .as_ref()
+            .is_some_and(|e| !response::is_login_error(e));
+        if x.find_shared::<SavedCall>().is_some() || is_error && self.is_for_endpoint(x) {
             let mut open = OpenCall::of(x);
             let (x, state) = open.parts();
             response::filter(&self.policy, x, state);

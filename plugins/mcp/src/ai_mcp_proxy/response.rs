@@ -67,6 +67,12 @@ pub fn filter(policy: &Policy, x: &mut Exchange, state: &mut CallState) {
     }
 }
 
+/// Whether an error is from the login endpoints of `ai-mcp-oauth2`, which alone give theirs a fixed
+/// body. Browsers and OAuth libraries read it, so it must not become JSON-RPC.
+pub fn is_login_error(error: &GatewayError) -> bool {
+    error.plugin == Some("ai-mcp-oauth2") && matches!(error.message, ReplyBody::Bytes(_))
+}
+
 /// The error of another plugin, or of the proxy.
 fn foreign_error(x: &Exchange, state: &mut CallState) -> RpcError {
     if state.call.method.is_empty()

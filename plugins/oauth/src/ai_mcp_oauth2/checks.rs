@@ -2,6 +2,8 @@
 
 use schema::{Object, Value, Violations};
 
+use super::authorization_proxy::options::is_secure;
+
 /// Requires the options that the chosen methods need.
 pub fn required_options(row: &Object) -> Result<(), Violations> {
     let config = row.get("config").unwrap_or(&Value::Null);
@@ -52,6 +54,16 @@ pub fn required_options(row: &Object) -> Result<(), Violations> {
             Some("config") => require("token_exchange.request.actor_token", cause),
             Some("header") => require("token_exchange.request.actor_token_header", cause),
             _ => {}
+        }
+    }
+    if !config["authorization_proxy"].is_null() {
+        require("client_id", "authorization_proxy");
+        if config["resource"]
+            .as_str()
+            .is_some_and(|url| !is_secure(url))
+        {
+            let text = "must be an https or loopback URL for authorization_proxy";
+            violations.set("config.resource", text.to_owned().into());
         }
     }
     match violations.is_empty() {

@@ -8,6 +8,7 @@ use schema::{Check, Record, RecordSchema, RecordType};
 use serde::Deserialize;
 use troop_model::{UNSUPPORTED_OPTION, pem};
 
+use super::authorization_proxy::options::AuthorizationProxyOptions;
 use super::token_exchange::ExchangeOptions;
 use crate::kit::provider::claims::{ConsumerField, ConsumerMapping};
 use crate::kit::provider::client_options::{ASSERTION_ALGORITHMS, ClientAuthentication};
@@ -18,6 +19,8 @@ use crate::kit::provider::resource::ResourceOptions;
 pub struct Config {
     #[serde(flatten)]
     pub resource: ResourceOptions,
+    #[serde(flatten)]
+    pub registration: RegistrationOptions,
     #[serde(flatten)]
     pub tokens: VerificationOptions,
     #[serde(flatten)]
@@ -33,6 +36,7 @@ impl RecordType for Config {
         static SCHEMA: LazyLock<RecordSchema> = LazyLock::new(|| {
             RecordSchema::merged(&[
                 ResourceOptions::record(),
+                RegistrationOptions::record(),
                 VerificationOptions::record(),
                 IntrospectionOptions::record(),
                 CallerOptions::record(),
@@ -50,6 +54,15 @@ impl RecordType for Config {
         });
         &SCHEMA
     }
+}
+
+#[derive(Deserialize, Record)]
+#[record(section("Registration"))]
+pub struct RegistrationOptions {
+    /// Lets clients register and log in at the gateway, if they can't register at the provider. The
+    /// gateway logs users in at the first of `authorization_servers`, as the client `client_id`.
+    #[field(extension)]
+    pub authorization_proxy: Option<AuthorizationProxyOptions>,
 }
 
 #[derive(Deserialize, Record)]

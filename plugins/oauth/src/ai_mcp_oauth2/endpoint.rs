@@ -18,8 +18,7 @@ use crate::kit::provider::proxies::ProviderClient;
 /// Maximum number of responses of an endpoint that a plugin remembers.
 pub const REMEMBERED: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
-pub struct ServerEndpoint {
-    url: String,
+pub struct GatewayClient {
     /// `None` if requests are anonymous, or have a configured header as their credential.
     client: Option<RegisteredClient>,
     http: ProviderClient,
@@ -28,19 +27,15 @@ pub struct ServerEndpoint {
     verify: bool,
 }
 
-impl ServerEndpoint {
+impl GatewayClient {
     pub fn new(
-        url: &str,
         client: Option<RegisteredClient>,
         config: &Config,
         services: &Services,
     ) -> Result<Self, Violations> {
         let (options, connection) = (&config.introspection, &config.connection);
         let (mut http, mut verify) = (services.http.clone(), connection.ssl_verify);
-        if client
-            .as_ref()
-            .is_some_and(|client| client.method(None, &[]).uses_certificate())
-        {
+        if uses_certificate(client.as_ref()) {
             let own = PemCertificate {
                 cert: options.tls_client_auth_cert.clone().unwrap_or_default(),
                 key: options.tls_client_auth_key.clone().unwrap_or_default(),
@@ -53,7 +48,6 @@ impl ServerEndpoint {
             verify = options.tls_client_auth_ssl_verify;
         }
         Ok(Self {
-            url: url.to_owned(),
             client,
             http: ProviderClient::new(http, &connection.proxies()),
             timeout: milliseconds(connection.timeout),
@@ -62,16 +56,21 @@ impl ServerEndpoint {
         })
     }
 
+    pub fn uses_certificate(&self) -> bool {
+        uses_certificate(self.client.as_ref())
+    }
+
     pub async fn post(
         &self,
         x: &Exchange,
+        url: &str,
         form: NamedValues,
         more_headers: NamedValues,
     ) -> Result<HttpResponse, ProviderError> {
         let now = x.timing.unix_time().as_secs();
         let proof = match &self.client {
             Some(client) => client
-                .prove(client.method(None, &[]), &self.url, now)
+                .prove(client.method(None, &[]), url, now)
                 .map_err(ProviderError::Failed)?,
             None => ClientProof::default(),
         };
@@ -80,7 +79,7 @@ impl ServerEndpoint {
         let body = proof.into_form(form, &mut headers);
         let request = HttpRequest {
             method: "POST".to_owned(),
-            url: self.url.clone(),
+            url: url.to_owned(),
             headers,
             body,
             timeout: self.timeout,
@@ -90,6 +89,10 @@ impl ServerEndpoint {
         };
         self.http.send_idempotent(request).await
     }
+}
+
+fn uses_certificate(client: Option<&RegisteredClient>) -> bool {
+    client.is_some_and(|client| client.method(None, &[]).uses_certificate())
 }
 
 impl IntrospectionOptions {

@@ -8,7 +8,7 @@ use troop_plugin::{Exchange, Services};
 use troop_runtime::shared_results::{SharedResults, result_key};
 
 use super::config::{Config, IntrospectionOptions};
-use super::endpoint::{REMEMBERED, ServerEndpoint};
+use super::endpoint::{GatewayClient, REMEMBERED};
 use super::{VerifiedClaims, listed_server};
 use crate::kit::access_token::{TokenTimes, check_bearer};
 use crate::kit::provider::messages::{ProviderError, check_active, object};
@@ -19,7 +19,8 @@ use crate::kit::provider::{OidcFailure, current_time};
 const CACHE_TIME: Duration = Duration::from_secs(300);
 
 pub struct TokenIntrospection {
-    endpoint: ServerEndpoint,
+    url: String,
+    client: GatewayClient,
     responses: SharedResults<Result<Arc<Object>, ProviderError>>,
 }
 
@@ -37,7 +38,8 @@ impl TokenIntrospection {
             return Ok(None);
         };
         Ok(Some(Self {
-            endpoint: ServerEndpoint::new(url, options.client()?, config, services)?,
+            url: url.0.clone(),
+            client: GatewayClient::new(options.client()?, config, services)?,
             responses: SharedResults::new(REMEMBERED),
         }))
     }
@@ -80,7 +82,8 @@ impl TokenIntrospection {
         form.entry("token_type_hint".to_owned())
             .or_insert_with(|| "access_token".to_owned());
         let headers = Vec::from_iter(options.headers.clone().unwrap_or_default());
-        let claims = object(&self.endpoint.post(x, Vec::from_iter(form), headers).await?)?;
+        let form = Vec::from_iter(form);
+        let claims = object(&self.client.post(x, &self.url, form, headers).await?)?;
         check_active(&claims)?;
         Ok(Arc::new(claims))
     }

@@ -13,7 +13,7 @@ use crate::kit::key_set::SignedToken;
 use crate::kit::provider::discovery::{Provider, ProviderSource};
 use crate::kit::provider::resource::split_origin;
 use crate::kit::provider::signatures::{ProviderClaims, invalid_token, other_issuer};
-use crate::kit::provider::{OidcFailure, unix_time};
+use crate::kit::provider::{OidcFailure, current_time, unix_time};
 
 /// Minimum time between two fetches that tokens with an unknown key cause.
 const REDISCOVERY_PAUSE: Duration = Duration::from_secs(30);
@@ -43,11 +43,15 @@ impl TokenIssuers {
             let (_, claims) = provider.verified_before(text)?;
             (self.server_of(config, &claims) == Some(server)).then_some((server, claims))
         });
-        let (server, claims) = match known {
-            Some(known) => known,
-            None => Box::pin(self.verify_signature(x, config, services, text)).await?,
+        let ((server, claims), now) = match known {
+            Some(known) => (known, unix_time(x)),
+            None => {
+                // The provider may have issued the token during this request, for a login.
+                let verified = Box::pin(self.verify_signature(x, config, services, text)).await?;
+                (verified, current_time(x))
+            }
         };
-        claims.check_times(unix_time(x), f64::from(config.tokens.jwt_claims_leeway))?;
+        claims.check_times(now, f64::from(config.tokens.jwt_claims_leeway))?;
         claims.bearer.map_err(OidcFailure::unauthorized)?;
         Ok(VerifiedClaims {
             claims: Arc::clone(&claims.all),
@@ -87,7 +91,7 @@ impl TokenIssuers {
     }
 }
 
-fn source(issuer: &str, config: &Config) -> ProviderSource {
+pub fn source(issuer: &str, config: &Config) -> ProviderSource {
     let (options, connection) = (&config.tokens, &config.connection);
     let lifetime = options
         .jwks_cache_ttl

@@ -24,8 +24,11 @@
 //! resource's metadata (RFC 9728), which names the provider. They register and log in there.
 //! [ai-mcp-proxy](ai-mcp-proxy.md) can then allow tools by scope or group: see [MCP](../mcp.md).
 //!
-//! Except for the request for the metadata, every request needs a token in `Authorization: Bearer`.
-//! The token must pass these checks:
+//! If clients can't register at your provider, as with Entra ID and Okta, set
+//! `authorization_proxy`. They then [register and log in at the gateway](../mcp-login.md).
+//!
+//! Except for those for the metadata and that login, every request needs a token in
+//! `Authorization: Bearer`. The token must pass these checks:
 //!
 //! - Its signature is verified with the provider's [keys](openid-connect.md#keys), or
 //!   `introspection_endpoint` confirms that it is active.
@@ -37,8 +40,8 @@
 //! A signed token must have `exp` and `iss`. An introspection response may leave them out.
 //!
 //! If your provider ignores the `resource` that clients send (RFC 8707), have it add that audience
-//! to its tokens. To require another audience, use [openid-connect](openid-connect.md) with
-//! `protected_resource_metadata`.
+//! to its tokens. To require another audience, use `authorization_proxy`, or
+//! [openid-connect](openid-connect.md) with `protected_resource_metadata`.
 //!
 //! The MCP server gets no token, unless you set `token_exchange` or `passthrough_credentials`. Each
 //! of `authorization_servers` can issue tokens for any consumer and group, so only list those that
@@ -55,6 +58,7 @@
 //! | 429 | Too many wrong credentials from this IP address (setting `auth_failure_limit`) |
 //! | 500 | The provider doesn't respond, or rejects the gateway's client |
 
+mod authorization_proxy;
 mod checks;
 mod config;
 mod endpoint;
@@ -78,6 +82,7 @@ use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, S
 use crate::kit::provider::OidcFailure;
 use crate::kit::provider::claims::header_value;
 use crate::kit::provider::resource::{self, ProtectedResource, is_same_url};
+use authorization_proxy::{AuthorizationProxy, limit_to_approved};
 use config::Config;
 use introspection::TokenIntrospection;
 use issuers::TokenIssuers;
@@ -86,6 +91,7 @@ use token_exchange::TokenExchange;
 pub struct AiMcpOAuth2 {
     config: Config,
     resource: ProtectedResource,
+    authorization_proxy: Option<AuthorizationProxy>,
     verifier: TokenVerifier,
     token_exchange: Option<TokenExchange>,
     /// Where a server may look for a token. MCP only allows the header.
@@ -134,8 +140,13 @@ impl Plugin for AiMcpOAuth2 {
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let services = &env.services;
+        let authorization_proxy = AuthorizationProxy::new(&config, services)?;
         Ok(Self {
-            resource: ProtectedResource::new(&config.resource),
+            resource: match &authorization_proxy {
+                Some(proxy) => ProtectedResource::with_servers(&config.resource, &[proxy.issuer()]),
+                None => ProtectedResource::new(&config.resource),
+            },
+            authorization_proxy,
             verifier: match TokenIntrospection::new(&config, services)? {
                 Some(introspection) => TokenVerifier::Introspection(Box::new(introspection)),
                 None => TokenVerifier::Keys(TokenIssuers::new(&config, services)),
@@ -152,6 +163,12 @@ impl Plugin for AiMcpOAuth2 {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         self.resource.serve_metadata(x)?;
+        if let Some(proxy) = &self.authorization_proxy
+            && let Some(endpoint) = proxy.endpoint_at(&x.path)
+        {
+            return Err(Box::pin(proxy.serve(x, endpoint, self)).await);
+        }
+
         let failure = match self.authenticate(x).await {
             Ok(()) => return Ok(()),
             Err(OidcFailure::Missing) => {
@@ -179,8 +196,7 @@ impl Plugin for AiMcpOAuth2 {
 impl AiMcpOAuth2 {
     async fn authenticate(&self, x: &mut Exchange) -> Result<(), OidcFailure> {
         let (config, locations) = (&self.config, &self.credential_locations);
-        let token = bearer_token(x)?.to_owned();
-        let VerifiedClaims { claims, server } = self.verify(x, &token).await?;
+        let (token, VerifiedClaims { claims, server }) = self.verify_request(x).await?;
         let end = claims.get("exp").and_then(Value::as_f64);
         let grant = AccessGrant {
             claims: [Some(claims), None, None, None],
@@ -201,6 +217,11 @@ impl AiMcpOAuth2 {
         if config.callers.passthrough_credentials {
             // The servers behind an MCP listener are meant to get the token too.
             x.authenticated.accepted.pop();
+            if self.authorization_proxy.is_some() {
+                // A server could do nothing with the sealed token.
+                let authorization = format!("Bearer {token}");
+                x.request.headers.set("Authorization", authorization);
+            }
         }
         for group in groups {
             if !x.authenticated.groups.contains(&group) {
@@ -218,7 +239,33 @@ impl AiMcpOAuth2 {
         Ok(())
     }
 
-    async fn verify(&self, x: &Exchange, token: &str) -> Result<VerifiedClaims, OidcFailure> {
+    /// The provider's token in a request, and its claims.
+    async fn verify_request(&self, x: &Exchange) -> Result<(String, VerifiedClaims), OidcFailure> {
+        let token = bearer_token(x)?;
+
+        if let Some(proxy) = &self.authorization_proxy
+            && let Some(opened) = proxy.open_access_token(x, token)?
+        {
+            let token = opened.provider_token.clone();
+            let mut verified = self.verify(x, &token, proxy.audience()).await?;
+            verified.claims = limit_to_approved(verified.claims, &opened.scopes);
+            return Ok((token, verified));
+        }
+
+        // The audience of `authorization_proxy` isn't enough for a token that a client has from the
+        // provider itself: ID tokens, and the tokens of other applications, can have it too.
+        let verified = self
+            .verify(x, token, &self.config.resource.resource.0)
+            .await?;
+        Ok((token.to_owned(), verified))
+    }
+
+    async fn verify(
+        &self,
+        x: &Exchange,
+        token: &str,
+        audience: &str,
+    ) -> Result<VerifiedClaims, OidcFailure> {
         let (config, services) = (&self.config, &self.services);
         let verified = match &self.verifier {
             TokenVerifier::Keys(issuers) => issuers.verify(x, config, services, token).await?,
@@ -227,12 +274,11 @@ impl AiMcpOAuth2 {
                 Box::pin(introspection.verify(x, config, token)).await?
             }
         };
-        let resource = &config.resource.resource.0;
         if !config.tokens.insecure_relaxed_audience_validation
-            && !has_audience(&verified.claims, resource)
+            && !has_audience(&verified.claims, audience)
         {
             return Err(OidcFailure::Unauthorized(format!(
-                "the token's audience is not {resource}"
+                "the token's audience is not {audience}"
             )));
         }
         Ok(verified)

@@ -11,7 +11,7 @@ use troop_plugin::{Exchange, Reply, Services};
 use troop_runtime::shared_results::{SharedResults, result_key};
 
 use super::config::Config;
-use super::endpoint::{REMEMBERED, ServerEndpoint};
+use super::endpoint::{GatewayClient, REMEMBERED};
 use crate::kit::provider::client::RegisteredClient;
 use crate::kit::provider::client_options::ClientAuthentication;
 use crate::kit::provider::issued::OidcTokens;
@@ -189,7 +189,7 @@ impl ExchangeCache {
 
 pub struct TokenExchange {
     options: ExchangeOptions,
-    endpoint: ServerEndpoint,
+    client: GatewayClient,
     issued: SharedResults<Result<String, ProviderError>>,
 }
 
@@ -205,7 +205,7 @@ impl TokenExchange {
         }
         let client = options.client(config)?;
         Ok(Some(Self {
-            endpoint: ServerEndpoint::new(&options.token_endpoint, client, config, services)?,
+            client: GatewayClient::new(client, config, services)?,
             issued: SharedResults::new(REMEMBERED),
             options,
         }))
@@ -218,10 +218,8 @@ impl TokenExchange {
         let (x, actor) = (&*x, actor.as_deref());
         let key = result_key(&[subject, actor.unwrap_or_default()]);
         let issued = self.issued.get(key, || async {
-            let response = self
-                .endpoint
-                .post(x, request.form(subject, actor), Vec::new())
-                .await;
+            let (url, form) = (&self.options.token_endpoint, request.form(subject, actor));
+            let response = self.client.post(x, url, form, Vec::new()).await;
             let issued = response.and_then(|response| tokens(&response, unix_time(x), false));
             let valid = issued
                 .as_ref()

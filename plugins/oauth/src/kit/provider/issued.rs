@@ -64,7 +64,7 @@ impl OidcTokens {
 }
 
 /// Header, claims and signature of a JSON Web Token in lines. Other tokens stay as they are.
-fn decoded(token: &str) -> String {
+pub fn decoded(token: &str) -> String {
     let mut parts = token.splitn(3, '.');
     let header = parts.next().and_then(decoded_part);
     let claims = parts.next().and_then(decoded_part);
@@ -82,7 +82,8 @@ fn decoded_part(part: &str) -> Option<String> {
     (!text.contains('\n')).then_some(text)
 }
 
-fn encoded(stored: &str) -> String {
+/// Reverts [`decoded`].
+pub fn encoded(stored: &str) -> String {
     // tokens themselves have no line breaks
     let mut lines = stored.splitn(3, '\n');
     match (lines.next(), lines.next(), lines.next()) {

@@ -30,9 +30,13 @@ pub struct ResourceOptions {
 }
 
 /// RFC 6749, section 3.3.
-fn check_scope(value: &Value) -> Result<(), String> {
-    let mut bytes = value.as_str().unwrap_or_default().bytes();
-    match bytes.all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\')) {
+pub fn is_scope(text: &str) -> bool {
+    text.bytes()
+        .all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'))
+}
+
+pub fn check_scope(value: &Value) -> Result<(), String> {
+    match is_scope(value.as_str().unwrap_or_default()) {
         true => Ok(()),
         false => Err("must be one scope: ASCII without spaces, quotes and backslashes".to_owned()),
     }
@@ -48,6 +52,13 @@ pub struct ProtectedResource {
 
 impl ProtectedResource {
     pub fn new(options: &ResourceOptions) -> Self {
+        let servers = options.authorization_servers.iter();
+        let servers: Vec<&str> = servers.map(|url| url.0.as_str()).collect();
+        Self::with_servers(options, &servers)
+    }
+
+    /// Sends clients to these issuers instead of `authorization_servers`.
+    pub fn with_servers(options: &ResourceOptions, servers: &[&str]) -> Self {
         let (origin, rest) = split_origin(&options.resource);
         let path = rest
             .split('?')
@@ -58,8 +69,6 @@ impl ProtectedResource {
             Some(endpoint) => endpoint.0.clone(),
             None => format!("{path}{WELL_KNOWN}"),
         };
-        let servers = options.authorization_servers.iter();
-        let servers: Vec<&str> = servers.map(|url| url.0.as_str()).collect();
         let mut metadata = json!({
             "resource": options.resource.0,
             "authorization_servers": servers,

@@ -1,0 +1,108 @@
+//! HTML for users. The pages have no scripts, and load nothing.
+
+use schema::url::Url;
+use troop_plugin::Reply;
+
+use super::redirect_uris;
+
+/// There is no `form-action`. Chrome applies it to each redirect that follows the form, and these
+/// can lead through any number of providers to the scheme of an application.
+const CONTENT_SECURITY_POLICY: &str =
+    "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'";
+
+const STYLE: &str = "\
+:root { color-scheme: light dark; font: 16px/1.5 system-ui, sans-serif }
+main { max-width: 34rem; margin: 10vh auto; padding: 0 1rem; overflow-wrap: anywhere }
+h1 { font-size: 1.5rem }
+dt { margin-top: 1rem; opacity: .7 }
+dd { margin: 0; overflow: hidden }
+button { font: inherit; margin: .5rem .5rem 0 0; padding: .5rem 1.5rem }";
+
+pub struct ConsentPage<'a> {
+    pub client_name: Option<&'a str>,
+    pub resource: &'a str,
+    pub scopes: &'a [String],
+    pub redirect_uri: &'a str,
+    /// The URL that gets the form.
+    pub action: &'a str,
+    pub sealed_request: &'a str,
+}
+
+impl ConsentPage<'_> {
+    pub fn render(&self) -> Reply {
+        let name = escape(self.client_name.unwrap_or("No name"));
+        let (resource, redirect_uri) = (escape(self.resource), escape(self.redirect_uri));
+        let recipient = escape(&recipient(self.redirect_uri));
+        let (action, request) = (escape(self.action), escape(self.sealed_request));
+        let scopes = match self.scopes {
+            [] => "None".to_owned(),
+            scopes => escape(&scopes.join(", ")),
+        };
+
+        let content = format!(
+            r#"<p>An application wants to use <strong>{resource}</strong> in your name.</p>
+<dl>
+<dt>It calls itself</dt><dd><bdi>{name}</bdi></dd>
+<dt>Access goes to</dt><dd><strong>{recipient}</strong><br><code>{redirect_uri}</code></dd>
+<dt>Scopes</dt><dd>{scopes}</dd>
+</dl>
+<p>Any application can choose any name. Only allow this if you have just started to connect this
+one yourself, and you trust where the access goes.</p>
+<form method="post" action="{action}">
+<input type="hidden" name="request" value="{request}">
+<button name="decision" value="deny">Deny</button>
+<button name="decision" value="allow">Allow</button>
+</form>"#
+        );
+        page(200, "Allow access?", &content)
+    }
+}
+
+/// Who gets the code that is sent to a valid redirect URI.
+fn recipient(redirect_uri: &str) -> String {
+    let url = Url::parse(redirect_uri);
+    match url.scheme.unwrap_or_default() {
+        _ if redirect_uris::is_loopback(&url) => "A program on this computer".to_owned(),
+        "https" => format!("The website {}", url.host.unwrap_or_default()),
+        scheme => format!("The program on this computer that opens {scheme}: links"),
+    }
+}
+
+pub fn error(status: u16, code: &str, description: &str) -> Reply {
+    let description = escape(description);
+    let content = format!(
+        "<p>Return to your application and connect again.</p>\n\
+         <p>Reason: {description} (<code>{code}</code>).</p>"
+    );
+    page(status, "The login has failed", &content)
+}
+
+fn page(status: u16, title: &str, content: &str) -> Reply {
+    let html = format!(
+        r#"<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>{title}</title>
+<style>{STYLE}</style>
+<main>
+<h1>{title}</h1>
+{content}
+</main>
+</html>
+"#
+    );
+    Reply::bytes(status, "text/html; charset=utf-8", html)
+        .header("Content-Security-Policy", CONTENT_SECURITY_POLICY)
+        .header("X-Frame-Options", "DENY")
+        .header("X-Content-Type-Options", "nosniff")
+        .header("Referrer-Policy", "no-referrer")
+}
+
+/// Escapes text for an element, or for an attribute in double quotes.
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
+}

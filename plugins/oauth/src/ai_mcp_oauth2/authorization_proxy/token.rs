@@ -1,0 +1,210 @@
+//! Redeems codes and refresh tokens at the provider, and seals the tokens that it issues.
+//!
+//! A client can't open what it gets, so it has nothing that works at the provider or its APIs.
+
+use schema::json;
+use troop_kit::auth::grant::values;
+use troop_plugin::{Exchange, Reply};
+
+use super::messages::{LoginError, LoginParameters, owned};
+use super::sealed::{ACCESS_TOKEN_PREFIX, digest};
+use super::sealed::{SealedAccessToken, SealedCode, SealedRefreshToken};
+use super::{AuthorizationProxy, CALLBACK, scopes};
+use crate::ai_mcp_oauth2::AiMcpOAuth2;
+use crate::kit::provider::issued::{self, OidcTokens};
+use crate::kit::provider::messages::tokens;
+use crate::kit::provider::{OidcFailure, unix_time};
+
+/// What the provider has issued for a code or a refresh token.
+struct RedeemedGrant {
+    tokens: OidcTokens,
+    /// The scopes that the client wants in the access token.
+    scopes: Vec<String>,
+    /// What the provider has granted, in its own words.
+    provider_scope: String,
+    next_refresh: Option<SealedRefreshToken>,
+}
+
+impl AuthorizationProxy {
+    pub(super) async fn issue_tokens(
+        &self,
+        x: &mut Exchange,
+        plugin: &AiMcpOAuth2,
+    ) -> Result<Reply, LoginError> {
+        let form = LoginParameters::of_form(x).await?;
+        let client_id = form.required("client_id")?;
+        let client = self.client(x, &client_id)?;
+        self.check_resource(&form)?;
+
+        let (owner, grant_type) = (digest(&client_id), form.required("grant_type")?);
+        let grant = match grant_type.as_str() {
+            "authorization_code" => self.redeem_code(x, &owner, &form).await?,
+            "refresh_token" => self.redeem_refresh_token(x, &owner, &form).await?,
+            _ => {
+                let description = "grant_type must be authorization_code or refresh_token";
+                return Err(LoginError::new("unsupported_grant_type", description));
+            }
+        };
+
+        // Each request verifies the token again. But if a wrong audience only showed there, clients
+        // would log in over and over. Other failures may pass, and the grant is spent by now.
+        let provider_token = &grant.tokens.access_token;
+        let verified = plugin.verify(x, provider_token, self.audience()).await;
+        if let Err(OidcFailure::Unauthorized(reason)) = verified {
+            let cause = format!("the identity provider has issued an unusable token: {reason}");
+            return Err(LoginError::of_provider(cause));
+        }
+
+        let access = SealedAccessToken {
+            provider_token: issued::decoded(provider_token),
+            scopes: self.with_added_scopes(&grant.scopes),
+        };
+        let mut response = json!({
+            "access_token": format!("{ACCESS_TOKEN_PREFIX}{}", self.keys.seal(x, "", &access)),
+            "token_type": "Bearer",
+        });
+        if let Some(seconds) = grant.tokens.expires_in {
+            response["expires_in"] = (seconds as u64).into();
+        }
+        if !grant.scopes.is_empty() {
+            let scope = self.scope_for_client(&grant.scopes, &grant.provider_scope);
+            response["scope"] = scope.into();
+        }
+        if let Some(refresh) = grant.next_refresh.filter(|_| client.refreshes) {
+            response["refresh_token"] = self.keys.seal(x, &owner, &refresh).into();
+        }
+
+        tracing::debug!(
+            resource = self.resource,
+            name = client.name,
+            grant_type,
+            scopes = ?access.scopes,
+            "issued a token to an MCP client"
+        );
+        Ok(Reply::json(200, &response))
+    }
+
+    async fn redeem_code(
+        &self,
+        x: &Exchange,
+        owner: &str,
+        form: &LoginParameters,
+    ) -> Result<RedeemedGrant, LoginError> {
+        let Some(code) = self
+            .keys
+            .open::<SealedCode>(x, owner, &form.required("code")?)
+        else {
+            return Err(invalid_grant(
+                "the code has expired, or isn't for this client",
+            ));
+        };
+
+        // The challenge is no secret, so the time that this comparison takes reveals nothing.
+        if digest(&form.required("code_verifier")?) != code.code_challenge {
+            return Err(invalid_grant("code_verifier doesn't match code_challenge"));
+        }
+        // Clients of OAuth 2.1 needn't repeat the URI.
+        let redirect_uri = form.optional("redirect_uri")?;
+        if redirect_uri.is_some_and(|uri| uri != code.redirect_uri) {
+            return Err(invalid_grant(
+                "redirect_uri isn't the one that got the code",
+            ));
+        }
+
+        let callback = self.url(CALLBACK);
+        let request = [
+            ("grant_type", "authorization_code"),
+            ("code", code.provider_code.as_str()),
+            ("code_verifier", code.provider_verifier.as_str()),
+            ("redirect_uri", callback.as_str()),
+        ];
+        let mut tokens = self.request_tokens(x, &request).await?;
+
+        let provider_scope =
+            granted_scope(&tokens).unwrap_or_else(|| self.scope_for_provider(&code.scopes));
+        let refresh_token = tokens.refresh_token.take();
+        let next_refresh = refresh_token.map(|provider_token| SealedRefreshToken {
+            provider_token,
+            provider_scope: provider_scope.clone(),
+            scopes: code.scopes.clone(),
+            logged_in_at: x.timing.unix_time().as_secs(),
+        });
+        Ok(RedeemedGrant {
+            tokens,
+            scopes: code.scopes,
+            provider_scope,
+            next_refresh,
+        })
+    }
+
+    async fn redeem_refresh_token(
+        &self,
+        x: &Exchange,
+        owner: &str,
+        form: &LoginParameters,
+    ) -> Result<RedeemedGrant, LoginError> {
+        let sealed = form.required("refresh_token")?;
+        let Some(mut refresh) = self.keys.open::<SealedRefreshToken>(x, owner, &sealed) else {
+            return Err(invalid_grant(
+                "the refresh token isn't valid for this client",
+            ));
+        };
+        if x.timing.unix_time().as_secs() >= refresh.logged_in_at + self.options.refresh_time() {
+            return Err(invalid_grant("the refresh token has expired"));
+        }
+
+        // More scopes need the user's consent (RFC 6749, section 6).
+        let scopes = scopes::requested(form, &refresh.scopes)?;
+        let approved = self.with_added_scopes(&refresh.scopes);
+        if !scopes.iter().all(|scope| approved.contains(scope)) {
+            let description = "scope has more than the user has approved";
+            return Err(LoginError::new("invalid_scope", description));
+        }
+
+        // Entra ID needs the scope again, as it says which API the new token is for.
+        let mut request = vec![
+            ("grant_type", "refresh_token"),
+            ("refresh_token", refresh.provider_token.as_str()),
+        ];
+        if !refresh.provider_scope.is_empty() {
+            request.push(("scope", refresh.provider_scope.as_str()));
+        }
+        let mut tokens = self.request_tokens(x, &request).await?;
+
+        // A provider that doesn't rotate its refresh tokens may send none.
+        if let Some(rotated) = tokens.refresh_token.take() {
+            refresh.provider_token = rotated;
+        }
+        Ok(RedeemedGrant {
+            provider_scope: granted_scope(&tokens).unwrap_or(refresh.provider_scope.clone()),
+            tokens,
+            scopes,
+            next_refresh: Some(refresh),
+        })
+    }
+
+    async fn request_tokens(
+        &self,
+        x: &Exchange,
+        request: &[(&str, &str)],
+    ) -> Result<OidcTokens, LoginError> {
+        let provider = self.provider.data().await?;
+        let endpoint = provider.endpoint("token_endpoint", self.client.uses_certificate());
+        let missing = "the identity provider has no token_endpoint";
+        let endpoint = endpoint.ok_or_else(|| LoginError::of_provider(missing))?;
+
+        let mut form = owned(request);
+        form.extend(owned(self.resource_for_provider().as_slice()));
+        let response = self.client.post(x, endpoint, form, Vec::new()).await?;
+        Ok(tokens(&response, unix_time(x), false)?)
+    }
+}
+
+fn invalid_grant(description: &str) -> LoginError {
+    LoginError::new("invalid_grant", description)
+}
+
+/// `None` if the provider has granted what it was asked for (RFC 6749, section 5.1).
+fn granted_scope(tokens: &OidcTokens) -> Option<String> {
+    Some(values(tokens.scope.as_deref()?).join(" "))
+}
