@@ -28,13 +28,24 @@ class StockClient:
     It responds with `result` or `error`. Before that, it can report `progress`, or ask to open the page `authorize`.
     """
 
-    def __init__(self, port: int, sdk: str, url: str, key: str = "", user: str = "", nodes: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        port: int,
+        sdk: str,
+        url: str,
+        key: str = "",
+        user: str = "",
+        nodes: Sequence[str] = (),
+        registration: dict = REGISTRATION,
+        browser: Callable[[str, str], str] | None = None,
+    ) -> None:
+        self.log_in = browser or log_in
         self.sdk, self.user, self.logins, self.progress = sdk, user, 0, 0
         # of the last call; only TypeScript's clients report it
         self.node: str | None = None
         with socket.create_connection(("127.0.0.1", port), timeout=120) as connection:
             self.lines = connection.makefile("rw")
-        headers, registration = {"apikey": key} if key else {}, REGISTRATION if user else None
+        headers, registration = {"apikey": key} if key else {}, registration if user else None
         self.version = self.exchange(sdk=sdk, url=url, headers=headers, registration=registration, nodes=nodes)["version"]
 
     def exchange(self, **message: object) -> dict:
@@ -43,7 +54,7 @@ class StockClient:
             self.progress += 1
         if "authorize" in reply:
             self.logins += 1
-            return self.exchange(query=log_in(reply["authorize"], self.user))
+            return self.exchange(query=self.log_in(reply["authorize"], self.user))
         self.node = reply.get("node")
         if "error" in reply:
             raise CallFailed(f"{self.sdk}: {reply['error']}")

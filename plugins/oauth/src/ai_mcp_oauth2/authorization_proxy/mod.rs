@@ -82,6 +82,7 @@ pub struct AuthorizationProxy {
     /// The gateway's ID at the provider.
     client_id: String,
     client: GatewayClient,
+    services: Arc<Services>,
 }
 
 #[derive(Clone, Copy)]
@@ -107,7 +108,7 @@ impl LoginEndpoint {
 
 impl AuthorizationProxy {
     /// `None` unless `authorization_proxy` is set.
-    pub fn new(config: &Config, services: &Services) -> Result<Option<Self>, Violations> {
+    pub fn new(config: &Config, services: &Arc<Services>) -> Result<Option<Self>, Violations> {
         let Some(options) = config.registration.authorization_proxy.clone() else {
             return Ok(None);
         };
@@ -136,6 +137,7 @@ impl AuthorizationProxy {
             provider: Provider::of(source, services),
             client_id: config.introspection.client_id.clone().unwrap_or_default(),
             client: GatewayClient::new(config.introspection.client()?, config, services)?,
+            services: Arc::clone(services),
             default_scopes,
             issuer,
             options,

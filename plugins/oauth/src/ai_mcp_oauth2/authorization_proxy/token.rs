@@ -3,7 +3,7 @@
 //! A client can't open what it gets, so it has nothing that works at the provider or its APIs.
 
 use schema::json;
-use troop_kit::auth::grant::values;
+use troop_kit::auth::{self, grant::values};
 use troop_plugin::{Exchange, Reply};
 
 use super::messages::{LoginError, LoginParameters, owned};
@@ -12,7 +12,7 @@ use super::sealed::{SealedAccessToken, SealedCode, SealedRefreshToken};
 use super::{AuthorizationProxy, CALLBACK, scopes};
 use crate::ai_mcp_oauth2::AiMcpOAuth2;
 use crate::kit::provider::issued::{self, OidcTokens};
-use crate::kit::provider::messages::tokens;
+use crate::kit::provider::messages::{ProviderError, tokens};
 use crate::kit::provider::{OidcFailure, unix_time};
 
 /// What the provider has issued for a code or a refresh token.
@@ -188,6 +188,9 @@ impl AuthorizationProxy {
         x: &Exchange,
         request: &[(&str, &str)],
     ) -> Result<OidcTokens, LoginError> {
+        // All clients share the provider's limits for the gateway, so one must not use them up.
+        auth::reject_if_blocked(x, &self.services).map_err(too_many_failures)?;
+
         let provider = self.provider.data().await?;
         let endpoint = provider.endpoint("token_endpoint", self.client.uses_certificate());
         let missing = "the identity provider has no token_endpoint";
@@ -196,8 +199,18 @@ impl AuthorizationProxy {
         let mut form = owned(request);
         form.extend(owned(self.resource_for_provider().as_slice()));
         let response = self.client.post(x, endpoint, form, Vec::new()).await?;
-        Ok(tokens(&response, unix_time(x), false)?)
+
+        let issued = tokens(&response, unix_time(x), false);
+        if matches!(issued, Err(ProviderError::Rejected(_))) {
+            auth::limit_guesses(x, &self.services, false).map_err(too_many_failures)?;
+        }
+        Ok(issued?)
     }
+}
+
+fn too_many_failures(reply: Reply) -> LoginError {
+    let description = "too many requests with wrong credentials; try again in a minute";
+    LoginError::new("temporarily_unavailable", description).with_status(reply.status)
 }
 
 fn invalid_grant(description: &str) -> LoginError {
