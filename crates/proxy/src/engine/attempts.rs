@@ -11,7 +11,7 @@ use troop_routing::balancer::HealthReport;
 use troop_snapshot::{AddressSelection, RouteEntry, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::client::{ResendableBody, UpstreamError};
-use crate::engine::send::{Outgoing, UpstreamProtocol};
+use crate::engine::send::{Outgoing, UpstreamProtocol, is_repeatable};
 use crate::engine::{ErrorReply, ProxyEngine, calls, failures, hooks, protocols, request_headers};
 use crate::future::out_of_line;
 use crate::handler::ClientConnection;
@@ -165,7 +165,7 @@ impl ProxyEngine {
             UpstreamOutcome::Timeout { .. } => conditions.timeout,
             UpstreamOutcome::InvalidResponse => conditions.invalid_header,
         };
-        let is_idempotent = !matches!(x.request.method.as_str(), "POST" | "PATCH" | "LOCK");
+        let is_idempotent = is_repeatable(&x.request.method);
         let is_safe = is_idempotent || !outcome.was_sent() || conditions.non_idempotent;
         let of_plugin = x.upstream.options.as_ref().and_then(|set| set.retries);
         let has_retries = outgoing.retries < of_plugin.unwrap_or(outgoing.service.retries)

@@ -23,6 +23,13 @@ use crate::future::out_of_line;
 /// servers refuse streams when they replace a connection.
 const MAX_REFUSALS: u32 = 2;
 
+/// Whether a request may be sent again after the upstream may have received it. The exceptions are
+/// those of nginx's `proxy_next_upstream`.
+#[inline]
+pub(super) fn is_repeatable(method: &Method) -> bool {
+    !matches!(method.as_str(), "POST" | "PATCH" | "LOCK")
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum UpstreamProtocol {
     Http1,
@@ -70,7 +77,7 @@ impl ProxyEngine {
             timeouts: timeouts(x, service),
             head: matches!(x.request.method, Method::Head),
             upgrade: upgrade.is_some(),
-            once: matches!(x.request.method, Method::Post | Method::Patch),
+            once: !is_repeatable(&x.request.method),
             body_may_idle: x.hooks.as_ref().is_some_and(|hooks| hooks.body_may_idle),
         };
         if is_http2 && Box::pin(self.attempt_http2(x, selected, outgoing, &options)).await? {
