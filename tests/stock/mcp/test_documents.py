@@ -50,6 +50,25 @@ def test_rights_and_limits(documented: Documented, connect: Connect) -> None:
     assert next(calls for calls in range(41) if client.result("search", text="a").get("isError")) >= 20
 
 
+def test_single_prompts_and_resources(documented: Documented, connect: Connect) -> None:
+    client = connect("typescript1", documented("Hide single prompts and resources"), key="replace-this-key")
+    assert (client.names("prompts"), client.names("resources")) == ([], ["about"])
+
+
+def test_renaming(documented: Documented, connect: Connect) -> None:
+    assert connect("typescript1", documented("Rename a tool")).call("find_notes", text="a") == "python1 found a"
+
+
+def test_browsers(documented: Documented) -> None:
+    url = documented("Serve clients in a browser")
+    client = WireClient(url, Origin="https://app.example.com")
+    response = client.send("initialize", protocolVersion=client.version, capabilities={}, clientInfo={"name": "a", "version": "1"})
+    assert (response.status, "Mcp-Session-Id" in response.headers["Access-Control-Expose-Headers"]) == (200, True)
+    with client.open("OPTIONS", headers={"Access-Control-Request-Method": "POST", "Access-Control-Request-Headers": "mcp-session-id"}) as asked:
+        assert asked.headers["Access-Control-Allow-Headers"] == "mcp-session-id"
+    assert WireClient(url, Origin="https://other.example.com").send("ping").status == 403
+
+
 def test_several_servers(documented: Documented, connect: Connect) -> None:
     client = connect("typescript2", documented("Offer several servers as one"))
     assert [client.call(name, text="a") for name in ("notes_search", "wiki_search")] == ["python1 found a", "typescript2 found a"]

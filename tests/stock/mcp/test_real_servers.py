@@ -10,9 +10,10 @@ import pytest
 from harness import Lab, wait_for
 from routes import NewRoute, Route
 from sdks import Connect, Ports
-from wire import LEGACY, MODERN, ScriptedServer, WireClient, event, messages
+from wire import LEGACY, MODERN, ScriptedServer, WireClient, answer, event, messages
 
 SAME_NAMES = {"preserve_upstream_tool_names": True}
+SERVER_INFO = "io.modelcontextprotocol/serverInfo"
 
 
 def test_many_small_objects_take_little_memory(lab: Lab, scripted: ScriptedServer) -> None:
@@ -120,3 +121,73 @@ def test_a_server_gets_the_path_of_its_service(route: NewRoute, scripted: Script
     for front in (listener, route([scripted.port], path=path).mcp()):
         assert WireClient(front.url).initialize().succeeds("search")
     assert {each.path for each in scripted.received} == {path}
+
+
+@pytest.mark.parametrize(("asked", "expected"), [(None, []), ("warning", ["error"]), ("debug", ["info", "error"])])
+def test_a_modern_client_only_gets_the_log_messages_that_it_asks_for(
+    route: NewRoute, scripted: ScriptedServer, asked: str | None, expected: list[str]
+) -> None:
+    listener = route().listener(SAME_NAMES)
+    route([scripted.port]).behind(listener)
+    scripted.results["tools/call"] = lambda _: scripted.events
+    client, meta = (WireClient(listener.url, MODERN), {"io.modelcontextprotocol/logLevel": asked} if asked else {})
+    with client.open("POST", *client.message("tools/call", name="search", _meta=meta)) as stream:
+        for level in ("info", "error"):
+            scripted.events.put(event(method="notifications/message", params={"level": level, "data": "a", "_meta": {}}))
+        scripted.events.put(event(id=json.loads(scripted.calls()[0].body)["id"], result={"content": []}))
+        scripted.events.put(b"")
+        *logs, last = messages(stream)
+    assert [each["params"]["level"] for each in logs] == expected
+    assert last["result"]["_meta"][SERVER_INFO]["name"] == "troop"
+
+
+def test_results_for_modern_clients_name_the_listener(route: NewRoute, scripted: ScriptedServer) -> None:
+    listener = route().listener(SAME_NAMES)
+    route([scripted.port]).behind(listener)
+    route([scripted.port], path="/v1").behind(listener, "conversion-only", tools=[{"name": "rest", "description": "A tool"}])
+    scripted.results["tools/call"] = lambda params: {"content": [], **params["arguments"]}
+    client = WireClient(listener.url, MODERN)
+    results = [client.result("tools/list"), client.result("tools/call", name="rest")]
+    results += [client.result("tools/call", name="search", arguments=own) for own in ({}, {"_meta": None}, {"_meta": {"a": 1}})]
+    assert [result["_meta"][SERVER_INFO]["name"] for result in results] == ["troop"] * 5
+    assert results[-1]["_meta"]["a"] == 1
+
+
+def test_a_stopping_node_ends_subscriptions_with_a_result(lab: Lab, servers: Ports) -> None:
+    node = lab.gateway()
+    listener = Route(node).listener({"timeout": 60_000})
+    Route(node, servers["typescript2"]).behind(listener)
+    streams = []
+    for front in (listener, Route(node, servers["typescript2"]).mcp()):
+        client = WireClient(front.url, MODERN)
+        response = client.open("POST", *client.message("subscriptions/listen", notifications={"toolsListChanged": True}))
+        streams.append(messages(lab.enter_context(response)))
+        assert next(streams[-1])["method"] == "notifications/subscriptions/acknowledged"
+
+    node.child.terminate()
+    for stream in streams:
+        last = list(stream)[-1]
+        assert (last["id"], last["result"]["_meta"]["io.modelcontextprotocol/subscriptionId"]) == (7, 7)
+
+
+def test_a_call_that_is_too_large_names_the_option(route: NewRoute, scripted: ScriptedServer) -> None:
+    response = WireClient(route([scripted.port]).mcp(max_request_body_size=100).url).call("search", text="a" * 100)
+    assert (response.status, "max_request_body_size" in answer(response)["error"]["message"]) == (413, True)
+
+
+def test_an_alert_explains_why_a_server_has_no_tools(route: NewRoute, scripted: ScriptedServer, servers: Ports) -> None:
+    scripted.results["initialize"] = scripted.results["server/discover"] = lambda _: 401
+    listener = route().listener({"timeout": 60_000})
+    needs_login = route([scripted.port]).behind(listener)
+    # Python's SDK only allows the names of its own machine.
+    checks_host, passing = (route(servers["python1"]).behind(listener), route(servers["python1"]).mcp())
+    for own in (checks_host, passing):
+        own.admin("PATCH", f"/upstreams/{own.name}", {"host_header": "notes.internal"})
+    assert WireClient(listener.url).initialize().tools() == []
+
+    def detail(source: Route) -> str:
+        return "".join(each["detail"] for each in source.admin("GET", "/alerts")["data"] if each["entity"].get("name") == source.name)
+
+    wait_for("the alerts", lambda: "401: it needs a login" in detail(needs_login) and "421: it rejects the Host" in detail(checks_host))
+    assert WireClient(passing.url).send("ping").status == 421
+    assert "it rejects the Host" in passing.admin("GET", f"/routes/{passing.name}/mcp")["servers"][0]["error"]

@@ -60,6 +60,8 @@ def test_lint_names_each_slip_and_no_correct_rule(tmp_path: Path) -> None:
         "mode": "listener",
         "server": {"tag": "all", "session": {"client": {"secrets": ["{vault://env/not-set-here}"]}}},
         "tools": [only_for("delete_note", "anna"), only_for("notes_search", "anna")],
+        "prompts": [{"name": name, "acl": {"allow": ["anna"]}} for name in ("review", "notes_greet")],
+        "resources": [{"uri": "notes://pay", "acl": {"deny": ["bob"]}}],
         "default_acl": [{"deny": ["guests", "nobody"]}],
     }
     config = {
@@ -76,4 +78,4 @@ def test_lint_names_each_slip_and_no_correct_rule(tmp_path: Path) -> None:
     (tmp_path / "kong.yml").write_text(json.dumps(config))
     linted = subprocess.run([TROOP, "config", "lint", "kong.yml"], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
     named = [line.split("'")[-2] for line in linted.stdout.splitlines() if line.endswith("[mcp-unmatched-rule]")]
-    assert sorted(named) == ["delete_note", "guests", "nobody", "notes_export"], linted
+    assert sorted(named) == ["bob", "delete_note", "guests", "nobody", "notes_export", "review"], linted

@@ -16,6 +16,7 @@ use super::listener::cleanup::ServerCall;
 use super::policy::{Admission, Policy};
 use super::revocation::StreamRights;
 use super::rights::Caller;
+use super::screen::NotificationScreen;
 use super::watch::RouteWatch;
 use crate::kit::error::RpcError;
 
@@ -42,8 +43,10 @@ pub struct CallState {
     pub streamed: Option<Rc<Cell<CallOutcome>>>,
     /// That of the server's route.
     pub watch: Option<Arc<RouteWatch>>,
-    /// Length of what a listener has put before the tool's name.
-    pub prefix_length: usize,
+    /// The server's name for the tool, if the client has called it by another.
+    pub own_tool_name: Option<String>,
+    /// Applied to the response, if that is a stream of events.
+    pub screen: Option<Box<NotificationScreen>>,
     /// `Some` with `log_audits`.
     pub audit: Option<Vec<Value>>,
     /// `Some` with `log_payloads`: the start of the request and of the response.
@@ -83,6 +86,7 @@ impl CallState {
         Admission {
             x,
             caller,
+            called_tool: self.call.tool.as_deref(),
             audit: self.audit.as_mut(),
         }
     }
@@ -102,7 +106,7 @@ impl CallState {
         let is_rejected = x.error.is_some() && status < 500;
         let exists = self.call.is_known_tool || outcome.is_answered && self.call.failure.is_none();
         if let (Some(watch), Some(name)) = (&self.watch, &self.call.tool)
-            && let Some(tool) = watch.tool(&name[self.prefix_length..], exists)
+            && let Some(tool) = watch.tool(self.own_tool_name.as_ref().unwrap_or(name), exists)
         {
             self.call.is_known_tool = true;
             if is_rejected {

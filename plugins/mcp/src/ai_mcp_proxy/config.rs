@@ -6,6 +6,8 @@ use schema::types::{HeaderName, Url};
 use schema::{Check, Field, FieldType, Object, Record, RecordType, Value, Violations};
 use serde::{Deserialize, Serialize};
 
+use super::renames::Renames;
+use super::resources::{MAX_URI, ResourceRule};
 use super::rest::RestTool;
 use super::rights::claim_path;
 use crate::kit::VERSIONS;
@@ -20,7 +22,14 @@ const MODES: &[&str] = &[
     "listener",
     "upstream-server",
 ];
-const CHECKED: &[&str] = &["mode", "tools", "server", "rate_limiting"];
+const CHECKED: &[&str] = &[
+    "mode",
+    "tools",
+    "prompts",
+    "resources",
+    "server",
+    "rate_limiting",
+];
 
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(check(Check::custom(CHECKED, check)))]
@@ -31,6 +40,12 @@ pub struct Config {
     pub mode: ProxyMode,
     /// REST operations to offer as tools, or options for the tools of servers.
     pub tools: Option<Vec<ToolConfig>>,
+    /// Rights for single prompts of servers.
+    #[field(extension, len_max(1000))]
+    pub prompts: Option<Vec<PromptConfig>>,
+    /// Rights for single [resources](#resources) of servers, or for those of a template.
+    #[field(extension, len_max(1000))]
+    pub resources: Option<Vec<ResourceConfig>>,
     /// Who can use tools, prompts and resources. Without an entry for them, everyone can.
     pub default_acl: Option<Vec<DefaultAcl>>,
     /// Whether ACLs name consumers, or values of a claim of the access token.
@@ -73,6 +88,12 @@ pub struct ToolConfig {
     pub name: Option<String>,
     /// What the model reads about a REST tool. For a server's tool, only a note.
     pub description: Option<String>,
+    /// Another [name](#names) for a server's tool. It can't be called by the old one then.
+    #[field(extension, len_max(128), matches("^[A-Za-z0-9_.-]+$"))]
+    pub exposed_name: Option<String>,
+    /// Replaces what the model reads about a server's tool.
+    #[field(extension)]
+    pub exposed_description: Option<String>,
     /// Replaces `default_acl` for this tool.
     pub acl: Option<AccessList>,
     /// SHA-256 of the approved definition, as 64 hexadecimal digits in lower case.
@@ -109,6 +130,26 @@ pub struct ToolConfig {
     /// Its `responses`. The JSON schema of the first success describes `structuredContent`.
     #[field(check("object", check_object))]
     pub responses: Option<Value>,
+}
+
+#[derive(Clone, Debug, Deserialize, Record)]
+pub struct PromptConfig {
+    /// On a listener, it has the service's prefix.
+    #[field(len_max(1024))]
+    pub name: String,
+    /// Replaces `default_acl` for this prompt.
+    #[field(optional)]
+    pub acl: AccessList,
+}
+
+#[derive(Clone, Debug, Deserialize, Record)]
+pub struct ResourceConfig {
+    /// A URI, or a template such as `file:///hr/{+path}`.
+    #[field(len_max(MAX_URI))]
+    pub uri: String,
+    /// Replaces `default_acl` for these resources.
+    #[field(optional)]
+    pub acl: AccessList,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, Record)]
@@ -375,6 +416,10 @@ impl ToolConfig {
         });
         let fields = [
             ("annotations", hints),
+            (
+                "description",
+                self.exposed_description.clone().map(Value::from),
+            ),
             ("inputSchema", self.input_schema.clone()),
             ("outputSchema", self.output_schema.clone()),
         ];
@@ -425,33 +470,13 @@ fn check(config: &Object) -> Result<(), Violations> {
     if config.mode == ProxyMode::Listener && config.server.tag.is_none() {
         errors.set("server.tag", "required for the mode 'listener'".into());
     }
-    let mut names = HashSet::new();
-    let tools = config.tools.iter().flatten().map(|tool| {
-        if !names.insert(tool.tool_name()) {
-            Some(format!(
-                "another tool also has the name '{}'",
-                tool.tool_name()
-            ))
-        } else if config.mode.has_rest_tools() {
-            let problem = RestTool::new(tool).err();
-            problem.map(|problem| format!("tool '{}': {problem}", tool.tool_name()))
-        } else {
-            tool.name
-                .is_none()
-                .then(|| "name is required for a server's tool".to_owned())
-        }
-    });
-    let mut counters = HashSet::new();
-    let limits = config.rate_limiting.limits.iter().flatten().map(|limit| {
-        if limit.tool.is_some() && limit.counted_method() != "tools/call" {
-            return Some("a limit for a tool can only have the method tools/call".to_owned());
-        }
-        let is_new = counters.insert(limit.counter_name());
-        (!is_new).then(|| "another limit counts the same requests".to_owned())
-    });
+
+    let renames = Renames::new(config.tools.as_deref().unwrap_or_default());
     for (field, found) in [
-        ("tools", Vec::from_iter(tools)),
-        ("rate_limiting.limits", Vec::from_iter(limits)),
+        ("tools", check_tools(&config, &renames)),
+        ("prompts", check_prompts(&config)),
+        ("resources", check_resources(&config)),
+        ("rate_limiting.limits", check_limits(&config, &renames)),
     ] {
         if found.iter().any(Option::is_some) {
             errors.set(field, found.into());
@@ -462,4 +487,86 @@ fn check(config: &Object) -> Result<(), Violations> {
     } else {
         Err(errors)
     }
+}
+
+/// What is wrong with each entry of a list.
+type EntryErrors = Vec<Option<String>>;
+
+fn check_tools(config: &Config, renames: &Renames) -> EntryErrors {
+    let (mut names, mut exposed_names) = (HashSet::new(), HashSet::new());
+    let errors = config.tools.iter().flatten().map(|tool| {
+        let name = tool.tool_name();
+        let repeated = match &tool.exposed_name {
+            _ if !names.insert(name.clone()) => Some(&name),
+            Some(exposed) if !exposed_names.insert(exposed) => Some(exposed),
+            _ => None,
+        };
+        if let Some(repeated) = repeated {
+            return Some(format!("another tool also has the name '{repeated}'"));
+        }
+
+        if config.mode.has_rest_tools() {
+            if tool.exposed_name.is_some() || tool.exposed_description.is_some() {
+                return Some("a REST tool is exposed with its name and description".to_owned());
+            }
+            let problem = RestTool::new(tool).err();
+            return problem.map(|problem| format!("tool '{name}': {problem}"));
+        }
+        match tool.name {
+            None => Some("name is required for a server's tool".to_owned()),
+            Some(_) => check_original_name(renames, &name),
+        }
+    });
+    errors.collect()
+}
+
+/// A rule with a tool's new name would match nothing, and leave the tool without it.
+fn check_original_name(renames: &Renames, name: &str) -> Option<String> {
+    if renames.exposed(Primitive::Tools, name).is_some() {
+        return None;
+    }
+    let original = renames.original(Primitive::Tools, name)?;
+    Some(format!(
+        "'{name}' is an exposed_name; this plugin's rules call that tool '{original}'"
+    ))
+}
+
+fn check_prompts(config: &Config) -> EntryErrors {
+    let mut names = HashSet::new();
+    let errors = config.prompts.iter().flatten().map(|prompt| {
+        if !names.insert(&prompt.name) {
+            return Some(format!(
+                "another prompt also has the name '{}'",
+                prompt.name
+            ));
+        }
+        check_has_list(&prompt.acl)
+    });
+    errors.collect()
+}
+
+fn check_resources(config: &Config) -> EntryErrors {
+    let errors = config.resources.iter().flatten().map(|resource| {
+        let invalid = ResourceRule::new(resource).err().map(str::to_owned);
+        invalid.or_else(|| check_has_list(&resource.acl))
+    });
+    errors.collect()
+}
+
+fn check_has_list(acl: &AccessList) -> Option<String> {
+    (*acl == AccessList::default()).then(|| "acl needs allow or deny".to_owned())
+}
+
+fn check_limits(config: &Config, renames: &Renames) -> EntryErrors {
+    let mut counters = HashSet::new();
+    let errors = config.rate_limiting.limits.iter().flatten().map(|limit| {
+        if limit.tool.is_some() && limit.counted_method() != "tools/call" {
+            return Some("a limit for a tool can only have the method tools/call".to_owned());
+        }
+        if !counters.insert(limit.counter_name()) {
+            return Some("another limit counts the same requests".to_owned());
+        }
+        check_original_name(renames, limit.tool.as_deref()?)
+    });
+    errors.collect()
 }

@@ -33,8 +33,8 @@ pub struct ResponseEditor {
     pub handles: Option<Handles>,
     /// Set if a listener passes the messages on.
     pub relay: Option<Relay>,
-    /// The tools in the response, while it may be the only page of the list.
-    pub whole_list: Option<Vec<ListEntry>>,
+    /// The entries in the response, while it may be the only page of the list that was asked for.
+    pub whole_list: Option<(ListKind, Vec<ListEntry>)>,
     pub outcome: CallOutcome,
 }
 
@@ -70,15 +70,25 @@ impl ResponseEditor {
             _ => Vec::new(),
         };
         let listed = entries.iter().enumerate().filter_map(|(at, entry)| {
+            let Some(name) = self.policy.renames.exposed(kind.primitive(), &entry.name) else {
+                tracing::debug!(
+                    tool = entry.name,
+                    "hid an MCP tool: a renamed one has its name"
+                );
+                return None;
+            };
+            let text = match name == entry.name {
+                true => entry.text.clone(),
+                false => entry.renamed(name),
+            };
             let rules = self.policy.rules(kind.primitive(), &entry.name);
-            rules.listed(
-                entry.text.clone(),
-                seen.get(at).map(Arc::as_ref),
-                &self.caller,
-            )
+            rules.listed(text, seen.get(at).map(Arc::as_ref), &self.caller)
         });
         let listed = Vec::from_iter(listed);
-        if let (ListKind::Tools, Some(whole)) = (kind, &mut self.whole_list) {
+
+        if let Some((asked, whole)) = &mut self.whole_list
+            && *asked == kind
+        {
             *whole = entries;
         }
         Ok(self
@@ -95,6 +105,7 @@ impl MessageEditor for ResponseEditor {
             Spot::List(_) | Spot::CacheScope => self.is_strict(),
             Spot::RequestState | Spot::TaskId => self.handles.is_some(),
             Spot::Id | Spot::RequestId | Spot::Method | Spot::ResultType => self.relay.is_some(),
+            Spot::Meta => self.relay.as_ref().is_some_and(Relay::completes_results),
             _ => false,
         }
     }
@@ -127,13 +138,12 @@ impl MessageEditor for ResponseEditor {
 
     fn close(&mut self, spot: Spot) -> Option<&'static str> {
         self.outcome.is_answered |= matches!(spot, Spot::Result | Spot::Error);
-        if spot != Spot::Result {
-            return None;
+        if spot == Spot::Result
+            && let Some((kind, entries)) = self.whole_list.take()
+        {
+            self.watch.note_complete(kind, &entries);
         }
-        if let Some(entries) = self.whole_list.take() {
-            self.watch.note_complete(&entries);
-        }
-        self.relay.as_mut()?.missing_fields.take()
+        self.relay.as_mut()?.close(spot)
     }
 
     fn is_strict(&self) -> bool {

@@ -53,7 +53,7 @@ pub async fn read_body(x: &mut Exchange, config: &Config) -> RpcResult<Option<By
         Ok(Some(_)) => Err(RpcError::new(400, "Only POST requests can have a body")),
         Ok(None) => Err(RpcError::new(
             413,
-            format!("The body is larger than {limit} bytes"),
+            format!("The body is larger than {limit} bytes (max_request_body_size)"),
         )),
         Err(reply) => Err(RpcError::new(reply.status, default_message(reply.status))),
     }

@@ -166,16 +166,16 @@ fn show(
             total.tools.entry(name.clone()).or_default();
         }
         for name in total.tools.keys() {
-            let shown = [source.prefix(Primitive::Tools), name.as_str()].concat();
-            let tool = shown_tool(
-                policy,
-                source,
-                &sources,
-                &total,
-                [name.as_str(), shown.as_str()],
-                caller.as_ref(),
-            );
-            tools.entry(shown).or_insert(tool);
+            let Some(joined) = source.joined_name(Primitive::Tools, name) else {
+                continue;
+            };
+            let Some(shown) = policy.renames.exposed(Primitive::Tools, &joined) else {
+                continue;
+            };
+            let names = [name.as_str(), joined.as_str()];
+            let mut tool = shown_tool(policy, source, &sources, &total, names, caller.as_ref());
+            tool["name"] = shown.into();
+            tools.entry(shown.to_owned()).or_insert(tool);
         }
         servers.push(shown_server(source, &total));
     }
@@ -229,11 +229,11 @@ fn shown_tool(
     source: &Source,
     sources: &[Arc<Source>],
     report: &SourceReport,
-    [name, shown]: [&str; 2],
+    [name, joined]: [&str; 2],
     caller: Option<&Caller>,
 ) -> Value {
     let tool = &report.tools[name];
-    let mut all = vec![policy.rules(Primitive::Tools, shown)];
+    let mut all = vec![policy.rules(Primitive::Tools, joined)];
     all.extend(source.rules(policy, Primitive::Tools, name));
     let digest = tool.digest.as_deref();
     let definition = match all.iter().find_map(|rules| rules.tool?.rest.as_ref()) {
@@ -243,7 +243,7 @@ fn shown_tool(
     let (mut acls, mut shown_limits) = (Vec::new(), Vec::new());
     for rules in &all {
         let (plugin, is_default) = (json!({"id": rules.policy.id}), rules.own_acl().is_none());
-        acls.extend(rules.acl().map(|acl| {
+        acls.extend(rules.acls().into_iter().map(|acl| {
             let (allow, deny) = (&acl.allow, &acl.deny);
             json!({"plugin": plugin, "allow": allow, "deny": deny, "is_default": is_default})
         }));
@@ -274,18 +274,23 @@ fn shown_tool(
                 "approved_definition": report.definition(rules.pin()),
             })
         });
-    let misnamed = source.misnamed_acls(policy, sources, Primitive::Tools, shown);
-    all.extend(misnamed.into_iter().flatten());
+    let description = all
+        .iter()
+        .find_map(|rules| rules.tool?.overrides.get("description"))
+        .or_else(|| definition.as_ref()?.get("description"))
+        .and_then(Value::as_str);
+
+    all.extend(source.misnamed_acls(policy, sources, Primitive::Tools, [name, joined]));
     let needs_token = all
         .iter()
-        .any(|rules| rules.acl().is_some() && rules.names.needs_token());
+        .any(|rules| !rules.acls().is_empty() && rules.names.needs_token());
     let allowed = caller
         .filter(|_| !needs_token)
         .map(|caller| !is_withheld && all.iter().all(|rules| rules.allows(caller)));
     json!({
-        "name": shown,
+        "name": joined,
         "server": source.name,
-        "description": definition.as_ref().and_then(|own| own["description"].as_str()),
+        "description": description,
         "calls": tool.calls,
         "errors": tool.errors,
         "rejected": tool.rejected,
@@ -355,7 +360,7 @@ fn unmatched_rules(node: &InspectedRoutes) -> Vec<RouteProblem> {
     let mut by_plugin = BTreeMap::<Uuid, Vec<String>>::new();
     for rule in unmatched::find(&node.routes, &*node.configuration) {
         // The server's list settles a suspicion before any of its tools can be called.
-        if rule.cause != Mismatch::HasPrefix {
+        if !matches!(rule.cause, Mismatch::HasPrefix(_)) {
             let description = shortened(&rule.description(), 256).to_owned();
             by_plugin.entry(rule.plugin).or_default().push(description);
         }
@@ -376,8 +381,8 @@ fn unapproved(policy: &Policy, sources: &[Arc<Source>]) -> Vec<String> {
     let mut names = Vec::new();
     for source in sources.iter().filter(|_| policy.pinning != Pinning::Off) {
         for (name, tool) in source.watch.tools.load().iter() {
-            let name = [source.prefix(Primitive::Tools), name.as_str()].concat();
-            if let Some(seen) = tool.seen.load_full()
+            if let Some(name) = source.joined_name(Primitive::Tools, name)
+                && let Some(seen) = tool.seen.load_full()
                 && !tool.is_gone.load(Relaxed)
                 && !policy.rules(Primitive::Tools, &name).is_reviewed(&seen)
             {

@@ -68,14 +68,20 @@ impl CallLimit {
                 || own.identifier == other.identifier && own.limit > other.limit)
     }
 
-    pub async fn reserve(&self, x: &Exchange, services: &Services) -> RpcResult<ReservedCost> {
+    /// `called_tool` is the name for the error, if the limit is for one tool.
+    pub async fn reserve(
+        &self,
+        x: &Exchange,
+        services: &Services,
+        called_tool: &str,
+    ) -> RpcResult<ReservedCost> {
         let started = now();
         loop {
             let reserved = self
                 .budget
                 .reserve(self.client(x), 1, SystemTime::now().into())
                 .await;
-            let reserved = reserved.map_err(|balance| self.exceeded(balance.reset))?;
+            let reserved = reserved.map_err(|balance| self.exceeded(called_tool, balance.reset))?;
             if !reserved.is_local() || services.quota.get().is_none_or(|quota| !quota.is_shared()) {
                 return Ok(reserved);
             }
@@ -100,14 +106,17 @@ impl CallLimit {
         }
     }
 
-    fn exceeded(&self, seconds: u64) -> RpcError {
+    fn exceeded(&self, called_tool: &str, seconds: u64) -> RpcError {
         let LimitConfig {
             limit,
             window_size,
             tool,
             ..
         } = &self.config;
-        let counted = tool.as_deref().unwrap_or(self.config.counted_method());
+        let counted = match tool {
+            Some(_) => called_tool,
+            None => self.config.counted_method(),
+        };
         let message = format!(
             "Rate limit exceeded for {counted}: {limit} per {window_size} seconds. Try again in \
              {seconds} seconds."

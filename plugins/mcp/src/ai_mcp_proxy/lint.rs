@@ -57,6 +57,12 @@ pub fn unused_options(config: &Config) -> impl Iterator<Item = &'static str> {
             tools.any(|tool| tool.path.is_some()),
             mode.has_rest_tools(),
         ),
+        ("prompts", config.prompts.is_some(), !mode.has_rest_tools()),
+        (
+            "resources",
+            config.resources.is_some(),
+            !mode.has_rest_tools(),
+        ),
         (
             "pinning",
             config.pinning.unwrap_or_default() != Pinning::Off,

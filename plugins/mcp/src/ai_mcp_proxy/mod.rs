@@ -50,15 +50,45 @@
 //!
 //! # Rights
 //! Lists only contain what the caller may use. The ACLs for `prompts` and `resources` also cover
-//! completions and subscriptions. A caller who lacks a scope gets `insufficient_scope`.
+//! completions, subscriptions and notifications. A caller who lacks a scope gets
+//! `insufficient_scope`.
 //!
 //! A `deny` list also denies callers that it can't be compared with: those with neither a consumer
 //! nor a group, or whose token lacks the claim. It denies groups without `include_consumer_groups`
-//! too. If a tool's ACL matches nothing because it lacks or repeats a listener's prefix, it applies
-//! to the tool that was meant, in addition to that tool's other ACLs.
+//! too. If the ACL of a tool or prompt matches nothing because it lacks or repeats a listener's
+//! prefix, or because the source has renamed the tool, it applies to the one that was meant, in
+//! addition to that one's other ACLs.
 //!
-//! `troop config lint` and the alert `mcp_unmatched_rule` name ACLs and limits for an unknown tool,
-//! consumer or group. Only the alert knows the tools of servers, once a node has seen their list.
+//! `troop config lint` and the alert `mcp_unmatched_rule` name rules for an unknown tool, prompt,
+//! resource, consumer or group. Only the alert knows what servers list, once a node has seen that.
+//! So it also names the rule for a resource that exists but isn't listed.
+//!
+//! # Resources
+//! An entry of `resources` has a URI, or a template in which `{name}` stands for a segment and
+//! `{+path}` for several. It covers any query and fragment. A caller must pass the ACLs of all
+//! entries that match, so an entry can't make an exception from another.
+//!
+//! | The requested URI | Must pass |
+//! |---|---|
+//! | Matches an entry as it is written | That entry's ACL |
+//! | Differs in case, percent-encoding, slashes, or a URL's user or port | That and the default |
+//! | Has `.` or `..` segments or control characters, or exceeds 8 KiB | All ACLs for resources |
+//!
+//! Troop can't know of other names that a server has for a resource, such as symbolic links. To be
+//! safe from those, deny by default and allow single resources. Rules don't apply to what a tool
+//! returns, or to the values that a server suggests for an allowed template.
+//!
+//! # Names
+//! `exposed_name` and `exposed_description` change what clients see of a server's tool. If the
+//! server has another tool with that name, that one is hidden. On a source, the listener's prefix
+//! comes before the new name.
+//!
+//! | What | Uses |
+//! |---|---|
+//! | A plugin's ACLs, limits and pins, and their audit log | That plugin's `tools[].name` |
+//! | A listener's `tools[].name` | The source's prefix and `exposed_name` |
+//! | A digest | The server's definition, with its own name and description |
+//! | Errors, `rpc` in logs, metrics and traces | The name that the client has called |
 //!
 //! # Limits
 //! All nodes count together, in fixed windows. A group's limit replaces the general one with the
@@ -102,12 +132,18 @@
 //! legacy server gets `notifications/cancelled`. A client that has a session and the ID of an event
 //! can resume the call instead, so its leaving cancels nothing.
 //!
+//! For a resource that no list has, such as that of a `resource_link`, the listener asks servers in
+//! turn, so several may see its URI. It only asks those whose ACLs allow the URI and that have a
+//! tool for the caller, first those that list the URI's scheme. Such a resource can have 8 MiB.
+//!
 //! Clients get the first 16 KiB of each server's `instructions`, except with `pinning: enforce`, or
 //! if the default ACL for tools denies them.
 //!
 //! | Subject | Rule |
 //! |---|---|
 //! | Names | `<service>_<name>` for a server's tools and prompts. Resources keep their URIs. |
+//! | MCP Apps | Can call a tool without the prefix, if only one server with an app has that name |
+//! | Log messages | Modern clients only get those of the level that their request asks for. |
 //! | Equal names or URIs | The first service by name wins, and an alert opens. |
 //! | ACLs, pins, limits | The listener's and the source's both apply, each with its own names. |
 //! | Timeout, what ACLs name | As the source says, or as the listener does if that is the default |
@@ -167,10 +203,13 @@ pub mod openapi;
 mod passthrough;
 mod pins;
 mod policy;
+mod renames;
+mod resources;
 mod response;
 mod rest;
 mod revocation;
 mod rights;
+mod screen;
 mod stream;
 mod unmatched;
 mod watch;

@@ -16,14 +16,18 @@ use super::handles::{Handles, invalid_handle, send_to, session_replica};
 use super::listener::sources::SourceTable;
 use super::policy::{Policy, Rules};
 use super::rights::{Caller, seal_owner};
+use super::screen::{LogFilter, NotificationScreen};
 use super::{input, pins};
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::json::quoted;
-use crate::kit::list::Primitive;
+use crate::kit::list::{ListKind, Primitive};
 use crate::kit::message::{ClientMessage, Subject, header_value, invalid_params};
 use crate::kit::outline::Place;
 use crate::kit::seal::{MAX_PLAIN, Replica, SealKind};
 use crate::kit::{NAME_HEADER, OLDEST, SESSION_HEADER, VERSION_HEADER};
+
+/// Maximum number of resources in `subscriptions/listen`. Each is compared with all rules.
+const MAX_SUBSCRIPTIONS: usize = 1000;
 
 pub async fn access(
     policy: &Arc<Policy>,
@@ -86,11 +90,26 @@ pub async fn access(
                 .headers
                 .set(NAME_HEADER, header_value(&task.original));
         }
+        if subject.is_some_and(|subject| subject.name != rules.name) {
+            tracing::debug!(
+                tool = rules.name,
+                "calling a renamed MCP tool by its own name"
+            );
+            edits.push((Place::Name, quoted(rules.name)));
+            if x.request.headers.contains(NAME_HEADER) {
+                x.request.headers.set(NAME_HEADER, header_value(rules.name));
+            }
+        }
         if !edits.is_empty() {
             form::replace(x, message.outline.edited(edits).into());
         }
-        if message.method == "tools/list" && message.outline.raw(Place::Cursor).is_none() {
-            editor.whole_list = Some(Vec::new());
+
+        // Other lists than that of tools are only read if they may have to be filtered.
+        if let Some(kind) = ListKind::of_method(message.method)
+            && (kind == ListKind::Tools || policy.changes_lists)
+            && message.outline.raw(Place::Cursor).is_none()
+        {
+            editor.whole_list = Some((kind, Vec::new()));
         }
     }
 
@@ -105,6 +124,8 @@ pub async fn access(
     }
     editor.handles = state.session.is_none().then_some(handles);
     state.editor = Some(editor);
+    state.screen =
+        NotificationScreen::new(policy, policy, LogFilter::LeftToServer, || Caller::of(x));
     Ok(())
 }
 
@@ -158,14 +179,24 @@ fn check_rights<'a>(
     caller: &Caller,
     state: &mut CallState,
 ) -> RpcResult<Rules<'a>> {
-    let rules = match subject {
-        Some(subject) => policy.rules(subject.primitive, &subject.name),
-        None => policy.rules(Primitive::Resources, ""),
+    let Some(subject) = subject else {
+        for uri in subscriptions(message)? {
+            let rules = policy.rules(Primitive::Resources, &uri);
+            state.admission(x, caller).check_rights(&rules)?;
+        }
+        return Ok(policy.rules(Primitive::Resources, ""));
     };
+
+    let (primitive, called) = (subject.primitive, &*subject.name);
+    let original = policy.renames.original(primitive, called);
+    let rules = policy.rules(primitive, original.unwrap_or(called));
     state.call.is_known_tool = rules.tool.is_some();
-    let mut admission = state.admission(x, caller);
-    if subject.is_some() || !subscriptions(message)?.is_empty() {
-        admission.check_rights(&rules)?;
+    state.own_tool_name = original.filter(|own| *own != called).map(str::to_owned);
+    state.admission(x, caller).check_rights(&rules)?;
+
+    if original.is_none() {
+        tracing::debug!(tool = called, "rejected the old name of a renamed MCP tool");
+        return Err(RpcError::unknown(primitive, called, message.is_modern()));
     }
     Ok(rules)
 }
@@ -183,11 +214,18 @@ pub fn subscriptions(message: &ClientMessage) -> RpcResult<Vec<String>> {
     {
         return Err(invalid_params("notifications"));
     }
+
     let uris = message
         .outline
         .raw(Place::ResourceSubscriptions)
         .unwrap_or("[]");
-    serde_json::from_str(uris).map_err(|_| invalid_params("notifications.resourceSubscriptions"))
+    let uris: Vec<String> = serde_json::from_str(uris)
+        .map_err(|_| invalid_params("notifications.resourceSubscriptions"))?;
+    if uris.len() > MAX_SUBSCRIPTIONS {
+        let message = format!("A subscription can have at most {MAX_SUBSCRIPTIONS} resources");
+        return Err(RpcError::new(400, message));
+    }
+    Ok(uris)
 }
 
 /// Gives the server its own ID of the session.

@@ -13,6 +13,8 @@ use uuid::Uuid;
 
 use super::config::{AccessList, Config, Pinning};
 use super::limits::{self, CallLimit};
+use super::renames::Renames;
+use super::resources::{self, Acls, ResourceRule};
 use super::rest::RestTool;
 use super::rights::{AclNames, AclVerdict, Caller};
 use super::watch::{SeenDefinition, Watches};
@@ -27,6 +29,9 @@ pub struct Policy {
     pub id: Uuid,
     pub config: Config,
     pub tools: AHashMap<String, ToolPolicy>,
+    prompts: AHashMap<String, AccessList>,
+    pub resources: Vec<ResourceRule>,
+    pub renames: Renames,
     /// By [`Primitive`].
     default_acls: [Option<AccessList>; 3],
     names: AclNames,
@@ -43,12 +48,14 @@ pub struct Policy {
 pub struct ToolPolicy {
     acl: Option<AccessList>,
     pub digest: Option<String>,
-    overrides: Object,
+    /// The fields of the definition that clients get in place of the server's.
+    pub overrides: Object,
     pub rest: Option<RestTool>,
 }
 
 impl Policy {
     pub fn new(mut config: Config, env: &Env) -> Result<Self, Violations> {
+        let renames = Renames::new(config.tools.as_deref().unwrap_or_default());
         let mut tools = AHashMap::new();
         for tool in config.tools.take().into_iter().flatten() {
             let rest = config.mode.has_rest_tools().then(|| RestTool::new(&tool));
@@ -62,6 +69,14 @@ impl Policy {
             };
             tools.insert(tool.tool_name(), policy);
         }
+
+        let prompts = config.prompts.iter().flatten();
+        let prompts = AHashMap::from_iter(prompts.map(|own| (own.name.clone(), own.acl.clone())));
+        let resources = config.resources.iter().flatten().map(ResourceRule::new);
+        let resources = resources
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| Violations::field("resources", error.to_owned()))?;
+
         let mut default_acls: [Option<AccessList>; 3] = Default::default();
         for entry in config.default_acl.take().into_iter().flatten() {
             let acl = default_acls[entry.scope as usize].get_or_insert_default();
@@ -71,9 +86,13 @@ impl Policy {
                 }
             }
         }
+
         let has_acls = default_acls.iter().any(Option::is_some)
-            || tools.values().any(|tool| tool.acl.is_some());
-        let has_overrides = tools.values().any(|tool| !tool.overrides.is_empty());
+            || tools.values().any(|tool| tool.acl.is_some())
+            || !prompts.is_empty()
+            || !resources.is_empty();
+        let has_overrides =
+            !renames.is_empty() || tools.values().any(|tool| !tool.overrides.is_empty());
         let pinning = config.pinning.unwrap_or_default();
         let secrets = config
             .server
@@ -86,6 +105,9 @@ impl Policy {
         Ok(Self {
             id: env.id,
             tools,
+            prompts,
+            resources,
+            renames,
             default_acls,
             names: AclNames::of(&config),
             has_acls,
@@ -99,23 +121,52 @@ impl Policy {
         })
     }
 
-    /// The names of the tools that have their own ACL or limit.
-    pub fn restricted_tools(&self) -> impl Iterator<Item = &str> {
-        let with_acl = self.tools.iter().filter(|(_, tool)| tool.acl.is_some());
+    /// The tools and prompts that have their own ACL or limit, or another name or description.
+    pub fn named_in_rules(&self) -> impl Iterator<Item = (Primitive, &str)> {
+        let configured = self.tools.iter().filter(|(name, tool)| {
+            tool.acl.is_some()
+                || tool.overrides.contains_key("description")
+                || self.renames.exposed(Primitive::Tools, name) != Some(name.as_str())
+        });
         let limited = self
             .limits
             .iter()
             .filter_map(|limit| limit.config.tool.as_deref());
-        with_acl.map(|(name, _)| name.as_str()).chain(limited)
+        let tools = configured.map(|(name, _)| name.as_str()).chain(limited);
+
+        let prompts = self.prompts.keys().map(String::as_str);
+        tools
+            .map(|name| (Primitive::Tools, name))
+            .chain(prompts.map(|name| (Primitive::Prompts, name)))
     }
 
     /// All that its ACLs allow or deny.
     pub fn acl_entries(&self) -> impl Iterator<Item = &String> {
         let of_tools = self.tools.values().map(|tool| &tool.acl);
-        let acls = of_tools.chain(&self.default_acls).flatten();
+        let acls = of_tools
+            .chain(&self.default_acls)
+            .flatten()
+            .chain(self.prompts.values())
+            .chain(self.resources.iter().map(|rule| &rule.acl));
         acls.flat_map(|acl| acl.allow.iter().chain(&acl.deny).flatten())
     }
 
+    /// Whether any ACL is about resources.
+    pub fn guards_resources(&self) -> bool {
+        !self.resources.is_empty() || self.default_acls[Primitive::Resources as usize].is_some()
+    }
+
+    /// The rules for a tool or prompt, if an ACL has its name.
+    pub fn rules_with_own_acl(&self, primitive: Primitive, name: &str) -> Option<Rules<'_>> {
+        let name = match primitive {
+            Primitive::Tools => self.tools.get_key_value(name)?.0,
+            Primitive::Prompts => self.prompts.get_key_value(name)?.0,
+            Primitive::Resources => return None,
+        };
+        Some(self.rules(primitive, name)).filter(|rules| rules.own_acl().is_some())
+    }
+
+    /// `name` is the original one, not that of [`Renames`].
     pub fn rules<'a>(&'a self, primitive: Primitive, name: &'a str) -> Rules<'a> {
         Rules {
             policy: self,
@@ -152,18 +203,32 @@ impl<'a> Rules<'a> {
         self
     }
 
+    /// The ACL that names this tool or prompt.
     pub fn own_acl(&self) -> Option<&'a AccessList> {
-        self.tool?.acl.as_ref()
+        match self.primitive {
+            Primitive::Tools => self.tool?.acl.as_ref(),
+            Primitive::Prompts => self.policy.prompts.get(self.name),
+            Primitive::Resources => None,
+        }
     }
 
-    pub fn acl(&self) -> Option<&'a AccessList> {
-        self.own_acl()
-            .or(self.policy.default_acls[self.primitive as usize].as_ref())
+    fn default_acl(&self) -> Option<&'a AccessList> {
+        self.policy.default_acls[self.primitive as usize].as_ref()
+    }
+
+    /// A tool or prompt has at most one ACL. Several can match a resource.
+    pub fn acls(&self) -> Acls<'a> {
+        match self.primitive {
+            Primitive::Resources => {
+                resources::acls(&self.policy.resources, self.default_acl(), self.name)
+            }
+            _ => self.own_acl().or(self.default_acl()).into_iter().collect(),
+        }
     }
 
     pub fn allows(&self, caller: &Caller) -> bool {
-        self.acl()
-            .is_none_or(|acl| self.judge(acl, caller).is_allowed)
+        let mut acls = self.acls().into_iter();
+        acls.all(|acl| self.judge(acl, caller).is_allowed)
     }
 
     /// A deny list that can't be evaluated denies, unless a later check may know more.
@@ -225,43 +290,48 @@ impl<'a> Rules<'a> {
 pub struct Admission<'a> {
     pub x: &'a Exchange,
     pub caller: &'a Caller,
+    /// The tool's name as the client has called it. Errors use that, as the model knows no other.
+    pub called_tool: Option<&'a str>,
     /// `None` without `log_audits`.
     pub audit: Option<&'a mut Vec<Value>>,
 }
 
 impl Admission<'_> {
     pub fn check_rights(&mut self, rules: &Rules) -> RpcResult<()> {
-        let Some(acl) = rules.acl() else {
+        let acls = rules.acls();
+        if acls.is_empty() {
             self.record(rules, "acl", "allow", None);
-            return Ok(());
-        };
+        }
+        acls.into_iter()
+            .try_for_each(|acl| self.check_acl(rules, acl))
+    }
+
+    fn check_acl<'r>(&mut self, rules: &Rules<'r>, acl: &'r AccessList) -> RpcResult<()> {
         let AclVerdict { is_allowed, entry } = rules.judge(acl, self.caller);
-        self.record(
-            rules,
-            "acl",
-            if is_allowed { "allow" } else { "deny" },
-            entry,
-        );
+        let action = if is_allowed { "allow" } else { "deny" };
+        let is_default = rules
+            .default_acl()
+            .is_some_and(|default| std::ptr::eq(default, acl));
+        self.record_with_scope(rules, !is_default, "acl", action, entry);
         if is_allowed {
             return Ok(());
         }
-        let error = RpcError::new(
-            403,
-            match rules.primitive {
-                Primitive::Tools => format!("You are not allowed to use the tool {}", rules.name),
-                other => format!("You are not allowed to use this {}", other.noun()),
-            },
-        );
-        Err(
-            match rules
-                .names
-                .challenge(acl, self.caller)
-                .filter(|_| entry.is_none())
-            {
-                Some(challenge) => error.with_header("WWW-Authenticate", challenge),
-                None => error,
-            },
-        )
+
+        let message = match rules.primitive {
+            Primitive::Tools => {
+                let tool = self.called_tool.unwrap_or(rules.name);
+                format!("You are not allowed to use the tool {tool}")
+            }
+            other => format!("You are not allowed to use this {}", other.noun()),
+        };
+        let error = RpcError::new(403, message);
+
+        // More scopes don't help a caller whom an entry denies.
+        let challenge = rules.names.challenge(acl, self.caller);
+        Err(match challenge.filter(|_| entry.is_none()) {
+            Some(challenge) => error.with_header("WWW-Authenticate", challenge),
+            None => error,
+        })
     }
 
     pub fn check_pin(&mut self, rules: &Rules, is_approved: bool) -> RpcResult<()> {
@@ -269,10 +339,8 @@ impl Admission<'_> {
             Pinning::Warn if !is_approved => self.record(rules, "pinning", "warn", None),
             Pinning::Enforce if !is_approved => {
                 self.record(rules, "pinning", "deny", None);
-                let message = format!(
-                    "The tool {} is new or changed, and not approved",
-                    rules.name
-                );
+                let tool = self.called_tool.unwrap_or(rules.name);
+                let message = format!("The tool {tool} is new or changed, and not approved");
                 return Err(RpcError::for_model(403, message));
             }
             _ => {}
@@ -291,7 +359,8 @@ impl Admission<'_> {
             for limit in
                 limits::applying(&rules.policy.limits, method, rules.name, Some(self.caller))
             {
-                let cost = limit.reserve(self.x, &rules.policy.services).await;
+                let tool = self.called_tool.unwrap_or(rules.name);
+                let cost = limit.reserve(self.x, &rules.policy.services, tool).await;
                 reserved
                     .push(cost.inspect_err(|_| self.record(rules, "rate_limit", "deny", None))?);
             }
@@ -301,10 +370,22 @@ impl Admission<'_> {
     }
 
     fn record(&mut self, rules: &Rules, check: &str, action: &str, entry: Option<(&str, &str)>) {
+        self.record_with_scope(rules, rules.own_acl().is_some(), check, action, entry);
+    }
+
+    fn record_with_scope(
+        &mut self,
+        rules: &Rules,
+        has_own_acl: bool,
+        check: &str,
+        action: &str,
+        entry: Option<(&str, &str)>,
+    ) {
         tracing::debug!(
             request_id = self.x.request_id.as_str(),
             plugin = %rules.policy.id,
             tool = (rules.primitive == Primitive::Tools).then_some(rules.name),
+            prompt = (rules.primitive == Primitive::Prompts).then_some(rules.name),
             check,
             action,
             "checked an MCP request"
@@ -321,7 +402,7 @@ impl Admission<'_> {
         audit.push(json!({
             "primitive": subject.map(|_| rules.primitive.noun()),
             "primitive_name": subject.map(|name| rules.policy.services.redactor.hide(name)),
-            "scope": if rules.own_acl().is_some() { "primitive" } else { "default" },
+            "scope": if has_own_acl { "primitive" } else { "default" },
             "action": action,
             "check": check,
             "consumer": {"id": consumer.map(|own| own.id), "name": name, "identifier": identifier},

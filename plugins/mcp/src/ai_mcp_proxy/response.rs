@@ -121,9 +121,9 @@ fn scan(policy: &Policy, x: &mut Exchange, state: &mut CallState) -> RpcResult<(
     {
         match status {
             200 if state.call.id.is_some() => editor.watch.note_response(state.is_modern),
-            500.. => editor
+            421 | 500.. => editor
                 .watch
-                .note_failure(&format!("The MCP server responded with {status}")),
+                .note_failure(&RpcError::from_server(status).message),
             _ => {}
         }
         if let Some(handles) = &mut editor.handles {
@@ -157,6 +157,10 @@ fn scan(policy: &Policy, x: &mut Exchange, state: &mut CallState) -> RpcResult<(
             false => Ok(()),
         };
     };
+
+    if let Some(screen) = state.screen.take().filter(|_| format == BodyFormat::Events) {
+        screen.apply(&mut x.response.body);
+    }
     match (&mut x.response.body, state.editor.as_deref_mut()) {
         (Body::Bytes(body), Some(editor)) => {
             let (mut scanner, length) = (BodyScanner::new(format), body.len());

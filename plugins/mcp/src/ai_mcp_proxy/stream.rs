@@ -17,7 +17,9 @@ use troop_plugin::{Exchange, now};
 
 use super::call::CallState;
 use super::editor::{CallOutcome, ResponseEditor};
+use super::listener::relay::SERVER_INFO;
 use super::revocation::StreamRights;
+use crate::kit::SUBSCRIPTION_KEY;
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::events::{BodyFormat, BodyScanner};
 use crate::kit::scan::ScanError;
@@ -35,6 +37,8 @@ pub struct ResponseStream {
     outcome: Rc<Cell<CallOutcome>>,
     /// Method, ID and era of the request that gets an error if the stream breaks.
     waiting: Option<(&'static str, String, bool)>,
+    /// The ID of a `subscriptions/listen` request, which gets a result when the node stops.
+    subscription: Option<String>,
     next_comment: Instant,
     expires: Option<Instant>,
     /// Only set for an endless stream.
@@ -59,6 +63,7 @@ impl ResponseStream {
             editor: state.editor.take(),
             outcome: Rc::clone(state.streamed.insert(Rc::default())),
             waiting: id.map(|id| (state.call.method, id, state.is_modern)),
+            subscription: state.call.id.clone().filter(|_| is_endless),
             next_comment: now() + KEEP_ALIVE,
             expires: is_endless.then(|| token_expiry(x)).flatten(),
             rights: state.rights.take().filter(|_| is_endless),
@@ -74,15 +79,19 @@ impl ResponseStream {
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<RpcResult<Option<Bytes>>> {
         loop {
+            if let Some(stopping) = &mut self.stopping
+                && stopping.as_mut().poll(cx).is_ready()
+            {
+                tracing::debug!("ending an MCP stream: the node is stopping");
+                (self.body, self.stopping) = (None, None);
+                return Poll::Ready(Ok(self.end_of_subscription()));
+            }
+
             let is_over = self.expires.is_some_and(|end| end <= now())
                 || self
                     .rights
                     .as_deref_mut()
-                    .is_some_and(StreamRights::have_changed)
-                || self
-                    .stopping
-                    .as_mut()
-                    .is_some_and(|stop| stop.as_mut().poll(cx).is_ready());
+                    .is_some_and(StreamRights::have_changed);
             let Some(body) = self.body.as_mut().filter(|_| !is_over) else {
                 return Poll::Ready(Ok(None));
             };
@@ -104,6 +113,19 @@ impl ResponseStream {
                 return Poll::Ready(Ok(Some(chunk)));
             }
         }
+    }
+
+    /// The result that tells a modern client that its subscription was ended on purpose.
+    fn end_of_subscription(&mut self) -> Option<Bytes> {
+        let id = self.subscription.take()?;
+        if self.outcome.get().is_answered || !self.scanner.is_between_events() {
+            return None;
+        }
+
+        let meta = format!(r#"{{"{SUBSCRIPTION_KEY}":{id},{SERVER_INFO}}}"#);
+        let result = format!(r#"{{"resultType":"complete","_meta":{meta}}}"#);
+        let message = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#);
+        Some(format!("event: message\ndata: {message}\n\n").into())
     }
 
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<RpcResult<Option<Bytes>>> {

@@ -1,4 +1,5 @@
-//! Finds rules that name a tool or a caller that they can't match, for `lint` and for an alert.
+//! Finds rules that name a tool, prompt, resource or caller that they can't match. `lint` and an
+//! alert report them.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use super::policy::Policy;
 use super::rights::AclNames;
 use crate::kit::list::Primitive;
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnmatchedRule {
     pub plugin: Uuid,
     name: String,
@@ -25,10 +26,10 @@ pub struct UnmatchedRule {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mismatch {
-    NoSuchTool,
+    NotListed(Primitive),
     /// A source's rule has the source's prefix. That is only a suspicion, because the server's
     /// list isn't known, and its own names may start like that.
-    HasPrefix,
+    HasPrefix(Primitive),
     GroupsAreOff,
     NoSuchCaller,
 }
@@ -38,8 +39,13 @@ impl UnmatchedRule {
     pub fn description(&self) -> String {
         let name = &self.name;
         match self.cause {
-            Mismatch::NoSuchTool => format!("the unknown tool '{name}'"),
-            Mismatch::HasPrefix => format!("the tool '{name}' with the prefix that listeners add"),
+            Mismatch::NotListed(kind) => format!("the unknown {} '{name}'", kind.noun()),
+            Mismatch::HasPrefix(kind) => {
+                format!(
+                    "the {} '{name}' with the prefix that listeners add",
+                    kind.noun()
+                )
+            }
             Mismatch::GroupsAreOff => format!("the group '{name}' without include_consumer_groups"),
             Mismatch::NoSuchCaller => format!("the unknown caller '{name}'"),
         }
@@ -47,10 +53,13 @@ impl UnmatchedRule {
 
     fn fix(&self) -> &'static str {
         match self.cause {
-            Mismatch::NoSuchTool => {
-                "correct the name; a listener calls a server's tool <service>_<name>"
+            Mismatch::NotListed(Primitive::Resources) => {
+                "correct the URI, or move the rule to the plugin of a server"
             }
-            Mismatch::HasPrefix => {
+            Mismatch::NotListed(_) => {
+                "correct the name; a listener calls a server's tool or prompt <service>_<name>"
+            }
+            Mismatch::HasPrefix(_) => {
                 "remove the prefix; if the server's own name has it, put the rule on the listener, \
                  with the name that clients see"
             }
@@ -107,7 +116,7 @@ pub fn find(
         configuration,
         has_external_groups: OnceCell::new(),
         unmatched: BTreeSet::new(),
-        matched_tools: BTreeSet::new(),
+        matched: BTreeSet::new(),
     };
     for route in routes {
         if let Some(policy) = policy_of(route).filter(|policy| policy.config.mode.serves_clients())
@@ -116,54 +125,69 @@ pub fn find(
         }
     }
 
-    // A plugin can run on several routes, and a tool only has to exist on one of them.
-    search.unmatched.retain(|rule| {
-        rule.cause != Mismatch::NoSuchTool
-            || !search
-                .matched_tools
-                .contains(&(rule.plugin, rule.name.clone()))
-    });
-    search.unmatched
+    // A plugin can run on several routes, and what a rule names only has to exist on one of them.
+    &search.unmatched - &search.matched
 }
 
 struct RuleSearch<'a> {
     configuration: &'a (dyn ConfigView + 'static),
     has_external_groups: OnceCell<bool>,
     unmatched: BTreeSet<UnmatchedRule>,
-    /// The plugins and names of the rules whose tool may exist.
-    matched_tools: BTreeSet<(Uuid, String)>,
+    /// The findings that some route disproves.
+    matched: BTreeSet<UnmatchedRule>,
 }
 
 impl RuleSearch<'_> {
     fn check_endpoint(&mut self, endpoint: &Policy, sources: &[Arc<Source>]) {
         self.check_callers(endpoint, endpoint);
-        for name in endpoint.restricted_tools() {
-            let may_exist = sources.iter().any(|source| source.may_offer(name));
-            self.note_tool(endpoint, name, may_exist);
+        for (primitive, name) in endpoint.named_in_rules() {
+            let may_exist = sources
+                .iter()
+                .any(|source| source.may_offer(primitive, name));
+            self.note(endpoint, primitive, name, may_exist);
         }
-        if endpoint.config.mode != ProxyMode::Listener {
-            return;
+        for rule in &endpoint.resources {
+            let may_exist = sources.iter().any(|source| source.may_match(rule));
+            self.note(endpoint, Primitive::Resources, &rule.uri, may_exist);
         }
 
-        for source in sources {
-            self.check_callers(&source.policy, endpoint);
-            let prefix = source.prefix(Primitive::Tools);
-            for name in source.policy.restricted_tools() {
-                let exists = source.has_tool(name);
-                self.note_tool(&source.policy, name, exists != Some(false));
-                if exists.is_none() && !prefix.is_empty() && name.starts_with(prefix) {
-                    self.add(&source.policy, name, Mismatch::HasPrefix);
-                }
+        if endpoint.config.mode == ProxyMode::Listener {
+            for source in sources {
+                self.check_source(source, endpoint);
             }
         }
     }
 
-    fn note_tool(&mut self, policy: &Policy, name: &str, may_exist: bool) {
-        if may_exist {
-            self.matched_tools.insert((policy.id, name.to_owned()));
-        } else {
-            self.add(policy, name, Mismatch::NoSuchTool);
+    fn check_source(&mut self, source: &Source, listener: &Policy) {
+        let policy = &*source.policy;
+        self.check_callers(policy, listener);
+        for (primitive, name) in policy.named_in_rules() {
+            let (exists, prefix) = (source.has(primitive, name), source.prefix(primitive));
+            self.note(policy, primitive, name, exists != Some(false));
+            if exists.is_none() && !prefix.is_empty() && name.starts_with(prefix) {
+                self.add(policy, name, Mismatch::HasPrefix(primitive));
+            }
         }
+        for rule in &policy.resources {
+            self.note(
+                policy,
+                Primitive::Resources,
+                &rule.uri,
+                source.may_match(rule),
+            );
+        }
+    }
+
+    fn note(&mut self, policy: &Policy, primitive: Primitive, name: &str, may_exist: bool) {
+        let findings = match may_exist {
+            true => &mut self.matched,
+            false => &mut self.unmatched,
+        };
+        findings.insert(UnmatchedRule {
+            plugin: policy.id,
+            name: name.to_owned(),
+            cause: Mismatch::NotListed(primitive),
+        });
     }
 
     fn check_callers(&mut self, policy: &Policy, endpoint: &Policy) {

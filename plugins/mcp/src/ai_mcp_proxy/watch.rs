@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::listener::gather::Lateness;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::shortened;
-use crate::kit::list::{ListEntry, MAX_ENTRIES};
+use crate::kit::list::{ListEntry, ListKind, MAX_ENTRIES};
 
 /// With this many tools, a route only learns of more from lists.
 const MAX_UNLISTED: usize = 1_000;
@@ -61,6 +61,8 @@ pub struct RouteWatch {
     pub changes: AtomicU64,
     /// Whether this node has seen all pages of the server's tools.
     has_complete_list: AtomicBool,
+    /// The names in the last complete list of each other kind, by [`ListKind`].
+    other_lists: [ArcSwapOption<AHashSet<String>>; 4],
     pub lateness: Lateness,
     /// When the server last turned out to speak only the legacy era, and with sessions.
     pub needed_sessions_at: Mutex<Option<Instant>>,
@@ -162,8 +164,14 @@ impl RouteWatch {
         seen.collect()
     }
 
-    /// Notes that the server has no tools but these.
-    pub fn note_complete(&self, entries: &[ListEntry]) {
+    /// Notes that the server's list has no entries but these.
+    pub fn note_complete(&self, kind: ListKind, entries: &[ListEntry]) {
+        if kind != ListKind::Tools {
+            let names = entries.iter().map(|entry| entry.name.clone()).collect();
+            self.other_lists[kind as usize].store(Some(Arc::new(names)));
+            return;
+        }
+
         let names: AHashSet<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
         for (name, tool) in self.tools.load().iter() {
             if !names.contains(name.as_str()) {
@@ -171,6 +179,11 @@ impl RouteWatch {
             }
         }
         self.has_complete_list.store(true, Relaxed);
+    }
+
+    /// The server's prompts, resources or templates. `None` if this node hasn't seen them all.
+    pub fn names(&self, kind: ListKind) -> Option<Arc<AHashSet<String>>> {
+        self.other_lists[kind as usize].load_full()
     }
 
     /// Whether the server lists this tool. `None` if this node can't tell yet.

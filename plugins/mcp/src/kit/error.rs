@@ -3,6 +3,8 @@
 
 use serde_json::{Value, json};
 
+use super::list::Primitive;
+
 pub const PARSE_ERROR: i64 = -32700;
 pub const INVALID_REQUEST: i64 = -32600;
 pub const METHOD_NOT_FOUND: i64 = -32601;
@@ -75,6 +77,35 @@ impl RpcError {
         Self::new(404, "Session not found; send initialize to start a new one")
     }
 
+    /// For a status with which a server has turned down a request. Says what to do about the common
+    /// ones.
+    pub fn from_server(status: u16) -> Self {
+        let advice = match status {
+            401 => ": it needs a login; add its credential with request-transformer on its route",
+            403 => ": check the credential that it gets, and the hosts and origins that it allows",
+            421 => ": it rejects the Host header; add the service's host to those that it allows",
+            _ => "",
+        };
+        Self::new(
+            502,
+            format!("The MCP server responded with {status}{advice}"),
+        )
+    }
+
+    /// For a tool, prompt or resource that doesn't exist under this name.
+    pub fn unknown(primitive: Primitive, name: &str, is_modern: bool) -> Self {
+        let mut error = Self::bad_request(INVALID_PARAMS, "Resource not found");
+        if primitive == Primitive::Resources {
+            error.data = Some(Box::new(json!({"uri": name})));
+            if !is_modern {
+                error.code = RESOURCE_NOT_FOUND;
+            }
+        } else {
+            error.message = format!("Unknown {}: {name}", primitive.noun());
+        }
+        error.in_form(ErrorForm::Message)
+    }
+
     pub fn in_form(self, form: ErrorForm) -> Self {
         Self { form, ..self }
     }
@@ -104,10 +135,16 @@ pub fn tool_result(text: &str, is_error: bool) -> Value {
     json!({"content": [{"type": "text", "text": text}], "isError": is_error})
 }
 
-/// A response with a result, which is an object.
+/// The gateway's `clientInfo` and `serverInfo`.
+pub fn implementation() -> Value {
+    json!({"name": "troop", "version": env!("CARGO_PKG_VERSION")})
+}
+
+/// A response with a result of the gateway, which is an object.
 pub fn response(id: &str, mut result: Value, is_modern: bool) -> String {
     if is_modern {
         result["resultType"] = "complete".into();
+        result["_meta"]["io.modelcontextprotocol/serverInfo"] = implementation();
     }
     format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#)
 }

@@ -14,7 +14,7 @@ use super::scan::ScanError;
 pub const MAX_ENTRIES: usize = 10_000;
 
 /// What servers offer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Primitive {
     Tools,

@@ -38,6 +38,7 @@ pub const NAME_HEADER: &str = "Mcp-Name";
 
 pub const VERSION_KEY: &str = "io.modelcontextprotocol/protocolVersion";
 pub const CAPABILITIES_KEY: &str = "io.modelcontextprotocol/clientCapabilities";
+pub const SUBSCRIPTION_KEY: &str = "io.modelcontextprotocol/subscriptionId";
 pub const TASKS_KEY: &str = "io.modelcontextprotocol/tasks";
 pub const RELATED_TASK_KEY: &str = "io.modelcontextprotocol/related-task";
 

@@ -50,7 +50,7 @@ const NOT_FORWARDED: &[&str] = &[
     "last-event-id",
     "origin",
     "transfer-encoding",
-    // they would turn an allowed tool into another operation
+    // These would turn an allowed tool into another operation.
     "x-http-method",
     "x-http-method-override",
     "x-method-override",
@@ -170,8 +170,9 @@ pub struct Visit<'a> {
     pub cache: &'a Arc<ListenerCache>,
     pub sources: &'a [Arc<Source>],
     pub session: &'a ClientSession,
+    /// Tells callers apart in the cache.
     pub caller_key: u64,
-    /// Those of `tools_list_auth`.
+    /// The headers of `tools_list_auth`, while a list is fetched with them.
     pub credentials: Option<&'a Headers>,
 }
 
@@ -234,11 +235,13 @@ impl<'a> Visit<'a> {
         if let Some(replica) = link.replica {
             send_to(&mut request, replica);
         }
+
         request.request.method = method;
         request
             .request
             .target
             .push_str(plain_path(&source.route.route));
+
         let headers = &mut request.request.headers;
         headers.append_checked(b"Accept", b"application/json, text/event-stream");
         headers.append(VERSION_HEADER, link.version);
@@ -310,6 +313,7 @@ impl<'a> Visit<'a> {
             .send(self.x, request, &source.route, InnerRouting::Direct)
             .await;
         let response = sent.map_err(RpcError::from)?;
+
         let x = response.exchange();
         let status = x.original_status();
         let (kind, mut error) = match status {
@@ -322,11 +326,9 @@ impl<'a> Visit<'a> {
                 (ServerFault::Broken, RpcError::new(status, error_text(x)))
             }
             _ if x.error.is_some() => (ServerFault::Rejected, RpcError::new(status, error_text(x))),
-            _ => {
-                let message = format!("The MCP server responded with {status}");
-                (ServerFault::Status(status), RpcError::new(502, message))
-            }
+            _ => (ServerFault::Status(status), RpcError::from_server(status)),
         };
+
         error.header = x
             .response
             .headers
@@ -337,6 +339,8 @@ impl<'a> Visit<'a> {
             .collect(MAX_ERROR)
             .await
             .unwrap_or_default();
+
+        // A modern server sends these errors with a status of 4xx, but they are for the client.
         if link.is_modern()
             && let Some(Err(mut answer)) = outcome_of(&body)
             && [

@@ -13,6 +13,7 @@ use super::ListenerAnswer;
 use super::cleanup::ServerCall;
 use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time};
 use super::links::OnLoss;
+use super::lists::Found;
 use super::relay::{Relay, mirror_arguments, translated, wrapped_id};
 use super::session::ServerLink;
 use super::sources::Source;
@@ -20,8 +21,9 @@ use crate::ai_mcp_proxy::call::CallState;
 use crate::ai_mcp_proxy::config::Pinning;
 use crate::ai_mcp_proxy::editor::ResponseEditor;
 use crate::ai_mcp_proxy::handles::{Handles, invalid_handle, send_to};
-use crate::ai_mcp_proxy::policy::Policy;
+use crate::ai_mcp_proxy::policy::{Admission, Policy, Rules};
 use crate::ai_mcp_proxy::rights::Caller;
+use crate::ai_mcp_proxy::screen::{LogFilter, NotificationScreen};
 use crate::kit::error::{ErrorForm, METHOD_NOT_FOUND, MISSING_CAPABILITY, RpcError, RpcResult};
 use crate::kit::events::BodyFormat;
 use crate::kit::json::{field, quoted};
@@ -33,7 +35,13 @@ use crate::kit::{NAME_HEADER, TASKS_KEY};
 
 /// What an inner request is for, and its listener. In `x.shared`.
 #[derive(Clone, Default)]
-struct InnerSubject(Option<(Arc<Policy>, Primitive, String)>);
+pub struct InnerSubject(Option<(Arc<Policy>, Primitive, String)>);
+
+impl InnerSubject {
+    pub fn new(listener: &Arc<Policy>, primitive: Primitive, own_name: &str) -> Self {
+        Self(Some((Arc::clone(listener), primitive, own_name.to_owned())))
+    }
+}
 
 /// Applies a source's ACL to an inner request. Its route may have found another consumer than the
 /// listener's.
@@ -70,19 +78,19 @@ fn require_tasks_extension(message: &ClientMessage) -> RpcResult<()> {
 }
 
 /// A request for a server, whatever its era.
-struct Forwarded<'a> {
-    message: &'a ClientMessage<'a>,
-    edits: Edits,
-    handles: Handles,
-    /// For `Mcp-Name`.
-    name: &'a str,
-    /// That of a tool.
-    definition: &'a str,
-    subject: InnerSubject,
+pub struct Forwarded<'a> {
+    pub message: &'a ClientMessage<'a>,
+    pub edits: Edits,
+    pub handles: Handles,
+    /// The server's name for the subject, for `Mcp-Name`.
+    pub name: &'a str,
+    /// The definition of the called tool, or nothing.
+    pub definition: &'a str,
+    pub subject: InnerSubject,
 }
 
 impl Visit<'_> {
-    /// A request about a tool, prompt or resource.
+    /// Finds the source of a request about a tool, prompt or resource, and passes the request on.
     pub async fn call(
         &self,
         message: &ClientMessage<'_>,
@@ -90,61 +98,117 @@ impl Visit<'_> {
         caller: &Caller,
         state: &mut CallState,
     ) -> RpcResult<ListenerAnswer> {
-        let primitive = subject.primitive;
-        let listener_rules = self.policy.rules(primitive, &subject.name);
-        // a denied caller must not learn which names exist
-        let permitted = state
-            .admission(self.x, caller)
-            .check_rights(&listener_rules);
-        let (source, list) = match self.find(primitive, &subject.name).await {
-            Ok(found) => found,
-            Err(error) => return permitted.and(Err(error)),
+        let (primitive, called) = (subject.primitive, &*subject.name);
+        let joined = self.policy.renames.original(primitive, called);
+        let found = match joined {
+            Some(joined) => self.find(primitive, joined).await,
+            None => Ok(None),
         };
-        state.prefix_length = source.prefix(primitive).len();
-        (state.watch, state.call.is_known_tool) = (Some(Arc::clone(&source.watch)), true);
-        permitted?;
+        let failure = match (found, joined) {
+            (Ok(Some(found)), Some(joined)) => {
+                return self
+                    .call_source(message, subject, joined, found, caller, state)
+                    .await;
+            }
+            (found, _) => found.err(),
+        };
+
+        // Rare requests are boxed to keep the future small.
+        Box::pin(self.call_unlisted(message, subject, failure, caller, state)).await
+    }
+
+    /// A request for a name that no list has. `failure` says why a list is missing.
+    async fn call_unlisted(
+        &self,
+        message: &ClientMessage<'_>,
+        subject: &Subject<'_>,
+        failure: Option<RpcError>,
+        caller: &Caller,
+        state: &mut CallState,
+    ) -> RpcResult<ListenerAnswer> {
+        let (primitive, called) = (subject.primitive, &*subject.name);
+        let original = self.policy.renames.original(primitive, called);
+        if primitive == Primitive::Tools
+            && failure.is_none()
+            && original == Some(called)
+            && let Some(joined) = self.tool_of_app(called).await
+            && let Some(found) = self.find(primitive, &joined).await?
+        {
+            return self
+                .call_source(message, subject, &joined, found, caller, state)
+                .await;
+        }
+
+        // A denied caller must not learn which names exist.
+        let rules = self.policy.rules(primitive, original.unwrap_or(called));
+        state.admission(self.x, caller).check_rights(&rules)?;
+
+        if message.method == "resources/read"
+            && let Some(answer) = self.read_unlisted(message, called, caller, state).await?
+        {
+            return Ok(answer);
+        }
 
         tracing::debug!(
             method = message.method,
+            is_list_missing = failure.is_some(),
+            "no MCP source has the requested name"
+        );
+        let is_modern = self.session.is_modern();
+        Err(failure.unwrap_or_else(|| RpcError::unknown(primitive, called, is_modern)))
+    }
+
+    /// Checks the rights, pins and limits of the listener and the source, and sends the request.
+    async fn call_source(
+        &self,
+        message: &ClientMessage<'_>,
+        subject: &Subject<'_>,
+        joined_name: &str,
+        found: Found<'_>,
+        caller: &Caller,
+        state: &mut CallState,
+    ) -> RpcResult<ListenerAnswer> {
+        let (primitive, source, own_name) = (subject.primitive, found.source, found.own_name);
+        tracing::debug!(
+            method = message.method,
             source = source.name,
+            tool = (primitive == Primitive::Tools).then_some(own_name),
             "chose an MCP source"
         );
-        let name = &subject.name[state.prefix_length..];
-        let source_rules = source.rules(self.policy, primitive, name);
+        (state.watch, state.call.is_known_tool) = (Some(Arc::clone(&source.watch)), true);
+        state.own_tool_name = (own_name != subject.name).then(|| own_name.to_owned());
+
+        let listener_rules = self.policy.rules(primitive, joined_name);
+        let source_rules = source.rules(self.policy, primitive, own_name);
         let both = [listener_rules, source_rules.unwrap_or(listener_rules)];
-        let all = &both[..if source_rules.is_some() { 2 } else { 1 }];
-        let rest = both[1].tool.and_then(|tool| tool.rest.as_ref());
+        let all_rules = &both[..if source_rules.is_some() { 2 } else { 1 }];
+        let rest_tool = both[1].tool.and_then(|tool| tool.rest.as_ref());
 
         let mut admission = state.admission(self.x, caller);
+        admission.check_rights(&listener_rules)?;
         let mut inner = InnerSubject::default();
-        if let Some(rules) = source_rules.filter(|rules| rules.acl().is_some()) {
+        if let Some(rules) = source_rules.filter(|rules| !rules.acls().is_empty()) {
             admission.check_rights(&rules)?;
             // A REST tool may use another route of its service, with other plugins.
             if rules.is_checked_again
-                || rest.is_some_and(|tool| tool.choose_route(source).route.is_guarded)
+                || rest_tool.is_some_and(|tool| tool.choose_route(source).route.is_guarded)
             {
-                inner.0 = Some((Arc::clone(self.policy), primitive, name.to_owned()));
+                inner = InnerSubject::new(self.policy, primitive, own_name);
             }
         }
-        let misnamed = source.misnamed_acls(self.policy, self.sources, primitive, &subject.name);
-        for rules in misnamed.iter().flatten() {
-            admission.check_rights(rules)?;
+        let names = [own_name, joined_name];
+        for rules in source.misnamed_acls(self.policy, self.sources, primitive, names) {
+            admission.check_rights(&rules)?;
         }
+        let definition = self.check_pins(&found, all_rules, &mut admission)?;
 
-        let seen = list.entries.get(name).and_then(|(_, seen)| seen.as_deref());
-        for rules in all {
-            admission.check_pin(rules, seen.is_none_or(|seen| rules.approves(seen)))?;
-            if rules.policy.pinning == Pinning::Enforce && seen.is_some() {
-                self.require_current_tools(source)?;
-            }
-        }
-
-        if let Some(tool) = rest {
+        if let Some(tool) = rest_tool {
             let source = tool.choose_route(source);
             let mut request = self.prepare(source)?;
             tool.fill(&mut request, source, &message.outline)?;
             *request.shared::<InnerSubject>() = inner;
-            admission.count(all, message).await?;
+            admission.count(all_rules, message).await?;
+
             let result = Box::pin(tool.call(self.x, request, source)).await?;
             state.outcome.failure = (result["isError"] == true).then_some(McpFailure::Tool);
             return Ok(ListenerAnswer::Result(result));
@@ -153,22 +217,37 @@ impl Visit<'_> {
         let mut handles = Handles::new(self.x);
         let mut edits = handles.open_all(&self.policy.keys, &message.outline);
         handles.require_source(source.key)?;
-        admission.count(all, message).await?;
-        edits.push((subject.place, quoted(name)));
-        let definition = seen.map_or("", |seen| seen.text.as_str());
-        self.forward(
-            source,
-            Forwarded {
-                message,
-                edits,
-                handles,
-                name,
-                definition,
-                subject: inner,
-            },
-            state,
-        )
-        .await
+        admission.count(all_rules, message).await?;
+
+        edits.push((subject.place, quoted(own_name)));
+        let request = Forwarded {
+            message,
+            edits,
+            handles,
+            name: own_name,
+            definition,
+            subject: inner,
+        };
+        self.forward(source, request, state).await
+    }
+
+    /// Returns the definition that was checked. Only the tools of servers have one.
+    fn check_pins<'f>(
+        &self,
+        found: &'f Found<'_>,
+        all_rules: &[Rules<'_>],
+        admission: &mut Admission<'_>,
+    ) -> RpcResult<&'f str> {
+        let Some((_, Some(seen))) = found.list.entries.get(found.own_name) else {
+            return Ok("");
+        };
+        for rules in all_rules {
+            admission.check_pin(rules, rules.approves(seen))?;
+            if rules.policy.pinning == Pinning::Enforce {
+                self.require_current_tools(found.source)?;
+            }
+        }
+        Ok(&seen.text)
     }
 
     /// A request about a task, whose ID names its server.
@@ -181,6 +260,7 @@ impl Visit<'_> {
         if self.session.is_modern() {
             require_tasks_extension(message)?;
         }
+
         let mut handles = Handles::new(self.x);
         let edits = handles.open_all(&self.policy.keys, &message.outline);
         let found = handles.at(Place::TaskId).and_then(|task| {
@@ -192,23 +272,26 @@ impl Visit<'_> {
         let (source, name) = found.ok_or_else(|| invalid_handle(Place::TaskId))?;
         handles.require_source(source.key)?;
 
-        let all =
+        tracing::debug!(
+            method = message.method,
+            source = source.name,
+            "chose the MCP source that a task's ID names"
+        );
+
+        let all_rules =
             [self.policy, &source.policy].map(|policy| policy.rules(Primitive::Resources, ""));
-        state.admission(self.x, caller).count(&all, message).await?;
-        let subject = InnerSubject::default();
-        self.forward(
-            source,
-            Forwarded {
-                message,
-                edits,
-                handles,
-                name: &name,
-                definition: "",
-                subject,
-            },
-            state,
-        )
-        .await
+        let mut admission = state.admission(self.x, caller);
+        admission.count(&all_rules, message).await?;
+
+        let request = Forwarded {
+            message,
+            edits,
+            handles,
+            name: &name,
+            definition: "",
+            subject: InnerSubject::default(),
+        };
+        self.forward(source, request, state).await
     }
 
     /// A GET request that continues one server's stream after this event.
@@ -219,6 +302,9 @@ impl Visit<'_> {
         event: &str,
         state: &mut CallState,
     ) -> RpcResult<ListenerAnswer> {
+        tracing::debug!(server = source.name, "resuming an MCP server's stream");
+        state.screen = self.screen(source, LogFilter::LeftToServer);
+
         let mut request = self.request(source, link, Method::Get)?;
         request.request.headers.set("Last-Event-ID", event);
         let response = self
@@ -253,11 +339,21 @@ impl Visit<'_> {
         };
 
         let (response, relay) = sent.map_err(|failure| failure.report(source))?;
+
+        let logs = match request.message.outline.raw(Place::Meta) {
+            Some(meta) if relay.completes_results() => LogFilter::of_request(meta),
+            _ => LogFilter::LeftToServer,
+        };
+        state.screen = self.screen(source, logs);
         self.relay(source, response, relay, request.handles, state)
     }
 
+    pub fn screen(&self, source: &Source, logs: LogFilter) -> Option<Box<NotificationScreen>> {
+        NotificationScreen::new(self.policy, &source.policy, logs, || Caller::of(self.x))
+    }
+
     /// Sends the request once. What the log phase may have to clean up is put into `call`.
-    async fn attempt(
+    pub async fn attempt(
         &self,
         source: &Arc<Source>,
         link: &ServerLink,
@@ -341,6 +437,10 @@ impl Visit<'_> {
                 "resources/subscribe" | "resources/unsubscribe"
             )
         {
+            tracing::debug!(
+                server = source.name,
+                "a modern MCP server can't serve a legacy subscription"
+            );
             let error =
                 RpcError::bad_request(METHOD_NOT_FOUND, "This resource needs subscriptions/listen");
             return Err(ServerFailure {
@@ -355,6 +455,11 @@ impl Visit<'_> {
         edits.extend(parent.map(|parent| (Place::TraceParent, quoted(&parent.0))));
         let mut body = message.outline.edited(edits);
         if link.is_modern() != is_modern {
+            tracing::debug!(
+                server = source.name,
+                version = link.version,
+                "translating an MCP request to the server's era"
+            );
             body = translated(&body, link.is_modern()).ok_or_else(|| invalid_params("params"))?;
         }
 
@@ -414,7 +519,7 @@ impl Visit<'_> {
         Ok(ListenerAnswer::Body(format, response.into_body()))
     }
 
-    /// For the messages in the response to an inner request.
+    /// The editor for the messages in the response to an inner request.
     pub fn editor(
         &self,
         source: &Source,

@@ -10,7 +10,7 @@ use schema::{Value, json};
 use troop_plugin::{now, unix_now};
 
 use super::client::{ServerFault, Visit, for_all_servers, in_time};
-use super::links::{Greeting, implementation};
+use super::links::Greeting;
 use super::session::ClientSession;
 use super::sources::Source;
 use super::{ListenerAnswer, cache_fields};
@@ -18,7 +18,7 @@ use crate::ai_mcp_proxy::call::CallState;
 use crate::ai_mcp_proxy::config::Pinning;
 use crate::ai_mcp_proxy::input;
 use crate::ai_mcp_proxy::rights::{Caller, seal_owner};
-use crate::kit::error::RpcResult;
+use crate::kit::error::{RpcResult, implementation};
 use crate::kit::json::fields;
 use crate::kit::list::Primitive;
 use crate::kit::outline::{Outline, Place};
@@ -115,7 +115,6 @@ impl<'a> Visit<'a> {
             "capabilities": self.capabilities(),
             "ttlMs": ttl,
             "cacheScope": scope,
-            "_meta": {"io.modelcontextprotocol/serverInfo": implementation()},
         });
         if let Some(instructions) = instructions {
             result["instructions"] = instructions.into();

@@ -38,6 +38,7 @@ impl<'a> Visit<'a> {
     pub async fn answer(&self, outline: &Outline<'_>) -> RpcResult<ListenerAnswer> {
         let id = outline.string(Place::Id).unwrap_or_default();
         let Some((source, link, id)) = self.sender_of(&id).filter(|(_, _, id)| is_id(id)) else {
+            tracing::debug!("rejected an answer whose ID is from no server of this MCP session");
             return Err(RpcError::new(
                 400,
                 "No server has sent a request with this id",
@@ -48,7 +49,12 @@ impl<'a> Visit<'a> {
         let mut edits = handles.open_all(&self.policy.keys, outline);
         handles.require_source(source.key)?;
         edits.push((Place::Id, id.to_owned()));
-        // the call that has asked fails then; an error status would end the client
+
+        // If the answer is lost, the call that has asked fails. An error here would end the client.
+        tracing::debug!(
+            server = source.name,
+            "passing an answer on to an MCP server"
+        );
         let _ = in_time(source, self.tell(source, link, outline.edited(edits))).await;
         Ok(ListenerAnswer::Empty(202))
     }
@@ -61,6 +67,10 @@ impl<'a> Visit<'a> {
         handles.open_all(&self.policy.keys, &message.outline);
         handles.require_own()?;
 
+        tracing::debug!(
+            method = message.method,
+            "sending a message to all MCP servers"
+        );
         self.with_own_links(async move |visit, source, link| {
             let outline = ClientMessage::parse(text.as_bytes())?.outline;
             let mut handles = Handles::new(visit.x);
@@ -96,6 +106,7 @@ impl<'a> Visit<'a> {
         .await;
     }
 
+    /// GET opens or resumes a stream, and DELETE ends the session.
     pub async fn without_message(&self, state: &mut CallState) -> RpcResult<ListenerAnswer> {
         let has_streams = !self.session.is_modern() && self.servers().next().is_some();
         match self.x.request.method {
@@ -110,6 +121,7 @@ impl<'a> Visit<'a> {
                 ))
             }
             Method::Delete if self.session.number != 0 => {
+                tracing::debug!("ending an MCP session at its client's request");
                 self.cache.ended.lock().put(self.session.number, ());
                 self.with_own_links(async |visit, source, link| visit.end(source, link).await)
                     .await;

@@ -1,13 +1,13 @@
 //! Finds a server's era, and opens and renews sessions with it.
 
-use schema::{Value, json};
+use schema::json;
 use troop_http::Method;
 
 use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time, read_result};
 use super::session::ServerLink;
 use super::sources::Source;
 use crate::ai_mcp_proxy::handles::session_replica;
-use crate::kit::error::{RpcError, shortened};
+use crate::kit::error::{RpcError, implementation, shortened};
 use crate::kit::json::{field, unquoted};
 use crate::kit::{MODERN, NEWEST_LEGACY, OLDEST, SESSION_HEADER, VERSION_HEADER, known_version};
 
@@ -39,11 +39,6 @@ impl Greeting {
             .filter(|text| !text.is_empty());
         Self { link, instructions }
     }
-}
-
-/// `clientInfo` and `serverInfo`.
-pub fn implementation() -> Value {
-    json!({"name": "troop", "version": env!("CARGO_PKG_VERSION")})
 }
 
 /// Whether the server hasn't handled the request, as it doesn't know the session or era. Some say
@@ -94,7 +89,7 @@ impl Visit<'_> {
             let link = pending
                 .get_or_try_init(|| Box::pin(self.new_link(source)))
                 .await?;
-            // only now: while the server is down, a new session would be no better
+            // The client is only told now: while the server is down, starting again wouldn't help.
             if must_tell {
                 return Err(ServerFailure {
                     kind: ServerFault::Answer,
@@ -142,6 +137,11 @@ impl Visit<'_> {
                 } else {
                     MODERN
                 };
+                tracing::debug!(
+                    server = source.name,
+                    version = other,
+                    "trying the other era with an MCP server"
+                );
                 self.open(source, other, capabilities).await
             }
             first => first,
@@ -195,7 +195,7 @@ impl Visit<'_> {
             r#"{{"protocolVersion":"{version}","capabilities":{capabilities},"clientInfo":{info}}}"#
         );
         let mut request = self.own_request(source, &link, "initialize", &params)?;
-        // an older server would reject the version, instead of choosing another
+        // An older server would reject this header, instead of choosing another version.
         request.request.headers.remove(VERSION_HEADER);
         let response = self.send(source, &link, request).await?;
         if let Some(session) = response.exchange().response.headers.get(SESSION_HEADER) {

@@ -17,10 +17,9 @@ use super::session::ServerLink;
 use super::sources::Source;
 use crate::ai_mcp_proxy::config::Pinning;
 use crate::ai_mcp_proxy::rights::Caller;
+use crate::ai_mcp_proxy::watch::SeenDefinition;
 use crate::kit::MAX_BUFFERED;
-use crate::kit::error::{
-    ErrorForm, INVALID_PARAMS, METHOD_NOT_FOUND, RESOURCE_NOT_FOUND, RpcError, RpcResult, shortened,
-};
+use crate::kit::error::{METHOD_NOT_FOUND, RpcError, RpcResult, shortened};
 use crate::kit::json::unquoted;
 use crate::kit::list::{ListEntry, ListKind, MAX_ENTRIES, Primitive, template_match};
 use crate::kit::scan::ScanError;
@@ -34,17 +33,27 @@ const RETRY: Duration = Duration::from_secs(5);
 
 /// How old a cached list may be.
 #[derive(Clone, Copy, PartialEq)]
-enum Freshness {
+pub enum Freshness {
+    /// As long as the server or `tools_cache_ttl_seconds` allows.
     ForClients,
+    /// Older than that, as it only has to tell which source has a name.
     ForNames,
     /// It must be from this request.
     New,
 }
 
+/// The source that has a tool, prompt or resource.
+pub struct Found<'a> {
+    pub source: &'a Arc<Source>,
+    /// The list that has the name, or a template for it.
+    pub list: Arc<ServerList>,
+    pub own_name: &'a str,
+}
+
 impl<'a> Visit<'a> {
     /// The entries that the caller gets, by name, and whether all callers get the same.
     pub async fn joined_list(&self, kind: ListKind, caller: &Caller) -> (Vec<String>, bool) {
-        let lists = self.all_lists(kind).await;
+        let lists = self.all_lists(kind, Freshness::ForClients).await;
 
         let (primitive, mut is_public) = (kind.primitive(), !self.policy.has_acls);
         let mut joined = BTreeMap::<String, (u64, Option<String>)>::new();
@@ -53,24 +62,28 @@ impl<'a> Visit<'a> {
             is_public &=
                 !source.policy.has_acls && list.as_ref().is_some_and(|list| list.is_public);
             for (entry, seen) in list.iter().flat_map(|list| list.entries.values()) {
-                let name = [source.prefix(primitive), entry.name.as_str()].concat();
+                let Some(name) = self.exposed_name(source, primitive, &entry.name) else {
+                    // A renamed tool has taken this one's name.
+                    collisions.push((shortened(&entry.name, 128).to_owned(), [source.key; 2]));
+                    continue;
+                };
                 if let Some((first, _)) = joined.get(&name) {
                     collisions.push((shortened(&name, 128).to_owned(), [*first, source.key]));
                     continue;
                 }
 
-                let source_rules = source.rules(self.policy, primitive, &entry.name);
-                let misnamed = source.misnamed_acls(self.policy, self.sources, primitive, &name);
-                let text = source_rules
-                    .into_iter()
-                    .chain([self.policy.rules(primitive, &name)])
-                    .try_fold(entry.renamed(&name), |text, rules| {
-                        rules.listed(text, seen.as_deref(), caller)
-                    })
-                    .filter(|_| misnamed.iter().flatten().all(|rules| rules.allows(caller)));
+                let text = self.listed(source, primitive, entry, seen.as_deref(), caller);
                 joined.insert(name, (source.key, text));
             }
         }
+        tracing::debug!(
+            method = kind.method(),
+            entries = joined.len(),
+            hidden = joined.values().filter(|(_, text)| text.is_none()).count(),
+            collisions = collisions.len(),
+            servers_without_list = lists.iter().filter(|list| list.is_none()).count(),
+            "joined MCP lists"
+        );
 
         if let Some(route) = &self.x.route {
             collisions.truncate(MAX_COLLISIONS);
@@ -82,11 +95,46 @@ impl<'a> Visit<'a> {
         )
     }
 
+    /// The name that clients see for a source's own.
+    fn exposed_name(&self, source: &Source, primitive: Primitive, own: &str) -> Option<String> {
+        let joined = source.joined_name(primitive, own)?;
+        let exposed = self.policy.renames.exposed(primitive, &joined)?;
+        Some(exposed.to_owned())
+    }
+
+    /// A source's entry as this caller gets it. `None` if an ACL or a pin hides it.
+    pub fn listed(
+        &self,
+        source: &Source,
+        primitive: Primitive,
+        entry: &ListEntry,
+        seen: Option<&SeenDefinition>,
+        caller: &Caller,
+    ) -> Option<String> {
+        let own = entry.name.as_str();
+        let joined = source.joined_name(primitive, own)?;
+        let misnamed = source.misnamed_acls(self.policy, self.sources, primitive, [own, &joined]);
+        if !misnamed.iter().all(|rules| rules.allows(caller)) {
+            return None;
+        }
+
+        let mut text = entry.renamed(self.policy.renames.exposed(primitive, &joined)?);
+        if let Some(source_rules) = source.rules(self.policy, primitive, own) {
+            text = source_rules.listed(text, seen, caller)?;
+        }
+        let listener_rules = self.policy.rules(primitive, &joined);
+        listener_rules.listed(text, seen, caller)
+    }
+
     /// The list of each source. For a server that fails or is late, that is its last one, if any.
-    async fn all_lists(&self, kind: ListKind) -> Vec<Option<Arc<ServerList>>> {
+    pub async fn all_lists(
+        &self,
+        kind: ListKind,
+        freshness: Freshness,
+    ) -> Vec<Option<Arc<ServerList>>> {
         let (mut lists, mut outdated, mut positions) = (Vec::new(), Vec::new(), Vec::new());
         for source in self.sources {
-            let fresh = self.fresh_list(source, kind, Freshness::ForClients);
+            let fresh = self.fresh_list(source, kind, freshness);
             if fresh.is_none() {
                 outdated.push(source);
                 positions.push(lists.len());
@@ -111,58 +159,85 @@ impl<'a> Visit<'a> {
         lists
     }
 
-    /// The first source that lists a name, and that list. For a URI that none lists, the source
-    /// with the closest template.
-    pub async fn find(
+    /// The source of a joined name or a URI. If no cached list has it, all are fetched again.
+    /// Fails if it may belong to a server that sends no list.
+    pub async fn find<'n>(
         &self,
         primitive: Primitive,
-        name: &str,
-    ) -> RpcResult<(&'a Arc<Source>, Arc<ServerList>)> {
+        name: &'n str,
+    ) -> RpcResult<Option<Found<'n>>>
+    where
+        'a: 'n,
+    {
+        if let Ok(Some(found)) = self.search(primitive, name, Freshness::ForNames).await {
+            return Ok(Some(found));
+        }
+        tracing::debug!(kind = primitive.noun(), "no cached MCP list has a name");
+        Box::pin(self.search(primitive, name, Freshness::New)).await
+    }
+
+    /// The first source that lists a name. For a URI that none lists, the one with the closest
+    /// template.
+    async fn search<'n>(
+        &self,
+        primitive: Primitive,
+        name: &'n str,
+        freshness: Freshness,
+    ) -> RpcResult<Option<Found<'n>>>
+    where
+        'a: 'n,
+    {
         let kinds: &[ListKind] = match primitive {
             Primitive::Tools => &[ListKind::Tools],
             Primitive::Prompts => &[ListKind::Prompts],
             Primitive::Resources => &[ListKind::Resources, ListKind::Templates],
         };
-        let mut failure = None;
-        for freshness in [Freshness::ForNames, Freshness::New] {
-            let (mut closest, mut most_fixed) = (None, None);
-            failure = None;
-            for &kind in kinds {
-                for source in self.sources {
-                    let Some(own) = name.strip_prefix(source.prefix(primitive)) else {
+        // URIs have no prefix, so waiting for a late server would delay those of all others.
+        let skips_late = freshness == Freshness::ForNames || primitive == Primitive::Resources;
+
+        let (mut closest, mut most_fixed, mut failure) = (None, None, None);
+        for &kind in kinds {
+            for source in self.sources {
+                let Some(own_name) = source.own_name(primitive, name) else {
+                    continue;
+                };
+                let list = match self.fresh_list(source, kind, freshness) {
+                    Some(list) => list,
+                    None if skips_late && self.is_not_worth_waiting(source, kind, own_name) => {
+                        tracing::debug!(server = source.name, "not asking a late MCP server");
                         continue;
-                    };
-                    let list = match self.fresh_list(source, kind, freshness) {
-                        Some(list) => list,
-                        None if freshness == Freshness::ForNames
-                            && self.is_not_worth_waiting(source, kind, own) =>
-                        {
-                            continue;
-                        }
-                        None => Box::pin(self.refresh(source, kind)).await.list,
-                    };
-                    match list {
-                        Ok(list) if list.entries.contains_key(own) => return Ok((source, list)),
-                        Ok(list) if kind == ListKind::Templates => {
-                            let fixed = list
-                                .entries
-                                .keys()
-                                .filter_map(|template| template_match(template, own))
-                                .max();
-                            if fixed > most_fixed {
-                                (closest, most_fixed) = (Some((source, list)), fixed);
-                            }
-                        }
-                        Ok(_) => {}
-                        Err(error) => failure = Some(error),
+                    }
+                    None => Box::pin(self.refresh(source, kind)).await.list,
+                };
+                let found = match list {
+                    Ok(list) => Found {
+                        source,
+                        list,
+                        own_name,
+                    },
+                    Err(error) => {
+                        failure = Some(error);
+                        continue;
+                    }
+                };
+
+                if found.list.entries.contains_key(own_name) {
+                    return Ok(Some(found));
+                }
+                if kind == ListKind::Templates {
+                    let templates = found.list.entries.keys();
+                    let fixed = templates.filter_map(|own| template_match(own, name)).max();
+                    if fixed > most_fixed {
+                        (closest, most_fixed) = (Some(found), fixed);
                     }
                 }
             }
-            if let Some(closest) = closest {
-                return Ok(closest);
-            }
         }
-        Err(failure.unwrap_or_else(|| self.unknown(primitive, name)))
+
+        match (closest, failure) {
+            (None, Some(error)) => Err(error),
+            (closest, _) => Ok(closest),
+        }
     }
 
     /// Fails while only an old list of a server's tools is known, as that can't vouch for a pin.
@@ -178,19 +253,6 @@ impl<'a> Visit<'a> {
         );
         let message = "The tool can't be compared with its pin, as its server sends no list";
         Err(RpcError::for_model(502, message))
-    }
-
-    fn unknown(&self, primitive: Primitive, name: &str) -> RpcError {
-        let mut error = RpcError::bad_request(INVALID_PARAMS, "Resource not found");
-        if primitive == Primitive::Resources {
-            error.data = Some(Box::new(json!({"uri": name})));
-            if !self.session.is_modern() {
-                error.code = RESOURCE_NOT_FOUND;
-            }
-        } else {
-            error.message = format!("Unknown {}: {name}", primitive.noun());
-        }
-        error.in_form(ErrorForm::Message)
     }
 
     /// Whether a late server is only asked for a name if no other source has it.
@@ -223,7 +285,7 @@ impl<'a> Visit<'a> {
         }
     }
 
-    fn last_list(&self, source: &Source, kind: ListKind) -> Option<Arc<ServerList>> {
+    pub fn last_list(&self, source: &Source, kind: ListKind) -> Option<Arc<ServerList>> {
         self.cached(source, kind)?.list.ok()
     }
 
@@ -280,8 +342,13 @@ impl<'a> Visit<'a> {
                     .unwrap_or(asked);
                 failing_since = Some(since);
                 let last = old.and_then(|old| old.list.ok());
-                last.filter(|_| !is_denied && since.elapsed() < KEPT)
-                    .ok_or(failure.report(source))
+                let last = last.filter(|_| !is_denied && since.elapsed() < KEPT);
+                tracing::debug!(
+                    server = source.name,
+                    keeps_last_list = last.is_some(),
+                    "cannot fetch an MCP list"
+                );
+                last.ok_or(failure.report(source))
             }
         };
 
@@ -312,7 +379,15 @@ impl<'a> Visit<'a> {
             Ok(list)
         };
         match visit.with_link(source, OnLoss::Replace, pages).await {
-            Err(failure) if failure.error.code == METHOD_NOT_FOUND => Ok(ServerList::default()),
+            Err(failure) if failure.error.code == METHOD_NOT_FOUND => {
+                tracing::debug!(
+                    server = source.name,
+                    method = kind.method(),
+                    "an MCP server has no such list"
+                );
+                source.watch.note_complete(kind, &[]);
+                Ok(ServerList::default())
+            }
             fetched => fetched,
         }
     }
@@ -345,8 +420,9 @@ pub async fn fetch_pages(
     let mut seen = Vec::new().into_iter();
     if kind == ListKind::Tools {
         seen = source.watch.note_tools(&entries).into_iter();
-        source.watch.note_complete(&entries);
     }
+    source.watch.note_complete(kind, &entries);
+
     for entry in entries {
         list.bytes += 2 * (entry.name.len() + size_of::<ListEntry>());
         list.entries

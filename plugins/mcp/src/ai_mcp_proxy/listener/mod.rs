@@ -1,5 +1,14 @@
 //! The modes in which the gateway is the MCP server.
 //!
+//! A request goes through these steps:
+//!
+//! 1. The engine runs the access phase of the listener's route, and calls [`McpListener::serve`].
+//! 2. The client's session is opened. A [`Visit`] holds all that the next steps need to know.
+//! 3. A request about one tool, prompt or resource goes to the source that lists it, if the rules
+//!    of both plugins allow that. Handshakes, lists and streams are joined from all sources.
+//! 4. Each request to a source is an inner request, which runs the plugins of that source's route.
+//! 5. The response is edited as it passes to the client. The log phase cancels what still runs.
+//!
 //! | module | contents |
 //! |---|---|
 //! | [`sources`] | the routes whose tools it serves |
@@ -9,6 +18,7 @@
 //! | [`gather`] | asks several servers, without waiting for one that hangs |
 //! | [`lists`] | joins lists, and finds the source of a name |
 //! | [`forward`] | passes a request on to one source |
+//! | [`unlisted`] | calls of MCP Apps, and resources that no list has |
 //! | [`relay`] | what changes in its messages |
 //! | [`notifications`] | joins the streams of all servers |
 //! | [`client`] | requests to sources |
@@ -35,6 +45,7 @@ mod notifications;
 pub mod relay;
 mod session;
 pub mod sources;
+mod unlisted;
 
 use std::sync::Arc;
 
@@ -58,6 +69,7 @@ use crate::kit::{CAPABILITIES_KEY, OLDEST, SESSION_HEADER, VERSION_HEADER, VERSI
 use cache::ListenerCache;
 use client::Visit;
 pub use forward::check_again;
+use relay::SERVER_INFO;
 use session::ClientSession;
 use sources::Source;
 
@@ -66,8 +78,9 @@ pub struct McpListener {
 }
 
 pub enum ListenerAnswer {
-    /// A status.
+    /// A response that only has this status.
     Empty(u16),
+    /// The result of the client's request.
     Result(Value),
     Body(BodyFormat, Body),
 }
@@ -104,7 +117,7 @@ impl McpListener {
         };
         let caller = Caller::of(x);
 
-        // rare requests are boxed to keep the future small
+        // Rare requests are boxed to keep the future small.
         let answer = match (message, subject) {
             (Some(message), Some(subject)) => visit.call(message, subject, &caller, state).await?,
             (Some(message), None) => Box::pin(visit.other(message, &caller, state)).await?,
@@ -113,6 +126,7 @@ impl McpListener {
         Ok(answer.into_reply(x, state))
     }
 
+    /// The client's session, and the version of the protocol that this request has.
     fn session(
         &self,
         policy: &Policy,
@@ -125,26 +139,22 @@ impl McpListener {
         {
             return input::negotiate(config, &message.outline).map(ClientSession::none);
         }
-        let mut session = ClientSession::none(OLDEST);
-        if let Some(id) = &state.session {
-            let data = policy
-                .keys
-                .open(SealKind::ListenerSession, &seal_owner(x), id);
-            let opened = data
-                .as_deref()
-                .and_then(ClientSession::decode)
-                .filter(|session| {
-                    session.expires >= x.timing.unix_time().as_secs()
-                        && !self.cache.ended.lock().contains(&session.number)
-                });
-            session = opened.ok_or_else(RpcError::no_session)?;
-        }
+
+        let mut session = match &state.session {
+            Some(id) => self.open_session(policy, x, id).map_err(|reason| {
+                tracing::debug!(reason, "rejected an MCP session");
+                RpcError::no_session()
+            })?,
+            None => ClientSession::none(OLDEST),
+        };
         let version = x
             .request
             .headers
             .get_str(VERSION_HEADER)
             .unwrap_or(session.version);
         session.version = input::require_version(config, version)?;
+
+        // A modern request must itself carry what a legacy client says in its handshake.
         if let Some(request) =
             message.filter(|own| session.is_modern() && own.request_id().is_some())
         {
@@ -155,6 +165,28 @@ impl McpListener {
                 .outline
                 .raw(Place::Capabilities)
                 .ok_or_else(|| invalid_params(CAPABILITIES_KEY))?;
+        }
+        Ok(session)
+    }
+
+    /// Fails with the reason, for the log.
+    fn open_session(
+        &self,
+        policy: &Policy,
+        x: &Exchange,
+        id: &[u8],
+    ) -> Result<ClientSession, &'static str> {
+        let data = policy
+            .keys
+            .open(SealKind::ListenerSession, &seal_owner(x), id);
+        let session = data.as_deref().and_then(ClientSession::decode);
+        let session = session.ok_or("it was sealed for another caller, or with another secret")?;
+
+        if session.expires < x.timing.unix_time().as_secs() {
+            return Err("it has expired");
+        }
+        if self.cache.ended.lock().contains(&session.number) {
+            return Err("its client has ended it");
         }
         Ok(session)
     }
@@ -206,13 +238,17 @@ impl Visit<'_> {
         if message.named_place() == Some(Place::TaskId) {
             return self.task(message, caller, state).await;
         }
-        // such a message is one to all sources
-        let others = self
+
+        // Such a message is for all sources, so it counts in the limits of each.
+        let source_rules = self
             .sources
             .iter()
             .filter_map(|source| source.rules(self.policy, Primitive::Resources, ""));
-        let all = Vec::from_iter(others.chain([self.policy.rules(Primitive::Resources, "")]));
-        state.admission(self.x, caller).count(&all, message).await?;
+        let listener_rules = self.policy.rules(Primitive::Resources, "");
+        let all_rules = Vec::from_iter(source_rules.chain([listener_rules]));
+        let mut admission = state.admission(self.x, caller);
+        admission.count(&all_rules, message).await?;
+
         if let Some(kind) = ListKind::of_method(message.method) {
             return self.list_response(kind, message, caller).await;
         }
@@ -237,7 +273,12 @@ impl Visit<'_> {
                 ListenerAnswer::Body(BodyFormat::Events, self.follow(interest).await)
             }
             (_, is_modern) => {
-                // to a legacy client, 404 means that its session has ended
+                tracing::debug!(
+                    method = message.method,
+                    is_modern,
+                    "a listener has no such MCP method"
+                );
+                // To a legacy client, 404 would mean that its session has ended.
                 let form = if is_modern {
                     ErrorForm::Status
                 } else {
@@ -254,7 +295,7 @@ impl Visit<'_> {
         message: &ClientMessage<'_>,
         caller: &Caller,
     ) -> RpcResult<ListenerAnswer> {
-        // there is only one page
+        // A joined list has only one page.
         if message
             .outline
             .string(Place::Cursor)
@@ -262,13 +303,16 @@ impl Visit<'_> {
         {
             return Err(invalid_params("cursor").in_form(ErrorForm::Message));
         }
+
         let (entries, is_public) = self.joined_list(kind, caller).await;
         let mut fields = format!(r#""{}":[{}]"#, kind.field(), entries.join(","));
         if self.session.is_modern() {
             let hint = self.policy.config.server.cache.tools_list.as_ref();
             let (ttl, scope) = cache_fields(hint.filter(|_| kind == ListKind::Tools), is_public);
             fields += &format!(r#","resultType":"complete","ttlMs":{ttl},"cacheScope":"{scope}""#);
+            fields += &format!(r#","_meta":{{{SERVER_INFO}}}"#);
         }
+
         let id = message.request_id().unwrap_or("null");
         let body = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{{{fields}}}}}"#);
         Ok(ListenerAnswer::Body(
@@ -278,7 +322,7 @@ impl Visit<'_> {
     }
 }
 
-/// `ttlMs` and `cacheScope`.
+/// The values of `ttlMs` and `cacheScope` in a result.
 fn cache_fields(hint: Option<&CacheHint>, may_be_public: bool) -> (u64, &str) {
     let scope = hint
         .and_then(|hint| hint.cache_scope.as_deref())

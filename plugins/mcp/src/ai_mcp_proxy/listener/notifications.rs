@@ -26,7 +26,9 @@ use crate::ai_mcp_proxy::editor::ResponseEditor;
 use crate::ai_mcp_proxy::handles::{Handles, OpenedHandle, send_to};
 use crate::ai_mcp_proxy::passthrough::subscriptions;
 use crate::ai_mcp_proxy::policy::Admission;
+use crate::ai_mcp_proxy::screen::{LogFilter, NotificationScreen};
 use crate::ai_mcp_proxy::stream::allow_silence;
+use crate::kit::SUBSCRIPTION_KEY;
 use crate::kit::error::{RpcError, RpcResult};
 use crate::kit::events::{BodyFormat, BodyScanner};
 use crate::kit::json::fields;
@@ -34,7 +36,6 @@ use crate::kit::list::Primitive;
 use crate::kit::message::ClientMessage;
 use crate::kit::outline::Place;
 
-const SUBSCRIPTION_KEY: &str = "io.modelcontextprotocol/subscriptionId";
 /// The field that asks for a notification, and its method.
 const CHANGES: [(&str, &str); 3] = [
     ("toolsListChanged", "notifications/tools/list_changed"),
@@ -60,7 +61,7 @@ pub struct Interest {
     /// The request's `_meta` as JSON, if it follows tasks, which need the client's capabilities.
     meta: Option<String>,
     changes: Vec<(&'static str, &'static str)>,
-    /// With the keys of their sources.
+    /// The URIs that it follows, with the keys of their sources.
     resources: Vec<(u64, String)>,
     tasks: Vec<OpenedHandle>,
 }
@@ -122,18 +123,17 @@ impl Visit<'_> {
                 "A subscription can have at most 100 resources",
             ));
         }
+
         let mut resources = Vec::new();
-        for uri in uris {
-            admission.check_rights(&self.policy.rules(Primitive::Resources, &uri))?;
-            if let Ok((source, _)) = self.find(Primitive::Resources, &uri).await {
-                admission.check_rights(
-                    &source
-                        .policy
-                        .rules(Primitive::Resources, &uri)
-                        .behind(self.policy),
-                )?;
-                resources.push((source.key, uri));
-            }
+        for uri in &uris {
+            admission.check_rights(&self.policy.rules(Primitive::Resources, uri))?;
+            let Ok(Some(found)) = self.find(Primitive::Resources, uri).await else {
+                tracing::debug!("left a resource out of an MCP subscription: no list has it");
+                continue;
+            };
+            let source_rules = found.source.policy.rules(Primitive::Resources, uri);
+            admission.check_rights(&source_rules.behind(self.policy))?;
+            resources.push((found.source.key, uri.clone()));
         }
 
         let mut handles = Handles::new(self.x);
@@ -164,6 +164,7 @@ impl Visit<'_> {
             let message = interest.notification("notifications/subscriptions/acknowledged", params);
             write_event(Some("message"), &message, &mut first);
         }
+
         let subscriber = Rc::new(Subscriber {
             detached: DetachedVisit::of(self),
             interest,
@@ -181,6 +182,7 @@ impl Visit<'_> {
             });
             events.fuse().boxed_local()
         }));
+
         let _ = timeout(
             OPENING,
             join_all(streams.iter_mut().map(|stream| stream.next())),
@@ -202,6 +204,7 @@ struct Subscriber {
 struct OpenFeed {
     reader: EventReader,
     editor: ResponseEditor,
+    screen: Option<Box<NotificationScreen>>,
     /// Whether all messages are for this client: those of its own legacy session.
     is_own: bool,
 }
@@ -222,6 +225,10 @@ impl ServerFeed {
             return Box::pin(self.reopen()).await;
         };
         let Ok(Some(messages)) = open.reader.read().await else {
+            tracing::debug!(
+                server = self.source.name,
+                "an MCP server's stream has ended"
+            );
             self.open = None;
             return Some(events);
         };
@@ -241,19 +248,25 @@ impl ServerFeed {
             sleep(pause).await;
         }
         self.pause = Some(pause.map_or(MIN_PAUSE, |pause| MAX_PAUSE.min(2 * pause)));
+
         match self.subscriber.open(&self.source).await {
             Ok(open) => self.open = Some(open),
-            Err(failure)
-                if matches!(
+            Err(failure) => {
+                let has_no_stream = matches!(
                     failure.kind,
                     ServerFault::Answer | ServerFault::Status(400 | 404 | 405)
-                ) =>
-            {
-                return None;
+                );
+                tracing::debug!(
+                    server = self.source.name,
+                    fault = ?failure.kind,
+                    will_retry = !has_no_stream,
+                    "cannot open an MCP server's stream"
+                );
+                return (!has_no_stream).then_some(events);
             }
-            Err(_) => return Some(events),
         }
-        // its lists may have changed meanwhile
+
+        // The server's lists may have changed during the pause.
         if pause.is_some() {
             self.source.watch.changes.fetch_add(1, Ordering::Relaxed);
             let interest = &self.subscriber.interest;
@@ -275,10 +288,14 @@ impl Subscriber {
         let visit = self.detached.visit(&x);
         let listen = async |link: &ServerLink| self.listen(&visit, source, link).await;
         match visit.with_link(source, OnLoss::Replace, listen).await {
-            // a session has only one such stream, and another client of the caller uses it
+            // A session has only one such stream, and another client of the caller uses it.
             Err(failure)
                 if failure.kind == ServerFault::Status(409) && visit.session.number == 0 =>
             {
+                tracing::debug!(
+                    server = source.name,
+                    "opening an MCP session for one stream"
+                );
                 let link = visit.new_link(source).await?;
                 self.listen(&visit, source, &link).await
             }
@@ -300,6 +317,7 @@ impl Subscriber {
                 .filter(|task| task.home.source == source.key)
                 .cloned(),
         );
+
         let request = if link.is_modern() {
             let mut params = JsonFields::default();
             params.set(
@@ -322,13 +340,14 @@ impl Subscriber {
                 .iter()
                 .filter(|(key, _)| *key == source.key)
             {
-                // without subscriptions, a server can still announce its lists
+                // A server without subscriptions can still announce changes of its lists.
                 let _ = visit
                     .ask(source, link, "resources/subscribe", json!({"uri": uri}))
                     .await;
             }
             visit.request(source, link, Method::Get)?
         };
+
         let response = visit.send(source, link, request).await?;
         if BodyFormat::of(&response.exchange().response.headers) != Some(BodyFormat::Events) {
             super::client::read_result(response).await?;
@@ -341,6 +360,7 @@ impl Subscriber {
                 Relay::of_stream(source, link),
                 handles,
             ),
+            screen: visit.screen(source, LogFilter::LeftToServer),
             reader: EventReader::new(response.into_body()),
             is_own: link.is_own && !link.is_modern(),
         })
@@ -348,12 +368,21 @@ impl Subscriber {
 }
 
 impl OpenFeed {
+    /// A server's message as the client gets it. `None` if it isn't for this client.
     fn for_client(
         &mut self,
         message: Vec<u8>,
         interest: &Interest,
         source: &Source,
     ) -> Option<Bytes> {
+        if self
+            .screen
+            .as_ref()
+            .is_some_and(|screen| !screen.passes(&message))
+        {
+            return None;
+        }
+
         let message = BodyScanner::new(BodyFormat::Json)
             .scan(message.into(), &mut self.editor)
             .ok()?;
@@ -365,6 +394,8 @@ impl OpenFeed {
         if interest.changes.iter().any(|(_, own)| *own == method) {
             return Some(interest.notification(method, json!({})));
         }
+
+        // The node's session with this server also serves other clients of the caller.
         let is_wanted = match method {
             "notifications/resources/updated" => {
                 let uri = params["uri"].as_str()?;
@@ -393,7 +424,7 @@ impl BodySource for JoinedFeeds {
         while self.next.is_empty() {
             match ready!(self.streams.poll_next_unpin(cx)) {
                 Some(events) => self.next = events,
-                // a client would only connect again
+                // The stream stays open without any server, or the client would connect again.
                 None => return Poll::Pending,
             }
         }

@@ -19,20 +19,50 @@ use crate::kit::scan::{ScanError, Spot};
 use crate::kit::{CAPABILITIES_KEY, MODERN, VERSION_KEY};
 
 const MARK: &str = "troop.";
-const COMPLETE: &str = r#""resultType":"complete""#;
-const UNCACHED: &str = r#""resultType":"complete","ttlMs":0,"cacheScope":"private""#;
+
+macro_rules! server_info {
+    () => {
+        concat!(
+            r#""io.modelcontextprotocol/serverInfo":{"name":"troop","version":""#,
+            env!("CARGO_PKG_VERSION"),
+            r#""}"#
+        )
+    };
+}
+
+/// The member of `_meta` that names the listener in results for modern clients.
+pub const SERVER_INFO: &str = server_info!();
+
+/// The fields that a modern client needs in a legacy server's result: for a result with `_meta`,
+/// and for one without.
+type MissingFields = [&'static str; 2];
+
+macro_rules! missing_fields {
+    ($fields:literal) => {
+        [
+            $fields,
+            concat!($fields, r#","_meta":{"#, server_info!(), "}"),
+        ]
+    };
+}
+
+const COMPLETE: MissingFields = missing_fields!(r#""resultType":"complete""#);
+const UNCACHED: MissingFields =
+    missing_fields!(r#""resultType":"complete","ttlMs":0,"cacheScope":"private""#);
 
 pub struct Relay {
-    /// For the IDs of questions and events.
+    /// Comes before the IDs of the server's questions and events.
     pub prefix: Arc<str>,
     /// The only request that the server may answer. Unknown for a resumed stream.
     expected: Option<String>,
     passes_questions: bool,
     /// Whether the client can't read other results than complete ones.
     needs_complete: bool,
-    /// What a modern client needs in the result of a legacy server.
-    pub missing_fields: Option<&'static str>,
-    /// For the next message. There is none while a person may be answering.
+    /// Only set between a modern client and a legacy server.
+    missing_fields: Option<MissingFields>,
+    /// Whether the current message has had `_meta`.
+    has_meta: bool,
+    /// When the next message is due. There is none while a person may be answering.
     pub deadline: Option<Instant>,
     timeout: Option<Duration>,
 }
@@ -57,6 +87,7 @@ impl Relay {
             passes_questions: link.is_own && !link.is_modern(),
             needs_complete: false,
             missing_fields: None,
+            has_meta: false,
             deadline: None,
             timeout: source.call_timeout,
         }
@@ -78,7 +109,7 @@ impl Relay {
             expected: Some(id.to_owned()),
             needs_complete: !is_modern,
             missing_fields: (is_modern && !link.is_modern()).then_some(fields),
-            // this one waits until its task has ended
+            // `tasks/result` is silent until its task has ended.
             deadline: source
                 .call_timeout
                 .filter(|_| method != "tasks/result")
@@ -98,11 +129,46 @@ impl Relay {
                 return Err(ScanError::Question);
             }
             Spot::ResultType => self.missing_fields = None,
+            // The scanner only passes on a `_meta` that isn't an object, such as null.
+            Spot::Meta => {
+                self.has_meta = true;
+                return Ok(Some(format!("{{{SERVER_INFO}}}")));
+            }
             _ => {}
         }
         Ok(None)
     }
 
+    /// Whether results get the fields that only modern servers write.
+    pub fn completes_results(&self) -> bool {
+        self.missing_fields.is_some()
+    }
+
+    /// The members to add at the end of an object.
+    pub fn close(&mut self, spot: Spot) -> Option<&'static str> {
+        let [with_meta, without_meta] = self.missing_fields?;
+        match spot {
+            Spot::Meta => {
+                self.has_meta = true;
+                Some(SERVER_INFO)
+            }
+            Spot::Result => {
+                self.missing_fields = None;
+                Some(if self.has_meta {
+                    with_meta
+                } else {
+                    without_meta
+                })
+            }
+            Spot::Message => {
+                self.has_meta = false;
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// The ID that the client gets for that of a response, or of a server's question.
     fn id(&mut self, raw: &str) -> Result<String, ScanError> {
         let text = unquoted(raw).unwrap_or_default();
         if let Some((_, id)) = text
@@ -115,7 +181,9 @@ impl Relay {
                 .map_or_else(|| is_id(id), |own| own == id);
             return is_valid.then(|| id.to_owned()).ok_or(ScanError::Malformed);
         }
+
         if !self.passes_questions {
+            tracing::debug!("an MCP server has asked a question that this client can't answer");
             return Err(ScanError::Question);
         }
         self.deadline = None;

@@ -1,10 +1,15 @@
 //! The routes whose tools a listener serves.
+//!
+//! A tool has up to three names. Its server knows its *own* name, which the source's rules use. The
+//! source may rename it and adds its prefix, which gives the *joined* name, which the listener's
+//! rules use. The listener may rename that again, which gives the name that clients see.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ahash::AHashMap;
 use arc_swap::ArcSwapOption;
+use smallvec::SmallVec;
 use troop_model::PluginRow;
 use troop_plugin::inner::{self, PluginRoute, RouteHandle};
 use troop_plugin::{ConfigView, Exchange, Plugin};
@@ -15,9 +20,10 @@ use super::cache::ServerList;
 use crate::ai_mcp_proxy::AiMcpProxy;
 use crate::ai_mcp_proxy::config::{DEFAULT_TIMEOUT, ProxyMode, plain_name};
 use crate::ai_mcp_proxy::policy::{Policy, Rules};
+use crate::ai_mcp_proxy::resources::ResourceRule;
 use crate::ai_mcp_proxy::watch::RouteWatch;
 use crate::kit::error::{RpcError, RpcResult};
-use crate::kit::list::Primitive;
+use crate::kit::list::{ListKind, Primitive};
 
 /// An MCP server, or a route with REST tools.
 pub struct Source {
@@ -27,9 +33,11 @@ pub struct Source {
     pub id_prefix: Arc<str>,
     /// Changes if cached sessions and lists may be those of another server.
     pub revision: u64,
-    /// That of its service.
+    /// The name of its service.
     pub name: String,
     prefix: String,
+    /// False if the route is its own only source, and its plugin is therefore the listener.
+    is_behind_listener: bool,
     pub route: RouteHandle,
     /// The plugin of a service runs on all its routes.
     pub on_other_routes: Vec<Self>,
@@ -112,11 +120,14 @@ pub fn of(
         let has_tag = row.tags.as_ref()?.iter().any(|tag| tag.0 == *wanted);
         (is_source && has_tag).then(|| Source::new(&route.0, policy, listener))
     });
+
     let mut sources = Vec::from_iter(tagged);
     sources.sort_by_cached_key(|source| {
         let route = &source.route.route;
         (source.name.clone(), route.name.clone(), route.id)
     });
+
+    // A service's plugin runs on each of its routes, but the service is one source.
     let mut distinct = Vec::<Source>::new();
     for mut source in sources {
         match distinct.iter_mut().find(|first| first.key == source.key) {
@@ -132,26 +143,33 @@ pub fn of(
 
 impl Source {
     fn new(route: &RouteHandle, policy: &Arc<Policy>, listener: &Policy) -> Self {
-        let (own, outer) = (&policy.config.server, &listener.config.server);
+        let (of_source, of_listener) = (&policy.config.server, &listener.config.server);
+
         let service = route.service.as_deref();
         let id = service.map_or(route.route.id, |service| service.id);
         let name = service
             .and_then(|service| service.name.as_deref())
             .or(route.route.name.as_deref());
         let name = name.map_or_else(|| id.to_string()[..8].to_owned(), str::to_owned);
+
         let key = xxh3_64(&[policy.id.into_bytes(), id.into_bytes()].concat());
         let address = service.map(|service| (&service.host, service.port, &service.path));
-        let revision = format!("{key} {address:?} {:?}", own.upstream_protocol_version);
+        let revision = format!(
+            "{key} {address:?} {:?}",
+            of_source.upstream_protocol_version
+        );
+
         let is_rest = policy.config.mode.has_rest_tools();
         let keeps_names = is_rest
             || policy.id == listener.id
-            || own.preserve_upstream_tool_names
-            || outer.preserve_upstream_tool_names;
-        let timeout = if own.timeout == f64::from(DEFAULT_TIMEOUT) {
-            outer.timeout
+            || of_source.preserve_upstream_tool_names
+            || of_listener.preserve_upstream_tool_names;
+        let timeout = if of_source.timeout == f64::from(DEFAULT_TIMEOUT) {
+            of_listener.timeout
         } else {
-            own.timeout
+            of_source.timeout
         };
+
         Self {
             key,
             id_prefix: format!("{key:016x}.").into(),
@@ -161,6 +179,7 @@ impl Source {
             } else {
                 plain_name(&name) + "_"
             },
+            is_behind_listener: policy.id != listener.id,
             name,
             route: route.clone(),
             on_other_routes: Vec::new(),
@@ -169,7 +188,8 @@ impl Source {
             timeout: Duration::from_millis(timeout as u64),
             call_timeout: (timeout != f64::from(DEFAULT_TIMEOUT))
                 .then(|| Duration::from_millis(timeout as u64)),
-            forwards_headers: own.forward_client_headers && outer.forward_client_headers,
+            forwards_headers: of_source.forward_client_headers
+                && of_listener.forward_client_headers,
             rest_tools: is_rest.then(|| Arc::new(ServerList::of_rest_tools(policy))),
         }
     }
@@ -198,47 +218,86 @@ impl Source {
         Some(rules)
     }
 
-    /// Whether it has a tool with this name of its own. `None` if this node can't tell yet.
-    pub fn has_tool(&self, name: &str) -> Option<bool> {
-        match &self.rest_tools {
-            Some(tools) => Some(tools.entries.contains_key(name)),
-            None => self.watch.has_tool(name),
+    /// The listener's name for one of its own. `None` if a renamed tool has taken that name.
+    pub fn joined_name(&self, primitive: Primitive, own: &str) -> Option<String> {
+        let exposed = match self.is_behind_listener {
+            true => self.policy.renames.exposed(primitive, own)?,
+            false => own,
+        };
+        Some([self.prefix(primitive), exposed].concat())
+    }
+
+    /// The reverse of [`Source::joined_name`]. `None` if the name can't be one of this source.
+    pub fn own_name<'a>(&'a self, primitive: Primitive, joined: &'a str) -> Option<&'a str> {
+        let exposed = joined.strip_prefix(self.prefix(primitive))?;
+        match self.is_behind_listener {
+            true => self.policy.renames.original(primitive, exposed),
+            false => Some(exposed),
         }
     }
 
-    /// Whether clients may see one of its tools under this name.
-    pub fn may_offer(&self, shown: &str) -> bool {
-        let name = shown.strip_prefix(self.prefix.as_str());
-        name.is_some_and(|name| self.has_tool(name) != Some(false))
+    /// Whether it has a tool or prompt with this name of its own. `None` if this node can't tell.
+    pub fn has(&self, primitive: Primitive, own: &str) -> Option<bool> {
+        match (&self.rest_tools, primitive) {
+            (Some(tools), Primitive::Tools) => Some(tools.entries.contains_key(own)),
+            (Some(_), _) => Some(false),
+            (None, Primitive::Tools) => self.watch.has_tool(own),
+            (None, _) => Some(self.watch.names(ListKind::Prompts)?.contains(own)),
+        }
     }
 
-    /// The ACLs that match no tool, but were evidently meant for the one that clients see as
-    /// `shown`: the listener's without the prefix, and the source's with it. They apply in addition
-    /// to the others, so that such a slip opens nothing.
+    /// Whether it may have a tool or prompt with this joined name.
+    pub fn may_offer(&self, primitive: Primitive, joined: &str) -> bool {
+        let own = self.own_name(primitive, joined);
+        own.is_some_and(|own| self.has(primitive, own) != Some(false))
+    }
+
+    /// Whether it may list a resource or template that the rule is about.
+    pub fn may_match(&self, rule: &ResourceRule) -> bool {
+        let may_be_in = |kind| {
+            let listed = self.watch.names(kind);
+            listed.is_none_or(|all| all.iter().any(|uri| rule.overlaps(uri)))
+        };
+        self.rest_tools.is_none()
+            && (may_be_in(ListKind::Resources) || may_be_in(ListKind::Templates))
+    }
+
+    /// The ACLs that match nothing, but were evidently meant for this tool or prompt, because they
+    /// have a name that it has elsewhere. They apply in addition to the others, so that neither
+    /// such a slip nor a rename opens anything.
     pub fn misnamed_acls<'a>(
         &'a self,
         listener: &'a Policy,
         all: &[Arc<Self>],
         primitive: Primitive,
-        shown: &'a str,
-    ) -> [Option<Rules<'a>>; 2] {
-        let prefix = self.prefix(primitive);
-        if prefix.is_empty() || !(listener.has_acls || self.policy.has_acls) {
-            return [None, None];
+        [own, joined]: [&str; 2],
+    ) -> SmallVec<[Rules<'a>; 1]> {
+        let mut found = SmallVec::new();
+        if own == joined || !(listener.has_acls || self.policy.has_acls) {
+            return found;
         }
 
-        let name = &shown[prefix.len()..];
-        let of_listener = listener.rules(primitive, name);
-        let lacks_prefix =
-            of_listener.own_acl().is_some() && !all.iter().any(|source| source.may_offer(name));
-
-        let of_source = self.policy.rules(primitive, shown).behind(listener);
-        let has_prefix = of_source.own_acl().is_some() && self.has_tool(shown) != Some(true);
-
-        [
-            lacks_prefix.then_some(of_listener),
-            has_prefix.then_some(of_source),
-        ]
+        let prefix = self.prefix(primitive);
+        let (without_prefix, without_rename) = (&joined[prefix.len()..], [prefix, own].concat());
+        let other_names = [joined, own, without_prefix, &without_rename];
+        for (at, name) in other_names.into_iter().enumerate() {
+            if other_names[..at].contains(&name) {
+                continue;
+            }
+            if name != joined
+                && let Some(rules) = listener.rules_with_own_acl(primitive, name)
+                && !all.iter().any(|source| source.may_offer(primitive, name))
+            {
+                found.push(rules);
+            }
+            if name != own
+                && let Some(rules) = self.policy.rules_with_own_acl(primitive, name)
+                && self.has(primitive, name) != Some(true)
+            {
+                found.push(rules.behind(listener));
+            }
+        }
+        found
     }
 }
 

@@ -1,0 +1,197 @@
+//! Serves two kinds of requests for what no list has under that name.
+//!
+//! - An MCP App is a web page from a server. It calls that server's tools by their own names, as it
+//!   can't know the listener's prefix.
+//! - A tool can return a `resource_link` to a resource that its server doesn't list. The client may
+//!   read it through any node, so no node knows which server it is from.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::ListenerAnswer;
+use super::client::{ServerFault, ServerResult, Visit, in_time, read_result};
+use super::forward::{Forwarded, InnerSubject};
+use super::links::OnLoss;
+use super::lists::Freshness;
+use super::relay::wrapped_id;
+use super::session::ServerLink;
+use super::sources::Source;
+use crate::ai_mcp_proxy::call::CallState;
+use crate::ai_mcp_proxy::handles::Handles;
+use crate::ai_mcp_proxy::rights::Caller;
+use crate::kit::error::RpcResult;
+use crate::kit::events::BodyFormat;
+use crate::kit::json::{field, quoted};
+use crate::kit::list::{ListEntry, ListKind, Primitive};
+use crate::kit::message::ClientMessage;
+
+impl<'a> Visit<'a> {
+    /// The prefixed name of a tool that an app may have called, if only one server with an app has
+    /// such a tool.
+    pub async fn tool_of_app(&self, name: &str) -> Option<String> {
+        let lists = self.all_lists(ListKind::Tools, Freshness::ForNames).await;
+        let candidates = self.sources.iter().zip(lists).filter(|(source, list)| {
+            let has_tool_and_app = list.as_ref().is_some_and(|list| {
+                list.entries.contains_key(name)
+                    && list.entries.values().any(|(entry, _)| has_app(entry))
+            });
+            has_tool_and_app && !source.prefix(Primitive::Tools).is_empty()
+        });
+        let candidates = Vec::from_iter(candidates.map(|(source, _)| source));
+        let [source] = candidates[..] else {
+            let servers = candidates.len();
+            tracing::debug!(servers, "no single MCP server has an app and this tool");
+            return None;
+        };
+
+        // A renamed tool isn't callable by its old name, not even by its app.
+        let joined = [source.prefix(Primitive::Tools), name].concat();
+        let is_renamed = source.own_name(Primitive::Tools, &joined) != Some(name)
+            || self.policy.renames.exposed(Primitive::Tools, &joined) != Some(joined.as_str());
+        tracing::debug!(
+            server = source.name,
+            is_renamed,
+            "found the tool that an MCP App calls without its prefix"
+        );
+        (!is_renamed).then_some(joined)
+    }
+
+    /// Asks the servers that may have given the caller a link, one after the other. `None` if none
+    /// of them has the resource. The listener's own ACLs must already have allowed the URI.
+    pub async fn read_unlisted(
+        &self,
+        message: &ClientMessage<'_>,
+        uri: &str,
+        caller: &Caller,
+        state: &mut CallState,
+    ) -> RpcResult<Option<ListenerAnswer>> {
+        let listener_rules = self.policy.rules(Primitive::Resources, uri);
+        let mut admission = state.admission(self.x, caller);
+        admission.count(&[listener_rules], message).await?;
+
+        let mut last_failure = None;
+        for source in self.possible_origins(uri, caller).await {
+            let mut handles = Handles::new(self.x);
+            let edits = handles.open_all(&self.policy.keys, &message.outline);
+            handles.require_own()?;
+            let rules = source.rules(self.policy, Primitive::Resources, uri);
+            let Some(rules) = rules.filter(|_| handles.are_from(source.key)) else {
+                continue;
+            };
+
+            let mut admission = state.admission(self.x, caller);
+            if admission.check_rights(&rules).is_err() {
+                continue;
+            }
+            if let Err(exceeded) = admission.count(&[rules], message).await {
+                last_failure = Some(exceeded);
+                continue;
+            }
+
+            let request = Forwarded {
+                message,
+                edits,
+                handles,
+                name: uri,
+                definition: "",
+                subject: InnerSubject::new(self.policy, Primitive::Resources, uri),
+            };
+            let read = self.try_reading(source, request, state).await;
+            tracing::debug!(
+                server = source.name,
+                is_found = matches!(read, Ok(Some(_))),
+                "asked an MCP server for a resource that no list has"
+            );
+            match read {
+                Ok(Some(answer)) => return Ok(Some(answer)),
+                // The client must learn that the session with its link has ended.
+                Err(failure)
+                    if failure.kind == ServerFault::Answer && failure.error.code == 404 =>
+                {
+                    last_failure = Some(failure.error);
+                }
+                Err(failure) if failure.kind == ServerFault::Broken => {
+                    last_failure = Some(failure.report(source));
+                }
+                Ok(None) | Err(_) => {}
+            }
+        }
+        last_failure.map_or(Ok(None), Err)
+    }
+
+    /// The servers that have a tool for this caller. The likely ones come first, so that the others
+    /// rarely see the URI: one whose tool names it as its app, then those that list its scheme.
+    async fn possible_origins(&self, uri: &str, caller: &Caller) -> Vec<&'a Arc<Source>> {
+        let tool_lists = self.all_lists(ListKind::Tools, Freshness::ForNames).await;
+        let (quoted_uri, scheme) = (quoted(uri), uri.split(':').next());
+
+        let mut origins = Vec::new();
+        for (source, list) in self.sources.iter().zip(&tool_lists) {
+            let tools = list.iter().flat_map(|list| list.entries.values());
+            let has_tool_for_caller = tools.clone().any(|(tool, seen)| {
+                let listed = self.listed(source, Primitive::Tools, tool, seen.as_deref(), caller);
+                listed.is_some()
+            });
+            if source.rest_tools.is_some() || self.is_late(source) || !has_tool_for_caller {
+                continue;
+            }
+
+            let names_uri = tools
+                .clone()
+                .any(|(tool, _)| tool.text.contains(&quoted_uri));
+            let lists_scheme = [ListKind::Resources, ListKind::Templates]
+                .into_iter()
+                .filter_map(|kind| self.last_list(source, kind))
+                .any(|list| {
+                    list.entries
+                        .keys()
+                        .any(|other| other.split(':').next() == scheme)
+                });
+            origins.push((Reverse((names_uri, lists_scheme)), source));
+        }
+
+        origins.sort_by_key(|(likelihood, _)| *likelihood);
+        origins.into_iter().map(|(_, source)| source).collect()
+    }
+
+    /// Reads the whole response, as only that tells whether the server has the resource.
+    async fn try_reading(
+        &self,
+        source: &Arc<Source>,
+        request: Forwarded<'_>,
+        state: &mut CallState,
+    ) -> ServerResult<Option<ListenerAnswer>> {
+        let call = &state.server_call;
+        let read = async |link: &ServerLink| {
+            let (response, relay) = self.attempt(source, link, &request, call).await?;
+            let handles = Handles::new(self.x);
+            let editor = self.editor(source, response.exchange(), relay, handles);
+            Ok((read_result(response).await?, editor))
+        };
+        let read = in_time(source, self.with_link(source, OnLoss::Tell, read)).await;
+
+        // The log phase only cleans up after the last server.
+        if let Some(call) = state.server_call.take().filter(|call| call.is_single_use) {
+            let _ = in_time(source, self.end(source, &call.link)).await;
+        }
+
+        let (result, editor) = read?;
+        let asks_for_input = field(&result, "resultType") == r#""input_required""#;
+        if !field(&result, "contents").contains('{') && !asks_for_input {
+            return Ok(None);
+        }
+
+        let id = wrapped_id("", request.message.request_id().unwrap_or_default());
+        let body = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#);
+        state.editor = Some(Box::new(editor));
+        let body = Bytes::from(body).into();
+        Ok(Some(ListenerAnswer::Body(BodyFormat::Json, body)))
+    }
+}
+
+/// Whether a tool names a page that shows its results. Such pages have the scheme `ui`.
+fn has_app(tool: &ListEntry) -> bool {
+    field(&tool.text, "_meta").contains("\"ui:")
+}

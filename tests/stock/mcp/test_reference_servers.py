@@ -1,0 +1,84 @@
+"""The reference servers and Playwright's, from their makers' packages."""
+
+import base64
+import gzip
+import os
+import re
+import secrets
+from pathlib import Path
+
+import pytest
+from harness import REPOSITORY, Lab, free_port
+from routes import Route
+from sdks import PROGRAMS, CallFailed, Connect
+from wire import LEGACY, ScriptedServer, WireClient
+
+BIN = Path(__file__).parent / "node_modules/.bin"
+NODE = ("node", "--import", PROGRAMS / "loopback.ts")
+EXAMPLE = REPOSITORY / "examples/mcp-stdio"
+
+
+@pytest.fixture(scope="module")
+def bridge(shared_lab: Lab) -> int:
+    """The port of the server `memory`, behind the bridge's command in the Compose file."""
+    words, port = (re.findall(r"^    - (.*)$", (EXAMPLE / "compose.yml").read_text(), re.MULTILINE), free_port())
+    options = [word.replace("8090", str(port)) for word in words[words.index("supergateway") + 1 :]]
+    env = {"PATH": f"{BIN}:{os.environ['PATH']}", "MEMORY_FILE_PATH": shared_lab.new_folder() / "memory.jsonl"}
+    shared_lab.start(*NODE, BIN / "supergateway", *options, port=port, env=env)
+    return port
+
+
+def test_the_configuration_for_compose(lab: Lab, bridge: int, connect: Connect) -> None:
+    config = (EXAMPLE / "kong.yml").read_text().replace("memory:8090", f"127.0.0.1:{bridge}")
+    gateway = lab.gateway(config, env={"MCP_SECRET": secrets.token_hex(32)})
+    client = connect("typescript2", f"{gateway.url}/mcp", key="replace-this-key")
+    assert client.result("memory_search_nodes", query="nothing")["structuredContent"] == {"entities": [], "relations": []}
+
+
+def test_they_work_as_one_on_three_nodes(lab: Lab, bridge: int, scripted: ScriptedServer, connect: Connect) -> None:
+    ports = {"everything": free_port(), "browser": free_port(), "memory": bridge}
+    lab.start(*NODE, BIN / "mcp-server-everything", "streamableHttp", port=ports["everything"], env={"PORT": ports["everything"]})
+    options = ["--headless", "--isolated", "--no-sandbox", "--executable-path", os.environ["CHROMIUM"], "--allowed-hosts", "*"]
+    lab.start("node", BIN / "playwright-mcp", *options, "--host", "127.0.0.1", "--port", ports["browser"], port=ports["browser"])
+
+    nodes = lab.cluster()
+    listener = Route(nodes[0]).listener({"timeout": 120_000}).plugin("key-auth")
+    documents = "demo://resource/static/document"
+    rules = {"everything": {"resources": [{"uri": f"{documents}/startup.md", "acl": {"allow": []}}]}}
+    everything, browser, memory = (
+        Route(nodes[0], [port], read_timeout=120_000).behind(listener, **rules.get(name, {})).name for name, port in ports.items()
+    )
+    listener.admin("PUT", "/consumers/agent", {})
+    listener.admin("POST", "/consumers/agent/key-auth", {"key": "agent"})
+    listener.admin("POST", "/cluster/barrier")
+    first, second = (connect("python2", listener.url, key="agent", nodes=[node.url for node in nodes]) for _ in range(2))
+    assert first.version == LEGACY
+
+    # Some tools are only listed for clients that can answer questions.
+    direct = connect("python2", f"http://127.0.0.1:{ports['everything']}/mcp").names()
+    assert "trigger-elicitation-request" in direct
+    assert [name for name in first.names() if name.startswith(everything)] == [f"{everything}_{name}" for name in direct]
+
+    # Clients with one key have their own browser, through each node.
+    first.call(f"{browser}_browser_navigate", url=f"{scripted.url}/page-of-the-first")
+    for _ in nodes:
+        assert "page-of-the-first" in first.call(f"{browser}_browser_snapshot")
+    assert "page-of-the-first" not in second.call(f"{browser}_browser_snapshot")
+
+    first.call(f"{memory}_create_entities", entities=[{"name": "troop", "entityType": "gateway", "observations": []}])
+    assert "gateway" in second.call(f"{memory}_open_nodes", names=["troop"])
+
+    # This link leads to a resource of the first client's session.
+    link = first.result(f"{everything}_gzip-file-as-resource", name="a.gz", data="data:text/plain,hello")["content"][0]["uri"]
+    for _ in nodes:
+        assert gzip.decompress(base64.b64decode(first.send("read_resource", uri=link)["contents"][0]["blob"])) == b"hello"
+    with pytest.raises(CallFailed, match="not found"):
+        second.send("read_resource", uri=link)
+
+    # The server itself resolves this spelling.
+    denied = f"{documents}/other/../startup.md"
+    assert WireClient(f"http://127.0.0.1:{ports['everything']}/mcp").initialize().result("resources/read", uri=denied)["contents"]
+    client = WireClient(listener.url, apikey="agent").initialize()
+    assert client.result("resources/read", uri=f"{documents}/features.md")["contents"]
+    assert client.send("resources/read", uri=f"{documents}/startup.md").status == 403
+    assert client.send("resources/read", uri=denied).json()["error"]["message"] == "Resource not found"
