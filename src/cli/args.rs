@@ -270,6 +270,11 @@ pub enum Command {
         #[command(flatten)]
         options: RevertOptions,
     },
+    /// Check Kubernetes manifests for the ingress controller.
+    Kubernetes {
+        #[command(subcommand)]
+        command: super::kubernetes::KubernetesCommand,
+    },
     /// Manage a cluster of nodes.
     Cluster {
         #[command(subcommand)]

@@ -16,6 +16,7 @@
 //! | [`changes`] | the history of changes |
 //! | [`cluster`] | certificates and state of a cluster |
 //! | [`hybrid`] | certificates for Kong's hybrid mode |
+//! | [`kubernetes`] | checks manifests for the ingress controller |
 //! | [`environment`] | lets a restart keep the environment of the running gateway |
 //! | [`reference`](mod@reference) | completion scripts for shells, and man pages |
 //! | [`output`] | prints text, with control characters escaped |
@@ -41,6 +42,7 @@ mod connection;
 mod environment;
 mod explain;
 mod hybrid;
+mod kubernetes;
 mod lint;
 mod migrate_from_kong;
 mod migrations;
@@ -176,6 +178,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
         Command::Config { command } => config::run(&command, name),
         Command::Explain(options) => explain::run(&options, name),
         Command::Hybrid { command } => hybrid::run(&command),
+        Command::Kubernetes { command } => kubernetes::run(&command),
         Command::Changes { command, options } => changes::run(command.as_ref(), &options, name),
         Command::Revert { id, only, options } => changes::revert(&id, only, &options, name),
         Command::Undo { options } => changes::undo(&options, name),

@@ -54,6 +54,7 @@ use uuid::Uuid;
 pub use crate::match_existing::{load_onto, load_part};
 pub use error::DeclarativeError;
 pub use export::{escape_variables, export, input, yaml};
+pub use generated::derive_options;
 pub use ids::IdSalt;
 pub use load::load;
 use problem::DocumentError;

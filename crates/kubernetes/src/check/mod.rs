@@ -1,0 +1,280 @@
+//! `troop kubernetes check`: says what manifests would serve and what would be refused, without a
+//! cluster.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`manifests`] | reads objects from files |
+
+pub(crate) mod manifests;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use troop_catalog::{Catalog, Row, Schemas};
+use troop_model::{PluginRow, Route};
+
+use crate::{Kind, Object, Options, Reason, Translator, owner_of};
+use manifests::Manifests;
+
+/// The options of the command.
+#[derive(Clone, Debug, clap::Args)]
+pub struct CheckOptions {
+    /// Files or folders with manifests, or `-` for standard input.
+    #[arg(required = true)]
+    pub files: Vec<PathBuf>,
+    /// The namespace of objects that have none.
+    #[arg(short, long, default_value = "default")]
+    pub namespace: String,
+    /// The class to serve. Use `nginx` to see what would become of the Ingresses of ingress-nginx.
+    #[arg(long, default_value = "kong")]
+    pub class: String,
+    /// Also serve objects without a class, as the cluster's default class does.
+    #[arg(long)]
+    pub default_class: bool,
+    /// As the setting `ingress_trusted_namespaces`: names, or `*` for all.
+    #[arg(long, value_delimiter = ',', value_name = "NAMESPACES")]
+    pub trusted_namespaces: Vec<String>,
+    /// Refuse what needs a Secret that isn't among the manifests, instead of assuming it exists.
+    #[arg(long)]
+    pub require_secrets: bool,
+    /// Also fail for warnings.
+    #[arg(long)]
+    pub strict: bool,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// What manifests would do.
+pub struct CheckReport {
+    routes: Vec<RouteSummary>,
+    /// The objects that have no effect, because they are of another class or nothing names them.
+    unused: Vec<String>,
+    findings: Vec<Finding>,
+    is_strict: bool,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct RouteSummary {
+    object: String,
+    hosts: Vec<String>,
+    paths: Vec<String>,
+    methods: Vec<String>,
+    /// The name of the service. `None` if the route is refused.
+    service: Option<String>,
+    /// The plugins of the route, of its service and of all routes, that run for every client.
+    plugins: BTreeSet<String>,
+}
+
+/// A problem, with its place in the files.
+pub(crate) struct Finding {
+    place: String,
+    object: String,
+    field: String,
+    reason: Reason,
+    message: String,
+}
+
+/// Reads and translates manifests. Only fails if a file can't be read.
+pub fn check(options: &CheckOptions, schemas: Schemas) -> io::Result<CheckReport> {
+    let mut manifests = Manifests::new(&options.namespace);
+    for path in &options.files {
+        manifests.read_path(path)?;
+    }
+    Ok(CheckReport::of(manifests, options, schemas))
+}
+
+impl CheckReport {
+    fn of(mut manifests: Manifests, options: &CheckOptions, schemas: Schemas) -> Self {
+        if options.default_class {
+            let annotations = json!({"ingressclass.kubernetes.io/is-default-class": "true"});
+            let class = json!({"metadata": {"name": options.class, "annotations": annotations}});
+            let class = Object::read(Kind::IngressClass, &class);
+            manifests.objects.insert(class);
+        }
+        let allowed = Options {
+            class: options.class.clone(),
+            trusted_namespaces: options.trusted_namespaces.clone(),
+            ..Options::default()
+        };
+        let mut translator = Translator::new(allowed, schemas);
+        if !options.require_secrets {
+            translator = translator.assuming_secrets();
+        }
+        let translation = translator.translate(&manifests.objects, &Catalog::default());
+
+        let catalog = Catalog::of(translation.rows);
+        let mut routes = route_summaries(&catalog);
+        routes.sort();
+
+        let unused = manifests.places.keys().filter(|id| {
+            let is_passive = matches!(id.kind, Kind::IngressClass | Kind::Service | Kind::Secret);
+            !is_passive && !translation.ours.contains(id)
+        });
+        let unused = unused.map(ToString::to_string).collect();
+
+        let mut findings = manifests.findings;
+        for problem in translation.problems {
+            let place = manifests.places.get(&problem.object);
+            findings.push(Finding {
+                place: place.cloned().unwrap_or_default(),
+                object: problem.object.to_string(),
+                field: problem.field,
+                reason: problem.reason,
+                message: problem.message,
+            });
+        }
+        // A wrong folder or class must not pass for a correct configuration.
+        if translation.ours.is_empty() && findings.is_empty() {
+            findings.push(Finding {
+                place: String::new(),
+                object: String::new(),
+                field: String::new(),
+                reason: Reason::NotFound,
+                message: format!("no object has the class '{}'", options.class),
+            });
+        }
+
+        Self {
+            routes,
+            unused,
+            findings,
+            is_strict: options.strict,
+        }
+    }
+
+    /// Whether the command should fail.
+    pub fn has_failed(&self) -> bool {
+        let mut findings = self.findings.iter();
+        findings.any(|finding| self.is_strict || finding.reason.is_error())
+    }
+
+    /// The report for people. Lines contain text from the manifests, which isn't escaped.
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        let mut section = |title: &str, entries: Vec<String>| {
+            if !entries.is_empty() {
+                lines.push(title.to_owned());
+                lines.extend(entries.iter().map(|entry| format!("  {entry}")));
+                lines.push(String::new());
+            }
+        };
+
+        let routes = self.routes.iter();
+        let (served, refused): (Vec<_>, Vec<_>) = routes.partition(|route| route.service.is_some());
+        let findings = self.findings.iter();
+        let (errors, warnings): (Vec<_>, Vec<_>) =
+            findings.partition(|finding| finding.reason.is_error());
+
+        section("Served:", served.iter().map(|route| route.line()).collect());
+        section(
+            "Refused with 503:",
+            refused.iter().map(|route| route.line()).collect(),
+        );
+        section("Of another class, or not used:", self.unused.clone());
+        section(
+            "Warnings:",
+            warnings.iter().map(|finding| finding.line()).collect(),
+        );
+        section(
+            "Errors:",
+            errors.iter().map(|finding| finding.line()).collect(),
+        );
+
+        lines.push(format!(
+            "Routes served: {}, refused: {}. Errors: {}, warnings: {}.",
+            served.len(),
+            refused.len(),
+            errors.len(),
+            warnings.len()
+        ));
+        lines
+    }
+
+    /// The report for programs.
+    pub fn json(&self) -> Value {
+        let problems = self.findings.iter().map(|finding| {
+            json!({
+                "level": if finding.reason.is_error() { "error" } else { "warning" },
+                "reason": finding.reason.name(),
+                "place": finding.place,
+                "object": finding.object,
+                "field": finding.field,
+                "message": finding.message,
+            })
+        });
+        let problems = Value::from_iter(problems);
+        json!({"routes": self.routes, "unused": self.unused, "problems": problems})
+    }
+}
+
+impl RouteSummary {
+    fn line(&self) -> String {
+        let hosts = match self.hosts.is_empty() {
+            true => "*".to_owned(),
+            false => self.hosts.join(","),
+        };
+        let mut parts = vec![format!("{}:", self.object), self.methods.join(","), hosts];
+        parts.extend(self.paths.iter().cloned());
+
+        if let Some(service) = &self.service {
+            parts.push(format!("-> {service}"));
+            if !self.plugins.is_empty() {
+                let plugins = Vec::from_iter(self.plugins.iter().map(String::as_str));
+                parts.push(format!("with {}", plugins.join(", ")));
+            }
+        }
+        parts.retain(|part| !part.is_empty());
+        parts.join(" ")
+    }
+}
+
+impl Finding {
+    fn line(&self) -> String {
+        let parts = [&self.place, &self.object, &self.field, &self.message];
+        let parts = parts.into_iter().filter(|part| !part.is_empty());
+        Vec::from_iter(parts.map(String::as_str)).join(": ")
+    }
+}
+
+fn route_summaries(catalog: &Catalog) -> Vec<RouteSummary> {
+    let for_every_client = |row: &Row| {
+        let plugin = row.typed::<PluginRow>()?;
+        let is_for_all = plugin.consumer.is_none() && plugin.consumer_group.is_none();
+        (plugin.enabled && is_for_all).then_some(plugin)
+    };
+    let plugins = catalog
+        .rows("plugins")
+        .filter_map(|row| for_every_client(row));
+    let global = plugins.filter(|plugin| plugin.route.is_none() && plugin.service.is_none());
+    let global = BTreeSet::from_iter(global.map(|plugin| plugin.name.clone()));
+
+    let summaries = catalog.rows("routes").filter_map(|row| {
+        let route = row.typed::<Route>()?;
+        let service = route
+            .service
+            .and_then(|key| catalog.get("services", &key.id));
+
+        let of_route = catalog.children("plugins", "route", route.id);
+        let of_service = service.map(|service| catalog.children("plugins", "service", service.id));
+        let own = of_route.chain(of_service.into_iter().flatten());
+        let own = own.filter_map(|row| Some(for_every_client(row)?.name.clone()));
+
+        let methods = route.methods.iter().flat_map(|methods| methods.iter());
+        Some(RouteSummary {
+            object: owner_of(row)?.to_string(),
+            hosts: route.hosts.clone().unwrap_or_default(),
+            paths: route.paths.clone().unwrap_or_default(),
+            methods: methods.cloned().collect(),
+            service: service.and_then(|service| service.name()),
+            plugins: own.chain(global.iter().cloned()).collect(),
+        })
+    });
+    summaries.collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,27 @@
+//! The ingress controller: serves Ingresses and Kong's kinds of Kubernetes objects.
+//!
+//! A [`Translator`] turns [`Objects`] into rows and problems. It does no I/O, so it works the same
+//! for a cluster and for files.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`check`](mod@check) | says what manifests would serve, without a cluster |
+//! | [`objects`] | the kinds and fields that are read |
+//! | [`owner`] | tags that connect rows with objects |
+//! | [`problem`] | what is wrong with an object |
+//! | [`translate`] | turns objects into rows |
+
+mod check;
+mod objects;
+mod owner;
+mod problem;
+mod translate;
+
+#[cfg(test)]
+use troop_bundled as _;
+
+pub use check::{CheckOptions, CheckReport, check};
+pub use objects::{Kind, Object, ObjectRef, Objects};
+pub use owner::{ENDPOINTS_TAG, OWNER_TAG, owner_of};
+pub use problem::{Problem, Reason};
+pub use translate::{Options, Translation, Translator};

@@ -1,0 +1,136 @@
+//! The kinds of objects, and where the API server has them.
+
+/// The API group of Kong's kinds.
+const KONG: &str = "configuration.konghq.com";
+const NETWORKING: &str = "networking.k8s.io";
+
+/// A kind of Kubernetes object that the controller reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Kind {
+    Ingress,
+    IngressClass,
+    Service,
+    Secret,
+    KongPlugin,
+    KongClusterPlugin,
+    KongConsumer,
+    KongConsumerGroup,
+    KongUpstreamPolicy,
+    KongIngress,
+    TcpIngress,
+    UdpIngress,
+    KongVault,
+    KongLicense,
+    KongCustomEntity,
+    KongServiceFacade,
+}
+
+impl Kind {
+    pub const ALL: &[Kind] = &[
+        Self::Ingress,
+        Self::IngressClass,
+        Self::Service,
+        Self::Secret,
+        Self::KongPlugin,
+        Self::KongClusterPlugin,
+        Self::KongConsumer,
+        Self::KongConsumerGroup,
+        Self::KongUpstreamPolicy,
+        Self::KongIngress,
+        Self::TcpIngress,
+        Self::UdpIngress,
+        Self::KongVault,
+        Self::KongLicense,
+        Self::KongCustomEntity,
+        Self::KongServiceFacade,
+    ];
+
+    /// The name, plural, group and version.
+    fn declaration(self) -> [&'static str; 4] {
+        match self {
+            Self::Ingress => ["Ingress", "ingresses", NETWORKING, "v1"],
+            Self::IngressClass => ["IngressClass", "ingressclasses", NETWORKING, "v1"],
+            Self::Service => ["Service", "services", "", "v1"],
+            Self::Secret => ["Secret", "secrets", "", "v1"],
+            Self::KongPlugin => ["KongPlugin", "kongplugins", KONG, "v1"],
+            Self::KongClusterPlugin => ["KongClusterPlugin", "kongclusterplugins", KONG, "v1"],
+            Self::KongConsumer => ["KongConsumer", "kongconsumers", KONG, "v1"],
+            Self::KongConsumerGroup => ["KongConsumerGroup", "kongconsumergroups", KONG, "v1beta1"],
+            Self::KongUpstreamPolicy => [
+                "KongUpstreamPolicy",
+                "kongupstreampolicies",
+                KONG,
+                "v1beta1",
+            ],
+            Self::KongIngress => ["KongIngress", "kongingresses", KONG, "v1"],
+            Self::TcpIngress => ["TCPIngress", "tcpingresses", KONG, "v1beta1"],
+            Self::UdpIngress => ["UDPIngress", "udpingresses", KONG, "v1beta1"],
+            Self::KongVault => ["KongVault", "kongvaults", KONG, "v1alpha1"],
+            Self::KongLicense => ["KongLicense", "konglicenses", KONG, "v1alpha1"],
+            Self::KongCustomEntity => ["KongCustomEntity", "kongcustomentities", KONG, "v1alpha1"],
+            Self::KongServiceFacade => [
+                "KongServiceFacade",
+                "kongservicefacades",
+                "incubator.ingress-controller.konghq.com",
+                "v1alpha1",
+            ],
+        }
+    }
+
+    /// The kind of a manifest with this `apiVersion` and `kind`.
+    pub fn of(api_version: &str, name: &str) -> Option<Self> {
+        let mut kinds = Self::ALL.iter().copied();
+        kinds.find(|kind| kind.name() == name && kind.api_version() == api_version)
+    }
+
+    /// The name in manifests, such as `KongPlugin`.
+    pub fn name(self) -> &'static str {
+        self.declaration()[0]
+    }
+
+    /// The name in URLs of the API server, such as `kongplugins`.
+    pub fn plural(self) -> &'static str {
+        self.declaration()[1]
+    }
+
+    /// Empty for Kubernetes' core group.
+    pub fn group(self) -> &'static str {
+        self.declaration()[2]
+    }
+
+    pub fn version(self) -> &'static str {
+        self.declaration()[3]
+    }
+
+    pub fn api_version(self) -> String {
+        match self.group() {
+            "" => self.version().to_owned(),
+            group => format!("{group}/{}", self.version()),
+        }
+    }
+
+    pub fn is_namespaced(self) -> bool {
+        !matches!(
+            self,
+            Self::IngressClass | Self::KongClusterPlugin | Self::KongVault | Self::KongLicense
+        )
+    }
+
+    /// Objects of the other kinds are only read to tell their authors that they have no effect.
+    pub fn is_supported(self) -> bool {
+        self.alternative().is_none()
+    }
+
+    /// What to do instead of using an unsupported kind.
+    pub(crate) fn alternative(self) -> Option<&'static str> {
+        Some(match self {
+            Self::KongIngress => "use annotations and a KongUpstreamPolicy",
+            Self::TcpIngress | Self::UdpIngress => "create the route with the Admin API",
+            Self::KongVault => "create the vault with the Admin API",
+            Self::KongLicense => "Troop needs no license",
+            Self::KongCustomEntity => "create the entity with the Admin API",
+            Self::KongServiceFacade => "use a second Service with the same selector",
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,254 @@
+//! Services, upstreams and targets. Each port of a Service that a route uses gets one of each,
+//! named as by Kong's controller.
+
+use schema::{Value, json};
+use uuid::Uuid;
+
+use super::annotations::{self, HOST_HEADER, SERVICE_UPSTREAM, UPSTREAM_POLICY};
+use super::isolation::{Address, Port, not_trusted};
+use super::rows::row_id;
+use super::{Pass, upstream_policy};
+use crate::objects::Body;
+use crate::objects::spec::{BackendPort, IngressBackend, ServicePort, ServiceSpec};
+use crate::problem::{Checked, Fault, require_none};
+use crate::{ENDPOINTS_TAG, Kind, Object, ObjectRef, Reason};
+
+const EXTERNAL_NAME: &str = "ExternalName";
+
+/// What the names of the gateway's container ports start with, other than the proxy's.
+const PROTECTED_PORT_NAMES: [&str; 4] = ["admin", "cluster", "manager", "status"];
+
+impl<'a> Pass<'a> {
+    /// The ID of the service for a backend of `user`. The caller knows the field of a fault.
+    pub(super) fn backend(
+        &mut self,
+        user: &Object,
+        backend: &IngressBackend,
+    ) -> Result<Uuid, Fault> {
+        let Some(backend) = &backend.service else {
+            let message = "only a Service can be a backend";
+            return Err(Fault::new("", Reason::Unsupported, message));
+        };
+        let id = ObjectRef::new(Kind::Service, &user.id.namespace, &backend.name);
+        let Some(service) = self.objects.get(&id) else {
+            return Err(Fault::not_found("", &id));
+        };
+        let Body::Service(spec) = &service.body else {
+            return Err(Fault::depends_on("", &id, service.fault.as_slice()));
+        };
+        let port = find_port(spec, &backend.port).ok_or_else(|| {
+            let message = match backend.port.name.as_str() {
+                "" => format!("{id} has no TCP port {}", backend.port.number),
+                name => format!("{id} has no TCP port named '{name}'"),
+            };
+            Fault::new("", Reason::NotFound, message)
+        })?;
+
+        let key = (&service.id, port.port);
+        if !self.backends.contains_key(&key) {
+            let checkpoint = self.rows.checkpoint();
+            let added = self.add_service(service, spec, &port);
+            if let Err(faults) = &added {
+                self.rows.roll_back(checkpoint);
+                self.report(service, faults.clone());
+            }
+            self.backends.insert(key, added);
+        }
+        let added = self.backends[&key].as_ref().copied();
+        added.map_err(|faults| Fault::depends_on("", &id, faults))
+    }
+
+    fn add_service(
+        &mut self,
+        service: &'a Object,
+        spec: &ServiceSpec,
+        port: &ServicePort,
+    ) -> Checked<Uuid> {
+        let ObjectRef {
+            namespace, name, ..
+        } = &service.id;
+        let number = port.port;
+        let mut faults = self.begin(service);
+        let plugins = self.plugins_of(service, &mut faults);
+
+        let upstream_name = format!("{name}.{namespace}.{number}.svc");
+        let upstream = self.add_upstream(service, spec, port, &upstream_name);
+        faults.extend(upstream.err().unwrap_or_default());
+
+        let mut fields = Value::Object(annotations::service_fields(service));
+        fields["name"] = format!("{namespace}.{name}.{number}").into();
+        fields["host"] = upstream_name.into();
+        faults.extend(
+            self.add_service_certificates(service, &mut fields)
+                .err()
+                .unwrap_or_default(),
+        );
+        let protocol = fields["protocol"].as_str().unwrap_or("http");
+        if !matches!(protocol, "http" | "https" | "grpc" | "grpcs") {
+            let message = "expected one of: http, https, grpc, grpcs";
+            faults.push(Fault::invalid(annotations::field_for("protocol"), message));
+        }
+        require_none(faults)?;
+
+        let id = row_id(&service.id, &format!("service/{number}"));
+        let added = self.rows.add(&service.id, "services", id, fields);
+        added.map_err(|rejection| {
+            rejection.faults(|field| match field {
+                "name" | "host" => "metadata.name".to_owned(),
+                field => annotations::field_for(field),
+            })
+        })?;
+        self.attach_to_traffic(service, &plugins, ("service", id))?;
+        Ok(id)
+    }
+
+    fn add_upstream(
+        &mut self,
+        service: &Object,
+        spec: &ServiceSpec,
+        port: &ServicePort,
+        name: &str,
+    ) -> Checked<()> {
+        let mut target = self.target(service, spec, port)?;
+        let policy = self.upstream_policy(service)?;
+
+        let mut upstream = json!({});
+        if let Some((_, fields)) = &policy {
+            upstream = Value::Object(fields.clone());
+        }
+        upstream["name"] = name.into();
+        upstream["tags"] = annotations::tags(service).into();
+        if let Some(host) = service
+            .annotation(HOST_HEADER)
+            .filter(|host| !host.is_empty())
+        {
+            upstream["host_header"] = host.into();
+        }
+
+        let id = row_id(&service.id, &format!("upstream/{}", port.port));
+        if let Err(rejection) = self.rows.add(&service.id, "upstreams", id, upstream) {
+            let faults = rejection.faults(|field| match field {
+                "name" => "metadata.name".to_owned(),
+                "host_header" => annotations::field(HOST_HEADER),
+                field => upstream_policy::field_for(field),
+            });
+            let is_of_policy = |fault: &Fault| fault.field.starts_with("spec");
+            return Err(match policy {
+                Some((policy, _)) if faults.iter().all(is_of_policy) => {
+                    self.refuse_policy(policy, faults).into()
+                }
+                _ => faults,
+            });
+        }
+
+        target["upstream"] = json!({"id": id});
+        let id = row_id(&service.id, &format!("target/{}", port.port));
+        let added = self.rows.add(&service.id, "targets", id, target);
+        added.map_err(|rejection| rejection.faults(|_| "spec".to_owned()))?;
+        Ok(())
+    }
+
+    /// The only target of a Service's port. Its name is in DNS, so that a node that doesn't know
+    /// the Service's endpoints can use its cluster IP.
+    fn target(
+        &self,
+        service: &Object,
+        spec: &ServiceSpec,
+        port: &ServicePort,
+    ) -> Result<Value, Fault> {
+        let ObjectRef {
+            namespace, name, ..
+        } = &service.id;
+
+        if spec.r#type == EXTERNAL_NAME {
+            let address = Address {
+                field: "spec.externalName".to_owned(),
+                host: Some(spec.external_name.clone()),
+                port: Some(Port::Number(port.port)),
+            };
+            self.check_address(namespace, &address)?;
+            return Ok(json!({"target": format!("{}:{}", spec.external_name, port.port)}));
+        }
+
+        let is_trusted = self.options.trusts(namespace);
+        if !is_trusted && *namespace == self.options.own_namespace && self.is_protected(port) {
+            let message = format!("port {} may lead to the gateway's own APIs", port.port);
+            return Err(not_trusted("spec.ports", &message, namespace));
+        }
+
+        let target = format!("{name}.{namespace}.svc:{}", port.port);
+        if service.annotation(SERVICE_UPSTREAM) != Some("true") {
+            return Ok(
+                json!({"target": target, "tags": [format!("{ENDPOINTS_TAG}{}", port.name)]}),
+            );
+        }
+        if spec.selector.is_empty() && !is_trusted {
+            let message = "needs a Service with a selector, as other endpoints could be anywhere";
+            let field = annotations::field(SERVICE_UPSTREAM);
+            return Err(not_trusted(&field, message, namespace));
+        }
+        Ok(json!({"target": target}))
+    }
+
+    /// Whether a port of a Service in the gateway's namespace looks like one that it protects.
+    fn is_protected(&self, port: &ServicePort) -> bool {
+        match &port.target_port {
+            Value::String(name) => PROTECTED_PORT_NAMES
+                .iter()
+                .any(|start| name.starts_with(start)),
+            number => {
+                let number = number.as_u64().unwrap_or(port.port.into());
+                let mut protected = self.options.protected_ports.iter();
+                protected.any(|protected| u64::from(*protected) == number)
+            }
+        }
+    }
+
+    /// The KongUpstreamPolicy that a Service names, and the fields that it gives an upstream.
+    fn upstream_policy(
+        &mut self,
+        service: &Object,
+    ) -> Result<Option<(&'a Object, schema::Object)>, Fault> {
+        let Some(name) = service.annotation(UPSTREAM_POLICY) else {
+            return Ok(None);
+        };
+        let id = ObjectRef::new(Kind::KongUpstreamPolicy, &service.id.namespace, name);
+        let Some(policy) = self.objects.get(&id) else {
+            return Err(Fault::not_found(annotations::field(UPSTREAM_POLICY), &id));
+        };
+
+        let faults = self.begin(policy);
+        let fields = match &policy.body {
+            Body::UpstreamPolicy(spec) if faults.is_empty() => upstream_policy::fields(spec),
+            _ => Err(faults),
+        };
+        match fields {
+            Ok(fields) => Ok(Some((policy, fields))),
+            Err(faults) => Err(self.refuse_policy(policy, faults)),
+        }
+    }
+
+    /// Reports the faults of a policy, and returns that of a Service that names it.
+    fn refuse_policy(&mut self, policy: &Object, faults: Vec<Fault>) -> Fault {
+        let fault = Fault::depends_on(annotations::field(UPSTREAM_POLICY), &policy.id, &faults);
+        self.report(policy, faults);
+        fault
+    }
+}
+
+fn find_port(spec: &ServiceSpec, wanted: &BackendPort) -> Option<ServicePort> {
+    let ports = spec.ports.iter();
+    let mut tcp_ports = ports.filter(|port| matches!(port.protocol.as_str(), "" | "TCP"));
+    let listed = tcp_ports.find(|port| match wanted.name.as_str() {
+        "" => port.port == wanted.number,
+        name => port.name == name,
+    });
+
+    // An ExternalName needn't list its ports.
+    let is_external = spec.r#type == EXTERNAL_NAME && wanted.number != 0;
+    let unlisted = is_external.then(|| ServicePort {
+        port: wanted.number,
+        ..ServicePort::default()
+    });
+    listed.cloned().or(unlisted)
+}

@@ -1,0 +1,196 @@
+//! Certificates, SNIs and CA certificates, all from Secrets.
+
+use schema::references::contains_reference;
+use schema::{Value, json};
+use uuid::Uuid;
+
+use super::annotations::{self, CA_CERTIFICATES, CLIENT_CERTIFICATE};
+use super::rows::{Rejection, row_id};
+use super::{Pass, Secret};
+use crate::objects::Body;
+use crate::objects::spec::IngressSpec;
+use crate::problem::{Checked, Fault};
+use crate::{Kind, Object, Reason};
+
+const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
+
+impl<'a> Pass<'a> {
+    /// Adds the certificates and SNIs of an Ingress. Returns the hosts of its rules whose Secret is
+    /// missing or invalid.
+    pub(super) fn add_ingress_certificates(
+        &mut self,
+        ingress: &Object,
+        spec: &'a IngressSpec,
+    ) -> Vec<&'a str> {
+        let rule_hosts = || spec.rules.iter().map(|rule| rule.host.as_str());
+        let mut uncertified = Vec::new();
+
+        for (index, tls) in spec.tls.iter().enumerate() {
+            // Without a Secret, the hosts get the gateway's default certificate.
+            if tls.secret_name.is_empty() {
+                continue;
+            }
+            let mut hosts = Vec::from_iter(tls.hosts.iter().map(String::as_str));
+            if hosts.is_empty() {
+                hosts.extend(rule_hosts());
+            }
+
+            let field = format!("spec.tls[{index}].secretName");
+            match self.certificate(ingress, &field, &tls.secret_name) {
+                Ok(None) => {}
+                Ok(Some(certificate)) => {
+                    let field = format!("spec.tls[{index}].hosts");
+                    for host in hosts.into_iter().filter(|host| !host.is_empty()) {
+                        self.add_sni(ingress, &field, host, certificate);
+                    }
+                }
+                Err(faults) => {
+                    self.report(ingress, faults);
+                    let is_covered = |host: &&str| hosts.iter().any(|name| covers(name, host));
+                    uncertified.extend(rule_hosts().filter(is_covered));
+                }
+            }
+        }
+        uncertified
+    }
+
+    fn add_sni(&mut self, ingress: &Object, field: &str, host: &str, certificate: Uuid) {
+        let id = row_id(&ingress.id, &format!("sni/{host}"));
+        let sni = json!({"name": host, "certificate": {"id": certificate}});
+        let Err(rejection) = self.rows.add(&ingress.id, "snis", id, sni) else {
+            return;
+        };
+
+        // Ingresses for the same host usually repeat its Secret, or have a copy of it.
+        if let Rejection::Taken { holder, .. } = &rejection {
+            let pem_of = |id| Some(self.rows.get("certificates", id)?.object().remove("cert"));
+            let mut held = holder.parents().into_iter();
+            if held.any(|(_, held)| held == certificate || pem_of(held) == pem_of(certificate)) {
+                return;
+            }
+        }
+        let faults = rejection.faults(|_| field.to_owned()).into_iter();
+        let faults = faults.map(|fault| Fault {
+            message: format!("the certificate isn't used for {host}: {}", fault.message),
+            ..fault
+        });
+        self.report(ingress, faults);
+    }
+
+    /// The ID of the certificate in the TLS Secret that a field of `user` names.
+    fn certificate(&mut self, user: &Object, field: &str, name: &str) -> Checked<Option<Uuid>> {
+        let Some(secret) = self.secret(user, field, &user.id.namespace, name)? else {
+            return Ok(None);
+        };
+        let owner = &secret.object.id;
+        let id = row_id(owner, "certificate");
+        if self.rows.get("certificates", id).is_some() {
+            return Ok(Some(id));
+        }
+
+        let (cert, key) = (
+            secret.text("tls.crt", field)?,
+            secret.text("tls.key", field)?,
+        );
+        if contains_reference(cert) || contains_reference(key) {
+            let message = format!("{owner} refers to a vault instead of containing PEM text");
+            return Err(Fault::new(field, Reason::NotAllowed, message).into());
+        }
+
+        let certificate = json!({"cert": cert, "key": key});
+        match self.rows.add(owner, "certificates", id, certificate) {
+            Ok(_) => Ok(Some(id)),
+            Err(rejection) => {
+                let faults = rejection.faults(|_| String::new());
+                Err(Fault::depends_on(field, owner, &faults).into())
+            }
+        }
+    }
+
+    /// Sets the fields of a service for the certificates that its Service names.
+    pub(super) fn add_service_certificates(
+        &mut self,
+        service: &Object,
+        fields: &mut Value,
+    ) -> Checked<()> {
+        if let Some(name) = service.annotation(CLIENT_CERTIFICATE) {
+            let field = annotations::field(CLIENT_CERTIFICATE);
+            if let Some(id) = self.certificate(service, &field, name)? {
+                fields["client_certificate"] = json!({"id": id});
+            }
+        }
+
+        let mut authorities = Vec::new();
+        for name in annotations::list(service, CA_CERTIFICATES) {
+            let field = annotations::field(CA_CERTIFICATES);
+            if let Some(secret) = self.secret(service, &field, &service.id.namespace, name)? {
+                authorities.extend(self.authorities_in(secret, &field)?);
+            }
+        }
+        if !authorities.is_empty() {
+            fields["ca_certificates"] = json!(authorities);
+        }
+        Ok(())
+    }
+
+    /// The IDs of the CA certificates in a Secret. Each can only exist once, so it is shared.
+    fn authorities_in(&mut self, secret: Secret, field: &str) -> Checked<Vec<Uuid>> {
+        let owner = &secret.object.id;
+        let bundle = authority_text(secret, field)?.trim_end();
+
+        let mut ids = Vec::new();
+        for (index, pem) in bundle.split_inclusive(END_OF_CERTIFICATE).enumerate() {
+            let id = row_id(owner, &format!("authority/{index}"));
+            let authority = json!({"cert": pem.trim_start()});
+            match self.rows.add(owner, "ca_certificates", id, authority) {
+                Ok(_) => ids.push(id),
+                Err(Rejection::Taken { holder, .. }) => ids.push(holder.id),
+                Err(rejection) => {
+                    let faults = rejection.faults(|_| String::new());
+                    return Err(Fault::depends_on(field, owner, &faults).into());
+                }
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Adds the CA certificates that plugins refer to, by the `id` in their Secret.
+    pub(super) fn add_labelled_authorities(&mut self) {
+        for object in self.of_our_class(Kind::Secret) {
+            if !object.is_ca_certificate() {
+                continue;
+            }
+            self.result.secrets.insert(object.id.clone());
+            let added = match (&object.body, &object.fault) {
+                (Body::Secret(data), None) => self.add_authority(Secret { object, data }),
+                (_, fault) => Err(Vec::from_iter(fault.clone())),
+            };
+            self.report(object, added.err().unwrap_or_default());
+        }
+    }
+
+    fn add_authority(&mut self, secret: Secret) -> Checked<()> {
+        let id = Uuid::try_parse(secret.text("id", "data")?.trim())
+            .map_err(|_| Fault::invalid("data.id", "expected a UUID"))?;
+        let authority = json!({"cert": authority_text(secret, "data")?});
+
+        let owner = &secret.object.id;
+        let added = self.rows.add(owner, "ca_certificates", id, authority);
+        added.map_err(|rejection| rejection.faults(|_| "data".to_owned()))?;
+        Ok(())
+    }
+}
+
+fn authority_text<'s>(secret: Secret<'s>, field: &str) -> Result<&'s str, Fault> {
+    secret
+        .text("cert", field)
+        .or_else(|_| secret.text("ca.crt", field))
+}
+
+/// Whether a host of `spec.tls`, which may have a wildcard, stands for the host of a rule.
+fn covers(name: &str, host: &str) -> bool {
+    match name.strip_prefix('*') {
+        Some(suffix) => host.ends_with(suffix),
+        None => name == host,
+    }
+}

@@ -1,0 +1,292 @@
+//! Consumers, their credentials and their groups.
+//!
+//! A consumer whose plugin or group is refused keeps its name, but loses its credentials and gets
+//! 503. Plugins such as `openid-connect` can identify it without a credential of its own.
+
+use ahash::AHashMap;
+use schema::{Value, json};
+use troop_plugin::entities::entity;
+use uuid::Uuid;
+
+use super::rows::row_id;
+use super::{Pass, Secret, annotations, redact};
+use crate::objects::Body;
+use crate::objects::spec::ConsumerSpec;
+use crate::problem::{Checked, Fault, require_none};
+use crate::{Kind, Object, ObjectRef, Reason, owner_of};
+
+const TYPE_LABEL: &str = "konghq.com/credential";
+const ACL: &str = "acl";
+
+/// The types of credentials: the label's value, the entity, and the keys that a Secret must have.
+/// The gateway would generate a missing key, which nobody would know.
+const CREDENTIALS: &[(&str, &str, &[&str])] = &[
+    (ACL, "acls", &["group"]),
+    (
+        "basic-auth",
+        "basicauth_credentials",
+        &["username", "password"],
+    ),
+    (
+        "header-cert-auth",
+        "header_cert_auth_credentials",
+        &["subject_name"],
+    ),
+    ("hmac-auth", "hmacauth_credentials", &["username", "secret"]),
+    ("jwt", "jwt_secrets", &["key"]),
+    ("key-auth", "keyauth_credentials", &["key"]),
+    ("key-auth-enc", "keyauth_enc_credentials", &["key"]),
+    ("mtls-auth", "mtls_auth_credentials", &["subject_name"]),
+    ("oauth2", "oauth2_credentials", &["name", "client_id"]),
+];
+
+/// The ID of each group of our class, or why it is refused.
+type Groups<'a> = AHashMap<&'a ObjectRef, Checked<Uuid>>;
+
+impl<'a> Pass<'a> {
+    /// Notes what the plugins of routes have to know about consumers and groups.
+    pub(super) fn survey_consumers(&mut self) {
+        for group in self.of_our_class(Kind::KongConsumerGroup) {
+            self.survey_plugins_of(group);
+        }
+        for consumer in self.of_our_class(Kind::KongConsumer) {
+            self.survey_plugins_of(consumer);
+            if let Body::Consumer(spec) = &consumer.body {
+                let home = self.consumer_namespaces.entry(&spec.username);
+                home.or_insert(&consumer.id.namespace);
+            }
+        }
+    }
+
+    pub(super) fn add_consumers(&mut self) {
+        let mut groups = Groups::new();
+        for group in self.of_our_class(Kind::KongConsumerGroup) {
+            let added = self.add_group(group);
+            self.report(group, added.clone().err().unwrap_or_default());
+            groups.insert(&group.id, added);
+        }
+
+        let has_deny_lists = self.has_deny_lists();
+        for consumer in self.of_our_class(Kind::KongConsumer) {
+            let added = self.add_consumer(consumer, &groups, has_deny_lists);
+            self.report(consumer, added.err().unwrap_or_default());
+        }
+    }
+
+    fn add_group(&mut self, group: &'a Object) -> Checked<Uuid> {
+        let mut faults = self.begin(group);
+        let plugins = self.plugins_of(group, &mut faults);
+
+        let id = row_id(&group.id, "group");
+        let fields = json!({"name": group.id.name, "tags": annotations::tags(group)});
+        let added = self.rows.add(&group.id, "consumer_groups", id, fields);
+        added.map_err(|rejection| rejection.faults(|_| "metadata.name".to_owned()))?;
+
+        let checkpoint = self.rows.checkpoint();
+        let scope = ("consumer_group", id);
+        let attached = self.attach_to_client(group, &plugins, scope);
+        faults.extend(attached.err().unwrap_or_default());
+        if !faults.is_empty() {
+            self.rows.roll_back(checkpoint);
+            self.reject_requests(&group.id, Some(scope));
+        }
+        require_none(faults).map(|()| id)
+    }
+
+    fn add_consumer(
+        &mut self,
+        consumer: &'a Object,
+        groups: &Groups,
+        has_deny_lists: bool,
+    ) -> Checked<()> {
+        let mut faults = self.begin(consumer);
+        let Body::Consumer(spec) = &consumer.body else {
+            return Err(faults);
+        };
+
+        let id = row_id(&consumer.id, "consumer");
+        let mut fields = json!({"tags": annotations::tags(consumer)});
+        for (field, value) in [("username", &spec.username), ("custom_id", &spec.custom_id)] {
+            if !value.is_empty() {
+                fields[field] = value.as_str().into();
+            }
+        }
+        let added = self.rows.add(&consumer.id, "consumers", id, fields);
+        added.map_err(|rejection| rejection.faults(str::to_owned))?;
+
+        let checkpoint = self.rows.checkpoint();
+        let plugins = self.plugins_of(consumer, &mut faults);
+        let attached = self.attach_to_client(consumer, &plugins, ("consumer", id));
+        faults.extend(attached.err().unwrap_or_default());
+        faults.extend(self.add_memberships(consumer, spec, id, groups));
+
+        for (index, name) in spec.credentials.iter().enumerate() {
+            if spec.credentials[..index].contains(name) {
+                continue;
+            }
+            let field = format!("credentials[{index}]");
+            let secret = self.secret(consumer, &field, &consumer.id.namespace, name);
+            let (kind, added) = match secret {
+                Ok(None) => continue,
+                Ok(Some(secret)) => (
+                    secret.object.label(TYPE_LABEL),
+                    self.add_credential(consumer, id, secret, &field),
+                ),
+                Err(fault) => (None, Err(fault.into())),
+            };
+
+            // A credential fails alone, unless it may be what puts the consumer on a deny list.
+            let is_known = |kind| CREDENTIALS.iter().any(|(known, ..)| *known == kind);
+            let may_be_acl = kind.is_none_or(|kind| kind == ACL || !is_known(kind));
+            match added {
+                Ok(()) => {}
+                Err(causes) if may_be_acl && has_deny_lists => faults.extend(causes),
+                Err(causes) => self.report(consumer, causes),
+            }
+        }
+
+        if !faults.is_empty() {
+            self.rows.roll_back(checkpoint);
+            self.reject_requests(&consumer.id, Some(("consumer", id)));
+        }
+        require_none(faults)
+    }
+
+    fn add_memberships(
+        &mut self,
+        consumer: &Object,
+        spec: &ConsumerSpec,
+        consumer_id: Uuid,
+        groups: &Groups,
+    ) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        for (index, name) in spec.consumer_groups.iter().enumerate() {
+            let field = format!("consumerGroups[{index}]");
+            let group = ObjectRef::new(Kind::KongConsumerGroup, &consumer.id.namespace, name);
+            let id = row_id(&consumer.id, &format!("group/{name}"));
+
+            match groups.get(&group) {
+                None => {
+                    let message = format!("{group} doesn't exist, or has another class");
+                    faults.push(Fault::new(field, Reason::NotFound, message));
+                }
+                Some(Err(causes)) => faults.push(Fault::depends_on(field, &group, causes)),
+                Some(Ok(_)) if self.rows.get("consumer_group_consumers", id).is_some() => {}
+                Some(Ok(group_id)) => {
+                    let member = json!({
+                        "consumer": {"id": consumer_id},
+                        "consumer_group": {"id": group_id},
+                    });
+                    let added = self
+                        .rows
+                        .add(&consumer.id, "consumer_group_consumers", id, member);
+                    if let Err(rejection) = added {
+                        faults.extend(rejection.faults(|_| field.clone()));
+                    }
+                }
+            }
+        }
+        faults
+    }
+
+    fn add_credential(
+        &mut self,
+        consumer: &Object,
+        consumer_id: Uuid,
+        secret: Secret,
+        field: &str,
+    ) -> Checked<()> {
+        let secret_id = &secret.object.id;
+        let kind = secret.object.label(TYPE_LABEL).unwrap_or_default();
+        let Some(&(_, entity_name, required)) = CREDENTIALS.iter().find(|known| known.0 == kind)
+        else {
+            let kinds = Vec::from_iter(CREDENTIALS.iter().map(|known| known.0)).join(", ");
+            let message = format!("{secret_id} needs the label {TYPE_LABEL}, with one of: {kinds}");
+            return Err(Fault::invalid(field, message).into());
+        };
+        for key in required {
+            if secret.text(key, field)?.ends_with('\n') {
+                let message = format!("the key '{key}' of {secret_id} ends with a line break");
+                self.warn(consumer, field, message);
+            }
+        }
+
+        let mut credential = self.credential_fields(entity_name, secret, field)?;
+        credential["consumer"] = json!({"id": consumer_id});
+        credential["tags"] = annotations::tags(secret.object).into();
+
+        let id = row_id(&consumer.id, &format!("credential/{}", secret_id.name));
+        let added = self.rows.add(&consumer.id, entity_name, id, credential);
+        added.map(drop).map_err(|rejection| {
+            let mut causes = rejection.faults(str::to_owned);
+            let texts = secret
+                .data
+                .values()
+                .filter_map(|value| str::from_utf8(value).ok());
+            // A conflict only names the other object.
+            if causes.iter().any(|cause| cause.reason != Reason::Conflict) {
+                redact(&mut causes, texts);
+            }
+            Fault::depends_on(field, secret_id, &causes).into()
+        })
+    }
+
+    /// The keys of a Secret that are fields of a credential. As in Kong, others are left alone.
+    fn credential_fields(
+        &self,
+        entity_name: &str,
+        secret: Secret,
+        field: &str,
+    ) -> Result<Value, Fault> {
+        let secret_id = &secret.object.id;
+        let is_field =
+            |key: &str| entity(entity_name).is_some_and(|kind| kind.record.get(key).is_some());
+
+        let mut credential = json!({});
+        for (key, _) in secret.data.iter().filter(|(_, value)| !value.is_empty()) {
+            if key == "ttl" {
+                let message = format!("the key 'ttl' of {secret_id} is not supported");
+                return Err(Fault::new(field, Reason::Unsupported, message));
+            }
+            if !is_field(key) || matches!(key.as_str(), "id" | "created_at" | "updated_at") {
+                continue;
+            }
+
+            let text = secret.text(key, field)?;
+            credential[key] = match key.as_str() {
+                "redirect_uris" => text.split(',').map(str::trim).collect(),
+                "hash_secret" => text.parse().map_or_else(|_| text.into(), Value::Bool),
+                "ca_certificate" => {
+                    let id = Uuid::try_parse(text.trim()).unwrap_or_default();
+                    if self.rows.get("ca_certificates", id).is_none() {
+                        let message = format!("the ca_certificate of {secret_id} doesn't exist");
+                        return Err(Fault::new(field, Reason::NotFound, message));
+                    }
+                    json!({"id": id})
+                }
+                _ => text.into(),
+            };
+        }
+        Ok(credential)
+    }
+
+    /// Whether any plugin rejects the members of some groups.
+    fn has_deny_lists(&self) -> bool {
+        // These plugins have a `deny` for addresses and user agents.
+        const WITHOUT_GROUPS: [&str; 2] = ["bot-detection", "ip-restriction"];
+
+        let unowned = self.rows.present.rows("plugins");
+        let unowned = unowned.filter(|row| has_deny_list(row) && owner_of(row).is_none());
+        let owned = self
+            .rows
+            .of_entity("plugins")
+            .filter(|row| has_deny_list(row));
+        let mut names = owned.chain(unowned).filter_map(|row| row.name());
+        names.any(|name| !WITHOUT_GROUPS.contains(&name.as_str()))
+    }
+}
+
+/// Whether a plugin has an option `deny` that lists something, at any depth.
+fn has_deny_list(plugin: &troop_catalog::Row) -> bool {
+    plugin.text().contains(r#""deny":[""#)
+}

@@ -1,0 +1,515 @@
+//! The routes of Ingresses.
+//!
+//! As in Kong, the paths of an Ingress that have the same host and backend share a route. A refused
+//! path gets a route of its own, which responds with 503.
+
+use std::collections::hash_map::Entry;
+use std::rc::Rc;
+
+use ahash::{AHashMap, AHashSet};
+use schema::{Value, json};
+use uuid::Uuid;
+
+use super::annotations::{self, RouteFields};
+use super::plugin_config::PluginConfig;
+use super::rows::{Rejection, row_id};
+use super::{Pass, paths};
+use crate::objects::Body;
+use crate::objects::spec::{IngressBackend, IngressPath, IngressSpec, PathType};
+use crate::problem::{Checked, Fault};
+use crate::{Kind, Object, ObjectRef, Reason};
+
+/// Where certificate authorities fetch the responses to ACME's HTTP challenge (RFC 8555).
+const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+/// What the names of the Services start with that cert-manager creates for that challenge.
+const CHALLENGE_SERVICE: &str = "cm-acme-http-solver-";
+
+/// What Ingresses have to know about each other.
+#[derive(Default)]
+pub struct RouteState<'a> {
+    /// The Ingress that gets the requests with these conditions.
+    holders: AHashMap<Conditions<'a>, &'a ObjectRef>,
+    /// The Ingresses of which at least one path is served.
+    served: AHashSet<&'a ObjectRef>,
+    /// The refused paths whose conditions are unusable: Ingress, host and a plain path.
+    approximations: Vec<(&'a Object, &'a str, String)>,
+}
+
+impl RouteState<'_> {
+    pub fn serves(&self, ingress: &ObjectRef) -> bool {
+        self.served.contains(ingress)
+    }
+}
+
+/// Everything that the router looks at. Between equal conditions, it could only pick one.
+#[derive(PartialEq, Eq, Hash)]
+struct Conditions<'a> {
+    host: &'a str,
+    path: String,
+    regex_priority: i64,
+    /// The conditions in annotations, as text. Empty if there are none.
+    others: Rc<str>,
+}
+
+/// An Ingress, with what all its routes share.
+struct Source<'a> {
+    object: &'a Object,
+    fields: RouteFields,
+    aliases: Vec<&'a str>,
+    regex_prefix: &'a str,
+    /// See [`Conditions::others`].
+    other_conditions: Rc<str>,
+    plugins: Vec<Rc<PluginConfig<'a>>>,
+    /// Whether all paths are refused.
+    is_refused: bool,
+    /// The hosts whose TLS Secret is missing or invalid.
+    uncertified_hosts: Vec<&'a str>,
+}
+
+/// Paths that need routes of their own, as their precedence differs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Precedence {
+    Default,
+    Ordinary,
+    Exact,
+    /// cert-manager's response to a challenge. It is served whatever the Ingress's annotations and
+    /// Secrets are, or the missing certificate could never be issued.
+    Challenge,
+}
+
+/// A route that is yet to be validated.
+struct Draft<'a> {
+    host: &'a str,
+    backend: &'a IngressBackend,
+    precedence: Precedence,
+    paths: Vec<DraftPath<'a>>,
+}
+
+/// A path of an Ingress, or its default backend.
+struct DraftPath<'a> {
+    /// The index of the rule and of its path, and that path. `None` for the default backend.
+    origin: Option<(usize, usize, &'a IngressPath)>,
+    route_paths: Vec<String>,
+}
+
+impl DraftPath<'_> {
+    /// Where one of the path's fields is in the Ingress.
+    fn field(&self, name: &str) -> String {
+        match self.origin {
+            None => "spec.defaultBackend".to_owned(),
+            Some((rule, ..)) if name == "host" => format!("spec.rules[{rule}].host"),
+            Some((rule, path, _)) => format!("spec.rules[{rule}].http.paths[{path}].{name}"),
+        }
+    }
+}
+
+impl Source<'_> {
+    /// The annotation is doubled, which leaves room for `Exact` to win among equals.
+    fn regex_priority(&self, precedence: Precedence) -> i64 {
+        let annotated = self.fields.handling.get("regex_priority");
+        let doubled = annotated.and_then(Value::as_i64).unwrap_or(0) * 2;
+        match precedence {
+            Precedence::Default | Precedence::Ordinary => doubled,
+            Precedence::Exact => doubled + 1,
+            Precedence::Challenge => i32::MAX.into(),
+        }
+    }
+
+    /// The fields of a route that decide which requests it gets.
+    fn conditions(&self, draft: &Draft, paths: &[DraftPath]) -> Value {
+        let mut hosts = Vec::from_iter(Some(draft.host).filter(|host| !host.is_empty()));
+        let mut route = if draft.precedence == Precedence::Challenge {
+            // The router prefers routes with more kinds of conditions.
+            json!({"methods": ["GET", "HEAD"]})
+        } else {
+            hosts.extend(self.aliases.iter().filter(|alias| **alias != draft.host));
+            Value::Object(self.fields.conditions.clone())
+        };
+
+        if !hosts.is_empty() {
+            route["hosts"] = hosts.into();
+        }
+        let route_paths = paths.iter().flat_map(|path| &path.route_paths);
+        route["paths"] = route_paths.map(String::as_str).collect();
+        route["regex_priority"] = self.regex_priority(draft.precedence).into();
+        // The router prefers the older of two routes that match equally well.
+        if let Some(created) = self.object.created {
+            route["created_at"] = created.into();
+        }
+        route
+    }
+
+    /// The field of the Ingress that a field of a draft's route comes from.
+    fn locate(&self, draft: &Draft, field: &str) -> String {
+        let (name, index) = field.split_once('.').unwrap_or((field, "0"));
+        let index = index.parse().unwrap_or(0);
+        match name {
+            "hosts" if index == 0 && !draft.host.is_empty() => draft.paths[0].field("host"),
+            "hosts" => annotations::field(annotations::HOST_ALIASES),
+            "paths" => {
+                let paths = draft.paths.iter();
+                let mut origins = paths.flat_map(|path| path.route_paths.iter().map(move |_| path));
+                origins.nth(index).unwrap_or(&draft.paths[0]).field("path")
+            }
+            "name" | "id" => draft.paths[0].field("backend"),
+            _ => annotations::field_for(field),
+        }
+    }
+}
+
+impl<'a> Pass<'a> {
+    pub(super) fn add_ingresses(&mut self) {
+        let mut default_backends = Vec::new();
+        for object in self.of_our_class(Kind::Ingress) {
+            let faults = self.begin(object);
+            let Body::Ingress(spec) = &object.body else {
+                self.report(object, faults);
+                continue;
+            };
+
+            let source = self.read_ingress(object, spec, faults);
+            for draft in self.drafts(&source, spec) {
+                self.add_draft(&source, &draft);
+            }
+            if let Some(backend) = &spec.default_backend {
+                default_backends.push((source, backend));
+            }
+        }
+
+        // These only get the requests that no rule has claimed.
+        for (source, backend) in default_backends {
+            self.add_default_backend(&source, backend);
+        }
+        for (ingress, host, path) in std::mem::take(&mut self.routes.approximations) {
+            self.add_approximation(ingress, host, path);
+        }
+    }
+
+    fn read_ingress(
+        &mut self,
+        object: &'a Object,
+        spec: &'a IngressSpec,
+        mut faults: Vec<Fault>,
+    ) -> Source<'a> {
+        let plugins = self.plugins_of(object, &mut faults);
+        faults.extend(self.plugins.global_fault.clone());
+
+        let fields = annotations::route_fields(object);
+        let priority = fields.handling.get("regex_priority");
+        if priority.is_some_and(|priority| !priority.is_i64()) {
+            let field = annotations::field(annotations::REGEX_PRIORITY);
+            faults.push(Fault::invalid(field, "expected an integer"));
+        }
+
+        let aliases = annotations::list(object, annotations::HOST_ALIASES);
+        let other_conditions = if aliases.is_empty() && fields.conditions.is_empty() {
+            Rc::default()
+        } else {
+            json!([aliases, fields.conditions]).to_string().into()
+        };
+        let regex_prefix = object.annotation(annotations::REGEX_PREFIX);
+        let regex_prefix = regex_prefix.filter(|prefix| !prefix.is_empty());
+
+        let is_refused = !faults.is_empty();
+        self.report(object, faults);
+        Source {
+            object,
+            fields,
+            aliases,
+            regex_prefix: regex_prefix.unwrap_or(paths::DEFAULT_REGEX_PREFIX),
+            other_conditions,
+            plugins,
+            is_refused,
+            uncertified_hosts: self.add_ingress_certificates(object, spec),
+        }
+    }
+
+    /// Groups the paths of an Ingress into routes, without those that an older Ingress has.
+    fn drafts(&mut self, source: &Source<'a>, spec: &'a IngressSpec) -> Vec<Draft<'a>> {
+        let mut drafts: Vec<Draft> = Vec::new();
+        let mut draft_indexes = AHashMap::new();
+
+        for (rule_index, rule) in spec.rules.iter().enumerate() {
+            for (path_index, written) in rule.http.paths.iter().enumerate() {
+                let precedence = precedence_of(written);
+                let route_paths = match precedence {
+                    // A plain path would lose against any regular expression.
+                    Precedence::Challenge => vec![paths::exactly(&written.path)],
+                    _ => paths::route_paths(written, source.regex_prefix),
+                };
+                let mut path = DraftPath {
+                    origin: Some((rule_index, path_index, written)),
+                    route_paths,
+                };
+                if !self.claim_path(source, &rule.host, precedence, &mut path) {
+                    continue;
+                }
+
+                let key = (&rule.host, &written.backend, precedence);
+                let index = *draft_indexes.entry(key).or_insert(drafts.len());
+                if index == drafts.len() {
+                    drafts.push(Draft {
+                        host: &rule.host,
+                        backend: &written.backend,
+                        precedence,
+                        paths: Vec::new(),
+                    });
+                }
+                drafts[index].paths.push(path);
+            }
+        }
+        drafts
+    }
+
+    /// Removes the route paths that are taken, and takes the others. Returns whether any are left.
+    fn claim_path(
+        &mut self,
+        source: &Source<'a>,
+        host: &'a str,
+        precedence: Precedence,
+        path: &mut DraftPath<'a>,
+    ) -> bool {
+        let ingress = source.object;
+        if let Some((.., written)) = path.origin {
+            // A canary of ingress-nginx repeats the paths of another Ingress, which must keep them.
+            if ingress.annotation(annotations::NGINX_CANARY) == Some("true") {
+                self.approximate(source, host, path);
+                return false;
+            }
+            if paths::is_mistaken_for_pattern(written, source.regex_prefix) {
+                let message = "is matched literally; a regular expression starts with '/~' and has \
+                               the type ImplementationSpecific";
+                self.warn(ingress, &path.field("path"), message);
+            }
+        }
+
+        let mut older = None;
+        path.route_paths.retain(|route_path| {
+            let conditions = Conditions {
+                host,
+                path: route_path.clone(),
+                regex_priority: match route_path.starts_with('~') {
+                    true => source.regex_priority(precedence),
+                    false => 0,
+                },
+                others: Rc::clone(&source.other_conditions),
+            };
+            match self.routes.holders.entry(conditions) {
+                Entry::Occupied(holder) => {
+                    older = Some(*holder.get());
+                    false
+                }
+                Entry::Vacant(place) => {
+                    place.insert(&ingress.id);
+                    true
+                }
+            }
+        });
+
+        if let Some(older) = older {
+            let reason = match *older == ingress.id || precedence == Precedence::Default {
+                true => Reason::Ignored,
+                false => Reason::Conflict,
+            };
+            let message = format!("{older} already gets these requests");
+            self.report(ingress, [Fault::new(path.field("path"), reason, message)]);
+        }
+        !path.route_paths.is_empty()
+    }
+
+    fn add_default_backend(&mut self, source: &Source<'a>, backend: &'a IngressBackend) {
+        let mut path = DraftPath {
+            origin: None,
+            route_paths: vec!["/".to_owned()],
+        };
+        if self.claim_path(source, "", Precedence::Default, &mut path) {
+            let draft = Draft {
+                host: "",
+                backend,
+                precedence: Precedence::Default,
+                paths: vec![path],
+            };
+            self.add_draft(source, &draft);
+        }
+    }
+
+    fn add_draft(&mut self, source: &Source<'a>, draft: &Draft<'a>) {
+        let is_refused = source.is_refused || source.uncertified_hosts.contains(&draft.host);
+        let is_open = !is_refused || draft.precedence == Precedence::Challenge;
+
+        // A refused route is translated too, so that all its faults are reported at once.
+        let backend = match self.backend(source.object, draft.backend) {
+            Ok(service) => Some(service),
+            Err(fault) => {
+                let field = draft.paths[0].field("backend");
+                self.report(source.object, [Fault { field, ..fault }]);
+                None
+            }
+        };
+        let checkpoint = self.rows.checkpoint();
+        let added = self.add_route(source, draft, backend);
+
+        if is_open && backend.is_some() && added.is_ok() {
+            self.routes.served.insert(&source.object.id);
+            return;
+        }
+        self.rows.roll_back(checkpoint);
+        self.report(source.object, added.err().unwrap_or_default());
+        for path in &draft.paths {
+            self.refuse_path(source, draft, path);
+        }
+    }
+
+    fn add_route(
+        &mut self,
+        source: &Source<'a>,
+        draft: &Draft<'a>,
+        service: Option<Uuid>,
+    ) -> Checked<()> {
+        let ingress = source.object;
+        let is_challenge = draft.precedence == Precedence::Challenge;
+
+        let mut route = source.conditions(draft, &draft.paths);
+        if is_challenge {
+            route["strip_path"] = false.into();
+            route["preserve_host"] = true.into();
+        } else if let Value::Object(route) = &mut route {
+            for (name, value) in &source.fields.handling {
+                route.entry(name).or_insert_with(|| value.clone());
+            }
+        }
+        if let Some(service) = service {
+            route["service"] = json!({"id": service});
+        }
+
+        let name = route_name(&ingress.id, draft);
+        let id = row_id(&ingress.id, &name.join("/"));
+        self.add_named_route(ingress, id, name.join("."), route)
+            .map_err(|rejection| rejection.faults(|field| source.locate(draft, field)))?;
+        if is_challenge {
+            return Ok(());
+        }
+
+        self.attach_to_traffic(ingress, &source.plugins, ("route", id))?;
+        if let Some(rewrite) = ingress.annotation(annotations::REWRITE) {
+            let plugin = json!({
+                "name": "request-transformer",
+                "route": {"id": id},
+                "config": {"replace": {"uri": annotations::rewrite_template(rewrite)?}},
+            });
+            let plugin_id = row_id(&ingress.id, &format!("rewrite/{id}"));
+            let added = self.rows.add(&ingress.id, "plugins", plugin_id, plugin);
+            let field = annotations::field(annotations::REWRITE);
+            added.map_err(|rejection| super::plugins::duplicate_or(rejection, &field))?;
+        }
+        Ok(())
+    }
+
+    /// Adds a route. Names with dots can be ambiguous, which is no reason to refuse a route.
+    fn add_named_route(
+        &mut self,
+        ingress: &Object,
+        id: Uuid,
+        name: String,
+        mut route: Value,
+    ) -> Result<(), Rejection> {
+        let name = name.replace(
+            |c: char| !c.is_ascii_alphanumeric() && !".-".contains(c),
+            "_",
+        );
+        route["name"] = match self.rows.is_name_taken("routes", &name, id) {
+            true => format!("{name}.{}", id.simple()).into(),
+            false => name.into(),
+        };
+        self.rows.add(&ingress.id, "routes", id, route).map(drop)
+    }
+
+    fn refuse_path(&mut self, source: &Source<'a>, draft: &Draft<'a>, path: &DraftPath<'a>) {
+        let route = source.conditions(draft, std::slice::from_ref(path));
+        let is_literal = path.origin.is_none_or(|(.., written)| {
+            !paths::is_mistaken_for_pattern(written, source.regex_prefix)
+        });
+        if self.add_refusing_route(source.object, route).is_err() || !is_literal {
+            self.approximate(source, draft.host, path);
+        }
+    }
+
+    /// Notes a refused path whose conditions don't say which requests were meant.
+    fn approximate(&mut self, source: &Source<'a>, host: &'a str, path: &DraftPath) {
+        let start = match path.origin {
+            Some((.., written)) => paths::literal_start(written, source.regex_prefix),
+            None => "/".to_owned(),
+        };
+        let approximation = (source.object, host, start);
+        self.routes.approximations.push(approximation);
+    }
+
+    /// Rejects the requests below a plain path, unless a valid rule has the same one.
+    fn add_approximation(&mut self, ingress: &'a Object, host: &'a str, path: String) {
+        let mut route = json!({"paths": [path]});
+        if !host.is_empty() {
+            route["hosts"] = json!([host]);
+        }
+        let conditions = Conditions {
+            host,
+            path,
+            regex_priority: 0,
+            others: Rc::default(),
+        };
+
+        let holder = self.routes.holders.entry(conditions).or_insert(&ingress.id);
+        if **holder == ingress.id {
+            // This fails if the route exists, or for an invalid host, which no request has.
+            let _ = self.add_refusing_route(ingress, route);
+        }
+    }
+
+    /// Adds a route without a service. Its ID differs from that of the served route, so that a
+    /// global cache has none of that route's responses for it.
+    fn add_refusing_route(&mut self, ingress: &Object, route: Value) -> Result<(), Rejection> {
+        let id = row_id(&ingress.id, &format!("refused/{route}"));
+        let ObjectRef {
+            namespace, name, ..
+        } = &ingress.id;
+        let name = format!("{namespace}.{name}.refused.{:08x}", id.as_fields().0);
+        self.add_named_route(ingress, id, name, route)?;
+        self.reject_requests(&ingress.id, Some(("route", id)));
+        Ok(())
+    }
+}
+
+fn precedence_of(written: &IngressPath) -> Precedence {
+    let token = written.path.strip_prefix(CHALLENGE_PATH);
+    let service = written.backend.service.as_ref();
+    if token.is_some_and(|token| !token.is_empty())
+        && service.is_some_and(|service| service.name.starts_with(CHALLENGE_SERVICE))
+    {
+        Precedence::Challenge
+    } else if written.path_type == PathType::Exact {
+        Precedence::Exact
+    } else {
+        Precedence::Ordinary
+    }
+}
+
+/// The parts of a route's name, as with Kong's controller, so that dashboards keep working.
+fn route_name(ingress: &ObjectRef, draft: &Draft) -> Vec<String> {
+    let mut parts = vec![ingress.namespace.clone(), ingress.name.clone()];
+    if draft.precedence == Precedence::Default {
+        return parts;
+    }
+
+    let service = draft.backend.service.as_ref();
+    parts.push(service.map_or_else(String::new, |service| service.name.clone()));
+    parts.push(draft.host.to_owned());
+    parts.extend(service.map(|service| match service.port.name.as_str() {
+        "" => service.port.number.to_string(),
+        name => format!("pname-{name}"),
+    }));
+    match draft.precedence {
+        Precedence::Exact => parts.push("exact".to_owned()),
+        Precedence::Challenge => parts.push("challenge".to_owned()),
+        Precedence::Default | Precedence::Ordinary => {}
+    }
+    parts
+}

@@ -1,0 +1,361 @@
+//! Turns objects into rows and problems.
+//!
+//! Objects are translated from the oldest to the newest, so the older one wins a conflict. What
+//! can't be translated is refused: it gets rows that reject its requests, so that they are neither
+//! served without a plugin nor by a broader route.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`annotations`] | which annotations there are, and the fields that they set |
+//! | [`backends`] | services, upstreams and targets |
+//! | [`certificates`] | certificates, SNIs and CA certificates |
+//! | [`consumers`] | consumers, their credentials and groups |
+//! | [`ingress`] | the routes of Ingresses |
+//! | [`isolation`] | keeps objects within their namespace |
+//! | [`paths`] | the path types of Ingresses, as paths of routes |
+//! | [`plugin_config`] | the configuration of a plugin, with values from Secrets |
+//! | [`plugins`] | applies plugins to routes, services, consumers and groups |
+//! | [`rows`] | validates rows, and keeps their unique values apart |
+//! | [`upstream_policy`] | KongUpstreamPolicy, as fields of an upstream |
+
+mod annotations;
+mod backends;
+mod certificates;
+mod consumers;
+mod ingress;
+mod isolation;
+mod paths;
+mod plugin_config;
+mod plugins;
+mod rows;
+mod upstream_policy;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ahash::{AHashMap, AHashSet};
+use troop_catalog::{Catalog, Edit, Row, Schemas};
+use troop_plugin::entities::ENTITIES;
+use uuid::Uuid;
+
+use crate::objects::Body;
+use crate::objects::spec::SecretData;
+use crate::problem::{Checked, Fault};
+use crate::{Kind, Object, ObjectRef, Objects, Problem, Reason, owner_of};
+use rows::{RowCache, Rows};
+
+const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
+
+/// Which objects are served, and what the operator allows them.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The name of the IngressClass.
+    pub class: String,
+    /// If the IngressClass names another controller, nothing is served. Empty for any controller.
+    pub controller: String,
+    /// The namespace of the gateway's pods.
+    pub own_namespace: String,
+    /// The ports that objects may not send requests to, such as the Admin API's and the cluster's.
+    pub protected_ports: Vec<u16>,
+    /// The namespaces whose objects may run Lua code, name files and vaults, and reach other
+    /// namespaces and protected ports. `*` stands for all.
+    pub trusted_namespaces: Vec<String>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            class: "kong".to_owned(),
+            controller: String::new(),
+            own_namespace: String::new(),
+            protected_ports: vec![8001, 8002, 8444, 8445],
+            trusted_namespaces: Vec::new(),
+        }
+    }
+}
+
+impl Options {
+    /// Objects without a namespace are trusted, as only the cluster's operators can create them.
+    pub(crate) fn trusts(&self, namespace: &str) -> bool {
+        let mut trusted = self.trusted_namespaces.iter();
+        namespace.is_empty() || trusted.any(|name| name == "*" || name == namespace)
+    }
+}
+
+/// What a set of objects means.
+#[derive(Debug, Default)]
+pub struct Translation {
+    /// All rows that the objects own, parents before children. They are valid and consistent with
+    /// the rows that no object owns. An unchanged row is the same `Arc` as in the catalog.
+    pub rows: Vec<Arc<Row>>,
+    /// Sorted by object and field.
+    pub problems: Vec<Problem>,
+    /// The objects of the class, and those that they use, except for Secrets.
+    pub ours: BTreeSet<ObjectRef>,
+    /// Those of `ours` that have no errors, and the Ingresses of which at least one path is served.
+    pub accepted: BTreeSet<ObjectRef>,
+    /// The Secrets that objects name, whether or not they exist.
+    pub secrets: BTreeSet<ObjectRef>,
+}
+
+impl Translation {
+    /// What must change in a catalog: new and changed rows with parents first, then the rows whose
+    /// object no longer needs them, with children first.
+    pub fn edits(&self, present: &Catalog) -> Vec<Edit> {
+        let changed = self.rows.iter().filter(|row| {
+            let before = present.get(row.schema.name, &row.id);
+            !before.is_some_and(|before| Arc::ptr_eq(before, row) || before.same_content(row))
+        });
+        let mut edits = Vec::from_iter(changed.cloned().map(Edit::Put));
+
+        let needed = AHashSet::from_iter(self.rows.iter().map(|row| (row.schema.name, row.id)));
+        for entity in ENTITIES.iter().rev() {
+            for row in present.rows(entity.name) {
+                if !needed.contains(&(entity.name, row.id)) && owner_of(row).is_some() {
+                    edits.push(Edit::Remove(row.schema, row.id));
+                }
+            }
+        }
+        edits
+    }
+}
+
+/// Translates objects again and again. It only validates the rows that have changed.
+pub struct Translator {
+    options: Options,
+    schemas: Schemas,
+    assumes_secrets: bool,
+    cache: RowCache,
+}
+
+impl Translator {
+    pub fn new(options: Options, schemas: Schemas) -> Self {
+        Self {
+            options,
+            schemas,
+            assumes_secrets: false,
+            cache: RowCache::default(),
+        }
+    }
+
+    /// Makes a missing Secret a warning, as repositories rarely contain Secrets. The rows then lack
+    /// what the Secret would provide, so they must never be served.
+    pub fn assuming_secrets(mut self) -> Self {
+        self.assumes_secrets = true;
+        self
+    }
+
+    /// Translates all objects. `present` is the configuration that the rows will become part of.
+    pub fn translate(&mut self, objects: &Objects, present: &Catalog) -> Translation {
+        let mut pass = Pass {
+            options: &self.options,
+            objects,
+            assumes_secrets: self.assumes_secrets,
+            is_default_class: false,
+            rows: Rows::new(&self.schemas, present, &mut self.cache),
+            result: Translation::default(),
+            backends: AHashMap::new(),
+            consumer_namespaces: AHashMap::new(),
+            plugins: plugins::PluginState::default(),
+            routes: ingress::RouteState::default(),
+        };
+
+        if pass.read_class() {
+            pass.report_unsupported_kinds();
+            pass.add_labelled_authorities();
+            pass.survey_consumers();
+            pass.add_global_plugins();
+            pass.add_ingresses();
+            pass.add_consumers();
+        }
+        pass.finish()
+    }
+}
+
+/// The state of one translation. Each module adds the methods for its objects.
+struct Pass<'a> {
+    options: &'a Options,
+    objects: &'a Objects,
+    assumes_secrets: bool,
+    /// Whether objects without a class are ours.
+    is_default_class: bool,
+    rows: Rows<'a>,
+    result: Translation,
+    /// The service of each Service's port that was translated, or why there is none.
+    backends: AHashMap<(&'a ObjectRef, u16), Checked<Uuid>>,
+    /// The namespace of the oldest consumer with each username.
+    consumer_namespaces: AHashMap<&'a str, &'a str>,
+    plugins: plugins::PluginState<'a>,
+    routes: ingress::RouteState<'a>,
+}
+
+impl<'a> Pass<'a> {
+    /// Reads the IngressClass, if it exists. Returns false if it belongs to another controller.
+    fn read_class(&mut self) -> bool {
+        let id = ObjectRef::new(Kind::IngressClass, "", &self.options.class);
+        let Some(class) = self.objects.get(&id) else {
+            return true;
+        };
+        let Body::IngressClass(spec) = &class.body else {
+            self.report(class, class.fault.clone());
+            return false;
+        };
+
+        let controller = &self.options.controller;
+        if !controller.is_empty() && *controller != spec.controller {
+            let message = format!(
+                "is '{}', so the controller '{controller}' serves nothing; give it another class",
+                spec.controller
+            );
+            let fault = Fault::new("spec.controller", Reason::Conflict, message);
+            self.report(class, [fault]);
+            return false;
+        }
+
+        if spec.parameters.is_some() {
+            self.warn(class, "spec.parameters", "Troop reads no parameters");
+        }
+        self.is_default_class = class.annotation(DEFAULT_CLASS_ANNOTATION) == Some("true");
+        true
+    }
+
+    /// Whether an object is of our class. As in Kong, the annotation overrides the field.
+    fn has_our_class(&self, object: &Object) -> bool {
+        let in_spec = match &object.body {
+            Body::Ingress(spec) => spec.ingress_class_name.as_deref(),
+            _ => None,
+        };
+        let annotated = object.annotation(CLASS_ANNOTATION);
+        match annotated.filter(|class| !class.is_empty()).or(in_spec) {
+            Some(class) => class == self.options.class,
+            None => self.is_default_class,
+        }
+    }
+
+    /// Whether an object is of our class or of none, for kinds that usually have none.
+    fn has_no_other_class(&self, object: &Object) -> bool {
+        object.annotation(CLASS_ANNOTATION).is_none() || self.has_our_class(object)
+    }
+
+    /// The objects of a kind that are of our class, the oldest first.
+    fn of_our_class(&self, kind: Kind) -> Vec<&'a Object> {
+        let all = self.objects.of_kind(kind);
+        let mut ours = Vec::from_iter(all.filter(|object| self.has_our_class(object)));
+        // The sort is stable, so namespace and name decide between objects of the same second.
+        ours.sort_by_key(|object| object.created.unwrap_or(i64::MAX));
+        ours
+    }
+
+    fn report_unsupported_kinds(&mut self) {
+        let objects = self.objects;
+        for &kind in Kind::ALL {
+            let Some(alternative) = kind.alternative() else {
+                continue;
+            };
+            for object in objects.of_kind(kind) {
+                if self.has_no_other_class(object) {
+                    let message = format!("{} is not supported; {alternative}", kind.name());
+                    self.result.ours.insert(object.id.clone());
+                    self.report(object, [Fault::new("kind", Reason::Unsupported, message)]);
+                }
+            }
+        }
+    }
+
+    /// Begins to translate an object. Returns the faults that objects of all kinds can have.
+    fn begin(&mut self, object: &Object) -> Vec<Fault> {
+        self.result.ours.insert(object.id.clone());
+
+        let all = object.fault.iter().cloned();
+        let all = all.chain(annotations::faults_in_names(object));
+        let (errors, warnings): (Vec<_>, Vec<_>) = all.partition(|fault| fault.reason.is_error());
+        self.report(object, warnings);
+        errors
+    }
+
+    fn report(&mut self, object: &Object, faults: impl IntoIterator<Item = Fault>) {
+        let problems = faults.into_iter().map(|fault| fault.of(&object.id));
+        self.result.problems.extend(problems);
+    }
+
+    fn warn(&mut self, object: &Object, field: &str, message: impl Into<String>) {
+        self.report(object, [Fault::new(field, Reason::Ignored, message)]);
+    }
+
+    /// The Secret that a field of `user` names. `None` if it is missing but assumed to exist.
+    fn secret(
+        &mut self,
+        user: &Object,
+        field: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Secret<'a>>, Fault> {
+        let id = ObjectRef::new(Kind::Secret, namespace, name);
+        self.result.secrets.insert(id.clone());
+
+        match self.objects.get(&id) {
+            Some(object) => match (&object.body, &object.fault) {
+                (Body::Secret(data), None) => Ok(Some(Secret { object, data })),
+                (_, fault) => Err(Fault::depends_on(field, &id, fault.as_slice())),
+            },
+            None if self.assumes_secrets => {
+                let message = format!("{id} isn't among the manifests, so it is assumed to exist");
+                self.warn(user, field, message);
+                Ok(None)
+            }
+            None => Err(Fault::not_found(field, &id)),
+        }
+    }
+
+    fn finish(self) -> Translation {
+        let mut result = self.result;
+        result.rows = self.rows.finish();
+        result.problems.sort();
+        result.problems.dedup();
+
+        let errors = result.problems.iter();
+        let errors = errors.filter(|problem| problem.reason.is_error());
+        let mut refused = AHashSet::from_iter(errors.map(|problem| &problem.object));
+        refused.retain(|object| !self.routes.serves(object));
+        let accepted = result.ours.iter().filter(|id| !refused.contains(id));
+        result.accepted = accepted.cloned().collect();
+        result
+    }
+}
+
+/// A readable Secret.
+#[derive(Clone, Copy)]
+struct Secret<'a> {
+    object: &'a Object,
+    data: &'a SecretData,
+}
+
+impl<'a> Secret<'a> {
+    /// The value of a key, or a fault of the `field` that names the Secret.
+    fn text(self, key: &str, field: &str) -> Result<&'a str, Fault> {
+        let id = &self.object.id;
+        let Some(value) = self.data.get(key).filter(|value| !value.is_empty()) else {
+            let message = format!("{id} has no value for the key '{key}'");
+            return Err(Fault::new(field, Reason::NotFound, message));
+        };
+        str::from_utf8(value)
+            .map_err(|_| Fault::invalid(field, format!("the key '{key}' of {id} isn't UTF-8")))
+    }
+}
+
+/// Hides values of Secrets in messages, which more people can read than the Secrets.
+fn redact<'s>(faults: &mut [Fault], secrets: impl IntoIterator<Item = &'s str>) {
+    // Shorter values would also be found within the message's own words.
+    const MIN_LENGTH: usize = 4;
+
+    let parts = secrets.into_iter().flat_map(|text| text.split(['\n', ',']));
+    for part in parts.map(str::trim).filter(|part| part.len() >= MIN_LENGTH) {
+        for fault in &mut *faults {
+            fault.message = fault.message.replace(part, "(secret)");
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

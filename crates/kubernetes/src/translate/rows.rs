@@ -1,0 +1,365 @@
+//! Collects the rows of a translation: validates them, and keeps their unique values apart.
+
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+
+use ahash::{AHashMap, RandomState};
+use schema::references::is_credential;
+use schema::{EntitySchema, Value, Violations, located, validate};
+use troop_catalog::row::automatic_fields;
+use troop_catalog::vault::process_variable;
+use troop_catalog::{Catalog, Row, Schemas, unique_values};
+use troop_declarative::derive_options;
+use troop_plugin::enterprise::remove_enterprise_fields;
+use troop_plugin::entities::{ENTITIES, entity};
+use troop_snapshot::references::{ReachingValue, reaching_values};
+use uuid::Uuid;
+
+use crate::owner::owner_tag;
+use crate::problem::Fault;
+use crate::{ObjectRef, Reason, owner_of};
+
+/// The namespace of derived IDs. Changing it would replace all rows.
+const ID_NAMESPACE: Uuid = Uuid::from_u128(0x6b38_735f_74a2_4f0e_9c41_d3b7_52e8_a906);
+
+/// The ID of one of an object's rows. `part` tells it from the object's other rows.
+pub fn row_id(owner: &ObjectRef, part: &str) -> Uuid {
+    let name = [owner.kind.name(), &owner.namespace, &owner.name, part].join("/");
+    Uuid::new_v5(&ID_NAMESPACE, name.as_bytes())
+}
+
+/// The results of validation in the previous translation.
+#[derive(Default)]
+pub struct RowCache {
+    rows: AHashMap<(&'static str, Uuid), CachedRow>,
+    hasher: RandomState,
+    /// Counts translations, to notice the rows that are no longer needed.
+    pass: u64,
+}
+
+struct CachedRow {
+    input_hash: u64,
+    used_in_pass: u64,
+    result: Result<Arc<ValidRow>, Vec<InvalidField>>,
+}
+
+/// A row, with what would be costly to find out about it in each translation.
+pub struct ValidRow {
+    pub row: Arc<Row>,
+    /// For a plugin, the values whose effect reaches beyond it.
+    pub reaching: Vec<ReachingValue>,
+    /// For a plugin, the options of Kong Enterprise that were given but have no effect.
+    pub ignored: Vec<&'static str>,
+    unique_values: Vec<UniqueValue>,
+}
+
+/// The entity, the field and the value.
+type UniqueValue = Arc<(&'static str, &'static str, String)>;
+
+#[derive(Clone)]
+pub struct InvalidField {
+    /// A path such as `paths.0`. Empty for the whole row.
+    field: String,
+    message: String,
+}
+
+/// Why a row was not added.
+pub enum Rejection {
+    Invalid(Vec<InvalidField>),
+    /// Another row has the same value in a unique field.
+    Taken {
+        field: &'static str,
+        holder: Arc<Row>,
+    },
+}
+
+impl Rejection {
+    /// The faults of the object. `locate` finds the object's field for one of the row.
+    pub fn faults(self, locate: impl Fn(&str) -> String) -> Vec<Fault> {
+        match self {
+            Self::Invalid(fields) => fields
+                .into_iter()
+                .map(|invalid| Fault::invalid(locate(&invalid.field), invalid.message))
+                .collect(),
+            Self::Taken { field, holder } => {
+                let what = if field == "cache_key" { "value" } else { field };
+                let message = format!("{} has the same {what}", describe_owner(&holder));
+                Fault::new(locate(field), Reason::Conflict, message).into()
+            }
+        }
+    }
+}
+
+/// Names the object behind a row.
+pub fn describe_owner(row: &Row) -> String {
+    match owner_of(row) {
+        Some(owner) => owner.to_string(),
+        None => format!("the entity /{}/{}", row.schema.name, row.id),
+    }
+}
+
+/// The rows of a translation so far.
+pub struct Rows<'a> {
+    schemas: &'a Schemas,
+    pub present: &'a Catalog,
+    cache: &'a mut RowCache,
+    added: Vec<Arc<ValidRow>>,
+    by_id: AHashMap<(&'static str, Uuid), Arc<Row>>,
+    claims: AHashMap<UniqueValue, Arc<Row>>,
+}
+
+impl<'a> Rows<'a> {
+    pub fn new(schemas: &'a Schemas, present: &'a Catalog, cache: &'a mut RowCache) -> Self {
+        cache.pass += 1;
+        let expected = cache.rows.len();
+        Self {
+            schemas,
+            present,
+            cache,
+            added: Vec::with_capacity(expected),
+            by_id: AHashMap::with_capacity(expected),
+            claims: AHashMap::with_capacity(expected),
+        }
+    }
+
+    /// Validates a row and adds it, with the owner's tag in addition to those in `input`.
+    pub fn add(
+        &mut self,
+        owner: &ObjectRef,
+        entity_name: &'static str,
+        id: Uuid,
+        input: Value,
+    ) -> Result<Arc<ValidRow>, Rejection> {
+        let valid = self.validated(owner, entity_name, id, input)?;
+        self.claim(&valid)?;
+        Ok(valid)
+    }
+
+    /// Adds a row of the present configuration as it is.
+    pub fn keep(&mut self, row: &Arc<Row>) -> Result<(), Rejection> {
+        self.claim(&Arc::new(ValidRow::of(Arc::clone(row), Vec::new())))
+    }
+
+    pub fn get(&self, entity_name: &'static str, id: Uuid) -> Option<&Arc<Row>> {
+        self.by_id.get(&(entity_name, id))
+    }
+
+    pub fn of_entity(&self, entity_name: &str) -> impl Iterator<Item = &Arc<Row>> {
+        let rows = self.added.iter().map(|valid| &valid.row);
+        rows.filter(move |row| row.schema.name == entity_name)
+    }
+
+    /// Whether a row other than `id` has this name, and would win a conflict over it.
+    pub fn is_name_taken(&self, entity_name: &'static str, name: &str, id: Uuid) -> bool {
+        let present = self.present.find(entity_name, "name", name);
+        let claim = (entity_name, "name", name.to_owned());
+        self.claims.contains_key(&claim)
+            || present.is_some_and(|row| row.id != id && owner_of(row).is_none())
+    }
+
+    /// The place to return to with [`Self::roll_back`].
+    pub fn checkpoint(&self) -> usize {
+        self.added.len()
+    }
+
+    /// Removes the rows that were added after a checkpoint. The keys of credentials stay taken, so
+    /// that the clients of a refused consumer don't turn into those of a newer one.
+    pub fn roll_back(&mut self, checkpoint: usize) {
+        for valid in self.added.drain(checkpoint..) {
+            self.by_id.remove(&(valid.row.schema.name, valid.row.id));
+            if !is_credential(valid.row.schema) {
+                for value in &valid.unique_values {
+                    self.claims.remove(value);
+                }
+            }
+        }
+    }
+
+    /// Fails if the node couldn't use a global plugin, and would reject the change that adds it.
+    pub fn check_usable(&self, plugin: &Row) -> Result<(), Rejection> {
+        if self.present.needs_remote_secret(plugin, &process_variable) {
+            return Ok(());
+        }
+        (self.schemas.check_plugin)(plugin, self.present)
+            .map_err(|violations| Rejection::Invalid(invalid_fields(&violations)))
+    }
+
+    /// All rows, parents before children.
+    pub fn finish(self) -> Vec<Arc<Row>> {
+        let pass = self.cache.pass;
+        self.cache.rows.retain(|_, row| row.used_in_pass == pass);
+
+        let mut rows = Vec::from_iter(self.added.iter().map(|valid| Arc::clone(&valid.row)));
+        rows.sort_by_cached_key(|row| {
+            let mut entities = ENTITIES.iter();
+            entities.position(|entity| entity.name == row.schema.name)
+        });
+        rows
+    }
+
+    fn validated(
+        &mut self,
+        owner: &ObjectRef,
+        entity_name: &'static str,
+        id: Uuid,
+        input: Value,
+    ) -> Result<Arc<ValidRow>, Rejection> {
+        let input_hash = self.cache.hasher.hash_one((owner, &input));
+        let before = self.present.get(entity_name, &id);
+
+        if let Some(cached) = self.cache.rows.get_mut(&(entity_name, id))
+            && cached.input_hash == input_hash
+        {
+            cached.used_in_pass = self.cache.pass;
+            let valid = cached.result.as_mut();
+            let valid = valid.map_err(|fields| Rejection::Invalid(fields.clone()))?;
+            match before {
+                None => return Ok(Arc::clone(valid)),
+                Some(before) if Arc::ptr_eq(before, &valid.row) => return Ok(Arc::clone(valid)),
+                // The row was written and read back. Sharing it keeps one copy in memory.
+                Some(before) if before.same_content(&valid.row) => {
+                    if let Some(unshared) = Arc::get_mut(valid) {
+                        unshared.row = Arc::clone(before);
+                    }
+                    return Ok(Arc::clone(valid));
+                }
+                // Automatic values, such as generated secrets, must be taken from the present row.
+                Some(_) => {}
+            }
+        }
+
+        let schema = entity(entity_name).expect("only bundled entities are translated");
+        let result = validate_row(self.schemas, schema, owner, id, input, before)
+            .map(Arc::new)
+            .map_err(|violations| invalid_fields(&violations));
+        let cached = CachedRow {
+            input_hash,
+            used_in_pass: self.cache.pass,
+            result: result.clone(),
+        };
+        self.cache.rows.insert((entity_name, id), cached);
+        result.map_err(Rejection::Invalid)
+    }
+
+    /// Adds a row, unless its ID or one of its unique values is taken.
+    fn claim(&mut self, valid: &Arc<ValidRow>) -> Result<(), Rejection> {
+        let row = &valid.row;
+        let taken = |field, holder: &Arc<Row>| Rejection::Taken {
+            field,
+            holder: Arc::clone(holder),
+        };
+
+        for value in &valid.unique_values {
+            if let Some(holder) = self.claims.get(value) {
+                return Err(taken(value.1, holder));
+            }
+        }
+
+        // Rows that no object owns are never changed, so they win. A row that is already in the
+        // catalog can't conflict with them.
+        let before = self.present.get(row.schema.name, &row.id);
+        if !before.is_some_and(|before| Arc::ptr_eq(before, row)) {
+            if let Some(holder) = before.filter(|before| owner_of(before).is_none()) {
+                return Err(taken("id", holder));
+            }
+            let conflicting = self.present.all_conflicting(row);
+            if let Some(holder) = conflicting.iter().find(|row| owner_of(row).is_none()) {
+                let held = unique_values(holder.schema, &holder.indexed());
+                let mut own = valid.unique_values.iter();
+                let shared = own.find(|own| held.contains(&(own.1, own.2.clone())));
+                return Err(taken(shared.map_or("id", |value| value.1), holder));
+            }
+        }
+
+        match self.by_id.entry((row.schema.name, row.id)) {
+            Entry::Occupied(holder) => return Err(taken("id", holder.get())),
+            Entry::Vacant(place) => place.insert(Arc::clone(row)),
+        };
+        for value in &valid.unique_values {
+            self.claims.insert(Arc::clone(value), Arc::clone(row));
+        }
+        self.added.push(Arc::clone(valid));
+        Ok(())
+    }
+}
+
+impl ValidRow {
+    fn of(row: Arc<Row>, ignored: Vec<&'static str>) -> Self {
+        let values = unique_values(row.schema, &row.indexed()).into_iter();
+        let values = values.map(|(field, value)| Arc::new((row.schema.name, field, value)));
+        let reaching = match row.schema.name {
+            "plugins" => reaching_values(&row),
+            _ => Vec::new(),
+        };
+        Self {
+            unique_values: values.collect(),
+            reaching,
+            ignored,
+            row,
+        }
+    }
+}
+
+/// Completes and validates a row. It keeps the automatic values of the row that it replaces.
+fn validate_row(
+    schemas: &Schemas,
+    schema: &'static EntitySchema,
+    owner: &ObjectRef,
+    id: Uuid,
+    input: Value,
+    before: Option<&Arc<Row>>,
+) -> Result<ValidRow, Violations> {
+    let Value::Object(mut input) = input else {
+        return Err(Violations::entity("expected an object"));
+    };
+    let mut tags = vec![Value::from(owner_tag(owner))];
+    if let Some(Value::Array(more)) = input.remove("tags") {
+        tags.extend(more);
+    }
+    input.insert("tags".to_owned(), tags.into());
+    input.insert("id".to_owned(), id.to_string().into());
+
+    let (ignored, unsupported) = remove_enterprise_fields(schema, &mut input);
+    if !unsupported.is_empty() {
+        return Err(unsupported);
+    }
+
+    // A row that was valid must stay so when time passes, or a restart would change the result.
+    let mut context = schemas.context();
+    context.allows_expired = true;
+    let mut body = validate::insert(schema, input.clone(), &context)?;
+    let secrets = derive_options(schema, id, &input, &mut body, &context);
+    body.retain(|name, _| schema.record.get(name).is_none_or(|field| !field.transient));
+
+    let row = Row::new(schema, id, &body)
+        .with_automatic(automatic_fields(schema, &input))
+        .with_generated_secrets(secrets);
+    let row = match before {
+        Some(before) => Arc::new(row).in_place_of(before),
+        None => Arc::new(row),
+    };
+    Ok(ValidRow::of(row, ignored))
+}
+
+fn invalid_fields(violations: &Violations) -> Vec<InvalidField> {
+    let mut fields = Vec::new();
+    for error in located::listed(violations) {
+        let field = error.fields.into_iter().next().unwrap_or_default();
+        let hint = violations.1.iter().find(|(about, _)| *about == field);
+        let message = match hint {
+            // Kong's message names the setting `plugins`, which doesn't help with a typo.
+            Some((_, hint)) if troop_model::is_plugin_not_enabled(&error.message) => hint.clone(),
+            Some((_, hint)) => format!("{}; {hint}", error.message),
+            None => error.message,
+        };
+        fields.push(InvalidField { field, message });
+    }
+
+    if fields.is_empty() {
+        fields.push(InvalidField {
+            field: String::new(),
+            message: violations.message(),
+        });
+    }
+    fields
+}
