@@ -183,20 +183,24 @@ impl Engine {
     /// Why the node is rejected, if at least half of the nodes that respond do so. A tie goes
     /// against the node that is starting, as the other side may be serving.
     fn refusal_at_start(&self) -> Option<RefusalCause> {
-        if !self.ever_ready {
-            return self.refusal_by_seeds();
-        }
+        let by_members = self.refusal_by_members().filter(|_| self.ever_ready);
+        by_members.or_else(|| self.refusal_by_seeds())
+    }
 
+    fn refusal_by_members(&self) -> Option<RefusalCause> {
         let (_, refusal) = self.refusals().next()?;
         let accepting = self.live().filter(|node| self.other_members.contains(node));
         (self.refusals().count() > accepting.count()).then_some(refusal.cause)
     }
 
-    /// A new node knows no members, so it counts the nodes at its seeds instead.
+    /// The nodes at the seeds count even if this node doesn't know them: it may be new, or the
+    /// members may have been replaced while it was down. Only another name shows a member that
+    /// they belong to another cluster.
     fn refusal_by_seeds(&self) -> Option<RefusalCause> {
         let failures = self.seeds.as_ref()?.failed.values();
         let causes: Vec<RefusalCause> = failures
             .filter_map(|failure| match failure {
+                SeedFailure::Refused(RefusalCause::Name) if self.ever_ready => None,
                 SeedFailure::Refused(cause) => Some(*cause),
                 SeedFailure::PortClosed | SeedFailure::Silent => None,
             })
@@ -248,14 +252,14 @@ impl Engine {
 
     /// Whether enough members are back to continue without one that is ready. The nodes that a
     /// large scale-down has removed are a majority of the members that they remember, so there must
-    /// also be no sign of nodes that run out of reach.
+    /// also be no sign of a running node that this one isn't connected to.
     fn is_cluster_restarting(&self) -> bool {
-        let none_silent = self.seeds.as_ref().is_some_and(|seeds| {
+        let knows_all = self.seeds.as_ref().is_some_and(|seeds| {
             let mut failures = seeds.failed.values();
-            failures.all(|failure| *failure != SeedFailure::Silent)
+            failures.all(|failure| *failure != SeedFailure::Silent) && self.reaches_found(seeds)
         });
 
-        self.has_live_majority() && (none_silent || !self.config.seeds_complete)
+        self.has_live_majority() && (knows_all || !self.config.seeds_complete)
     }
 
     /// Whether this node is connected to all nodes that complete seeds lead to. A seed without an

@@ -41,7 +41,7 @@ impl Engine {
                 .any(|(_, peer)| peer.state.is_some_and(|state| state.ready));
         let patience = match self.ever_ready {
             true if self.other_members.is_empty() && !self.config.has_seeds => 0,
-            // a majority has all acknowledged changes
+            // A majority has all changes, except those that a lone survivor has accepted.
             true if live > 0 && (live + 1) * 2 > self.other_members.len() + 1 => 0,
             true => self.config.restart_patience,
             false if !self.config.has_seeds || self.is_connected_to_seeds() => {
@@ -66,9 +66,14 @@ impl Engine {
 
     /// Whether each address of the seeds belongs to this node or to a live one.
     pub(super) fn reaches_all_of(&self, seeds: &SeedSurvey) -> bool {
+        seeds.failed.is_empty() && self.reaches_found(seeds)
+    }
+
+    /// Whether all other nodes that have responded at the seeds are live. A probe finds a node
+    /// before gossip does.
+    pub(super) fn reaches_found(&self, seeds: &SeedSurvey) -> bool {
         let mut found = seeds.found.iter();
-        seeds.failed.is_empty()
-            && found.all(|node| *node == self.config.node || self.is_live(*node))
+        found.all(|node| *node == self.config.node || self.is_live(*node))
     }
 
     /// The time since the node's start, in milliseconds.

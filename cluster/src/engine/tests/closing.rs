@@ -241,6 +241,36 @@ fn a_node_that_others_have_outlasted_waits_for_those_that_may_be_running() {
 }
 
 #[test]
+fn a_returning_majority_waits_for_a_node_that_only_a_probe_has_found() {
+    let mut node = TestMember::of(3, |config| config.seeds_complete = true);
+    node.give(Event::Stop);
+    node.restart();
+    node.meet(2, false);
+    node.give(Event::Seeds(SeedSurvey {
+        found: [1, 2, 3].map(NodeId).into(),
+        all_resolved: true,
+        ..SeedSurvey::default()
+    }));
+    assert_eq!(node.after(60), Some(Closure::Outlasted));
+
+    node.meet(3, true);
+    assert_eq!(node.after(1), None);
+}
+
+#[test]
+fn a_starting_node_closes_if_unknown_seeds_reject_it_unless_they_have_another_name() {
+    for (cause, expected) in [
+        (RefusalCause::Authority, REJECTED),
+        (RefusalCause::Name, None),
+    ] {
+        let mut node = TestMember::of(3, |_| ());
+        node.restart();
+        node.survey(Some(SeedFailure::Refused(cause)));
+        assert_eq!(node.after(60), expected, "{cause}");
+    }
+}
+
+#[test]
 fn a_survivor_serves_after_its_restart() {
     let mut node = TestMember::of(3, |config| config.seeds_complete = true);
     node.lose_peers();
