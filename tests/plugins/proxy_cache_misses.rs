@@ -291,6 +291,22 @@ fn one_clients_headers_do_not_make_all_others_fetch() {
 }
 
 #[test]
+fn an_error_for_a_client_that_turns_down_a_fresh_response_does_not_end_waiting() {
+    let cache = CachingNode::start(json!({}));
+    cache.fetch(fresh("old"));
+    let demanding = [("Cache-Control", "min-fresh=999999")];
+    let (mut client, fetch) = cache.start_fetch(&demanding);
+    respond(fetch, status(400));
+    assert_eq!(client.response().status, 400);
+
+    cache.node.admin.delete("/proxy-cache").expect(204);
+    let (_client, fetch) = cache.start_fetch(&[]);
+    let waiters = cache.waiters(5, &[]);
+    respond(fetch, fresh("new"));
+    expect_bodies(waiters, "new");
+}
+
+#[test]
 fn waiters_do_not_get_a_response_from_before_a_purge() {
     let cache = CachingNode::start(json!({}));
     let (_client, fetch) = cache.start_fetch(&[]);

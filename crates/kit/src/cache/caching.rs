@@ -357,15 +357,21 @@ impl ResponseCaching {
             return LockReleased::Conditional;
         }
 
+        // If the client has turned down a fresh response, its result says nothing about the others.
         let now = Moment::from(SystemTime::now());
-        let Some((entry, _)) = self.stale(lookup, &Directives::default(), now) else {
+        let stored = lookup.found.as_ref();
+        if stored.is_some_and(|entry| now < entry.stale_for(0)) {
+            return LockReleased::Failed;
+        }
+
+        if self.stale(lookup, &Directives::default(), now).is_none() {
             return LockReleased::NotCacheable;
-        };
+        }
         if stale::is_error(x) {
             return LockReleased::Failed;
         }
 
-        if stale::is_withdrawal(x) && now >= entry.stale_for(0) && role.claim_result() {
+        if stale::is_withdrawal(x) && role.claim_result() {
             let (key, epoch) = lookup.slot.place();
             tracing::debug!(%key, status, "deleting a stale response: the new one can't be cached");
             self.storage.store(key, CachedResponse::tombstone(), epoch);

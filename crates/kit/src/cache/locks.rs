@@ -80,7 +80,7 @@ pub enum LockReleased {
     NotCacheable,
     /// The response only fits the range or condition of its request.
     Conditional,
-    /// The upstream has failed to replace a stale response, which can still be served.
+    /// The upstream has failed to replace a response that can still be served.
     Failed,
     /// There is no result: the client has left, the body is incomplete, or the actor has restarted.
     #[default]
