@@ -233,3 +233,28 @@ fn posts_are_not_sent_over_closed_tls_connections() {
         upstream.close_next();
     }
 }
+
+#[test]
+fn a_request_that_breaks_an_idle_connection_is_repeated_once_on_a_new_one() {
+    const IDLE: usize = 4;
+    let all_arrived = std::sync::Barrier::new(IDLE);
+    let upstream = Upstream::serve(move |request, connection| {
+        if request.path == "/crash" {
+            return Err(std::io::ErrorKind::Other.into());
+        }
+        all_arrived.wait();
+        connection.send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
+        Ok(())
+    });
+    let node = Node::with_route_to(&upstream, &[("nginx_worker_processes", "1")]);
+
+    // Simultaneous requests leave as many idle connections.
+    let mut clients = [(); IDLE].map(|()| node.proxy.connect());
+    clients.iter_mut().for_each(|client| client.send(REQUEST));
+    for client in &mut clients {
+        assert_eq!(client.response().status, 200);
+    }
+
+    assert_eq!(node.proxy.get("/crash").status, 502);
+    assert_eq!(upstream.count(), IDLE + 2);
+}

@@ -83,8 +83,16 @@ impl ProxyEngine {
         if is_http2 && Box::pin(self.attempt_http2(x, selected, outgoing, &options)).await? {
             return Ok(());
         }
+
+        // The request itself may have made the upstream close the connection. So it is repeated on
+        // a new one, and doesn't break all idle ones in turn.
+        let mut was_sent = false;
         loop {
-            let lease = match PooledConnection::idle(outgoing.client, &options, &outgoing.body) {
+            let idle = match was_sent {
+                false => PooledConnection::idle(outgoing.client, &options, &outgoing.body),
+                true => None,
+            };
+            let lease = match idle {
                 Some(lease) => lease,
                 None => out_of_line(|| PooledConnection::open(outgoing.client, &options)).await?,
             };
@@ -104,7 +112,9 @@ impl ProxyEngine {
                 .await;
             match sent {
                 Err(UpstreamError::Refused) => {}
-                Err(UpstreamError::Closed) if may_repeat && outgoing.body.can_be_sent() => {}
+                Err(UpstreamError::Closed) if may_repeat && outgoing.body.can_be_sent() => {
+                    was_sent = true;
+                }
                 sent => return sent,
             }
         }
