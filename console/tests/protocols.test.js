@@ -90,6 +90,22 @@ test("the MCP tab approves tools as they were shown, and lists those of a consum
   await close(page);
 });
 
+test("the MCP tab names a rule that matches nothing", async (t) => {
+  const server = await mcpServer([{ name: "erase", description: "Erases a note" }]);
+  t.after(() => server.close());
+  const url = await serve("slips", server, {
+    "ai-mcp-proxy": {
+      mode: "passthrough-listener",
+      tools: [{ name: "erace", acl: { allow: ["anna"] } }],
+    },
+  });
+  await rpc(url, "anna", "tools/list");
+
+  const page = await open(browser, node, "/routes/slips/mcp");
+  await page.getByRole("status").filter({ hasText: "the unknown tool 'erace'" }).waitFor();
+  await close(page);
+});
+
 test("a consumer's page has its use beside its budget", async (t) => {
   const server = createServer((_, response) => {
     response.setHeader("Content-Type", "application/json");

@@ -2,6 +2,7 @@
   import { allowed, apiPath, get } from "../../api.svelte";
   import { capitalized } from "../../format";
   import { idOf } from "../../json";
+  import { health as gateway } from "../../live.svelte";
   import type { McpOverview } from "../../responses";
   import { to } from "../../router.svelte";
   import { keepFresh, proxyUrl } from "../../state.svelte";
@@ -31,6 +32,14 @@
     mcp = await allowed(found, null);
   }, 10);
 
+  // A rule that matches nothing has no row in the table of tools.
+  const unmatched = $derived.by(() => {
+    const routes = [route, ...(mcp?.servers ?? []).map((server) => server.route.id)];
+    return gateway.problems.filter(
+      ({ rule, entity }) => rule === "mcp_unmatched_rule" && routes.includes(entity),
+    );
+  });
+
   const url = $derived.by(() => {
     if (!mcp?.endpoint) return "";
     const { protocol, host, path } = mcp.endpoint;
@@ -51,6 +60,9 @@
       <dt>Pinning</dt>
       <dd>{PINNING[mcp.pinning]}</dd>
     </dl>
+    {#each unmatched as { message, detail }}
+      <p class="note warn" role="status">{message}: {detail}</p>
+    {/each}
     {#if loading.error}<Empty {loading} />{/if}
   </section>
   <Tools {mcp}>
