@@ -1,6 +1,7 @@
 //! The Helm chart: it takes the values of Kong's chart, and its pods start as it describes them.
 //! So do those of Kong's own chart, if only the image is replaced.
 
+mod controller;
 mod gitops;
 mod kongs_chart;
 mod replicas;
