@@ -39,6 +39,14 @@ def check_closed(release: Release, pod: str) -> None:
     check("its response to a write", found.strip(), "503")
 
 
+def check_alert(release: Release, pod: str, text: str) -> None:
+    def attempt() -> None:
+        alerts = json.loads(release.shell(pod, "curl -fsS localhost:8001/alerts"))["data"]
+        expect(f"{text!r} in {alerts}", any(text in (alert["detail"] or "") for alert in alerts), True)
+
+    eventually(f"an alert on {pod} says why", attempt)
+
+
 def restart_with_secret(release: Release, pod: str, secret: str) -> None:
     release.kubectl("patch", "secret", "kong-kong", "-p", json.dumps({"stringData": {"cluster_secret": secret}}))
     release.kubectl("delete", "pod", pod)
@@ -54,6 +62,8 @@ def wrong_secret(release: Release) -> None:
     check_closed(release, "kong-2")
     check("ready pods", release.ready(), ["kong-0", "kong-1"])
     check_key(release, "401")
+    for pod in ["kong-0", "kong-2"]:
+        check_alert(release, pod, "different cluster secrets")
 
     restart_with_secret(release, "kong-2", secret)
     release.wait_for_rollout(3)
