@@ -199,7 +199,7 @@ class Release:
         check("responses with a limit of 100", dict(Counter(found.split())), {"200": 100, "429": 50})
 
     @contextmanager
-    def no_failed_requests(self) -> Iterator[None]:
+    def no_failed_requests(self, path: str = "/demo") -> Iterator[None]:
         """Sends 10 requests a second through the service, half of them on new connections."""
         self.shell(
             "client",
@@ -207,7 +207,7 @@ class Release:
             for kind in close keep-alive; do
                 (
                     until [ -e stop ]; do
-                        {STATUSES} --rate 5/s -H "Connection: $kind" '{self.proxy}/demo?[1-25]' || true
+                        {STATUSES} --rate 5/s -H "Connection: $kind" '{self.proxy}{path}?[1-25]' || true
                     done
                     touch done.$kind
                 ) > statuses.$kind 2>&1 &

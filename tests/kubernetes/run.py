@@ -17,6 +17,7 @@ from tempfile import TemporaryDirectory
 
 import autoscaling
 import gitops
+import ingress
 import isolation
 import platforms
 from environment import CannotRun, need_three_nodes, released_chart, switched_off, variable
@@ -45,11 +46,11 @@ def anti_affinity(release: Release) -> None:
 
 
 def guide(release: Release) -> None:
-    notes = release.deploy(
-        "--set=ingressController.enabled=true,ingressController.installCRDs=false",
+    release.deploy(
+        ingress.controller_values(release),
+        "--set=ingressController.installCRDs=false",
         "--set=postgresql.enabled=true,env.database=postgres,env.pg_user=kong,env.pg_password=kongpass",
     )
-    check("warning about the controller", "No ingress controller is installed" in notes, True)
     release.kubectl("wait", "--for=condition=available", "--timeout=300s", "deployment/kong-kong")
     command = ["kubectl", "-n", release.namespace, "port-forward", "svc/kong-kong-admin", ":8001"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as forward:
@@ -65,6 +66,8 @@ def guide(release: Release) -> None:
     check("logs of app=kong", bool(release.kubectl("logs", "-l", "app=kong")), True)
     release.shell("kong-0", "kong migrations bootstrap; redis-cli --version")
     release.prepare()
+    ingress.check_served(release)
+    ingress.check_kongs_kinds(release)
 
 
 def probes(release: Release) -> None:
@@ -245,6 +248,9 @@ SCENARIOS: dict[str, Callable[[Release], None]] = {
     "defaults": defaults,
     "anti-affinity": anti_affinity,
     "guide": guide,
+    "ingress": ingress.serve,
+    "ingress-upgrade": ingress.upgrade,
+    "how-to": ingress.how_to,
     "probes": probes,
     "upgrade": partial(upgrade, before=2, after=3),
     "upgrade-three": partial(upgrade, before=4, after=3, values="replicaCount=3"),
@@ -291,6 +297,9 @@ def outcome(name: str, image: str) -> str:
                     print(release.kubectl("logs", pod, "--prefix"))
         return "FAILED"
     finally:
+        # An IngressClass and a ClusterRole would outlive the namespace.
+        with suppress(Failure):
+            release.helm("uninstall", release.name, "--ignore-not-found")
         run("kubectl", "delete", "namespace", release.namespace, "--wait=false")
     return "passed"
 
