@@ -1,4 +1,4 @@
-"""An MCP server for notes. Argument: the port."""
+"""An MCP server for notes. Arguments: the port, and optionally the address to listen on."""
 
 import sys
 
@@ -28,4 +28,5 @@ def delete_note(title: str) -> str:
 
 
 if __name__ == "__main__":
-    server.run("streamable-http", port=int(sys.argv[1]))
+    host = sys.argv[2] if len(sys.argv) > 2 else "127.0.0.1"
+    server.run("streamable-http", host=host, port=int(sys.argv[1]))

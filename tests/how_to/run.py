@@ -10,6 +10,7 @@ white space is ignored. Comments in the page say the rest:
     <!-- test: run COMMAND -->    does what the prose asks the reader to do; see surroundings.sh
     <!-- test: repeat -->         repeats the next block until it has its output
     <!-- test: skip REASON -->    doesn't run the next block
+    <!-- test: needs Kubernetes -->    leaves the page to a scenario of tests/kubernetes
 
 `run` may provide what the page says that the reader has, wait for a server, or check a result.
 Any other step belongs in an `sh` block, where the reader sees it.
@@ -59,7 +60,7 @@ def read_steps(page: Path) -> list[Step]:
             steps.append(Step(block, repeats=previous == "repeat"))
         elif kind == "text" and previous == "sh":
             steps[-1].shown = block
-        elif kind not in ("repeat", "skip"):
+        elif kind not in ("repeat", "skip", "needs"):
             raise ValueError(f"{page}: nothing checks this `{kind}`: {argument}{block}")
         previous = kind
     if not any(step.shown for step in steps) or any(s.repeats and not s.shown for s in steps):
@@ -127,6 +128,7 @@ def main() -> None:
         sys.exit(__doc__)
     program, *pages = (Path(argument).resolve(strict=True) for argument in sys.argv[1:])
     pages = pages or sorted((PROJECT / "docs/how-to").iterdir())
+    pages = [page for page in pages if "<!-- test: needs Kubernetes -->" not in page.read_text()]
     with ThreadPoolExecutor(3) as pool:
         results = list(pool.map(lambda page: run_page(program, page), pages))
     sys.exit(0 if all(results) else 1)
