@@ -38,6 +38,8 @@ pub struct LocalNode {
     pub replication: Option<Arc<Replication>>,
     /// Whether the node was told not to accept new traffic.
     pub draining: AtomicBool,
+    /// Whether the ingress controller is about to write the node's first routes.
+    pub awaits_routes: Arc<AtomicBool>,
     pub first_user: FirstUser,
     pub first_copy: FirstCopy,
     pub store: Arc<StoreHealth>,
@@ -113,6 +115,8 @@ impl RunningNode for LocalNode {
             readiness
         } else if !self.first_copy.is_done() {
             Readiness::Joining
+        } else if self.awaits_routes.load(Ordering::Relaxed) {
+            Readiness::NoConfiguration
         } else if self
             .plugin_problems()
             .values()

@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval_at};
 use troop_admin::entities::usage;
@@ -95,7 +95,8 @@ impl Node {
             next_stop(signals, services).await;
             limit_of_apis = Duration::ZERO;
         };
-        self.proxy.stop(limit, force).await;
+        let resigned = OptionFuture::from(self.controller.as_ref().map(|it| it.resign()));
+        tokio::join!(self.proxy.stop(limit, force), resigned);
         self.redis.flush().await;
         let stopping = join_all(apis.into_iter().map(|api| api.stop(limit_of_apis)));
         let ended = tokio::select! {

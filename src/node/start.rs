@@ -71,6 +71,7 @@ pub struct Node {
     pub(super) store: Arc<EmbeddedStore>,
     pub(super) redis: RedisConnections,
     pub(super) replication: Option<Arc<Replication>>,
+    pub(super) controller: Option<troop_kubernetes::IngressController>,
     first_user: FirstUser,
     first_copy: FirstCopy,
     /// Detects crashes.

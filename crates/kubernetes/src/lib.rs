@@ -1,17 +1,19 @@
 //! The ingress controller: serves Ingresses and Kong's kinds of Kubernetes objects.
 //!
 //! A [`Translator`] turns [`Objects`] into rows and problems. It does no I/O, so it works the same
-//! for a cluster and for files.
+//! for a cluster and for files. The [`IngressController`] feeds it from the API server.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`check`](mod@check) | says what manifests would serve, without a cluster |
+//! | [`controller`] | watches the API server, and writes the configuration and the status |
 //! | [`objects`] | the kinds and fields that are read |
 //! | [`owner`] | tags that connect rows with objects |
 //! | [`problem`] | what is wrong with an object |
 //! | [`translate`] | turns objects into rows |
 
 mod check;
+mod controller;
 mod objects;
 mod owner;
 mod problem;
@@ -21,6 +23,7 @@ mod translate;
 use troop_bundled as _;
 
 pub use check::{CheckOptions, CheckReport, check};
+pub use controller::{ControllerNode, IngressController};
 pub use objects::{Kind, Object, ObjectRef, Objects};
 pub use owner::{ENDPOINTS_TAG, OWNER_TAG, owner_of};
 pub use problem::{Problem, Reason};

@@ -1,16 +1,11 @@
 //! Tags that connect rows with objects. They differ from the tags of Kong's own controller, so that
 //! neither controller takes the other's rows for its own.
 
+pub use troop_authority::owners::OWNER_TAG;
 use troop_catalog::Row;
+pub use troop_routing::balancer::endpoints::ENDPOINTS_TAG;
 
 use crate::{Kind, ObjectRef};
-
-/// Starts the tag that names the object behind a row: `troop:owner=Ingress:shop:web`.
-pub const OWNER_TAG: &str = "troop:owner=";
-
-/// Starts the tag of a target whose addresses come from the EndpointSlices of a Service. The name
-/// of the Service's port follows, which may be empty.
-pub const ENDPOINTS_TAG: &str = "troop:endpoints=";
 
 pub(crate) fn owner_tag(owner: &ObjectRef) -> String {
     let kind = owner.kind.name();

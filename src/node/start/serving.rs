@@ -14,6 +14,7 @@ use troop_admin_core::peers::database::DatabasePeers;
 use troop_admin_core::peers::replicated::ClusterPeers;
 use troop_admin_core::peers::{NoPeers, Peers};
 use troop_admin_core::table::EndpointTable;
+use troop_kubernetes::{ControllerNode, IngressController};
 use troop_monitoring::{alerts, events};
 use troop_plugin::Descriptor;
 use troop_proxy::client::connection_limit::ConnectionLimit;
@@ -77,10 +78,19 @@ impl StartingNode {
         let shares = descriptors::share();
         let counters = Arc::new(ConnectionCounters::new(shares.clients));
         let running = self.report_status(&counters);
+        let awaits_routes = Arc::clone(&running.awaits_routes);
         let context = Arc::new(self.admin_context(running, shares.api as usize)?);
         let table = Arc::new(admin_table(&context));
         context.peers.serve(&context, &table.queries);
         self.start_background_work(&context).await;
+        let upstreams = Arc::clone(&self.actors.upstreams);
+        let node = ControllerNode {
+            admin: Arc::clone(&context),
+            balancers: Box::new(move || upstreams.balancers()),
+            awaits_routes,
+        };
+        let controller = IngressController::start(&self.settings, node).await;
+        let controller = controller.map_err(StartError::Settings)?;
         let apis = api_servers(&self.settings, &context, table, &mut sockets)?;
 
         let Self {
@@ -134,6 +144,7 @@ impl StartingNode {
             store: storage.store,
             redis: actors.redis,
             replication,
+            controller,
             first_user: self.first_user,
             first_copy: self.first_copy,
             _crash: storage.crash,
@@ -159,6 +170,7 @@ impl StartingNode {
             dbless: storage.dbless,
             replication: self.chosen.replication.clone(),
             draining: AtomicBool::new(false),
+            awaits_routes: Arc::default(),
             first_user: self.first_user.clone(),
             first_copy: self.first_copy.clone(),
             store: Arc::clone(&writing),

@@ -1,0 +1,300 @@
+//! Lists a collection of objects, and follows its changes.
+//!
+//! Unlike the watcher of kube-runtime, this says when what it has reported may be out of date, and
+//! takes a kind without a CRD for an empty collection.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use http_body_util::BodyExt;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use prometheus::IntGauge;
+use rand::RngExt;
+use serde_json::Value;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::ControllerContext;
+use super::api::{ApiError, JSON, items, metadata};
+
+/// Number of objects in a page of a list.
+const PAGE_SIZE: usize = 250;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The API server is asked to end each watch after this time. A connection that has died silently
+/// would otherwise look like a cluster in which nothing changes.
+const WATCH_DURATION: Duration = Duration::from_secs(30);
+/// How long a watch may be silent before its connection counts as dead.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(35);
+/// The pause after a first failure, which doubles after each further one. Watches also don't start
+/// more often than this.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// Maximum size of an event, in bytes. etcd stores objects of up to 1.5 MiB by default.
+const MAX_EVENT: usize = 32 << 20;
+
+const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
+
+/// The namespace and the name of an object.
+pub type ObjectName = (String, String);
+
+pub fn name_of(object: &Value) -> ObjectName {
+    (
+        metadata(object, "namespace").to_owned(),
+        metadata(object, "name").to_owned(),
+    )
+}
+
+/// Whether a watch of the namespace `scope`, or of all if it is empty, includes this namespace.
+pub fn covers(scope: &str, namespace: &str) -> bool {
+    scope.is_empty() || scope == namespace
+}
+
+/// What to watch.
+#[derive(Default)]
+pub struct WatchedCollection {
+    pub path: String,
+    pub field_selector: String,
+    pub only_metadata: bool,
+    pub need: WatchNeed,
+}
+
+/// When a collection that can't be listed counts as empty.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum WatchNeed {
+    /// Never, as every cluster has the kind.
+    #[default]
+    Required,
+    /// When its CRD is missing.
+    IfInstalled,
+    /// Also when Troop has no right to list it. This is for kinds that are never served.
+    Optional,
+}
+
+pub enum WatchEvent<'a> {
+    /// An object is new, or may have changed.
+    Changed(&'a Value),
+    Deleted(&'a Value),
+    /// All objects have been reported, and only these exist. Changes follow as they happen.
+    Listed(&'a HashSet<ObjectName>),
+    /// Changes aren't reported until the next `Listed`. Repeated after each failed attempt.
+    Interrupted,
+}
+
+/// Counts a watch as failing until it is dropped.
+struct FailingWatch(IntGauge);
+
+impl Drop for FailingWatch {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}
+
+/// Reports the objects of a collection and their changes. It never returns.
+pub async fn follow(
+    context: &ControllerContext,
+    collection: WatchedCollection,
+    report: &dyn Fn(WatchEvent<'_>),
+) {
+    let watch = CollectionWatch {
+        context,
+        collection: &collection,
+        report,
+    };
+    let path = collection.path.as_str();
+    let (mut pause, mut failing) = (FIRST_PAUSE, None);
+
+    loop {
+        let started = Instant::now();
+        let error = match watch.list().await {
+            Ok(version) => watch.changes_since(version, &mut failing).await,
+            Err(error) if collection.is_absent(&error) => {
+                tracing::debug!(path, %error, "kind is not available; will check again");
+                failing = None;
+                report(WatchEvent::Listed(&HashSet::new()));
+                let rounds = if collection.need == WatchNeed::Optional {
+                    12
+                } else {
+                    1
+                };
+                sleep(context.retry_pause() * rounds).await;
+                continue;
+            }
+            Err(error) => error,
+        };
+        report(WatchEvent::Interrupted);
+
+        // It is normal that the API server has forgotten old changes, and responds with 410.
+        if failing.is_some() || error.status() == Some(410) {
+            tracing::debug!(path, %error, "listing objects again");
+        } else {
+            tracing::warn!(path, %error, "cannot watch Kubernetes objects; will retry");
+            context.metrics.failing_watches.inc();
+            failing = Some(FailingWatch(context.metrics.failing_watches.clone()));
+        }
+
+        if started.elapsed() > WATCH_DURATION {
+            pause = FIRST_PAUSE;
+        }
+        let jittered = pause.mul_f64(rand::rng().random_range(0.5..1.0));
+        sleep(jittered).await;
+        pause = context.retry_pause().min(pause * 2);
+    }
+}
+
+impl WatchedCollection {
+    fn is_absent(&self, error: &ApiError) -> bool {
+        match error.status() {
+            Some(404) => self.need != WatchNeed::Required,
+            Some(403) => self.need == WatchNeed::Optional,
+            _ => false,
+        }
+    }
+
+    /// The path with the field selector and these parameters.
+    fn address(&self, parameters: &[(&str, &str)]) -> String {
+        let selector = [("fieldSelector", self.field_selector.as_str())];
+        let given = parameters
+            .iter()
+            .chain(&selector)
+            .filter(|(_, value)| !value.is_empty());
+        let encoded = given.map(|(name, value)| {
+            format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC))
+        });
+        format!("{}?{}", self.path, Vec::from_iter(encoded).join("&"))
+    }
+}
+
+struct CollectionWatch<'a> {
+    context: &'a ControllerContext,
+    collection: &'a WatchedCollection,
+    report: &'a dyn Fn(WatchEvent<'_>),
+}
+
+impl CollectionWatch<'_> {
+    /// Reports all objects. Returns the version of the list.
+    async fn list(&self) -> Result<String, ApiError> {
+        let accept = if self.collection.only_metadata {
+            METADATA_LIST
+        } else {
+            JSON
+        };
+        let limit = PAGE_SIZE.to_string();
+        let (mut names, mut next) = (HashSet::new(), String::new());
+
+        loop {
+            let address = self
+                .collection
+                .address(&[("limit", limit.as_str()), ("continue", next.as_str())]);
+            let page = self
+                .context
+                .api
+                .read(&address, accept, PAGE_TIMEOUT)
+                .await?;
+
+            // Taking another document for an empty list would delete all routes.
+            let version = metadata(&page, "resourceVersion");
+            if version.is_empty() {
+                return Err(ApiError::Failed("the response is not a list".to_owned()));
+            }
+
+            for object in items(&page["items"]) {
+                names.insert(name_of(object));
+                (self.report)(WatchEvent::Changed(object));
+            }
+            next = metadata(&page, "continue").to_owned();
+            if next.is_empty() {
+                (self.report)(WatchEvent::Listed(&names));
+                return Ok(version.to_owned());
+            }
+        }
+    }
+
+    /// Reports changes until this fails.
+    async fn changes_since(
+        &self,
+        mut version: String,
+        failing: &mut Option<FailingWatch>,
+    ) -> ApiError {
+        loop {
+            let started = Instant::now();
+            if let Err(error) = self.watch_once(&mut version, failing).await {
+                return error;
+            }
+            sleep_until(started + FIRST_PAUSE).await;
+        }
+    }
+
+    /// Reports changes until the API server ends the response, and advances `version`.
+    async fn watch_once(
+        &self,
+        version: &mut String,
+        failing: &mut Option<FailingWatch>,
+    ) -> Result<(), ApiError> {
+        let accept = if self.collection.only_metadata {
+            METADATA
+        } else {
+            JSON
+        };
+        let address = self.collection.address(&[
+            ("watch", "true"),
+            ("allowWatchBookmarks", "true"),
+            (
+                "timeoutSeconds",
+                WATCH_DURATION.as_secs().to_string().as_str(),
+            ),
+            ("resourceVersion", version.as_str()),
+        ]);
+        let mut body = self.context.api.open(&address, accept).await?;
+        if failing.take().is_some() {
+            tracing::info!(
+                path = self.collection.path,
+                "watching Kubernetes objects again"
+            );
+        }
+
+        // Each event is a line, which can arrive in several frames.
+        let mut line = Vec::new();
+        loop {
+            let frame = timeout(WATCH_TIMEOUT, body.frame()).await;
+            let Some(frame) = frame.map_err(|_| ApiError::Timeout(WATCH_TIMEOUT))? else {
+                return Ok(());
+            };
+            let frame = frame.map_err(|error| ApiError::failed(&error))?;
+
+            let data = frame.into_data().unwrap_or_default();
+            for part in data.split_inclusive(|byte| *byte == b'\n') {
+                line.extend_from_slice(part);
+                if line.len() > MAX_EVENT {
+                    return Err(ApiError::Failed(format!(
+                        "an event exceeds {MAX_EVENT} bytes"
+                    )));
+                }
+                if line.ends_with(b"\n") {
+                    *version = self.report_event(&std::mem::take(&mut line))?;
+                }
+            }
+        }
+    }
+
+    /// Returns the version that the event brings the collection to.
+    fn report_event(&self, line: &[u8]) -> Result<String, ApiError> {
+        let event = serde_json::from_slice::<Value>(line);
+        let event = event.map_err(|error| ApiError::failed(&error))?;
+        let object = &event["object"];
+
+        match event["type"].as_str() {
+            Some("ADDED" | "MODIFIED") => (self.report)(WatchEvent::Changed(object)),
+            Some("DELETED") => (self.report)(WatchEvent::Deleted(object)),
+            Some("BOOKMARK") => {}
+            _ => {
+                let status = object["code"]
+                    .as_u64()
+                    .and_then(|code| code.try_into().ok());
+                return Err(ApiError::Rejected {
+                    status: status.unwrap_or(500),
+                    message: object["message"].as_str().unwrap_or_default().to_owned(),
+                });
+            }
+        }
+        Ok(metadata(object, "resourceVersion").to_owned())
+    }
+}
