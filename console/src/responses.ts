@@ -729,6 +729,7 @@ export type Explanation = {
     name: string | null;
     label?: string | null;
     matches: string;
+    owner?: string;
   } | null;
   other_routes: ConsideredRoute[];
   route_count: number;

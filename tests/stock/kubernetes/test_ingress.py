@@ -184,6 +184,12 @@ def test_the_admin_api_refuses_to_change_what_an_object_owns(team):
     assert get(gateway).status == 401
 
 
+def test_explain_names_the_ingress(team):
+    team.application()
+    gateway = team.gateway()
+    assert f" of Ingress {team.namespace}/web. " in gateway.run("explain", f"{gateway.url}/web").stdout
+
+
 def test_entities_of_the_admin_api_live_beside_those_of_objects(team):
     team.apply("KongPlugin", "keys", plugin="key-auth")
     team.application()

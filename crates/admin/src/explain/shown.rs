@@ -5,6 +5,7 @@ use std::sync::Arc;
 use schema::{Object, RecordSchema};
 use serde_json::{Value, json};
 use troop_admin_core::rate_limits;
+use troop_authority::owners::owner_name;
 use troop_model::{AddressAndPort, PluginRow, Route};
 use troop_plugin::registry::plugin;
 use troop_plugin::reply::ReplyBody;
@@ -68,6 +69,11 @@ pub fn reference(snapshot: &Snapshot, entity: &str, id: Uuid) -> Value {
 pub fn route(snapshot: &Snapshot, route: &Route) -> Value {
     let mut shown = reference(snapshot, "routes", route.id);
     shown["matches"] = conditions(route).into();
+
+    let row = snapshot.catalog.get("routes", &route.id);
+    if let Some(owner) = row.and_then(|row| owner_name(row)) {
+        shown["owner"] = owner.into();
+    }
     shown
 }
 
@@ -265,7 +271,10 @@ pub fn summary(explanation: &Value, is_stream: bool) -> String {
     let running: Vec<_> = running.filter(|plugin| !plugin["id"].is_null()).collect();
     let mut text = match route.is_null() {
         true => String::new(),
-        false => format!("Matches the route {}. ", name(route)),
+        false => match route["owner"].as_str() {
+            Some(owner) => format!("Matches the route {} of {owner}. ", name(route)),
+            None => format!("Matches the route {}. ", name(route)),
+        },
     };
     let disabled = &explanation["disabled_route"];
     if !disabled.is_null() {
