@@ -7,10 +7,11 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use schema::complete::{EffectiveSchema, WriteKind, fill};
-use schema::{ValidationContext, Value, json};
+use schema::{ValidationContext, Value, json, json_value};
+use serde_json::value::RawValue;
 use troop_bundled as _;
 use troop_http::{Body, Headers, Method, Request};
-use troop_kit::json_tree::{JsonTree, PathStep};
+use troop_kit::json::{JsonFields, JsonTree, PathStep};
 use troop_kit::transform::json::{self as json_fields, FalseField, JsonPath};
 use troop_kit::transform::{FieldChange, FieldValue};
 use troop_plugin::exchange::{ClientInfo, RequestId};
@@ -22,6 +23,7 @@ use super::FuzzTarget;
 
 pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget::new("graphql", graphql),
+    FuzzTarget::new("json_fields", json_object),
     FuzzTarget::new("json_path", json_path),
     FuzzTarget::new("json_threats", json_threats),
     FuzzTarget::new("xml_threats", xml_threats),
@@ -124,6 +126,33 @@ fn graphql(bytes: &[u8]) -> bool {
     assert!(matches!(cost, Some(Ok(1..))), "{cost:?}");
     let text = std::str::from_utf8(bytes).unwrap_or_default();
     assert!(kit::graphql::parse(text).is_some());
+    true
+}
+
+/// The editor must accept the same texts as `serde_json`, and change only what it is told to.
+fn json_object(bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let parsed = JsonFields::parse(&text);
+    assert_eq!(
+        parsed.is_ok(),
+        serde_json::from_str::<&RawValue>(&text).is_ok()
+    );
+    let Ok(Some(mut fields)) = parsed else {
+        return false;
+    };
+    assert_eq!(fields.edited(), text);
+
+    // A `Value` can't have huge numbers, half a surrogate pair or 128 levels.
+    if let Ok(Value::Object(mut expected)) = json_value::parse(&*text) {
+        expected.remove("a");
+        expected.insert("b".to_owned(), "new".into());
+        fields.remove("a");
+        fields.set_text("b", "new");
+        for changed in [fields.edited(), fields.to_string()] {
+            let changed = json_value::parse(changed).expect("it is still JSON");
+            assert_eq!(changed.as_object(), Some(&expected));
+        }
+    }
     true
 }
 

@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use troop_kit::unique_json;
+use troop_kit::json::{self, JsonError, ValueEditor, canonical, is_alike};
 use troop_mcp::ai_mcp_proxy::openapi::{ConversionOptions, convert};
 use troop_mcp::kit::events::{BodyFormat, BodyScanner};
-use troop_mcp::kit::json::{JsonError, canonical, is_alike};
 use troop_mcp::kit::list::{ListEntry, ListKind};
 use troop_mcp::kit::message::ClientMessage;
 use troop_mcp::kit::outline::{Outline, Place};
@@ -38,7 +37,7 @@ const PLACES: &[(Place, &str)] = &[
 fn compare_outline(text: &str) {
     match (
         Outline::of(text, Place::Message),
-        unique_json::parse(text.as_bytes()),
+        json::uncounted(text.as_bytes()),
     ) {
         (Ok(outline), Ok(message)) => {
             for (place, pointer) in PLACES {
@@ -70,7 +69,9 @@ fn request(input: &[u8]) -> bool {
 /// Makes every kind of change.
 struct BusyEditor;
 
-impl MessageEditor for BusyEditor {
+impl ValueEditor<Spot> for BusyEditor {
+    type Error = ScanError;
+
     fn wants(&self, spot: Spot) -> bool {
         spot != Spot::Other
     }
@@ -90,7 +91,9 @@ impl MessageEditor for BusyEditor {
     fn is_strict(&self) -> bool {
         true
     }
+}
 
+impl MessageEditor for BusyEditor {
     fn event_prefix(&self) -> Option<&str> {
         Some("a.")
     }
@@ -99,7 +102,11 @@ impl MessageEditor for BusyEditor {
 /// Replaces lists of tools with null.
 struct ToolCensor;
 
-impl MessageEditor for ToolCensor {
+impl MessageEditor for ToolCensor {}
+
+impl ValueEditor<Spot> for ToolCensor {
+    type Error = ScanError;
+
     fn wants(&self, spot: Spot) -> bool {
         spot == Spot::List(ListKind::Tools)
     }

@@ -18,8 +18,7 @@ use troop_runtime::services::tasks::run_limited;
 
 use crate::form_part::has_other_encoding;
 use crate::gzip::BodyCoding;
-use crate::json_fields::JsonFields;
-use crate::json_tree::JsonTree;
+use crate::json::{JsonFields, JsonTree, PARSING_MEMORY, ParsingMemory, nested_tree_size};
 use crate::media_type::{all_charsets, extends_ascii, is_json_type, keeps_ascii};
 
 /// Maximum size of bodies whose fields are read.
@@ -348,34 +347,35 @@ pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<
 static CHECKS: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new(4 * std::thread::available_parallelism().map_or(1, usize::from))
 });
-/// Checks that need more bytes than this share [`CHECK_MEMORY`]. The others don't wait for them.
-const HEAVY_CHECK: u32 = 16 << 20;
-const CHECK_MEMORY: usize = 256 << 20;
-static HEAVY_CHECKS: Semaphore = Semaphore::const_new(CHECK_MEMORY);
-
-/// Estimates the memory for a check. Parsed JSON can be over 100 times as large as its text.
-fn memory_to_check(body: &[u8]) -> u32 {
-    let sizes = [(b'{', 640), (b'[', 128), (b',', 64)];
-    let tree = sizes.map(|(mark, size)| size * memchr::memchr_iter(mark, body).count());
-    let total = body.len() + tree.iter().sum::<usize>();
-    total.min(CHECK_MEMORY) as u32
-}
 
 /// Checks a body. One of more than `large` bytes is checked on another thread, so that it doesn't
 /// delay other requests. If the client disconnects while the check waits for a thread, it never
 /// starts.
+///
+/// The body may have any format, so it is never rejected for the size of its tree. A check that
+/// builds one from more than [`MAX_BODY`] bytes must use [`check_body_within`].
 pub async fn check_body<T: Send + 'static>(
     body: Bytes,
     large: usize,
     check: impl FnOnce(&[u8]) -> T + Send + 'static,
 ) -> Result<T, Reply> {
+    let memory = |body: &[u8]| nested_tree_size(body).min(PARSING_MEMORY);
+    check_body_within(body, large, memory, check).await
+}
+
+/// Like [`check_body`], for a check that needs as many bytes as `memory` estimates. It waits until
+/// they are free, and the body gets 413 if they exceed the node's memory for parsing.
+pub async fn check_body_within<T: Send + 'static>(
+    body: Bytes,
+    large: usize,
+    memory: impl FnOnce(&[u8]) -> usize,
+    check: impl FnOnce(&[u8]) -> T + Send + 'static,
+) -> Result<T, Reply> {
     if body.len() <= large {
         return Ok(check(&body));
     }
-    let memory = match memory_to_check(&body) {
-        ..=HEAVY_CHECK => None,
-        bytes => Some(HEAVY_CHECKS.acquire_many(bytes).await),
-    };
+
+    let memory = ParsingMemory::reserve(memory(&body)).await?;
     let checked = run_limited(&CHECKS, move || {
         let _memory = memory;
         check(&body)
@@ -604,13 +604,10 @@ mod tests {
     }
 
     #[test]
-    fn only_two_checks_of_a_megabyte_of_nested_objects_run_at_once() {
-        let body = r#"{"":{"":{"":{"":0}}}},"#.repeat(45_000);
-        assert_eq!(CHECK_MEMORY / memory_to_check(body.as_bytes()) as usize, 2);
-        assert_eq!(
-            memory_to_check(body.repeat(3).as_bytes()) as usize,
-            CHECK_MEMORY
-        );
+    fn a_check_that_exceeds_the_memory_for_parsing_never_runs() {
+        let body = Bytes::from_static(b"{}");
+        let checked = run(check_body_within(body, 0, |_| PARSING_MEMORY + 1, |_| ()));
+        assert_eq!(checked.map_err(|reply| reply.status), Err(413));
     }
 
     #[test]

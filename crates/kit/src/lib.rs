@@ -8,9 +8,8 @@
 //! | [`form`] | request bodies with named fields |
 //! | [`form_part`] | how upstreams read a part of a multipart form |
 //! | [`gzip`] | compressed bodies |
-//! | [`json_fields`] | the fields of a JSON object |
-//! | [`json_tree`] | JSON of which only some parts are read or changed |
-//! | [`json_value`] | JSON from clients or upstreams |
+//! | [`json`] | reads and changes JSON, within the memory for parsing |
+//! | [`json_value`] | JSON in which a repeated name gets its last value |
 //! | [`limits`] | rate-limiting plugins: identifiers of clients, keys of counters, shared limits |
 //! | [`logs`] | log plugins: the log record of a request |
 //! | [`mcp_call`] | an MCP message, for metrics and traces |
@@ -21,7 +20,6 @@
 //! | [`request_json`] | headers and parameters as JSON |
 //! | [`tracing`] | tracing plugins: headers, servers |
 //! | [`transform`] | transformer plugins: changes to headers, parameters and fields of bodies |
-//! | [`unique_json`] | JSON in which no object has a name twice |
 //! | [`worker_cache`] | results that each worker remembers |
 //! | [`cloud_functions`] | plugins that call functions of cloud providers |
 //! | [`llm_usage`] | what a request has cost |
@@ -33,8 +31,7 @@ pub mod durations;
 pub mod form;
 pub mod form_part;
 pub mod gzip;
-pub mod json_fields;
-pub mod json_tree;
+pub mod json;
 pub mod limits;
 pub mod llm_usage;
 pub mod logs;
@@ -46,7 +43,21 @@ pub mod replace_response;
 pub mod request_json;
 pub mod tracing;
 pub mod transform;
-pub mod unique_json;
 pub mod worker_cache;
 
 pub use schema::json_value;
+
+/// Released paths of what is in [`json`].
+pub mod json_fields {
+    pub use crate::json::{JsonFields, quoted as text};
+}
+
+/// Released paths of what is in [`json`].
+pub mod json_tree {
+    pub use crate::json::{JsonTree, PathStep, TreeFields};
+}
+
+/// Released paths of what is in [`json`].
+pub mod unique_json {
+    pub use crate::json::{has_other_case, uncounted as parse, uncounted_object as parse_object};
+}

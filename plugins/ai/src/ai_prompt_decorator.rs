@@ -45,11 +45,11 @@
 use schema::{Check, Record, Violations, json};
 use serde::{Deserialize, Serialize};
 use troop_kit::form;
+use troop_kit::json::JsonFields;
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm;
-use crate::kit::llm::editor::ObjectEditor;
 
 pub struct AiPromptDecorator {
     messages: AddedItems,
@@ -151,7 +151,7 @@ impl Plugin for AiPromptDecorator {
 impl AiPromptDecorator {
     /// `None` if the request isn't a chat.
     fn decorate(&self, body: &[u8]) -> Option<String> {
-        let mut request = ObjectEditor::parse(body)?;
+        let mut request = JsonFields::of_object(body)?;
         let (name, list) = match (request.get("messages"), request.get("input")) {
             (Some(messages), None) => ("messages", self.messages.around(messages)?),
             (None, Some(input)) => {
@@ -160,13 +160,13 @@ impl AiPromptDecorator {
             }
             _ => return None,
         };
-        request.set(name, list);
+        request.set_value(name, list);
         if self.system.0.iter().any(|side| !side.is_empty()) {
             let system = request.get("system").filter(|text| *text != r#""""#);
             let system = as_list(system.unwrap_or("[]"), r#""type":"text","text""#);
-            request.set("system", self.system.around(&system)?);
+            request.set_value("system", self.system.around(&system)?);
         }
-        Some(request.to_string())
+        Some(request.edited())
     }
 }
 

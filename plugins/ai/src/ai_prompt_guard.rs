@@ -170,11 +170,14 @@ impl Plugin for AiPromptGuard {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let max_size = self.config.max_request_body_size;
-        let request = llm::read(x, max_size, llm::NOT_JSON).await?;
+        let (_, request) = llm::read_with_bytes(x, max_size, llm::NOT_JSON).await?;
         if let Some(prompt) = self.prompt(&request) {
             let patterns = Arc::clone(&self.patterns);
             let prompt = Bytes::from(prompt);
             let has_user_text = self.config.match_all_roles || !has_only_results(&request);
+
+            // The check may wait for the memory that the request holds.
+            drop(request);
             let check = move |prompt: &[u8]| patterns.allow(prompt, has_user_text);
             if form::check_body(prompt, LARGE, check).await? {
                 return Ok(());

@@ -48,8 +48,9 @@ use regex::{Captures, Regex};
 use schema::{Record, Value, Violations};
 use serde::Deserialize;
 use serde_json::Map;
+use troop_kit::form;
+use troop_kit::json::{self, uncounted_object};
 use troop_kit::llm_usage::add_log_field;
-use troop_kit::{form, json_fields, unique_json};
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
@@ -87,7 +88,7 @@ struct PromptTemplate {
 fn check_template(template: &Value) -> Result<(), String> {
     // variables can stand for texts and, outside of quotes, for numbers
     let text = VARIABLE.replace_all(template.as_str().unwrap_or_default(), "0");
-    match unique_json::parse_object(text.as_bytes()) {
+    match uncounted_object(text.as_bytes()) {
         Some(_) => Ok(()),
         None => Err("expected a JSON object with {{variables}}".to_owned()),
     }
@@ -107,9 +108,10 @@ impl Plugin for AiPromptTemplate {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let config = &self.0;
-        let request = llm::read(x, config.max_request_body_size, llm::NOT_JSON).await?;
+        let (_, request) =
+            llm::read_with_bytes(x, config.max_request_body_size, llm::NOT_JSON).await?;
         if config.log_original_request {
-            let original = Value::Object(request.clone()).to_string();
+            let original = serde_json::to_string(&*request).expect("an object can be encoded");
             add_log_field(x, &["ai", "payload", "original_request"], original.into());
         }
         let rendered = self.render(&request);
@@ -168,7 +170,7 @@ fn fill(template: &str, properties: &Map<String, Value>) -> Result<String, Strin
         let name = &found[1];
         match properties.get(name).and_then(Value::as_str) {
             Some(value) => {
-                let quoted = json_fields::text(value);
+                let quoted = json::quoted(value);
                 quoted[1..quoted.len() - 1].to_owned()
             }
             None => {
@@ -186,9 +188,11 @@ fn fill(template: &str, properties: &Map<String, Value>) -> Result<String, Strin
             missing.join(", ")
         ));
     }
-    unique_json::parse_object(text.as_bytes())
-        .map(|_| text.into_owned())
-        .ok_or_else(|| "the properties don't fit the template".to_owned())
+    match json::parse(&*text) {
+        Ok(request) if request.is_object() => Ok(text.into_owned()),
+        Err(json::TreeError::Memory(error)) => Err(error.to_string()),
+        _ => Err("the properties don't fit the template".to_owned()),
+    }
 }
 
 #[cfg(test)]

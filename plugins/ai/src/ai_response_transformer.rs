@@ -55,7 +55,7 @@ use serde::Deserialize;
 use troop_http::Body;
 use troop_kit::form::MAX_BODY;
 use troop_kit::gzip::{self, BodyCoding};
-use troop_kit::{cloud_functions, json_value};
+use troop_kit::{cloud_functions, json};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
@@ -157,7 +157,7 @@ impl Plugin for AiResponseTransformer {
 
 /// Changes the status code and headers as the model says. Returns the new body.
 fn follow(x: &mut Exchange, answer: &str) -> Result<String, String> {
-    let answer: Value = json_value::parse(answer).map_err(|error| error.to_string())?;
+    let answer = json::parse(answer).map_err(|error| error.to_string())?;
     let status = match &answer["status"] {
         Value::Null => x.response.status,
         status => status

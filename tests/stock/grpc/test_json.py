@@ -52,6 +52,13 @@ def test_a_large_message(api: Api) -> None:
     assert len(api("POST", "/v1/say/a", {"tags": ["a" * 1_200_000]}).json()["tags"][0]) == 1_200_000
 
 
+def test_a_message_with_too_many_values_is_rejected_before_it_is_parsed(api: Api) -> None:
+    objects = "[" + "{}," * 1_300_000 + "{}]"
+    response = api("POST", "/v1/say/a", f'{{"unknown":{objects}}}')
+    assert (response.status, "too many values" in response.json()["message"]) == (413, True)
+    assert api("POST", "/v1/say/a", {"tags": [objects]}).json()["tags"] == [objects]
+
+
 @pytest.mark.parametrize("headers", [{}, {"head": "1"}])
 def test_a_status_in_headers_or_trailers_becomes_that_of_http(api: Api, headers: dict[str, str]) -> None:
     response = api("GET", "/v1/say/a?fail=5", **headers)

@@ -42,6 +42,21 @@ def test_providers_get_the_names_they_know(new_route: NewRoute, new_provider: Ne
     assert sent[expected.split()[0]] == 7
 
 
+def test_a_request_with_too_many_values_is_rejected(new_route: NewRoute, new_provider: NewProvider) -> None:
+    provider = new_provider("openai")
+    route = new_route({"ai-proxy": provider.target() | {"max_request_body_size": 4 << 20}})
+    response = route.post({"messages": HELLO, "metadata": [{}] * 400_000})
+    assert (response.status, provider.requests) == (413, [])
+    assert "too many values" in response.json()["error"]["message"]
+
+
+@pytest.mark.parametrize("name", ["Model", "me\u017f\u017fages", "\u0130nput", "max_to\u212aens"])
+def test_a_field_in_another_case_is_rejected(new_route: NewRoute, new_provider: NewProvider, name: str) -> None:
+    provider = new_provider("openai")
+    response = new_route({"ai-proxy": provider.target()}).post({"messages": HELLO, name: "other"})
+    assert (response.status, provider.requests) == (400, [])
+
+
 def test_clients_cannot_multiply_the_limit(new_route: NewRoute, new_provider: NewProvider) -> None:
     with pytest.raises(openai.BadRequestError) as raised:
         new_route({"ai-proxy": new_provider("openai").target(max_tokens=7)}).ask(n=3)

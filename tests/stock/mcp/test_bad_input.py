@@ -16,6 +16,7 @@ INVALID = {
     "Method": (CALL.replace(b"method", b"Method"), {}),
     "PARAMS": (CALL.replace(b'"id"', b'"PARAMS":{"name":"delete_note"},"id"'), {}),
     "long s, which Go folds": (CALL.replace(b'"id"', b'"param\\u017f":{"name":"delete_note"},"id"'), {}),
+    "ligature, which Unicode folds": (CALL.replace(b'"arguments"', b'"reque\\ufb06State":"x","arguments"'), {}),
     "Name": (CALL.replace(b'"arguments"', b'"Name":"delete_note","arguments"'), {}),
     "name is a list": (CALL.replace(b'"search"', b'["delete_note"]'), {}),
     "byte order mark": (b"\xef\xbb\xbf" + CALL, {}),
@@ -60,6 +61,15 @@ def test_a_large_body_gets_413(guarded: tuple[str, ScriptedServer]) -> None:
     for body in (LARGE, iter([LARGE])):
         response = WireClient(guarded[0]).post(body)
         assert (response.status, response.json()["error"]["code"]) == (413, 413)
+
+
+def test_arguments_with_too_many_values_are_not_parsed(route: NewRoute, scripted: ScriptedServer) -> None:
+    shop = route([scripted.port])
+    tool = {"name": "search", "description": "Finds orders", "method": "GET", "path": f"/{shop.name}/orders"}
+    shop.mcp("conversion-listener", tools=[tool], max_request_body_size=4 << 20)
+    result = WireClient(shop.url, MODERN).result("tools/call", name="search", arguments={"a": [{}] * 400_000})
+    assert result["isError"]
+    assert "too many values" in result["content"][0]["text"]
 
 
 def test_modern_headers_must_agree_with_the_body(guarded: tuple[str, ScriptedServer]) -> None:

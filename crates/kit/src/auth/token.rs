@@ -9,7 +9,7 @@ use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde_json::{Map, Value};
 
-use crate::unique_json;
+use crate::json::uncounted_object;
 
 /// Maximum length of a token, in bytes.
 const MAX_TOKEN: usize = 64 * 1024;
@@ -167,7 +167,7 @@ impl<'a> JsonWebToken<'a> {
 }
 
 fn table(part: &str) -> Option<Map<String, Value>> {
-    unique_json::parse_object(&decode_base64(part)?)
+    uncounted_object(&decode_base64(part)?)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use schema::Field;
 use schema::references::needs_resolving;
 use serde_json::{Number, Value};
 
-use crate::json_fields;
+use crate::json::quoted;
 
 /// A change to a header, a parameter or a field. `N` is its name or path.
 #[derive(Clone, Debug, PartialEq)]
@@ -154,7 +154,7 @@ impl FieldValue<'_> {
     /// The value as JSON. `None` if it should be a number but isn't.
     pub fn json(&self) -> Option<String> {
         match self.json_type {
-            JsonType::String => Some(json_fields::text(&self.text)),
+            JsonType::String => Some(quoted(&self.text)),
             JsonType::Boolean => Some((self.text == "true").to_string()),
             JsonType::Number => {
                 let text = self.text.trim();

@@ -6,7 +6,7 @@ use troop_kit::form;
 use troop_plugin::{Exchange, PhaseResult, Reply};
 
 use crate::kit::frames::MAX_MESSAGE;
-use crate::kit::json::{ConversionError, LARGE};
+use crate::kit::json::{ConversionError, LARGE, conversion_memory};
 
 pub async fn whole_body(x: &mut Exchange, limit: usize) -> Result<Bytes, Reply> {
     if form::is_encoded(&x.request.headers) {
@@ -25,7 +25,7 @@ pub async fn convert_json(
     convert: impl FnOnce(&[u8]) -> Result<Vec<u8>, ConversionError> + Send + 'static,
 ) -> PhaseResult {
     let body = whole_body(x, MAX_MESSAGE).await?;
-    let message = form::check_body(body, LARGE, convert)
+    let message = form::check_body_within(body, LARGE, conversion_memory, convert)
         .await?
         .map_err(|error| {
             // the error can quote the body

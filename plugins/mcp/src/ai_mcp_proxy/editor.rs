@@ -10,7 +10,7 @@ use super::listener::relay::Relay;
 use super::policy::Policy;
 use super::rights::Caller;
 use super::watch::RouteWatch;
-use crate::kit::json::{quoted, unquoted};
+use crate::kit::json::{ValueEditor, quoted, unquoted};
 use crate::kit::list::{ListEntry, ListKind};
 use crate::kit::scan::{MessageEditor, ScanError, Spot};
 
@@ -98,7 +98,9 @@ impl ResponseEditor {
     }
 }
 
-impl MessageEditor for ResponseEditor {
+impl ValueEditor<Spot> for ResponseEditor {
+    type Error = ScanError;
+
     fn wants(&self, spot: Spot) -> bool {
         match spot {
             Spot::IsError | Spot::Code | Spot::NextCursor | Spot::List(ListKind::Tools) => true,
@@ -149,7 +151,9 @@ impl MessageEditor for ResponseEditor {
     fn is_strict(&self) -> bool {
         self.policy.changes_lists || self.relay.is_some()
     }
+}
 
+impl MessageEditor for ResponseEditor {
     fn event_prefix(&self) -> Option<&str> {
         Some(&self.relay.as_ref()?.prefix)
     }

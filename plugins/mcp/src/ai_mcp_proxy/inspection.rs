@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use schema::{Value, json, json_value};
+use schema::{Value, json};
 use serde::{Deserialize, Serialize};
 use troop_model::Consumer;
 use troop_plugin::exchange::Authenticated;
@@ -20,6 +20,7 @@ use super::rights::Caller;
 use super::unmatched::{self, Mismatch};
 use super::watch::{SeenDefinition, Watches};
 use crate::kit::error::shortened;
+use crate::kit::json;
 use crate::kit::list::Primitive;
 
 pub const INSPECTION: RouteInspection = RouteInspection {
@@ -108,7 +109,7 @@ impl SourceReport {
     }
 
     fn definition(&self, digest: Option<&str>) -> Option<Value> {
-        json_value::parse(self.definitions.get(digest?)?).ok()
+        Some(json::parse(self.definitions.get(digest?)?).ok()?.tree)
     }
 }
 
@@ -237,7 +238,7 @@ fn shown_tool(
     all.extend(source.rules(policy, Primitive::Tools, name));
     let digest = tool.digest.as_deref();
     let definition = match all.iter().find_map(|rules| rules.tool?.rest.as_ref()) {
-        Some(rest) => json_value::parse(&rest.entry.text).ok(),
+        Some(rest) => json::uncounted(rest.entry.text.as_bytes()).ok(),
         None => report.definition(digest),
     };
     let (mut acls, mut shown_limits) = (Vec::new(), Vec::new());

@@ -10,7 +10,6 @@ use schema::Value;
 use troop_http::Method;
 use troop_kit::auth::grant::AccessGrant;
 use troop_kit::form;
-use troop_kit::json_fields::JsonFields;
 use troop_plugin::Exchange;
 use troop_plugin::inner::{self, InnerResponse, InnerRouting};
 
@@ -21,7 +20,7 @@ use super::listener::lists::fetch_pages;
 use super::listener::sources::{Source, SourceTable};
 use super::policy::Rules;
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
-use crate::kit::json::quoted;
+use crate::kit::json::{JsonFields, quoted};
 use crate::kit::list::ListKind;
 use crate::kit::message::{ClientMessage, is_mcp_header};
 use crate::kit::outline::Place;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ahash::AHashMap;
-use schema::{Object, Value, Violations, json, json_value};
+use schema::{Object, Value, Violations, json};
 use smallvec::SmallVec;
 use troop_kit::limits::budget::ReservedCost;
 use troop_kit::mcp_call::OTHER;
@@ -19,6 +19,7 @@ use super::rest::RestTool;
 use super::rights::{AclNames, AclVerdict, Caller};
 use super::watch::{SeenDefinition, Watches};
 use crate::kit::error::{RpcError, RpcResult, shortened};
+use crate::kit::json;
 use crate::kit::list::Primitive;
 use crate::kit::message::ClientMessage;
 use crate::kit::outline::Place;
@@ -280,8 +281,11 @@ impl<'a> Rules<'a> {
         let Some(tool) = self.tool.filter(|tool| !tool.overrides.is_empty()) else {
             return Some(text);
         };
-        let mut definition = json_value::parse(text).ok()?;
-        definition.as_object_mut()?.extend(tool.overrides.clone());
+        let mut definition = json::parse(text).ok()?;
+        definition
+            .tree
+            .as_object_mut()?
+            .extend(tool.overrides.clone());
         Some(definition.to_string())
     }
 }

@@ -1,6 +1,5 @@
 //! The header filter: starts to scan a server's response, or turns an error into JSON-RPC.
 
-use schema::json_value;
 use troop_http::{Body, Method};
 use troop_kit::mcp_call::McpFailure;
 use troop_kit::replace_response::replace_response;
@@ -15,8 +14,9 @@ use super::{AiMcpProxy, input, passthrough};
 use crate::kit::SESSION_HEADER;
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::events::{BodyFormat, BodyScanner};
+use crate::kit::json::{self, ValueEditor};
 use crate::kit::message::ClientMessage;
-use crate::kit::scan::{MessageEditor, ScanError};
+use crate::kit::scan::ScanError;
 
 /// Maximum size of a rejected request that is still read for its ID, in bytes.
 const MAX_PEEKED: usize = 16 * 1024;
@@ -103,7 +103,7 @@ pub fn error_text(x: &Exchange) -> String {
         &x.response.body,
     ) {
         (Some(ReplyBody::Message(message)), _) => Some(message.clone()),
-        (_, Body::Bytes(body)) => json_value::parse(body).ok().and_then(|body| {
+        (_, Body::Bytes(body)) => json::parse(body).ok().and_then(|body| {
             let message = body.get("message").or(body.get("error_description"))?;
             message.as_str().map(str::to_owned)
         }),
@@ -147,12 +147,7 @@ fn scan(policy: &Policy, x: &mut Exchange, state: &mut CallState) -> RpcResult<(
             .is_some_and(|name| name.starts_with("text/plain") || name.starts_with("text/html"));
         let is_get = wants_events || x.request.method == Method::Get && !is_page;
         let may_have_list = status < 300 && (is_get || state.call.id.is_some());
-        return match state
-            .editor
-            .as_deref()
-            .is_some_and(MessageEditor::is_strict)
-            && may_have_list
-        {
+        return match state.editor.as_deref().is_some_and(ValueEditor::is_strict) && may_have_list {
             true => Err(ScanError::Malformed.into()),
             false => Ok(()),
         };

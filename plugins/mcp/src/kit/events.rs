@@ -6,7 +6,8 @@ use memchr::memchr2;
 use smallvec::SmallVec;
 use troop_http::Headers;
 
-use super::scan::{EditedChunk, MessageEditor, MessageScanner, ScanError};
+use super::json::{EditedChunk, JsonScanner};
+use super::scan::{MessageEditor, ScanError, Spot};
 
 const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
 /// The fields of an event. A comment has an empty name.
@@ -61,7 +62,7 @@ enum LinePart {
 
 pub struct BodyScanner {
     pub format: BodyFormat,
-    message: MessageScanner,
+    message: JsonScanner<Spot>,
     part: LinePart,
     /// The start of the line's field name.
     name: SmallVec<[u8; 8]>,
@@ -74,7 +75,7 @@ impl BodyScanner {
     pub fn new(format: BodyFormat) -> Self {
         Self {
             format,
-            message: MessageScanner::default(),
+            message: JsonScanner::default(),
             part: LinePart::Name,
             name: SmallVec::new(),
             is_in_event: false,

@@ -3,10 +3,9 @@
 use std::ops::Range;
 
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 
-use super::json::{canonical, quoted};
+use super::json::{canonical, elements, quoted};
 use super::message::MAX_NAME;
 use super::outline::{Outline, Place};
 use super::scan::ScanError;
@@ -102,13 +101,13 @@ impl ListEntry {
 
     /// The entries of a JSON array that can be read.
     pub fn parse_all(kind: ListKind, list: &str) -> Result<Vec<Self>, ScanError> {
-        let all: Vec<&RawValue> = serde_json::from_str(list).map_err(|_| ScanError::Malformed)?;
+        let all = elements(list, MAX_ENTRIES + 1).map_err(|_| ScanError::Malformed)?;
         if all.len() > MAX_ENTRIES {
             return Err(ScanError::TooLarge);
         }
         Ok(all
             .iter()
-            .filter_map(|raw| Self::parse(kind, raw.get()))
+            .filter_map(|raw| Self::parse(kind, raw))
             .collect())
     }
 

@@ -6,23 +6,23 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`json`] | strict JSON, and its canonical form |
 //! | [`outline`] | where the parts of a message are, and changes to them |
 //! | [`message`] | a client's message and its headers |
 //! | [`error`] | errors of the gateway |
 //! | [`list`] | lists of tools, prompts and resources |
-//! | [`scan`] | reads and changes a server's messages as they pass |
-//! | [`events`] | the same for a stream of events |
+//! | [`scan`] | the parts of a server's messages that are read or changed |
+//! | [`events`] | scans a response, which can be a stream of events |
 //! | [`seal`] | encrypts what clients carry from node to node |
 
 pub mod error;
 pub mod events;
-pub mod json;
 pub mod list;
 pub mod message;
 pub mod outline;
 pub mod scan;
 pub mod seal;
+
+pub use troop_kit::json;
 
 pub const MODERN: &str = "2026-07-28";
 pub const NEWEST_LEGACY: &str = "2025-11-25";

@@ -7,7 +7,7 @@ use troop_http::sse::{EventDecoder, StreamPart};
 use troop_plugin::testing::mutations;
 
 use super::events::{BodyFormat, BodyScanner};
-use super::json::{JsonError, canonical, quote_or_escape};
+use super::json::{self, JsonError, ValueEditor};
 use super::list::{ListKind, template_match};
 use super::message::SessionHeaders;
 use super::outline::{Outline, Place};
@@ -23,7 +23,11 @@ const MESSAGES: &[&str] = &[
 /// Holds back IDs, and replaces lists of tools.
 struct Censor;
 
-impl MessageEditor for Censor {
+impl MessageEditor for Censor {}
+
+impl ValueEditor<Spot> for Censor {
+    type Error = ScanError;
+
     fn wants(&self, spot: Spot) -> bool {
         matches!(spot, Spot::Id | Spot::List(ListKind::Tools))
     }
@@ -52,10 +56,7 @@ fn the_outline_agrees_with_another_parser() {
         let Ok(text) = std::str::from_utf8(&input) else {
             continue;
         };
-        match (
-            Outline::of(text, Place::Message),
-            troop_kit::unique_json::parse(&input),
-        ) {
+        match (Outline::of(text, Place::Message), json::uncounted(&input)) {
             (Ok(outline), Ok(value)) => {
                 assert_eq!(outline.value(Place::Method), value["method"], "{text}");
                 assert_eq!(
@@ -132,27 +133,6 @@ fn json_can_have_128_levels() {
 }
 
 #[test]
-fn canonical_json_follows_rfc_8785() {
-    for (text, expected) in [
-        (
-            "[333333333.33333329, 1E30, 4.50, 2e-3]",
-            "[333333333.3333333,1e+30,4.5,0.002]",
-        ),
-        (
-            "[-0.0, 1e-7, 1e-6, 1e20, null]",
-            "[0,1e-7,0.000001,100000000000000000000,null]",
-        ),
-        (r#""\u20ac\u000F\u000a\/""#, r#""€\u000f\n/""#),
-        (
-            r#"{"\ufb33":1, "\ud83d\ude00":2, "a":{}}"#,
-            "{\"a\":{},\"\u{1f600}\":2,\"\u{fb33}\":1}",
-        ),
-    ] {
-        assert_eq!(canonical(text).as_deref(), Ok(expected));
-    }
-}
-
-#[test]
 fn a_sealed_text_only_opens_unchanged_for_its_owner_and_kind() {
     let keys = SealKeys::new(&["a secret".to_owned()]);
     let sealed = keys.seal(SealKind::Session, b"anna", b"data".to_vec());
@@ -211,22 +191,6 @@ fn a_repeated_key_is_found_in_objects_of_any_size() {
             Outline::of(&text, Place::Other).err(),
             Some(JsonError::RepeatedKey)
         );
-    }
-}
-
-#[test]
-fn the_first_quote_or_escape_is_found_among_any_bytes() {
-    for other in 0..=u8::MAX {
-        for length in [7, 8, 15, 16, 20] {
-            for at in 0..length {
-                let mut bytes = vec![other; length];
-                for wanted in [other, b'"', b'\\'] {
-                    bytes[at] = wanted;
-                    let first = bytes.iter().position(|byte| matches!(byte, b'"' | b'\\'));
-                    assert_eq!(quote_or_escape(&bytes), first, "{bytes:?}");
-                }
-            }
-        }
     }
 }
 

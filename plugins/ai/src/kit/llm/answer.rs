@@ -209,7 +209,7 @@ impl Answer {
                     object! {"type": "redacted_thinking", "data": data.as_str()}
                 }
                 AnswerPart::Call(call) => {
-                    let input = Json::parse(call.whole_arguments()).filter(Json::is_object);
+                    let input = Json::uncounted(call.whole_arguments()).filter(Json::is_object);
                     let is_cut = self.finish == Some(FinishReason::Length);
                     tool_block(call, input.or(is_cut.then_some(Json::EMPTY))?)
                 }

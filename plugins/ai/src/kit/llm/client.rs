@@ -221,7 +221,10 @@ impl LlmClient {
         let status = response.status;
         // messages about a wrong key can quote it
         let body = Json::parse(&response.body).filter(|_| !matches!(status, 401 | 403));
-        let message = body.as_ref().and_then(errors::message).unwrap_or_default();
+        let message = body
+            .as_deref()
+            .and_then(errors::message)
+            .unwrap_or_default();
         let own = match status {
             400 | 413 | 422 => 400,
             429 => 429,

@@ -108,7 +108,7 @@ pub fn extend_gateway_error(response: &mut Response, client: ApiFormat) {
         return;
     }
     if let Some(message) = message(&error) {
-        let error = add_error(error, client, response.status, &message);
+        let error = add_error(error.tree, client, response.status, &message);
         set_body(response, &error);
     }
 }

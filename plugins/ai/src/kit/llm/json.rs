@@ -1,6 +1,7 @@
 //! JSON that keeps the order of its fields. Models answer in the order of a schema's properties.
 //!
-//! Paths have dots, as in `choices.0.message`. What is missing reads as null.
+//! Paths have dots, as in `choices.0.message`. What is missing reads as null, and a repeated name
+//! as its last value.
 
 use std::fmt;
 use std::ops::Index;
@@ -8,6 +9,7 @@ use std::ops::Index;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Serialize, Serializer};
 use serde_json::{Number, Value};
+use troop_kit::json::{Parsed, parse_as};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Json {
@@ -31,7 +33,13 @@ pub(crate) use object;
 impl Json {
     pub const EMPTY: Self = Self::Object(Vec::new());
 
-    pub fn parse(text: impl AsRef<[u8]>) -> Option<Self> {
+    /// `None` for invalid JSON, and if there is no memory for its tree.
+    pub fn parse(text: impl AsRef<[u8]>) -> Option<Parsed<Self>> {
+        parse_as(text.as_ref()).ok()
+    }
+
+    /// Like [`Json::parse`], for a text whose memory the caller has reserved.
+    pub fn uncounted(text: impl AsRef<[u8]>) -> Option<Self> {
         serde_json::from_slice(text.as_ref()).ok()
     }
 
@@ -160,7 +168,7 @@ impl Json {
     fn get_mut(&mut self, path: &str) -> Option<&mut Self> {
         path.split('.').try_fold(self, |value, step| match value {
             Self::Object(fields) => {
-                let field = fields.iter_mut().find(|field| field.0 == step);
+                let field = fields.iter_mut().rfind(|field| field.0 == step);
                 field.map(|field| &mut field.1)
             }
             Self::List(items) => items.get_mut(step.parse::<usize>().ok()?),
@@ -176,7 +184,7 @@ impl Index<&str> for Json {
         static NULL: Json = Json::Null;
         let found = path.split('.').try_fold(self, |value, step| match value {
             Self::Object(fields) => {
-                let field = fields.iter().find(|field| field.0 == step);
+                let field = fields.iter().rfind(|field| field.0 == step);
                 field.map(|field| &field.1)
             }
             Self::List(items) => items.get(step.parse::<usize>().ok()?),

@@ -154,7 +154,7 @@ impl GoogleLogin {
             .await
             .map_err(|error| error.to_string())?;
         let mut body = Json::parse(&response.body).unwrap_or_default();
-        let Some(token) = body.take_text("access_token") else {
+        let Some(token) = body.tree.take_text("access_token") else {
             let (status, reason) = (response.status, body["error_description"].text());
             return Err(format!(
                 "the token endpoint responded with {status} {reason:.200}"

@@ -18,7 +18,7 @@
 //! | [`errors`] | errors in the client's format |
 //! | [`tokens`] | counts and estimates tokens |
 //! | [`budgets`] | reserves and settles budgets |
-//! | [`json`](mod@json), [`editor`] | JSON that keeps its order, or its bytes |
+//! | [`json`](mod@json) | the tree that the converters work on |
 
 mod answer;
 pub mod anthropic;
@@ -27,7 +27,6 @@ pub(crate) mod budgets;
 pub mod client;
 pub mod config;
 pub(crate) mod convert;
-pub(crate) mod editor;
 pub(crate) mod enterprise;
 mod errors;
 pub mod format;
@@ -48,7 +47,9 @@ use schema::Value;
 use serde_json::{Map, json};
 use troop_http::Need;
 use troop_kit::form::{self, FormKind};
-use troop_kit::unique_json;
+use troop_kit::json::{
+    MemoryError, Parsed, ParsingMemory, has_other_case, tree_size, uncounted_object,
+};
 use troop_plugin::{Exchange, Reply};
 
 /// Kong's message for bodies that aren't JSON.
@@ -75,25 +76,38 @@ pub async fn read(
     max_size: u64,
     not_json: &str,
 ) -> Result<Map<String, Value>, Reply> {
-    Ok(read_with_bytes(x, max_size, not_json).await?.1)
+    Ok(read_with_bytes(x, max_size, not_json).await?.1.tree)
 }
 
-/// Like [`read`], with the body as it was sent.
+/// Like [`read`], with the body as it was sent. The object holds its memory for parsing, so drop it
+/// before the request waits for anything.
 pub(crate) async fn read_with_bytes(
     x: &mut Exchange,
     max_size: u64,
     not_json: &str,
-) -> Result<(Bytes, Map<String, Value>), Reply> {
+) -> Result<(Bytes, Parsed<Map<String, Value>>), Reply> {
     if FormKind::of(&x.request.headers) != Some(FormKind::Json) {
         return Err(rejection(400, not_json));
     }
     let body = read_bytes(x, max_size).await?;
     form::require_readable(&x.request.headers).map_err(|text| rejection(415, text))?;
-    let request = unique_json::parse_object(&body).ok_or_else(|| rejection(400, not_json))?;
+
+    let request = parse_object(&body).await.map_err(no_memory)?;
+    let request = request.ok_or_else(|| rejection(400, not_json))?;
     if is_ambiguous(&request) {
         return Err(rejection(400, "names of fields must be in lower case"));
     }
     Ok((body, request))
+}
+
+/// Waits for the memory to parse a request. `None` if it is no valid object.
+async fn parse_object(body: &[u8]) -> Result<Option<Parsed<Map<String, Value>>>, MemoryError> {
+    let memory = ParsingMemory::reserve(tree_size(body)).await?;
+    Ok(uncounted_object(body).map(|fields| Parsed::new(fields, memory)))
+}
+
+fn no_memory(error: MemoryError) -> Reply {
+    rejection(error.status(), &error.to_string())
 }
 
 async fn read_bytes(x: &mut Exchange, max_size: u64) -> Result<Bytes, Reply> {
@@ -123,7 +137,7 @@ fn is_ambiguous(request: &Map<String, Value>) -> bool {
         &request::LENGTH_FIELDS,
         &request::CHOICE_FIELDS,
     ];
-    if unique_json::has_other_case(request, &names.concat()) {
+    if has_other_case(request, &names.concat()) {
         return true;
     }
     let lists = ["messages", "input"].map(|name| request.get(name).and_then(Value::as_array));
@@ -135,8 +149,8 @@ fn is_ambiguous(request: &Map<String, Value>) -> bool {
     messages.any(|message| {
         let parts = message.get("content").and_then(Value::as_array);
         let mut parts = parts.into_iter().flatten().filter_map(Value::as_object);
-        unique_json::has_other_case(message, &["content", "role"])
-            || parts.any(|part| unique_json::has_other_case(part, &["text", "type"]))
+        has_other_case(message, &["content", "role"])
+            || parts.any(|part| has_other_case(part, &["text", "type"]))
     })
 }
 

@@ -2,12 +2,11 @@
 
 use schema::url::Url;
 use serde_json::{Map, Value};
-use troop_kit::unique_json;
+use troop_kit::json::{JsonFields, uncounted_object};
 use troop_runtime::aws;
 
 use super::config::{LlmAuthConfig, LlmModelConfig, LlmOptions, PROVIDERS};
 use super::convert::ApiFormat;
-use super::editor::ObjectEditor;
 use super::format::{LlmFormat, LlmTask};
 use super::request::CHOICE_FIELDS;
 use super::tokens::Tokens;
@@ -94,12 +93,12 @@ impl LlmModel {
             openai.retain(|name, _| !CHOICE_FIELDS.contains(&name.as_str()));
         }
         let text = Value::Object(openai).to_string();
-        let edited = ObjectEditor::parse(text.as_bytes()).and_then(|mut request| {
+        let edited = JsonFields::of_object(text.as_bytes()).and_then(|mut request| {
             self.set_options(LlmFormat::OpenAi.api(task), &mut request);
             if self.format == LlmFormat::OpenAi {
                 self.rename_fields(&mut request);
             }
-            unique_json::parse_object(request.to_string().as_bytes())
+            uncounted_object(request.edited().as_bytes())
         });
         let openai = edited.unwrap_or_default();
         let mut request = self.format.request(task, openai);

@@ -132,7 +132,7 @@ pub fn take_calls(message: &mut Json) -> Vec<[Json; 3]> {
         let arguments = match call.take("function.arguments") {
             Json::Text(text) if text.is_empty() => Json::EMPTY,
             // a call that was cut off stays in the history, and other formats require an object
-            Json::Text(text) => match Json::parse(&text).filter(Json::is_object) {
+            Json::Text(text) => match Json::uncounted(&text).filter(Json::is_object) {
                 Some(arguments) => arguments,
                 None => object! {"invalid_json": text},
             },

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
-use troop_kit::unique_json::has_other_case;
+use troop_kit::json::{JsonFields, has_other_case};
 use troop_plugin::Reply;
 
 use super::convert::ApiFormat;
-use super::editor::ObjectEditor;
 use super::errors;
 use super::model::LlmModel;
 use super::tokens::{MAX_TOKENS, TOKEN_BYTES};
@@ -135,11 +134,11 @@ fn excess_of_files(value: &Value) -> u64 {
 
 impl LlmModel {
     /// Replaces the options of a request in this format by the configured ones.
-    pub(super) fn set_options(&self, format: ApiFormat, request: &mut ObjectEditor<'_>) {
+    pub(super) fn set_options(&self, format: ApiFormat, request: &mut JsonFields<'_>) {
         let options = &self.options;
         if format == ApiFormat::Embeddings {
             if let Some(dimensions) = options.embeddings_dimensions {
-                request.set("dimensions", dimensions);
+                request.set_value("dimensions", dimensions);
             }
             return;
         }
@@ -148,7 +147,7 @@ impl LlmModel {
             for other in LENGTH_FIELDS.into_iter().filter(|other| *other != name) {
                 request.remove(other);
             }
-            request.set(name, length);
+            request.set_value(name, length);
         }
         for (name, value) in [
             ("temperature", options.temperature.map(Value::from)),
@@ -156,17 +155,13 @@ impl LlmModel {
             ("top_k", options.top_k.map(Value::from)),
         ] {
             if let Some(value) = value {
-                request.set(name, value);
+                request.set_value(name, value);
             }
         }
     }
 
     /// OpenAI's reasoning models reject `max_tokens`, and many other servers ignore its successor.
-    pub(super) fn length_field(
-        &self,
-        format: ApiFormat,
-        request: &ObjectEditor<'_>,
-    ) -> &'static str {
+    pub(super) fn length_field(&self, format: ApiFormat, request: &JsonFields<'_>) -> &'static str {
         let (host, model) = (&self.server.host, request.get("model").unwrap_or_default());
         let has_new_name = match self.provider {
             "azure" => self.has_azure_api_since("2024-09"),
@@ -185,7 +180,7 @@ impl LlmModel {
     }
 
     /// Renames the fields of OpenAI's format for which the provider has other names.
-    pub(super) fn rename_fields(&self, request: &mut ObjectEditor<'_>) {
+    pub(super) fn rename_fields(&self, request: &mut JsonFields<'_>) {
         if matches!(self.provider, "mistral" | "cohere" | "huggingface") {
             request.rename("max_completion_tokens", "max_tokens");
         }
@@ -197,17 +192,17 @@ impl LlmModel {
 
     /// Makes a stream in OpenAI's format end with the usage. Returns false if the provider doesn't
     /// have that option.
-    pub(super) fn ask_for_usage(&self, request: &mut ObjectEditor<'_>) -> bool {
+    pub(super) fn ask_for_usage(&self, request: &mut JsonFields<'_>) -> bool {
         let is_old = self.provider == "azure" && !self.has_azure_api_since("2024-08");
         if is_old || matches!(self.provider, "mistral" | "cohere") {
             return false;
         }
         let text = request.get("stream_options").unwrap_or("{}").to_owned();
-        let Some(mut options) = ObjectEditor::parse(text.as_bytes()) else {
+        let Some(mut options) = JsonFields::of_object(text.as_bytes()) else {
             return false;
         };
-        options.set("include_usage", true);
-        request.set("stream_options", options);
+        options.set_value("include_usage", true);
+        request.set_value("stream_options", options.edited());
         true
     }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use troop_http::query;
+use troop_kit::json::{JsonFields, ParsingMemory, nested_tree_size};
 use troop_kit::llm_usage::{LlmTask, LlmUsage};
 use troop_plugin::exchange::host_with_port;
 use troop_plugin::{Env, Reply};
@@ -11,7 +12,6 @@ use uuid::Uuid;
 
 use super::config::LlmLoggingConfig;
 use super::convert::ApiFormat;
-use super::editor::ObjectEditor;
 use super::errors;
 use super::json::{Json, object};
 use super::login::CloudLogin;
@@ -118,6 +118,7 @@ impl ModelTarget {
             sends_usage: request.wants_usage || self.client == self.provider,
         };
         if !self.preserves {
+            let _memory = self.reserve_memory(request).await?;
             self.write_body(request, name, needs_usage, &mut prepared)?;
         }
         if let Some(login) = &self.login {
@@ -185,7 +186,7 @@ impl ModelTarget {
         &self,
         request: &'a ModelRequest,
         name: &str,
-    ) -> Result<ObjectEditor<'a>, Reply> {
+    ) -> Result<JsonFields<'a>, Reply> {
         let options = &self.model.options;
         if let Some(field) = request
             .several_answers
@@ -209,10 +210,24 @@ impl ModelTarget {
             body.set_text("model", name);
         }
         if request.streams {
-            body.set("stream", true);
+            body.set_value("stream", true);
         }
         self.model.set_options(self.client, &mut body);
         Ok(body)
+    }
+
+    fn marks_unsigned_calls(&self, request: &ModelRequest) -> bool {
+        self.model.provider == "gemini" && (self.client != self.provider || request.is_balanced)
+    }
+
+    /// Waits for the memory that [`ModelTarget::write_body`] needs, if that parses the request.
+    async fn reserve_memory(&self, request: &ModelRequest) -> Result<ParsingMemory, Reply> {
+        if self.client == self.provider && !self.marks_unsigned_calls(request) {
+            return Ok(ParsingMemory::default());
+        }
+        // The arguments of tool calls are JSON in strings.
+        let size = nested_tree_size(request.body.as_deref().unwrap_or_default());
+        ParsingMemory::reserve(size).await.map_err(super::no_memory)
     }
 
     fn write_body(
@@ -228,7 +243,7 @@ impl ModelTarget {
         let converted: String;
         let mut body = self.configured(request, name)?;
         if self.client != self.provider {
-            let source = Json::parse(body.to_string()).unwrap_or_default();
+            let source = Json::uncounted(body.edited()).unwrap_or_default();
             converted = match self.client.convert(self.provider, source) {
                 (_, Some(rejection)) => return Err(rejection),
                 (json, None) => json.to_string(),
@@ -240,8 +255,7 @@ impl ModelTarget {
             }
         }
         self.model.rename_fields(&mut body);
-        if self.model.provider == "gemini" && (self.client != self.provider || request.is_balanced)
-        {
+        if self.marks_unsigned_calls(request) {
             mark_unsigned_calls(&mut body);
         }
         if request.streams
@@ -251,11 +265,11 @@ impl ModelTarget {
         {
             prepared.sends_usage = request.wants_usage;
         }
-        prepared.payload = self.logging.log_payloads.then(|| body.to_string());
+        prepared.payload = self.logging.log_payloads.then(|| body.edited());
         if let Some((name, value)) = self.model.parameter("body") {
             body.set_text(name, value);
         }
-        prepared.body = Some(body.to_string().into());
+        prepared.body = Some(body.edited().into());
         Ok(())
     }
 
@@ -278,8 +292,8 @@ impl ModelTarget {
 
 /// Gemini requires its signature on the first tool call of each message, or else this placeholder.
 /// Calls lack it if another model has made them, or if they were converted.
-fn mark_unsigned_calls(request: &mut ObjectEditor<'_>) {
-    let Some(Json::List(mut messages)) = request.get("messages").and_then(Json::parse) else {
+fn mark_unsigned_calls(request: &mut JsonFields<'_>) {
+    let Some(Json::List(mut messages)) = request.get("messages").and_then(Json::uncounted) else {
         return;
     };
     let mut is_changed = false;
@@ -292,10 +306,10 @@ fn mark_unsigned_calls(request: &mut ObjectEditor<'_>) {
         }
     }
     if is_changed {
-        request.set("messages", Json::List(messages));
+        request.set_value("messages", Json::List(messages));
     }
 }
 
-fn edit(body: &[u8]) -> Result<ObjectEditor<'_>, Reply> {
-    ObjectEditor::parse(body).ok_or_else(|| super::rejection(400, super::NOT_JSON))
+fn edit(body: &[u8]) -> Result<JsonFields<'_>, Reply> {
+    JsonFields::of_object(body).ok_or_else(|| super::rejection(400, super::NOT_JSON))
 }

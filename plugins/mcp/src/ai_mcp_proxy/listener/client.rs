@@ -5,9 +5,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use schema::{Value, json, json_value};
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use schema::{Value, json};
 use tokio::time::timeout;
 use troop_http::sse::{EventDecoder, StreamPart};
 use troop_http::{Body, Headers, Method};
@@ -32,7 +30,7 @@ use crate::kit::error::{
     RpcResult, shortened,
 };
 use crate::kit::events::BodyFormat;
-use crate::kit::json::fields;
+use crate::kit::json::{self, JsonFields, fields, unquoted};
 use crate::kit::message::is_mcp_header;
 use crate::kit::scan::ScanError;
 use crate::kit::{
@@ -360,24 +358,21 @@ impl<'a> Visit<'a> {
     }
 }
 
-#[derive(Deserialize)]
-struct ServerResponse<'a> {
-    #[serde(borrow)]
-    result: Option<&'a RawValue>,
-    #[serde(borrow)]
-    error: Option<&'a RawValue>,
-}
-
 /// `None` if the message is no response.
 fn outcome_of(message: &[u8]) -> Option<ServerResult<String>> {
-    let response: ServerResponse = serde_json::from_slice(message).ok()?;
-    if let Some(result) = response.result {
-        return Some(Ok(result.get().to_owned()));
+    let response = JsonFields::of_object(message)?;
+    if let Some(result) = response.get("result") {
+        return Some(Ok(result.to_owned()));
     }
-    let sent = json_value::parse(response.error?.get()).ok()?;
-    let text = shortened(sent["message"].as_str()?, 1024);
-    let mut error = RpcError::bad_request(sent["code"].as_i64()?, text).in_form(ErrorForm::Message);
-    error.data = sent.get("data").cloned().map(Box::new);
+
+    let sent = fields(response.get("error")?);
+    let description = unquoted(sent.get("message")?)?;
+    let text = shortened(&description, 1024);
+    let code = sent.get("code")?.parse().ok()?;
+    let mut error = RpcError::bad_request(code, text).in_form(ErrorForm::Message);
+    // An error is kept while other servers respond, so its tree must be small.
+    let data = sent.get("data").filter(|data| data.len() <= MAX_ERROR);
+    error.data = data.and_then(|data| Some(Box::new(json::parse(data).ok()?.tree)));
     Some(Err(ServerFailure {
         kind: ServerFault::Answer,
         error,

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use schema::json_value;
 use troop_http::{Headers, query};
 use troop_runtime::services::http::HttpRequest;
 use troop_runtime::shared_results::result_key;
@@ -11,6 +10,7 @@ use troop_runtime::shared_results::result_key;
 use super::cache::ListenerCache;
 use super::sources::Source;
 use crate::kit::error::{RpcError, RpcResult};
+use crate::kit::json;
 
 /// The headers for fetching a source's tools, if it has credentials for that.
 pub async fn credentials(cache: &ListenerCache, source: &Source) -> RpcResult<Option<Headers>> {
@@ -67,7 +67,7 @@ async fn fetch(source: &Source, url: &str) -> Result<(Headers, Duration), String
         .map_err(|error| error.to_string())?;
     let (status, tokens) = (
         response.status,
-        json_value::parse(&response.body).unwrap_or_default(),
+        json::parse(&response.body).unwrap_or_default(),
     );
     let mut headers = Headers::new();
     let for_access = auth

@@ -1,12 +1,11 @@
 //! Fetches and joins the lists of sources, and finds the source of a name.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use schema::{Value, json};
-use serde_json::value::RawValue;
 use troop_plugin::now;
 
 use super::cache::{CachedList, ServerList};
@@ -20,7 +19,7 @@ use crate::ai_mcp_proxy::rights::Caller;
 use crate::ai_mcp_proxy::watch::SeenDefinition;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::{METHOD_NOT_FOUND, RpcError, RpcResult, shortened};
-use crate::kit::json::unquoted;
+use crate::kit::json::{fields, unquoted};
 use crate::kit::list::{ListEntry, ListKind, MAX_ENTRIES, Primitive, template_match};
 use crate::kit::scan::ScanError;
 
@@ -438,10 +437,9 @@ fn add_page(
     kind: ListKind,
     page: &str,
 ) -> RpcResult<Option<String>> {
-    let fields: HashMap<String, &RawValue> =
-        serde_json::from_str(page).map_err(|_| ScanError::Malformed)?;
+    let result = fields(page);
     let [found, scope, ttl, cursor] = [kind.field(), "cacheScope", "ttlMs", "nextCursor"]
-        .map(|name| fields.get(name).map_or("", |raw| raw.get()));
+        .map(|name| result.get(name).unwrap_or_default());
     entries.extend(ListEntry::parse_all(kind, found)?);
     list.bytes += page.len();
     if list.bytes > MAX_BUFFERED || entries.len() > MAX_ENTRIES {

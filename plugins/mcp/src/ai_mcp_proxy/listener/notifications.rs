@@ -10,11 +10,10 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::{LocalBoxStream, SelectAll, select_all, unfold};
-use schema::{Value, json, json_value};
+use schema::{Value, json};
 use tokio::time::{sleep, timeout};
 use troop_http::sse::write_event;
 use troop_http::{Body, BodyError, BodySource, Method};
-use troop_kit::json_fields::JsonFields;
 
 use super::client::{EventReader, ServerFault, ServerResult, Visit, for_all_servers};
 use super::detached::DetachedVisit;
@@ -31,7 +30,7 @@ use crate::ai_mcp_proxy::stream::allow_silence;
 use crate::kit::SUBSCRIPTION_KEY;
 use crate::kit::error::{RpcError, RpcResult};
 use crate::kit::events::{BodyFormat, BodyScanner};
-use crate::kit::json::fields;
+use crate::kit::json::{self, JsonFields, fields};
 use crate::kit::list::Primitive;
 use crate::kit::message::ClientMessage;
 use crate::kit::outline::Place;
@@ -386,7 +385,7 @@ impl OpenFeed {
         let message = BodyScanner::new(BodyFormat::Json)
             .scan(message.into(), &mut self.editor)
             .ok()?;
-        let parsed = json_value::parse(&message).ok()?;
+        let parsed = json::parse(&message).ok()?;
         let (method, params) = (parsed["method"].as_str()?, &parsed["params"]);
         if self.is_own {
             return parsed.get("result").is_none().then_some(message);

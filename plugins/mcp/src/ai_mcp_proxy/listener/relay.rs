@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use schema::{Value, json_value};
+use schema::Value;
 use troop_http::Headers;
 use troop_plugin::now;
 
 use super::session::ServerLink;
 use super::sources::Source;
-use crate::kit::json::{fields, quoted, unquoted};
+use crate::kit::json::{self, fields, quoted, unquoted};
 use crate::kit::message::header_value;
 use crate::kit::outline::{Outline, Place};
 use crate::kit::scan::{ScanError, Spot};
@@ -219,7 +219,7 @@ pub fn translated(request: &str, to_modern: bool) -> Option<String> {
 /// Adds the `Mcp-Param-*` headers that a modern client would have sent for a tool.
 pub fn mirror_arguments(definition: &str, request: &Outline, headers: &mut Headers) {
     if definition.contains("x-mcp-header")
-        && let Ok(definition) = json_value::parse(definition)
+        && let Ok(definition) = json::parse(definition)
     {
         mirror(
             &definition["inputSchema"],
@@ -233,7 +233,7 @@ pub fn mirror_arguments(definition: &str, request: &Outline, headers: &mut Heade
 fn mirror(schema: &Value, value: &str, headers: &mut Headers) {
     if let Some(name) = schema["x-mcp-header"].as_str()
         && !value.starts_with(['{', '['])
-        && let Ok(scalar) = json_value::parse(value)
+        && let Ok(scalar) = json::parse(value)
         && let Some(text) = troop_kit::auth::grant::text(&scalar)
     {
         headers.set(format!("Mcp-Param-{name}"), header_value(&text));

@@ -1,6 +1,6 @@
 //! Turns the arguments of a call into a request.
 
-use schema::{Value, json, json_value};
+use schema::{Value, json};
 use troop_http::path::Ambiguity;
 use troop_http::syntax::{is_value, same_variable};
 use troop_http::{Headers, Method, cookie, query};
@@ -17,6 +17,7 @@ use super::{FORM, ParameterPlace, ParameterStyle, RestParameter, RestTool};
 use crate::ai_mcp_proxy::listener::sources::Source;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::{RpcError, RpcResult};
+use crate::kit::json;
 use crate::kit::outline::{Outline, Place};
 
 /// Maximum size of the request line and headers, in bytes.
@@ -68,8 +69,8 @@ impl RestTool {
 
     fn set_arguments(&self, x: &mut Exchange, source: &Source, text: &str) -> Result<(), String> {
         let (route, redactor) = (&source.route.route, &source.policy.services.redactor);
-        let mut arguments = json_value::parse(text).map_err(|error| error.to_string())?;
-        self.replace_aliases(&mut arguments)?;
+        let mut arguments = json::parse(text).map_err(|error| error.to_string())?;
+        self.replace_aliases(&mut arguments.tree)?;
 
         let mut budget = ValidationBudget::default().with_body(text.len());
         validate(&self.input, &arguments, &mut budget).map_err(|error| error.to_string())?;

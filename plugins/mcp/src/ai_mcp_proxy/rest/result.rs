@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use schema::{Value, json, json_value};
+use schema::{Value, json};
 use troop_http::Headers;
 use troop_json_schema::{ValidationBudget, validate};
 use troop_kit::form;
@@ -17,6 +17,7 @@ use crate::ai_mcp_proxy::listener::client::{ServerFailure, ServerFault, ServerRe
 use crate::ai_mcp_proxy::listener::sources::Source;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::{RpcError, RpcResult, tool_result};
+use crate::kit::json::{self, TreeError};
 
 impl RestTool {
     pub async fn call(
@@ -65,9 +66,16 @@ impl RestTool {
             });
         };
 
-        let mut structured = json_value::parse(&body).unwrap_or_default();
+        let parsed = match json::parse(&body) {
+            Err(TreeError::Memory(problem)) => {
+                let text = format!("HTTP {status}, with a body that can't be checked ({problem})");
+                return Ok(tool_result(&text, true));
+            }
+            parsed => parsed.unwrap_or_default(),
+        };
+        let mut structured = parsed.tree;
         if self.wraps_output {
-            structured = json!({"result": structured});
+            structured = Value::from_iter([("result", structured)]);
         }
         let mut budget = ValidationBudget::default().with_body(body.len());
         // clients reject a result that doesn't match, and the model would learn nothing

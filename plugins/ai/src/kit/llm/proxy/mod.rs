@@ -158,7 +158,7 @@ impl ModelProxy {
         if format == ApiFormat::Messages && has_thread && !self.keeps_threads() {
             return Err(errors::unsupported_thread());
         }
-        let mut request = ModelRequest::new(body, fields);
+        let mut request = ModelRequest::new(body, fields.tree);
         request.is_balanced = self.targets.len() > 1;
         match &*self.options.response_streaming {
             "deny" if request.streams => return Err(rejection(400, NO_STREAMING)),
@@ -189,9 +189,9 @@ impl ModelProxy {
                 ..ModelRequest::default()
             });
         }
-        let fields = super::read(x, max_size, NOT_JSON).await?;
+        let (_, fields) = super::read_with_bytes(x, max_size, NOT_JSON).await?;
         ModelRequest::check_options(&fields)?;
-        Ok(ModelRequest::new(body, fields))
+        Ok(ModelRequest::new(body, fields.tree))
     }
 
     /// Reads the body if it is counted or may be sent twice. Only budgets require valid JSON.
@@ -207,11 +207,12 @@ impl ModelProxy {
         }
         let max_size = usize::try_from(max_size).unwrap_or(usize::MAX);
         let body = form::bytes(x, max_size, Need::Optional).await?;
-        let fields = body
-            .as_deref()
-            .and_then(troop_kit::unique_json::parse_object);
+        let fields = match &body {
+            Some(body) => super::parse_object(body).await.ok().flatten(),
+            None => None,
+        };
         Ok(match (body, fields) {
-            (Some(body), Some(fields)) => ModelRequest::new(body, fields),
+            (Some(body), Some(fields)) => ModelRequest::new(body, fields.tree),
             (body, _) => ModelRequest {
                 body,
                 ..ModelRequest::default()

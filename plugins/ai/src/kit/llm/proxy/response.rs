@@ -9,12 +9,12 @@ use bytes::Bytes;
 use memchr::memmem;
 use troop_http::{Body, BodyError, BodySource, Need, Response};
 use troop_kit::gzip::BodyCoding;
+use troop_kit::json::{JsonFields, ParsingMemory, nested_tree_size};
 use troop_kit::transform::json_response::json_coding;
 use troop_plugin::Reply;
 
 use super::call::{CallPlan, CallResponse};
 use crate::kit::llm::convert::ApiFormat;
-use crate::kit::llm::editor::ObjectEditor;
 use crate::kit::llm::errors;
 use crate::kit::llm::json::Json;
 use crate::kit::llm::stream::relay::{StreamOptions, StreamRelay, StreamState};
@@ -96,7 +96,11 @@ async fn convert(response: &mut Response, plan: &CallPlan) -> Result<(TokenMeter
     let target = plan.proxy.target(plan.target);
     let body = buffer(response, Need::Required).await?;
     let body = body.ok_or_else(|| invalid("is larger than 4 MiB"))?;
-    let json = Json::parse(body).ok_or_else(|| invalid("is not JSON"))?;
+
+    // The arguments of tool calls are JSON in strings.
+    let memory = ParsingMemory::reserve(nested_tree_size(&body)).await;
+    let _memory = memory.map_err(|error| invalid(&format!("can't be converted: {error}")))?;
+    let json = Json::uncounted(body).ok_or_else(|| invalid("is not JSON"))?;
     let answer = target.provider.read_response(&json);
     let answer = answer.ok_or_else(|| invalid("has no answer"))?;
     let mut meter = plan.meter();
@@ -112,7 +116,7 @@ async fn convert(response: &mut Response, plan: &CallPlan) -> Result<(TokenMeter
 fn measure(body: &[u8], plan: &CallPlan) -> Result<TokenMeter, Reply> {
     let preserves = plan.proxy.target(plan.target).preserves;
     let mut meter = plan.meter();
-    match ObjectEditor::parse(body) {
+    match JsonFields::of_object(body) {
         Some(fields) => {
             let names = [
                 "model",
@@ -121,9 +125,13 @@ fn measure(body: &[u8], plan: &CallPlan) -> Result<TokenMeter, Reply> {
                 "prompt_eval_count",
                 "eval_count",
             ];
-            let found =
-                names.map(|name| (name, Json::from(fields.get(name).and_then(Json::parse))));
-            meter.read(&Json::of_fields(found));
+            let mut found = JsonFields::default();
+            for name in names {
+                if let Some(value) = fields.get(name) {
+                    found.set(name, value.into());
+                }
+            }
+            meter.read(&Json::parse(found.edited()).unwrap_or_default());
         }
         None if !preserves && body.trim_ascii_start().starts_with(b"{") => {
             return Err(invalid("is incomplete or not JSON"));

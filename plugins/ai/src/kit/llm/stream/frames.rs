@@ -4,6 +4,7 @@
 use bytes::BytesMut;
 use flate2::Crc;
 use memchr::memchr;
+use troop_kit::json::Parsed;
 
 use crate::kit::llm::json::{Json, object};
 
@@ -37,7 +38,7 @@ impl FrameDecoder {
     }
 
     /// The next event, if it is complete.
-    pub fn decode(&mut self) -> Option<Result<Json, InvalidFrame>> {
+    pub fn decode(&mut self) -> Option<Result<Parsed<Json>, InvalidFrame>> {
         let size = if self.is_binary {
             number(&self.buffer)?
         } else {
@@ -55,7 +56,7 @@ impl FrameDecoder {
         let frame = self.buffer.split_to(size);
         let event = match self.is_binary {
             true => read_message(&frame),
-            false if frame.trim_ascii().is_empty() => Some(Json::Null),
+            false if frame.trim_ascii().is_empty() => Some(Parsed::default()),
             false => Json::parse(&frame),
         };
         Some(event.ok_or(InvalidFrame))
@@ -67,7 +68,7 @@ fn number(bytes: &[u8]) -> Option<usize> {
 }
 
 /// An object with the payload in a field that is named after the event's type, or in `error`.
-fn read_message(frame: &[u8]) -> Option<Json> {
+fn read_message(frame: &[u8]) -> Option<Parsed<Json>> {
     let (message, checksum) = frame.split_last_chunk::<4>()?;
     let mut expected = Crc::new();
     expected.update(message);
@@ -83,7 +84,7 @@ fn read_message(frame: &[u8]) -> Option<Json> {
         match name {
             b":event-type" => {
                 let kind = std::str::from_utf8(value).ok()?;
-                return Some(Json::EMPTY.with(kind, Json::parse(payload)?));
+                return Some(Json::parse(payload)?.map(|event| Json::EMPTY.with(kind, event)));
             }
             b":exception-type" | b":error-message" => problem = std::str::from_utf8(value).ok(),
             _ => {}
@@ -91,7 +92,8 @@ fn read_message(frame: &[u8]) -> Option<Json> {
         headers = rest;
     }
     let error = Json::parse(payload).unwrap_or_default();
-    Some(object! {"error": error.or(problem?)})
+    let problem = problem?;
+    Some(error.map(|error| object! {"error": error.or(problem)}))
 }
 
 /// The value of a header, whose first byte is its type, and the rest.

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use troop_http::BodyError;
 use troop_http::sse::{EventDecoder, StreamPart};
+use troop_kit::json::Parsed;
 
 use super::frames::{FrameDecoder, InvalidFrame};
 use super::scan::scan;
@@ -183,7 +184,8 @@ impl StreamProgress {
             return true;
         };
         self.passed_events += 1;
-        let found = scan(event.raw());
+        let data = event.data().unwrap_or_default();
+        let found = scan(&data);
         self.meter.generated_bytes += found.text_bytes;
         if event.raw().trim_ascii_end().ends_with(DONE) {
             self.state = StreamState::Ended;
@@ -191,7 +193,7 @@ impl StreamProgress {
         if !found.is_notable && self.text.is_none() {
             return true;
         }
-        let Some(event) = event.data().and_then(Json::parse) else {
+        let Some(event) = Json::parse(data) else {
             return true;
         };
         if self.read(&event).is_last {
@@ -235,7 +237,7 @@ impl StreamProgress {
         }
     }
 
-    fn convert(&mut self, event: Result<Json, InvalidFrame>, out: &mut Vec<u8>) {
+    fn convert(&mut self, event: Result<Parsed<Json>, InvalidFrame>, out: &mut Vec<u8>) {
         let Ok(event) = event else {
             return self.fail(502, INVALID_EVENT, out);
         };

@@ -134,7 +134,7 @@ fn streams_between_equal_formats_keep_their_bytes() {
 #[test]
 fn events_with_text_are_neither_parsed_nor_copied() {
     let event = &CHAT.as_bytes()[..CHAT.find(": comment").expect("a comment")];
-    let found = scan::scan(event);
+    let found = scan::scan(&event[event.iter().position(|byte| *byte == b'{').expect("JSON")..]);
     assert_eq!((found.is_notable, found.text_bytes), (false, 11));
     let sent = relay_between(ApiFormat::Chat, ApiFormat::Chat).push(Bytes::from_static(event));
     assert!(std::ptr::eq(&sent[..], event));

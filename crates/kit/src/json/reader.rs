@@ -1,10 +1,10 @@
-//! Strict JSON (RFC 8259), and its canonical form (RFC 8785).
+//! The syntax of JSON (RFC 8259).
 
 use std::borrow::Cow;
 use std::ops::Range;
 
 use memchr::memchr2;
-use troop_kit::json_fields::JsonFields;
+use smallvec::SmallVec;
 
 /// Why a text is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +21,7 @@ pub enum JsonError {
     OtherCase(&'static str),
 }
 
+/// The levels of objects and arrays that a strict check allows.
 pub const MAX_DEPTH: usize = 128;
 
 /// Reads and checks the tokens of a text. Its common steps are always inlined: for short tokens,
@@ -28,11 +29,12 @@ pub const MAX_DEPTH: usize = 128;
 pub struct JsonReader<'a> {
     text: &'a str,
     pub at: usize,
-    /// If not, strings need no check for control characters.
+    /// Whether the text has control characters. If not, its strings need no check for them.
     has_controls: bool,
 }
 
 impl<'a> JsonReader<'a> {
+    #[inline]
     pub fn new(text: &'a str) -> Self {
         Self {
             text,
@@ -104,6 +106,54 @@ impl<'a> JsonReader<'a> {
         Ok((start..self.at, has_escapes))
     }
 
+    /// Any value, as it is written. This only checks its syntax, and allows any depth.
+    pub fn value(&mut self) -> Result<&'a str, JsonError> {
+        self.peek();
+        let start = self.at;
+        let mut closings = SmallVec::<[u8; 16]>::new();
+        loop {
+            let closing = match self.peek() {
+                Some(b'{') => Some(b'}'),
+                Some(b'[') => Some(b']'),
+                _ => None,
+            };
+            // `next_member` recognizes the first member by the position of the opening bracket.
+            let opening = self.at;
+            match closing {
+                Some(closing) => closings.push(closing),
+                None => _ = self.scalar()?,
+            }
+
+            // Leave the objects and arrays that end here, and move to the next value.
+            while let Some(&closing) = closings.last()
+                && !self.next_member(opening, closing)?
+            {
+                closings.pop();
+            }
+            match closings.last() {
+                None => return Ok(&self.text[start..self.at]),
+                Some(b'}') => _ = self.raw_key()?,
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// A key as it is written, with its quotes. Also reads its colon.
+    pub fn raw_key(&mut self) -> Result<&'a str, JsonError> {
+        let (span, _) = self.string()?;
+        self.require(b':')?;
+        Ok(&self.text[span])
+    }
+
+    /// Checks that only whitespace follows.
+    #[inline]
+    pub fn end(&mut self) -> Result<(), JsonError> {
+        match self.peek() {
+            None => Ok(()),
+            Some(_) => Err(JsonError::TrailingData),
+        }
+    }
+
     /// A value that is no object or array, as it is written.
     pub fn scalar(&mut self) -> Result<&'a str, JsonError> {
         let first = self.peek();
@@ -154,31 +204,6 @@ impl<'a> JsonReader<'a> {
         self.at += count;
         Ok(())
     }
-
-    fn canonical(&mut self, depth: usize) -> Result<String, JsonError> {
-        let first = self.peek();
-        let start = self.at;
-        Ok(match first {
-            Some(b'{' | b'[') if depth == MAX_DEPTH => return Err(JsonError::TooDeep),
-            Some(b'{') => {
-                let mut members = Vec::new();
-                while self.next_member(start, b'}')? {
-                    members.push((self.key()?, self.canonical(depth + 1)?));
-                }
-                members.sort_by(|a, b| a.0.encode_utf16().cmp(b.0.encode_utf16()));
-                let members = members.iter().map(|(key, value)| quoted(key) + ":" + value);
-                format!("{{{}}}", Vec::from_iter(members).join(","))
-            }
-            Some(b'[') => {
-                let mut items = Vec::new();
-                while self.next_member(start, b']')? {
-                    items.push(self.canonical(depth + 1)?);
-                }
-                format!("[{}]", items.join(","))
-            }
-            _ => canonical_scalar(self.scalar()?),
-        })
-    }
 }
 
 /// The position of the first `"` or `\`. Most strings are too short for `memchr` to pay off.
@@ -223,35 +248,24 @@ fn has_controls(bytes: &[u8]) -> bool {
     bytes.iter().copied().fold(u8::MAX, u8::min) < b' '
 }
 
-pub fn canonical(text: &str) -> Result<String, JsonError> {
-    JsonReader::new(text).canonical(0)
-}
-
-/// Values without a canonical form, such as half a surrogate pair, stay as they are.
-fn canonical_scalar(raw: &str) -> String {
-    if let Some(text) = unquoted(raw) {
-        return quoted(&text);
+/// The elements of an array, as they are written. Reading stops after `limit` of them.
+pub fn elements(array: &str, limit: usize) -> Result<Vec<&str>, JsonError> {
+    let mut reader = JsonReader::new(array);
+    if reader.peek() != Some(b'[') {
+        return Err(JsonError::Syntax(reader.at));
     }
-    match raw.parse::<f64>().ok().filter(|number| number.is_finite()) {
-        None => raw.to_owned(),
-        Some(0.0) => "0".to_owned(),
-        Some(number) if number.abs() >= 1e21 => format!("{number:e}").replace('e', "e+"),
-        Some(number) if number.abs() < 1e-6 => format!("{number:e}"),
-        Some(number) => number.to_string(),
+
+    let (start, mut found) = (reader.at, Vec::new());
+    while reader.next_member(start, b']')? {
+        if found.len() == limit {
+            return Ok(found);
+        }
+        found.push(reader.value()?);
     }
+    reader.end().map(|()| found)
 }
 
-/// The fields of an object, whose values stay text. Anything else has no fields. Use this for input
-/// of any size, as a parsed `Value` can take over 100 times the memory of its text.
-pub fn fields(text: &str) -> JsonFields<'_> {
-    JsonFields::parse(text).ok().flatten().unwrap_or_default()
-}
-
-/// The JSON of an object's field. It is empty if there is no such field.
-pub fn field<'a>(object: &'a str, name: &str) -> Cow<'a, str> {
-    fields(object).remove(name).unwrap_or_default()
-}
-
+/// A JSON string with this text.
 pub fn quoted(text: &str) -> String {
     serde_json::to_string(text).expect("a string can be encoded")
 }
@@ -265,17 +279,56 @@ pub fn unquoted(raw: &str) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Whether a parser that ignores case may take `found` for the ASCII key `known`. Go's also takes
-/// the long s for `s`, and the Kelvin sign for `k`.
-pub fn is_alike(found: &str, known: &str) -> bool {
-    if found.len() <= known.len() || found.len() > 3 * known.len() || found.is_ascii() {
-        return found.eq_ignore_ascii_case(known);
+#[cfg(test)]
+mod tests {
+    use serde::de::IgnoredAny;
+    use troop_plugin::testing::mutations;
+
+    use super::*;
+
+    #[test]
+    fn the_syntax_is_that_of_another_parser() {
+        let texts = [
+            r#" {"a" : [1, -0.5e+3, {}, [[]], "\u00fc\n"], "\ud800": {"b": null}} "#,
+            "[true,false,{\"a\":\"]\"},\n0]",
+        ];
+        let mut valid = 0;
+        for input in mutations(&texts, 20_000) {
+            let Ok(text) = std::str::from_utf8(&input) else {
+                continue;
+            };
+            let mut reader = JsonReader::new(text);
+            let is_valid = reader.value().is_ok() && reader.end().is_ok();
+            let expected = serde_json::from_str::<IgnoredAny>(text).is_ok();
+            assert_eq!(is_valid, expected, "{text}");
+            valid += usize::from(is_valid);
+        }
+        assert!(valid > 100, "{valid}");
     }
-    let folded = found.chars().map(|c| match c {
-        '\u{17f}' => 's',
-        '\u{212a}' => 'k',
-        '\u{130}' | '\u{131}' => 'i',
-        c => c.to_ascii_lowercase(),
-    });
-    folded.eq(known.chars().map(|c| c.to_ascii_lowercase()))
+
+    #[test]
+    fn elements_are_read_up_to_a_limit() {
+        let text = r#" [1, {"a":[2]} ,"]"] "#;
+        assert_eq!(elements(text, 3), Ok(vec!["1", r#"{"a":[2]}"#, r#""]""#]));
+        assert_eq!(elements(text, 1), Ok(vec!["1"]));
+        for text in ["", "{}", "[1,]", "[] 1"] {
+            assert!(elements(text, 3).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_first_quote_or_escape_is_found_among_any_bytes() {
+        for other in 0..=u8::MAX {
+            for length in [7, 8, 15, 16, 20] {
+                for at in 0..length {
+                    let mut bytes = vec![other; length];
+                    for wanted in [other, b'"', b'\\'] {
+                        bytes[at] = wanted;
+                        let first = bytes.iter().position(|byte| matches!(byte, b'"' | b'\\'));
+                        assert_eq!(quote_or_escape(&bytes), first, "{bytes:?}");
+                    }
+                }
+            }
+        }
+    }
 }

@@ -4,9 +4,10 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde::de::IgnoredAny;
+use serde::de::Error;
 
-use crate::json_fields::{self, JsonFields};
+use super::fields::{JsonFields, write_object};
+use super::reader::{JsonReader, elements};
 
 /// The fields of an object in order. A name can occur more than once.
 pub type TreeFields<'a> = Vec<(Cow<'a, str>, JsonTree<'a>)>;
@@ -33,8 +34,11 @@ pub enum PathStep {
 impl<'a> JsonTree<'a> {
     /// Checks that the text is valid JSON.
     pub fn parse(text: &'a str) -> Result<Self, serde_json::Error> {
-        serde_json::from_str::<IgnoredAny>(text)?;
-        Ok(Self::Text(text.trim_ascii().into()))
+        let mut reader = JsonReader::new(text);
+        let value = reader
+            .value()
+            .and_then(|value| reader.end().map(|()| value));
+        Ok(Self::Text(value.map_err(serde_json::Error::custom)?.into()))
     }
 
     /// Parses one level of an object or array.
@@ -42,14 +46,16 @@ impl<'a> JsonTree<'a> {
         if let Self::Text(Cow::Borrowed(text)) = *self {
             match text.as_bytes().first() {
                 Some(b'{') => {
-                    if let Ok(fields) = JsonFields::split(text) {
+                    if let Ok(Some(fields)) = JsonFields::parse(text) {
                         let fields = fields.into_fields().into_iter();
                         *self = Self::Object(fields.map(|(n, v)| (n, Self::Text(v))).collect());
                     }
                 }
                 Some(b'[') => {
-                    let list = json_fields::parts(text);
-                    *self = Self::Array(list.map(|v| Self::Text(v.into())).collect());
+                    if let Ok(list) = elements(text, usize::MAX) {
+                        *self =
+                            Self::Array(list.into_iter().map(|v| Self::Text(v.into())).collect());
+                    }
                 }
                 _ => {}
             }
@@ -97,12 +103,7 @@ impl fmt::Display for JsonTree<'_> {
         match self {
             Self::Text(text) => f.write_str(text),
             Self::Object(fields) => {
-                f.write_str("{")?;
-                for (at, (name, value)) in fields.iter().enumerate() {
-                    let comma = if at > 0 { "," } else { "" };
-                    write!(f, "{comma}{}:{value}", json_fields::text(name))?;
-                }
-                f.write_str("}")
+                write_object(f, fields.iter().map(|(name, value)| (&**name, value)))
             }
             Self::Array(list) => {
                 f.write_str("[")?;
