@@ -13,6 +13,8 @@ use crate::{Object, Reason};
 /// Maximum number of values in the YAML of a Secret, and of segments in the path of a patch.
 const MAX_VALUES: usize = 100_000;
 const MAX_PATCH_DEPTH: usize = 32;
+/// The plugin whose listeners serve all of its instances that have a tag, in any namespace.
+const MERGED_BY_TAG: &str = "ai-mcp-proxy";
 
 /// A plugin that is ready to be applied to something. It is validated then, as its scope matters.
 pub struct PluginConfig<'a> {
@@ -54,7 +56,13 @@ impl<'a> Pass<'a> {
             let checked = addresses.iter().map(|to| self.check_address(namespace, to));
             require_none(checked.filter_map(Result::err).collect())?;
         }
+        let tags = annotations::tags(object);
         if !self.options.trusts(namespace) {
+            if spec.plugin == MERGED_BY_TAG && !tags.is_empty() {
+                let field = annotations::field(annotations::TAGS);
+                let objection = "can add tools to the MCP listener of another namespace";
+                return Err(isolation::not_trusted(&field, objection, namespace).into());
+            }
             separate_shared_names(&spec.plugin, namespace, &mut config);
         }
 
@@ -62,7 +70,7 @@ impl<'a> Pass<'a> {
             "name": spec.plugin,
             "config": config,
             "enabled": !spec.disabled,
-            "tags": annotations::tags(object),
+            "tags": tags,
         });
         if !spec.protocols.is_empty() {
             fields["protocols"] = json!(spec.protocols);

@@ -137,6 +137,21 @@ fn only_trusted_plugins_reach_beyond_their_namespace() {
 }
 
 #[test]
+fn only_trusted_namespaces_add_servers_to_mcp_listeners() {
+    let apply = |mut cluster: Cluster| {
+        let source = plugin("far", "ai-mcp-proxy", json!({"mode": "upstream-server"}));
+        cluster
+            .apply(guarded_by("far"))
+            .apply([source.with("tags", "company")]);
+        cluster
+    };
+
+    let field = "metadata.annotations[konghq.com/tags]";
+    apply(Cluster::new()).assert_problem("KongPlugin shop/far", field, Reason::NotAllowed);
+    apply(Cluster::trusting(&["shop"])).assert_no_problems();
+}
+
+#[test]
 fn ordinary_plugins_need_no_trust() {
     for (name, config) in [
         ("cors", json!({"origins": ["http://localhost:3000"]})),
