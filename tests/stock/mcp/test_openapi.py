@@ -94,9 +94,10 @@ def test_skipped_operations_are_named_and_references_are_not_fetched(convert: Co
 
 
 @pytest.mark.parametrize("name", ["tools.yml", "tools.json"])
-def test_the_file_passes_lint(convert: Convert, tmp_path: Path, name: str) -> None:
+def test_lint_only_asks_for_authentication(convert: Convert, tmp_path: Path, name: str) -> None:
     assert convert("-o", tmp_path / name).returncode == 0
-    assert troop("config", "lint", tmp_path / name).stdout == "No mistakes found.\n"
+    linted = troop("config", "lint", "--json", tmp_path / name)
+    assert (linted.returncode, [finding["rule"] for finding in json.loads(linted.stdout)]) == (0, ["open-route"])
 
 
 def test_operations_are_chosen_by_all_options(convert: Convert) -> None:
