@@ -10,11 +10,12 @@ import pytest
 from harness import REPOSITORY, Lab, Response, free_port, request, wait_for
 from oauth import Browser, OAuthClient, Site, query
 from routes import only_for
-from sdks import CALLBACK, FORM, PROGRAMS, REGISTRATION, TOOLS, Connect, Ports, StockClient
+from sdks import CALLBACK, FORM, PROGRAMS, REGISTRATION, SDKS, TOOLS, Connect, Ports, StockClient
 from wire import ScriptedServer, WireClient
 
 SECRET, NEXT_SECRET = "1" * 32, "2" * 32
 ROUTES = ["notes", "groups", "brief", "opaque", "passing", "limited", "misconfigured", "wrong-secret", "mcp"]
+WITH_REFRESH = REGISTRATION | {"grant_types": ["authorization_code", "refresh_token"]}
 BY_SCOPE = {
     "acl_attribute_type": "oauth_access_token",
     "access_token_claim_field": "scope",
@@ -133,8 +134,7 @@ def test_a_client_asks_for_a_missing_scope_and_keeps_its_session(site: Site, con
 
 
 def test_stock_clients_refresh_their_tokens(site: Site, connect: Connect, clients: dict[str, int]) -> None:
-    registration = REGISTRATION | {"grant_types": ["authorization_code", "refresh_token"]}
-    connected = [stock_client(connect, sdk, site, "brief", registration=registration) for sdk in clients]
+    connected = [stock_client(connect, sdk, site, "brief", registration=WITH_REFRESH) for sdk in clients]
     later = OAuthClient(site, "brief").log_in()["access_token"]
     wait_for("the last token has expired", lambda: with_token(site, "brief", later).call("search").status == 401)
     assert [(client.call("search", text="a"), client.logins) for client in connected] == [("typescript1 found a", 1)] * len(clients)
@@ -146,16 +146,16 @@ def test_the_documented_configuration_for_entra_id(lab: Lab, address: str, issue
     text = text.replace("https://mcp.example.com", address).replace("https://login.microsoftonline.com/TENANT_ID/v2.0", issuer)
     text = text.replace("CLIENT_ID", "entra").replace("notes:8000", f"127.0.0.1:{servers['typescript1'][0]}")
     site = Site(address, [lab.gateway(text, env={"CLIENT_SECRET": "secret", "LOGIN_SECRET": SECRET, "MCP_SECRET": NEXT_SECRET})])
-    for sdk in ("python2", "typescript2"):
-        stock = stock_client(connect, sdk, site, "mcp")
-        assert (stock.call("search", text="a"), stock.call("delete_note"), stock.logins) == ("typescript1 found a", "deleted", 2)
+    for sdk in SDKS:
+        stock = stock_client(connect, sdk, site, "mcp", registration=WITH_REFRESH)
+        assert (stock.call("search", text="a"), stock.call("delete_note"), stock.logins) == ("typescript1 found a", "deleted", 1)
 
     client = OAuthClient(site, "mcp")
     sent = query(Browser(site).approve(client.authorization_url()))
-    assert (sent["scope"], sent.get("resource")) == ("api://entra/notes.read offline_access", None)
+    assert (sent["scope"], sent.get("resource")) == ("api://entra/notes.read api://entra/notes.write offline_access", None)
 
     # The provider's token also has notes.write, which the user hasn't approved for this client.
-    first = client.log_in()
+    first = client.log_in(scope="notes.read")
     for tokens in (first, client.refresh(first).json()):
         assert (tokens["scope"], tools(site, "mcp", tokens)) == ("notes.read", ["ask", "count", "search"])
 
@@ -380,6 +380,10 @@ def test_refresh_tokens_rotate_with_those_of_the_provider(site: Site) -> None:
         assert tools(site, "notes", tokens) == ["ask", "count", "search"]
     assert tools(site, "notes", client.refresh(tokens).json()) == TOOLS
     assert error(client.refresh(first)) == (400, "invalid_grant")
+
+
+def test_clients_are_told_to_refresh_before_their_token_expires(site: Site) -> None:
+    assert [OAuthClient(site, route).log_in()["expires_in"] for route in ("notes", "brief")] == [3570, 2]
 
 
 def test_refreshing_does_not_extend_a_login(site: Site) -> None:

@@ -15,6 +15,10 @@ use crate::kit::provider::issued::{self, OidcTokens};
 use crate::kit::provider::messages::{ProviderError, tokens};
 use crate::kit::provider::{OidcFailure, unix_time};
 
+/// Clients are told that their token expires this many seconds early, or after half of a short
+/// lifetime. Python's SDK only refreshes by its own clock, and after a 401 it logs in again.
+const REFRESH_EARLY: f64 = 30.0;
+
 /// What the provider has issued for a code or a refresh token.
 struct RedeemedGrant {
     tokens: OidcTokens,
@@ -64,7 +68,8 @@ impl AuthorizationProxy {
             "token_type": "Bearer",
         });
         if let Some(seconds) = grant.tokens.expires_in {
-            response["expires_in"] = (seconds as u64).into();
+            let announced = (seconds - REFRESH_EARLY).max(seconds / 2.0);
+            response["expires_in"] = (announced as u64).into();
         }
         if !grant.scopes.is_empty() {
             let scope = self.scope_for_client(&grant.scopes, &grant.provider_scope);
