@@ -245,11 +245,21 @@ pub struct Operation<'a> {
 }
 
 impl Specification {
+    /// Reads JSON, or YAML 1.1 like Kong's plugins, for which `required: yes` is true.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_with(text, yaml::scalar::plain)
+    }
+
+    /// Reads JSON, or YAML 1.2 as OpenAPI recommends, in which the country `NO` is a string.
+    pub fn parse_yaml_1_2(text: &str) -> Result<Self, String> {
+        Self::parse_with(text, yaml::scalar::plain_1_2)
+    }
+
+    fn parse_with(text: &str, plain: yaml::PlainScalars) -> Result<Self, String> {
         let document: Value = match json_value::parse(text) {
             Ok(document) => document,
             Err(_) => {
-                yaml::parse(text, MAX_VALUES, MAX_VALUES)
+                yaml::parse_with(text, MAX_VALUES, MAX_VALUES, plain)
                     .map_err(|error| format!("neither JSON nor YAML: {error}"))?
                     .value
             }

@@ -60,11 +60,25 @@ impl YamlError {
 
 /// Parses the first document of a text, with at most so many mappings and values.
 pub fn parse(text: &str, mappings: usize, values: usize) -> Result<LoadedYaml, YamlError> {
+    parse_with(text, mappings, values, scalar::plain)
+}
+
+/// Gives a scalar without quotes and tag its value. Versions of YAML differ in this.
+pub type PlainScalars = fn(&str) -> Value;
+
+/// Like [`parse`], for any version of YAML.
+pub fn parse_with(
+    text: &str,
+    mappings: usize,
+    values: usize,
+    plain: PlainScalars,
+) -> Result<LoadedYaml, YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let parser = Parser::new_from_str(text);
     let mut reader = Reader {
         text,
         parser,
+        plain,
         place: (1, 1),
         anchors: HashMap::new(),
         copied: 0,
@@ -97,6 +111,7 @@ pub fn parse(text: &str, mappings: usize, values: usize) -> Result<LoadedYaml, Y
 struct Reader<'a> {
     text: &'a str,
     parser: Parser<'a, saphyr_parser::StrInput<'a>>,
+    plain: PlainScalars,
     /// Line and column of the last event, starting at one.
     place: (usize, usize),
     anchors: HashMap<usize, Value>,
@@ -172,9 +187,10 @@ impl<'a> Reader<'a> {
             .checked_sub(1)
             .ok_or_else(|| self.error("the document has too many values"))?;
         let (value, anchor) = match event {
-            Event::Scalar(text, style, anchor, tag) => {
-                (scalar(&text, style, tag.as_deref()), anchor)
-            }
+            Event::Scalar(text, style, anchor, tag) => (
+                scalar_with(&text, style, tag.as_deref(), self.plain),
+                anchor,
+            ),
             Event::SequenceStart(anchor, _) => {
                 let mut list = Vec::new();
                 loop {
@@ -305,9 +321,13 @@ fn merge(into: &mut Map<String, Value>, value: Value) {
 }
 
 pub fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Value {
+    scalar_with(text, style, tag, scalar::plain)
+}
+
+fn scalar_with(text: &str, style: ScalarStyle, tag: Option<&Tag>, plain: PlainScalars) -> Value {
     let is_text = tag.is_some_and(|tag| tag.suffix == "str" || tag.handle == "!");
     if style == ScalarStyle::Plain && !is_text {
-        scalar::plain(text)
+        plain(text)
     } else {
         Value::String(text.to_owned())
     }

@@ -1,4 +1,4 @@
-//! Parses plain scalars according to YAML 1.1, like Kong, so that `yes` and `off` are booleans.
+//! Parses plain scalars. The default is YAML 1.1, like Kong, so that `yes` and `off` are booleans.
 
 use serde_json::{Number, Value};
 
@@ -16,6 +16,29 @@ pub fn plain(text: &str) -> Value {
         Some(number) => Value::Number(number),
         None => Value::String(text.to_owned()),
     }
+}
+
+/// Like [`plain`], but according to YAML 1.2, in which `no`, `12:30` and `1_000` are strings.
+pub fn plain_1_2(text: &str) -> Value {
+    match text {
+        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
+        "true" | "True" | "TRUE" => Value::Bool(true),
+        "false" | "False" | "FALSE" => Value::Bool(false),
+        _ => number_1_2(text).map_or_else(|| text.into(), Value::Number),
+    }
+}
+
+fn number_1_2(text: &str) -> Option<Number> {
+    let (digits, radix) = match text.split_at_checked(2) {
+        Some((_, rest)) if rest.starts_with(['+', '-']) => (text, 10),
+        Some(("0o", digits)) => (digits, 8),
+        Some(("0x", digits)) => (digits, 16),
+        _ => (text, 10),
+    };
+    let whole = i128::from_str_radix(digits, radix).ok();
+    whole
+        .and_then(Number::from_i128)
+        .or_else(|| Number::from_f64(text.parse().ok()?))
 }
 
 fn boolean(text: &str) -> Option<bool> {
@@ -80,7 +103,30 @@ fn sexagesimal(text: &str) -> Option<i64> {
 mod tests {
     use serde_json::json;
 
-    use super::plain;
+    use super::{plain, plain_1_2};
+
+    #[test]
+    fn meanings_in_yaml_1_2() {
+        for (text, value) in [
+            ("~", json!(null)),
+            ("True", json!(true)),
+            ("false", json!(false)),
+            ("-1", json!(-1)),
+            ("017", json!(17)),
+            ("0o17", json!(15)),
+            ("0x1f", json!(31)),
+            ("18446744073709551615", json!(u64::MAX)),
+            ("1e+3", json!(1000.0)),
+            (".5", json!(0.5)),
+        ] {
+            assert_eq!(plain_1_2(text), value, "{text}");
+        }
+        for text in [
+            "n", "NO", "on", "12:30", "1_000", "0b11", "0x-1", "nan", "€",
+        ] {
+            assert_eq!(plain_1_2(text), text);
+        }
+    }
 
     #[test]
     fn meanings() {
