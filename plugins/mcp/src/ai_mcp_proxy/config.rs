@@ -117,6 +117,10 @@ pub struct ToolConfig {
     pub host: Option<String>,
     /// Such as `/orders/{id}`. The route's path is put before it, unless it starts with that.
     pub path: Option<String>,
+    /// Paths of other operations that arguments must not lead to, such as `/orders/export`. They
+    /// are written like `path`.
+    #[field(extension, len_max(1000))]
+    pub excluded_paths: Option<Vec<String>>,
     /// Headers of each request.
     #[field(keys(|_| HeaderName::field()), sensitive)]
     pub headers: Option<BTreeMap<String, Vec<String>>>,

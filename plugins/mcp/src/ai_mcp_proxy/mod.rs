@@ -157,8 +157,9 @@
 //! # REST tools
 //! Arguments are named `path_id`, `query_q`, `header_x`, `cookie_x` and `body`, and must match
 //! their schemas. They can't replace configured values, credentials or the client's own headers.
-//! Those in the path can't contain slashes, or lead to the path of another tool or route. A status
-//! from 400 gives `isError` with the body. So do redirects other than 303, which aren't followed.
+//! Those in the path can't contain slashes, or lead to the path of another tool or route, or to one
+//! of the tool's `excluded_paths`. A status from 400 gives `isError` with the body. So do redirects
+//! other than 303, which aren't followed.
 //!
 //! Models' APIs only accept 64 letters, digits, `_` and `-` as a name. So `include[]` is listed as
 //! `query_include` and `date<` as `query_date_lt`. Calls can also use the unchanged name.

@@ -22,7 +22,7 @@ use super::rest::names::ModelNames;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::shortened;
 use crate::kit::list::MAX_ENTRIES;
-use operation::ApiOperation;
+use operation::{ANY_METHOD, ApiOperation};
 use schemas::KnownPatterns;
 
 /// Maximum size of a description, in bytes.
@@ -143,7 +143,7 @@ pub fn convert(text: &str, options: &ConversionOptions) -> Result<Conversion, Co
     let mut patterns = KnownPatterns::default();
     for operation in all.iter().filter(|operation| options.chooses(operation)) {
         let mut report = operation.report();
-        match operation.to_tool(server.as_deref(), &route_path, &mut patterns) {
+        match operation.to_tool(&all, server.as_deref(), &route_path, &mut patterns) {
             Ok(converted) => {
                 size += converted.tool.to_string().len();
                 report.shortened = converted.is_shortened;
@@ -170,7 +170,7 @@ fn parse(text: &str) -> Result<Specification, ConversionError> {
     if text.len() > MAX_DESCRIPTION {
         return Err(ConversionError::DescriptionTooLarge);
     }
-    let specification = Specification::parse(text).map_err(ConversionError::Unreadable)?;
+    let specification = Specification::parse_yaml_1_2(text).map_err(ConversionError::Unreadable)?;
 
     // In YAML, `openapi: 3.1` is a number.
     let version = specification.document()["openapi"].to_string();
@@ -192,7 +192,7 @@ fn operations(specification: &Specification) -> Result<Vec<ApiOperation<'_>>, Co
             // The methods are unknown, so one entry stands for all. It is skipped for this reason.
             all.push(ApiOperation::new(
                 specification,
-                "*",
+                ANY_METHOD,
                 path,
                 item,
                 &mut names,

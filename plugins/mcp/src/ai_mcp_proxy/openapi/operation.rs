@@ -1,6 +1,6 @@
 //! Turns one operation of an OpenAPI description into an entry of `tools`.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use schema::{RecordType, Value, json};
 use troop_http::query;
@@ -10,9 +10,11 @@ use super::OperationReport;
 use super::schemas::{KnownPatterns, MAX_DEPTH, MAX_TOOL_SIZE, SchemaCopier, description};
 use crate::ai_mcp_proxy::config::ToolConfig;
 use crate::ai_mcp_proxy::rest::names::ModelNames;
-use crate::ai_mcp_proxy::rest::{RestTool, is_reserved_header, rank_media_type};
+use crate::ai_mcp_proxy::rest::{ComparablePath, RestTool, is_reserved_header, rank_media_type};
 
 const TOOL_METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+/// Stands for the methods of a path whose definition can't be read.
+pub const ANY_METHOD: &str = "*";
 
 pub struct ApiOperation<'a> {
     specification: &'a Specification,
@@ -20,7 +22,9 @@ pub struct ApiOperation<'a> {
     pub name: String,
     /// In upper case.
     pub method: String,
+    /// As in the description, where it can have a query and a fragment.
     path: &'a str,
+    comparable_path: ComparablePath,
     /// The entry of `paths`. Its parameters and servers apply to all of its operations.
     item: &'a Value,
     definition: &'a Value,
@@ -71,6 +75,7 @@ impl<'a> ApiOperation<'a> {
             name: names.assign(wanted.unwrap_or(&identity), &identity),
             method: method.to_ascii_uppercase(),
             path,
+            comparable_path: ComparablePath::new(path_and_query(path).0),
             item,
             definition,
         }
@@ -106,9 +111,11 @@ impl<'a> ApiOperation<'a> {
         }
     }
 
-    /// The tool for a route with this path, whose service is `server` in the description.
+    /// The tool for a route with this path, whose service is `server` in the description. `all`
+    /// has the description's operations, whether they are chosen or not.
     pub fn to_tool(
         &self,
+        all: &[Self],
         server: Option<&str>,
         route_path: &str,
         patterns: &mut KnownPatterns,
@@ -122,10 +129,14 @@ impl<'a> ApiOperation<'a> {
         // Leave out one level of nested fields after the other, until the schemas fit.
         for depth in (0..=MAX_DEPTH).rev() {
             let mut copier = SchemaCopier::new(self.specification, patterns);
-            let tool = match self.tool(route_path, &mut copier, depth) {
+            let mut tool = match self.tool(route_path, &mut copier, depth) {
                 Err(SkipReason::TooLarge) => continue,
                 other => other?,
             };
+            let excluded = self.excluded_paths(all, route_path);
+            if !excluded.is_empty() {
+                tool["excluded_paths"] = json!(excluded);
+            }
 
             let config = schema::read::<ToolConfig>(ToolConfig::record(), tool.clone())
                 .map_err(|error| SkipReason::Rejected(error.to_string()))?;
@@ -136,6 +147,16 @@ impl<'a> ApiOperation<'a> {
             });
         }
         Err(SkipReason::TooLarge)
+    }
+
+    /// The paths of other operations that arguments could lead to. Those of other tools are
+    /// included, so that they stay out of reach if someone deletes these tools.
+    fn excluded_paths(&self, all: &[Self], route_path: &str) -> BTreeSet<String> {
+        all.iter()
+            .filter(|other| other.method == self.method || other.method == ANY_METHOD)
+            .filter(|other| self.comparable_path.may_lead_to(&other.comparable_path))
+            .map(|other| tool_path(route_path, path_and_query(other.path).0))
+            .collect()
     }
 
     fn require_server(&self, server: Option<&str>) -> Result<(), SkipReason> {
@@ -156,8 +177,7 @@ impl<'a> ApiOperation<'a> {
         copier: &mut SchemaCopier<'a, '_>,
         depth: usize,
     ) -> Result<Value, SkipReason> {
-        // Some descriptions tell operations apart by a fixed query, as in `/responses?beta=true`.
-        let (path, fixed_query) = self.path.split_once('?').unwrap_or((self.path, ""));
+        let (path, fixed_query) = path_and_query(self.path);
         let mut tool = json!({
             "name": self.name,
             "description": self.description(),
@@ -275,8 +295,15 @@ impl<'a> ApiOperation<'a> {
     }
 }
 
-fn list(value: &Value) -> &[Value] {
+pub fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Some descriptions tell operations apart by a fixed query, as in `/responses?beta=true`, or by a
+/// fragment, as in `/files/{id}#add_link`. A fragment is never sent.
+fn path_and_query(written: &str) -> (&str, &str) {
+    let target = written.split_once('#').map_or(written, |(start, _)| start);
+    target.split_once('?').unwrap_or((target, ""))
 }
 
 /// The plugin puts the route's path before a tool's, unless that starts with it. So the tools keep

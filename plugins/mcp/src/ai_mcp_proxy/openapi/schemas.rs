@@ -4,13 +4,13 @@
 //! what the API accepts. So whatever can't be copied is left out, and keywords such as `not` are
 //! never copied, because a looser schema within them would be a stricter one.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use schema::{Object, Value, json};
 use troop_json_schema::openapi::Specification;
 use troop_json_schema::{Draft, compile};
 
-use super::operation::SkipReason;
+use super::operation::{SkipReason, list};
 use crate::kit::error::shortened;
 
 /// Approximate maximum size of a tool's arguments as JSON, in bytes. A model reads all of it.
@@ -28,6 +28,8 @@ const TYPES: [&str; 7] = [
 ];
 /// The fields next to a `$ref` that replace those of its target.
 const REFERENCE_SIBLINGS: [&str; 3] = ["default", "description", "nullable"];
+
+type FieldNames<'a> = HashSet<&'a str>;
 
 /// Whether each pattern is valid. Descriptions often have the syntax of their server's language.
 #[derive(Default)]
@@ -84,6 +86,16 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
 
     /// A schema with `depth` levels of fields and elements. Deeper ones can have any value.
     pub fn copy(&mut self, written: &'a Value, depth: usize) -> Result<Value, SkipReason> {
+        self.copy_part(written, depth, FieldNames::new())
+    }
+
+    /// `read_only` has the fields that are read-only in other schemas for the same value.
+    fn copy_part(
+        &mut self,
+        written: &'a Value,
+        depth: usize,
+        mut read_only: FieldNames<'a>,
+    ) -> Result<Value, SkipReason> {
         let schema = self.specification.follow(written);
         let schema = schema.map_err(SkipReason::Reference)?;
         self.count("{},".len())?;
@@ -119,15 +131,44 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
         }
 
         self.ancestors.push(schema);
-        self.add_combined(&mut copy, schema, depth)?;
+        read_only.extend(self.read_only_fields(schema));
+        self.add_combined(&mut copy, schema, depth, &read_only)?;
         if let Some(depth) = depth.checked_sub(1) {
-            self.add_fields(&mut copy, schema, depth)?;
+            self.add_fields(&mut copy, schema, depth, &read_only)?;
             self.add_elements(&mut copy, schema, depth)?;
         } else {
             self.has_left_out |= schema["properties"].is_object() || schema["items"].is_object();
         }
         self.ancestors.pop();
         Ok(copy.into())
+    }
+
+    /// The fields that only responses have. One part of an `allOf` can say so for all others.
+    fn read_only_fields(&self, schema: &'a Value) -> FieldNames<'a> {
+        let is_marked = |schema: &Value| schema["readOnly"] == true;
+        self.with_parts(schema)
+            .into_iter()
+            .filter_map(|part| part["properties"].as_object())
+            .flatten()
+            .filter(|(_, field)| {
+                is_marked(field) || self.with_parts(field).into_iter().any(is_marked)
+            })
+            .map(|(name, _)| name.as_str())
+            .collect()
+    }
+
+    /// A schema, the parts of its `allOf`, and their parts, each once.
+    fn with_parts(&self, schema: &'a Value) -> Vec<&'a Value> {
+        let (mut all, mut seen) = (Vec::new(), HashSet::new());
+        let mut pending = vec![schema];
+        while let Some(written) = pending.pop() {
+            let part = self.specification.resolve(written);
+            if seen.insert(std::ptr::from_ref(part)) {
+                all.push(part);
+                pending.extend(list(&part["allOf"]));
+            }
+        }
+        all
     }
 
     /// Whether this is a keyword without schemas in it, with a value that JSON Schema allows. The
@@ -167,13 +208,16 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
         copy: &mut Object,
         schema: &'a Value,
         depth: usize,
+        read_only: &FieldNames<'a>,
     ) -> Result<(), SkipReason> {
         for (written, keyword) in [("allOf", "allOf"), ("oneOf", "anyOf"), ("anyOf", "anyOf")] {
             let Some(parts) = schema[written].as_array().filter(|all| !all.is_empty()) else {
                 continue;
             };
             self.count(keyword.len())?;
-            let parts = parts.iter().map(|part| self.copy(part, depth));
+            let parts = parts
+                .iter()
+                .map(|part| self.copy_part(part, depth, read_only.clone()));
             copy.insert(keyword.to_owned(), parts.collect::<Result<Value, _>>()?);
         }
         Ok(())
@@ -185,16 +229,12 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
         copy: &mut Object,
         schema: &'a Value,
         depth: usize,
+        read_only: &FieldNames<'a>,
     ) -> Result<(), SkipReason> {
-        let specification = self.specification;
-        let is_read_only = |field: &Value| {
-            field["readOnly"] == true || specification.resolve(field)["readOnly"] == true
-        };
-
         let mut fields = Object::new();
         for (name, field) in schema["properties"].as_object().into_iter().flatten() {
             self.count(name.len() + r#""":"#.len())?;
-            if !is_read_only(field) {
+            if !read_only.contains(name.as_str()) {
                 fields.insert(name.clone(), self.copy(field, depth)?);
             }
         }
@@ -205,8 +245,7 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
 
         let names = schema["required"].as_array().into_iter().flatten();
         let names = names.filter_map(Value::as_str);
-        let required =
-            BTreeSet::from_iter(names.filter(|name| !is_read_only(&schema["properties"][name])));
+        let required = BTreeSet::from_iter(names.filter(|name| !read_only.contains(name)));
         if !required.is_empty() {
             self.add(copy, "required", &json!(required))?;
         }

@@ -64,7 +64,7 @@ fn operations_that_cannot_be_tools_are_skipped_with_the_reason() {
         ("/b", body("application/json", remote.clone()), "other doc"),
         ("/b", remote, "other documents"),
         ("/b?id={id}", json!({"get": {}}), "after the '?'"),
-        ("/b#c", json!({"get": {}}), "can't contain"),
+        ("/b c", json!({"get": {}}), "can't contain"),
         ("/b/{id}", json!({"get": {"parameters": matrix}}), "matrix"),
         (
             "/b",
@@ -224,6 +224,58 @@ fn read_only_fields_and_invalid_keywords_are_left_out() {
     let conversion = with_body(json!({"A": {"properties": fields, "required": ["id", "name"]}}));
     let expected = json!({"properties": {"name": {"maxLength": 9}}, "required": ["name"]});
     assert_eq!(input_schema(&conversion)["properties"]["body"], expected);
+}
+
+#[test]
+fn a_field_that_is_read_only_in_one_part_is_left_out_of_all() {
+    let required = json!({"required": ["id", "name"]});
+    for schema in [
+        json!({"allOf": [reference("B"), required]}),
+        json!({"allOf": [reference("B"), reference("A")], "required": ["id", "name"]}),
+        json!({"allOf": [reference("B")], "oneOf": [required]}),
+        json!({"allOf": [required], "properties": {"id": {"allOf": [reference("Id")]}}}),
+    ] {
+        let base = json!({"properties": {"id": reference("Id")}});
+        let conversion = with_body(json!({"A": schema, "B": base, "Id": {"readOnly": true}}));
+        assert!(accepts(&conversion, json!({"name": "a"})), "{schema}");
+        assert!(!accepts(&conversion, json!({})), "{schema}");
+    }
+}
+
+#[test]
+fn a_read_only_field_says_nothing_about_nested_objects() {
+    let fields = json!({"id": {"readOnly": true}, "owner": {"required": ["id"]}});
+    let conversion = with_body(json!({"A": {"properties": fields}}));
+    assert!(!accepts(&conversion, json!({"owner": {}})));
+}
+
+#[test]
+fn a_tool_excludes_only_the_paths_that_its_arguments_could_lead_to() {
+    let get = json!({"get": {}});
+    let paths = json!({
+        "/a/b/{id}": get,
+        "/a/c/d": get,
+        "/a/b/export?all=true": get,
+        "/a/b/import": {"post": {}},
+        "/a/b/remote": {"$ref": "other.yaml"},
+        "/a/b/{id}#link": get,
+        "/a/b/{id}/c": get,
+        "/a/b/{id}:download": get,
+        "/a/{kind}/count": get,
+        "/a/{kind}/{id}": get,
+    });
+    let options = ConversionOptions {
+        operations: vec!["get_a_b_id".to_owned()],
+        ..ConversionOptions::default()
+    };
+    let conversion = convert(&document(paths, json!({})).to_string(), &options).unwrap();
+    let expected = [
+        "/a/b/export",
+        "/a/b/remote",
+        "/a/b/{id}:download",
+        "/a/{kind}/count",
+    ];
+    assert_eq!(tools(&conversion)[0]["excluded_paths"], json!(expected));
 }
 
 #[test]

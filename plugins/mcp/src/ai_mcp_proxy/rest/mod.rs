@@ -21,6 +21,7 @@ use super::config::ToolConfig;
 use crate::kit::list::{ListEntry, ListKind};
 use names::ModelNames;
 pub use request::is_reserved_header;
+pub use route::ComparablePath;
 
 const FORM: &str = "application/x-www-form-urlencoded";
 

@@ -117,8 +117,8 @@ impl RestTool {
         if Ambiguity::of(&path).traversal {
             return Err("the path can't contain . or ..".to_owned());
         }
-        if self.leads_to_other_tool(&path, source) {
-            return Err("they lead to the path of another tool".to_owned());
+        if self.leads_to_other_operation(&path, source) {
+            return Err("they lead to the path of another operation".to_owned());
         }
         x.request.target = if pairs.is_empty() {
             path

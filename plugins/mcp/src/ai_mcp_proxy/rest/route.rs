@@ -22,7 +22,8 @@ impl RestTool {
                 .is_none_or(|all| all.is_empty() || all.iter().any(|own| own == method));
             let host = self.config.host.as_ref();
             let has_host = route.hosts.iter().flatten().any(|own| Some(own) == host);
-            let prefix = self.prefix_on(route);
+            let path = self.config.path.as_deref();
+            let prefix = path.and_then(|path| prefix_length(route, path));
             Reverse((prefix.is_some(), has_method, has_host, prefix))
         });
         best.unwrap_or(source)
@@ -41,61 +42,89 @@ impl RestTool {
             .map_or("GET", String::as_str)
     }
 
-    /// The length of the route's path that the tool's starts with. Of a regular expression, only
-    /// its literal start is compared.
-    fn prefix_on(&self, route: &Route) -> Option<usize> {
-        let path = self
-            .config
-            .path
-            .as_deref()
-            .filter(|path| path.starts_with('/'))?;
-        let lengths = route.paths.iter().flatten().filter_map(|own| {
-            if let Some(pattern) = own.strip_prefix('~') {
-                let pairs = pattern.trim_start_matches('^').bytes().zip(path.bytes());
-                return Some(pairs.take_while(|(a, b)| a == b).count());
-            }
-            let rest = path.strip_prefix(own.trim_end_matches('/'))?;
-            (rest.is_empty() || rest.starts_with('/')).then_some(own.len())
-        });
-        lengths.max()
-    }
-
-    /// `deck file openapi2mcp` writes the paths of the API, without that of the route.
     pub(super) fn path_on(&self, route: &Route) -> String {
-        let prefix = plain_path(route);
         match &self.config.path {
-            None => prefix.to_owned(),
-            Some(path) if self.prefix_on(route).is_some() => path.clone(),
-            Some(path) => format!(
-                "{}/{}",
-                prefix.trim_end_matches('/'),
-                path.trim_start_matches('/')
-            ),
+            Some(path) => full_path(route, path),
+            None => plain_path(route).to_owned(),
         }
     }
 
-    /// Whether arguments have made `/orders/export` of `/orders/{id}`, which would bypass the
-    /// rights and limits of that other tool.
-    pub(super) fn leads_to_other_tool(&self, path: &str, source: &Source) -> bool {
+    /// Whether arguments have made `/orders/export` of `/orders/{id}`. That would bypass the rights
+    /// and limits of another tool, or reach an operation that isn't offered at all.
+    pub(super) fn leads_to_other_operation(&self, path: &str, source: &Source) -> bool {
         let route: &Route = &source.route.route;
-        let (path, own) = (comparable(path), comparable(&self.path_on(route)));
-        let tools = source
-            .policy
-            .tools
-            .values()
-            .filter_map(|tool| tool.rest.as_ref());
-        let mut alike = tools.filter(|tool| tool.method_on(route) == self.method_on(route));
-        alike.any(|tool| {
-            let other = comparable(&tool.path_on(route));
-            other.matches('/').count() == path.matches('/').count()
-                && template_match(&other, &path).is_some()
-                && template_match(&other, &own).is_none()
+        let path = ComparablePath::new(path);
+        let own = ComparablePath::new(&self.path_on(route));
+
+        let tools = source.policy.tools.values();
+        let of_tools = tools
+            .filter_map(|tool| tool.rest.as_ref())
+            .filter(|tool| tool.method_on(route) == self.method_on(route))
+            .map(|tool| tool.path_on(route));
+        let excluded = self.config.excluded_paths.iter().flatten();
+        let excluded = excluded.map(|other| full_path(route, other));
+
+        of_tools.chain(excluded).any(|other| {
+            let other = ComparablePath::new(&other);
+            other.includes(&path) && !other.includes(&own)
         })
     }
 }
 
-/// A path as lenient servers route it.
-fn comparable(path: &str) -> String {
-    let decoded = percent::decode(path.trim_end_matches('/').as_bytes());
-    String::from_utf8_lossy(&decoded).to_lowercase()
+/// The length of the route's path that `path` starts with. Of a regular expression, only its
+/// literal start is compared.
+fn prefix_length(route: &Route, path: &str) -> Option<usize> {
+    if !path.starts_with('/') {
+        return None;
+    }
+
+    let lengths = route.paths.iter().flatten().filter_map(|own| {
+        if let Some(pattern) = own.strip_prefix('~') {
+            let pairs = pattern.trim_start_matches('^').bytes().zip(path.bytes());
+            return Some(pairs.take_while(|(a, b)| a == b).count());
+        }
+        let rest = path.strip_prefix(own.trim_end_matches('/'))?;
+        (rest.is_empty() || rest.starts_with('/')).then_some(own.len())
+    });
+    lengths.max()
+}
+
+/// `deck file openapi2mcp` writes the paths of the API, without that of the route.
+fn full_path(route: &Route, path: &str) -> String {
+    if prefix_length(route, path).is_some() {
+        return path.to_owned();
+    }
+    let prefix = plain_path(route).trim_end_matches('/');
+    format!("{prefix}/{}", path.trim_start_matches('/'))
+}
+
+/// A path as lenient servers route it. It can have placeholders such as `{id}`.
+pub struct ComparablePath {
+    text: String,
+    slashes: usize,
+}
+
+impl ComparablePath {
+    pub fn new(path: &str) -> Self {
+        let decoded = percent::decode(path.trim_end_matches('/').as_bytes());
+        let text = String::from_utf8_lossy(&decoded).to_lowercase();
+        Self {
+            slashes: text.matches('/').count(),
+            text,
+        }
+    }
+
+    /// Whether `other` is this path, with any values for its placeholders.
+    fn includes(&self, other: &Self) -> bool {
+        self.slashes == other.slashes && template_match(&self.text, &other.text).is_some()
+    }
+
+    /// Whether some values for the placeholders could make this path match `other`, but not all.
+    pub fn may_lead_to(&self, other: &Self) -> bool {
+        let mut segments = self.text.split('/').zip(other.text.split('/'));
+        self.slashes == other.slashes
+            && self.text.contains('{')
+            && segments.all(|(a, b)| a == b || a.contains('{') || b.contains('{'))
+            && !other.includes(self)
+    }
 }
