@@ -123,7 +123,6 @@ class Team:
             "ingress_lease": LEASE,
             "ingress_publish_service": "proxy",
             "ingress_watch_namespaces": self.namespace,
-            "ingress_failover_timeout": "4s",
             "dns_hostsfile": folder / "hosts",
             "dns_resolver": "127.0.0.1:53",
             **more,

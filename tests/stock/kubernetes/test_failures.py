@@ -8,6 +8,9 @@ from api_server import Link, path_of
 from harness import TROOP, Gateway, free_port, wait_for
 from team import LEASE, Team, changes, get, leader_of, metric, traffic, wait_for_pods, wait_for_status
 
+# For the tests that wait until a Lease expires, or until something is attempted again.
+IMPATIENT = {"ingress_failover_timeout": "5s"}
+
 
 def with_postgres(team):
     lab, port = team.lab, free_port()
@@ -22,11 +25,11 @@ def with_postgres(team):
     settings = {"database": "postgres", "pg_host": "127.0.0.1", "pg_port": str(port), "pg_database": "postgres"}
     variables = {f"KONG_{name.upper()}": value for name, value in {**settings, "prefix": str(lab.new_folder())}.items()}
     subprocess.run([TROOP, "migrations", "bootstrap"], env=variables, check=True, capture_output=True)
-    return [team.gateway(**settings) for _ in range(3)]
+    return [team.gateway(**settings, **IMPATIENT) for _ in range(3)]
 
 
 def in_a_cluster(team):
-    return team.lab.cluster(**team.settings())
+    return team.lab.cluster(cluster_seeds_complete="on", **team.settings(**IMPATIENT))
 
 
 @pytest.mark.parametrize("start_three", [in_a_cluster, with_postgres])
@@ -84,11 +87,9 @@ def test_an_entity_that_the_cluster_rejects_fails_alone_and_closed(team):
     team.application()
     team.ingress("large", plugins="large")
 
-    [gateway] = team.lab.cluster(size=1, **team.settings())
+    [gateway] = team.lab.cluster(size=1, cluster_seeds_complete="on", **team.settings())
     assert "cannot be stored" in team.wait_for_event("large")["message"]
-    team.settle(gateway)
-    assert get(gateway).status == 200
-    assert get(gateway, "/large").status in {404, 503}
+    assert [get(gateway).status, get(gateway, "/large").status] == [200, 503]
 
 
 def test_a_gateway_that_is_cut_off_keeps_its_routes_and_catches_up(team):
@@ -98,7 +99,7 @@ def test_a_gateway_that_is_cut_off_keeps_its_routes_and_catches_up(team):
     team.application()
     team.ingress("old")
     team.ingress("private", plugins="keys")
-    gateway = team.gateway(api_port=link.port)
+    gateway = team.gateway(api_port=link.port, **IMPATIENT)
     wait_for_pods(gateway, "10.1.0.1")
 
     with traffic([gateway]) as statuses, traffic([gateway], "/private") as statuses_of_private:
@@ -134,18 +135,19 @@ def test_nothing_is_written_until_every_kind_is_listed(team):
 
     account = {"kind": "ServiceAccount", "namespace": team.namespace, "name": "narrow"}
     team.apply("ServiceAccount", "narrow")
-    roles = {manifest["kind"]: manifest["rules"] for manifest in team.api.chart if "rules" in manifest}
-    grant("kong", roles["Role"])
-    grant(team.namespace, roles["ClusterRole"])
+    roles = {manifest["metadata"]["name"]: manifest["rules"] for manifest in team.api.chart if "rules" in manifest}
+    watch_rules = roles["troop:kong:kong-kong"]
+    grant("kong", roles[LEASE])
+    grant(team.namespace, watch_rules)
 
     team.apply("KongPlugin", "keys", plugin="key-auth")
     team.application(plugins="keys")
-    gateway = team.gateway(token=team.api.token_of(team.namespace, "narrow"), ingress_watch_cluster_objects="off")
+    gateway = team.gateway(token=team.api.token_of(team.namespace, "narrow"), ingress_watch_cluster_objects="off", **IMPATIENT)
     wait_for_status(gateway, 401)
     history = changes(gateway)
 
     gateway.kill()
-    grant(team.namespace, [rule for rule in roles["ClusterRole"] if "ingresses" not in rule["resources"]])
+    grant(team.namespace, [rule for rule in watch_rules if "ingresses" not in rule["resources"]])
     team.ingress("new")
     gateway.restart()
     wait_for("a failing watch", lambda: metric(gateway, "watches_failing") == 1)
@@ -153,7 +155,7 @@ def test_nothing_is_written_until_every_kind_is_listed(team):
     wait_for("a renewal", lambda: team.api.call("GET", path_of("Lease", "kong", LEASE))["spec"]["renewTime"] != renewed)
     assert (changes(gateway), get(gateway).status) == (history, 401)
 
-    grant(team.namespace, roles["ClusterRole"])
+    grant(team.namespace, watch_rules)
     wait_for_status(gateway, 200, "/new")
 
 
@@ -175,7 +177,7 @@ def test_a_kind_is_picked_up_when_its_definition_appears(team):
     team.api.call("DELETE", path_of("CustomResourceDefinition", name=name))
     wait_for("the definition is gone", lambda: team.api.request("GET", path_of("CustomResourceDefinition", name=name)).status == 404)
     team.application()
-    gateway = team.gateway()
+    gateway = team.gateway(**IMPATIENT)
     assert get(gateway).status == 200
 
     team.api.apply(next(manifest for manifest in team.api.chart if manifest["metadata"]["name"] == name))
@@ -186,7 +188,7 @@ def test_a_kind_is_picked_up_when_its_definition_appears(team):
 
 def test_a_gateway_starts_and_serves_while_the_api_server_is_down(team):
     team.application()
-    gateway = team.gateway()
+    gateway = team.gateway(**IMPATIENT)
     wait_for_pods(gateway, "10.1.0.1")
 
     team.api.process.kill()

@@ -1,12 +1,21 @@
 """Objects become routes, with their plugins and Secrets, or are refused one by one."""
 
+import itertools
 import socket
 import ssl
 import subprocess
+import uuid
 
 from api_server import path_of
 from harness import free_port, request, wait_for
 from team import PROXY_ADDRESS, changes, get, metric, traffic, wait_for_pods, wait_for_status
+
+
+def certificate_and_key():
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.test -keyout - -out -"
+    output = subprocess.run(command.split(), check=True, capture_output=True, text=True).stdout
+    key, start, rest = output.partition("-----BEGIN CERTIFICATE-----")
+    return start + rest, key
 
 
 def test_an_ingress_is_served_shows_its_address_and_goes_away(team):
@@ -102,11 +111,9 @@ def test_a_changed_key_takes_effect(team):
 
 def test_a_renewed_certificate_takes_effect(team):
     def issue():
-        command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.test -keyout - -out -"
-        output = subprocess.run(command.split(), check=True, capture_output=True, text=True).stdout
-        key, start, rest = output.partition("-----BEGIN CERTIFICATE-----")
-        team.apply("Secret", "tls", type="kubernetes.io/tls", stringData={"tls.crt": start + rest, "tls.key": key})
-        return ssl.PEM_cert_to_DER_cert(start + rest)
+        certificate, key = certificate_and_key()
+        team.apply("Secret", "tls", type="kubernetes.io/tls", stringData={"tls.crt": certificate, "tls.key": key})
+        return ssl.PEM_cert_to_DER_cert(certificate)
 
     def presented():
         context = ssl.create_default_context()
@@ -122,6 +129,22 @@ def test_a_renewed_certificate_takes_effect(team):
 
     renewed = issue()
     wait_for("the renewed certificate", lambda: presented() == renewed)
+
+
+def test_a_labelled_ca_certificate_is_read_although_no_object_names_it(team):
+    def authorities():
+        return [authority["id"] for authority in gateway.admin("GET", "/ca_certificates")["data"]]
+
+    team.application()
+    gateway, identifier = team.gateway(), str(uuid.uuid4())
+    data = {"id": identifier, "cert": certificate_and_key()[0]}
+    team.apply("Secret", "ca", {"kubernetes.io/ingress.class": "kong"}, {"konghq.com/ca-cert": "true"}, stringData=data)
+    wait_for("the authority", authorities)
+    team.settle(gateway)
+    assert authorities() == [identifier]
+
+    team.delete("Secret", "ca")
+    wait_for("the authority is deleted", lambda: not authorities())
 
 
 def test_only_named_secrets_are_read(team):
@@ -178,7 +201,7 @@ def test_the_admin_api_refuses_to_change_what_an_object_owns(team):
 
     empty = gateway.folder / "empty.yml"
     empty.write_text('_format_version: "3.0"\nconsumers: [{username: anna}]\n')
-    synced = gateway.run("config", "sync", "--yes", empty)
+    synced = gateway.run("config", "sync", empty)
     assert synced.returncode != 0
     assert f" {team.namespace}/" in synced.stderr + synced.stdout
     assert get(gateway).status == 401
@@ -260,10 +283,11 @@ def test_the_class_of_another_controller_is_not_served(team):
 
 def test_status_is_written_for_300_ingresses_that_keep_changing(team):
     def without_address():
-        team.ingress("busy", host=f"host-{free_port()}.test")
+        team.ingress("busy", host=f"host-{next(numbers)}.test")
         listed = team.api.call("GET", path_of("Ingress", team.namespace))["items"]
         return [each for each in listed if each["status"]["loadBalancer"].get("ingress") != [{"ip": PROXY_ADDRESS}]]
 
+    numbers = itertools.count()
     team.application()
     for number in range(300):
         team.ingress(f"route-{number}")
