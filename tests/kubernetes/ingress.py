@@ -11,15 +11,12 @@ from tempfile import TemporaryDirectory
 from environment import CannotRun, released_chart, variable
 from release import ROOT, STATUSES, Failure, Release, check, eventually, expect, run
 
-# An address for the Ingress to show, which needs no load balancer. It is reserved for documentation, and gets no requests.
-ADDRESS = "192.0.2.1"
 PLUGINS = "konghq.com/plugins"
 
 
 def controller_values(release: Release) -> str:
     """The option for Helm that enables the controller with a class that nobody else uses."""
-    values = f"ingressController.enabled=true,ingressController.ingressClass={release.namespace}"
-    return f"--set={values},proxy.externalIPs={{{ADDRESS}}}"
+    return f"--set=ingressController.enabled=true,ingressController.ingressClass={release.namespace}"
 
 
 def apply(release: Release, version: str, kind: str, name: str, annotations: dict[str, str], **fields: object) -> None:
@@ -69,8 +66,10 @@ def check_served(release: Release) -> None:
     add_ingress(release, "web")
     wait_for_status(release, "/web", "200")
 
+    # Scenarios have no load balancer, so it is the cluster IP.
+    address = release.kubectl("get", "service", release.proxy, "-o", "jsonpath={.spec.clusterIP}")
     query = ["get", "ingress/web", "-o", "jsonpath={.status.loadBalancer.ingress[*].ip}"]
-    eventually("the Ingress shows its address", lambda: expect("address", release.kubectl(*query), ADDRESS))
+    eventually("the Ingress shows its address", lambda: expect("address", release.kubectl(*query), address))
 
     with release.no_failed_requests("/web"):
         release.kubectl("rollout", "restart", "deployment/backend")
@@ -91,7 +90,8 @@ def check_kongs_kinds(release: Release) -> None:
     wait_for_status(release, "/private", "503")
 
     def has_event() -> None:
-        messages = release.kubectl("get", "events", "--field-selector=involvedObject.name=private", "-o", "jsonpath={..message}")
+        selector = "--field-selector=involvedObject.name=private"
+        messages = release.kubectl("get", "events", selector, "-o", "jsonpath={..message}")
         expect(f"the plugin is named in {messages!r}", "keys" in messages, True)
 
     eventually("an Event names the missing plugin", has_event)
