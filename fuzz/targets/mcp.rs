@@ -10,6 +10,7 @@ use troop_mcp::kit::list::{ListEntry, ListKind};
 use troop_mcp::kit::message::ClientMessage;
 use troop_mcp::kit::outline::{Outline, Place};
 use troop_mcp::kit::scan::{MessageEditor, ScanError, Spot};
+use troop_mcp::kit::uri::spellings;
 
 use super::FuzzTarget;
 
@@ -63,7 +64,17 @@ fn request(input: &[u8]) -> bool {
     };
     let once = canonical(message.outline.text).expect("valid JSON");
     assert_eq!(canonical(&once), Ok(once));
-    message.subject().is_ok()
+
+    // Whatever the name is, an escape before it must not make it another resource.
+    let Ok(subject) = message.subject() else {
+        return false;
+    };
+    if let Some(subject) = subject {
+        let [plain, escaped] =
+            ["a", "%41"].map(|start| spellings(&format!("{start}{}", subject.name)));
+        assert!(escaped.is_none() || escaped == plain);
+    }
+    true
 }
 
 /// Makes every kind of change.

@@ -7,11 +7,12 @@ use schema::{Check, Field, FieldType, Object, Record, RecordType, Value, Violati
 use serde::{Deserialize, Serialize};
 
 use super::renames::Renames;
-use super::resources::{MAX_URI, ResourceRule};
+use super::resources::ResourceRule;
 use super::rest::RestTool;
 use super::rights::claim_path;
 use crate::kit::VERSIONS;
 use crate::kit::list::Primitive;
+use crate::kit::uri::MAX_URI;
 
 /// In milliseconds.
 pub const DEFAULT_TIMEOUT: u32 = 10_000;

@@ -51,7 +51,7 @@
 //! # Rights
 //! Lists only contain what the caller may use. The ACLs for `prompts` and `resources` also cover
 //! completions, subscriptions and notifications. A caller who lacks a scope gets
-//! `insufficient_scope`.
+//! `insufficient_scope`. A `subscriptions/listen` can name 1,000 resources, or 100 on a listener.
 //!
 //! A `deny` list also denies callers that it can't be compared with: those with neither a consumer
 //! nor a group, or whose token lacks the claim. It denies groups without `include_consumer_groups`

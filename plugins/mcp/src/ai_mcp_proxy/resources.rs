@@ -5,17 +5,10 @@
 //! URI, but only *replaces the default ACL* for the spelling that it was written in.
 
 use smallvec::SmallVec;
-use troop_http::percent;
 
 use super::config::{AccessList, ResourceConfig};
 use crate::kit::list::template_match;
-
-/// Maximum length of a URI that is compared with rules, in bytes.
-pub const MAX_URI: usize = 8192;
-/// How many layers of percent-encoding are removed.
-const MAX_DECODINGS: usize = 3;
-/// In these schemes, URL parsers tell the host from a user and a port.
-const WEB_SCHEMES: &[&str] = &["http", "https", "ws", "wss", "ftp"];
+use crate::kit::uri::{folded, spellings, without_query};
 
 /// The ACLs that a caller must pass, all of them.
 pub type Acls<'a> = SmallVec<[&'a AccessList; 2]>;
@@ -98,69 +91,6 @@ pub fn acls<'a>(rules: &'a [ResourceRule], default: Option<&'a AccessList>, uri:
     }
     found.extend(default);
     found
-}
-
-/// How servers may read a URI: whole, or up to a query that they look for before or after decoding.
-/// `None` if there is no telling which resource it means.
-fn spellings(uri: &str) -> Option<[String; 3]> {
-    let whole = folded(uri)?;
-    let cut_before_decoding = folded(without_query(uri))?;
-    let cut_after_decoding = folded(without_query(&whole))?;
-    Some([whole, cut_before_decoding, cut_after_decoding])
-}
-
-/// Also removes the `{?query}` of a template.
-fn without_query(uri: &str) -> &str {
-    match uri.split_once(['?', '#']) {
-        Some((start, _)) => start.strip_suffix('{').unwrap_or(start),
-        None => uri,
-    }
-}
-
-/// A form that is the same for URIs that some server treats alike. `None` if the URI could lead
-/// anywhere: servers resolve `..` at different stages, and drop control characters or stop at them.
-fn folded(uri: &str) -> Option<String> {
-    let text = decoded(uri)?.to_lowercase();
-    let mut pieces = text.split(['/', '\\', ':', '?', '#', ';']);
-    if text.contains(char::is_control) || pieces.any(|piece| matches!(piece.trim(), "." | "..")) {
-        return None;
-    }
-
-    let (scheme, rest) = text.trim().split_once(':').unwrap_or(("", text.trim()));
-    let mut segments = Vec::from_iter(rest.split(['/', '\\']).filter(|part| !part.is_empty()));
-    if scheme == "file" && segments.first() == Some(&"localhost") {
-        segments.remove(0);
-    } else if WEB_SCHEMES.contains(&scheme)
-        && let Some(authority) = segments.first_mut()
-    {
-        *authority = host_of(authority);
-    }
-    Some(format!("{scheme}:{}", segments.join("/")))
-}
-
-fn decoded(uri: &str) -> Option<String> {
-    if uri.len() > MAX_URI {
-        return None;
-    }
-
-    let mut bytes = uri.as_bytes().to_vec();
-    for _ in 0..=MAX_DECODINGS {
-        let next = percent::decode(&bytes).into_owned();
-        if next == bytes {
-            return String::from_utf8(bytes).ok();
-        }
-        bytes = next;
-    }
-    None
-}
-
-fn host_of(authority: &str) -> &str {
-    let address = authority.rsplit('@').next().unwrap_or(authority);
-    let host = match address.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
-        _ => address,
-    };
-    host.trim_end_matches('.')
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@
 //! | [`scan`] | the parts of a server's messages that are read or changed |
 //! | [`events`] | scans a response, which can be a stream of events |
 //! | [`seal`] | encrypts what clients carry from node to node |
+//! | [`uri`] | the spellings of a resource's URI |
 
 pub mod error;
 pub mod events;
@@ -21,6 +22,7 @@ pub mod message;
 pub mod outline;
 pub mod scan;
 pub mod seal;
+pub mod uri;
 
 pub use troop_kit::json;
 
