@@ -21,6 +21,8 @@ def test_a_link_is_read_from_the_server_that_has_it(route: NewRoute, scripted: S
     listener = route().listener({"timeout": 60_000})
     for server in (scripted, second):
         route([server.port]).behind(listener)
+        server.results["resources/list"] = lambda _: {"resources": []}
+        server.results["resources/templates/list"] = lambda _: {"resourceTemplates": []}
     scripted.results["resources/read"] = lambda _: NOT_FOUND
     serve_link(second)
 
