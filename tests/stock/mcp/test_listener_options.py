@@ -69,7 +69,9 @@ def test_only_public_lists_are_shared(route: NewRoute, modern: ScriptedServer, s
     modern.results["tools/list"] = lambda _: {"tools": [], "ttlMs": 300_000, "cacheScope": scope}
     url = single(route, modern, {"cache": {"tools_list": {"ttl_ms": 5, "cache_scope": "public"}, "discover": {"ttl_ms": 6}}})
     for key in ["staff-1", "staff-2"] * 2:
-        assert caller(url, key=key).result("tools/list") == {"tools": [], "resultType": "complete", "ttlMs": 5, "cacheScope": scope}
+        result = caller(url, key=key).result("tools/list")
+        assert result.pop("_meta")["io.modelcontextprotocol/serverInfo"]["name"] == "troop"
+        assert result == {"tools": [], "resultType": "complete", "ttlMs": 5, "cacheScope": scope}
     assert len(modern.calls("tools/list")) == fetches
     assert caller(url).result("server/discover")["ttlMs"] == 6
 
