@@ -68,65 +68,42 @@ paths:
   /orders/{id}:
     get: {operationId: getOrder}
   /orders/{id}#cancel:
-    put: {operationId: cancelOrder}
+    post: {operationId: cancelOrder}
   /orders/export:
     get: {operationId: exportOrders}
   /orders/import:
-    put: {operationId: importOrders, requestBody: {content: {multipart/form-data: {}}}}
+    post: {operationId: importOrders, requestBody: {content: {multipart/form-data: {}}}}
 """
 Convert = Callable[..., subprocess.CompletedProcess]
 
 
 def troop(*arguments: object) -> subprocess.CompletedProcess:
-    return subprocess.run(
-        [TROOP, *map(str, arguments)],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    return subprocess.run([TROOP, *map(str, arguments)], capture_output=True, text=True, timeout=60, check=False)
 
 
 @pytest.fixture
 def convert(tmp_path: Path, scripted: ScriptedServer) -> Convert:
     (tmp_path / "pets.yaml").write_text(DESCRIPTION.replace("PORT", str(scripted.port)))
-    return lambda *options: troop(
-        "config", "openapi2mcp", tmp_path / "pets.yaml", *options
-    )
+    return lambda *options: troop("config", "openapi2mcp", tmp_path / "pets.yaml", *options)
 
 
 @pytest.fixture
-def orders(
-    tmp_path: Path, lab: Lab, scripted: ScriptedServer, connect: Connect
-) -> Callable[..., StockClient]:
+def orders(tmp_path: Path, lab: Lab, scripted: ScriptedServer, connect: Connect) -> Callable[..., StockClient]:
     def client(*options: str) -> StockClient:
         (tmp_path / "orders.yaml").write_text(ORDERS)
-        result = troop(
-            "config",
-            "openapi2mcp",
-            tmp_path / "orders.yaml",
-            "--url",
-            f"http://127.0.0.1:{scripted.port}",
-            *options,
-        )
+        result = troop("config", "openapi2mcp", tmp_path / "orders.yaml", "--url", f"http://127.0.0.1:{scripted.port}", *options)
         return connect("python2", f"{lab.gateway(result.stdout).url}/orders-mcp")
 
     return client
 
 
-def test_stock_clients_call_the_tools_of_the_file(
-    convert: Convert, lab: Lab, scripted: ScriptedServer, connect: Connect
-) -> None:
+def test_stock_clients_call_the_tools_of_the_file(convert: Convert, lab: Lab, scripted: ScriptedServer, connect: Connect) -> None:
     gateway = lab.gateway(convert().stdout)
     for sdk in SDKS:
         client = connect(sdk, f"{gateway.url}/pets-mcp")
         assert client.names() == ["addPet", "pets_list", "renamePet"]
 
-        pet = {
-            "name": "Rex",
-            "color": None,
-            "mother": {"name": "Bella", "mother": None},
-        }
+        pet = {"name": "Rex", "color": None, "mother": {"name": "Bella", "mother": None}}
         client.call("pets_list", query_include=["a", "b"], query_ids=[1, 2])
         client.call("addPet", body=pet)
         client.call("renamePet", path_id=7, body={"name": "Rex II"})
@@ -134,39 +111,23 @@ def test_stock_clients_call_the_tools_of_the_file(
         listed, added, renamed = scripted.received[-3:]
         assert listed.path == "/v1/pets?include%5B%5D=a&include%5B%5D=b&ids=1,2"
         assert json.loads(added.body) == pet
-        assert (renamed.path, parse_qsl(renamed.body.decode())) == (
-            "/v1/pets-mcp/7?beta=true",
-            [("name", "Rex II")],
-        )
+        assert (renamed.path, parse_qsl(renamed.body.decode())) == ("/v1/pets-mcp/7?beta=true", [("name", "Rex II")])
 
 
-def test_skipped_operations_are_named_and_references_are_not_fetched(
-    convert: Convert, scripted: ScriptedServer
-) -> None:
+def test_skipped_operations_are_named_and_references_are_not_fetched(convert: Convert, scripted: ScriptedServer) -> None:
     result = convert()
     assert result.returncode == 0
-    assert (
-        "Skipped addPhoto (POST /photos): its body is multipart/form-data"
-        in result.stderr
-    )
-    assert (
-        "Skipped listPhotos (GET /photos): references to other documents"
-        in result.stderr
-    )
+    assert "Skipped addPhoto (POST /photos): its body is multipart/form-data" in result.stderr
+    assert "Skipped listPhotos (GET /photos): references to other documents" in result.stderr
     assert "Converted 3 of 5 operations" in result.stderr
     assert scripted.received == []
 
 
 @pytest.mark.parametrize("name", ["tools.yml", "tools.json"])
-def test_lint_only_asks_for_authentication(
-    convert: Convert, tmp_path: Path, name: str
-) -> None:
+def test_lint_only_asks_for_authentication(convert: Convert, tmp_path: Path, name: str) -> None:
     assert convert("-o", tmp_path / name).returncode == 0
     linted = troop("config", "lint", "--json", tmp_path / name)
-    assert (
-        linted.returncode,
-        [finding["rule"] for finding in json.loads(linted.stdout)],
-    ) == (0, ["open-route"])
+    assert (linted.returncode, [finding["rule"] for finding in json.loads(linted.stdout)]) == (0, ["open-route"])
 
 
 def test_operations_are_chosen_by_all_options(convert: Convert) -> None:
@@ -175,10 +136,7 @@ def test_operations_are_chosen_by_all_options(convert: Convert) -> None:
         (["--tags", "public", "--methods", "get"], {"pets_list"}),
         (["--operations", "pets.list,addPet"], {"pets_list", "addPet"}),
     ]:
-        assert (
-            set(re.findall(r"name: (pets_list|\w+Pet)\n", convert(*options).stdout))
-            == expected
-        )
+        assert set(re.findall(r"name: (pets_list|\w+Pet)\n", convert(*options).stdout)) == expected
 
 
 def test_wrong_options_write_nothing(convert: Convert) -> None:
@@ -193,23 +151,15 @@ def test_wrong_options_write_nothing(convert: Convert) -> None:
         assert reason in result.stderr
 
 
-def test_rest_requests_cannot_reach_other_operations(
-    convert: Convert, lab: Lab, scripted: ScriptedServer
-) -> None:
+def test_rest_requests_cannot_reach_other_operations(convert: Convert, lab: Lab, scripted: ScriptedServer) -> None:
     gateway = lab.gateway(convert("--methods", "get").stdout)
     assert gateway.request("POST", "/pets-mcp/pets", {"name": "Rex"}).status == 403
     assert scripted.received == []
 
 
-def test_arguments_cannot_reach_unchosen_or_skipped_operations(
-    orders, scripted: ScriptedServer
-) -> None:
+def test_arguments_cannot_reach_unchosen_or_skipped_operations(orders, scripted: ScriptedServer) -> None:
     client = orders("--operations", "getOrder,cancelOrder,importOrders")
-    for tool, value in [
-        ("getOrder", "export"),
-        ("getOrder", "Export"),
-        ("cancelOrder", "import"),
-    ]:
+    for tool, value in [("getOrder", "export"), ("getOrder", "Export"), ("cancelOrder", "import")]:
         result = client.result(tool, path_id=value)
         assert result.get("isError")
         assert "the path of another operation" in result["content"][0]["text"]
@@ -218,15 +168,8 @@ def test_arguments_cannot_reach_unchosen_or_skipped_operations(
     assert [received.path for received in scripted.received] == ["/orders/exports"]
 
 
-def test_the_service_from_the_admin_api_excludes_unchosen_operations(
-    gateway: Gateway,
-) -> None:
-    response = request(
-        gateway.admin_port,
-        "POST",
-        "/ai-mcp-proxy/openapi",
-        {"spec": ORDERS, "operations": ["getOrder"]},
-    )
+def test_the_service_from_the_admin_api_excludes_unchosen_operations(gateway: Gateway) -> None:
+    response = request(gateway.admin_port, "POST", "/ai-mcp-proxy/openapi", {"spec": ORDERS, "operations": ["getOrder"]})
     (tool,) = response.json()["service"]["routes"][0]["plugins"][0]["config"]["tools"]
     assert tool.get("excluded_paths") == ["/orders/export"]
 
@@ -241,35 +184,17 @@ def test_a_fragment_is_not_sent(orders, scripted: ScriptedServer) -> None:
     assert scripted.received[0].path == "/orders/7"
 
 
-def test_the_documented_authentication(
-    convert: Convert, lab: Lab, scripted: ScriptedServer, connect: Connect
-) -> None:
-    plugins = re.search(
-        r"```yaml\n(.*?)```",
-        (REPOSITORY / "docs/openapi-tools.md").read_text(),
-        re.DOTALL,
-    )[1]
-    consumers = (
-        "consumers: [{username: agent, keyauth_credentials: [{key: agent-key}]}]\n"
-    )
+def test_the_documented_authentication(convert: Convert, lab: Lab, scripted: ScriptedServer, connect: Connect) -> None:
+    plugins = re.search(r"```yaml\n(.*?)```", (REPOSITORY / "docs/openapi-tools.md").read_text(), re.DOTALL)[1]
+    consumers = "consumers: [{username: agent, keyauth_credentials: [{key: agent-key}]}]\n"
     gateway = lab.gateway(convert().stdout + plugins + consumers)
     connect("python2", f"{gateway.url}/pets-mcp", key="agent-key").call("pets_list")
-    WireClient(
-        f"{gateway.url}/pets-mcp", apikey="agent-key", Authorization="Bearer own"
-    ).call("pets_list")
-    credentials = [
-        (received.headers.get_all("Authorization"), received.headers["apikey"])
-        for received in scripted.received
-    ]
+    WireClient(f"{gateway.url}/pets-mcp", apikey="agent-key", Authorization="Bearer own").call("pets_list")
+    credentials = [(received.headers.get_all("Authorization"), received.headers["apikey"]) for received in scripted.received]
     assert credentials == [(["Bearer replace-this-token"], None)] * 2
 
 
 def test_the_admin_api_rejects_unknown_options(gateway: Gateway) -> None:
-    response = request(
-        gateway.admin_port,
-        "POST",
-        "/ai-mcp-proxy/openapi",
-        {"spec": DESCRIPTION, "tag": ["public"]},
-    )
+    response = request(gateway.admin_port, "POST", "/ai-mcp-proxy/openapi", {"spec": DESCRIPTION, "tag": ["public"]})
     assert response.status == 400
     assert "unknown field `tag`" in response.json()["message"]
