@@ -43,6 +43,14 @@ fn without_the_controller_everything_is_in_the_namespace() {
 }
 
 #[test]
+fn without_a_store_there_is_no_controller() {
+    for values in ["env.database=off", "dblessConfig.configMap=routes"] {
+        let expected = with_values(&[values]).expect("good values");
+        assert_eq!(with_values(&[values, ENABLED]), Ok(expected), "{values}");
+    }
+}
+
+#[test]
 fn the_guides_values_give_the_controller_a_class_and_an_address() {
     let objects = with_values(&GUIDE).expect("the guide's values");
     let class = find(&objects, "IngressClass", "kong");
@@ -160,7 +168,6 @@ fn only_missing_definitions_are_added() {
 #[test]
 fn values_that_the_controller_cannot_honor_are_named() {
     for value in [
-        "env.database=off",
         "deployment.serviceAccount.create=false",
         "ingressController.rbac.enableClusterRoles=false",
         "ingressController.env.watch_namespace=shop",

@@ -146,6 +146,10 @@ fn the_notes_say_what_values_do_not_provide() {
             "ingressController.enabled=true,ingressController.image.tag=1",
             "ingressController.image",
         ),
+        (
+            "ingressController.enabled=true,env.database=off",
+            "No ingress controller",
+        ),
         ("persistence.replicaCount=1", "can be lost"),
         ("replicaCount=1", "Requests fail while it restarts"),
         ("updateStrategy.type=Recreate", "one at a time"),

@@ -1,3 +1,8 @@
+{{/* Not empty if the pods run the ingress controller. It needs a store to write to, and NOTES.txt warns if there is none. */}}
+{{- define "kong.hasController" -}}
+{{- if and .Values.ingressController.enabled (ne (include "kong.database" .) "off") }}true{{ end -}}
+{{- end -}}
+
 {{/* The values of the ingress controller, as YAML. The defaults are repeated here, as `--reuse-values` keeps those of the old chart. */}}
 {{- define "kong.controller" -}}
 {{- $values := .Values.ingressController -}}
@@ -81,9 +86,6 @@ The given values that Troop's controller doesn't use, as YAML with two lists of 
 {{- $controller := include "kong.controller" . | fromYaml -}}
 {{- $problems := list -}}
 
-{{- if eq (include "kong.database" .) "off" -}}
-{{- $problems = append $problems "ingressController.enabled can't be used with env.database=off or a declarative file: remove those, as the pods store what the controller writes" -}}
-{{- end -}}
 {{- if and $controller.createsRoles (eq (include "kong.serviceAccount" .) "default") -}}
 {{- $problems = append $problems "ingressController.enabled requires deployment.serviceAccount.create or .name: with the account `default`, other pods could read all Secrets" -}}
 {{- end -}}

@@ -72,7 +72,7 @@
 {{- if dig "rbac" "enabled" false $values.enterprise -}}
 {{- $_ := set $env "KONG_ENFORCE_RBAC" "on" -}}
 {{- end -}}
-{{- if $values.ingressController.enabled -}}
+{{- if include "kong.hasController" $ -}}
 {{- $env = merge $env (include "kong.controller.env" $ | fromYaml) -}}
 {{- end -}}
 {{- /* The values of `env` have precedence. */}}

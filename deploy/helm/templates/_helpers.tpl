@@ -210,7 +210,7 @@ labels:
 {{- if and ($values.udpProxy).enabled (not $values.udpProxy.stream) -}}
 {{- $problems = append $problems "udpProxy.enabled requires a port in udpProxy.stream" -}}
 {{- end -}}
-{{- if $values.ingressController.enabled -}}
+{{- if include "kong.hasController" $ -}}
 {{- $problems = concat $problems (include "kong.controller.problems" . | fromYamlArray) -}}
 {{- end -}}
 {{- if $problems -}}

@@ -40,7 +40,7 @@
   emptyDir:
     sizeLimit: {{ $values.deployment.prefixDir.sizeLimit }}
 {{- end }}
-{{- if $values.ingressController.enabled }}
+{{- if include "kong.hasController" $ }}
 # What automountServiceAccountToken would give to sidecars too.
 - name: controller-account
   projected:

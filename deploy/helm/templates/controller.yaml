@@ -94,7 +94,7 @@ subjects:
     namespace: {{ include "kong.namespace" $ }}
 {{- end -}}
 
-{{- if .Values.ingressController.enabled }}
+{{- if include "kong.hasController" . }}
 {{- $controller := include "kong.controller" . | fromYaml }}
 {{- if $controller.createsClass }}
 ---
