@@ -1,6 +1,8 @@
 """Rights for single prompts and resources, and other names for tools. They work alike on each kind of route."""
 
+import itertools
 import json
+import subprocess
 from collections.abc import Callable
 
 import pytest
@@ -101,6 +103,38 @@ def test_no_spelling_of_a_uri_evades_a_rule(front: Front, files: ScriptedServer)
     assert files.calls("resources/read") == []
 
 
+def test_no_user_or_port_evades_a_rule(front: Front, files: ScriptedServer) -> None:
+    parts = itertools.product(["", "@", ":@", "anna@", "a%2Fb:c@", "@@"], ["salaries"], ["", ":", ":0", ":080"])
+    uris = [f"notes://{''.join(authority)}/anna" for authority in parts]
+    script = "for (const uri of process.argv.slice(1)) console.log(new URL(uri).hostname + new URL(uri).pathname)"
+    parsed = subprocess.run(["node", "-e", script, *uris], capture_output=True, text=True, timeout=60, check=True)
+    assert parsed.stdout.split() == ["salaries/anna"] * len(uris)
+
+    admin, staff = callers(front([files.port], resources=[{"uri": "notes://salaries/{+path}", "acl": ADMINS}])[0])
+    for uri in uris:
+        assert ("result" in answer(admin.send("resources/read", uri=uri)), "error" in answer(staff.send("resources/read", uri=uri))) == (
+            True,
+            True,
+        ), uri
+    assert len(files.calls("resources/read")) == len(uris)
+
+
+def test_denying_one_caller_lets_no_other_in(front: Front, files: ScriptedServer) -> None:
+    defaults = [{"scope": scope, "allow": ["admins-1", "staff-2"]} for scope in ("prompts", "resources")]
+    acl, uri = {"deny": ["staff-2"]}, "file:///docs/pay.txt"
+    url, _ = front([files.port], default_acl=defaults, prompts=[{"name": "review", "acl": acl}], resources=[{"uri": uri, "acl": acl}])
+    for key, status in [("admins-1", 200), ("staff-1", 403), ("staff-2", 403)]:
+        client = WireClient(url.url, apikey=key).initialize()
+        assert (client.send("prompts/get", name="review").status, client.send("resources/read", uri=uri).status) == (status, status), key
+
+
+def test_a_listener_fetches_the_templates_that_it_needs_to_judge_a_rule(route: NewRoute, files: ScriptedServer) -> None:
+    listener = route().listener({"timeout": 60_000}, resources=[{"uri": "files:///docs/pay.txt", "acl": ADMINS}])
+    route([files.port]).behind(listener)
+    WireClient(listener.url).result("resources/list")
+    wait_for("an alert", lambda: "files:" in alert(listener))
+
+
 def test_an_exception_from_the_default_cannot_be_left(front: Front, files: ScriptedServer) -> None:
     public = [{"uri": "file:///docs/{name}", "acl": {"allow": ["staff-1"]}}]
     _, staff = callers(front([files.port], default_acl=[{"scope": "resources", "allow": []}], resources=public)[0])
@@ -185,6 +219,7 @@ def test_a_rename_at_the_source_does_not_lift_the_listeners_rule(route: NewRoute
         ({"tools": [FIND], "mode": "conversion-only"}, "a REST tool is exposed"),
         ({"prompts": [{"name": "review"}]}, "acl needs allow or deny"),
         ({"resources": [{"uri": "notes://a?b", "acl": ADMINS}]}, "leave out the query"),
+        ({"resources": [{"uri": "notes://a/*", "acl": ADMINS}]}, "{+path} for several"),
     ],
 )
 def test_a_rule_that_cannot_work_is_rejected(gateway: Gateway, config: dict, reason: str) -> None:

@@ -15,6 +15,13 @@ def alert(route: Route) -> str:
     return "".join(each["detail"] for each in alerts if each["rule"] == "mcp_unmatched_rule" and each["entity"]["name"] == route.name)
 
 
+def lint(config: dict, folder: Path) -> list[str]:
+    (folder / "kong.yml").write_text(json.dumps(config))
+    linted = subprocess.run([TROOP, "config", "lint", "kong.yml"], cwd=folder, capture_output=True, text=True, timeout=60, check=False)
+    assert "error" not in linted.stderr, linted
+    return linted.stdout.splitlines()
+
+
 def test_a_slip_keeps_the_tool_closed_and_opens_an_alert(route: NewRoute, scripted: ScriptedServer) -> None:
     expected = {}
     for slip in ("lacks the prefix", "has the prefix", "denies a group"):
@@ -38,7 +45,9 @@ def test_a_slip_keeps_the_tool_closed_and_opens_an_alert(route: NewRoute, script
 
 
 def test_only_misspelled_names_open_an_alert(route: NewRoute, scripted: ScriptedServer) -> None:
-    notes = route([scripted.port]).mcp(tools=[only_for("delete_note", "admins-1", "amdins-1")], rate_limiting={"limits": [limit("saerch", 1)]})
+    notes = route([scripted.port]).mcp(
+        tools=[only_for("delete_note", "admins-1", "amdins-1")], rate_limiting={"limits": [limit("saerch", 1)]}
+    )
     WireClient(notes.url).tools()
     wait_for("an alert", lambda: "saerch" in alert(notes))
     assert alert(notes).startswith("the unknown caller 'amdins-1', the unknown tool 'saerch';")
@@ -75,7 +84,49 @@ def test_lint_names_each_slip_and_no_correct_rule(tmp_path: Path) -> None:
             {"name": "ai-mcp-proxy", "route": "all", "config": listener},
         ],
     }
-    (tmp_path / "kong.yml").write_text(json.dumps(config))
-    linted = subprocess.run([TROOP, "config", "lint", "kong.yml"], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
-    named = [line.split("'")[-2] for line in linted.stdout.splitlines() if line.endswith("[mcp-unmatched-rule]")]
-    assert sorted(named) == ["bob", "delete_note", "guests", "nobody", "notes_export", "review"], linted
+    named = [line.split("'")[-2] for line in lint(config, tmp_path) if line.endswith("[mcp-unmatched-rule]")]
+    assert sorted(named) == ["bob", "delete_note", "guests", "nobody", "notes_export", "review"]
+
+
+ANNA = {"allow": ["anna"]}
+GROUP_TYPO = {"include_consumer_groups": True, "default_acl": [{"deny": ["geusts"]}]}
+LUA = {"name": "pre-function", "config": {"access": ["local a = 1"]}}
+KEYS = {"name": "key-auth"}
+
+
+@pytest.mark.parametrize(
+    ("options", "plugins", "expected"),
+    [
+        (GROUP_TYPO, [LUA | {"route": "other"}], "unknown caller 'geusts'"),
+        (GROUP_TYPO, [LUA | {"route": "all"}], None),
+        (GROUP_TYPO, [LUA], None),
+        ({"rate_limiting": {"limits": [{"method": "tool/call", "limit": 1, "window_size": 1}]}}, [], "unknown method 'tool/call'"),
+        ({"tools": [{"name": "notes_a", "digest": "a" * 64}]}, [], "tools[].digest"),
+        ({"tools": [{"name": "notes_a", "digest": "a" * 64}], "pinning": "warn"}, [], None),
+        ({"tools": [{"name": "notes_a", "acl": {"allow": None}}]}, [], "neither allow nor deny"),
+        ({"tools": [{"name": "notes_a", "acl": {"deny": ["anna"]}}], "default_acl": [ANNA]}, [], "without allow"),
+        ({"tools": [{"name": "notes_a", "acl": {"deny": ["anna"]}}]}, [], None),
+        ({"server": {"tag": "al"}}, [], "no source with the tag 'al'"),
+        ({}, [KEYS | {"route": "notes"}], "its source 'notes' has"),
+        ({}, [KEYS | {"route": "notes"}, KEYS | {"route": "all"}], None),
+    ],
+)
+def test_lint_names_what_would_silently_not_work(tmp_path: Path, options: dict, plugins: list[dict], expected: str | None) -> None:
+    listener = {"mode": "listener", "server": {"tag": "all"}, **options}
+    config = {
+        "_format_version": "3.0",
+        "consumers": [{"username": "anna"}],
+        "services": [
+            {"name": name, "url": "http://127.0.0.1/mcp", "routes": [{"name": name, "paths": [f"/{name}"]}]} for name in ("notes", "other")
+        ],
+        "routes": [{"name": "all", "paths": ["/mcp"]}],
+        "plugins": [
+            {"name": "ai-mcp-proxy", "route": "notes", "tags": ["all"], "config": {"mode": "upstream-server", "default_acl": [ANNA]}},
+            {"name": "ai-mcp-proxy", "route": "all", "config": listener},
+            *plugins,
+        ],
+    }
+    found = [line for line in lint(config, tmp_path) if "[mcp-" in line]
+    others = [line for line in found if not line.endswith("[mcp-session-secret]")]
+    assert len(found) - len(others) == 1, "the file was linted"
+    assert [expected in line for line in others] == [True] if expected else others == [], others

@@ -142,7 +142,7 @@ pub struct PromptConfig {
     /// On a listener, it has the service's prefix.
     #[field(len_max(1024))]
     pub name: String,
-    /// Replaces `default_acl` for this prompt.
+    /// With `allow`, it replaces `default_acl` for this prompt. Without, both apply.
     #[field(optional)]
     pub acl: AccessList,
 }
@@ -152,7 +152,7 @@ pub struct ResourceConfig {
     /// A URI, or a template such as `file:///hr/{+path}`.
     #[field(len_max(MAX_URI))]
     pub uri: String,
-    /// Replaces `default_acl` for these resources.
+    /// With `allow`, it replaces `default_acl` for these resources. Without, both apply.
     #[field(optional)]
     pub acl: AccessList,
 }

@@ -62,8 +62,8 @@ struct ToolReport {
 impl SourceReport {
     fn of(source: &Source, room: &mut usize) -> Self {
         let mut report = Self {
-            legacy: source.watch.eras[0].load(Relaxed),
-            modern: source.watch.eras[1].load(Relaxed),
+            legacy: source.watch.has_spoken_legacy.load(Relaxed),
+            modern: source.watch.has_spoken_modern.load(Relaxed),
             failure: source.watch.failure(),
             ..Self::default()
         };
@@ -234,8 +234,8 @@ fn shown_tool(
     caller: Option<&Caller>,
 ) -> Value {
     let tool = &report.tools[name];
-    let mut all = vec![policy.rules(Primitive::Tools, joined)];
-    all.extend(source.rules(policy, Primitive::Tools, name));
+    let rights = source.rights(policy, sources, Primitive::Tools, [name, joined]);
+    let all = rights.of_plugins();
     let digest = tool.digest.as_deref();
     let definition = match all.iter().find_map(|rules| rules.tool?.rest.as_ref()) {
         Some(rest) => json::uncounted(rest.entry.text.as_bytes()).ok(),
@@ -281,13 +281,12 @@ fn shown_tool(
         .or_else(|| definition.as_ref()?.get("description"))
         .and_then(Value::as_str);
 
-    all.extend(source.misnamed_acls(policy, sources, Primitive::Tools, [name, joined]));
-    let needs_token = all
-        .iter()
+    let needs_token = rights
+        .all()
         .any(|rules| !rules.acls().is_empty() && rules.names.needs_token());
     let allowed = caller
         .filter(|_| !needs_token)
-        .map(|caller| !is_withheld && all.iter().all(|rules| rules.allows(caller)));
+        .map(|caller| !is_withheld && rights.allow(caller));
     json!({
         "name": joined,
         "server": source.name,

@@ -4,7 +4,9 @@ use schema::RecordType;
 use troop_model::PluginRow;
 use troop_plugin::lint::Mistake;
 
-use super::config::{AclAttribute, Config, DEFAULT_TIMEOUT, Pinning, ProxyMode};
+use super::config::{AccessList, AclAttribute, Config, DEFAULT_TIMEOUT, Pinning, ProxyMode};
+use crate::kit::list::Primitive;
+use crate::kit::message::is_known_method;
 
 pub fn mistakes(row: &PluginRow) -> Vec<Mistake> {
     let Ok(config) = schema::read::<Config>(Config::record(), row.config.clone()) else {
@@ -34,10 +36,51 @@ pub fn mistakes(row: &PluginRow) -> Vec<Mistake> {
     mistakes.extend(unused_options(&config).map(|option| Mistake {
         rule: "mcp-unused-option",
         problem: format!("has config.{option}"),
-        reason: "it has no effect with this mode or acl_attribute_type",
+        reason: "it has no effect with this mode, pinning or acl_attribute_type",
         fix: "remove it, or move it to the plugin that needs it".to_owned(),
     }));
+    mistakes.extend(open_tools(&config));
+    mistakes.extend(unknown_methods(&config));
     mistakes
+}
+
+/// Tools whose ACL lets in more callers than it seems to. Kong accepts these, so they must load.
+fn open_tools(config: &Config) -> impl Iterator<Item = Mistake> {
+    let mut defaults = config.default_acl.iter().flatten();
+    let has_default_allow =
+        defaults.any(|acl| acl.scope == Primitive::Tools && acl.allow.is_some());
+
+    config.tools.iter().flatten().filter_map(move |tool| {
+        let (acl, name) = (tool.acl.as_ref()?, tool.tool_name());
+        if *acl == AccessList::default() {
+            return Some(Mistake {
+                rule: "mcp-open-tool",
+                problem: format!("has an acl with neither allow nor deny for the tool '{name}'"),
+                reason: "such an acl restricts nobody",
+                fix: "name the callers, write 'allow: []' for nobody, or remove the acl".to_owned(),
+            });
+        }
+        (has_default_allow && acl.allow.is_none()).then(|| Mistake {
+            rule: "mcp-open-tool",
+            problem: format!("has an acl without allow for the tool '{name}'"),
+            reason: "it replaces default_acl, so all callers that it doesn't deny can use the tool",
+            fix: "repeat the allow list of default_acl in the tool's acl".to_owned(),
+        })
+    })
+}
+
+/// These limits aren't rejected, because an extension of the protocol can have other methods.
+fn unknown_methods(config: &Config) -> impl Iterator<Item = Mistake> {
+    let limits = config.rate_limiting.limits.iter().flatten();
+    let methods = limits.map(|limit| limit.counted_method());
+    methods
+        .filter(|method| !is_known_method(method))
+        .map(|method| Mistake {
+            rule: "mcp-unmatched-rule",
+            problem: format!("has a limit for the unknown method '{method}'"),
+            reason: "it counts nothing, unless clients send that method as an extension",
+            fix: "use a method of the specification, such as tools/call".to_owned(),
+        })
 }
 
 pub fn unused_options(config: &Config) -> impl Iterator<Item = &'static str> {
@@ -56,6 +99,15 @@ pub fn unused_options(config: &Config) -> impl Iterator<Item = &'static str> {
             "tools[].path",
             tools.any(|tool| tool.path.is_some()),
             mode.has_rest_tools(),
+        ),
+        (
+            "tools[].digest",
+            config
+                .tools
+                .iter()
+                .flatten()
+                .any(|tool| tool.digest.is_some()),
+            config.pinning.unwrap_or_default() != Pinning::Off,
         ),
         ("prompts", config.prompts.is_some(), !mode.has_rest_tools()),
         (

@@ -53,6 +53,9 @@
 //! completions, subscriptions and notifications. A caller who lacks a scope gets
 //! `insufficient_scope`. A `subscriptions/listen` can name 1,000 resources, or 100 on a listener.
 //!
+//! A tool's `acl` replaces `default_acl`, so with only `deny` it lets in all other callers. That of
+//! a prompt or resource only replaces the default if it has `allow`. Otherwise both apply.
+//!
 //! A `deny` list also denies callers that it can't be compared with: those with neither a consumer
 //! nor a group, or whose token lacks the claim. It denies groups without `include_consumer_groups`
 //! too. If the ACL of a tool or prompt matches nothing because it lacks or repeats a listener's
@@ -61,22 +64,25 @@
 //!
 //! `troop config lint` and the alert `mcp_unmatched_rule` name rules for an unknown tool, prompt,
 //! resource, consumer or group. Only the alert knows what servers list, once a node has seen that.
-//! So it also names the rule for a resource that exists but isn't listed.
+//! So it also names the rule for a resource that exists but isn't listed. On a
+//! `passthrough-listener`, clients must first have listed both resources and templates.
 //!
 //! # Resources
 //! An entry of `resources` has a URI, or a template in which `{name}` stands for a segment and
-//! `{+path}` for several. It covers any query and fragment. A caller must pass the ACLs of all
-//! entries that match, so an entry can't make an exception from another.
+//! `{+path}` for several. `*` is no wildcard, and is rejected. An entry covers any query and
+//! fragment. A caller must pass the ACLs of all entries that match, so an entry can't make an
+//! exception from another.
 //!
 //! | The requested URI | Must pass |
 //! |---|---|
-//! | Matches an entry as it is written | That entry's ACL |
-//! | Differs in case, percent-encoding, slashes, or a URL's user or port | That and the default |
+//! | Matches an entry as it is written | That entry's ACL, and the default if that has no `allow` |
+//! | Differs in case, percent-encoding, slashes, or by a user or port | That and the default |
 //! | Has `.` or `..` segments or control characters, or exceeds 8 KiB | All ACLs for resources |
 //!
-//! Troop can't know of other names that a server has for a resource, such as symbolic links. To be
-//! safe from those, deny by default and allow single resources. Rules don't apply to what a tool
-//! returns, or to the values that a server suggests for an allowed template.
+//! Troop can't know of other names that a server has for a resource, such as symbolic links, or
+//! `/01` for the numeric ID `/1`. To be safe from those, deny by default and allow single
+//! resources. Rules don't apply to what a tool returns, or to the values that a server suggests for
+//! an allowed template.
 //!
 //! # Names
 //! `exposed_name` and `exposed_description` change what clients see of a server's tool. If the
@@ -135,6 +141,12 @@
 //! For a resource that no list has, such as that of a `resource_link`, the listener asks servers in
 //! turn, so several may see its URI. It only asks those whose ACLs allow the URI and that have a
 //! tool for the caller, first those that list the URI's scheme. Such a resource can have 8 MiB.
+//! It does the same if a URI only matches a template, and that server begins its response by saying
+//! that it has no such resource.
+//!
+//! While a server fails, its names don't pass to another server that has them too: requests for
+//! them fail. For that, the node must have seen the name or template in the server's list, or the
+//! source must have an ACL for that tool or prompt.
 //!
 //! Clients get the first 16 KiB of each server's `instructions`, except with `pinning: enforce`, or
 //! if the default ACL for tools denies them.
@@ -147,8 +159,8 @@
 //! | Equal names or URIs | The first service by name wins, and an alert opens. |
 //! | ACLs, pins, limits | The listener's and the source's both apply, each with its own names. |
 //! | Timeout, what ACLs name | As the source says, or as the listener does if that is the default |
-//! | A failing server | Only its calls fail. Its lists stay for five minutes, and an alert opens. |
-//! | Cached lists | For each caller, unless they are `public`. At most 64 MiB on a node. |
+//! | A failing server | Only its calls fail. Cached lists stay for five minutes. An alert opens. |
+//! | Cached lists | For each caller and session, unless `public`. At most 64 MiB on a node. |
 //! | Legacy clients | Their ID holds their sessions with all servers, up to 4 kB. |
 //! | A server loses such a session | Nodes open a new one. A call that causes this gets 404. |
 //! | Sessions for lists | Each node keeps 10,000, by caller, or else by IP address. |
@@ -193,10 +205,12 @@
 
 mod call;
 mod config;
+mod decision;
 mod editor;
 mod handles;
 mod input;
 mod inspection;
+mod layout;
 mod limits;
 mod lint;
 mod listener;

@@ -184,7 +184,7 @@ fn check_rights<'a>(
             let rules = policy.rules(Primitive::Resources, &uri);
             state.admission(x, caller).check_rights(&rules)?;
         }
-        return Ok(policy.rules(Primitive::Resources, ""));
+        return Ok(policy.rules_without_subject());
     };
 
     let (primitive, called) = (subject.primitive, &*subject.name);

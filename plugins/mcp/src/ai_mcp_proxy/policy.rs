@@ -181,6 +181,19 @@ impl Policy {
                 .filter(|_| primitive == Primitive::Tools),
         }
     }
+
+    /// The rules for a tool that has none of its own.
+    pub fn default_tool_rules(&self) -> Rules<'_> {
+        Rules {
+            tool: None,
+            ..self.rules(Primitive::Tools, "")
+        }
+    }
+
+    /// The rules for a message that is about no tool, prompt or resource. Only limits apply to it.
+    pub fn rules_without_subject(&self) -> Rules<'_> {
+        self.rules(Primitive::Resources, "")
+    }
 }
 
 /// What one plugin says about a tool, prompt or resource. Behind a listener, there are two.
@@ -217,12 +230,18 @@ impl<'a> Rules<'a> {
         self.policy.default_acls[self.primitive as usize].as_ref()
     }
 
-    /// A tool or prompt has at most one ACL. Several can match a resource.
+    /// As in Kong, a tool's ACL always replaces the default. That of a prompt or resource only does
+    /// if it has `allow`, so that denying one caller never lets others in.
     pub fn acls(&self) -> Acls<'a> {
         match self.primitive {
             Primitive::Resources => {
                 resources::acls(&self.policy.resources, self.default_acl(), self.name)
             }
+            Primitive::Prompts if self.own_acl().is_some_and(|acl| acl.allow.is_none()) => self
+                .own_acl()
+                .into_iter()
+                .chain(self.default_acl())
+                .collect(),
             _ => self.own_acl().or(self.default_acl()).into_iter().collect(),
         }
     }
@@ -275,7 +294,12 @@ impl<'a> Rules<'a> {
         seen: Option<&SeenDefinition>,
         caller: &Caller,
     ) -> Option<String> {
-        if seen.is_some_and(|seen| self.hides(seen)) || !self.allows(caller) {
+        self.shown(text, seen).filter(|_| self.allows(caller))
+    }
+
+    /// An entry of a list as all callers get it whom the ACLs allow.
+    pub fn shown(&self, text: String, seen: Option<&SeenDefinition>) -> Option<String> {
+        if seen.is_some_and(|seen| self.hides(seen)) {
             return None;
         }
         let Some(tool) = self.tool.filter(|tool| !tool.overrides.is_empty()) else {

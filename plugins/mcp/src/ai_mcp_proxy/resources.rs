@@ -2,13 +2,14 @@
 //!
 //! Servers disagree on which URIs are the same. Some compare text, some parse a URL, and some
 //! decode it and open a file. So a rule *restricts* every spelling that a server might take for its
-//! URI, but only *replaces the default ACL* for the spelling that it was written in.
+//! URI, but only *replaces the default ACL* for the spelling that it was written in,
+//! and only if it has an `allow` list.
 
 use smallvec::SmallVec;
 
 use super::config::{AccessList, ResourceConfig};
 use crate::kit::list::template_match;
-use crate::kit::uri::{folded, spellings, without_query};
+use crate::kit::uri::{folded, other_authorities, spellings, without_query};
 
 /// The ACLs that a caller must pass, all of them.
 pub type Acls<'a> = SmallVec<[&'a AccessList; 2]>;
@@ -29,6 +30,14 @@ impl ResourceRule {
         let braces = String::from_iter(config.uri.matches(['{', '}']));
         if !braces.replace("{}", "").is_empty() {
             return Err("the braces of a template must be in pairs, such as {path}");
+        }
+        // Within braces, `*` is the modifier of RFC 6570.
+        let mut literals = config
+            .uri
+            .split('{')
+            .filter_map(|part| part.rsplit('}').next());
+        if literals.any(|literal| literal.contains('*')) {
+            return Err("* is no wildcard: write {name} for one segment, or {+path} for several");
         }
         let folded = folded(&config.uri)
             .ok_or("the URI can't have control characters, or the segments . and ..")?;
@@ -82,11 +91,25 @@ pub fn acls<'a>(rules: &'a [ResourceRule], default: Option<&'a AccessList>, uri:
         return rules.iter().map(|rule| &rule.acl).chain(default).collect();
     };
 
+    let others = other_authorities(uri);
+    let others = Vec::from_iter(
+        others
+            .iter()
+            .filter_map(|other| self::spellings(other))
+            .flatten(),
+    );
+
     let (mut found, mut default) = (Acls::new(), default);
     for rule in rules {
-        if spellings.iter().any(|spelling| rule.restricts(spelling)) {
+        if spellings
+            .iter()
+            .chain(&others)
+            .any(|spelling| rule.restricts(spelling))
+        {
             found.push(&rule.acl);
-            default = default.filter(|_| !rule.certainly_matches(uri, &spellings));
+            if rule.acl.allow.is_some() && rule.certainly_matches(uri, &spellings) {
+                default = None;
+            }
         }
     }
     found.extend(default);
@@ -134,6 +157,10 @@ mod tests {
             ("file:///docs/{name}", "file:///docs/a/b"),
             ("file:///docs/{name}", "file:///docs/a%2Fb"),
             ("https://wiki/hr", "https://anna@wiki.:443/hr"),
+            ("https://wiki/hr", "https://a%2Fb@wiki/hr"),
+            ("notes://pay/{+path}", "notes://:@pay:/a"),
+            ("db://main:5432/pay", "db://anna@main:05432/pay"),
+            ("users://anna@example.com", "users://anna:@example.com:"),
             ("users://{id}/name", "users://1/pay?/name"),
         ] {
             assert_eq!(applying(pattern, uri), (true, true), "{uri}");
@@ -147,6 +174,7 @@ mod tests {
             ("file:///hr/pay", "file:///hr/pay?year=1#top"),
             ("file:///hr/{name}", "file:///hr/a%20b"),
             ("file:///hr/{+path}", "file:///hr/a/b"),
+            ("file:///hr/{path*}", "file:///hr/a/b"),
             ("users://{id}/name", "users://{user}/name{?format}"),
         ] {
             assert_eq!(applying(pattern, uri), (true, false), "{uri}");
@@ -167,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_rule_that_cannot_be_compared_is_rejected() {
-        for uri in ["a://b?c", "a://{b", "a://{{b}}", "a://b/../c"] {
+        for uri in ["a://b?c", "a://{b", "a://{{b}}", "a://b/../c", "a://b/*"] {
             assert!(rule(uri).is_err(), "{uri}");
         }
     }

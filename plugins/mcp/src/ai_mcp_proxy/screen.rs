@@ -6,10 +6,10 @@ use bytes::Bytes;
 use troop_http::Body;
 use troop_http::sse::{EventDecoder, StreamPart};
 
+use super::decision::Rights;
 use super::policy::Policy;
 use super::rights::Caller;
 use crate::kit::json::{field, unquoted};
-use crate::kit::list::Primitive;
 
 /// Maximum size of an event that is held back and read, in bytes. Larger ones pass as they arrive,
 /// because results must not be buffered.
@@ -127,9 +127,6 @@ impl NotificationScreen {
     }
 
     fn may_read(&self, uri: &str) -> bool {
-        [&self.endpoint, &self.source].iter().all(|policy| {
-            let rules = policy.rules(Primitive::Resources, uri);
-            rules.behind(&self.endpoint).allows(&self.caller)
-        })
+        Rights::of_resource(&self.endpoint, &self.source, uri).allow(&self.caller)
     }
 }

@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use troop_model::{Consumer, ConsumerGroup, PluginRow};
-use troop_plugin::inner::PluginRoute;
+use troop_plugin::inner::{PluginRoute, RouteHandle};
 use troop_plugin::lint::Mistake;
 use troop_plugin::{ConfigView, Env, Services, registry};
 use uuid::Uuid;
 
 use super::config::{ConsumerIdentifier, ProxyMode};
+use super::layout::{self, PluginScope};
 use super::listener::sources::{self, Source, policy_of};
 use super::policy::Policy;
 use super::rights::AclNames;
@@ -104,7 +105,9 @@ pub fn mistakes(
         };
         (rule.plugin, mistake)
     });
-    mistakes.collect()
+    mistakes
+        .chain(layout::mistakes(&routes, configuration))
+        .collect()
 }
 
 /// The unmatched rules of all plugins that clients use, directly or through a listener.
@@ -114,14 +117,14 @@ pub fn find(
 ) -> BTreeSet<UnmatchedRule> {
     let mut search = RuleSearch {
         configuration,
-        has_external_groups: OnceCell::new(),
+        group_providers: OnceCell::new(),
         unmatched: BTreeSet::new(),
         matched: BTreeSet::new(),
     };
     for route in routes {
         if let Some(policy) = policy_of(route).filter(|policy| policy.config.mode.serves_clients())
         {
-            search.check_endpoint(policy, &sources::of(route, routes, configuration));
+            search.check_endpoint(policy, &route.0, &sources::of(route, routes, configuration));
         }
     }
 
@@ -131,15 +134,15 @@ pub fn find(
 
 struct RuleSearch<'a> {
     configuration: &'a (dyn ConfigView + 'static),
-    has_external_groups: OnceCell<bool>,
+    group_providers: OnceCell<Vec<PluginScope>>,
     unmatched: BTreeSet<UnmatchedRule>,
     /// The findings that some route disproves.
     matched: BTreeSet<UnmatchedRule>,
 }
 
 impl RuleSearch<'_> {
-    fn check_endpoint(&mut self, endpoint: &Policy, sources: &[Arc<Source>]) {
-        self.check_callers(endpoint, endpoint);
+    fn check_endpoint(&mut self, endpoint: &Policy, route: &RouteHandle, sources: &[Arc<Source>]) {
+        self.check_callers(endpoint, endpoint, &[route]);
         for (primitive, name) in endpoint.named_in_rules() {
             let may_exist = sources
                 .iter()
@@ -153,19 +156,21 @@ impl RuleSearch<'_> {
 
         if endpoint.config.mode == ProxyMode::Listener {
             for source in sources {
-                self.check_source(source, endpoint);
+                self.check_source(source, endpoint, route);
             }
         }
     }
 
-    fn check_source(&mut self, source: &Source, listener: &Policy) {
+    fn check_source(&mut self, source: &Source, listener: &Policy, route: &RouteHandle) {
         let policy = &*source.policy;
-        self.check_callers(policy, listener);
+        let others = source.on_other_routes.iter().map(|other| &other.route);
+        let routes = Vec::from_iter(others.chain([&source.route, route]));
+        self.check_callers(policy, listener, &routes);
         for (primitive, name) in policy.named_in_rules() {
             let (exists, prefix) = (source.has(primitive, name), source.prefix(primitive));
             self.note(policy, primitive, name, exists != Some(false));
             if exists.is_none() && !prefix.is_empty() && name.starts_with(prefix) {
-                self.add(policy, name, Mismatch::HasPrefix(primitive));
+                self.note_as(policy, name, Mismatch::HasPrefix(primitive), false);
             }
         }
         for rule in &policy.resources {
@@ -179,6 +184,10 @@ impl RuleSearch<'_> {
     }
 
     fn note(&mut self, policy: &Policy, primitive: Primitive, name: &str, may_exist: bool) {
+        self.note_as(policy, name, Mismatch::NotListed(primitive), may_exist);
+    }
+
+    fn note_as(&mut self, policy: &Policy, name: &str, cause: Mismatch, may_exist: bool) {
         let findings = match may_exist {
             true => &mut self.matched,
             false => &mut self.unmatched,
@@ -186,33 +195,32 @@ impl RuleSearch<'_> {
         findings.insert(UnmatchedRule {
             plugin: policy.id,
             name: name.to_owned(),
-            cause: Mismatch::NotListed(primitive),
+            cause,
         });
     }
 
-    fn check_callers(&mut self, policy: &Policy, endpoint: &Policy) {
+    /// `routes` are those whose plugins can identify the callers.
+    fn check_callers(&mut self, policy: &Policy, endpoint: &Policy, routes: &[&RouteHandle]) {
         for limit in &policy.limits {
-            if let Some(group) = &limit.config.consumer_group
-                && !self.may_be_group(group)
-            {
-                self.add(policy, group, Mismatch::NoSuchCaller);
+            if let Some(group) = &limit.config.consumer_group {
+                let may_exist = self.may_be_group(group, routes);
+                self.note_as(policy, group, Mismatch::NoSuchCaller, may_exist);
             }
         }
 
         // Only the identity provider knows which values a claim can have.
-        let rules = policy.rules(Primitive::Tools, "").behind(endpoint);
+        let rules = policy.default_tool_rules().behind(endpoint);
         let AclNames::Consumers { by, with_groups } = *rules.names else {
             return;
         };
         for name in policy.acl_entries() {
-            if self.is_consumer(by, name) || with_groups && self.may_be_group(name) {
-                continue;
-            }
+            let may_exist =
+                self.is_consumer(by, name) || with_groups && self.may_be_group(name, routes);
             let cause = match self.is_group(name) {
                 true => Mismatch::GroupsAreOff,
                 false => Mismatch::NoSuchCaller,
             };
-            self.add(policy, name, cause);
+            self.note_as(policy, name, cause, may_exist);
         }
     }
 
@@ -235,20 +243,16 @@ impl RuleSearch<'_> {
     }
 
     /// Groups from a token, a directory or Lua code can have any name.
-    fn may_be_group(&self, name: &str) -> bool {
-        self.is_group(name)
-            || *self.has_external_groups.get_or_init(|| {
-                let rows = self.configuration.all::<PluginRow>();
-                rows.iter().any(|row| row.enabled && provides_groups(row))
-            })
-    }
-
-    fn add(&mut self, policy: &Policy, name: &str, cause: Mismatch) {
-        self.unmatched.insert(UnmatchedRule {
-            plugin: policy.id,
-            name: name.to_owned(),
-            cause,
-        });
+    fn may_be_group(&self, name: &str, routes: &[&RouteHandle]) -> bool {
+        if self.is_group(name) {
+            return true;
+        }
+        let providers = self
+            .group_providers
+            .get_or_init(|| PluginScope::of_all(self.configuration, provides_groups));
+        providers
+            .iter()
+            .any(|scope| routes.iter().any(|route| scope.covers(route)))
     }
 }
 

@@ -54,8 +54,9 @@ impl Watches {
 #[derive(Default)]
 pub struct RouteWatch {
     pub tools: ArcSwap<AHashMap<String, Arc<ToolWatch>>>,
-    /// Whether the server has responded in the legacy era, and in the modern one.
-    pub eras: [AtomicBool; 2],
+    /// Whether the server has responded in the legacy era.
+    pub has_spoken_legacy: AtomicBool,
+    pub has_spoken_modern: AtomicBool,
     failure: ArcSwapOption<(Instant, String)>,
     /// How often the server has said that a list has changed.
     pub changes: AtomicU64,
@@ -222,7 +223,10 @@ impl RouteWatch {
 
     /// Writes only if something has changed, as all workers share the memory.
     pub fn note_response(&self, is_modern: bool) {
-        let era = &self.eras[usize::from(is_modern)];
+        let era = match is_modern {
+            true => &self.has_spoken_modern,
+            false => &self.has_spoken_legacy,
+        };
         if !era.load(Relaxed) {
             era.store(true, Relaxed);
         }

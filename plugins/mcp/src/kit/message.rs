@@ -47,6 +47,11 @@ const METHODS: &[&str] = &[
 pub const MAX_NAME: usize = 1024;
 const MAX_HEADERS: usize = 100;
 
+/// Whether the specification lets clients send this method.
+pub fn is_known_method(method: &str) -> bool {
+    METHODS.contains(&method)
+}
+
 /// A request, a notification, or the response to a question of a server.
 pub struct ClientMessage<'a> {
     pub outline: Outline<'a>,

@@ -6,7 +6,7 @@ use troop_http::percent;
 pub const MAX_URI: usize = 8192;
 /// How many layers of percent-encoding are removed.
 const MAX_DECODINGS: usize = 3;
-/// In these schemes, URL parsers tell the host from a user and a port.
+/// In these schemes, a user or port never means another resource.
 const WEB_SCHEMES: &[&str] = &["http", "https", "ws", "wss", "ftp"];
 
 /// How servers may read a URI: whole, or up to a query that they look for before or after decoding.
@@ -16,6 +16,37 @@ pub fn spellings(uri: &str) -> Option<[String; 3]> {
     let cut_before_decoding = folded(without_query(uri))?;
     let cut_after_decoding = folded(without_query(&whole))?;
     Some([whole, cut_before_decoding, cut_after_decoding])
+}
+
+/// What else a server may take a URI with a user or port for, in any scheme. URL parsers drop an
+/// empty user, password or port and a port's leading zeros, and a server may only look at the host.
+pub fn other_authorities(uri: &str) -> Vec<String> {
+    let Some((scheme, rest)) = uri.split_once("://") else {
+        return Vec::new();
+    };
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    if !authority.contains(['@', ':']) {
+        return Vec::new();
+    }
+
+    let (user, host, port) = split_authority(authority.trim_end());
+    let user = match user.trim_end_matches(':') {
+        "" => String::new(),
+        user => format!("{user}@"),
+    };
+    let port = port
+        .parse::<u16>()
+        .map_or_else(|_| String::new(), |port| format!(":{port}"));
+
+    let (user, port) = (user.as_str(), port.as_str());
+    let mut others = Vec::from(
+        [(user, port), (user, ""), ("", port), ("", "")]
+            .map(|(user, port)| format!("{scheme}://{user}{host}{port}{path}")),
+    );
+    others.sort();
+    others.dedup();
+    others.retain(|other| other != uri);
+    others
 }
 
 /// Also removes the `{?query}` of a template.
@@ -63,11 +94,16 @@ fn decoded(uri: &str) -> Option<String> {
     None
 }
 
+/// The user with its password, the host, and the port. What is missing is empty.
+fn split_authority(authority: &str) -> (&str, &str, &str) {
+    let (user, address) = authority.rsplit_once('@').unwrap_or(("", authority));
+    match address.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => (user, host, port),
+        _ => (user, address, ""),
+    }
+}
+
 fn host_of(authority: &str) -> &str {
-    let address = authority.rsplit('@').next().unwrap_or(authority);
-    let host = match address.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
-        _ => address,
-    };
+    let (_, host, _) = split_authority(authority);
     host.trim_end_matches('.')
 }

@@ -43,8 +43,10 @@ type Recent<K, V> = LruCache<K, V, ahash::RandomState>;
 /// A source's revision, a caller, the number of its session, and whether it has `tools_list_auth`.
 pub type LinkKey = (u64, u64, u64, bool);
 pub type PendingLink = Arc<OnceCell<ServerLink>>;
-/// A source's revision, and the caller unless the list is public.
-pub type ListKey = (u64, ListKind, Option<u64>);
+/// A caller and the number of its session, as a server can list other things in each session.
+pub type ListOwner = (u64, u64);
+/// A source's revision, and the owner unless the list is public.
+pub type ListKey = (u64, ListKind, Option<ListOwner>);
 
 /// All pages of a list.
 #[derive(Default)]

@@ -359,7 +359,7 @@ impl<'a> Visit<'a> {
 }
 
 /// `None` if the message is no response.
-fn outcome_of(message: &[u8]) -> Option<ServerResult<String>> {
+pub fn outcome_of(message: &[u8]) -> Option<ServerResult<String>> {
     let response = JsonFields::of_object(message)?;
     if let Some(result) = response.get("result") {
         return Some(Ok(result.to_owned()));

@@ -12,8 +12,8 @@ use troop_plugin::{Exchange, PhaseResult, Reply};
 use super::ListenerAnswer;
 use super::cleanup::ServerCall;
 use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time};
+use super::find::{Found, MissingList};
 use super::links::OnLoss;
-use super::lists::Found;
 use super::relay::{Relay, mirror_arguments, translated, wrapped_id};
 use super::session::ServerLink;
 use super::sources::Source;
@@ -122,7 +122,7 @@ impl Visit<'_> {
         &self,
         message: &ClientMessage<'_>,
         subject: &Subject<'_>,
-        failure: Option<RpcError>,
+        failure: Option<MissingList>,
         caller: &Caller,
         state: &mut CallState,
     ) -> RpcResult<ListenerAnswer> {
@@ -132,7 +132,10 @@ impl Visit<'_> {
             && failure.is_none()
             && original == Some(called)
             && let Some(joined) = self.tool_of_app(called).await
-            && let Some(found) = self.find(primitive, &joined).await?
+            && let Some(found) = self
+                .find(primitive, &joined)
+                .await
+                .map_err(|missing| missing.error)?
         {
             return self
                 .call_source(message, subject, &joined, found, caller, state)
@@ -143,10 +146,18 @@ impl Visit<'_> {
         let rules = self.policy.rules(primitive, original.unwrap_or(called));
         state.admission(self.x, caller).check_rights(&rules)?;
 
-        if message.method == "resources/read"
-            && let Some(answer) = self.read_unlisted(message, called, caller, state).await?
-        {
-            return Ok(answer);
+        let has_owner = failure.as_ref().is_some_and(|missing| missing.has_name);
+        if message.method == "resources/read" && !has_owner {
+            state
+                .admission(self.x, caller)
+                .count(&[rules], message)
+                .await?;
+            if let Some(answer) = self
+                .read_unlisted(message, called, None, caller, state)
+                .await?
+            {
+                return Ok(answer);
+            }
         }
 
         tracing::debug!(
@@ -155,7 +166,10 @@ impl Visit<'_> {
             "no MCP source has the requested name"
         );
         let is_modern = self.session.is_modern();
-        Err(failure.unwrap_or_else(|| RpcError::unknown(primitive, called, is_modern)))
+        Err(match failure {
+            Some(missing) => missing.error,
+            None => RpcError::unknown(primitive, called, is_modern),
+        })
     }
 
     /// Checks the rights, pins and limits of the listener and the source, and sends the request.
@@ -178,27 +192,26 @@ impl Visit<'_> {
         (state.watch, state.call.is_known_tool) = (Some(Arc::clone(&source.watch)), true);
         state.own_tool_name = (own_name != subject.name).then(|| own_name.to_owned());
 
-        let listener_rules = self.policy.rules(primitive, joined_name);
-        let source_rules = source.rules(self.policy, primitive, own_name);
-        let both = [listener_rules, source_rules.unwrap_or(listener_rules)];
-        let all_rules = &both[..if source_rules.is_some() { 2 } else { 1 }];
-        let rest_tool = both[1].tool.and_then(|tool| tool.rest.as_ref());
+        let rights = source.rights(
+            self.policy,
+            self.sources,
+            primitive,
+            [own_name, joined_name],
+        );
+        let all_rules = &rights.of_plugins()[..];
+        let nearest_rules = rights.of_source.unwrap_or(rights.of_listener);
+        let rest_tool = nearest_rules.tool.and_then(|tool| tool.rest.as_ref());
 
         let mut admission = state.admission(self.x, caller);
-        admission.check_rights(&listener_rules)?;
+        rights.check(&mut admission)?;
         let mut inner = InnerSubject::default();
-        if let Some(rules) = source_rules.filter(|rules| !rules.acls().is_empty()) {
-            admission.check_rights(&rules)?;
+        if let Some(rules) = rights.of_source.filter(|rules| !rules.acls().is_empty()) {
             // A REST tool may use another route of its service, with other plugins.
             if rules.is_checked_again
                 || rest_tool.is_some_and(|tool| tool.choose_route(source).route.is_guarded)
             {
                 inner = InnerSubject::new(self.policy, primitive, own_name);
             }
-        }
-        let names = [own_name, joined_name];
-        for rules in source.misnamed_acls(self.policy, self.sources, primitive, names) {
-            admission.check_rights(&rules)?;
         }
         let definition = self.check_pins(&found, all_rules, &mut admission)?;
 
@@ -228,7 +241,16 @@ impl Visit<'_> {
             definition,
             subject: inner,
         };
-        self.forward(source, request, state).await
+        let answer = self.forward(source, request, state).await;
+
+        if found.is_from_template
+            && message.method == "resources/read"
+            && self.servers().count() > 1
+        {
+            let elsewhere = self.read_past_template(message, &found, answer, caller, state);
+            return Box::pin(elsewhere).await;
+        }
+        answer
     }
 
     /// Returns the definition that was checked. Only the tools of servers have one.
@@ -278,8 +300,7 @@ impl Visit<'_> {
             "chose the MCP source that a task's ID names"
         );
 
-        let all_rules =
-            [self.policy, &source.policy].map(|policy| policy.rules(Primitive::Resources, ""));
+        let all_rules = [self.policy, &source.policy].map(|policy| policy.rules_without_subject());
         let mut admission = state.admission(self.x, caller);
         admission.count(&all_rules, message).await?;
 
@@ -362,7 +383,7 @@ impl Visit<'_> {
     ) -> ServerResult<(Box<dyn InnerResponse>, Relay)> {
         // The clients of one caller can't be told apart if they have no session. They share the
         // node's session for lists, but a call there would show its state to the others.
-        let is_single_use = self.session.number == 0 && !link.session.is_empty();
+        let is_single_use = !self.session.exists() && !link.session.is_empty();
         let greeting;
         let link = if is_single_use {
             tracing::debug!(

@@ -173,7 +173,7 @@ impl<'a> Visit<'a> {
 
             // The model reads instructions as it reads tools, but there is no pin for them.
             let may_read = [self.policy, &source.policy].iter().all(|policy| {
-                let default_rules = policy.rules(Primitive::Tools, "").behind(self.policy);
+                let default_rules = policy.default_tool_rules().behind(self.policy);
                 policy.pinning != Pinning::Enforce && default_rules.allows(caller)
             });
             if !may_read {
@@ -217,6 +217,6 @@ impl<'a> Visit<'a> {
 fn is_known_as_modern(source: &Source) -> bool {
     match &source.policy.config.server.upstream_protocol_version {
         Some(version) => version == MODERN,
-        None => source.watch.eras[1].load(Ordering::Relaxed),
+        None => source.watch.has_spoken_modern.load(Ordering::Relaxed),
     }
 }

@@ -120,7 +120,7 @@ impl<'a> Visit<'a> {
                     self.follow(Interest::of_legacy_client()).await,
                 ))
             }
-            Method::Delete if self.session.number != 0 => {
+            Method::Delete if self.session.exists() => {
                 tracing::debug!("ending an MCP session at its client's request");
                 self.cache.ended.lock().put(self.session.number, ());
                 self.with_own_links(async |visit, source, link| visit.end(source, link).await)

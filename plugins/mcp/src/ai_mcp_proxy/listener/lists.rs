@@ -1,4 +1,4 @@
-//! Fetches and joins the lists of sources, and finds the source of a name.
+//! Fetches, caches and joins the lists of sources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use schema::{Value, json};
 use troop_plugin::now;
 
-use super::cache::{CachedList, ServerList};
+use super::cache::{CachedList, ListOwner, ServerList};
 use super::client::{ServerFault, ServerResult, Visit, in_time};
+use super::find::keeps_name;
 use super::links::OnLoss;
 use super::list_auth;
 use super::session::ServerLink;
@@ -20,7 +21,7 @@ use crate::ai_mcp_proxy::watch::SeenDefinition;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::{METHOD_NOT_FOUND, RpcError, RpcResult, shortened};
 use crate::kit::json::{fields, unquoted};
-use crate::kit::list::{ListEntry, ListKind, MAX_ENTRIES, Primitive, template_match};
+use crate::kit::list::{ListEntry, ListKind, MAX_ENTRIES, Primitive};
 use crate::kit::scan::ScanError;
 
 const MAX_PAGES: usize = 100;
@@ -41,23 +42,21 @@ pub enum Freshness {
     New,
 }
 
-/// The source that has a tool, prompt or resource.
-pub struct Found<'a> {
-    pub source: &'a Arc<Source>,
-    /// The list that has the name, or a template for it.
-    pub list: Arc<ServerList>,
-    pub own_name: &'a str,
-}
-
-impl<'a> Visit<'a> {
+impl Visit<'_> {
     /// The entries that the caller gets, by name, and whether all callers get the same.
     pub async fn joined_list(&self, kind: ListKind, caller: &Caller) -> (Vec<String>, bool) {
         let lists = self.all_lists(kind, Freshness::ForClients).await;
+        if kind.primitive() == Primitive::Resources {
+            self.complete_resource_lists().await;
+        }
 
         let (primitive, mut is_public) = (kind.primitive(), !self.policy.has_acls);
         let mut joined = BTreeMap::<String, (u64, Option<String>)>::new();
-        let mut collisions = Vec::new();
+        let (mut collisions, mut without_list) = (Vec::new(), Vec::new());
         for (source, list) in self.sources.iter().zip(&lists) {
+            if list.is_none() {
+                without_list.push((source, self.list_failure(source, kind)));
+            }
             is_public &=
                 !source.policy.has_acls && list.as_ref().is_some_and(|list| list.is_public);
             for (entry, seen) in list.iter().flat_map(|list| list.entries.values()) {
@@ -68,6 +67,19 @@ impl<'a> Visit<'a> {
                 };
                 if let Some((first, _)) = joined.get(&name) {
                     collisions.push((shortened(&name, 128).to_owned(), [*first, source.key]));
+                    continue;
+                }
+
+                // A request for it would fail, as it belongs to an earlier source.
+                let is_taken = source
+                    .joined_name(primitive, &entry.name)
+                    .is_some_and(|joined| {
+                        without_list.iter().any(|(earlier, failure)| {
+                            let own = earlier.own_name(primitive, &joined);
+                            own.is_some_and(|own| keeps_name(earlier, kind, own, failure))
+                        })
+                    });
+                if is_taken {
                     continue;
                 }
 
@@ -112,17 +124,29 @@ impl<'a> Visit<'a> {
     ) -> Option<String> {
         let own = entry.name.as_str();
         let joined = source.joined_name(primitive, own)?;
-        let misnamed = source.misnamed_acls(self.policy, self.sources, primitive, [own, &joined]);
-        if !misnamed.iter().all(|rules| rules.allows(caller)) {
-            return None;
-        }
+        let rights = source.rights(self.policy, self.sources, primitive, [own, &joined]);
 
         let mut text = entry.renamed(self.policy.renames.exposed(primitive, &joined)?);
-        if let Some(source_rules) = source.rules(self.policy, primitive, own) {
-            text = source_rules.listed(text, seen, caller)?;
+        if let Some(source_rules) = rights.of_source {
+            text = source_rules.shown(text, seen)?;
         }
-        let listener_rules = self.policy.rules(primitive, &joined);
-        listener_rules.listed(text, seen, caller)
+        let text = rights.of_listener.shown(text, seen)?;
+        rights.allow(caller).then_some(text)
+    }
+
+    /// Fetches the lists of resources and templates that this node has never seen, if there are
+    /// rules for them. Only both together show that a rule matches nothing.
+    pub async fn complete_resource_lists(&self) {
+        for kind in [ListKind::Resources, ListKind::Templates] {
+            let is_missing = self.servers().any(|source| {
+                let has_rules =
+                    !self.policy.resources.is_empty() || !source.policy.resources.is_empty();
+                has_rules && source.watch.names(kind).is_none()
+            });
+            if is_missing {
+                Box::pin(self.all_lists(kind, Freshness::ForNames)).await;
+            }
+        }
     }
 
     /// The list of each source. For a server that fails or is late, that is its last one, if any.
@@ -158,85 +182,15 @@ impl<'a> Visit<'a> {
         lists
     }
 
-    /// The source of a joined name or a URI. If no cached list has it, all are fetched again.
-    /// Fails if it may belong to a server that sends no list.
-    pub async fn find<'n>(
-        &self,
-        primitive: Primitive,
-        name: &'n str,
-    ) -> RpcResult<Option<Found<'n>>>
-    where
-        'a: 'n,
-    {
-        if let Ok(Some(found)) = self.search(primitive, name, Freshness::ForNames).await {
-            return Ok(Some(found));
-        }
-        tracing::debug!(kind = primitive.noun(), "no cached MCP list has a name");
-        Box::pin(self.search(primitive, name, Freshness::New)).await
-    }
-
-    /// The first source that lists a name. For a URI that none lists, the one with the closest
-    /// template.
-    async fn search<'n>(
-        &self,
-        primitive: Primitive,
-        name: &'n str,
-        freshness: Freshness,
-    ) -> RpcResult<Option<Found<'n>>>
-    where
-        'a: 'n,
-    {
-        let kinds: &[ListKind] = match primitive {
-            Primitive::Tools => &[ListKind::Tools],
-            Primitive::Prompts => &[ListKind::Prompts],
-            Primitive::Resources => &[ListKind::Resources, ListKind::Templates],
-        };
-        // URIs have no prefix, so waiting for a late server would delay those of all others.
-        let skips_late = freshness == Freshness::ForNames || primitive == Primitive::Resources;
-
-        let (mut closest, mut most_fixed, mut failure) = (None, None, None);
-        for &kind in kinds {
-            for source in self.sources {
-                let Some(own_name) = source.own_name(primitive, name) else {
-                    continue;
-                };
-                let list = match self.fresh_list(source, kind, freshness) {
-                    Some(list) => list,
-                    None if skips_late && self.is_not_worth_waiting(source, kind, own_name) => {
-                        tracing::debug!(server = source.name, "not asking a late MCP server");
-                        continue;
-                    }
-                    None => Box::pin(self.refresh(source, kind)).await.list,
-                };
-                let found = match list {
-                    Ok(list) => Found {
-                        source,
-                        list,
-                        own_name,
-                    },
-                    Err(error) => {
-                        failure = Some(error);
-                        continue;
-                    }
-                };
-
-                if found.list.entries.contains_key(own_name) {
-                    return Ok(Some(found));
-                }
-                if kind == ListKind::Templates {
-                    let templates = found.list.entries.keys();
-                    let fixed = templates.filter_map(|own| template_match(own, name)).max();
-                    if fixed > most_fixed {
-                        (closest, most_fixed) = (Some(found), fixed);
-                    }
-                }
-            }
-        }
-
-        match (closest, failure) {
-            (None, Some(error)) => Err(error),
-            (closest, _) => Ok(closest),
-        }
+    /// Why [`Visit::all_lists`] has no list of a source.
+    pub fn list_failure(&self, source: &Source, kind: ListKind) -> RpcError {
+        let failure = self
+            .cached(source, kind)
+            .and_then(|cached| cached.list.err());
+        failure.unwrap_or_else(|| {
+            let message = format!("{}: The MCP server is late with its list", source.name);
+            RpcError::for_model(504, message)
+        })
     }
 
     /// Fails while only an old list of a server's tools is known, as that can't vouch for a pin.
@@ -254,20 +208,8 @@ impl<'a> Visit<'a> {
         Err(RpcError::for_model(502, message))
     }
 
-    /// Whether a late server is only asked for a name if no other source has it.
-    fn is_not_worth_waiting(&self, source: &Source, kind: ListKind, name: &str) -> bool {
-        self.is_late(source)
-            && self.last_list(source, kind).is_none_or(|list| match kind {
-                ListKind::Templates => list
-                    .entries
-                    .keys()
-                    .all(|template| template_match(template, name).is_none()),
-                _ => !list.entries.contains_key(name),
-            })
-    }
-
     /// A source's list or recent failure. `None` if its server must be asked.
-    fn fresh_list(
+    pub fn fresh_list(
         &self,
         source: &Source,
         kind: ListKind,
@@ -288,8 +230,12 @@ impl<'a> Visit<'a> {
         self.cached(source, kind)?.list.ok()
     }
 
+    fn list_owner(&self) -> ListOwner {
+        (self.caller_key, self.session.number)
+    }
+
     fn cached(&self, source: &Source, kind: ListKind) -> Option<CachedList> {
-        let key = (source.revision, kind, Some(self.caller_key));
+        let key = (source.revision, kind, Some(self.list_owner()));
         // A shared list would bypass the plugins that guard the route.
         self.cache.list(key, !source.route.is_guarded)
     }
@@ -313,17 +259,17 @@ impl<'a> Visit<'a> {
     }
 
     /// Fetches a server's list, and caches it or the failure.
-    async fn refresh(&self, source: &Source, kind: ListKind) -> CachedList {
+    pub async fn refresh(&self, source: &Source, kind: ListKind) -> CachedList {
         tracing::debug!(
             server = source.name,
             method = kind.method(),
             "fetching an MCP list"
         );
         let (asked, changes) = (Instant::now(), source.watch.changes.load(Ordering::Relaxed));
-        let (mut caller, mut failing_since) = (Some(self.caller_key), None);
+        let (mut owner, mut failing_since) = (Some(self.list_owner()), None);
         let list = match in_time(source, self.fetch(source, kind)).await {
             Ok(list) => {
-                caller = caller.filter(|_| !list.is_public);
+                owner = owner.filter(|_| !list.is_public);
                 Ok(Arc::new(list))
             }
             Err(mut failure) => {
@@ -358,7 +304,7 @@ impl<'a> Visit<'a> {
             changes,
         };
         self.cache
-            .put_list((source.revision, kind, caller), cached.clone());
+            .put_list((source.revision, kind, owner), cached.clone());
         cached
     }
 

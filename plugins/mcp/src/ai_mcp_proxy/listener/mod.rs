@@ -16,9 +16,11 @@
 //! | [`legacy`] | what only legacy clients do |
 //! | [`handshake`] | `initialize` and `server/discover` |
 //! | [`gather`] | asks several servers, without waiting for one that hangs |
-//! | [`lists`] | joins lists, and finds the source of a name |
+//! | [`lists`] | fetches and joins lists |
+//! | [`find`] | finds the source of a name |
 //! | [`forward`] | passes a request on to one source |
 //! | [`unlisted`] | calls of MCP Apps, and resources that no list has |
+//! | [`peek`] | reads the first message of a response |
 //! | [`relay`] | what changes in its messages |
 //! | [`notifications`] | joins the streams of all servers |
 //! | [`client`] | requests to sources |
@@ -34,6 +36,7 @@ pub mod cleanup;
 pub mod client;
 pub mod credentials;
 mod detached;
+mod find;
 mod forward;
 pub mod gather;
 mod handshake;
@@ -42,6 +45,7 @@ mod links;
 mod list_auth;
 pub mod lists;
 mod notifications;
+mod peek;
 pub mod relay;
 mod session;
 pub mod sources;
@@ -61,7 +65,7 @@ use super::policy::Policy;
 use super::rights::{Caller, seal_owner};
 use crate::kit::error::{ErrorForm, RpcError, RpcResult, response};
 use crate::kit::events::BodyFormat;
-use crate::kit::list::{ListKind, Primitive};
+use crate::kit::list::ListKind;
 use crate::kit::message::{ClientMessage, Subject, invalid_params};
 use crate::kit::outline::Place;
 use crate::kit::seal::SealKind;
@@ -240,12 +244,11 @@ impl Visit<'_> {
         }
 
         // Such a message is for all sources, so it counts in the limits of each.
-        let source_rules = self
-            .sources
-            .iter()
-            .filter_map(|source| source.rules(self.policy, Primitive::Resources, ""));
-        let listener_rules = self.policy.rules(Primitive::Resources, "");
-        let all_rules = Vec::from_iter(source_rules.chain([listener_rules]));
+        let of_sources = self.sources.iter().map(|source| &source.policy);
+        let policies = of_sources
+            .filter(|policy| policy.id != self.policy.id)
+            .chain([self.policy]);
+        let all_rules = Vec::from_iter(policies.map(|policy| policy.rules_without_subject()));
         let mut admission = state.admission(self.x, caller);
         admission.count(&all_rules, message).await?;
 

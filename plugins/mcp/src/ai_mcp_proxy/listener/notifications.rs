@@ -21,6 +21,7 @@ use super::links::OnLoss;
 use super::relay::Relay;
 use super::session::ServerLink;
 use super::sources::Source;
+use crate::ai_mcp_proxy::decision::Rights;
 use crate::ai_mcp_proxy::editor::ResponseEditor;
 use crate::ai_mcp_proxy::handles::{Handles, OpenedHandle, send_to};
 use crate::ai_mcp_proxy::passthrough::subscriptions;
@@ -130,8 +131,8 @@ impl Visit<'_> {
                 tracing::debug!("left a resource out of an MCP subscription: no list has it");
                 continue;
             };
-            let source_rules = found.source.policy.rules(Primitive::Resources, uri);
-            admission.check_rights(&source_rules.behind(self.policy))?;
+            Rights::of_resource(self.policy, &found.source.policy, uri)
+                .check_behind_listener(&mut admission)?;
             resources.push((found.source.key, uri.clone()));
         }
 
@@ -288,9 +289,7 @@ impl Subscriber {
         let listen = async |link: &ServerLink| self.listen(&visit, source, link).await;
         match visit.with_link(source, OnLoss::Replace, listen).await {
             // A session has only one such stream, and another client of the caller uses it.
-            Err(failure)
-                if failure.kind == ServerFault::Status(409) && visit.session.number == 0 =>
-            {
+            Err(failure) if failure.kind == ServerFault::Status(409) && !visit.session.exists() => {
                 tracing::debug!(
                     server = source.name,
                     "opening an MCP session for one stream"

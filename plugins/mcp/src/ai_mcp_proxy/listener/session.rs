@@ -54,6 +54,11 @@ impl ClientSession {
         self.version == MODERN
     }
 
+    /// False for a client without a session.
+    pub fn exists(&self) -> bool {
+        self.number != 0
+    }
+
     pub fn link(&self, source: u64) -> Option<&ServerLink> {
         self.links
             .iter()

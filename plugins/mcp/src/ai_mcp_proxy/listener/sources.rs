@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::cache::ServerList;
 use crate::ai_mcp_proxy::AiMcpProxy;
 use crate::ai_mcp_proxy::config::{DEFAULT_TIMEOUT, ProxyMode, plain_name};
+use crate::ai_mcp_proxy::decision::Rights;
 use crate::ai_mcp_proxy::policy::{Policy, Rules};
 use crate::ai_mcp_proxy::resources::ResourceRule;
 use crate::ai_mcp_proxy::watch::RouteWatch;
@@ -203,19 +204,20 @@ impl Source {
         }
     }
 
-    /// Its rules for one of its own names, unless they are those of the listener anyway.
-    pub fn rules<'a>(
+    /// All rules for one of its tools, prompts or resources. `names` are the own and joined one.
+    pub fn rights<'a>(
         &'a self,
         listener: &'a Policy,
+        all: &[Arc<Self>],
         primitive: Primitive,
-        name: &'a str,
-    ) -> Option<Rules<'a>> {
-        if self.policy.id == listener.id {
-            return None;
+        names: [&'a str; 2],
+    ) -> Rights<'a> {
+        let mut rights = Rights::new(listener, &self.policy, primitive, names);
+        if let Some(rules) = &mut rights.of_source {
+            rules.is_checked_again = self.route.is_guarded;
         }
-        let mut rules = self.policy.rules(primitive, name).behind(listener);
-        rules.is_checked_again = self.route.is_guarded;
-        Some(rules)
+        rights.misnamed = self.misnamed_acls(listener, all, primitive, names);
+        rights
     }
 
     /// The listener's name for one of its own. `None` if a renamed tool has taken that name.
@@ -265,7 +267,7 @@ impl Source {
     /// The ACLs that match nothing, but were evidently meant for this tool or prompt, because they
     /// have a name that it has elsewhere. They apply in addition to the others, so that neither
     /// such a slip nor a rename opens anything.
-    pub fn misnamed_acls<'a>(
+    fn misnamed_acls<'a>(
         &'a self,
         listener: &'a Policy,
         all: &[Arc<Self>],

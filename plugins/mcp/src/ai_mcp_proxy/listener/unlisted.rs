@@ -3,7 +3,8 @@
 //! - An MCP App is a web page from a server. It calls that server's tools by their own names, as it
 //!   can't know the listener's prefix.
 //! - A tool can return a `resource_link` to a resource that its server doesn't list. The client may
-//!   read it through any node, so no node knows which server it is from.
+//!   read it through any node, so no node knows which server it is from. It may even match a
+//!   template of another server.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -11,21 +12,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::ListenerAnswer;
-use super::client::{ServerFault, ServerResult, Visit, in_time, read_result};
+use super::client::{ServerFault, ServerResult, Visit, in_time, outcome_of, read_result};
+use super::find::Found;
 use super::forward::{Forwarded, InnerSubject};
 use super::links::OnLoss;
 use super::lists::Freshness;
+use super::peek::first_message;
 use super::relay::wrapped_id;
 use super::session::ServerLink;
 use super::sources::Source;
 use crate::ai_mcp_proxy::call::CallState;
 use crate::ai_mcp_proxy::handles::Handles;
 use crate::ai_mcp_proxy::rights::Caller;
-use crate::kit::error::RpcResult;
+use crate::kit::error::{INVALID_PARAMS, RESOURCE_NOT_FOUND, RpcResult};
 use crate::kit::events::BodyFormat;
 use crate::kit::json::{field, quoted};
 use crate::kit::list::{ListEntry, ListKind, Primitive};
 use crate::kit::message::ClientMessage;
+
+/// The codes with which servers say that they have no such resource: that of the legacy era, that
+/// of the modern one, and that of version 1 of Python's SDK.
+const NOT_FOUND_CODES: [i64; 3] = [RESOURCE_NOT_FOUND, INVALID_PARAMS, 0];
 
 impl<'a> Visit<'a> {
     /// The prefixed name of a tool that an app may have called, if only one server with an app has
@@ -58,34 +65,66 @@ impl<'a> Visit<'a> {
         (!is_renamed).then_some(joined)
     }
 
-    /// Asks the servers that may have given the caller a link, one after the other. `None` if none
-    /// of them has the resource. The listener's own ACLs must already have allowed the URI.
+    /// Passes on the `answer` of a server whose template matches a URI, unless it has no such
+    /// resource and another server has.
+    pub async fn read_past_template(
+        &self,
+        message: &ClientMessage<'_>,
+        found: &Found<'_>,
+        mut answer: RpcResult<ListenerAnswer>,
+        caller: &Caller,
+        state: &mut CallState,
+    ) -> RpcResult<ListenerAnswer> {
+        let (source, uri) = (found.source, found.own_name);
+        let code = match &mut answer {
+            Ok(ListenerAnswer::Body(format, body)) => {
+                let first = first_message(body, *format, source.timeout).await;
+                first.and_then(|first| Some(outcome_of(&first)?.err()?.error.code))
+            }
+            Ok(_) => None,
+            Err(error) => Some(error.code),
+        };
+        if !code.is_some_and(|code| NOT_FOUND_CODES.contains(&code)) {
+            return answer;
+        }
+
+        tracing::debug!(
+            server = source.name,
+            "an MCP server has a template for a URI, but no such resource"
+        );
+        self.finish_read(source, state).await;
+        let other = self
+            .read_unlisted(message, uri, Some(source.key), caller, state)
+            .await?;
+        other.map_or(answer, Ok)
+    }
+
+    /// Asks the servers that may have given the caller a link, one after the other, apart from the
+    /// one that `was_asked`. `None` if none of them has the resource. The request must already have
+    /// passed the listener's own ACLs and limits.
     pub async fn read_unlisted(
         &self,
         message: &ClientMessage<'_>,
         uri: &str,
+        was_asked: Option<u64>,
         caller: &Caller,
         state: &mut CallState,
     ) -> RpcResult<Option<ListenerAnswer>> {
-        let listener_rules = self.policy.rules(Primitive::Resources, uri);
-        let mut admission = state.admission(self.x, caller);
-        admission.count(&[listener_rules], message).await?;
-
         let mut last_failure = None;
         for source in self.possible_origins(uri, caller).await {
             let mut handles = Handles::new(self.x);
             let edits = handles.open_all(&self.policy.keys, &message.outline);
             handles.require_own()?;
-            let rules = source.rules(self.policy, Primitive::Resources, uri);
-            let Some(rules) = rules.filter(|_| handles.are_from(source.key)) else {
-                continue;
-            };
-
-            let mut admission = state.admission(self.x, caller);
-            if admission.check_rights(&rules).is_err() {
+            if was_asked == Some(source.key) || !handles.are_from(source.key) {
                 continue;
             }
-            if let Err(exceeded) = admission.count(&[rules], message).await {
+
+            let rights = source.rights(self.policy, self.sources, Primitive::Resources, [uri, uri]);
+            let mut admission = state.admission(self.x, caller);
+            if rights.check_behind_listener(&mut admission).is_err() {
+                continue;
+            }
+            if let Err(exceeded) = admission.count(rights.of_source.as_slice(), message).await {
                 last_failure = Some(exceeded);
                 continue;
             }
@@ -108,7 +147,7 @@ impl<'a> Visit<'a> {
                 Ok(Some(answer)) => return Ok(Some(answer)),
                 // The client must learn that the session with its link has ended.
                 Err(failure)
-                    if failure.kind == ServerFault::Answer && failure.error.code == 404 =>
+                    if failure.kind == ServerFault::Answer && failure.error.is_no_session() =>
                 {
                     last_failure = Some(failure.error);
                 }
@@ -172,10 +211,7 @@ impl<'a> Visit<'a> {
         };
         let read = in_time(source, self.with_link(source, OnLoss::Tell, read)).await;
 
-        // The log phase only cleans up after the last server.
-        if let Some(call) = state.server_call.take().filter(|call| call.is_single_use) {
-            let _ = in_time(source, self.end(source, &call.link)).await;
-        }
+        self.finish_read(source, state).await;
 
         let (result, editor) = read?;
         let asks_for_input = field(&result, "resultType") == r#""input_required""#;
@@ -188,6 +224,14 @@ impl<'a> Visit<'a> {
         state.editor = Some(Box::new(editor));
         let body = Bytes::from(body).into();
         Ok(Some(ListenerAnswer::Body(BodyFormat::Json, body)))
+    }
+
+    /// Ends a session that was opened for one read. The log phase would only do that for the last
+    /// server.
+    async fn finish_read(&self, source: &Source, state: &mut CallState) {
+        if let Some(call) = state.server_call.take().filter(|call| call.is_single_use) {
+            let _ = in_time(source, self.end(source, &call.link)).await;
+        }
     }
 }
 

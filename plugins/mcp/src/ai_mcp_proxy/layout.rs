@@ -1,0 +1,101 @@
+//! Finds listeners whose sources are missing, or identify callers in their place.
+
+use troop_model::PluginRow;
+use troop_plugin::inner::{PluginRoute, RouteHandle};
+use troop_plugin::lint::Mistake;
+use troop_plugin::{ConfigView, Purpose, registry};
+use uuid::Uuid;
+
+use super::config::ProxyMode;
+use super::listener::sources::{self, policy_of};
+
+/// The routes that a plugin is configured for.
+pub struct PluginScope {
+    route: Option<Uuid>,
+    service: Option<Uuid>,
+}
+
+impl PluginScope {
+    /// The scopes of all enabled plugins of some kind.
+    pub fn of_all(
+        configuration: &(dyn ConfigView + 'static),
+        is_wanted: fn(&PluginRow) -> bool,
+    ) -> Vec<Self> {
+        let rows = configuration.all::<PluginRow>();
+        let wanted = rows.iter().filter(|row| row.enabled && is_wanted(row));
+        let scopes = wanted.map(|row| Self {
+            route: row.route.as_ref().map(|route| route.id),
+            service: row.service.as_ref().map(|service| service.id),
+        });
+        scopes.collect()
+    }
+
+    pub fn covers(&self, handle: &RouteHandle) -> bool {
+        let service = handle.service.as_ref().map(|service| service.id);
+        self.route.is_none_or(|id| id == handle.route.id)
+            && self.service.is_none_or(|id| Some(id) == service)
+    }
+}
+
+/// The findings for `troop config lint`.
+pub fn mistakes(
+    routes: &[PluginRoute],
+    configuration: &(dyn ConfigView + 'static),
+) -> Vec<(Uuid, Mistake)> {
+    let logins = PluginScope::of_all(configuration, authenticates);
+    let has_login = |route: &RouteHandle| logins.iter().any(|scope| scope.covers(route));
+
+    let mut mistakes = Vec::new();
+    for route in routes {
+        let policy = policy_of(route);
+        let Some(listener) = policy.filter(|own| own.config.mode == ProxyMode::Listener) else {
+            continue;
+        };
+
+        let sources = sources::of(route, routes, configuration);
+        if sources.is_empty() {
+            let tag = listener.config.server.tag.as_deref().unwrap_or_default();
+            mistakes.push((listener.id, without_sources(tag)));
+        }
+        if has_login(&route.0) {
+            continue;
+        }
+
+        for source in sources.iter().filter(|source| has_login(&source.route)) {
+            let shares_credential = sources
+                .iter()
+                .any(|other| other.key != source.key && other.forwards_headers);
+            if source.policy.has_acls || shares_credential {
+                mistakes.push((listener.id, login_behind_listener(&source.name)));
+            }
+        }
+    }
+
+    // A plugin can run on several routes.
+    mistakes.sort_by_key(|(id, mistake)| (*id, mistake.problem.clone()));
+    mistakes.dedup_by_key(|(id, mistake)| (*id, mistake.problem.clone()));
+    mistakes
+}
+
+fn authenticates(row: &PluginRow) -> bool {
+    registry::plugin(&row.name)
+        .is_some_and(|plugin| matches!(plugin.purpose, Purpose::Authentication(_)))
+}
+
+fn without_sources(tag: &str) -> Mistake {
+    Mistake {
+        rule: "mcp-no-sources",
+        problem: format!("finds no source with the tag '{tag}'"),
+        reason: "its clients get empty lists",
+        fix: "correct config.server.tag, or give that tag to the plugins of its sources".to_owned(),
+    }
+}
+
+fn login_behind_listener(source: &str) -> Mistake {
+    Mistake {
+        rule: "mcp-source-authentication",
+        problem: format!("has no authentication, but its source '{source}' has"),
+        reason: "lists can't follow that source's ACLs, and other sources get the credential",
+        fix: "put the authentication plugin on the listener's route".to_owned(),
+    }
+}
