@@ -33,8 +33,9 @@ services:
     - --logLevel=none
     - --port=8090
     environment:
-      MEMORY_FILE_PATH: /home/node/memory.jsonl
-    volumes: ["memory:/home/node"]
+      MEMORY_FILE_PATH: /var/tmp/memory.jsonl
+    # A new volume gets the permissions of this folder, which the user `node` can write to.
+    volumes: ["memory:/var/tmp"]
     healthcheck:
       test: [CMD, node, -e, "fetch('http://127.0.0.1:8090/health')"]
       interval: 5s
