@@ -194,8 +194,8 @@ impl Engine {
     }
 
     /// The nodes at the seeds count even if this node doesn't know them: it may be new, or the
-    /// members may have been replaced while it was down. Only another name shows a member that
-    /// they belong to another cluster.
+    /// members may have been replaced while it was down. A node that has been ready before ignores
+    /// seeds with another cluster name, as those are strangers at its members' addresses.
     fn refusal_by_seeds(&self) -> Option<RefusalCause> {
         let failures = self.seeds.as_ref()?.failed.values();
         let causes: Vec<RefusalCause> = failures
