@@ -4,10 +4,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 
-use saphyr_parser::{Event, Parser, ScalarStyle};
+use saphyr_parser::{Event, ScalarStyle};
 use schema::{EntitySchema, Object, Value};
 use serde_json::json;
-use troop_base::yaml::scalar;
+use troop_base::yaml::{Events, scalar};
 use troop_plugin::entities::ENTITIES;
 
 use super::tree::children;
@@ -170,7 +170,7 @@ pub fn find_variable(value: &Value) -> Option<&str> {
 /// The scalars of a YAML text by the numbers of their variables. `None` if it isn't valid.
 fn scalars_by_variable(text: &str) -> Option<HashMap<usize, (String, ScalarStyle)>> {
     let mut scalars = HashMap::new();
-    for event in Parser::new_from_str(text.trim_start_matches('\u{feff}')) {
+    for event in Events::new(text) {
         let (Event::Scalar(text, style, _, tag), _) = event.ok()? else {
             continue;
         };

@@ -3,7 +3,8 @@
 
 use std::collections::HashMap;
 
-use saphyr_parser::{Event, Parser, Span};
+use saphyr_parser::Event;
+use troop_base::yaml::Events;
 
 /// A value, its children, and its line, starting at one. For a field, this is the line of its name.
 #[derive(Debug, Default)]
@@ -24,9 +25,7 @@ impl SourceLine {
             }
             .value();
         }
-        let mut yaml = Yaml(Parser::new_from_str(
-            text.strip_prefix('\u{feff}').unwrap_or(text),
-        ));
+        let mut yaml = Yaml(Events::new(text));
         loop {
             match yaml.next() {
                 Some((Event::DocumentStart(_), _)) => break,
@@ -65,12 +64,12 @@ impl SourceLine {
     }
 }
 
-struct Yaml<'a>(Parser<'a, saphyr_parser::StrInput<'a>>);
+struct Yaml<'a>(Events<'a>);
 
 impl<'a> Yaml<'a> {
     fn next(&mut self) -> Option<(Event<'a>, usize)> {
-        let (event, Span { start, .. }) = self.0.next()?.ok()?;
-        Some((event, start.line()))
+        let (event, (line, _)) = self.0.next()?.ok()?;
+        Some((event, line))
     }
 
     /// Does not follow aliases: their content has the line of the alias. The depth is limited, as
@@ -204,6 +203,13 @@ mod tests {
             [1, 2, 4, 5, 8, 4, 6, 6, 9, 12]
         );
         assert_eq!(SourceLine::of("", false).line(["a"]), 0);
+    }
+
+    #[test]
+    fn places_of_yaml_that_only_libyaml_accepts() {
+        let source_line = SourceLine::of("a: [\n1,\n2\n]\nb: 3\n", false);
+        assert_eq!(source_line.line(["a", "2"]), 3);
+        assert_eq!(source_line.line(["b"]), 5);
     }
 
     #[test]

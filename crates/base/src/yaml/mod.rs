@@ -1,12 +1,21 @@
 //! Parses YAML to a JSON value. Only reads the first document, follows aliases and merges, and
 //! merges or replaces repeated keys.
+//!
+//! A text is valid if it has the syntax of YAML 1.2, or if libyaml reads it, as Kong then does.
 
+mod events;
+mod libyaml;
 pub mod scalar;
 
 use std::collections::HashMap;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, Span, Tag};
+use saphyr_parser::{Event, ScalarStyle, Tag};
 use serde_json::{Map, Value};
+
+pub use events::{Events, SyntaxError};
+
+/// A line and a column, both starting at one.
+pub type Place = (usize, usize);
 
 /// Maximum nesting depth.
 const MAX_DEPTH: usize = 100;
@@ -17,6 +26,8 @@ const MAX_WARNINGS: usize = 100;
 const SECOND_DOCUMENT: &str =
     "a second YAML document starts here and is not read; merge it into the first one";
 const INVALID_CHARACTER: &str = "found character that cannot start any token";
+const TOO_DEEP: &str = "the document is nested too deeply";
+const UNKNOWN_ANCHOR: &str = "invalid reference";
 /// Written by the parser, whose errors have no kinds.
 const MISPLACED_VALUE: &str = "mapping values are not allowed in this context";
 
@@ -74,46 +85,46 @@ pub fn parse_with(
     plain: PlainScalars,
 ) -> Result<LoadedYaml, YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let parser = Parser::new_from_str(text);
-    let mut reader = Reader {
-        text,
-        parser,
-        plain,
-        place: (1, 1),
-        anchors: HashMap::new(),
-        copied: 0,
-        mappings,
-        values,
-        warnings: Vec::new(),
+    let read = |events| {
+        let mut reader = Reader {
+            text,
+            events,
+            plain,
+            place: (1, 1),
+            stopped: None,
+            anchors: HashMap::new(),
+            copied: 0,
+            mappings,
+            values,
+            warnings: Vec::new(),
+        };
+        (reader.document(), reader.stopped)
     };
-    loop {
-        match reader.next()? {
-            Event::StreamEnd => {
-                return Ok(LoadedYaml {
-                    value: Value::Null,
-                    warnings: reader.warnings,
-                    unread: None,
-                });
-            }
-            Event::DocumentStart(_) => break,
-            _ => {}
-        }
+
+    // Only a mistake in the syntax is a reason to ask libyaml. The limits are the same for both.
+    let (standard, stopped) = read(Events::standard(text));
+    let Some(stopped) = stopped else {
+        return standard;
+    };
+    let Some(events) = Events::libyaml(text) else {
+        return standard;
+    };
+
+    // If both reject the text, libyaml's error is the one to correct only if it has read further.
+    match read(events).0 {
+        Err(error) if (error.line, error.column) <= stopped => standard,
+        by_libyaml => by_libyaml,
     }
-    let event = reader.next()?;
-    let value = reader.value(event, 0)?;
-    Ok(LoadedYaml {
-        value,
-        unread: reader.next_document()?,
-        warnings: reader.warnings,
-    })
 }
 
 struct Reader<'a> {
     text: &'a str,
-    parser: Parser<'a, saphyr_parser::StrInput<'a>>,
+    events: Events<'a>,
     plain: PlainScalars,
-    /// Line and column of the last event, starting at one.
-    place: (usize, usize),
+    /// The place of the last event.
+    place: Place,
+    /// Where the parser for standard YAML has found a mistake in the syntax.
+    stopped: Option<Place>,
     anchors: HashMap<usize, Value>,
     /// Memory added by aliases so far, in bytes.
     copied: usize,
@@ -125,24 +136,50 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    fn document(&mut self) -> Result<LoadedYaml, YamlError> {
+        let value = loop {
+            match self.next()? {
+                Event::StreamEnd => break Value::Null,
+                Event::DocumentStart(_) => {
+                    let event = self.next()?;
+                    break self.value(event, 0)?;
+                }
+                _ => {}
+            }
+        };
+
+        Ok(LoadedYaml {
+            value,
+            unread: self.next_document()?,
+            warnings: std::mem::take(&mut self.warnings),
+        })
+    }
+
     fn next(&mut self) -> Result<Event<'a>, YamlError> {
-        match self.parser.next() {
-            Some(Ok((event, Span { start, .. }))) => {
-                self.place = (start.line(), start.col() + 1);
+        match self.events.next() {
+            Some(Ok((event, place))) => {
+                self.place = place;
                 Ok(event)
             }
-            Some(Err(error)) => {
-                self.place = last_understood(self.text, error.marker().index()).max(self.place);
-                let (line, cause) =
-                    pasted_mistake(self.text, self.place.0, error.marker().line()).unzip();
-                let found = line.or_else(|| indented_with_tab(self.text, self.place.0));
-                Err(YamlError {
-                    found: found.unwrap_or(self.place.0),
-                    cause,
-                    ..self.error(libyaml_message(error.info()))
-                })
-            }
+            Some(Err(error)) => Err(self.syntax_error(error)),
             None => Ok(Event::StreamEnd),
+        }
+    }
+
+    /// Adds what the text shows to be the cause of the error.
+    fn syntax_error(&mut self, error: SyntaxError) -> YamlError {
+        self.place = self.place.max(error.understood.unwrap_or_default());
+        self.stopped = error.stopped;
+
+        let (first_line, _) = self.place;
+        let (last_line, _) = error.stopped.unwrap_or(self.place);
+        let (line, cause) = pasted_mistake(self.text, first_line, last_line).unzip();
+        let found = line.or_else(|| indented_with_tab(self.text, first_line));
+
+        YamlError {
+            found: found.unwrap_or(first_line),
+            cause,
+            ..self.error(error.problem)
         }
     }
 
@@ -180,7 +217,7 @@ impl<'a> Reader<'a> {
 
     fn value(&mut self, event: Event<'a>, depth: usize) -> Result<Value, YamlError> {
         if depth > MAX_DEPTH {
-            return Err(self.error("the document is nested too deeply"));
+            return Err(self.error(TOO_DEEP));
         }
         self.values = self
             .values
@@ -204,7 +241,7 @@ impl<'a> Reader<'a> {
             Event::MappingStart(anchor, _) => (Value::Object(self.table(depth)?), anchor),
             Event::Alias(id) => {
                 let Some(value) = self.anchors.get(&id) else {
-                    return Err(self.error("invalid reference"));
+                    return Err(self.error(UNKNOWN_ANCHOR));
                 };
                 let copied = copy(value, &mut self.copied);
                 return copied.ok_or_else(|| self.error(TOO_MUCH));
@@ -286,25 +323,6 @@ impl<'a> Reader<'a> {
         }
         Ok(table)
     }
-}
-
-/// The position of the last valid element before this number of characters. The parser reads ahead
-/// and reports an error before it returns the preceding elements.
-fn last_understood(text: &str, characters: usize) -> (usize, usize) {
-    let end = text
-        .char_indices()
-        .nth(characters)
-        .map_or(text.len(), |(at, _)| at);
-    let mut place = (1, 1);
-    for (event, span) in Parser::new_from_str(&text[..end]).map_while(Result::ok) {
-        if !matches!(
-            event,
-            Event::SequenceEnd | Event::MappingEnd | Event::DocumentEnd | Event::StreamEnd
-        ) {
-            place = (span.start.line(), span.start.col() + 1);
-        }
-    }
-    place
 }
 
 /// `<<`: adds missing fields from one or several other objects.
@@ -400,28 +418,6 @@ fn indented_with_tab(text: &str, understood: usize) -> Option<usize> {
         .map(|(at, _)| at + 1)
 }
 
-/// The error message of libyaml, which Kong uses.
-fn libyaml_message(info: &str) -> String {
-    let bare = match info.split_once(", ") {
-        Some((context, problem)) if context.starts_with("while ") => problem,
-        _ => info,
-    };
-    match bare {
-        "expected ',' or ']'" => "did not find expected ',' or ']'",
-        "found unknown anchor" => "invalid reference",
-        "simple key expected" | "simple key expect ':'" => "could not find expected ':'",
-        other
-            if other.starts_with("tab")
-                || other.starts_with("unexpected character")
-                || other == "found a tab" =>
-        {
-            INVALID_CHARACTER
-        }
-        other => other,
-    }
-    .to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -473,6 +469,68 @@ mod tests {
             value("a: |\n  one\n  two\nb: !!str 5\n"),
             json!({"a": "one\ntwo\n", "b": "5"})
         );
+    }
+
+    #[test]
+    fn what_only_libyaml_accepts_is_read() {
+        let paths = json!([{"paths": ["/a", "/b"]}]);
+        for text in [
+            "- paths: [\n    \"/a\",\n    \"/b\"\n  ]\n",
+            "- paths: [\n  /a,\n/b]\n",
+            "- paths: [\n\t\"/a\",\n\t\"/b\"]\n",
+            "- paths: [\"/a\", \"/b\"]# note\n",
+            "- paths:\n  - \"/a\"# note\n  - /b",
+        ] {
+            assert_eq!(value(text), paths, "{text:?}");
+        }
+        assert_eq!(value("a: \"one\ntwo\"\n"), json!({"a": "one two"}));
+    }
+
+    /// Only libyaml accepts this line, so it reads all of a text that starts with it.
+    const FOR_LIBYAML: &str = "first: []# note\n";
+
+    #[test]
+    fn both_parsers_give_the_same_values() {
+        for text in [
+            "a: &a {b: yes, c: '1'}\nd: {<<: *a, e: 017}\n",
+            "a: &a 1\nb: &a 2\nc: *a\n",
+            "a: !!str 5\nb: !own 6\nc: !!int 7\nd:\n",
+            "a: [1]\na: [2]\n",
+            "a: >-\n  one\n  two\nb: |\n  no line break follows",
+        ] {
+            let mut expected = value(text);
+            expected["first"] = json!([]);
+            assert_eq!(value(&format!("{FOR_LIBYAML}{text}")), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_after_what_only_libyaml_accepts_is_the_one_reported() {
+        for (text, expected) in [
+            ("a: 1\nb: [1, 2", "3:8: did not find expected ',' or ']'"),
+            ("a: 1\nb: *c\n", "3:1: invalid reference"),
+            ("a: 1\nb: \"\\", "3:1: found unexpected end of stream"),
+            (
+                "a: 1\nb: [!c, d]\n",
+                "3:1: did not find expected whitespace or line break",
+            ),
+        ] {
+            assert_eq!(refused(&format!("{FOR_LIBYAML}{text}")), expected);
+        }
+    }
+
+    #[test]
+    fn the_limits_also_apply_to_libyaml() {
+        let deep = format!("{FOR_LIBYAML}a: {}", "[".repeat(100_000));
+        assert!(refused(&deep).ends_with(TOO_DEEP));
+        assert!(Events::new(&deep).any(|event| event.is_err()));
+
+        let many = format!("{FOR_LIBYAML}a:\n{}", "- b: 1\n".repeat(1_000));
+        assert!(refused(&many).ends_with("too many mappings"));
+
+        let (long, aliases) = ("x".repeat(1 << 20), "*a, ".repeat(100));
+        let copies = format!("{FOR_LIBYAML}a: &a {long}\nb: [{aliases}]");
+        assert!(refused(&copies).ends_with(TOO_MUCH));
     }
 
     #[test]
