@@ -35,6 +35,20 @@ impl Settings {
         }
     }
 
+    /// Warnings about entries of `admin_gui_url` that match no web page. Kong accepts any text.
+    pub(super) fn admin_gui_url_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for url in &self.admin_gui_url {
+            if !url.starts_with("http://") && !url.starts_with("https://") {
+                warnings.push(format!(
+                    "admin_gui_url: '{url}' lets no web page call the Admin API: begin it with \
+                     http:// or https://"
+                ));
+            }
+        }
+        warnings
+    }
+
     /// A warning if anyone might be able to control the gateway. Users who exist already are not
     /// considered.
     pub fn admin_api_warning(&self) -> Option<String> {

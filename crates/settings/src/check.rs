@@ -7,7 +7,7 @@ use troop_model::{VaultKind, pem};
 use troop_plugin::registry::{self, UnavailablePlugin};
 
 use crate::value::{ClientVerification, Database, Role};
-use crate::{Settings, enterprise, ingress, source};
+use crate::{Listen, Settings, enterprise, ingress, source};
 
 const DNS_TYPES: &[&str] = &["LAST", "SRV", "A", "AAAA", "CNAME"];
 
@@ -310,24 +310,42 @@ fn stores_and_roles(settings: &Settings, errors: &mut Vec<String>) {
 }
 
 fn certificates(settings: &Settings, errors: &mut Vec<String>) {
-    for (name, certificates, keys) in [
-        ("ssl_cert", &settings.ssl_cert, &settings.ssl_cert_key),
+    let has_tls = |listeners: &[Listen]| listeners.iter().any(|listen| listen.ssl);
+    let proxy_has_tls = has_tls(&settings.proxy_listen) || has_tls(&settings.stream_listen);
+    let console_has_tls = has_tls(settings.console_listen());
+    let console_uses_admin_certificate = console_has_tls && settings.admin_gui_ssl_cert.is_empty();
+
+    for (name, is_used, certificates, keys) in [
+        (
+            "ssl_cert",
+            proxy_has_tls,
+            &settings.ssl_cert,
+            &settings.ssl_cert_key,
+        ),
         (
             "admin_ssl_cert",
+            has_tls(&settings.admin_listen) || console_uses_admin_certificate,
             &settings.admin_ssl_cert,
             &settings.admin_ssl_cert_key,
         ),
         (
             "admin_gui_ssl_cert",
+            console_has_tls,
             &settings.admin_gui_ssl_cert,
             &settings.admin_gui_ssl_cert_key,
         ),
         (
             "status_ssl_cert",
+            has_tls(&settings.status_listen),
             &settings.status_ssl_cert,
             &settings.status_ssl_cert_key,
         ),
     ] {
+        // Like Kong, this doesn't read the certificates of listeners without TLS.
+        if !is_used {
+            continue;
+        }
+
         match (certificates.len(), keys.len()) {
             (0, 0) => {}
             (_, 0) => errors.push(format!("{name}_key must be specified")),
@@ -348,6 +366,7 @@ fn certificates(settings: &Settings, errors: &mut Vec<String>) {
             .for_each(|(certificate, key)| check_pair(name, certificate, key, errors));
     }
     match (&settings.client_ssl_cert, &settings.client_ssl_cert_key) {
+        _ if !settings.client_ssl => {}
         (Some(certificate), Some(key)) => {
             readable("client_ssl_cert", std::slice::from_ref(certificate), errors);
             readable("client_ssl_cert_key", std::slice::from_ref(key), errors);
@@ -519,13 +538,6 @@ fn admin_api(settings: &Settings, errors: &mut Vec<String>) {
              letters, digits, hyphens and underscores: '{path}'"
         ));
     }
-    for url in &settings.admin_gui_url {
-        if !url.starts_with("http://") && !url.starts_with("https://") {
-            errors.push(format!(
-                "admin_gui_url must begin with http:// or https://: '{url}'"
-            ));
-        }
-    }
 }
 
 fn dns(settings: &Settings, errors: &mut Vec<String>) {
@@ -574,9 +586,9 @@ fn templates(settings: &Settings, errors: &mut Vec<String>) {
 
 fn check_template(name: &str, path: &Path, errors: &mut Vec<String>) {
     match std::fs::read_to_string(path) {
-        Ok(text) if text.matches("%s").count() == 2 => {}
+        Ok(text) if text.matches("%s").count() <= 2 => {}
         Ok(_) => errors.push(format!(
-            "{name}: {} must contain %s twice, for the message and the request ID",
+            "{name}: {} can only contain %s twice, for the message and the request ID",
             path.display()
         )),
         Err(error) => errors.push(format!(

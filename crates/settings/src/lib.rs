@@ -528,6 +528,7 @@ impl Settings {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.warnings_about(|_| true);
         warnings.extend(self.admin_api_warning());
+        warnings.extend(self.admin_gui_url_warnings());
         for (name, day) in self.expired_certificates() {
             warnings.push(format!("{name}: the certificate expired on {day}"));
         }
@@ -671,5 +672,7 @@ pub struct Dns {
     pub cache_size: u64,
 }
 
+#[cfg(test)]
+mod as_in_kong_tests;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,6 @@
 //! Addresses and options of listeners.
 
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::ops::Deref;
 
 use troop_model::listen::{Listen, address};
@@ -22,7 +23,8 @@ impl SettingValue for Listeners {
     const KIND: SettingKind = SettingKind::Array;
 
     fn read(name: &str, text: &str) -> Result<Self, String> {
-        if matches!(text, "off" | "") {
+        // As in Kong, `off` also disables the entries that follow it.
+        if matches!(list(text).next(), Some("off") | None) {
             return Ok(Self::default());
         }
         list(text)
@@ -35,6 +37,7 @@ impl SettingValue for Listeners {
 fn entry_of(name: &str, entry: &str) -> Result<Listen, String> {
     let is_stream = name == "stream_listen";
     let listen = Listen::parse(entry)
+        .or_else(|| with_host_name(entry))
         .filter(|listen| {
             if is_stream {
                 !listen.http2
@@ -52,6 +55,21 @@ fn entry_of(name: &str, entry: &str) -> Result<Listen, String> {
     Ok(listen)
 }
 
+/// Parses an entry that starts with a host name, such as that of the container. The listener gets
+/// the name's first IPv4 address, or else its first IPv6 address.
+fn with_host_name(entry: &str) -> Option<Listen> {
+    let (name_and_port, options) = entry.split_once(char::is_whitespace).unwrap_or((entry, ""));
+
+    // The system would complete a mistyped address such as `0.0.0:8001`.
+    if !name_and_port.contains(char::is_alphabetic) {
+        return None;
+    }
+
+    let addresses = name_and_port.to_socket_addrs().ok()?;
+    let address = addresses.min_by_key(SocketAddr::is_ipv6)?;
+    Listen::parse(format!("{address} {options}").trim_end())
+}
+
 fn form(name: &str, entry: &str) -> String {
     let advice = match entry.split_whitespace().next().unwrap_or_default() {
         port if port.parse::<u16>().is_ok() => match name {
@@ -59,7 +77,7 @@ fn form(name: &str, entry: &str) -> String {
             _ => format!("add an address: 127.0.0.1:{port}"),
         },
         first if address(first).is_none() => {
-            format!("'{first}' is not an IP address with a port from 1 to 65535")
+            format!("'{first}' is not an IP address or known host with a port from 1 to 65535")
         }
         _ if entry
             .split_whitespace()

@@ -530,10 +530,11 @@ fn certificates_must_be_usable_with_their_keys() {
         let why =
             "certificate does not match key; in a chain, the certificate of the key comes first";
         assert_eq!(
-            errors(&[(setting, &cert), (key_setting, &key)]),
+            errors(&[("client_ssl", "on"), (setting, &cert), (key_setting, &key)]),
             [format!("{setting}: {why}")]
         );
         Settings::from_pairs(&[
+            ("client_ssl", "on"),
             (setting, &cert),
             (key_setting, &one.signing_key.serialize_pem()),
         ])

@@ -68,6 +68,14 @@ pub fn boolean(text: &str) -> bool {
     matches!(text, "on" | "true")
 }
 
+/// Removes the quotes around a value. nginx does this for the settings that Kong passes on to it,
+/// and `- KONG_X="1m"` in a Compose file leaves them in the variable.
+fn unquoted(text: &str) -> &str {
+    let mut quotes = ['"', '\''].into_iter();
+    let inner = quotes.find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
+    inner.unwrap_or(text)
+}
+
 /// The elements of a list.
 pub fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',')
@@ -79,9 +87,13 @@ impl SettingValue for bool {
     const KIND: SettingKind = SettingKind::Boolean;
 
     fn read(name: &str, text: &str) -> Result<Self, String> {
-        // Kong treats everything else as off, which is surprising for `yes`
-        match text {
-            "on" | "true" => Ok(true),
+        if boolean(text) {
+            return Ok(true);
+        }
+
+        // Kong treats everything else as off. That is only accepted where it is what the text
+        // says: `pg_ssl_verify = yes` must not disable the verification.
+        match unquoted(text).to_ascii_lowercase().as_str() {
             "" | "off" | "false" | "no" | "0" => Ok(false),
             _ => Err(format!("{name} must be on or off: '{text}'")),
         }
@@ -252,6 +264,7 @@ impl SettingValue for Size {
     const KIND: SettingKind = SettingKind::String;
 
     fn read(name: &str, text: &str) -> Result<Self, String> {
+        let text = unquoted(text);
         let (digits, unit) = match text.strip_suffix(|c: char| c.is_ascii_alphabetic()) {
             Some(digits) => (digits, &text[digits.len()..]),
             None => (text, ""),
@@ -299,26 +312,45 @@ fn amount(text: &str, units: &[(&str, &[&str])]) -> Option<String> {
         .map(|number| format!("did you mean '{number}{known}'?"))
 }
 
-/// A duration, such as `500ms`, `60s`, `1m`, `1h`, `1d`, or a plain number of seconds.
+/// A duration, such as `500ms`, `60s`, `1m`, `1h`, `1d`, `1m30s`, or a plain number of seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeSpan(pub Duration);
+
+impl TimeSpan {
+    /// Adds up numbers with units, as nginx does. The last number needs no unit for seconds.
+    fn milliseconds(text: &str) -> Option<u64> {
+        let (mut total, mut rest) = (0_u64, text);
+        loop {
+            let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+            let (number, after_number) = rest.split_at(digits);
+            let letters = after_number.bytes().take_while(u8::is_ascii_alphabetic);
+            let (unit, after_unit) = after_number.split_at(letters.count());
+
+            let factor = match unit {
+                "ms" => 1,
+                "" if after_unit.is_empty() => 1000,
+                "s" => 1000,
+                "m" => 60_000,
+                "h" => 3_600_000,
+                "d" => 86_400_000,
+                "w" => 7 * 86_400_000,
+                _ => return None,
+            };
+            total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(factor)?)?;
+
+            if after_unit.is_empty() {
+                return Some(total);
+            }
+            rest = after_unit;
+        }
+    }
+}
 
 impl SettingValue for TimeSpan {
     const KIND: SettingKind = SettingKind::String;
 
     fn read(name: &str, text: &str) -> Result<Self, String> {
-        let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-        let factor = match &text[digits.len()..] {
-            "ms" => Some(1),
-            "" | "s" => Some(1000),
-            "m" => Some(60_000),
-            "h" => Some(3_600_000),
-            "d" => Some(86_400_000),
-            _ => None,
-        };
-        let number = digits.parse::<u64>().ok();
-        let millis = number.zip(factor).and_then(|(n, f)| n.checked_mul(f));
-        millis
+        Self::milliseconds(unquoted(text))
             .map(|n| TimeSpan(Duration::from_millis(n)))
             .ok_or_else(|| {
                 let units: [(&str, &[&str]); 5] = [
@@ -351,7 +383,7 @@ impl SettingValue for WorkerCount {
     const KIND: SettingKind = SettingKind::String;
 
     fn read(name: &str, text: &str) -> Result<Self, String> {
-        match text {
+        match unquoted(text) {
             "auto" | "" => Ok(Self(None)),
             text => match text.parse() {
                 Ok(n @ 1..=1024) => Ok(Self(Some(n))),
