@@ -1,4 +1,5 @@
-//! State that changes in the background. Each actor has its own file.
+//! State that changes in the background. Each actor has its own file, except for those of
+//! Redis, which are a crate.
 //!
 //! | module | contents |
 //! |---|---|
@@ -10,9 +11,7 @@
 //! | [`moved`] | released paths of modules that are now in another crate |
 //! | [`probe`] | a single health check |
 //! | [`rate_limits`] | owns the counters of limits and budgets, and the cluster's leases |
-//! | [`redis`] | connections to Redis servers |
 //! | [`resolver`] | DNS lookups and their cache |
-//! | [`supervise`] | restarts actors after panics |
 //! | [`upstream`] | the targets of an upstream and their addresses |
 //! | [`upstreams`] | all upstreams, updated from the catalog |
 //! | [`vaults`] | fetches secrets from vaults on other servers |
@@ -25,11 +24,11 @@ pub mod health_checker;
 mod moved;
 pub mod probe;
 pub mod rate_limits;
-pub mod redis;
 pub mod resolver;
-pub mod supervise;
 pub mod upstream;
 pub mod upstreams;
 pub mod vaults;
 
 pub use moved::{authority, entity_writer, replication};
+pub use troop_redis as redis;
+pub use troop_runtime::services::supervise;

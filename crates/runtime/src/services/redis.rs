@@ -2,7 +2,7 @@
 //!
 //! A plugin gets a [`RedisClient`] from [`RedisClients::client`] when it is created.
 //! [`RedisClient::execute`] waits for a response, [`RedisClient::enqueue`] does not, and
-//! [`SyncedCounters`] synchronizes counters periodically. `actors::redis` manages the connections.
+//! [`SyncedCounters`] synchronizes counters periodically. `crates/redis` manages the connections.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -12,7 +12,8 @@ use actix::dev::channel;
 use actix::{Actor, Addr, Context, Handler, Message};
 use actix_rt::ArbiterHandle;
 use arc_swap::ArcSwap;
-use troop_runtime::services::tasks;
+
+use super::tasks;
 
 /// Access to a supervised actor.
 pub struct Supervised<A: Actor> {

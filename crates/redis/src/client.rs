@@ -10,10 +10,10 @@ use actix_rt::ArbiterHandle;
 use redis::Pipeline;
 use tokio::sync::Notify;
 use troop_runtime::services::redis::{RedisClient, RedisError, RedisFuture, RedisResult};
+use troop_runtime::services::supervise::supervise;
 
 use super::failures::FailureLog;
 use super::queue::CommandQueue;
-use crate::actors::supervise::supervise;
 
 /// A server or a cluster.
 pub trait RedisBackend: Send + Sync + 'static {

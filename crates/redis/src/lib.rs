@@ -39,13 +39,13 @@ use rustls::pki_types::CertificateDer;
 use troop_routing::balancer::Resolver;
 use troop_runtime::services::redis::{RedisAddress, RedisClient, RedisClients, RedisServers};
 use troop_runtime::services::redis_counters::SyncedCounters;
+use troop_runtime::services::supervise::supervise;
 use troop_snapshot::UpstreamTls;
 
 use self::client::RedisBackend;
 use self::cluster::RedisCluster;
 use self::connect::ConnectOptions;
 use self::connection::RedisConnection;
-use super::supervise::supervise;
 
 /// How long to send pending data when the node stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,3 +1,4 @@
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use actix_rt::Arbiter;
@@ -8,6 +9,8 @@ use redis::{Pipeline, Value};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use support::redis::RedisServer;
+use tokio::sync::oneshot;
+use troop_routing::balancer::dns::{DnsLookup, DnsResult, Resolver};
 use troop_runtime::services::counters::{Moment, Period};
 use troop_runtime::services::redis::{
     RedisAddress, RedisClients, RedisError, RedisLocation, RedisNode, RedisServers, RedisTls,
@@ -16,15 +19,25 @@ use troop_runtime::services::redis_counters::RedisCounter;
 
 use super::RedisConnections;
 use super::connection::result_of;
-use crate::actors::resolver;
 
 mod cluster;
 mod sentinel;
 
+/// The servers of these tests have addresses, not names.
+struct NoNameServer;
+
+impl DnsLookup for NoNameServer {
+    fn look_up(&self, _: &str, _: Option<oneshot::Sender<DnsResult>>) -> bool {
+        false
+    }
+
+    fn reload(&self, _: oneshot::Sender<()>) {}
+}
+
 /// Connections that are kept on a thread of their own.
 fn node(authorities: Vec<CertificateDer<'static>>) -> RedisConnections {
     let arbiter = Arbiter::new().handle();
-    let resolver = resolver::start(&arbiter, Default::default());
+    let resolver = Resolver::new(Arc::default(), Arc::new(NoNameServer));
     RedisConnections::new(arbiter, resolver, authorities, 1)
 }
 
