@@ -7,6 +7,12 @@
 //! A failure is not "no such record". If the query that found a name's records fails, they stay in
 //! use. Other failed queries are skipped, as some servers reject all those for SRV records, but the
 //! next lookup repeats them.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`servers`] | asks the name servers in order |
+
+mod servers;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,13 +23,7 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use actix_rt::ArbiterHandle;
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{
-    ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
-};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::net::{DnsError as ServerError, NetError};
-use hickory_resolver::proto::op::ResponseCode;
+use hickory_resolver::config::{NameServerConfig, ResolverConfig, ResolverOpts};
 use hickory_resolver::proto::rr::rdata::SRV;
 use hickory_resolver::proto::rr::{Name, RData, RecordType as WireType};
 use hickory_resolver::system_conf::parse_resolv_conf;
@@ -34,6 +34,7 @@ use troop_routing::balancer::dns::{
 };
 
 use super::supervise::{Supervised, supervise};
+use servers::NameServers;
 
 /// The `dns_*` settings.
 #[derive(Clone, Debug)]
@@ -111,8 +112,6 @@ const MAX_LOOKUPS: usize = 1024;
 const MAX_SRV: usize = 64;
 /// How long a lookup waits for better records before it asks for those that it has found before.
 const BETTER_RECORDS_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a query that one server has refused waits for the others.
-const OTHER_SERVERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum TTL of SRV records if the lookup of a target has failed, in seconds.
 const INCOMPLETE_TTL: u32 = 5;
 /// The TTL of names in the hosts file. Longer than any setting.
@@ -320,9 +319,7 @@ impl Handler<ReloadNames> for ResolverActor {
 struct DnsClient {
     options: DnsOptions,
     hosts: HashMap<String, Vec<IpAddr>>,
-    servers: Option<TokioResolver>,
-    /// The same one by one, if there are several.
-    each_server: Vec<TokioResolver>,
+    servers: NameServers,
     search: Vec<Name>,
     ndots: usize,
 }
@@ -342,7 +339,7 @@ impl DnsClient {
         let system = std::fs::read(&options.resolv_conf)
             .ok()
             .and_then(|text| parse_resolv_conf(text).ok());
-        let (config, mut opts) = system.unwrap_or_else(|| {
+        let (config, opts) = system.unwrap_or_else(|| {
             // the default of the C library
             let local = NameServerConfig::udp_and_tcp(IpAddr::from([127, 0, 0, 1]));
             (
@@ -354,24 +351,15 @@ impl DnsClient {
         let servers = if options.servers.is_empty() {
             system_servers
         } else {
-            options.servers.iter().map(server).collect()
+            options.servers.iter().map(servers::at).collect()
         };
-        // search domains, order and caching are implemented here
-        opts.cache_size = 0;
-        opts.use_hosts_file = ResolveHosts::Never;
         let ndots = opts.ndots;
-        let mut each_server = Vec::new();
-        if servers.len() > 1 {
-            let alone = servers.iter().map(|server| vec![server.clone()]);
-            each_server.extend(alone.filter_map(|server| client_of(server, &opts)));
-        }
-        let servers = client_of(servers, &opts);
+        let servers = NameServers::new(servers, opts);
         let hosts = read_hosts(&options.hosts_file);
         Self {
             options,
             hosts,
             servers,
-            each_server,
             search,
             ndots,
         }
@@ -484,37 +472,12 @@ impl DnsClient {
     }
 
     async fn query(&self, name: Name, kind: DnsRecordType) -> Result<QueryResult, DnsError> {
-        let servers = self
-            .servers
-            .as_ref()
-            .ok_or_else(|| failed("no DNS client"))?;
         let wire = match kind {
             DnsRecordType::A => WireType::A,
             DnsRecordType::Aaaa => WireType::AAAA,
             DnsRecordType::Srv => WireType::SRV,
         };
-        let mut lookup = servers.lookup(name.clone(), wire).await;
-        // the library tries other servers after SERVFAIL, but not after errors such as REFUSED
-        let is_refused = matches!(&lookup, Err(NetError::Dns(ServerError::ResponseCode(code)))
-            if *code != ResponseCode::ServFail);
-        if is_refused && !self.each_server.is_empty() {
-            let mut queries = Vec::new();
-            for server in &self.each_server {
-                queries.push(Box::pin(server.lookup(name.clone(), wire)));
-            }
-            let first = futures_util::future::select_ok(queries);
-            if let Ok(Ok((found, _))) = tokio::time::timeout(OTHER_SERVERS_TIMEOUT, first).await {
-                lookup = Ok(found);
-            }
-        }
-        let lookup = lookup.map_err(|error| match error {
-            NetError::Dns(ServerError::NoRecordsFound(none)) => match none.response_code {
-                ResponseCode::NXDomain => DnsError::NameError,
-                ResponseCode::NoError => DnsError::Empty,
-                code => failed(&format!("dns server error: {} {code}", u16::from(code))),
-            },
-            error => failed(&format!("dns client error: {error}")),
-        })?;
+        let lookup = self.servers.ask(&name, wire).await?;
         // an alias may have a shorter TTL than its target
         let ttl = lookup
             .answers()
@@ -666,26 +629,6 @@ fn severity(error: &DnsError) -> u8 {
         DnsError::Empty => 1,
         DnsError::Busy | DnsError::Failed(_) => 2,
     }
-}
-
-fn client_of(servers: Vec<NameServerConfig>, options: &ResolverOpts) -> Option<TokioResolver> {
-    let config = ResolverConfig::from_parts(None, Vec::new(), servers);
-    let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-    *builder.options_mut() = options.clone();
-    builder
-        .build()
-        .inspect_err(|error| tracing::error!(%error, "cannot start the DNS client"))
-        .ok()
-}
-
-fn server(address: &SocketAddr) -> NameServerConfig {
-    let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
-        connection.port = address.port();
-        connection
-    });
-    let mut config = NameServerConfig::udp_and_tcp(address.ip());
-    config.connections = connections.into();
-    config
 }
 
 /// Parses a hosts file. Always includes `localhost` (RFC 6761).

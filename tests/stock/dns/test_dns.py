@@ -5,6 +5,7 @@ import signal
 import socket
 import socketserver
 import threading
+import time
 from collections import Counter
 
 import pytest
@@ -249,3 +250,53 @@ def test_another_name_server_is_asked_if_one_fails(lab: Lab, code: int | None) -
     site.publish(site.srv(site.instance("up").port), ttl=0)
     site.route(None)
     assert site.spread(30) == {"up": 30}
+
+
+class SlowRelay(socketserver.ThreadingUDPServer):
+    """Passes queries to a name server after a delay, or drops them while it is silent."""
+
+    daemon_threads = True
+    is_silent = False
+
+    def __init__(self, lab: Lab, to: int) -> None:
+        super().__init__(("127.0.0.1", free_port()), socketserver.BaseRequestHandler)
+        self.to = to
+        lab.enter_context(self)
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+        lab.callback(self.shutdown)
+
+    def finish_request(self, request: tuple[bytes, socket.socket], client: tuple[str, int]) -> None:
+        if self.is_silent:
+            return
+        time.sleep(0.05)
+        with socket.socket(type=socket.SOCK_DGRAM) as server:
+            server.sendto(request[0], ("127.0.0.1", self.to))
+            request[1].sendto(server.recv(4096), client)
+
+
+def with_spare_server(lab: Lab) -> tuple[Site, Site, SlowRelay]:
+    """One name on two servers. The first is slow, and leads to the instance "first"."""
+    first, second = free_port(), free_port()
+    relay = SlowRelay(lab, first)
+    gateway = lab.gateway(dns_resolver=f"127.0.0.1:{relay.server_address[1]},127.0.0.1:{second}", dns_stale_ttl=0)
+    site, spare = Site(lab, gateway, first), Site(lab, gateway, second)
+    spare.name = site.name
+    site.publish(site.srv(site.instance("first").port), ttl=0)
+    site.route(None)
+    return site, spare, relay
+
+
+@pytest.mark.parametrize("knows_name", [False, True], ids=["NXDOMAIN", "other address"])
+def test_a_faster_spare_server_does_not_win(lab: Lab, knows_name: bool) -> None:
+    site, spare, _ = with_spare_server(lab)
+    spare.publish(*([spare.srv(spare.instance("spare").port)] if knows_name else []), ttl=0)
+    assert site.spread(10) == {"first": 10}
+
+
+def test_the_first_server_decides_again_when_it_is_back(lab: Lab) -> None:
+    site, spare, relay = with_spare_server(lab)
+    spare.publish(spare.srv(spare.instance("spare").port), ttl=0)
+    relay.is_silent = True
+    assert site.get() == "spare"
+    relay.is_silent = False
+    wait_for("the first server", lambda: site.get() == "first")
