@@ -124,7 +124,7 @@ fn null_keeps_a_generated_value_when_a_plugin_is_replaced() {
 #[test]
 fn an_unknown_algorithm_is_rejected_together_with_hash_on() {
     let node = InMemoryNode::start();
-    let upstream = json!({"algorithm": "sticky-sessions", "hash_on": "none"});
+    let upstream = json!({"algorithm": "random", "hash_on": "none"});
     let error = node.admin.put("/upstreams/shop", upstream).expect(400);
     assert!(error["fields"]["algorithm"].is_string(), "{error}");
 }

@@ -18,6 +18,10 @@ const OTHER_MESSAGES: &[(&str, &str)] = &[
         "the text is that of Kong's regex engine",
     ),
     (
+        "upstream algorithm bad",
+        "the list of algorithms has sticky-sessions",
+    ),
+    (
         "key missing kid",
         "the order of the fields in the text is not stable in Kong",
     ),

@@ -13,6 +13,10 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "a running Kong returns nginx's message, and so does Troop",
     ),
     (
+        "upstream algorithm bad",
+        "the list of algorithms has sticky-sessions",
+    ),
+    (
         "plugin proxy-cache dict",
         "there are no shared dictionaries whose absence could be reported",
     ),

@@ -449,7 +449,6 @@ upstreams:
             "licenses have no effect here and are ignored",
             "'username_lower' of 2 consumers has no effect here and is ignored",
             "'ws_id' of 1 consumers has no effect here and is ignored",
-            "'sticky_sessions_cookie_path' of 1 upstreams has no effect here and is ignored",
         ]
     );
 }

@@ -15,6 +15,7 @@ const ALGORITHMS: &[&str] = &[
     "least-connections",
     "round-robin",
     "latency",
+    "sticky-sessions",
 ];
 
 /// A virtual host name whose requests are balanced over targets.
@@ -23,6 +24,9 @@ const ALGORITHMS: &[&str] = &[
 #[record(
     expand(text("algorithm").one_of(ALGORITHMS), expand_algorithm),
     expand(text("hash_on"), expand_hash_on),
+    expand(text("sticky_sessions_cookie_path"), expand_cookie_path),
+    check(Check::conditional("algorithm", Condition::eq("sticky-sessions"),
+        "sticky_sessions_cookie", Condition::Required)),
     check(needs("hash_on", "^header$", "hash_on_header")),
     check(needs("hash_fallback", "^header$", "hash_fallback_header")),
     check(needs("hash_on", "^cookie$", "hash_on_cookie")),
@@ -77,6 +81,12 @@ pub struct Upstream {
     pub hash_on_uri_capture: Option<String>,
     /// The capture of the route's path to take the value from as fallback hash input.
     pub hash_fallback_uri_capture: Option<String>,
+    /// With `sticky-sessions`, the name of the cookie that keeps a client on its target.
+    #[field(extension)]
+    pub sticky_sessions_cookie: Option<CookieName>,
+    /// The path of that cookie. Unset: `/`.
+    #[field(extension)]
+    pub sticky_sessions_cookie_path: Option<Path>,
     /// The number of slots in the load balancer algorithm.
     #[field(default = 10000, between(10, 65536))]
     pub slots: Option<u32>,
@@ -112,7 +122,10 @@ fn text(name: &'static str) -> Field {
 /// Algorithms without hashing reset the hashing options.
 fn expand_algorithm(value: &Value) -> Object {
     let mut fields = Object::from_iter([("algorithm".to_owned(), value.clone())]);
-    if matches!(value.as_str(), Some("least-connections" | "latency")) {
+    if matches!(
+        value.as_str(),
+        Some("least-connections" | "latency" | "sticky-sessions")
+    ) {
         fields.insert("hash_on".to_owned(), Value::Null);
     }
     fields
@@ -132,6 +145,17 @@ fn expand_hash_on(value: &Value) -> Object {
         ],
     };
     fields.into_iter().collect()
+}
+
+/// The default isn't stored. Exports of Kong have it for each upstream, and earlier versions of
+/// Troop refuse rows in which this field has a value.
+fn expand_cookie_path(value: &Value) -> Object {
+    let stored = if value == "/" {
+        Value::Null
+    } else {
+        value.clone()
+    };
+    Object::from_iter([("sticky_sessions_cookie_path".to_owned(), stored)])
 }
 
 fn needs(when: &'static str, is: &'static str, then: &'static str) -> Check {

@@ -61,17 +61,6 @@ const FIELDS: &[EnterpriseField] = &[
         name: "x5t",
         error: None,
     },
-    // only used by an algorithm that upstreams can't have here
-    EnterpriseField {
-        entity: Some("upstreams"),
-        name: "sticky_sessions_cookie",
-        error: None,
-    },
-    EnterpriseField {
-        entity: Some("upstreams"),
-        name: "sticky_sessions_cookie_path",
-        error: None,
-    },
 ];
 
 /// The options that a plugin only has in Kong Enterprise. Paths start with `config`.

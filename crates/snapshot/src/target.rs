@@ -127,7 +127,8 @@ impl AddressSelection {
                 preview.addresses = vec![SocketAddr::new(*ip, port).to_string()];
             }
             Destination::Upstream(balancer) => {
-                match balancer.preview(self.hash, clock::now()) {
+                let session = balancer.session_address(&x.request.headers);
+                match session.map_or_else(|| balancer.preview(self.hash, clock::now()), Ok) {
                     Ok(next) => {
                         let is_tls = matches!(x.upstream.scheme.as_str(), "https" | "grpcs");
                         preview.host_header = Some(next.host_header(is_tls).to_owned());
@@ -197,11 +198,12 @@ impl AddressSelection {
             Destination::Address(ip) => Ok(SocketAddr::new(*ip, x.upstream.next_hop().1).into()),
             Destination::Upstream(balancer) => {
                 if x.attempts.is_empty()
+                    && balancer.policy.sticky.is_none()
                     && let Some(peer) = balancer.pick_at_once(self.hash, clock::now())
                 {
                     return Ok(peer.into());
                 }
-                match Box::pin(next_peer(balancer, self.hash, x)).await {
+                match Box::pin(session_peer(balancer, self.hash, x, &mut self.set_cookie)).await {
                     Ok(peer) => Ok(peer.into()),
                     Err(_) => Err(Reply::error(NoPeer::STATUS, NoPeer::MESSAGE)),
                 }
@@ -255,6 +257,35 @@ fn tried(x: &Exchange) -> Vec<SocketAddr> {
 fn unanswered(x: &Exchange) -> Option<SocketAddr> {
     let last = x.attempts.last().filter(|last| last.status.is_none())?;
     Some(SocketAddr::new(last.ip, last.port))
+}
+
+/// The target of the client's sticky session, if it has one. Otherwise selects a target, and sets
+/// the cookie that starts a session there.
+async fn session_peer(
+    balancer: &Balancer,
+    hash: Option<u32>,
+    x: &Exchange,
+    set_cookie: &mut Option<String>,
+) -> Result<Peer, NoPeer> {
+    let Some(cookie) = &balancer.policy.sticky else {
+        return next_peer(balancer, hash, x).await;
+    };
+
+    if x.attempts.is_empty()
+        && let Some(is_named) = cookie.named_by(&x.request.headers)
+    {
+        match balancer.find_peer(is_named).await {
+            Some(peer) => return Ok(peer),
+            None => tracing::debug!(
+                upstream = %balancer.policy.name,
+                "the target of a sticky session is gone or unhealthy"
+            ),
+        }
+    }
+
+    let peer = next_peer(balancer, hash, x).await?;
+    *set_cookie = Some(cookie.header(peer.addr, x.client.scheme == "https"));
+    Ok(peer)
 }
 
 /// Selects a target, and asks DNS again before the request fails on old addresses.

@@ -2,7 +2,6 @@
 
 use schema::{Object, Value};
 
-use crate::Reason;
 use crate::problem::{Checked, Fault};
 
 /// The fields of an upstream for the `spec` of a policy. They are yet to be validated.
@@ -16,8 +15,10 @@ pub fn fields(spec: &Object) -> Checked<Object> {
             "hashOn" => add_hash(&mut upstream, name, "hash_on", value)?,
             "hashOnFallback" => add_hash(&mut upstream, name, "hash_fallback", value)?,
             "stickySessions" => {
-                let message = "not supported; use consistent-hashing with hashOn.cookie";
-                return Err(Fault::new("spec.stickySessions", Reason::Unsupported, message).into());
+                for (part, value) in value.as_object().into_iter().flatten() {
+                    let field = format!("sticky_sessions_{}", snake_case(part));
+                    upstream.insert(field, value.clone());
+                }
             }
             _ => return Err(Fault::invalid(format!("spec.{name}"), "unknown field").into()),
         }
@@ -81,6 +82,7 @@ pub fn field_for(upstream_field: &str) -> String {
         "" => "spec".to_owned(),
         field if field.starts_with("hash_fallback") => "spec.hashOnFallback".to_owned(),
         field if field.starts_with("hash_on") => "spec.hashOn".to_owned(),
+        field if field.starts_with("sticky_sessions") => "spec.stickySessions".to_owned(),
         field => {
             let mut words = field.split('_');
             let mut converted = format!("spec.{}", words.next().unwrap_or_default());

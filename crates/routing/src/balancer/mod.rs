@@ -12,6 +12,7 @@
 //! | [`health`] | counters, limits and states of health checks |
 //! | [`transitions`] | when addresses became healthy or unhealthy |
 //! | [`hash`] | the hashed value for consistent-hashing |
+//! | [`sticky`] | the cookie of sticky-sessions |
 //! | [`weighted_round_robin`] | exact shares by weight |
 //! | [`clock`] | converts instants to numbers |
 //! | [`dns`] | DNS results and access to them |
@@ -28,6 +29,7 @@ pub mod health;
 mod names;
 pub mod policy;
 pub mod ring;
+pub mod sticky;
 pub mod transitions;
 pub mod upstream_health;
 pub mod weighted_round_robin;

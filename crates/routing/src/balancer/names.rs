@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
+use troop_http::Headers;
 
 use super::dns::REFRESH_TIMEOUT;
 use super::ring::{Ring, RingTarget};
@@ -89,6 +90,15 @@ impl Balancer {
     pub fn peer_at(&self, addr: SocketAddr) -> Option<Peer> {
         self.find_known(&|other| other == addr)
             .filter(|peer| peer.weight > 0)
+    }
+
+    /// The address of the sticky session that a request has, unless it is gone or unhealthy.
+    pub fn session_address(&self, headers: &Headers) -> Option<Arc<Address>> {
+        let is_named = self.policy.sticky.as_ref()?.named_by(headers)?;
+        let ring = self.ring();
+        let mut available = addresses(&ring).filter(|address| address.available());
+        let found = available.find(|each| self.known_instances(each).into_iter().any(&is_named));
+        found.cloned()
     }
 
     /// Selects the first `wanted` address of the healthy targets, even if its weight is 0.

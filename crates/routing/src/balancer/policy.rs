@@ -10,6 +10,7 @@ use super::dns::{self, DnsError, DnsResult, ResolvedName};
 use super::endpoints::ENDPOINTS_TAG;
 use super::hash::Hashing;
 use super::health::HealthChecks;
+use super::sticky::StickyCookie;
 
 /// The load-balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub struct BalancerOptions {
     pub name: Arc<str>,
     pub algorithm: Algorithm,
     pub hashing: Hashing,
+    /// Set for `sticky-sessions`, whose `algorithm` for new sessions is round-robin.
+    pub sticky: Option<StickyCookie>,
     pub slots: usize,
     pub checks: HealthChecks,
     /// Host header for all targets.
@@ -51,6 +54,7 @@ impl BalancerOptions {
             name: (*upstream.name).into(),
             algorithm,
             hashing: Hashing::of(upstream),
+            sticky: StickyCookie::of(upstream),
             slots: upstream.slots.unwrap_or(10_000) as usize,
             checks: HealthChecks::from(&upstream.healthchecks),
             host_header: upstream.host_header.as_deref().map(Into::into),

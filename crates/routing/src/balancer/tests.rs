@@ -37,6 +37,7 @@ fn policy(algorithm: Algorithm) -> BalancerOptions {
         name: "u.test".into(),
         algorithm,
         hashing: super::hash::Hashing::default(),
+        sticky: None,
         slots: 10_000,
         checks: HealthChecks::default(),
         host_header: None,
