@@ -8,6 +8,7 @@ mod cluster;
 mod events;
 mod http;
 mod http2;
+mod log_formats;
 mod mcp;
 
 pub struct FuzzTarget {
@@ -25,5 +26,6 @@ impl FuzzTarget {
 pub fn all() -> impl Iterator<Item = &'static FuzzTarget> {
     let clients = http::TARGETS.iter().chain(bodies::TARGETS);
     let clients = clients.chain(http2::TARGETS).chain(mcp::TARGETS);
+    let clients = clients.chain(log_formats::TARGETS);
     clients.chain(events::TARGETS).chain(cluster::TARGETS)
 }

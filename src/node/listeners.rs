@@ -139,6 +139,8 @@ pub fn streams(
         connections: SessionLimit::new(metrics, "tcp", settings.stream_connection_limit),
         udp_sessions: SessionLimit::new(metrics, "udp", settings.stream_udp_session_limit),
         access_log: options::access_log(settings, "proxy_stream_access_log", log, services)?,
+        log_format: settings.log_format("proxy_stream_access_log"),
+        redactor: Arc::clone(&services.redactor),
     })))
 }
 

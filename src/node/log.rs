@@ -93,8 +93,8 @@ pub fn ignored_settings(settings: &Settings) {
             );
         }
     }
-    for (setting, format) in settings.ignored_log_formats() {
-        tracing::warn!(setting, format, "an access log format is not supported");
+    for problem in settings.log_format_warnings() {
+        tracing::warn!(%problem, "an access log format is not supported");
     }
     for problem in settings.directive_warnings() {
         tracing::warn!(%problem, "an nginx directive is ignored");

@@ -107,6 +107,7 @@ pub fn engine(settings: &Settings, services: &Services) -> Result<ProxyOptions, 
             &settings.proxy_access_log,
             services,
         )?,
+        log_format: settings.log_format("proxy_access_log"),
         redactor: Arc::clone(&services.redactor),
         rejections: Rejections::new(&services.metrics),
         aborted_responses: services

@@ -1,12 +1,16 @@
 //! The access log of the Admin API and status API.
 
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use percent_encoding::percent_decode_str;
 use schema::{EntitySchema, Field};
-use troop_plugin::entities;
-use troop_runtime::services::files::{LogFile, nginx_time};
+use troop_http::{Method, Version};
+use troop_plugin::log_format::LogFormat;
+use troop_plugin::variables::VariableSource;
+use troop_plugin::{EmptyConfig, Exchange, entities};
+use troop_runtime::services::files::LogFile;
+use troop_runtime::services::redact::Redactor;
 
 use crate::table::{EndpointTable, PathParams};
 use crate::{request, workspaces};
@@ -25,6 +29,8 @@ const SECRET_WORDS: [&str; 6] = [
 #[derive(Clone)]
 pub struct AccessLog {
     file: Arc<LogFile>,
+    format: Arc<LogFormat>,
+    redactor: Arc<Redactor>,
 }
 
 /// The fields of a line.
@@ -41,30 +47,47 @@ pub struct AccessLogEntry<'a> {
 }
 
 impl AccessLog {
+    /// A log in the format `combined`.
     pub fn new(file: Arc<LogFile>) -> Self {
-        Self { file }
+        let format = LogFormat::predefined("combined").expect("the format is predefined");
+        Self::with_format(file, format, Arc::default())
+    }
+
+    pub fn with_format(file: Arc<LogFile>, format: LogFormat, redactor: Arc<Redactor>) -> Self {
+        Self {
+            file,
+            format: Arc::new(format),
+            redactor,
+        }
     }
 
     pub fn add(&self, entry: &AccessLogEntry) {
-        let time = nginx_time(SystemTime::now());
-        let AccessLogEntry {
-            client,
-            user,
-            method,
-            path,
-            version,
-            status,
-            bytes,
-            agent,
-        } = entry;
-        // a client must not be able to end the line or its quotes
-        let [path, agent] =
-            [path, agent].map(|text| text.replace(|c: char| c == '"' || c.is_control(), "?"));
-        let line = format!(
-            "{client} - {user} [{time}] \"{method} {path} {version}\" {status} {bytes} \"-\" \
-             \"{agent}\""
-        );
-        self.file.append(line.into(), Instant::now(), false);
+        self.add_with(entry, |_| {});
+    }
+
+    /// `complete` adds what a format can show besides the entry, such as headers.
+    pub fn add_with(&self, entry: &AccessLogEntry, complete: impl FnOnce(&mut Exchange)) {
+        let mut x = Exchange::empty(Arc::new(EmptyConfig));
+        x.client.ip = entry.client.parse().unwrap_or(x.client.ip);
+        x.request.method = Method::parse(entry.method);
+        x.request.target = entry.path.to_owned();
+        x.request.version = match entry.version {
+            "HTTP/2.0" => Version::Http2,
+            "HTTP/1.0" => Version::Http10,
+            _ => Version::Http11,
+        };
+        x.request.headers.set("User-Agent", entry.agent);
+        x.response.status = entry.status;
+        x.size.response_body = entry.bytes;
+        complete(&mut x);
+
+        let now = Instant::now();
+        let source = VariableSource {
+            user: Some(entry.user),
+            ..VariableSource::new(&x, now)
+        };
+        let line = self.format.line(&source, &self.redactor);
+        self.file.append(line, now, false);
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::framing::{Framing, FramingHeaders, HttpError};
 use crate::hop_by_hop::connection_options;
 use crate::syntax::{FieldLine, is_host, is_target, is_token, same};
-use crate::{Method, Request, Version, percent};
+use crate::{Headers, Method, Request, Version, percent};
 
 /// Status if the headers are too large.
 pub const HEADERS_TOO_LARGE: u16 = 494;
@@ -58,6 +58,27 @@ pub fn first_line(bytes: &[u8]) -> &[u8] {
         .next()
         .unwrap_or_default()
         .trim_ascii_end()
+}
+
+/// `Accept` and `User-Agent` of an invalid request, as far as they can be found. They choose the
+/// format of the error, and go into the access log.
+pub fn client_headers(bytes: &[u8]) -> Headers {
+    let lines = bytes.split(|byte| *byte == b'\n').skip(1);
+    let lines = lines.map(<[u8]>::trim_ascii_end);
+
+    let mut headers = Headers::new();
+    for line in lines.take_while(|line| !line.is_empty()) {
+        let Some(colon) = memchr::memchr(b':', line) else {
+            continue;
+        };
+        let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii_start());
+        let is_wanted =
+            name.eq_ignore_ascii_case(b"accept") || name.eq_ignore_ascii_case(b"user-agent");
+        if is_wanted && value.len() <= MAX_LOGGED_LINE {
+            headers.set(name, value);
+        }
+    }
+    headers
 }
 
 /// Remembers how far the headers were searched, so that slow clients do not cause repeated work.

@@ -147,7 +147,7 @@ pub fn field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
 }
 
 /// Writes an IP address. Avoids the formatting machinery for IPv4.
-fn write_address(ip: IpAddr, out: &mut Vec<u8>) {
+pub(crate) fn write_address(ip: IpAddr, out: &mut Vec<u8>) {
     let ip = match ip {
         IpAddr::V4(ip) => ip,
         IpAddr::V6(ip) => return write!(out, "{ip}").expect("a Vec takes everything"),

@@ -21,6 +21,8 @@
 //! | [`limits`] | limits in a common form, to try them on past requests |
 //! | [`lint`] | what a plugin tells `troop config lint` |
 //! | [`listing`] | how lists show a plugin |
+//! | [`log_format`] | formats of access logs |
+//! | [`variables`] | nginx's variables, for access logs and Lua code |
 //! | [`panics`] | handles panics of plugins |
 //! | [`summary`] | what a configuration does, in a few words |
 //! | [`testing`] | for unit tests of plugins |
@@ -45,6 +47,7 @@ pub mod instance;
 pub mod limits;
 pub mod lint;
 pub mod listing;
+pub mod log_format;
 pub mod panics;
 pub mod registry;
 pub mod reply;
@@ -53,6 +56,7 @@ pub mod testing;
 pub mod timed;
 pub mod unusable;
 pub mod unverified;
+pub mod variables;
 
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use troop_http::{Body, BodyError, HttpError, Request, Response};
+use troop_http::{Body, BodyError, HttpError, Request, Response, Version};
 use troop_plugin::Exchange;
 use troop_plugin::exchange::ClientInfo;
 
@@ -87,8 +87,16 @@ pub struct RejectedRequest<'a> {
     pub rejection: HttpError,
     /// The first line, with HTTP/1.
     pub line: &'a [u8],
-    /// The request, with HTTP/2.
+    /// The request with HTTP/2. With HTTP/1, it only has the headers that describe the client.
     pub request: Option<&'a Request>,
+}
+
+impl<'a> RejectedRequest<'a> {
+    /// The request, if its method and target are known.
+    pub fn parsed(&self) -> Option<&'a Request> {
+        self.request
+            .filter(|request| request.version == Version::Http2)
+    }
 }
 
 /// A client's connection, shared by its requests.

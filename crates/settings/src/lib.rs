@@ -12,6 +12,7 @@
 //! | [`value`] | the types of settings and how they are parsed |
 //! | [`directives`] | values of nginx directives |
 //! | [`listen`] | addresses and options of listeners |
+//! | [`log_formats`] | the formats of access logs |
 //! | [`headers`] | which headers the gateway adds |
 //! | [`check`] | validates combinations of settings |
 //! | [`ingress`] | validates the settings of the ingress controller |
@@ -27,6 +28,7 @@ pub mod headers;
 pub mod ignored;
 mod ingress;
 pub mod listen;
+mod log_formats;
 pub mod source;
 pub mod table;
 pub mod value;
@@ -514,16 +516,6 @@ impl Settings {
             .filter(|version| !matches!(*version, "TLSv1.2" | "TLSv1.3"))
     }
 
-    /// Access log settings, each with the unknown format that it names after the path.
-    pub fn ignored_log_formats(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        let logs = self.access_log_settings().into_iter();
-        logs.filter_map(|(name, _)| {
-            let format = self.texts.get(name)?.split_whitespace().nth(1)?;
-            // Kong's default format is the combined one with the request ID
-            (!matches!(format, "combined" | "kong_log_format")).then_some((name, format))
-        })
-    }
-
     /// All warnings about the settings.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.warnings_about(|_| true);
@@ -550,11 +542,7 @@ impl Settings {
                 ));
             }
         }
-        for (name, format) in self.ignored_log_formats() {
-            warnings.push(format!(
-                "{name}: '{format}' has no effect: access logs always have the combined format"
-            ));
-        }
+        warnings.extend(self.log_format_warnings());
         warnings.extend(self.directive_warnings());
         for version in self.unsupported_tls_versions() {
             warnings.push(format!(

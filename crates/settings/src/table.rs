@@ -114,7 +114,8 @@ settings! {
     /// Minimum level of messages in the log, which is written to standard error.
     log_level: LogLevel = "notice" [live];
     /// Access log of the proxy: `off`, `/dev/stdout`, or a path such as `logs/access.log`. Relative
-    /// paths start at `prefix`.
+    /// paths start at `prefix`. The name of a format can follow: `combined`, or one that
+    /// `nginx_http_log_format` defines.
     proxy_access_log: LogTarget = "off" [live];
     /// Access log of TCP, TLS and UDP sessions, with the same values as `proxy_access_log`.
     proxy_stream_access_log: LogTarget = "off" [live];
@@ -122,6 +123,11 @@ settings! {
     admin_access_log: LogTarget = "off";
     /// Access log of the status API, with the same values as `proxy_access_log`.
     status_access_log: LogTarget = "off";
+    /// Defines a format for access logs, as in nginx: `short escape=json '{"status":$status}'`. A
+    /// reload only changes the format of the proxy's log.
+    nginx_http_log_format: Option<String> = "" [live];
+    /// Defines a format for `proxy_stream_access_log` in the same way.
+    nginx_stream_log_format: Option<String> = "" [live];
     /// Whether `kong start` runs the gateway in the background, with its log in `logs/error.log`.
     /// `troop start` always runs it in the foreground.
     nginx_daemon: bool = "on" = nginx_main_daemon;

@@ -492,7 +492,7 @@ impl SettingValue for LogTarget {
     const KIND: SettingKind = SettingKind::String;
 
     fn read(_: &str, text: &str) -> Result<Self, String> {
-        // ignore the name of a format after the path, as there is only one
+        // `Settings::log_format` reads what follows the path.
         let path = text.split_whitespace().next().unwrap_or_default();
         Ok(if matches!(path, "off" | "") {
             Self::Off

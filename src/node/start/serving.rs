@@ -299,7 +299,8 @@ fn api_servers(
     .map(|api| std::mem::take(&mut api.listeners));
     let access_log = |name: &'static str, target: &LogTarget| {
         let file = options::access_log(settings, name, target, &context.services);
-        file.map(|file| file.map(AccessLog::new))
+        let (format, redactor) = (settings.log_format(name), &context.services.redactor);
+        file.map(|file| file.map(|file| AccessLog::with_format(file, format, redactor.clone())))
     };
     let mut apis = Vec::new();
     if !admin.is_empty() {

@@ -9,6 +9,7 @@ use troop_admin_core::access_log::{AccessLogEntry, logged_path};
 use troop_admin_core::audit::AuditedRequest;
 use troop_admin_core::client::header_text;
 use troop_admin_core::response::AdminResponse;
+use troop_plugin::Exchange;
 
 use crate::transport::AdminService;
 
@@ -54,7 +55,7 @@ impl RequestLog {
     ) -> AdminResponse {
         let (path, status) = (self.path.as_str(), response.status);
         if let Some(log) = &service.log {
-            log.add(&AccessLogEntry {
+            let entry = AccessLogEntry {
                 client: &request
                     .peer_addr()
                     .map(|a| a.ip().to_string())
@@ -70,7 +71,8 @@ impl RequestLog {
                 status,
                 bytes: response.body.len() as u64,
                 agent: header_text(request, header::USER_AGENT).unwrap_or("-"),
-            });
+            };
+            log.add_with(&entry, |x| add_details(x, request, self.start));
         }
         if let Some(audited) = self.audited {
             response = response.header("X-Kong-Admin-Request-ID", &*audited.id);
@@ -81,4 +83,17 @@ impl RequestLog {
         tracing::debug!(method = %request.method(), path, status, ms, "admin request");
         response
     }
+}
+
+/// Adds what only a format of the user's own shows.
+fn add_details(x: &mut Exchange, request: &HttpRequest, start: Instant) {
+    for (name, value) in request.headers() {
+        // The console's addresses contain what users have searched for, which can be a key.
+        if name != header::USER_AGENT && name != header::REFERER {
+            x.request.headers.append(name.as_str(), value.as_bytes());
+        }
+    }
+    x.client.peer = request.peer_addr().unwrap_or(x.client.peer);
+    x.timing.started_at -= start.elapsed();
+    x.timing.started = start;
 }

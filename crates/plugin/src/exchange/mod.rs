@@ -305,6 +305,8 @@ pub struct Timing {
     pub started_at: SystemTime,
     /// Start of the first attempt to contact an upstream, which is the end of the access phase.
     pub upstream_started: Option<Instant>,
+    /// When an attempt last got a new connection, or a stream of HTTP/2.
+    pub upstream_connected: Option<Instant>,
     /// When the upstream's response headers were received.
     pub upstream_headers: Option<Instant>,
     /// When the upstream's response was received completely.
@@ -318,6 +320,7 @@ impl Timing {
             started: troop_base::clock::now(),
             started_at: SystemTime::now(),
             upstream_started: None,
+            upstream_connected: None,
             upstream_headers: None,
             upstream_finished: None,
             finished: None,

@@ -6,7 +6,6 @@
 //! | module | contents |
 //! |---|---|
 //! | [`access`] | the access phase |
-//! | [`access_log`] | the access log |
 //! | [`response_headers`] | response headers |
 //! | [`response_phase`] | the `response` phase |
 //! | [`error_body`] | bodies of the gateway's own responses |
@@ -31,7 +30,6 @@
 //! | [`options`] | the engine's options |
 
 mod access;
-mod access_log;
 mod attempts;
 mod buffering;
 mod calls;
@@ -73,6 +71,7 @@ use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, Headers, LineText, Response, date};
 use troop_plugin::exchange::{GatewayError, RequestId, ResponseSource};
 use troop_plugin::reply::{ReplyBody, ServiceResponse, default_message};
+use troop_plugin::variables::VariableSource;
 use troop_plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply};
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use troop_runtime::services::config_view::EmptyConfig;
@@ -512,11 +511,9 @@ impl RequestHandler for ProxyEngine {
         self.usage.record(&x);
         for_each_plugin(&mut x, Phases::LOG, Instance::log);
         if let Some(file) = &self.options.access_log {
-            file.append(
-                access_log::line(&x, &self.options.redactor),
-                x.timing.log_time(),
-                false,
-            );
+            let source = VariableSource::new(&x, clock::now());
+            let line = (self.options.log_format).line(&source, &self.options.redactor);
+            file.append(line, x.timing.log_time(), false);
         }
         let config = std::mem::replace(&mut x.configuration, Arc::clone(&self.empty_config));
         self.config_refs.put(config);
@@ -569,17 +566,7 @@ impl RequestHandler for ProxyEngine {
         );
         self.traffic.reject(status_sent);
         self.recorder.reject(rejected, connection.client.ip, &id);
-        if let Some(file) = &self.options.access_log {
-            let (mut client, none) = (connection.client.clone(), Headers::new());
-            self.options.real_ip.apply(
-                &mut client,
-                connection.proxied.map(|(from, _)| from),
-                request.map_or(&none, |request| &request.headers),
-            );
-            let line =
-                access_log::rejected(rejected, client.ip, &response, &id, &self.options.redactor);
-            file.append(line, clock::read(), false);
-        }
+        self.log_rejected(rejected, connection, &response, id);
         response
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use prometheus::{IntCounter, IntCounterVec};
 use troop_http::Version;
 use troop_http::directives::{FixedHeader, GzipProxied, GzipTypes, RetryConditions};
+use troop_plugin::log_format::LogFormat;
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use troop_runtime::services::files::LogFile;
 use troop_runtime::services::recent_requests::RecentRequests;
@@ -45,6 +46,7 @@ pub struct ProxyOptions {
     pub max_body_size: u64,
     /// The access log, if it is enabled.
     pub access_log: Option<Arc<LogFile>>,
+    pub log_format: LogFormat,
     pub redactor: Arc<Redactor>,
     pub rejections: Rejections,
     /// Counts responses that the upstream aborted midway.

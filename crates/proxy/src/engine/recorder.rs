@@ -133,7 +133,7 @@ impl RequestRecorder {
         if !self.limit(0).takes_error(outcome, clock::now()) {
             return;
         }
-        let request = rejected.request;
+        let request = rejected.parsed();
         self.recent.add(RecentRequest {
             id: id.as_str().to_owned(),
             at: clock::unix_millis(SystemTime::now()),

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
+use troop_base::clock;
 use troop_http::{Framing, Method, percent};
 use troop_plugin::Exchange;
 use troop_plugin::forwarded::without_port;
@@ -94,7 +95,12 @@ impl ProxyEngine {
             };
             let lease = match idle {
                 Some(lease) => lease,
-                None => out_of_line(|| PooledConnection::open(outgoing.client, &options)).await?,
+                None => {
+                    let open = || PooledConnection::open(outgoing.client, &options);
+                    let lease = out_of_line(open).await?;
+                    x.timing.upstream_connected = Some(clock::now());
+                    lease
+                }
             };
             lease.set_head(|out| {
                 let host = service.host(x, selected);
@@ -157,6 +163,7 @@ impl ProxyEngine {
         let Some(slot) = http2::pool::acquire(outgoing.client, options, !is_call).await? else {
             return Ok(false);
         };
+        x.timing.upstream_connected = Some(clock::now());
         let call = is_call.then(|| calls::before_attempt(x)).transpose()?;
         let head = self.http2_head(x, selected, outgoing, options);
         http2::stream::exchange(

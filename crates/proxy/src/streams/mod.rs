@@ -34,8 +34,10 @@ use rustls::ServerConfig;
 use socket2::Socket;
 use troop_model::listen::Listen;
 use troop_plugin::exchange::ClientInfo;
+use troop_plugin::log_format::LogFormat;
 use troop_runtime::metrics::Metrics;
 use troop_runtime::services::files::LogFile;
+use troop_runtime::services::redact::Redactor;
 use troop_snapshot::Snapshot;
 
 use crate::client::connection_limit::ConnectionLimit;
@@ -60,6 +62,8 @@ pub struct StreamOptions {
     pub connections: SessionLimit,
     pub udp_sessions: SessionLimit,
     pub access_log: Option<Arc<LogFile>>,
+    pub log_format: LogFormat,
+    pub redactor: Arc<Redactor>,
 }
 
 /// Limits the open sessions of all workers, including those from before a reload.

@@ -12,9 +12,9 @@ use std::time::Duration;
 use troop_base::clock;
 use troop_http::{Method, Request};
 use troop_plugin::exchange::{Attempt, ClientInfo, EntityRef, GatewayError, ResponseSource};
+use troop_plugin::variables::VariableSource;
 use troop_plugin::{Exchange, Phases, Reply};
 use troop_routing::balancer::HealthReport;
-use troop_runtime::services::files::nginx_time;
 use troop_snapshot::{AddressSelection, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::client::UpstreamError;
@@ -247,24 +247,14 @@ impl Drop for StreamSession {
                 instance.log(x);
             }
         }
-        if let Some(file) = &self.worker.options.access_log {
-            // Kong's format `basic`
-            let line = format!(
-                "{} [{}] {} {} {} {} {:.3}",
-                x.client.ip,
-                nginx_time(x.timing.time_of_day(now)),
-                if x.client.scheme == "udp" {
-                    "UDP"
-                } else {
-                    "TCP"
-                },
-                x.response.status,
-                x.size.response,
-                x.size.request,
-                now.saturating_duration_since(x.timing.started)
-                    .as_secs_f64(),
+        let options = &self.worker.options;
+        if let Some(file) = &options.access_log {
+            let source = VariableSource::new(x, now);
+            file.append(
+                options.log_format.line(&source, &options.redactor),
+                now,
+                false,
             );
-            file.append(line.into(), now, false);
         }
     }
 }

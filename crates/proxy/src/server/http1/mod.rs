@@ -465,10 +465,14 @@ impl<H: RequestHandler> Http1Server<'_, H> {
         self.io.borrow().monitor.enter(ConnectionPhase::Writing);
         let mut response = {
             let io = self.io.borrow();
+            let request = Request {
+                headers: request_head::client_headers(&io.input),
+                ..Request::default()
+            };
             let rejected = RejectedRequest {
                 rejection,
                 line: request_head::first_line(&io.input),
-                request: None,
+                request: Some(&request),
             };
             self.worker.handler.reject(&rejected, &self.connection)
         };

@@ -37,6 +37,14 @@ pub fn nginx_time(time: SystemTime) -> String {
     formatted.unwrap_or_default()
 }
 
+/// A time in UTC as nginx's `$time_iso8601` has it: `2024-03-01T12:15:00+00:00`.
+pub fn iso_time(time: SystemTime) -> String {
+    const FORMAT: &[BorrowedFormatItem<'_>] =
+        format_description!("[year]-[month]-[day]T[hour]:[minute]:[second]+00:00");
+    let formatted = OffsetDateTime::from(time).format(FORMAT);
+    formatted.unwrap_or_default()
+}
+
 /// One line of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
