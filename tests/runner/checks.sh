@@ -31,7 +31,10 @@ check_python() {
 
 check_go() {
     local folder
-    files '*.go' | xargs --no-run-if-empty dirname | sort -u | while read -r folder; do
+    [ -z "$(files '*.go' | xargs --no-run-if-empty gofmt -l)" ] || fail "run gofmt"
+
+    # The conformance suite is one call, and linting it would compile Kubernetes' libraries for ten minutes.
+    files '*.go' ':!tests/kubernetes/conformance' | xargs --no-run-if-empty dirname | sort -u | while read -r folder; do
         # Go would keep statistics in the home folder.
         (cd "$folder" && XDG_CONFIG_HOME=$TOOLS/cache golangci-lint run --config "$OLDPWD/.config/golangci.yml" .)
     done

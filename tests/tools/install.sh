@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the tools, servers and clients of the tests into target/tools, as any user. Starts nothing.
 # What is already installed from the same list or lock file stays as it is.
-#   tests/tools/install.sh [conda | debian | python | npm | model]...
+#   tests/tools/install.sh [conda | debian | python | npm | model | gateway_api]...
 set -euo pipefail
 shopt -s inherit_errexit nullglob
 cd "$(dirname "$0")/../.."
@@ -114,7 +114,20 @@ install_model() {
     once "$TOOLS/model" "$script" -- "$TOOLS/stock/llm/python/bin/python" "$script" "$TOOLS/model"
 }
 
-[ $# != 0 ] || set -- conda debian python npm model
+# Go verifies the module with go.sum, and compiles nothing.
+copy_gateway_api() {
+    local module settings=${GOENV:-${XDG_CONFIG_HOME:-$HOME/.config}/go/env}
+    # Go would keep statistics in the home folder, so it gets another one with the user's settings.
+    module=$(GOENV=$settings XDG_CONFIG_HOME=$TOOLS/cache go -C tests/kubernetes/conformance mod download -json sigs.k8s.io/gateway-api | jq -r .Dir)
+    mkdir "$1"
+    install -m 644 "$module"/config/crd/standard/*.yaml "$1"
+}
+
+install_gateway_api() {
+    once "$TOOLS/gateway-api" tests/kubernetes/conformance/go.{mod,sum} -- copy_gateway_api "$TOOLS/gateway-api"
+}
+
+[ $# != 0 ] || set -- conda debian python npm model gateway_api
 mkdir -p "$TOOLS/bin"
 exec 9> "$TOOLS/lock"
 flock 9

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import os
 import secrets
 import socket
 import socketserver
@@ -10,6 +11,7 @@ import ssl
 import subprocess
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, Self
 
 import yaml
@@ -17,10 +19,16 @@ from harness import REPOSITORY, Lab, Response, free_port, wait_for
 
 Manifest = dict[str, Any]
 
+GATEWAY_API = {
+    "BackendTLSPolicy": "backendtlspolicies",
+    "GatewayClass": "gatewayclasses",
+    **{kind: f"{kind.lower()}s" for kind in ["Gateway", "GRPCRoute", "HTTPRoute", "ListenerSet", "ReferenceGrant", "TCPRoute", "TLSRoute", "UDPRoute"]},
+}
 # The API version and the plural of each kind that the tests use.
 KINDS = {
     "ClusterRole": ("rbac.authorization.k8s.io/v1", "clusterroles"),
     "ClusterRoleBinding": ("rbac.authorization.k8s.io/v1", "clusterrolebindings"),
+    "ConfigMap": ("v1", "configmaps"),
     "CustomResourceDefinition": ("apiextensions.k8s.io/v1", "customresourcedefinitions"),
     "EndpointSlice": ("discovery.k8s.io/v1", "endpointslices"),
     "Event": ("v1", "events"),
@@ -37,6 +45,7 @@ KINDS = {
     "Secret": ("v1", "secrets"),
     "Service": ("v1", "services"),
     "ServiceAccount": ("v1", "serviceaccounts"),
+    **{kind: ("gateway.networking.k8s.io/v1", plural) for kind, plural in GATEWAY_API.items()},
 }
 INSTALLED = {"ClusterRole", "ClusterRoleBinding", "CustomResourceDefinition", "IngressClass", "Role", "RoleBinding", "ServiceAccount"}
 # Only requests of the gateway's account are logged, with their verbs and objects.
@@ -105,6 +114,15 @@ class ApiServer:
             if manifest["kind"] in INSTALLED:
                 self.apply(manifest)
         for kind in filter(lambda kind: kind.startswith("Kong"), KINDS):
+            self.wait_for_kind(kind)
+
+    def install_gateway_api(self) -> None:
+        """Installs the standard CRDs of Gateway API."""
+        for file in Path(os.environ["TOOLS"], "gateway-api").glob("*.yaml"):
+            for manifest in yaml.load_all(file.read_text(), yaml.CSafeLoader):
+                if manifest and manifest["kind"] == "CustomResourceDefinition":
+                    self.call("POST", path_of("CustomResourceDefinition"), manifest)
+        for kind in GATEWAY_API:
             self.wait_for_kind(kind)
 
     def wait_for_kind(self, kind: str) -> None:

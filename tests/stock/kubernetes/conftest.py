@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 from api_server import ApiServer
+from gateways import GatewayTeam
 from harness import Lab
-from team import Backends, Team
+from team import CONTROLLER, Backends, Team
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
 NUMBERS = itertools.count(1)
@@ -40,3 +41,16 @@ def api(network: None, shared_lab: Lab) -> ApiServer:
 @pytest.fixture
 def team(api: ApiServer, lab: Lab) -> Team:
     return Team(api, lab, f"team-{next(NUMBERS)}")
+
+
+@pytest.fixture(scope="session")
+def gateway_api(api: ApiServer) -> ApiServer:
+    """The API server with the CRDs of Gateway API, and with Troop's GatewayClass `kong`."""
+    api.install_gateway_api()
+    api.apply({"kind": "GatewayClass", "metadata": {"name": "kong"}, "spec": {"controllerName": CONTROLLER}})
+    return api
+
+
+@pytest.fixture
+def gateway_team(gateway_api: ApiServer, lab: Lab) -> GatewayTeam:
+    return GatewayTeam(gateway_api, lab, f"team-{next(NUMBERS)}")

@@ -14,6 +14,7 @@ from harness import Gateway, Lab, Response, wait_for
 POD_PORT, SERVICE_PORT = 8080, 80
 PROXY_ADDRESS = "192.0.2.10"
 LEASE = "kong-kong-ingress"
+CONTROLLER = "troop.internal/kong/kong-kong"
 
 
 class Backend(BaseHTTPRequestHandler):
@@ -119,7 +120,7 @@ class Team:
         return {
             "ingress_controller": "on",
             "ingress_kubeconfig": folder / "kubeconfig",
-            "ingress_controller_name": "troop.internal/kong/kong-kong",
+            "ingress_controller_name": CONTROLLER,
             "ingress_lease": LEASE,
             "ingress_publish_service": "proxy",
             "ingress_watch_namespaces": self.namespace,
