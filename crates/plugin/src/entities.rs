@@ -10,11 +10,15 @@ use crate::registry::{PLUGINS, grows_since_creation, plugin};
 
 /// All entities, parents before children.
 pub static ENTITIES: LazyLock<Vec<&'static EntitySchema>> = LazyLock::new(|| {
+    let mut all = Vec::from_iter(troop_model::entities());
     let of_plugins = PLUGINS.iter().flat_map(|plugin| plugin.entities);
-    troop_model::entities()
-        .into_iter()
-        .chain(of_plugins.map(|entity| entity()))
-        .collect()
+    for entity in of_plugins.map(|entity| entity()) {
+        // A custom plugin that wraps an included one has the same entities.
+        if !all.iter().any(|known| std::ptr::eq(*known, entity)) {
+            all.push(entity);
+        }
+    }
+    all
 });
 
 /// The entity with this collection name, such as `services`.

@@ -120,10 +120,15 @@ pub fn load_custom<'n>(
     found
 }
 
+/// The plugin with this name that is part of Troop. Unlike [`plugin`], it can be used while custom
+/// plugins are still being loaded.
+pub fn included(name: &str) -> Option<&'static Descriptor> {
+    INCLUDED.iter().find(|included| included.name == name)
+}
+
 /// Whether a custom plugin is used instead of the included one with this name.
 pub fn is_replaced(name: &str) -> bool {
-    INCLUDED.iter().any(|included| included.name == name)
-        && plugin(name).is_some_and(Descriptor::is_custom)
+    included(name).is_some() && plugin(name).is_some_and(Descriptor::is_custom)
 }
 
 /// Warnings about plugins in `lua_package_path` that lose to an included one of the same name.

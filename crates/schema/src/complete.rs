@@ -104,6 +104,11 @@ pub fn expand(shape: EffectiveSchema, data: &mut Object) -> Result<(), Violation
                 }
             }
             ShorthandMeaning::Expand(meaning) => data.extend(meaning(&value)),
+            ShorthandMeaning::Dynamic(expansion) => {
+                if let Err(text) = expansion.expand(&value, data) {
+                    errors.set(name, Value::String(text));
+                }
+            }
         }
     }
     for field in shape.fields() {
@@ -210,7 +215,7 @@ pub fn echo(shape: EffectiveSchema, data: &mut Object) {
                 let first = replacement.fields.first().and_then(|name| data.get(*name));
                 first.map(replacement.to_old).unwrap_or_default()
             }
-            ShorthandMeaning::Expand(_) => continue,
+            ShorthandMeaning::Expand(_) | ShorthandMeaning::Dynamic(_) => continue,
         };
         data.insert(shorthand.field.name.to_owned(), value);
     }

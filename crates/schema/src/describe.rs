@@ -186,7 +186,7 @@ fn shorthand(shorthand: &Shorthand, of: SchemaName) -> Value {
     let paths: Vec<&[&str]> = match shorthand.meaning {
         ShorthandMeaning::Alias(path) => vec![path],
         ShorthandMeaning::Replaced(replacement) => replacement.fields.chunks(1).collect(),
-        ShorthandMeaning::Expand(_) => return json!({ name: out }),
+        ShorthandMeaning::Expand(_) | ShorthandMeaning::Dynamic(_) => return json!({ name: out }),
     };
     let names: Vec<String> = paths.iter().map(|path| path.join(".")).collect();
     let message = format!(

@@ -33,6 +33,14 @@ pub enum ShorthandMeaning {
     Replaced(Replacement),
     /// Converts the value to other fields, such as `url` of a service. Never stored.
     Expand(fn(&Value) -> Map<String, Value>),
+    /// Like [`ShorthandMeaning::Expand`], for a function that is only known at run time.
+    Dynamic(&'static dyn Expansion),
+}
+
+/// The function of a shorthand in the schema of a custom plugin.
+pub trait Expansion: std::fmt::Debug + Send + Sync {
+    /// Sets the fields of the record that the shorthand's value stands for.
+    fn expand(&self, value: &Value, record: &mut Map<String, Value>) -> Result<(), String>;
 }
 
 /// The fields that replace a deprecated one in the same record.

@@ -38,7 +38,7 @@ fn add_record(record: &RecordSchema, names: &mut HashSet<&'static str>) {
         let meant = match &shorthand.meaning {
             ShorthandMeaning::Alias(path) => *path,
             ShorthandMeaning::Replaced(replacement) => replacement.fields,
-            ShorthandMeaning::Expand(_) => continue,
+            ShorthandMeaning::Expand(_) | ShorthandMeaning::Dynamic(_) => continue,
         };
         if meant.iter().any(|name| names.contains(name)) {
             names.insert(shorthand.field.name);
