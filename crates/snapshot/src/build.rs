@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ahash::{AHashMap, AHashSet};
+use troop_base::flat_map::FlatMap;
 use troop_catalog::{Catalog, Row};
 use troop_model::{PluginRow, Route, Service};
 use troop_plugin::registry::{PLUGINS, plugin, shared_route};
@@ -21,6 +22,7 @@ use crate::route_table::RouteTable;
 use crate::shared_route::SharedRoutes;
 use crate::target::Destination;
 use crate::upstream_tls::TlsConfigCache;
+use crate::weighted_routes::WeightedRoutesBuilder;
 use crate::{
     CertificateRequests, LazyRoute, PluginPlan, Protocols, RequestRewrite, RouteEntry,
     ServiceDefaults, ServiceEntry, Snapshot, certificates,
@@ -43,7 +45,7 @@ pub struct SnapshotBuilder {
     disabled_shares: AHashMap<Uuid, Uuid>,
     /// By route, service, and whether it is for streams.
     plans: AHashMap<(Option<Uuid>, Option<Uuid>, bool), Arc<PluginPlan>>,
-    services: AHashMap<Uuid, Arc<ServiceEntry>>,
+    services: FlatMap<Arc<ServiceEntry>>,
     tls: TlsConfigCache,
     /// With the catalog that it was built for.
     check_transports: (Arc<Catalog>, CheckTransports),
@@ -54,6 +56,7 @@ pub struct SnapshotBuilder {
     indexes: AHashMap<Uuid, usize>,
     free: Vec<usize>,
     shared_routes: Arc<SharedRoutes>,
+    weighted_routes: WeightedRoutesBuilder,
     certificate_requests: Arc<CertificateRequests>,
     /// Set during a build, so that a panic can be detected.
     building: bool,
@@ -144,7 +147,7 @@ impl SnapshotBuilder {
             by_name: AHashMap::new(),
             disabled_shares: AHashMap::new(),
             plans: AHashMap::new(),
-            services: AHashMap::new(),
+            services: FlatMap::default(),
             tls: TlsConfigCache::default(),
             check_transports: Default::default(),
             certificates: certificates::CertificatesBuilder::default(),
@@ -153,6 +156,7 @@ impl SnapshotBuilder {
             indexes: AHashMap::new(),
             free: Vec::new(),
             shared_routes: Arc::default(),
+            weighted_routes: WeightedRoutesBuilder::default(),
             certificate_requests: Arc::default(),
             building: false,
         }
@@ -220,6 +224,8 @@ impl SnapshotBuilder {
             router: self.router.router(),
             routes: self.routes.clone(),
             shared_routes: Arc::clone(&self.shared_routes),
+            weighted_routes: self.weighted_routes.build(),
+            services: self.services.clone(),
             global,
             global_streams,
             plugin_problems: Arc::clone(&self.problems),
@@ -353,7 +359,7 @@ impl SnapshotBuilder {
                 &self.defaults,
                 &mut self.tls,
             );
-            self.services.insert(id, Arc::new(entry));
+            self.services.insert(&id, Arc::new(entry));
         }
     }
 
@@ -404,6 +410,7 @@ impl SnapshotBuilder {
             .entry(row.id)
             .or_insert_with(|| self.free.pop().unwrap_or(used));
         self.router.set(index, Some(&route));
+        self.weighted_routes.set(index, Some(&route));
         self.routes.set(index, Some(entry));
         Some(index)
     }
@@ -438,6 +445,7 @@ impl SnapshotBuilder {
     fn take(&mut self, id: &Uuid) {
         if let Some(index) = self.indexes.remove(id) {
             self.router.set(index, None);
+            self.weighted_routes.set(index, None);
             self.routes.set(index, None);
             self.free.push(index);
         }

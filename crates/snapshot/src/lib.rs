@@ -21,7 +21,9 @@
 //! | [`streams`] | TCP, TLS and UDP routes, and their plugins |
 //! | [`target`] | selects the address for a request |
 //! | [`tls_failure`] | explains TLS errors in logs |
+//! | [`upstream_names`] | the names that the certificates of upstreams must have |
 //! | [`upstream_tls`] | TLS connections to upstreams |
+//! | [`weighted_routes`] | routes that divide their requests by weight |
 //! | [`analysis`] | finds out what a configuration does, without a request |
 
 pub mod analysis;
@@ -42,7 +44,9 @@ pub mod shared_route;
 pub mod streams;
 pub mod target;
 pub mod tls_failure;
+pub mod upstream_names;
 pub mod upstream_tls;
+pub mod weighted_routes;
 
 #[cfg(test)]
 use troop_bundled as _;
@@ -50,6 +54,7 @@ use troop_bundled as _;
 use std::any::Any;
 use std::sync::Arc;
 
+use troop_base::flat_map::FlatMap;
 use troop_catalog::Catalog;
 use troop_http::path::without_parameters;
 use troop_model::Route;
@@ -78,6 +83,8 @@ pub struct Snapshot {
     router: Router,
     routes: RouteTable,
     shared_routes: Arc<shared_route::SharedRoutes>,
+    weighted_routes: Arc<weighted_routes::WeightedRoutes>,
+    services: FlatMap<Arc<ServiceEntry>>,
     global: Arc<PluginPlan>,
     global_streams: Arc<PluginPlan>,
     plugin_problems: Arc<PluginProblems>,
@@ -176,7 +183,7 @@ impl Snapshot {
         let query = RouterInput::of(x);
         let found = self.router.find(&query)?;
         let index = self.shared_routes.select(found.route_index, x);
-        let entry = self.routes.get(index)?;
+        let entry = self.routes.get(self.weighted_routes.select(index, x))?;
         Some(FoundRoute {
             entry,
             captures: found.captures,
@@ -215,6 +222,15 @@ impl Snapshot {
         let found = self.find_route(x);
         x.path = own;
         found.map(|found| found.entry)
+    }
+
+    /// The enabled service with this ID or name.
+    pub fn find_service(&self, id_or_name: &str) -> Option<&Arc<ServiceEntry>> {
+        let id = match Uuid::try_parse(id_or_name) {
+            Ok(id) => id,
+            Err(_) => self.catalog.find("services", "name", id_or_name)?.id,
+        };
+        self.services.get(&id).filter(|entry| entry.service.enabled)
     }
 
     /// Selects addresses for a request: those of the service, or of the host that a plugin has

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use troop_base::flat_map::Keyed;
 use troop_catalog::Catalog;
 use troop_catalog::vault::{Vaults, is_reference, process_variable};
 use troop_http::{LineText, percent};
@@ -15,6 +16,7 @@ use troop_plugin::exchange::host_with_port;
 use troop_routing::router::upstream_path;
 
 use crate::target::{AddressPreview, Destination, SelectedAddress};
+use crate::upstream_names::UpstreamNames;
 use crate::upstream_tls::{TlsConfigCache, UpstreamTls, UpstreamTlsOptions};
 use crate::{Certificates, RequestRewrite};
 
@@ -80,6 +82,12 @@ pub struct ServiceDefaults {
 impl AsRef<Service> for ServiceEntry {
     fn as_ref(&self) -> &Service {
         &self.service
+    }
+}
+
+impl Keyed<uuid::Uuid> for ServiceEntry {
+    fn has_key(&self, id: &uuid::Uuid) -> bool {
+        self.service.id == *id
     }
 }
 
@@ -227,7 +235,8 @@ fn upstream_tls(
         Destination::Address(_) | Destination::Name(_) => None,
     };
     let options = tls_options(Some(service), of_upstream, catalog, certificates, defaults);
-    in_use.get(options).unwrap_or_else(|error| {
+    let names = UpstreamNames::of(service);
+    in_use.get_named(options, names).unwrap_or_else(|error| {
         tracing::error!(service = %service.id, %error, "invalid TLS configuration of a service; \
             its requests will fail");
         UpstreamTls::unusable()

@@ -169,7 +169,7 @@ pub fn has_same_conditions(a: &Route, b: &Route) -> bool {
 }
 
 /// The values of [`CONDITIONS`].
-fn conditions(route: &Route) -> impl Hash + Eq {
+pub(crate) fn conditions(route: &Route) -> impl Hash + Eq {
     (
         &route.paths,
         &route.hosts,

@@ -127,7 +127,7 @@ impl Snapshot {
     /// Finds the route for a session.
     pub fn find_stream_route(&self, x: &Exchange) -> Option<&Arc<RouteEntry>> {
         let index = self.router.find_stream(&RouterInput::of(x))?;
-        self.routes.get(index)
+        self.routes.get(self.weighted_routes.select(index, x))
     }
 
     /// The plugins that log sessions without a route.

@@ -5,7 +5,8 @@ use std::sync::{Arc, LazyLock, Weak};
 
 use ahash::AHashMap;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::SingleCertAndKey;
@@ -18,6 +19,8 @@ use troop_model::anchors::TrustAnchors;
 use troop_model::pem;
 use webpki::KeyUsage;
 
+use crate::upstream_names::UpstreamNames;
+
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 /// The TLS configuration for an upstream. Built when the configuration changes and shared by all
@@ -26,6 +29,7 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 pub struct UpstreamTls {
     id: u64,
     config: Arc<ClientConfig>,
+    server_name: Option<ServerName<'static>>,
 }
 
 impl PartialEq for UpstreamTls {
@@ -61,9 +65,10 @@ impl Default for UpstreamTlsOptions {
 }
 
 impl UpstreamTlsOptions {
-    /// Equal for equal options.
-    fn digest(&self) -> [u8; 32] {
+    /// Equal for equal options and names.
+    fn digest(&self, names: &UpstreamNames) -> [u8; 32] {
         let mut hash = Sha256::new();
+        add_list(&mut hash, [format!("{names:?}").as_bytes()].into_iter());
         hash.update([u8::from(self.verify), u8::from(self.trusts_system)]);
         hash.update(self.depth.to_be_bytes());
         add_list(&mut hash, self.authorities.iter().map(|der| der.as_ref()));
@@ -92,11 +97,20 @@ pub struct TlsConfigCache(AHashMap<[u8; 32], Weak<UpstreamTls>>);
 
 impl TlsConfigCache {
     pub fn get(&mut self, options: UpstreamTlsOptions) -> Result<Arc<UpstreamTls>, rustls::Error> {
-        let digest = options.digest();
+        self.get_named(options, UpstreamNames::default())
+    }
+
+    /// Like `get`, for a server whose names don't depend on the request.
+    pub fn get_named(
+        &mut self,
+        options: UpstreamTlsOptions,
+        names: UpstreamNames,
+    ) -> Result<Arc<UpstreamTls>, rustls::Error> {
+        let digest = options.digest(&names);
         if let Some(tls) = self.0.get(&digest).and_then(Weak::upgrade) {
             return Ok(tls);
         }
-        let tls = Arc::new(UpstreamTls::new(options)?);
+        let tls = Arc::new(UpstreamTls::named(options, names)?);
         self.0.retain(|_, tls| tls.strong_count() > 0);
         self.0.insert(digest, Arc::downgrade(&tls));
         Ok(tls)
@@ -105,8 +119,19 @@ impl TlsConfigCache {
 
 impl UpstreamTls {
     pub fn new(options: UpstreamTlsOptions) -> Result<Self, rustls::Error> {
+        Self::named(options, UpstreamNames::default())
+    }
+
+    fn named(options: UpstreamTlsOptions, names: UpstreamNames) -> Result<Self, rustls::Error> {
+        let server_name = names.server_name.clone().map(ServerName::try_from);
+        let server_name = server_name
+            .transpose()
+            .map_err(|_| rustls::Error::General("invalid server name in a tag".to_owned()))?;
+
+        // Names in a certificate mean nothing unless an authority has signed it.
+        let must_verify = options.verify || names.has_alternatives();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let verifier: Arc<dyn ServerCertVerifier> = if options.verify {
+        let verifier: Arc<dyn ServerCertVerifier> = if must_verify {
             let mut roots = RootCertStore::empty();
             if options.authorities.is_empty() || options.trusts_system {
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -123,14 +148,18 @@ impl UpstreamTls {
                         .supported_schemes(),
                 ))
             } else {
+                let roots = Arc::new(roots);
                 let inner = WebPkiServerVerifier::builder_with_provider(
-                    Arc::new(roots),
+                    Arc::clone(&roots),
                     Arc::clone(&provider),
                 )
                 .build()
                 .map_err(|e| rustls::Error::General(e.to_string()))?;
                 Arc::new(CertificateVerifier {
                     inner,
+                    roots,
+                    algorithms: provider.signature_verification_algorithms,
+                    names,
                     max: options.depth,
                     anchors: TrustAnchors::of(&options.authorities),
                     authorities: options.authorities,
@@ -158,6 +187,7 @@ impl UpstreamTls {
         Ok(Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             config: Arc::new(config),
+            server_name,
         })
     }
 
@@ -186,6 +216,7 @@ impl UpstreamTls {
         Arc::new(Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             config,
+            server_name: None,
         })
     }
 
@@ -215,6 +246,7 @@ impl UpstreamTls {
                 .with_no_client_auth();
             Arc::new(UpstreamTls {
                 id: 0,
+                server_name: None,
                 config: Arc::new(config),
             })
         });
@@ -224,6 +256,11 @@ impl UpstreamTls {
     /// Connections with different options are never shared.
     pub fn id(&self) -> u64 {
         self.id
+    }
+
+    /// The name to connect with, if the service has one that doesn't depend on the request.
+    pub fn server_name(&self) -> Option<&ServerName<'static>> {
+        self.server_name.as_ref()
     }
 
     /// For clients that manage their own connections.
@@ -239,7 +276,11 @@ impl UpstreamTls {
 /// Requires a certificate that is valid for the name and signed by a trusted authority.
 #[derive(Debug)]
 struct CertificateVerifier {
+    /// Verifies the signatures of the handshake.
     inner: Arc<WebPkiServerVerifier>,
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+    names: UpstreamNames,
     /// Maximum number of intermediate certificates.
     max: usize,
     /// The configured authorities; empty if the system's are trusted.
@@ -253,7 +294,6 @@ impl CertificateVerifier {
     /// OpenSSL accepts it from a server if this exact certificate is trusted; rustls rejects it.
     fn verify_authority(
         certificate: &CertificateDer<'_>,
-        name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
@@ -266,7 +306,7 @@ impl CertificateVerifier {
         if now > parsed.validity().not_after.timestamp() {
             return Err(CertificateError::Expired.into());
         }
-        verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
+        Ok(())
     }
 }
 
@@ -276,7 +316,7 @@ impl ServerCertVerifier for CertificateVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         if intermediates.len() > self.max.saturating_add(1) {
@@ -287,15 +327,21 @@ impl ServerCertVerifier for CertificateVerifier {
             .iter()
             .any(|authority| authority == end_entity)
         {
-            return Self::verify_authority(end_entity, name, now)
-                .map(|()| ServerCertVerified::assertion());
+            Self::verify_authority(end_entity, now)?;
+        } else {
+            verify_server_cert_signed_by_trust_anchor(
+                &ParsedCertificate::try_from(end_entity)?,
+                &self.roots,
+                intermediates,
+                now,
+                self.algorithms.all,
+            )?;
+            self.anchors
+                .check_dates(end_entity, intermediates, now, KeyUsage::server_auth())?;
         }
-        let verified = self
-            .inner
-            .verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
-        self.anchors
-            .check_dates(end_entity, intermediates, now, KeyUsage::server_auth())?;
-        Ok(verified)
+
+        self.names.verify(end_entity, name)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -65,8 +65,11 @@ impl ProxyEngine {
         let tls = match self.tls(x, service) {
             None => None,
             Some(tls) => Some(TlsOrigin {
+                name: match tls.server_name() {
+                    Some(name) => name.clone(),
+                    None => server_name(&service.host(x, selected), selected)?,
+                },
                 tls,
-                name: server_name(&service.host(x, selected), selected)?,
             }),
         };
         let options = SendOptions {

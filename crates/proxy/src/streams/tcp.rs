@@ -226,7 +226,10 @@ async fn connect(
     let Some((tls, name)) = tls else {
         return Ok(Stream::Tcp(tcp));
     };
-    let name = ServerName::try_from(name);
+    let name = tls
+        .server_name()
+        .cloned()
+        .map_or_else(|| ServerName::try_from(name), Ok);
     let name = name.map_err(|error| UpstreamError::Tls(io::Error::other(error)))?;
     let stream = tls.connector().connect(name, tcp).await;
     Ok(Stream::Tls(Box::new(

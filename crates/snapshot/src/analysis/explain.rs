@@ -216,7 +216,10 @@ impl Snapshot {
             }
             count += 1;
             if selected.is_none_or(|selected| selected.id != entry.route.id) {
-                let shared = selected_index.and_then(|at| self.shared_routes.reason(index, at, x));
+                let shared = selected_index.and_then(|at| {
+                    let by_plugin = self.shared_routes.reason(index, at, x);
+                    by_plugin.or_else(|| self.weighted_routes.reason(index, at))
+                });
                 let mismatches = match shared {
                     Some(reason) => vec![Mismatch::Precedence(reason)],
                     None => comparison.mismatches(index, &entry.route),

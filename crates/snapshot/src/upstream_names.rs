@@ -1,0 +1,90 @@
+//! The names that a service's tags give its TLS server, instead of the name in the Host header.
+
+use rustls::CertificateError;
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+use troop_http::percent;
+use troop_model::Service;
+use x509_parser::extensions::GeneralName;
+
+/// The start of the tag with the server name to send.
+pub const SERVER_NAME_TAG: &str = "troop:tls_name=";
+/// The start of a tag with a DNS name that the certificate may have.
+pub const DNS_NAME_TAG: &str = "troop:tls_san=";
+/// The start of a tag with a URI that the certificate may have. The URI is percent-encoded, as tags
+/// can't contain slashes and commas.
+pub const URI_TAG: &str = "troop:tls_uri=";
+
+/// What a service's server is called.
+#[derive(Clone, Debug, Default)]
+pub struct UpstreamNames {
+    /// It is sent as SNI. The certificate must have it, unless there are alternative names.
+    pub(crate) server_name: Option<String>,
+    dns_names: Vec<String>,
+    uris: Vec<Vec<u8>>,
+}
+
+impl UpstreamNames {
+    pub fn of(service: &Service) -> Self {
+        let mut names = Self::default();
+        for tag in service.tags.iter().flat_map(|tags| tags.iter()) {
+            if let Some(name) = tag.strip_prefix(SERVER_NAME_TAG) {
+                names.server_name = Some(name.to_owned());
+            } else if let Some(name) = tag.strip_prefix(DNS_NAME_TAG) {
+                names.dns_names.push(name.to_ascii_lowercase());
+            } else if let Some(uri) = tag.strip_prefix(URI_TAG) {
+                names.uris.push(percent::decode(uri.as_bytes()).into());
+            }
+        }
+        names
+    }
+
+    /// Whether subject alternative names identify the server, instead of the server name.
+    pub(crate) fn has_alternatives(&self) -> bool {
+        !self.dns_names.is_empty() || !self.uris.is_empty()
+    }
+
+    /// Fails unless a certificate is that of this server. Doesn't check who has signed it.
+    pub(crate) fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        server_name: &ServerName<'_>,
+    ) -> Result<(), rustls::Error> {
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        if !self.has_alternatives() {
+            return verify_server_name(&parsed, server_name);
+        }
+
+        // This knows the rules for wildcards in certificates (RFC 9525, section 6.3).
+        let is_valid_for = |name: &String| {
+            ServerName::try_from(name.as_str())
+                .is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
+        };
+        if self.dns_names.iter().any(is_valid_for) || self.accepts_a_name_in(certificate) {
+            return Ok(());
+        }
+        Err(CertificateError::NotValidForName.into())
+    }
+
+    /// Whether a certificate has one of the URIs, or a DNS name that one of our wildcards covers.
+    fn accepts_a_name_in(&self, certificate: &CertificateDer<'_>) -> bool {
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
+            return false;
+        };
+        let Ok(Some(extension)) = parsed.subject_alternative_name() else {
+            return false;
+        };
+
+        extension.value.general_names.iter().any(|name| match name {
+            GeneralName::URI(uri) => self.uris.iter().any(|wanted| wanted == uri.as_bytes()),
+            GeneralName::DNSName(name) => {
+                let name = name.to_ascii_lowercase();
+                let wanted = self.dns_names.iter();
+                let mut suffixes = wanted.filter_map(|wanted| wanted.strip_prefix('*'));
+                suffixes.any(|suffix| suffix.starts_with('.') && name.ends_with(suffix))
+            }
+            _ => false,
+        })
+    }
+}
