@@ -115,10 +115,11 @@ pub fn samples() -> Vec<(&'static str, Value)> {
         ),
     ];
     for (at, plugin) in PLUGINS.iter().enumerate() {
-        samples.push((
-            "plugins",
-            json!({"id": 100 + at, "name": plugin.name, "config": config(plugin.name)}),
-        ));
+        let mut row = json!({"id": 100 + at, "name": plugin.name, "config": config(plugin.name)});
+        if plugin.scopes == troop_plugin::Scopes::ONLY_ROUTE {
+            row["route"] = parent(5);
+        }
+        samples.push(("plugins", row));
     }
     for (_, row) in &mut samples {
         row["id"] = Uuid::from_u128(row["id"].as_u64().expect("a number").into())
@@ -197,6 +198,9 @@ fn config(plugin: &str) -> Value {
             json!({"callouts": [{"name": "c", "request": {"url": "http://a.test/"}}]})
         }
         "mocking" => json!({"api_specification": "{\"openapi\": \"3.0.0\", \"paths\": {}}"}),
+        "request-deadline" => json!({"request_timeout": 1}),
+        "request-mirror" => json!({"mirrors": [{"service": Uuid::from_u128(4)}]}),
+        "route-filters" => json!({"filters": [{"redirect": {"path": {"replacement": "/"}}}]}),
         "route-by-header" => {
             json!({"rules": [{"upstream_name": "u", "condition": {"a": "b"}}]})
         }

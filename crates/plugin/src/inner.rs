@@ -119,6 +119,9 @@ pub trait InnerResponse {
 
 pub type InnerResult = Result<Box<dyn InnerResponse>, InnerError>;
 
+/// Sends a copy of a request with this body. The result is the status of a complete response.
+pub type MirroredRequest = Box<dyn FnOnce(Body) -> Pin<Box<dyn Future<Output = Option<u16>>>>>;
+
 /// The engine of a worker.
 pub trait InnerSender {
     /// The routes on which this plugin runs. Reads all routes.
@@ -153,6 +156,12 @@ pub trait InnerSender {
     /// Continues a copy from [`InnerSender::fork`] with the next plugin. Earlier plugins only
     /// filter and log its response. Unlike other inner requests, it can outlive its parent.
     fn resume(self: Rc<Self>, copy: Box<Exchange>) -> Pin<Box<dyn Future<Output = InnerResult>>>;
+
+    /// Copies the parent for the service with this name or ID. The copy passes no plugins, isn't
+    /// logged or retried, and can outlive its parent. `None` if no such service takes requests.
+    fn mirror(self: Rc<Self>, _parent: &Exchange, _service: &str) -> Option<MirroredRequest> {
+        None
+    }
 }
 
 thread_local! {

@@ -451,4 +451,15 @@ impl Scopes {
         consumer_group: false,
         ..Self::ALL
     };
+    /// For plugins that describe one route. With [`Scopes::route_is_required`], they can't be
+    /// global either, so that one configuration never takes the place of another.
+    pub const ONLY_ROUTE: Self = Self {
+        service: false,
+        ..Self::NO_CONSUMER
+    };
+
+    /// A check for [`Plugin::checks`] that rejects global configurations.
+    pub fn route_is_required() -> Check {
+        Check::at_least_one_of(&["route"])
+    }
 }

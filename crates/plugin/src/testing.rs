@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::exchange::{ClientInfo, EntityRef, RequestId};
 use crate::reply::ReplyBody;
-use crate::{ConfigView, Descriptor, Env, Exchange, Plugin, Reply, Services};
+use crate::{ConfigView, Descriptor, Env, Exchange, Plugin, Reply, Scopes, Services};
 
 /// A reference to a row, like those to the entities of a snapshot.
 pub fn via<T: Send + Sync + 'static>(row: T) -> EntityRef<T> {
@@ -42,7 +42,8 @@ pub fn validated<P: Plugin>(config: Value) -> Result<Value, Violations> {
         find_subschema: &|_, _| Some(Descriptor::of::<P>().subschema()),
         ..ValidationContext::bare()
     };
-    let Value::Object(row) = json!({"name": P::NAME, "config": config}) else {
+    let route = (P::SCOPES == Scopes::ONLY_ROUTE).then(|| json!({"id": Uuid::new_v4()}));
+    let Value::Object(row) = json!({"name": P::NAME, "route": route, "config": config}) else {
         unreachable!("a row is an object")
     };
     let mut row = schema::validate::insert(PluginRow::entity(), row, &context)?;

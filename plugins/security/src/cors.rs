@@ -41,6 +41,8 @@ use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Scopes};
 
+use crate::kit::vary::vary_by_origin;
+
 const METHODS: &[&str] = &[
     "GET", "HEAD", "PUT", "PATCH", "POST", "DELETE", "OPTIONS", "TRACE", "CONNECT",
 ];
@@ -197,7 +199,7 @@ impl Cors {
             }
         };
         if self.origins.depends_on_origin() {
-            vary(answer);
+            vary_by_origin(answer);
         }
         if !self.credentials {
             return;
@@ -205,7 +207,7 @@ impl Cors {
         if !any {
             answer.set("Access-Control-Allow-Credentials", "true");
         } else if let Some(origin) = origin {
-            vary(answer);
+            vary_by_origin(answer);
             answer.set("Access-Control-Allow-Origin", origin);
             answer.set("Access-Control-Allow-Credentials", "true");
         }
@@ -216,24 +218,6 @@ impl Cors {
 fn joined(list: Option<Vec<String>>) -> Option<String> {
     list.filter(|list| !list.is_empty())
         .map(|list| list.join(","))
-}
-
-/// Adds `Origin` to `Vary`.
-fn vary(headers: &mut Headers) {
-    let listed: Vec<&[u8]> = headers.get_all("vary").collect();
-    if listed
-        .iter()
-        .flat_map(|value| value.split(|b| *b == b','))
-        .any(|name| matches!(name.trim_ascii(), b"*") || is_origin(name))
-    {
-        return;
-    }
-    let value = [&listed[..], &[b"Origin"]].concat().join(&b", "[..]);
-    headers.set("Vary", value);
-}
-
-fn is_origin(name: &[u8]) -> bool {
-    name.trim_ascii().eq_ignore_ascii_case(b"origin")
 }
 
 /// The allowed origins.

@@ -4,6 +4,7 @@ mod acl;
 mod acme;
 mod bot_detection;
 mod cors;
+mod cors_filter;
 mod csrf;
 mod injection_protection;
 mod ip_restriction;
@@ -21,6 +22,7 @@ pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<acme::Acme>(),
     Descriptor::of::<bot_detection::BotDetection>(),
     Descriptor::of::<cors::Cors>(),
+    Descriptor::of::<cors_filter::CorsFilter>(),
     Descriptor::of::<csrf::Csrf>(),
     Descriptor::of::<injection_protection::InjectionProtection>(),
     Descriptor::of::<ip_restriction::IpRestriction>(),

@@ -12,6 +12,8 @@ mod proxy_cache_advanced;
 mod rate_limiting;
 mod rate_limiting_advanced;
 mod redirect;
+mod request_deadline;
+mod request_mirror;
 mod request_size_limiting;
 mod request_termination;
 mod response_ratelimiting;
@@ -36,6 +38,8 @@ pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<rate_limiting::RateLimiting>(),
     Descriptor::of::<rate_limiting_advanced::RateLimitingAdvanced>(),
     Descriptor::of::<redirect::Redirect>(),
+    Descriptor::of::<request_deadline::RequestDeadline>(),
+    Descriptor::of::<request_mirror::RequestMirror>(),
     Descriptor::of::<request_size_limiting::RequestSizeLimiting>(),
     Descriptor::of::<request_termination::RequestTermination>(),
     Descriptor::of::<response_ratelimiting::ResponseRateLimiting>(),

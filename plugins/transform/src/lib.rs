@@ -14,6 +14,7 @@ mod request_transformer;
 mod request_transformer_advanced;
 mod response_transformer;
 mod response_transformer_advanced;
+mod route_filters;
 mod route_transformer_advanced;
 
 use troop_plugin::Descriptor;
@@ -32,5 +33,6 @@ pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<request_transformer_advanced::RequestTransformerAdvanced>(),
     Descriptor::of::<response_transformer::ResponseTransformer>(),
     Descriptor::of::<response_transformer_advanced::ResponseTransformerAdvanced>(),
+    Descriptor::of::<route_filters::RouteFilters>(),
     Descriptor::of::<route_transformer_advanced::RouteTransformerAdvanced>(),
 ];

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use troop_http::Headers;
@@ -18,6 +19,8 @@ pub struct ProxyHooks {
     pub target: Option<PinnedTarget>,
     /// Set in the access phase.
     pub failover: Option<Box<dyn Failover>>,
+    /// Set in the access phase.
+    pub deadlines: Option<Deadlines>,
     /// Called before header filters run, also for the gateway's errors. It can replace `x.response`
     /// with an earlier response of an upstream, and then returns true. Set in the access phase.
     pub fallback: Option<Box<dyn FnOnce(&mut Exchange) -> bool>>,
@@ -44,6 +47,16 @@ impl ProxyHooks {
             }
         })
     }
+}
+
+/// How long it may take until the upstream's response is complete. A request that takes longer gets
+/// 504 and isn't retried, or its response is aborted.
+#[derive(Clone, Copy, Debug)]
+pub struct Deadlines {
+    /// Counts from the arrival of the request.
+    pub request: Option<Duration>,
+    /// Counts from the start of each attempt.
+    pub attempt: Option<Duration>,
 }
 
 /// The target that gets a request. It must be a current, healthy address of the upstream or host

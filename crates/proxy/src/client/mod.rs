@@ -135,6 +135,12 @@ pub enum UpstreamError {
     Unsendable,
     #[error("the client's deadline has passed (grpc-timeout)")]
     DeadlineExceeded,
+    /// A deadline that a plugin has set has passed. `subject` is `request` or `attempt`.
+    #[error("the {subject} took longer than its deadline of {} ms", limit.as_millis())]
+    Overdue {
+        subject: &'static str,
+        limit: Duration,
+    },
     /// The client's request body failed.
     #[error("request body: {0}")]
     RequestBody(BodyError),

@@ -87,7 +87,14 @@ impl ProxyEngine {
                 status: None,
                 error: None,
             });
-            if let Err(failure) = self.attempt(x, &selected, &mut outgoing).await {
+            let attempted = match x.hooks.as_ref().and_then(|hooks| hooks.deadlines) {
+                None => self.attempt(x, &selected, &mut outgoing).await,
+                Some(deadlines) => {
+                    let (x, selected, outgoing) = (&mut *x, &selected, &mut outgoing);
+                    out_of_line(move || self.attempt_within(deadlines, x, selected, outgoing)).await
+                }
+            };
+            if let Err(failure) = attempted {
                 self.after_failure(x, &outgoing, &mut selection, &selected, requested, &failure)?;
             } else {
                 x.timing.upstream_headers = Some(clock::now());

@@ -6,6 +6,7 @@ use troop_http::{Body, BodyError, Need};
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::{Exchange, Reply};
 
+use crate::engine::mirror::IsMirrored;
 use crate::engine::response_headers::is_live_stream;
 use crate::engine::{ErrorReply, ProxyEngine, failures};
 use crate::spool::{SpoolFull, SpooledBody};
@@ -13,6 +14,11 @@ use crate::spool::{SpoolFull, SpooledBody};
 impl ProxyEngine {
     /// Reads the request's body into memory, or else into a temporary file.
     pub(super) async fn buffer_request(&self, x: &mut Exchange) -> Result<(), ErrorReply> {
+        // Copies have a budget of their own, and must not use up the space for clients' requests.
+        if x.find_shared::<IsMirrored>().is_some() {
+            return Ok(());
+        }
+
         let result = self.read_body(&mut x.request.body).await;
         x.upstream.inconclusive |= result.is_err();
         result.map_err(ErrorReply::proxy)

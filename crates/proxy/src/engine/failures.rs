@@ -60,6 +60,7 @@ fn kind(failure: &UpstreamError) -> Option<FailureKind> {
         | UpstreamError::Reset(_)
         | UpstreamError::Unsendable
         | UpstreamError::DeadlineExceeded
+        | UpstreamError::Overdue { .. }
         | UpstreamError::RequestBody(_) => return None,
     })
 }
@@ -92,6 +93,7 @@ pub(super) fn outcome(failure: &UpstreamError) -> Option<UpstreamOutcome> {
         UpstreamError::ConnectionLimit
         | UpstreamError::Unsendable
         | UpstreamError::DeadlineExceeded
+        | UpstreamError::Overdue { .. }
         | UpstreamError::RequestBody(_) => return None,
     })
 }
@@ -118,7 +120,8 @@ pub(super) fn status(failure: &UpstreamError) -> u16 {
         UpstreamError::ConnectTimeout
         | UpstreamError::Timeout
         | UpstreamError::WriteTimeout
-        | UpstreamError::DeadlineExceeded => 504,
+        | UpstreamError::DeadlineExceeded
+        | UpstreamError::Overdue { .. } => 504,
         _ => 502,
     }
 }

@@ -10,8 +10,8 @@ use troop_http::message::path_of;
 use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, BodyError, BodySource, Method, Version};
 use troop_plugin::inner::{
-    self, InnerError, InnerResponse, InnerResult, InnerRouting, InnerSender, IsInner, PluginRoute,
-    RouteHandle,
+    self, InnerError, InnerResponse, InnerResult, InnerRouting, InnerSender, IsInner,
+    MirroredRequest, PluginRoute, RouteHandle,
 };
 use troop_plugin::reply::{ReplyBody, ServiceResponse};
 use troop_plugin::{Exchange, Instance, Reply};
@@ -87,6 +87,10 @@ impl InnerSender for ProxyEngine {
 
     fn resume(self: Rc<Self>, copy: Box<Exchange>) -> Pin<Box<dyn Future<Output = InnerResult>>> {
         Box::pin(self.resume_copy(copy))
+    }
+
+    fn mirror(self: Rc<Self>, parent: &Exchange, service: &str) -> Option<MirroredRequest> {
+        self.mirror_to(parent, service)
     }
 }
 

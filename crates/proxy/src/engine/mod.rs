@@ -22,6 +22,8 @@
 //! | [`hooks`] | pinned targets and failover, for plugins |
 //! | [`inner`] | requests that plugins send to routes |
 //! | [`fork`] | copies of requests that continue without a client |
+//! | [`mirror`] | copies of requests for other services |
+//! | [`deadlines`] | deadlines for requests and attempts |
 //! | [`buffering`] | `request_buffering` and `response_buffering` |
 //! | [`calls`] | follows gRPC calls to their status |
 //! | [`compression`] | gzip for responses |
@@ -35,11 +37,13 @@ mod buffering;
 mod calls;
 mod compression;
 mod config_refs;
+mod deadlines;
 pub mod error_body;
 mod failures;
 mod fork;
 mod hooks;
 mod inner;
+mod mirror;
 mod options;
 mod protocols;
 pub mod real_ip;

@@ -1,3 +1,4 @@
 //! What only these plugins share. Authors of plugins find it in `troop::kit`.
 
 pub mod threats;
+pub(crate) mod vary;

@@ -1,0 +1,141 @@
+//! Rewrites and redirects.
+
+use schema::{Record, Value};
+use serde::Deserialize;
+use troop_http::host::split_port;
+use troop_http::path::{escape, normalize};
+use troop_http::syntax::is_host;
+use troop_plugin::exchange::host_with_port;
+use troop_plugin::forwarded::is_forwarded_tls;
+use troop_plugin::{Exchange, Reply};
+
+/// Another host or path for the upstream.
+#[derive(Clone, Debug, Deserialize, Record)]
+pub struct RewriteFilter {
+    /// The Host header that the upstream gets.
+    #[field(check("hostname", check_hostname))]
+    hostname: Option<String>,
+    /// Changes the path.
+    path: Option<PathChange>,
+}
+
+/// A redirect to a URL that is derived from the request's.
+#[derive(Clone, Debug, Deserialize, Record)]
+pub struct RedirectFilter {
+    /// The scheme of the new URL.
+    #[field(one_of(&["http", "https"]))]
+    scheme: Option<String>,
+    /// The host of the new URL.
+    #[field(check("hostname", check_hostname))]
+    hostname: Option<String>,
+    /// The port of the new URL.
+    #[field(between(1, 65535))]
+    port: Option<u16>,
+    /// Changes the path.
+    path: Option<PathChange>,
+    /// Status code of the response.
+    #[field(default = 302, one_of(&[301, 302, 303, 307, 308]))]
+    status_code: u16,
+}
+
+/// A new path, or a new start of the path.
+#[derive(Clone, Debug, Deserialize, Record)]
+struct PathChange {
+    /// The segments at the start of the path that are replaced. Unset: the whole path.
+    #[field(check("path", check_path))]
+    prefix: Option<String>,
+    /// What takes their place. `/` removes them.
+    #[field(check("path", check_path))]
+    replacement: String,
+}
+
+fn check_hostname(hostname: &Value) -> Result<(), String> {
+    let hostname = hostname.as_str().unwrap_or_default();
+    match is_host(hostname.as_bytes()) && split_port(hostname).0 == hostname {
+        true => Ok(()),
+        false => Err("expected a host name without a port".to_owned()),
+    }
+}
+
+fn check_path(path: &Value) -> Result<(), String> {
+    let path = path.as_str().unwrap_or_default();
+    match path.starts_with('/') && !path.contains(['?', '#']) {
+        true => Ok(()),
+        false => Err("expected a path that starts with '/' and has no query".to_owned()),
+    }
+}
+
+impl PathChange {
+    /// The encoded result for a normalized path. `None` if the path lacks the prefix.
+    fn apply(&self, path: &str) -> Option<String> {
+        let replacement = normalize(&self.replacement);
+        let mut changed = String::with_capacity(replacement.len() + path.len());
+        let Some(prefix) = &self.prefix else {
+            escape(&replacement, &mut changed);
+            return Some(changed);
+        };
+
+        let rest = path.strip_prefix(normalize(prefix).trim_end_matches('/'))?;
+        if !rest.is_empty() && !rest.starts_with('/') {
+            return None;
+        }
+
+        escape(replacement.trim_end_matches('/'), &mut changed);
+        escape(rest, &mut changed);
+        if changed.is_empty() {
+            changed.push('/');
+        }
+        Some(changed)
+    }
+}
+
+impl RewriteFilter {
+    pub fn apply(&self, x: &mut Exchange) {
+        if let Some(hostname) = &self.hostname {
+            x.upstream.set_host_header(hostname);
+        }
+
+        if let Some(mut path) = self.path.as_ref().and_then(|change| change.apply(&x.path)) {
+            if let Some(base) = x.service.as_ref().and_then(|own| own.path.as_deref()) {
+                path.insert_str(0, base.trim_end_matches('/'));
+            }
+            tracing::debug!(request_id = x.request_id.as_str(), path, "path rewritten");
+            x.set_path(&path);
+        }
+    }
+}
+
+impl RedirectFilter {
+    pub fn reply(&self, x: &Exchange) -> Reply {
+        let requested_host = x.request.headers.get_str("host");
+        let requested_host = requested_host.map(|host| split_port(host).0);
+        let host = self.hostname.as_deref().or(requested_host);
+        let Some(host) = host.filter(|host| !host.is_empty()) else {
+            return Reply::error(400, "the request has no Host header");
+        };
+
+        // If a trusted proxy has terminated TLS, the client knows neither our scheme nor our port.
+        let client_scheme = match is_forwarded_tls(x) {
+            Some(true) => "https",
+            Some(false) | None => x.client.scheme,
+        };
+        let scheme = self.scheme.as_deref().unwrap_or(client_scheme);
+        let port = match self.port {
+            Some(port) => port,
+            None if self.scheme.is_none() && scheme == x.client.scheme => x.client.port,
+            None if scheme == "https" => 443,
+            None => 80,
+        };
+
+        let changed = self.path.as_ref().and_then(|change| change.apply(&x.path));
+        let path = changed.as_deref().unwrap_or(x.request.raw_path());
+        let mut location = format!("{scheme}://{}{path}", host_with_port(host, port, scheme));
+
+        // This lacks the parameters that other plugins have removed, such as API keys.
+        if !x.query().is_empty() {
+            location.push('?');
+            location.push_str(x.query());
+        }
+        Reply::empty(self.status_code).header("Location", location)
+    }
+}
