@@ -22,6 +22,9 @@
 //! send it in a form or JSON body. All requests with such a body are then rejected if the body is
 //! larger than 1 MiB, malformed or compressed, even if the key is in a header.
 //!
+//! Many SDKs send their API key as `Authorization: Bearer my-key`. To accept that, add
+//! `Authorization` to `key_names`.
+//!
 //! Upstreams only get the key that was verified. If a client also sends other keys, they are
 //! removed. In query strings and forms, so are other spellings of the key's name, such as `ApiKey`.
 //!
@@ -221,6 +224,21 @@ mod tests {
             get(json!({"key_in_header": false}), "/", &[("apikey", "good")]),
             unauthorized("No API key found in request")
         );
+    }
+
+    #[test]
+    fn keys_can_be_bearer_tokens_in_authorization() {
+        let names = json!({"key_names": ["Authorization", "x-api-key"]});
+        for (config, header, status) in [
+            (&names, ("Authorization", "Bearer good"), 200),
+            (&names, ("Authorization", "good"), 200),
+            (&names, ("Authorization", "Bearer bad"), 401),
+            (&names, ("Authorization", "Basic good"), 401),
+            (&names, ("x-api-key", "Bearer good"), 401),
+            (&json!({}), ("Authorization", "Bearer good"), 401),
+        ] {
+            assert_eq!(get(config.clone(), "/", &[header]).0, status, "{header:?}");
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use schema::types::HeaderName;
 use schema::{Check, Object, Record, Value, Violations};
 use serde::Deserialize;
 use troop_http::query::{self, QueryValue};
+use troop_kit::auth::header_credentials::after_scheme;
 use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_kit::form::{self, Form, FormBody};
 use troop_plugin::exchange::CredentialLocation;
@@ -165,11 +166,11 @@ impl ApiKeyAuth {
         let found = self.find(x, form.as_ref());
         let found = found.map(|found| {
             found.map(|(name, part, key)| {
-                (
-                    name,
-                    part,
-                    C::find(x, &key).filter(|_| !contains_reference(&key)),
-                )
+                let credential = match C::find(x, &key) {
+                    None => find_bearer_token(x, name, &key),
+                    exact => exact,
+                };
+                (name, part, credential.filter(|_| !contains_reference(&key)))
             })
         });
         let hide = self.config.hide_credentials;
@@ -258,6 +259,18 @@ impl ApiKeyAuth {
     fn unauthorized(&self, message: &str) -> Reply {
         Reply::error(401, message).header("WWW-Authenticate", &self.challenge)
     }
+}
+
+/// The credential whose key follows `Bearer` in `Authorization`, where many SDKs send their API
+/// key. Kong only compares the whole value, so that is tried first.
+#[cold]
+#[inline(never)]
+fn find_bearer_token<C: ApiKeyCredential>(x: &Exchange, name: &str, value: &str) -> Option<Arc<C>> {
+    if !name.eq_ignore_ascii_case("authorization") {
+        return None;
+    }
+    let key = after_scheme(value.as_bytes(), "bearer")?;
+    C::find(x, key).filter(|_| !contains_reference(key))
 }
 
 fn in_headers<'a>(x: &'a Exchange, name: &'a str) -> QueryValue<'a> {
