@@ -18,6 +18,7 @@
 //! | [`redis_options`] | `redis` options of Kong Gateway Enterprise |
 //! | [`replace_response`] | replaces responses in header filters |
 //! | [`request_json`] | headers and parameters as JSON |
+//! | [`seal`] | encrypts what clients carry from node to node |
 //! | [`tracing`] | tracing plugins: headers, servers |
 //! | [`transform`] | transformer plugins: changes to headers, parameters and fields of bodies |
 //! | [`worker_cache`] | results that each worker remembers |
@@ -41,6 +42,7 @@ pub mod pattern;
 pub mod redis_options;
 pub mod replace_response;
 pub mod request_json;
+pub mod seal;
 pub mod tracing;
 pub mod transform;
 pub mod worker_cache;

@@ -1,14 +1,14 @@
 //! Encrypts what clients carry from node to node, so that nodes store nothing. Nodes of other
 //! versions read these texts: a layout that they can't read needs a new [`SealKind`].
 
-use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use smallvec::SmallVec;
-use troop_kit::auth::token_cache::TokenCache;
+
+use crate::auth::token_cache::TokenCache;
 
 /// Maximum length of a sealed text, and the most bytes that fit into it.
 pub const MAX_SEALED: usize = 4096;
@@ -19,10 +19,14 @@ pub type SealOwner = SmallVec<[u8; 24]>;
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum SealKind {
+    /// The ID of a session with one MCP server.
     Session = 1,
+    /// The ID of a session with an MCP listener.
     ListenerSession = 2,
     /// The prefix of a `requestState` or `taskId`.
     Handle = 3,
+    /// What a language model's provider needs to continue a conversation.
+    Conversation = 4,
 }
 
 pub struct SealKeys {
@@ -109,49 +113,4 @@ impl SealKeys {
             (data.pop()? == kind as u8).then_some(data)
         })
     }
-}
-
-/// The replica that has some state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Replica {
-    pub address: SocketAddr,
-    /// Whether no other address can have the state. Those of a DNS name can, as with a CDN.
-    pub is_exclusive: bool,
-}
-
-impl Replica {
-    pub fn write(replica: Option<Self>, out: &mut Vec<u8>) {
-        let Some(Self {
-            address,
-            is_exclusive,
-        }) = replica
-        else {
-            return out.push(0);
-        };
-        match address.ip() {
-            IpAddr::V4(ip) => out.extend([4].into_iter().chain(ip.octets())),
-            IpAddr::V6(ip) => out.extend([6].into_iter().chain(ip.octets())),
-        }
-        out.extend(address.port().to_be_bytes());
-        out.push(is_exclusive.into());
-    }
-
-    pub fn read(input: &mut &[u8]) -> Option<Self> {
-        let ip = match take::<1>(input)? {
-            [4] => IpAddr::from(take::<4>(input)?),
-            [6] => IpAddr::from(take::<16>(input)?),
-            _ => return None,
-        };
-        Some(Self {
-            address: SocketAddr::new(ip, u16::from_be_bytes(take(input)?)),
-            is_exclusive: take::<1>(input)? == [1],
-        })
-    }
-}
-
-/// Removes the first bytes of opened data.
-pub fn take<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {
-    let (first, rest) = input.split_first_chunk::<N>()?;
-    *input = rest;
-    Some(*first)
 }

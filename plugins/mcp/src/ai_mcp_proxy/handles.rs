@@ -2,6 +2,7 @@
 //! The prefix is only valid for one caller, and in front of one handle.
 
 use sha2::{Digest, Sha256};
+use troop_kit::seal::{SealKeys, SealKind, SealOwner};
 use troop_model::Upstream;
 use troop_plugin::exchange::hooks::PinnedTarget;
 use troop_plugin::{Exchange, Reply};
@@ -11,7 +12,7 @@ use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::json::{quoted, unquoted};
 use crate::kit::message::invalid_params;
 use crate::kit::outline::{Edits, Outline, Place};
-use crate::kit::seal::{Replica, SealKeys, SealKind, SealOwner, take};
+use crate::kit::replica::{Replica, take};
 
 /// Maximum number of tasks in a subscription.
 const MAX_TASKS: usize = 100;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use troop_http::message::path_of;
 use troop_kit::form;
+use troop_kit::seal::{MAX_PLAIN, SealKind};
 use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
 use troop_plugin::{Exchange, Reply};
 
@@ -23,7 +24,7 @@ use crate::kit::json::quoted;
 use crate::kit::list::{ListKind, Primitive};
 use crate::kit::message::{ClientMessage, Subject, header_value, invalid_params};
 use crate::kit::outline::Place;
-use crate::kit::seal::{MAX_PLAIN, Replica, SealKind};
+use crate::kit::replica::Replica;
 use crate::kit::{NAME_HEADER, OLDEST, SESSION_HEADER, VERSION_HEADER};
 
 /// Maximum number of resources in `subscriptions/listen`. Each is compared with all rules.

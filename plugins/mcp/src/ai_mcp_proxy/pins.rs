@@ -24,7 +24,7 @@ use crate::kit::json::{JsonFields, quoted};
 use crate::kit::list::ListKind;
 use crate::kit::message::{ClientMessage, is_mcp_header};
 use crate::kit::outline::Place;
-use crate::kit::seal::Replica;
+use crate::kit::replica::Replica;
 use crate::kit::{CAPABILITIES_KEY, METHOD_HEADER, SESSION_HEADER, VERSION_HEADER, VERSION_KEY};
 
 /// Whether the called tool matches its pin. If the call has no `replica` yet, it gets the one whose

@@ -8,6 +8,7 @@ use schema::{Object, Value, Violations, json};
 use smallvec::SmallVec;
 use troop_kit::limits::budget::ReservedCost;
 use troop_kit::mcp_call::OTHER;
+use troop_kit::seal::SealKeys;
 use troop_plugin::{Env, Exchange, Services};
 use uuid::Uuid;
 
@@ -23,7 +24,6 @@ use crate::kit::json;
 use crate::kit::list::Primitive;
 use crate::kit::message::ClientMessage;
 use crate::kit::outline::Place;
-use crate::kit::seal::SealKeys;
 
 pub struct Policy {
     /// ID of the plugin row.

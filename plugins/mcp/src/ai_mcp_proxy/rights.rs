@@ -5,13 +5,13 @@ use std::sync::Arc;
 use serde_json::Value;
 use smallvec::SmallVec;
 use troop_kit::auth::grant::{self, AccessGrant};
+use troop_kit::seal::SealOwner;
 use troop_model::{Consumer, ConsumerGroup};
 use troop_plugin::exchange::Authenticated;
 use troop_plugin::{ConfigView, Exchange};
 use uuid::Uuid;
 
 use super::config::{AccessList, AclAttribute, Config, ConsumerIdentifier};
-use crate::kit::seal::SealOwner;
 
 /// What ACLs can ask about a client. It outlasts the request's headers, for lists in streams.
 #[derive(Default)]

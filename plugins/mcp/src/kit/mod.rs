@@ -12,7 +12,7 @@
 //! | [`list`] | lists of tools, prompts and resources |
 //! | [`scan`] | the parts of a server's messages that are read or changed |
 //! | [`events`] | scans a response, which can be a stream of events |
-//! | [`seal`] | encrypts what clients carry from node to node |
+//! | [`replica`] | the address of a replica in sealed texts |
 //! | [`uri`] | the spellings of a resource's URI |
 
 pub mod error;
@@ -20,8 +20,8 @@ pub mod events;
 pub mod list;
 pub mod message;
 pub mod outline;
+pub mod replica;
 pub mod scan;
-pub mod seal;
 pub mod uri;
 
 pub use troop_kit::json;

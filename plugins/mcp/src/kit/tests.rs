@@ -4,6 +4,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use troop_http::Headers;
 use troop_http::sse::{EventDecoder, StreamPart};
+use troop_kit::seal::{SealKeys, SealKind};
 use troop_plugin::testing::mutations;
 
 use super::events::{BodyFormat, BodyScanner};
@@ -11,8 +12,8 @@ use super::json::{self, JsonError, ValueEditor};
 use super::list::{ListKind, template_match};
 use super::message::SessionHeaders;
 use super::outline::{Outline, Place};
+use super::replica::Replica;
 use super::scan::{MessageEditor, ScanError, Spot};
-use super::seal::{Replica, SealKeys, SealKind};
 
 const MESSAGES: &[&str] = &[
     r#"{"jsonrpc":"2.0","id":-1.5,"method":"a\/b","params":{"n\u0061me":"ü\"","x":[null]}}"#,

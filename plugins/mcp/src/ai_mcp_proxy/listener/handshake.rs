@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use schema::{Value, json};
+use troop_kit::seal::SealKind;
 use troop_plugin::{now, unix_now};
 
 use super::client::{ServerFault, Visit, for_all_servers, in_time};
@@ -22,7 +23,6 @@ use crate::kit::error::{RpcResult, implementation};
 use crate::kit::json::fields;
 use crate::kit::list::Primitive;
 use crate::kit::outline::{Outline, Place};
-use crate::kit::seal::SealKind;
 use crate::kit::{MODERN, TASKS_KEY};
 
 /// How long a node remembers that a server needs sessions. Finding out costs the server a session.

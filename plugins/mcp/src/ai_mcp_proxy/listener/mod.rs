@@ -56,6 +56,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use schema::{Value, json};
 use troop_http::Body;
+use troop_kit::seal::SealKind;
 use troop_plugin::{Exchange, Reply, Services, inner};
 
 use super::call::CallState;
@@ -68,7 +69,6 @@ use crate::kit::events::BodyFormat;
 use crate::kit::list::ListKind;
 use crate::kit::message::{ClientMessage, Subject, invalid_params};
 use crate::kit::outline::Place;
-use crate::kit::seal::SealKind;
 use crate::kit::{CAPABILITIES_KEY, OLDEST, SESSION_HEADER, VERSION_HEADER, VERSION_KEY};
 use cache::ListenerCache;
 use client::Visit;

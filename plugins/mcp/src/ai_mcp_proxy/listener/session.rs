@@ -1,6 +1,8 @@
 //! A legacy client's session with a listener. Its ID holds the sessions with all servers.
 
-use crate::kit::seal::{MAX_PLAIN, Replica, take};
+use troop_kit::seal::MAX_PLAIN;
+
+use crate::kit::replica::{Replica, take};
 use crate::kit::{MODERN, known_version};
 
 /// How to talk to a server.
