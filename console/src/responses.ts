@@ -84,6 +84,8 @@ export type Alert = {
     id: string;
     name: string | null;
     address?: string;
+    /** The Kubernetes object that it comes from */
+    owner?: string;
   };
   since: string;
   message: string;
@@ -932,6 +934,8 @@ export type ChangedRow = {
   name: string | null;
   label?: string | null;
   place?: string | null;
+  /** The Kubernetes object that it comes from */
+  owner?: string;
   action: string;
   before: Entity | null;
   after: Entity | null;

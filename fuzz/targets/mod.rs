@@ -9,6 +9,7 @@ mod events;
 mod http;
 mod http2;
 mod log_formats;
+mod manifests;
 mod mcp;
 
 pub struct FuzzTarget {
@@ -27,5 +28,6 @@ pub fn all() -> impl Iterator<Item = &'static FuzzTarget> {
     let clients = http::TARGETS.iter().chain(bodies::TARGETS);
     let clients = clients.chain(http2::TARGETS).chain(mcp::TARGETS);
     let clients = clients.chain(log_formats::TARGETS);
+    let clients = clients.chain(manifests::TARGETS);
     clients.chain(events::TARGETS).chain(cluster::TARGETS)
 }

@@ -32,6 +32,7 @@ use troop_routing::balancer::dns::{
     CachedName, DnsCache, DnsError, DnsLookup, DnsQuery, DnsRecord, DnsRecordType, DnsResult,
     ResolvedName, Resolver,
 };
+use troop_runtime::services::own_ports::is_own;
 
 use super::supervise::{Supervised, supervise};
 use servers::NameServers;
@@ -542,6 +543,11 @@ impl DnsClient {
                     weight: u32::from(srv.weight.max(1)),
                 }));
             }
+            if records.iter().any(leads_to_own_port) {
+                return Err(failed(
+                    "an SRV record leads to one of the gateway's own ports",
+                ));
+            }
             if records.is_empty() {
                 return Err(error.unwrap_or(DnsError::Empty));
             }
@@ -602,6 +608,12 @@ struct QueryResult {
     ttl: u32,
     ips: Vec<IpAddr>,
     services: Vec<SRV>,
+}
+
+/// An SRV record replaces the port that an ingress controller has checked.
+fn leads_to_own_port(record: &DnsRecord) -> bool {
+    let mut addresses = record.addresses.iter();
+    (record.port).is_some_and(|port| addresses.any(|ip| is_own(SocketAddr::new(*ip, port))))
 }
 
 fn target_name(srv: &SRV) -> String {

@@ -470,7 +470,9 @@ fn described(row: &Value) -> String {
     let name = row["name"].as_str().or(row["label"].as_str()).unwrap_or(id);
     let place = row["place"].as_str().map(|place| format!(" {place}"));
     let place = place.unwrap_or_default();
-    format!("{} {name}{place} {action}", noun(entity))
+    let owner = row["owner"].as_str().map(|owner| format!(" ({owner})"));
+    let owner = owner.unwrap_or_default();
+    format!("{} {name}{place} {action}{owner}", noun(entity))
 }
 
 /// What a row of an entity is called.

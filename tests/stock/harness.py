@@ -69,12 +69,12 @@ class Response:
         return json.loads(self.body)
 
 
-def request(port, method, path, body=None, headers=None):
+def request(port, method, path, body=None, headers=None, host="127.0.0.1"):
     """Sends a request on a new connection. A dict or list is sent as JSON."""
     headers = headers or {}
     if isinstance(body, dict | list):
         body, headers = json.dumps(body), {"Content-Type": "application/json", **headers}
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+    with contextlib.closing(http.client.HTTPConnection(host, port, timeout=60)) as connection:
         connection.request(method, path, body, headers)
         response = connection.getresponse()
         return Response(response.status, response.headers, response.read())
@@ -176,10 +176,12 @@ class Lab(contextlib.ExitStack):
         """Starts Troop. With a declarative `config`, it has no database. `launcher` comes before its command."""
         return self.own(Gateway(self.new_folder(), config, env, settings, launcher)).wait()
 
-    def cluster(self, size=3, **settings):
+    def cluster(self, size=3, own_settings=lambda _: {}, **settings):
+        """Starts a cluster. `own_settings` returns further settings for the node with an index."""
         addresses = [f"127.0.0.1:{free_port()}" for _ in range(size)]
         settings = {"cluster": "on", "cluster_secret": secrets.token_hex(32), "cluster_seeds": ",".join(addresses), **settings}
-        nodes = [self.own(Gateway(self.new_folder(), None, None, {"cluster_listen": address, **settings})) for address in addresses]
+        each = [{"cluster_listen": address, **settings, **own_settings(index)} for index, address in enumerate(addresses)]
+        nodes = [self.own(Gateway(self.new_folder(), None, None, own)) for own in each]
         for node in nodes:
             node.wait()
         wait_for("all nodes have met", lambda: all(f"\ntroop_cluster_members {size}\n" in node.metrics() for node in nodes))

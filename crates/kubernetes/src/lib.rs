@@ -22,7 +22,7 @@ mod translate;
 #[cfg(test)]
 use troop_bundled as _;
 
-pub use check::{CheckOptions, CheckReport, check};
+pub use check::{CheckOptions, CheckReport, check, check_text};
 pub use controller::{ControllerNode, IngressController};
 pub use objects::{Kind, Object, ObjectRef, Objects};
 pub use owner::{ENDPOINTS_TAG, OWNER_TAG, owner_of};

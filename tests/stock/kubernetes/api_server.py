@@ -171,6 +171,7 @@ class Link(socketserver.ThreadingTCPServer):
     def __init__(self, api: ApiServer) -> None:
         self.api, self.port, self.is_up = api, free_port(), True
         self.sockets: list[socket.socket] = []
+        self.hangs = False
         super().__init__(("127.0.0.1", self.port), socketserver.BaseRequestHandler)
 
     def __enter__(self) -> Self:
@@ -188,13 +189,18 @@ class Link(socketserver.ThreadingTCPServer):
                 threading.Thread(target=self.copy, args=[server, request], daemon=True).start()
                 self.copy(request, server)
 
-    @staticmethod
-    def copy(source: socket.socket, destination: socket.socket) -> None:
+    def copy(self, source: socket.socket, destination: socket.socket) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
-                destination.sendall(data)
-        with contextlib.suppress(OSError):
-            destination.shutdown(socket.SHUT_RDWR)
+                if not self.hangs:
+                    destination.sendall(data)
+        if not self.hangs:
+            with contextlib.suppress(OSError):
+                destination.shutdown(socket.SHUT_RDWR)
+
+    def hang(self) -> None:
+        """From now on, connections stay open, but nothing arrives."""
+        self.hangs = True
 
     def cut(self) -> None:
         self.is_up = False

@@ -20,11 +20,11 @@ def conditions(status: Manifest) -> dict[str, tuple[str, str]]:
 class Door:
     """A port of a Gateway on a node. It can stand for a node in the functions of `team`."""
 
-    def __init__(self, port: int) -> None:
-        self.port = port
+    def __init__(self, host: str, port: int) -> None:
+        self.host, self.port = host, port
 
     def request(self, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Response:
-        return request(self.port, method, path, body, headers)
+        return request(self.port, method, path, body, headers, self.host)
 
 
 class GatewayTeam(Team):
@@ -52,7 +52,16 @@ class GatewayTeam(Team):
         """Waits until the node has the first listener of a Gateway."""
         owner = f"troop:owner=Gateway:{self.namespace}:{name}"
         listeners = wait_for(f"{name} has a listener", lambda: [each for each in node.admin("GET", "/listeners")["data"] if owner in each["tags"]], 30)
-        return Door(listeners[0]["port"])
+        return Door(node.env["KONG_LISTENER_ADDRESSES"], listeners[0]["port"])
+
+    def replicas(self, **settings: Any) -> dict[Gateway, Door]:
+        """Starts a cluster of three nodes. They have the same ports for listeners, each on its own address."""
+
+        def address(index: int) -> dict[str, str]:
+            return {"listener_addresses": f"127.0.0.{index + 1}"}
+
+        nodes = self.lab.cluster(own_settings=address, cluster_seeds_complete="on", **self.settings(**settings))
+        return {node: self.door(node) for node in nodes}
 
     def parents(self, route: str = "web") -> list[Manifest]:
         return self.read("HTTPRoute", route).get("status", {}).get("parents", [])

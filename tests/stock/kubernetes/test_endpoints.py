@@ -3,7 +3,7 @@
 import pytest
 from api_server import path_of
 from harness import free_port, wait_for
-from team import changes, get, traffic, wait_for_pods, wait_for_status
+from team import POD_PORT, changes, get, traffic, wait_for_pods, wait_for_status
 
 
 def test_requests_follow_the_pods_without_a_change_of_the_configuration(team):
@@ -78,3 +78,36 @@ def test_external_names_and_plugins_cannot_reach_the_admin_api(team):
 
     assert team.wait_for_event("log")["reason"] == "NotAllowed"
     assert [get(gateway, path).status for path in ["/status", "/logged", "/web"]] == [503, 503, 200]
+
+
+def test_a_plugin_cannot_reach_the_admin_api_through_the_address_of_a_service(team):
+    """No kube-proxy forwards the cluster IP here, so the test backend responds unless Troop refuses to connect."""
+    port = free_port()
+    team.application()
+    team.service("detour")
+    address = team.read("Service", "detour")["spec"]["clusterIP"]
+    team.apply("KongPlugin", "proxy", plugin="forward-proxy", config={"http_proxy_host": address, "http_proxy_port": 80})
+    team.ingress(plugins="proxy")
+    gateway = team.gateway(admin_listen=f"0.0.0.0:{port}", enforce_rbac="off", upstream_keepalive_pool_size=0)
+    assert get(gateway).body == address.encode()
+
+    team.endpoints("10.0.0.1", service="detour", port=port)
+    wait_for_status(gateway, 502)
+    assert f"{address}:80 leads to one of the gateway's own ports" in gateway.log()
+
+    team.delete("EndpointSlice", "detour")
+    wait_for_status(gateway, 200)
+
+
+def test_an_srv_record_cannot_lead_to_the_admin_api(team):
+    dns, admin = free_port(), free_port()
+    records = [f"--srv-host={name}.test,node.test,{port}" for name, port in [("good", POD_PORT), ("bad", admin)]]
+    options = ["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/"]
+    team.lab.start("dnsmasq", *options, f"--port={dns}", "--host-record=node.test,127.0.0.1", *records, port=dns)
+
+    for name, path in [("good", "web"), ("bad", "status")]:
+        team.apply("Service", name, spec={"type": "ExternalName", "externalName": f"{name}.test", "ports": [{"port": 80}]})
+        team.ingress(path, service=name)
+    gateway = team.gateway(admin_listen=f"127.0.0.1:{admin}", dns_resolver=f"127.0.0.1:{dns}")
+    wait_for_status(gateway, 200)
+    assert get(gateway, "/status").status == 503

@@ -124,6 +124,16 @@ def test_a_gateway_that_is_cut_off_keeps_its_routes_and_catches_up(team):
     wait_for("all watches work", lambda: metric(gateway, "watches_failing") == 0)
 
 
+def test_a_gateway_stops_using_old_endpoints_when_the_api_server_hangs(team):
+    link = team.lab.enter_context(Link(team.api))
+    team.application()
+    gateway = team.gateway(api_port=link.port, **IMPATIENT)
+    wait_for_pods(gateway, "10.1.0.1")
+
+    link.hang()
+    wait_for_pods(gateway, "10.96.0.80")
+
+
 def test_nothing_is_written_until_every_kind_is_listed(team):
     """The account has rights in two namespaces only, and lacks one of them at first."""
 

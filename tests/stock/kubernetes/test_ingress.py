@@ -213,6 +213,23 @@ def test_explain_names_the_ingress(team):
     assert f" of Ingress {team.namespace}/web. " in gateway.run("explain", f"{gateway.url}/web").stdout
 
 
+def test_the_history_and_alerts_name_the_ingress(team):
+    def alerts():
+        get(gateway)
+        return [alert["entity"] for alert in gateway.admin("GET", "/alerts")["data"] if alert["entity"]["kind"] == "routes"]
+
+    owner = f"Ingress {team.namespace}/web"
+    team.service()
+    team.endpoints("10.1.0.1", port=free_port())
+    team.ingress()
+    gateway = team.gateway()
+
+    [change] = changes(gateway)
+    assert [row["owner"] for row in gateway.admin("GET", f"/changes/{change}")["rows"] if row["entity"] == "routes"] == [owner]
+    assert f" created ({owner})" in gateway.run("changes", "show", change).stdout
+    assert wait_for("an alert about the route", alerts)[0]["owner"] == owner
+
+
 def test_entities_of_the_admin_api_live_beside_those_of_objects(team):
     team.apply("KongPlugin", "keys", plugin="key-auth")
     team.application()

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use schema::{EntitySchema, Value};
+use troop_authority::owners::owner_name;
 use troop_catalog::history::ChangedRow;
 use troop_catalog::{Catalog, Row, Schemas};
 use troop_plugin::entities;
@@ -45,12 +46,15 @@ impl<'a> Places<'a> {
         self
     }
 
-    /// Like [`shown::row`], with the row's place, the details of its certificates, and a label if
-    /// it is a route without a name.
+    /// Like [`shown::row`], with the row's place, the Kubernetes object that it comes from, the
+    /// details of its certificates, and a label if it is a route without a name.
     pub fn shown(&self, row: &ChangedRow, schemas: &Schemas, versions: bool) -> Value {
         let mut shown = shown::row(row, schemas, versions);
         if let Some(place) = self.of(row) {
             shown["place"] = place.into();
+        }
+        if let Some(object) = latest(row).and_then(owner_name) {
+            shown["owner"] = object.into();
         }
         if row.entity.name == "routes"
             && shown["name"].is_null()

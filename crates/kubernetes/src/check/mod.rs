@@ -87,6 +87,13 @@ pub fn check(options: &CheckOptions, schemas: Schemas) -> io::Result<CheckReport
     Ok(CheckReport::of(manifests, options, schemas))
 }
 
+/// Like [`check`], for the manifests in a text instead of those in the options' files.
+pub fn check_text(text: &str, options: &CheckOptions, schemas: Schemas) -> CheckReport {
+    let mut manifests = Manifests::new(&options.namespace);
+    manifests.read_text("text", text);
+    CheckReport::of(manifests, options, schemas)
+}
+
 impl CheckReport {
     fn of(mut manifests: Manifests, options: &CheckOptions, schemas: Schemas) -> Self {
         if options.default_class {

@@ -8,6 +8,7 @@
 //! | [`api`] | requests to the API server |
 //! | [`watch`] | lists a collection, and follows its changes |
 //! | [`slices`] | the addresses of Services, for this node's balancers |
+//! | [`detours`] | the Services that lead to Troop's own ports |
 //! | [`lease`] | elects the leader |
 //! | [`cache`] | what the leader knows about the cluster |
 //! | [`leader`] | keeps the configuration in line with the objects |
@@ -18,6 +19,7 @@
 
 mod api;
 mod cache;
+mod detours;
 mod events;
 mod leader;
 mod lease;
@@ -98,6 +100,8 @@ impl IngressController {
         let network = context.node.admin.services.network.options();
         let resolver = &network.map_err(|error| error.to_string())?.resolver;
         resolver.use_endpoints(Arc::clone(&context.slices) as Arc<_>);
+        // The node's own addresses are protected even if the API server never responds.
+        detours::ServiceAddresses::default().publish(&context);
         context
             .node
             .awaits_routes

@@ -10,16 +10,20 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 use troop_routing::balancer::endpoints::{EndpointSource, KnownEndpoints};
 
 use super::ControllerContext;
 use super::api::{collection_path, items, metadata};
+use super::detours::ServiceAddresses;
 use super::watch::{self, ObjectName, WatchEvent, WatchedCollection, covers, name_of};
 use crate::{Kind, ObjectRef, Options};
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// Changes are collected for this long, as each round looks at all balancers.
 const GATHER_FOR: Duration = Duration::from_millis(5);
+/// How often to look for watches that have been interrupted for too long.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The EndpointSlices of the watched namespaces.
 pub struct SliceIndex {
@@ -136,9 +140,8 @@ impl SliceIndex {
         }
     }
 
-    /// Applies an event of the watch of the namespace `scope`. `patience` is how long addresses
-    /// count as current after an interruption.
-    fn apply(&self, scope: &str, event: WatchEvent<'_>, patience: Duration) {
+    /// Applies an event of the watch of the namespace `scope`.
+    fn apply(&self, scope: &str, event: WatchEvent<'_>) {
         let mut state = self.state.lock();
         match event {
             WatchEvent::Changed(slice) => state.insert(slice),
@@ -153,23 +156,62 @@ impl SliceIndex {
                 state.has_all_changed = true;
             }
             WatchEvent::Interrupted => {
-                let next = match state.watches.get(scope) {
-                    Some(SliceWatch::Current) => SliceWatch::InterruptedSince(Instant::now()),
-                    Some(SliceWatch::InterruptedSince(at)) if at.elapsed() >= patience => {
-                        tracing::warn!(
-                            namespace = scope,
-                            "endpoints may be outdated; using the \
-                            cluster IPs of Services until they can be listed again"
-                        );
-                        state.has_all_changed = true;
-                        SliceWatch::Outdated
-                    }
-                    _ => return,
-                };
-                state.watches.insert(scope.to_owned(), next);
+                if let Some(watch @ SliceWatch::Current) = state.watches.get_mut(scope) {
+                    *watch = SliceWatch::InterruptedSince(Instant::now());
+                }
             }
         }
+        self.announce();
+    }
+
+    /// Has the balancers and the detours brought up to date.
+    pub fn announce(&self) {
         self.has_changes.notify_one();
+    }
+
+    /// Stops relying on the watches that have been interrupted for `patience`. This doesn't wait
+    /// for their next attempt to fail, as an API server that hangs makes that take a minute.
+    fn expire_watches(&self, patience: Duration) {
+        let state = &mut *self.state.lock();
+        for (namespace, watch) in &mut state.watches {
+            if matches!(*watch, SliceWatch::InterruptedSince(at) if at.elapsed() >= patience) {
+                tracing::warn!(
+                    namespace,
+                    "endpoints may be outdated; using the cluster IPs of Services until they can \
+                     be listed again"
+                );
+                *watch = SliceWatch::Outdated;
+                state.has_all_changed = true;
+                self.announce();
+            }
+        }
+    }
+
+    /// The addresses of Troop's pods, and the Services that have an endpoint with one of these
+    /// addresses and a protected port.
+    pub fn own_pods_and_their_services(&self) -> (HashSet<IpAddr>, Vec<ObjectName>) {
+        let state = self.state.lock();
+        let pods: HashSet<IpAddr> = self.own_pods(&state).collect();
+
+        let protected = &self.options.protected_ports;
+        let leads_there = |slice: &EndpointSlice| {
+            slice.ports.iter().any(|(_, port)| protected.contains(port))
+                && slice.pods.iter().any(|(ip, _)| pods.contains(ip))
+        };
+        let services = (state.by_service.iter())
+            .filter(|(_, slices)| slices.values().any(leads_there))
+            .map(|(service, _)| service.clone())
+            .collect();
+        (pods, services)
+    }
+
+    fn own_pods(&self, state: &IndexedSlices) -> impl Iterator<Item = IpAddr> {
+        let slices = self
+            .own_service
+            .iter()
+            .flat_map(move |own| state.slices_of(own));
+        let listed = slices.flat_map(|slice| &slice.pods).map(|(ip, _)| *ip);
+        self.own_addresses.iter().copied().chain(listed)
     }
 
     /// The Services with an endpoint that they must not have. They aren't served at all, as their
@@ -201,14 +243,8 @@ impl SliceIndex {
             IpAddr::V4(ip) => ip.is_link_local(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
-        let is_own_port = self.options.protected_ports.contains(&address.port()) && {
-            let slices = self
-                .own_service
-                .iter()
-                .flat_map(|service| state.slices_of(service));
-            let mut pods = slices.flat_map(|slice| &slice.pods);
-            self.own_addresses.contains(&ip) || pods.any(|(pod, _)| *pod == ip)
-        };
+        let is_own_port = self.options.protected_ports.contains(&address.port())
+            && self.own_pods(state).any(|pod| pod == ip);
 
         (ip.is_loopback() || ip.is_unspecified() || is_link_local || is_own_port)
             && !self.options.trusts(namespace)
@@ -281,20 +317,31 @@ pub async fn follow(context: Arc<ControllerContext>) {
     let watches = scopes.iter().map(|scope| async move {
         let collection = WatchedCollection {
             path: collection_path("discovery.k8s.io/v1", scope, "endpointslices"),
+            duration: Some(Duration::from_secs(context.retry_pause().as_secs().max(1))),
             ..WatchedCollection::default()
         };
-        let apply =
-            |event: WatchEvent<'_>| context.slices.apply(scope, event, context.failover_timeout);
+        let apply = |event: WatchEvent<'_>| context.slices.apply(scope, event);
         watch::follow(context, collection, &apply).await;
     });
-    tokio::join!(join_all(watches), announce_changes(context));
+    let services = ServiceAddresses::default();
+    tokio::join!(
+        join_all(watches),
+        services.follow(context),
+        announce_changes(context, &services)
+    );
 }
 
-async fn announce_changes(context: &ControllerContext) {
+async fn announce_changes(context: &ControllerContext, services: &ServiceAddresses) {
     let index = &context.slices;
     loop {
-        index.has_changes.notified().await;
-        tokio::time::sleep(GATHER_FOR).await;
+        let has_changes = timeout(EXPIRY_INTERVAL, index.has_changes.notified()).await;
+        index.expire_watches(context.failover_timeout);
+        if has_changes.is_err() {
+            continue;
+        }
+
+        sleep(GATHER_FOR).await;
+        services.publish(context);
         let (changed, mut has_all_changed) = {
             let mut state = index.state.lock();
             (
@@ -340,9 +387,9 @@ mod tests {
             ..Options::default()
         };
         let index = SliceIndex::new(&options, Some("proxy"));
-        index.apply("", WatchEvent::Listed(&HashSet::new()), Duration::ZERO);
+        index.apply("", WatchEvent::Listed(&HashSet::new()));
         for slice in slices {
-            index.apply("", WatchEvent::Changed(slice), Duration::ZERO);
+            index.apply("", WatchEvent::Changed(slice));
         }
         index
     }
@@ -385,10 +432,10 @@ mod tests {
     #[test]
     fn a_new_list_removes_the_slices_whose_deletion_was_missed() {
         let index = index(&[slice("a", "web", "192.0.2.1", 80)]);
-        index.apply("", WatchEvent::Interrupted, Duration::ZERO);
+        index.apply("", WatchEvent::Interrupted);
         assert_eq!(addresses(&index, "web"), ["192.0.2.1:80"]);
 
-        index.apply("", WatchEvent::Listed(&HashSet::new()), Duration::ZERO);
+        index.apply("", WatchEvent::Listed(&HashSet::new()));
         assert!(addresses(&index, "web").is_empty());
     }
 

@@ -22,8 +22,8 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The API server is asked to end each watch after this time. A connection that has died silently
 /// would otherwise look like a cluster in which nothing changes.
 const WATCH_DURATION: Duration = Duration::from_secs(30);
-/// How long a watch may be silent before its connection counts as dead.
-const WATCH_TIMEOUT: Duration = Duration::from_secs(35);
+/// How much longer than that a watch may be silent before its connection counts as dead.
+const WATCH_GRACE: Duration = Duration::from_secs(5);
 /// The pause after a first failure, which doubles after each further one. Watches also don't start
 /// more often than this.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -55,6 +55,8 @@ pub struct WatchedCollection {
     pub field_selector: String,
     pub only_metadata: bool,
     pub need: WatchNeed,
+    /// Replaces [`WATCH_DURATION`], to notice a dead connection sooner. It has whole seconds.
+    pub duration: Option<Duration>,
 }
 
 /// When a collection that can't be listed counts as empty.
@@ -234,13 +236,11 @@ impl CollectionWatch<'_> {
         } else {
             JSON
         };
+        let duration = self.collection.duration.unwrap_or(WATCH_DURATION);
         let address = self.collection.address(&[
             ("watch", "true"),
             ("allowWatchBookmarks", "true"),
-            (
-                "timeoutSeconds",
-                WATCH_DURATION.as_secs().to_string().as_str(),
-            ),
+            ("timeoutSeconds", duration.as_secs().to_string().as_str()),
             ("resourceVersion", version.as_str()),
         ]);
         let mut body = self.context.api.open(&address, accept).await?;
@@ -253,9 +253,10 @@ impl CollectionWatch<'_> {
 
         // Each event is a line, which can arrive in several frames.
         let mut line = Vec::new();
+        let silence = duration + WATCH_GRACE;
         loop {
-            let frame = timeout(WATCH_TIMEOUT, body.frame()).await;
-            let Some(frame) = frame.map_err(|_| ApiError::Timeout(WATCH_TIMEOUT))? else {
+            let frame = timeout(silence, body.frame()).await;
+            let Some(frame) = frame.map_err(|_| ApiError::Timeout(silence))? else {
                 return Ok(());
             };
             let frame = frame.map_err(|error| ApiError::failed(&error))?;

@@ -6,6 +6,7 @@ use troop_admin_core::changes::places::is_place_readable;
 use troop_admin_core::changes::times;
 use troop_admin_core::request::{AdminRequest, uuid};
 use troop_admin_core::response::{AdminResponse, AdminResult};
+use troop_authority::owners::owner_name;
 use troop_catalog::row;
 use troop_model::{Route, Service};
 use troop_plugin::entities;
@@ -71,6 +72,13 @@ fn is_visible(call: &AdminRequest, alert: &Alert) -> bool {
     row.is_some() || alert.rule.has(RuleProperty::OutlivesEntity) && call.may_read(schema.name)
 }
 
+/// The Kubernetes object that an entity comes from, such as `Ingress shop/web`.
+fn owner_of(call: &AdminRequest, entity: &AlertEntity) -> Option<String> {
+    let mut schemas = entities::ENTITIES.iter();
+    let schema = schemas.find(|schema| schema.path() == entity.kind)?;
+    owner_name(call.catalog.get(schema.name, &uuid(&entity.id)?)?)
+}
+
 fn has_hidden_targets(call: &AdminRequest, upstream: &AlertEntity) -> bool {
     let (Some(user), Some(id)) = (&call.user, uuid(&upstream.id)) else {
         return false;
@@ -86,6 +94,9 @@ fn shown(call: &AdminRequest, alert: &Alert) -> Value {
         fields.remove("loss");
         fields.remove("displaced");
         fields.remove("past_message");
+    }
+    if let Some(owner) = owner_of(call, &alert.entity) {
+        shown["entity"]["owner"] = owner.into();
     }
     let other = alert.extent.route.flatten();
     if other.is_some_and(|id| call.catalog.get("routes", &id).is_none()) {

@@ -19,10 +19,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::net::TcpStream;
 use troop_http::{Body, BodyError};
 use troop_plugin::exchange::UpstreamProxy;
-use troop_runtime::services::tunnel;
+use troop_runtime::services::{own_ports, tunnel};
 use troop_snapshot::{Timeouts, UpstreamTls, tls_failure};
 
 use crate::buffers::MAX_COPIED;
@@ -309,7 +308,7 @@ async fn connect(
     limit: Duration,
 ) -> Result<Stream, UpstreamError> {
     let establish = async {
-        let mut tcp = TcpStream::connect(origin.address)
+        let mut tcp = own_ports::connect(origin.address)
             .await
             .map_err(UpstreamError::Connect)?;
         tcp.set_nodelay(true).map_err(UpstreamError::Connect)?;

@@ -16,6 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::StartHandshake;
 use troop_plugin::exchange::{ClientInfo, ClientTls};
+use troop_runtime::services::own_ports;
 use troop_snapshot::{ServiceEntry, UpstreamTls};
 
 use crate::client::UpstreamError;
@@ -214,7 +215,7 @@ async fn connect(
     header: Option<&str>,
     tls: Option<(&UpstreamTls, String)>,
 ) -> Result<Stream, UpstreamError> {
-    let mut tcp = TcpStream::connect(address)
+    let mut tcp = own_ports::connect(address)
         .await
         .map_err(UpstreamError::Connect)?;
     tcp.set_nodelay(true).map_err(UpstreamError::Connect)?;

@@ -23,6 +23,7 @@ use troop_http::Headers;
 
 use crate::services::connection_login::is_login;
 use crate::services::network::{Network, NetworkOptions};
+use crate::services::own_ports;
 use crate::services::tunnel::{self, HttpProxy};
 
 /// For requests that have none. GitHub and common firewall rules reject those.
@@ -255,7 +256,13 @@ impl TcpDialer {
     async fn dial(self, host: &str, port: u16) -> io::Result<TcpStream> {
         let network = Network::from(self.network.upgrade().ok_or(ErrorKind::NotConnected)?);
         let Some(proxy) = self.proxy else {
-            return network.tcp(host, port).await;
+            // The URL may come from another server, such as an identity provider.
+            let stream = network.tcp(host, port).await?;
+            let address = stream.peer_addr()?;
+            return match own_ports::is_own(address) {
+                true => Err(own_ports::refusal(address)),
+                false => Ok(stream),
+            };
         };
         let proxy = proxy.upgrade().ok_or(ErrorKind::NotConnected)?;
         let mut stream = network.tcp(&proxy.host, proxy.port).await?;

@@ -16,6 +16,7 @@
 //! | [`log_messages`] | recent messages of the node's log |
 //! | [`mailbox`] | sends messages to actors |
 //! | [`network`] | TCP and UDP connections |
+//! | [`own_ports`] | keeps connections away from the gateway's own APIs |
 //! | [`printable`] | escapes control characters in text |
 //! | [`queue`] | queues of log records |
 //! | [`quota`] | limits shared by a cluster's nodes |
@@ -47,6 +48,7 @@ pub mod http;
 pub mod log_messages;
 pub mod mailbox;
 pub mod network;
+pub mod own_ports;
 pub mod printable;
 pub mod queue;
 pub mod quota;

@@ -15,6 +15,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use troop_routing::balancer::Resolver;
 
+use super::own_ports;
+
 /// Maximum number of a name's addresses that are tried for one connection.
 const MAX_ADDRESSES: usize = 8;
 /// If an address doesn't respond for this long, the next one is tried too.
@@ -124,7 +126,7 @@ pub async fn connect_tcp(resolver: &Resolver, host: &str, port: u16) -> io::Resu
         let finished = match resolved.next_untried(port, &tried) {
             Some(address) if tried.len() < MAX_ADDRESSES => {
                 tried.push(address);
-                pending.push(TcpStream::connect(address));
+                pending.push(own_ports::connect(address));
                 let finished = tokio::time::timeout(HEAD_START, pending.next()).await;
                 finished.ok().flatten()
             }
