@@ -75,6 +75,8 @@ def test_traefik(gateway_team: GatewayTeam) -> None:
     team, port = gateway_team, free_port()
     team.api.apply({"kind": "GatewayClass", "metadata": {"name": "traefik"}, "spec": {"controllerName": "traefik.io/gateway-controller"}})
     team.application()
+    # Unlike Kubernetes, Traefik doesn't take an endpoint without conditions for ready.
+    team.endpoints({"addresses": ["10.1.0.1"], "conditions": {"ready": True}})
     team.gateway_object("main", HTTP | {"port": port}, class_name="traefik")
 
     options = ["--global.checknewversion=false", "--global.sendanonymoususage=false", f"--entrypoints.web.address=127.0.0.1:{port}"]

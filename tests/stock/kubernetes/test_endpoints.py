@@ -80,20 +80,24 @@ def test_external_names_and_plugins_cannot_reach_the_admin_api(team):
     assert [get(gateway, path).status for path in ["/status", "/logged", "/web"]] == [503, 503, 200]
 
 
-def test_a_plugin_cannot_reach_the_admin_api_through_the_address_of_a_service(team):
+def test_nothing_reaches_the_admin_api_through_the_address_of_a_service(team):
     """No kube-proxy forwards the cluster IP here, so the test backend responds unless Troop refuses to connect."""
-    port = free_port()
-    team.application()
+
+    def has_refused_the_plugin():
+        get(gateway)
+        return any("http-log" in line and f"{address}:80 leads to one of the gateway's own ports" in line for line in gateway.log().splitlines())
+
     team.service("detour")
-    address = team.read("Service", "detour")["spec"]["clusterIP"]
-    team.apply("KongPlugin", "proxy", plugin="forward-proxy", config={"http_proxy_host": address, "http_proxy_port": 80})
-    team.ingress(plugins="proxy")
-    gateway = team.gateway(admin_listen=f"0.0.0.0:{port}", enforce_rbac="off", upstream_keepalive_pool_size=0)
+    address, port = team.read("Service", "detour")["spec"]["clusterIP"], free_port()
+    team.apply("Service", "web", spec={"type": "ExternalName", "externalName": address, "ports": [{"port": 80}]})
+    team.apply("KongPlugin", "log", plugin="http-log", config={"http_endpoint": f"http://{address}/", "queue": {"max_retry_time": 0}})
+    team.ingress(plugins="log")
+    gateway = team.gateway(admin_listen=f"0.0.0.0:{port}", enforce_rbac="off")
     assert get(gateway).body == address.encode()
 
     team.endpoints("10.0.0.1", service="detour", port=port)
     wait_for_status(gateway, 502)
-    assert f"{address}:80 leads to one of the gateway's own ports" in gateway.log()
+    wait_for("the plugin's connection is refused", has_refused_the_plugin, 30)
 
     team.delete("EndpointSlice", "detour")
     wait_for_status(gateway, 200)
