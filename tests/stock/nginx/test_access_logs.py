@@ -8,9 +8,10 @@ import pytest
 from harness import Lab, free_port, request, wait_for
 from servers import script, service, start_nginx
 
-EQUAL = """remote_addr remote_user request request_method request_uri uri args is_args server_protocol scheme host status body_bytes_sent
+VARIABLES = """remote_addr remote_user request request_method request_uri uri args is_args server_protocol scheme host status body_bytes_sent
     content_type http_user_agent http_x_two http_missing arg_page sent_http_x_colour upstream_http_x_colour upstream_addr upstream_status
-    upstream_cache_status""".split()
+    upstream_cache_status"""
+EQUAL = VARIABLES.split()
 TIMES = ["request_time", "upstream_connect_time", "upstream_header_time", "upstream_response_time", "msec"]
 FORMATS = [
     "json escape=json '{" + ",' '".join(f'"{name}":"${name}"' for name in EQUAL + TIMES) + "}'",
