@@ -223,8 +223,8 @@ fn flush(limit: Duration) {
 }
 
 /// Maps Kong's eight levels to the five available ones. Messages of the Admin API's server are only
-/// logged at `debug`. Messages of the h2 crate are ignored, as any client could flood the log with
-/// them, and the proxy logs why a connection ends. The ingress controller logs what fails in kube.
+/// logged at `debug`. Messages of the h2 crate, which some libraries use, are ignored. The ingress
+/// controller logs what fails in kube.
 fn filter(level: LogLevel) -> Targets {
     let (level, of_server) = match level {
         LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::DEBUG),

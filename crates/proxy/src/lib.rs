@@ -8,6 +8,7 @@
 //! | [`engine`] | processes requests in phases |
 //! | [`future`] | keeps the futures of connections and requests small |
 //! | [`handler`] | the interface between servers and the engine |
+//! | [`http2`] | HTTP/2 without I/O, for the server and the client |
 //! | [`workers`] | the threads that run all this |
 //! | [`server`] | the HTTP servers for clients |
 //! | [`socket`] | a connection with or without TLS |
@@ -21,6 +22,7 @@ pub mod deadline;
 pub mod engine;
 mod future;
 pub mod handler;
+pub mod http2;
 pub mod server;
 pub mod socket;
 pub mod spool;

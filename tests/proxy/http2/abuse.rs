@@ -100,34 +100,29 @@ fn streams_that_are_reset_immediately_are_limited() {
     });
 }
 
+/// An upstream may still work on the requests that were reset.
 #[test]
-fn streams_that_are_reset_after_a_response_are_limited() {
+fn resets_between_other_requests_do_not_evade_the_limit_of_streams() {
     on_worker(async {
-        let site = site(ClientLimits::default());
+        let site = site(ClientLimits {
+            streams: 10,
+            ..ClientLimits::default()
+        });
         let mut frames = Frames::open(site.address).await;
-        // a client may reset many requests if it gets as many responses
-        for turn in 0..1100 {
-            frames
-                .send([get(4 * turn + 1, "/never"), get(4 * turn + 3, "/ignore")].concat())
-                .await;
-            frames.until(|f| f.ends_stream()).await;
-            frames.send(reset(4 * turn + 1, CANCEL)).await;
-        }
-        frames.read_by_server().await;
-        let mut frames = Frames::open(site.address).await;
-        let before = site.seen().len();
-        let code = loop {
-            let stream = 2 * (site.seen().len() - before) as u32 + 1;
-            frames.send(get(stream, "/never")).await;
-            frames.send(frame(PING, 0, 0, "12345678")).await;
-            match frames.until(|f| matches!(f.kind, PING | GOAWAY)).await {
-                goaway if goaway.kind == GOAWAY => break goaway.code(),
-                _ => frames.send(reset(stream, CANCEL)).await,
+        // The client ignores the first GOAWAY, which only asks it to leave.
+        let is_final = |f: &Frame| f.kind == GOAWAY && f.last_stream() < 0x7fff_ffff;
+        for stream in (1..400).step_by(4) {
+            let requests = [get(stream, "/never"), get(stream + 2, "/ignore")];
+            frames.send(requests.concat()).await;
+            let next = frames.until(|f| f.ends_stream() || is_final(f)).await;
+            if is_final(&next) {
+                assert_eq!(next.code(), NO_ERROR);
+                break;
             }
-        };
-        assert_eq!(code, ENHANCE_YOUR_CALM);
-        let served = site.seen().len() - before;
-        assert!((1000..1100).contains(&served), "{served}");
+            frames.send(reset(stream, CANCEL)).await;
+        }
+        let abandoned = site.seen().iter().filter(|s| s.target == "/never").count();
+        assert!((11..=20).contains(&abandoned), "{abandoned}");
     });
 }
 

@@ -1,4 +1,4 @@
-//! Random requests, with the h2 crate as another server and as the client.
+//! Random requests, which are judged by the RFC or sent by the h2 crate.
 
 use bytes::BytesMut;
 use http::{HeaderName, HeaderValue};
@@ -24,7 +24,7 @@ fn read_by_troop(bytes: &[u8], piece: usize) -> Option<Decoded> {
     let mut input = BytesMut::new();
     for piece in bytes.chunks(piece) {
         input.extend_from_slice(piece);
-        if session.receive(&mut input).ok()?.is_some() {
+        if session.receive(&mut input).unwrap().is_some() {
             let section = session.section();
             return Some(decoded(section.target(), section.headers.iter()));
         }
@@ -32,36 +32,42 @@ fn read_by_troop(bytes: &[u8], piece: usize) -> Option<Decoded> {
     None
 }
 
-async fn read_by_h2(bytes: &[u8]) -> Option<Decoded> {
-    let (mut near, far) = tokio::io::duplex(1 << 16);
-    tokio::io::AsyncWriteExt::write_all(&mut near, bytes)
-        .await
-        .unwrap();
-    let mut server = h2::server::handshake(far).await.unwrap();
-    // everything has arrived, so one poll decides
-    let once = std::future::poll_fn(|cx| std::task::Poll::Ready(server.poll_accept(cx)));
-    let polled = tokio::task::coop::unconstrained(once).await;
-    let std::task::Poll::Ready(Some(Ok((request, _)))) = polled else {
-        return None;
+/// Whether RFC 9113 allows a request with these fields (sections 8.1.1 to 8.3.1).
+fn is_well_formed(fields: &[(&str, &str)], has_body: bool) -> bool {
+    let pseudo = fields.iter().take_while(|(name, _)| name.starts_with(':'));
+    let mut names: Vec<&str> = pseudo.map(|(name, _)| *name).collect();
+    let regular = &fields[names.len()..];
+    names.retain(|name| *name != ":authority");
+    names.sort_unstable();
+
+    let is_name = |c: char| matches!(c, 'a'..='z' | '0'..='9') || "!#$%&'*+-.^_`|~".contains(c);
+    let is_allowed = |&(name, value): &(&str, &str)| match name {
+        "connection" | "transfer-encoding" => false,
+        "te" => value == "trailers",
+        "content-length" => value == "0" || has_body && value == "7",
+        _ => name.chars().all(is_name),
     };
-    let target = request.uri().path_and_query()?.as_str();
-    let fields = request.headers().iter();
-    let fields = fields.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()));
-    Some(decoded(target.as_bytes(), fields))
+    let has_valid_value = |&(name, value): &(&str, &str)| match name {
+        ":path" => !value.contains(|c: char| c == ' ' || c.is_ascii_control()),
+        _ => !value.contains(|c: char| c != '\t' && c.is_ascii_control()),
+    };
+    names == [":method", ":path", ":scheme"]
+        && regular.iter().all(is_allowed)
+        && fields.iter().all(has_valid_value)
 }
 
-/// The start of a connection, with a request that may be malformed.
-fn random_request(rng: &mut SmallRng) -> Vec<u8> {
-    // h2 allows a quotation mark in names, although it isn't part of a token
+/// The start of a connection with a request, and what it means unless it is malformed.
+fn random_request(rng: &mut SmallRng) -> (Vec<u8>, Option<Decoded>) {
     let any = char::from(rng.random_range(0..128u8));
-    let name = format!("x{any}").replace('"', "-");
+    let name = format!("x{any}");
     let paths = [format!("/a{any}b"), format!("/?a{any}b"), "/ü".to_owned()];
+    let path = paths.choose(rng).unwrap().as_str();
     let value = format!("a{any}b");
     let mut fields = vec![
         (":method", "POST"),
         (":scheme", "https"),
         (":authority", "a.test"),
-        (":path", paths.choose(rng).unwrap().as_str()),
+        (":path", path),
         ("x-a", "1"),
     ];
     let others = [
@@ -84,35 +90,37 @@ fn random_request(rng: &mut SmallRng) -> Vec<u8> {
         1 => fields.swap(0, at),
         _ => fields.push(*others.choose(rng).unwrap()),
     }
+
     let section = block(&fields);
     let flags = rng.random_range(0..=END_STREAM) | PADDED | PRIORITIZED;
     let (first, rest) = section.split_at(rng.random_range(0..10usize));
     let first = [&[2, 0, 0, 0, 0, 9][..], first, &[0, 0]].concat();
-    [
+    let bytes = [
         PREFACE.to_vec(),
         frame(SETTINGS, 0, 0, ""),
         frame(HEADERS, flags, 1, first),
         frame(CONTINUATION, END_HEADERS, 1, rest),
-    ]
-    .concat()
+    ];
+
+    let target = path.split('#').next().unwrap();
+    let regular = fields.iter().filter(|(name, _)| !name.starts_with(':'));
+    let regular = regular.map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+    let is_valid = is_well_formed(&fields, flags & END_STREAM == 0);
+    let meaning = is_valid.then(|| decoded(target.as_bytes(), regular));
+    (bytes.concat(), meaning)
 }
 
 #[test]
-fn requests_are_accepted_and_decoded_as_by_h2() {
-    on_worker(async {
-        let mut rng = SmallRng::seed_from_u64(1);
-        let (mut accepted, mut different) = (0, Vec::new());
-        for _ in 0..2000 {
-            let bytes = random_request(&mut rng);
-            let ours = read_by_troop(&bytes, rng.random_range(1..200usize));
-            if ours != read_by_h2(&bytes).await {
-                different.push((ours.is_some(), bytes.escape_ascii().to_string()));
-            }
-            accepted += usize::from(ours.is_some());
-        }
-        assert!(different.is_empty(), "{different:#?}");
-        assert!((400..1600).contains(&accepted), "{accepted}");
-    });
+fn requests_are_accepted_as_the_rfc_says_and_never_close_the_connection() {
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut accepted = 0;
+    for _ in 0..2000 {
+        let (bytes, meaning) = random_request(&mut rng);
+        let read = read_by_troop(&bytes, rng.random_range(1..200usize));
+        assert_eq!(read, meaning, "{}", bytes.escape_ascii());
+        accepted += usize::from(read.is_some());
+    }
+    assert!((400..1600).contains(&accepted), "{accepted}");
 }
 
 /// Fields that often repeat, and sometimes need CONTINUATION.

@@ -6,6 +6,9 @@ use troop_proxy::server::ClientLimits;
 use super::site;
 use crate::test_server::{TestServer, on_worker};
 
+const STREAM_CLOSED: u32 = 5;
+const COMPRESSION_ERROR: u32 = 9;
+
 /// How the server handles an error.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
@@ -154,12 +157,12 @@ fn frames_in_the_wrong_state_are_rejected() {
         ),
         (
             "HEADERS of a stream that is half closed",
-            Connection(PROTOCOL_ERROR),
+            Stream(1, STREAM_CLOSED),
             [get(1, "/never"), get(1, "/never")].concat(),
         ),
         (
             "DATA of a stream that is half closed",
-            Connection(PROTOCOL_ERROR),
+            Stream(1, STREAM_CLOSED),
             [get(1, "/never"), frame(DATA, 0, 1, "x")].concat(),
         ),
         (
@@ -272,32 +275,32 @@ fn frames_with_an_invalid_size_or_value_are_rejected() {
         ),
         (
             "PRIORITY of 4 bytes",
-            Connection(PROTOCOL_ERROR),
+            Connection(FRAME_SIZE_ERROR),
             frame(PRIORITY, 0, 1, [0; 4]),
         ),
         (
             "RST_STREAM of 3 bytes",
-            Connection(PROTOCOL_ERROR),
+            Connection(FRAME_SIZE_ERROR),
             [get(1, "/never"), frame(RST_STREAM, 0, 1, [0; 3])].concat(),
         ),
         (
             "PING of 6 bytes",
-            Connection(PROTOCOL_ERROR),
+            Connection(FRAME_SIZE_ERROR),
             frame(PING, 0, 0, "123456"),
         ),
         (
             "SETTINGS of 3 bytes",
-            Connection(PROTOCOL_ERROR),
+            Connection(FRAME_SIZE_ERROR),
             frame(SETTINGS, 0, 0, [0; 3]),
         ),
         (
             "an acknowledgement with SETTINGS",
-            Connection(PROTOCOL_ERROR),
+            Connection(FRAME_SIZE_ERROR),
             frame(SETTINGS, ACK, 0, [0; 6]),
         ),
         (
             "WINDOW_UPDATE of 3 bytes",
-            Connection(PROTOCOL_ERROR),
+            Connection(FRAME_SIZE_ERROR),
             frame(WINDOW_UPDATE, 0, 0, [0; 3]),
         ),
         (
@@ -307,7 +310,7 @@ fn frames_with_an_invalid_size_or_value_are_rejected() {
         ),
         (
             "INITIAL_WINDOW_SIZE of 2^31",
-            Connection(PROTOCOL_ERROR),
+            Connection(FLOW_CONTROL_ERROR),
             frame(SETTINGS, 0, 0, setting(4, 1 << 31)),
         ),
         (
@@ -332,7 +335,7 @@ fn frames_with_an_invalid_size_or_value_are_rejected() {
         ),
         (
             "WINDOW_UPDATE of a stream by 0",
-            Connection(PROTOCOL_ERROR),
+            Stream(1, PROTOCOL_ERROR),
             [get(1, "/never"), window_update(1, 0)].concat(),
         ),
         (
@@ -352,22 +355,22 @@ fn frames_with_an_invalid_size_or_value_are_rejected() {
         ),
         (
             "an index of 0 in a field section",
-            Connection(PROTOCOL_ERROR),
+            Connection(COMPRESSION_ERROR),
             frame(HEADERS, WHOLE, 1, [0x80]),
         ),
         (
             "an index beyond the table",
-            Connection(PROTOCOL_ERROR),
+            Connection(COMPRESSION_ERROR),
             frame(HEADERS, WHOLE, 1, [0xff, 0xff, 0x10]),
         ),
         (
             "a table size above the maximum",
-            Connection(PROTOCOL_ERROR),
+            Connection(COMPRESSION_ERROR),
             frame(HEADERS, WHOLE, 1, [0x3f, 0xff, 0xff, 0x7f]),
         ),
         (
             "a field section that ends within a field",
-            Connection(PROTOCOL_ERROR),
+            Connection(COMPRESSION_ERROR),
             frame(HEADERS, WHOLE, 1, [0, 5, b'a']),
         ),
         (
@@ -395,13 +398,6 @@ fn malformed_requests_are_rejected() {
             ("a line feed in a value", with(&[("x-a", "1\nx-b: 2")])),
             ("a zero in a value", with(&[("x-a", "1\0")])),
             ("an unknown pseudo field", with(&[(":test", "1")])),
-        ] {
-            let verdict = verdict(&site, &frame(HEADERS, WHOLE, 1, section)).await;
-            if verdict != Connection(PROTOCOL_ERROR) {
-                wrong.push(format!("{what}: {verdict:?}"));
-            }
-        }
-        for (what, section) in [
             ("a pseudo field of responses", with(&[(":status", "200")])),
             (
                 "a pseudo field after others",

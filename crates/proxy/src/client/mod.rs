@@ -25,6 +25,7 @@ use troop_runtime::services::{own_ports, tunnel};
 use troop_snapshot::{Timeouts, UpstreamTls, tls_failure};
 
 use crate::buffers::MAX_COPIED;
+use crate::http2::frame::PeerErrorCode;
 use crate::socket::Stream;
 use connection_limit::{ConnectionLimit, ConnectionPermit};
 use http1::pool::ConnectionPool;
@@ -128,10 +129,13 @@ pub enum UpstreamError {
     /// attempt goes on with another one.
     #[error("the upstream did not accept the HTTP/2 stream")]
     Refused,
-    #[error("the upstream ended the HTTP/2 stream with {0:?}")]
-    Reset(h2::Reason),
+    #[error("the upstream ended the HTTP/2 stream with {0}")]
+    Reset(PeerErrorCode),
     #[error("the request's host, path or headers can't be sent with HTTP/2")]
     Unsendable,
+    /// The request wasn't sent, as the upstream might close a connection that others share.
+    #[error("the request's headers exceed the upstream's limit of {0} bytes")]
+    HeadersTooLarge(usize),
     #[error("the client's deadline has passed (grpc-timeout)")]
     DeadlineExceeded,
     /// A deadline that a plugin has set has passed. `subject` is `request` or `attempt`.
@@ -164,6 +168,10 @@ impl ResendableBody {
 
     pub fn can_be_sent(&self) -> bool {
         self.0.is_some()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.as_ref().is_none_or(Body::is_empty)
     }
 
     /// Whether it is in memory, and small enough for a batch of writes.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use troop_http::grpc::GrpcStatus;
-use troop_http::{Request, Response};
+use troop_http::{Headers, Request, Response};
 use troop_plugin::Reply;
 use troop_plugin::exchange::RequestId;
 use troop_plugin::reply::{ReplyBody, default_message};
@@ -134,6 +134,11 @@ impl ErrorFormat {
     }
 }
 
+fn is_for_grpc(headers: &Headers) -> bool {
+    let content_type = headers.get_str("Content-Type").unwrap_or_default();
+    content_type.starts_with("application/grpc") || headers.contains("grpc-status")
+}
+
 /// Sets `response` to a response of the gateway. The reply's Content-Type overrides `form`, unless
 /// that is gRPC: its clients only understand a status.
 pub fn render(
@@ -156,7 +161,9 @@ pub fn render(
     for (name, value) in headers.iter() {
         response.headers.append(name, value);
     }
-    let needs_status = form == ErrorFormat::Grpc && status >= 300;
+
+    // A gRPC client needs a status even for a success, unless the reply is already meant for it.
+    let needs_status = form == ErrorFormat::Grpc && (status >= 300 || !is_for_grpc(&headers));
     let message = match body {
         ReplyBody::Bytes(bytes) if needs_status => {
             json_message(&bytes).unwrap_or_else(|| default_message(status))

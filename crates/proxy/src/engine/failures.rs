@@ -9,6 +9,7 @@ use troop_snapshot::{SelectedAddress, ServiceEntry, Timeouts};
 
 use crate::client::UpstreamError;
 use crate::engine::send::timeouts;
+use crate::http2::frame::ErrorCode;
 
 /// A request's last failed attempt. Kept in [`Exchange::shared`].
 #[derive(Default)]
@@ -59,6 +60,7 @@ fn kind(failure: &UpstreamError) -> Option<FailureKind> {
         | UpstreamError::Refused
         | UpstreamError::Reset(_)
         | UpstreamError::Unsendable
+        | UpstreamError::HeadersTooLarge(_)
         | UpstreamError::DeadlineExceeded
         | UpstreamError::Overdue { .. }
         | UpstreamError::RequestBody(_) => return None,
@@ -92,6 +94,7 @@ pub(super) fn outcome(failure: &UpstreamError) -> Option<UpstreamOutcome> {
         UpstreamError::Malformed(_) => UpstreamOutcome::InvalidResponse,
         UpstreamError::ConnectionLimit
         | UpstreamError::Unsendable
+        | UpstreamError::HeadersTooLarge(_)
         | UpstreamError::DeadlineExceeded
         | UpstreamError::Overdue { .. }
         | UpstreamError::RequestBody(_) => return None,
@@ -101,7 +104,9 @@ pub(super) fn outcome(failure: &UpstreamError) -> Option<UpstreamOutcome> {
 /// What the failure says about the target, if anything.
 pub(super) fn health(failure: &UpstreamError) -> Option<HealthReport> {
     // HTTP/2 servers reject bad requests like this
-    if let UpstreamError::Reset(h2::Reason::PROTOCOL_ERROR | h2::Reason::CANCEL) = failure {
+    if let UpstreamError::Reset(code) = failure
+        && (code.is(ErrorCode::Protocol) || code.is(ErrorCode::Cancel))
+    {
         return None;
     }
     Some(match outcome(failure)? {
@@ -116,6 +121,7 @@ pub(super) fn status(failure: &UpstreamError) -> u16 {
     match failure {
         UpstreamError::RequestBody(error) => body_status(error),
         UpstreamError::Unsendable => 400,
+        UpstreamError::HeadersTooLarge(_) => 431,
         UpstreamError::ConnectionLimit => 503,
         UpstreamError::ConnectTimeout
         | UpstreamError::Timeout
@@ -142,6 +148,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::http2::frame::PeerErrorCode;
 
     #[test]
     fn other_nodes_find_the_kind_of_a_failure_in_its_reason_or_marker() {
@@ -161,8 +168,9 @@ mod tests {
             UpstreamError::Malformed("status"),
             UpstreamError::ConnectionLimit,
             UpstreamError::Refused,
-            UpstreamError::Reset(h2::Reason::CANCEL),
+            UpstreamError::Reset(PeerErrorCode(ErrorCode::Cancel as u32)),
             UpstreamError::Unsendable,
+            UpstreamError::HeadersTooLarge(8192),
             UpstreamError::DeadlineExceeded,
             UpstreamError::RequestBody(BodyError::Incomplete),
             UpstreamError::RequestBody(BodyError::Timeout),

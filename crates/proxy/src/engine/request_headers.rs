@@ -1,13 +1,16 @@
 //! The headers of the request to the upstream.
 
 use troop_http::hop_by_hop::{connection_options, named_by_connection};
-use troop_http::syntax::{same, same_variable};
+use troop_http::syntax::{same, same_variable, trim};
 use troop_http::{Body, Framing, Headers, HopByHop, Request};
 use troop_plugin::Exchange;
 use troop_plugin::exchange::ForwardedHeaders;
 use troop_plugin::forwarded::{field, is_forwarded, write_forwarded};
 
 use crate::client::ProxyHop;
+
+/// A little more than the number of headers that the gateway usually adds.
+const USUALLY_ADDED: usize = 12;
 
 /// Options for the forwarded headers.
 pub struct ForwardOptions<'a> {
@@ -20,6 +23,20 @@ pub struct ForwardOptions<'a> {
     pub body: Framing,
     /// The proxy that forwards the request, if there is one.
     pub proxy: Option<&'a ProxyHop>,
+}
+
+impl ForwardOptions<'_> {
+    /// The proxy, if it reads the request instead of only forwarding its bytes.
+    #[inline]
+    fn reader(&self) -> Option<&ProxyHop> {
+        self.proxy.filter(|hop| !hop.is_tunnel)
+    }
+
+    #[inline]
+    fn forwarded_headers(&self) -> ForwardedHeaders {
+        self.proxy
+            .map_or(ForwardedHeaders::Append, |hop| hop.proxy.forwarded)
+    }
 }
 
 /// The framing of the forwarded request. An empty body only has a Content-Length if the client sent
@@ -41,7 +58,7 @@ pub fn framing(request: &Request) -> Framing {
 pub fn write_head(x: &Exchange, forward: &ForwardOptions<'_>, out: &mut Vec<u8>) {
     let request = &x.request;
     // a proxy that understands the request needs the whole URL (RFC 9112, section 3.2.2)
-    let reader = forward.proxy.filter(|hop| !hop.is_tunnel);
+    let reader = forward.reader();
     // a little more than the size of the added headers
     out.reserve(request.headers.size() + x.upstream.target.len() + 512);
     out.extend_from_slice(request.method.as_str().as_bytes());
@@ -63,24 +80,66 @@ pub fn write_head(x: &Exchange, forward: &ForwardOptions<'_>, out: &mut Vec<u8>)
 
 /// Writes the headers for the upstream, except `Host`, `Connection` and `Upgrade`.
 #[inline(always)]
-pub(super) fn write_fields(x: &Exchange, forward: &ForwardOptions<'_>, out: &mut Vec<u8>) {
-    let request = &x.request;
-    let reader = forward.proxy.filter(|hop| !hop.is_tunnel);
-    let forwarded_headers = forward
-        .proxy
-        .map_or(ForwardedHeaders::Append, |hop| hop.proxy.forwarded);
+fn write_fields(x: &Exchange, forward: &ForwardOptions<'_>, out: &mut Vec<u8>) {
     let mut te_trailers = false;
-    request
-        .headers
-        .write(out, |name, value| match action(name) {
-            HeaderAction::Kept => reader.is_none() || !same(name, b"proxy-authorization"),
-            HeaderAction::Forwarded => forwarded_headers == ForwardedHeaders::Keep,
-            HeaderAction::Te => {
-                te_trailers |= connection_options(value).any(|coding| same(coding, b"trailers"));
-                false
-            }
-            HeaderAction::Dropped => false,
-        });
+    x.request.headers.write(out, |name, value| {
+        is_passed_on(name, value, forward, &mut te_trailers)
+    });
+    write_added(x, forward, te_trailers, out);
+}
+
+/// The same fields as names and values, for HTTP/2. Those of the request are borrowed from it, and
+/// those that the gateway adds from `added`.
+pub(super) fn list_fields<'a>(
+    x: &'a Exchange,
+    forward: &ForwardOptions<'_>,
+    added: &'a mut Vec<u8>,
+) -> Vec<(&'a [u8], &'a [u8])> {
+    let mut fields = Vec::with_capacity(x.request.headers.len() + USUALLY_ADDED);
+    let mut te_trailers = false;
+    for (name, value) in x.request.headers.iter() {
+        if is_passed_on(name, value, forward, &mut te_trailers) {
+            fields.push((name, trim(value)));
+        }
+    }
+
+    write_added(x, forward, te_trailers, added);
+    let mut rest = added.as_slice();
+    while let Some(end) = memchr::memchr(b'\r', rest) {
+        let line = &rest[..end];
+        if let Some(colon) = memchr::memchr(b':', line) {
+            fields.push((&line[..colon], trim(&line[colon + 1..])));
+        }
+        rest = &rest[end + 2..];
+    }
+    fields
+}
+
+/// Whether the upstream gets this header of the request. Sets `te_trailers` if the header says that
+/// the client accepts trailers.
+#[inline(always)]
+fn is_passed_on(
+    name: &[u8],
+    value: &[u8],
+    forward: &ForwardOptions<'_>,
+    te_trailers: &mut bool,
+) -> bool {
+    match action(name) {
+        HeaderAction::Kept => forward.reader().is_none() || !same(name, b"proxy-authorization"),
+        HeaderAction::Forwarded => forward.forwarded_headers() == ForwardedHeaders::Keep,
+        HeaderAction::Te => {
+            *te_trailers |= connection_options(value).any(|coding| same(coding, b"trailers"));
+            false
+        }
+        HeaderAction::Dropped => false,
+    }
+}
+
+/// Writes the headers that the gateway adds.
+#[inline(always)]
+fn write_added(x: &Exchange, forward: &ForwardOptions<'_>, te_trailers: bool, out: &mut Vec<u8>) {
+    let request = &x.request;
+    let (reader, forwarded_headers) = (forward.reader(), forward.forwarded_headers());
     if te_trailers {
         out.extend_from_slice(b"TE: trailers\r\n");
     }

@@ -12,13 +12,16 @@ use troop_plugin::Exchange;
 use troop_plugin::forwarded::without_port;
 use troop_snapshot::{SelectedAddress, ServiceEntry, Timeouts, UpstreamTls};
 
+use crate::buffers;
 use crate::client::http1::PooledConnection;
+use crate::client::http2::connection::{Http2Connection, StreamHandle};
 use crate::client::{
     Origin, ProxyHop, ResendableBody, SendOptions, TlsOrigin, UpstreamClient, UpstreamError, http2,
 };
-use crate::engine::request_headers::{ForwardOptions, write_fields, write_head};
+use crate::engine::request_headers::{ForwardOptions, list_fields, write_head};
 use crate::engine::{ProxyEngine, calls};
 use crate::future::out_of_line;
+use crate::http2::session::Http2Request;
 
 /// How often a refused HTTP/2 stream is sent to the same address again within one attempt. Healthy
 /// servers refuse streams when they replace a connection.
@@ -163,15 +166,15 @@ impl ProxyEngine {
         options: &SendOptions,
     ) -> Result<bool, UpstreamError> {
         let is_call = outgoing.protocol == UpstreamProtocol::Grpc;
-        let Some(slot) = http2::pool::acquire(outgoing.client, options, !is_call).await? else {
+        let Some(connection) = http2::pool::acquire(outgoing.client, options, !is_call).await?
+        else {
             return Ok(false);
         };
         x.timing.upstream_connected = Some(clock::now());
         let call = is_call.then(|| calls::before_attempt(x)).transpose()?;
-        let head = self.http2_head(x, selected, outgoing, options);
+        let stream = self.open_stream(connection, x, selected, outgoing, options)?;
         http2::stream::exchange(
-            slot,
-            head.ok_or(UpstreamError::Unsendable)?,
+            stream,
             &mut outgoing.body,
             options,
             call,
@@ -182,29 +185,32 @@ impl ProxyEngine {
         Ok(true)
     }
 
-    fn http2_head(
+    /// Sends the headers of the request.
+    fn open_stream(
         &self,
+        connection: Rc<Http2Connection>,
         x: &Exchange,
         selected: &SelectedAddress,
         outgoing: &Outgoing<'_>,
         options: &SendOptions,
-    ) -> Option<http::Request<()>> {
+    ) -> Result<StreamHandle, UpstreamError> {
         let host = outgoing.service.host(x, selected);
         let mut forward = self.forward_options(&host, outgoing, options);
         if forward.body == Framing::Chunked {
             forward.body = Framing::None;
         }
-        // a little more than the size of the added headers
-        let mut lines = Vec::with_capacity(x.request.headers.size() + 512);
-        write_fields(x, &forward, &mut lines);
-        let is_tls = options.origin.tls.is_some();
-        http2::head::request(
-            &x.request.method,
-            is_tls,
-            &host,
-            &x.upstream.target,
-            &lines.into(),
-        )
+
+        let mut added = buffers::for_writing();
+        let request = Http2Request {
+            method: x.request.method.as_str(),
+            is_tls: options.origin.tls.is_some(),
+            authority: &host,
+            target: &x.upstream.target,
+            fields: &list_fields(x, &forward, &mut added),
+        };
+        let stream = connection.open_stream(&request, !outgoing.body.is_empty());
+        buffers::release_sent(&mut added);
+        Ok(stream?)
     }
 
     #[inline]

@@ -1,27 +1,21 @@
 //! The body of an upstream's response. Taking a chunk opens the flow-control window again.
 
-use std::collections::VecDeque;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
-use h2::RecvStream;
+use bytes::Bytes;
 use troop_base::clock;
 use troop_http::{BodyError, BodySource, Headers};
 
 use crate::client::SLOW_CLIENT;
 use crate::client::http2::stream::UpstreamStream;
 use crate::handler::HeldUpByClient;
-
-/// Smaller frames are joined, as each would cost more memory and time than its data.
-const SMALL_FRAME: usize = 2048;
+use crate::http2::frame::ErrorCode;
 
 pub(super) struct Http2Body {
-    /// `None` once the stream has ended.
-    open: Option<(UpstreamStream, RecvStream)>,
-    /// Received and not taken yet: `chunks`, followed by `joined`, and then `error`.
-    chunks: VecDeque<Bytes>,
-    joined: BytesMut,
+    /// `None` once the body was read to its end, or to an error.
+    stream: Option<UpstreamStream>,
+    /// Why the body ends early. What has arrived before is still passed on.
     error: Option<BodyError>,
     trailers: Option<Headers>,
     /// Remaining Content-Length.
@@ -33,11 +27,9 @@ pub(super) struct Http2Body {
 }
 
 impl Http2Body {
-    pub fn new(stream: UpstreamStream, receiving: RecvStream, length: Option<u64>) -> Self {
+    pub fn new(stream: UpstreamStream, length: Option<u64>) -> Self {
         Self {
-            open: Some((stream, receiving)),
-            chunks: VecDeque::new(),
-            joined: BytesMut::new(),
+            stream: Some(stream),
             error: None,
             trailers: None,
             left: length,
@@ -46,45 +38,60 @@ impl Http2Body {
         }
     }
 
-    /// Continues the request, and takes what has arrived. Ready when the stream ends.
-    fn poll_stream(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
-        let Some((stream, receiving)) = &mut self.open else {
-            return Poll::Pending;
+    /// Sends more of the request, unless the response is complete. If the request's body fails, the
+    /// stream is canceled.
+    fn continue_upload(&mut self, cx: &mut Context<'_>) {
+        let Some(stream) = &mut self.stream else {
+            return;
         };
-        stream.advance_upload(cx).map_err(|error| match error {
-            BodyError::TooLarge(_) => error,
-            _ => HeldUpByClient.into(),
-        })?;
+        let id = stream.handle.id;
+        if self.error.is_some()
+            || stream.upload.is_done()
+            || stream.handle.session().has_whole_response(id)
+        {
+            return;
+        }
+
+        if let Err(error) = stream.advance_upload(cx) {
+            stream.handle.session().reset(id, ErrorCode::Cancel);
+            self.error = Some(match error {
+                BodyError::TooLarge(_) => error,
+                _ => HeldUpByClient.into(),
+            });
+        }
+    }
+
+    /// Records that the upstream has ended the stream early, and whether the client is to blame.
+    fn note_broken(&mut self) {
+        let Some(stream) = self.stream.as_ref().filter(|_| self.error.is_none()) else {
+            return;
+        };
+        let failure = stream.handle.session().failure(stream.handle.id);
+        tracing::debug!(%failure, "an HTTP/2 response is incomplete");
+
         // gRPC servers expect clients to pause
-        let paused = self
-            .passed_on
-            .map(|at| clock::now() - at)
-            .unwrap_or_default();
-        let is_held_up = stream.call.is_none()
-            && (stream.upload.waits_for_client() || self.held_up + paused >= SLOW_CLIENT);
-        let broken = |_: h2::Error| match is_held_up {
-            true => BodyError::from(HeldUpByClient),
+        let paused = self.passed_on.map(|at| clock::now() - at);
+        let is_slow = self.held_up + paused.unwrap_or_default() >= SLOW_CLIENT;
+        let is_held_up = stream.call.is_none() && (stream.upload.waits_for_client() || is_slow);
+        self.error = Some(match is_held_up {
+            true => HeldUpByClient.into(),
             false => BodyError::Incomplete,
-        };
-        while let Some(data) = ready!(receiving.poll_data(cx)) {
-            let data = data.map_err(broken)?;
-            stream.slot.note_received();
-            if data.len() < SMALL_FRAME {
-                self.joined.extend_from_slice(&data);
-                continue;
-            }
-            if !self.joined.is_empty() {
-                self.chunks.push_back(self.joined.split().freeze());
-            }
-            self.chunks.push_back(data);
+        });
+    }
+
+    /// Releases a stream that was read to its end.
+    fn finish(&mut self) {
+        if let Some(stream) = self.stream.take() {
+            self.trailers = stream.handle.session().take_trailers(stream.handle.id);
         }
-        if let Some(fields) = ready!(receiving.poll_trailers(cx)).map_err(broken)? {
-            let trailers = self.trailers.insert(Headers::new());
-            for (name, value) in &fields {
-                trailers.append(name, value);
-            }
-        }
-        Poll::Ready(Ok(()))
+    }
+
+    /// What the body ends with. After an error, it must not look complete.
+    fn end(&mut self) -> Option<Result<Bytes, BodyError>> {
+        self.stream = None;
+        let error = self.error.take()?;
+        self.error = Some(BodyError::Incomplete);
+        Some(Err(error))
     }
 }
 
@@ -93,48 +100,52 @@ impl BodySource for Http2Body {
         if let Some(passed_on) = self.passed_on.take() {
             self.held_up += clock::now() - passed_on;
         }
-        self.read_ahead(cx);
-        let chunk = self.chunks.pop_front();
-        let chunk = chunk.unwrap_or_else(|| std::mem::take(&mut self.joined).freeze());
-        if !chunk.is_empty() {
-            if let Some((stream, receiving)) = &mut self.open {
-                stream.has_moved = true;
-                // only fails if the stream is closed
-                let _ = receiving.flow_control().release_capacity(chunk.len());
-            }
-            self.left = self.left.map(|n| n.saturating_sub(chunk.len() as u64));
-            self.passed_on = Some(clock::now());
-            return Poll::Ready(Some(Ok(chunk)));
-        }
-        let Some((stream, _)) = &mut self.open else {
-            let error = self.error.take();
-            // it must not look complete afterwards
-            self.error = error.as_ref().map(|_| BodyError::Incomplete);
-            return Poll::Ready(error.map(Err));
+        self.continue_upload(cx);
+        let Some(stream) = &mut self.stream else {
+            return Poll::Ready(self.end());
         };
-        if !stream.poll_expired(cx) {
-            return Poll::Pending;
+
+        let id = stream.handle.id;
+        let polled = stream.handle.session().poll_data(id, cx);
+        match polled {
+            Poll::Ready(Some(Ok(chunk))) => {
+                stream.has_moved = true;
+                if stream.handle.session().is_read(id) {
+                    self.finish();
+                }
+                self.left = self.left.map(|n| n.saturating_sub(chunk.len() as u64));
+                self.passed_on = Some(clock::now());
+                return Poll::Ready(Some(Ok(chunk)));
+            }
+            Poll::Ready(Some(Err(_))) => self.note_broken(),
+            Poll::Ready(None) => self.finish(),
+            Poll::Pending if !stream.poll_expired(cx) => return Poll::Pending,
+            // only a stream may be idle
+            Poll::Pending if self.left.is_some() => self.error = Some(BodyError::Incomplete),
+            Poll::Pending => self.error = Some(BodyError::Timeout),
         }
-        (self.open, self.error) = (None, Some(BodyError::Timeout));
-        // only a stream may be idle
-        Poll::Ready(Some(Err(match self.left {
-            Some(_) => BodyError::Incomplete,
-            None => BodyError::Timeout,
-        })))
+        Poll::Ready(self.end())
     }
 
     fn read_ahead(&mut self, cx: &mut Context<'_>) {
-        if let Poll::Ready(end) = self.poll_stream(cx) {
-            (self.open, self.error) = (None, end.err());
+        self.continue_upload(cx);
+
+        // If the upstream fails now, the client isn't to blame for how slow it is afterwards.
+        let is_broken = self.stream.as_ref().is_some_and(|stream| {
+            let (mut session, id) = (stream.handle.session(), stream.handle.id);
+            session.poll_reset(id, cx).is_ready() && !session.has_whole_response(id)
+        });
+        if is_broken {
+            self.note_broken();
         }
     }
 
     /// Only 0 when the trailers have arrived too.
     fn length(&self) -> Option<u64> {
-        if self.open.is_some() || self.error.is_some() {
+        if self.stream.is_some() || self.error.is_some() {
             return self.left.filter(|left| *left > 0);
         }
-        Some((self.chunks.iter().map(Bytes::len).sum::<usize>() + self.joined.len()) as u64)
+        Some(0)
     }
 
     fn trailers(&mut self) -> Option<Headers> {

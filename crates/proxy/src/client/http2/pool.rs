@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use ahash::AHashMap;
 
-use crate::client::http2::connection::{Http2Connection, StreamSlot, Vacancy};
+use crate::client::http2::connection::{Http2Connection, Vacancy};
 use crate::client::{PoolKey, PoolLimits, SendOptions, UpstreamClient, UpstreamError};
 
 /// The destination, and whether it may choose HTTP/1.1.
@@ -80,23 +80,26 @@ impl Http2Pool {
     }
 }
 
-/// Room for a stream. `None` if `allows_http1`, and the upstream has chosen that with ALPN.
+/// A connection with room for a stream, which must be opened before other tasks run. `None` if
+/// `allows_http1`, and the upstream has chosen that with ALPN.
 pub async fn acquire(
     client: &UpstreamClient,
     options: &SendOptions,
     allows_http1: bool,
-) -> Result<Option<StreamSlot>, UpstreamError> {
+) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
     let (pool, key) = (&client.http2, (PoolKey::of(&options.origin), allows_http1));
     let mut vacancy = pool.vacancy(&key);
     let mut deadline = None;
     loop {
         let connection = match vacancy {
-            Vacancy::Stream(slot) => return Ok(Some(slot)),
+            Vacancy::Available(connection) => return Ok(Some(connection)),
             Vacancy::Http1 => return Ok(None),
             Vacancy::Failed(error) => return Err(error),
             Vacancy::Connecting(connection) => connection,
             Vacancy::Full | Vacancy::UsedUp => {
                 let permit = client.permit()?;
+                let upstream = options.origin.address;
+                tracing::debug!(%upstream, "no HTTP/2 connection has room; opening one");
                 let connection = Http2Connection::open(options, allows_http1, pool.limits, permit);
                 pool.add(&key, &connection);
                 connection

@@ -1,20 +1,19 @@
-//! Sends a request on a stream, and reads the response's headers.
+//! Sends the body of a request on its stream, and reads the response's headers.
 
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use h2::Reason;
 use troop_base::clock;
 use troop_http::{Body, BodyError, Response};
 use troop_snapshot::Timeouts;
 
 use crate::client::http2::body::Http2Body;
-use crate::client::http2::connection::StreamSlot;
+use crate::client::http2::connection::StreamHandle;
 use crate::client::http2::upload::Http2Upload;
 use crate::client::{ResendableBody, SLOW_CLIENT, SendOptions, UpstreamError};
 use crate::deadline::Deadline;
+use crate::http2::session::StreamFailure;
 
 /// How a gRPC call differs from other requests: either side may be silent while the other sends.
 #[derive(Clone, Copy, Default)]
@@ -23,9 +22,9 @@ pub struct CallOptions {
     pub deadline: Option<Instant>,
 }
 
-/// The sending side of a stream, and the timeouts of both sides.
+/// A stream with its upload, and the timeouts of both directions.
 pub(super) struct UpstreamStream {
-    pub slot: StreamSlot,
+    pub handle: StreamHandle,
     pub upload: Http2Upload,
     pub call: Option<CallOptions>,
     timeouts: Timeouts,
@@ -36,7 +35,7 @@ pub(super) struct UpstreamStream {
 
 impl UpstreamStream {
     pub fn advance_upload(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
-        self.has_moved |= self.upload.advance(cx)?;
+        self.has_moved |= self.upload.advance(&self.handle, cx)?;
         Ok(())
     }
 
@@ -62,44 +61,44 @@ impl UpstreamStream {
     }
 }
 
-/// Sends a request and reads the response's headers into `response`. The rest of the request is
+/// Sends a request's body and reads the response's headers into `response`. The rest of the body is
 /// sent while the response's body is read. Dropping the future or that body cancels the stream.
 ///
 /// `is_upload_slow` is set if the upstream had to wait for the client.
 pub async fn exchange(
-    mut slot: StreamSlot,
-    head: http::Request<()>,
+    handle: StreamHandle,
     resendable: &mut ResendableBody,
     options: &SendOptions,
     call: Option<CallOptions>,
     response: &mut Response,
     is_upload_slow: &mut bool,
 ) -> Result<(), UpstreamError> {
-    let is_empty = resendable.0.as_ref().is_none_or(Body::is_empty);
-    let sent = slot.sender.send_request(head, is_empty);
-    // the slot is new, so the connection can't be the cause
-    let (mut responded, sending) = sent.map_err(|_| UpstreamError::Unsendable)?;
     let mut body = resendable.for_attempt();
     if call.is_some() {
         body.allow_idle();
     }
     let mut stream = UpstreamStream {
-        slot,
-        upload: Http2Upload::new(sending, body, !resendable.can_be_sent()),
+        handle,
+        upload: Http2Upload::new(body, !resendable.can_be_sent()),
         call,
         timeouts: options.timeouts,
         deadline: None,
         has_moved: false,
     };
-    let started = clock::now();
+
+    let (id, started) = (stream.handle.id, clock::now());
     let result = poll_fn(|cx| {
         if let Err(error) = stream.advance_upload(cx) {
             stream.upload.discard_copy();
             return Poll::Ready(Err(UpstreamError::RequestBody(error)));
         }
         *is_upload_slow = stream.upload.waits_for_client();
-        Poll::Ready(match Pin::new(&mut responded).poll(cx) {
-            Poll::Ready(result) => result.map_err(|error| failure(&error)),
+        let polled = stream
+            .handle
+            .session()
+            .poll_response(id, &mut response.headers, cx);
+        Poll::Ready(match polled {
+            Poll::Ready(result) => result.map_err(UpstreamError::from),
             Poll::Pending if !stream.poll_expired(cx) => return Poll::Pending,
             Poll::Pending if stream.upload.waits_for_upstream() => Err(UpstreamError::WriteTimeout),
             Poll::Pending => Err(UpstreamError::Timeout),
@@ -110,8 +109,9 @@ pub async fn exchange(
         Err(UpstreamError::Timeout) => true,
         _ => call.is_none() && clock::now() >= started + SLOW_CLIENT,
     };
-    let (parts, receiving) = match result {
-        Ok(received) => received.into_parts(),
+
+    response.status = match result {
+        Ok(status) => status,
         Err(error) => {
             if let Some(body) = stream.upload.rewind() {
                 *resendable = ResendableBody::new(body);
@@ -119,36 +119,30 @@ pub async fn exchange(
             return Err(error);
         }
     };
-    stream.slot.note_received();
     stream.upload.discard_copy();
     stream.timeouts = options.body_timeouts();
     stream.has_moved = true;
 
-    response.status = parts.status.as_u16();
     response.reason = None;
-    response.headers.clear();
-    for (name, value) in &parts.headers {
-        response.headers.append(name, value);
-    }
-    response.body = if options.head || receiving.is_end_stream() {
+    response.body = if options.head || stream.handle.session().is_complete(id) {
         Body::Empty
     } else {
         let length = response.headers.get_str("content-length");
         let length = length.and_then(|length| length.parse().ok());
-        Body::Stream(Box::new(Http2Body::new(stream, receiving, length)))
+        Body::Stream(Box::new(Http2Body::new(stream, length)))
     };
     Ok(())
 }
 
-fn failure(error: &h2::Error) -> UpstreamError {
-    match error.reason() {
-        None => UpstreamError::Closed,
-        Some(_) if !error.is_remote() => UpstreamError::Malformed(
-            "invalid HTTP/2, or headers too large (nginx_proxy_proxy_buffer_size)",
-        ),
-        // only streams after the last one that the upstream has accepted get this error
-        Some(_) if error.is_go_away() => UpstreamError::Refused,
-        Some(Reason::REFUSED_STREAM) => UpstreamError::Refused,
-        Some(reason) => UpstreamError::Reset(reason),
+impl From<StreamFailure> for UpstreamError {
+    fn from(failure: StreamFailure) -> Self {
+        match failure {
+            StreamFailure::Unsendable => Self::Unsendable,
+            StreamFailure::HeadersTooLarge(limit) => Self::HeadersTooLarge(limit),
+            StreamFailure::Refused => Self::Refused,
+            StreamFailure::Reset(code) => Self::Reset(code),
+            StreamFailure::Malformed(reason) => Self::Malformed(reason),
+            StreamFailure::Closed => Self::Closed,
+        }
     }
 }

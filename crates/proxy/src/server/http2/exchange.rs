@@ -10,8 +10,8 @@ use troop_http::{Body, Headers, Method, Response};
 use troop_plugin::Exchange;
 
 use crate::handler::{ClientConnection, ExchangeEnd, RejectedRequest, RequestHandler};
+use crate::http2::frame::ErrorCode;
 use crate::server::Worker;
-use crate::server::http2::frame::ErrorCode;
 use crate::server::http2::request;
 use crate::server::http2::response::{self, ResponseSender};
 use crate::server::http2::stream::OpenStream;
@@ -43,7 +43,7 @@ pub fn start<H: RequestHandler>(
         let state = Rc::clone(&worker.shared);
         return spawn(Box::pin(reject(state, stream, response, is_head)));
     }
-    if !stream.set_header_bytes(x.request.memory()) {
+    if !stream.admit_headers(x.request.memory()) {
         tracing::debug!(client = %connection.client.peer, "HTTP/2 stream rejected: the \
             connection's headers use too much memory");
         // the client may send it again, as it was not processed
@@ -52,7 +52,7 @@ pub fn start<H: RequestHandler>(
     }
     x.request.body = if has_body {
         let length = stream.session().section().content_length;
-        request::body(Rc::clone(&stream), length)
+        request::body(Rc::clone(&stream), length, &x.request.headers)
     } else {
         Body::Empty
     };
@@ -100,6 +100,7 @@ async fn respond<H: RequestHandler>(
         x.request.method.as_str().len() + x.request.target.len(),
         &x.request.headers,
     );
+    let started = clock::now();
     handler.begin(&mut x, &connection);
     let is_reset = {
         let mut responded = pin!(handler.respond(&mut x, &connection));
@@ -116,6 +117,11 @@ async fn respond<H: RequestHandler>(
     } else {
         send(handler, &stream, &mut x, is_head).await
     };
+    if end == ExchangeEnd::ClientGone && stream.session().was_cancelled(stream.id) {
+        let (is_call, waited) = (x.grpc_status.is_some(), clock::now() - started);
+        stream.session().counters.request_cancelled(is_call, waited);
+    }
+
     x.size.request = request_size + stream.received.get();
     x.size.response += x.size.response_body;
     handler.finish(x, end);

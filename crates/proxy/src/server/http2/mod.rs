@@ -1,13 +1,9 @@
 //! HTTP/2 (RFC 9113). A connection has one task that reads and writes, and one for the exchange of
-//! each stream. Flow-control windows provide back-pressure in both directions.
+//! each stream. Flow-control windows provide back-pressure in both directions. The protocol itself
+//! is in [`crate::http2`].
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`frame`] | the syntax of frames |
-//! | [`hpack`] | the compression of fields |
-//! | [`fields`] | decoded fields, and which are malformed |
-//! | [`session`] | the state of a connection and its streams, without I/O |
-//! | [`abuse`] | detects floods |
 //! | [`io`] | writes and closes the socket |
 //! | [`stream`] | what the tasks share |
 //! | [`exchange`] | serves one stream |
@@ -21,21 +17,16 @@
 //! | A field block | its size and number of frames | [`session`] |
 //! | Decompressed fields | [`ClientLimits`](super::ClientLimits) | [`fields`], [`request`] |
 //! | Headers and trailers of all streams | 1 MiB each | [`stream`], [`session`] |
-//! | Unread bodies | the windows | [`session`] |
+//! | Unread bodies | the windows, and the node's memory for them | [`session`] |
 //! | Unsent responses | one chunk per stream, and the send timeout | [`response`] |
 //! | Unsent acknowledgements | not reading while output piles up | [`session`] |
 //! | Resets, errors, and frames without effect | their number or share | [`abuse`] |
 //! | Work before other connections run | a number of reads and streams | here |
 
-pub mod abuse;
 mod exchange;
-pub mod fields;
-pub mod frame;
-pub mod hpack;
 pub mod io;
 pub mod request;
 pub mod response;
-pub mod session;
 pub mod stream;
 
 use std::future::poll_fn;
@@ -45,6 +36,7 @@ use std::task::{Context, Poll, ready};
 use bytes::BytesMut;
 
 use crate::handler::{ClientConnection, RequestHandler};
+pub use crate::http2::{abuse, fields, frame, hpack, session};
 use crate::server::Worker;
 use crate::server::worker::{ConnectionMonitor, Direction};
 use crate::socket::Stream;
@@ -168,8 +160,17 @@ fn close_if_due(session: &mut Http2Session, monitor: &ConnectionMonitor) {
     if session.stage() == CloseStage::Serving
         && (monitor.shared().draining()
             || requests >= limits.keepalive_requests.max(1)
+            || session.counters.is_worn_out(limits.streams)
             || is_idle && monitor.is_expired(Direction::Read, idle_timeout))
     {
+        let (cancelled, errors) = (session.counters.cancelled, session.counters.stream_errors);
+        tracing::debug!(
+            requests,
+            cancelled,
+            errors,
+            is_idle,
+            "asking an HTTP/2 client to leave"
+        );
         monitor.moved(Direction::Read);
         session.leave();
     }

@@ -11,7 +11,7 @@ use troop_http::{
 };
 
 use crate::deadline::Deadline;
-use crate::server::http2::fields::{FieldSection, PseudoField};
+use crate::http2::fields::{FieldSection, PseudoField};
 use crate::server::http2::stream::OpenStream;
 
 /// Converts well-formed headers (see [`FieldSection::is_request`]). Does not change the body of
@@ -101,8 +101,9 @@ fn host<'a>(authority: Option<&'a [u8]>, fields: &'a Headers) -> Result<&'a [u8]
     }
 }
 
-/// The body of a stream, with its Content-Length.
-pub(super) fn body(stream: Rc<OpenStream>, length: Option<u64>) -> Body {
+/// The body of a stream, with its Content-Length and the request's headers.
+pub(super) fn body(stream: Rc<OpenStream>, length: Option<u64>, headers: &Headers) -> Body {
+    let mut expectations = headers.get_all("expect");
     Body::Stream(Box::new(StreamBody {
         stream,
         left: length,
@@ -110,6 +111,7 @@ pub(super) fn body(stream: Rc<OpenStream>, length: Option<u64>) -> Body {
         deadline: None,
         waiting: false,
         may_idle: false,
+        expects_continue: expectations.any(|value| syntax::same(value, b"100-continue")),
     }))
 }
 
@@ -123,6 +125,8 @@ struct StreamBody {
     /// Whether the deadline belongs to the current wait.
     waiting: bool,
     may_idle: bool,
+    /// Whether the client waits to be asked for the body.
+    expects_continue: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -164,6 +168,10 @@ impl BodySource for StreamBody {
             return Poll::Ready(Some(Err(BodyError::Incomplete)));
         }
         let id = self.stream.id;
+        if std::mem::take(&mut self.expects_continue) {
+            self.stream.session().send_continue(id);
+        }
+
         let polled = self.stream.session().poll_data(id, cx);
         let next = match polled {
             Poll::Ready(next) => next,

@@ -9,10 +9,12 @@ use troop_http::{Body, Headers, HopByHop, Response};
 
 use crate::deadline::Deadline;
 use crate::handler::ExchangeEnd;
-use crate::server::http2::frame::ErrorCode;
+use crate::http2::frame::ErrorCode;
 use crate::server::http2::stream::OpenStream;
 
 const CONTENT_LENGTH: &[u8] = b"content-length";
+/// Has the size of every status.
+const ANY_STATUS: (&[u8], &[u8]) = (b":status", b"200");
 
 /// The fields as HTTP/2 allows them (RFC 9113, section 8.2).
 fn fields_of(headers: &Headers) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -20,6 +22,23 @@ fn fields_of(headers: &Headers) -> impl Iterator<Item = (&[u8], &[u8])> {
         .iter()
         .filter(|(name, _)| matches!(HopByHop::of(name), None | Some(HopByHop::Trailer)))
         .map(|(name, value)| (name, trim(value)))
+}
+
+/// Resets the stream if these fields exceed the limit that the client has announced. It would
+/// reject them, and might close the connection with all its other streams.
+fn check_size<'a>(
+    stream: &OpenStream,
+    fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+) -> Result<(), ExchangeEnd> {
+    let Some(limit) = stream.session().exceeded_limit(fields) else {
+        return Ok(());
+    };
+    tracing::info!(
+        limit,
+        "response headers or trailers exceed the limit of an HTTP/2 client"
+    );
+    stream.session().reset(stream.id, ErrorCode::Internal);
+    Err(ExchangeEnd::Truncated)
 }
 
 /// Whether a response is sent with its body. `is_head`: whether the request method was HEAD.
@@ -82,12 +101,15 @@ impl<'a> ResponseSender<'a> {
         };
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(length.unwrap_or(0)).as_bytes();
-        let fields = fields_of(&response.headers)
-            .filter(|(name, _)| !is_removed(name))
-            .chain(length.map(|_| (CONTENT_LENGTH, digits)));
+        let fields = || {
+            fields_of(&response.headers)
+                .filter(|(name, _)| !is_removed(name))
+                .chain(length.map(|_| (CONTENT_LENGTH, digits)))
+        };
+        check_size(stream, fields().chain([ANY_STATUS]))?;
         stream
             .session()
-            .send_fields(stream.id, Some(status), fields, body.is_empty())?;
+            .send_fields(stream.id, Some(status), fields(), body.is_empty())?;
         Ok(Self {
             stream,
             body,
@@ -153,6 +175,7 @@ impl<'a> ResponseSender<'a> {
             let trailers = if last { self.body.trailers() } else { None };
             self.send_chunk(chunk, last && trailers.is_none()).await?;
             if let Some(trailers) = &trailers {
+                check_size(stream, fields_of(trailers))?;
                 stream
                     .session()
                     .send_fields(stream.id, None, fields_of(trailers), true)?;

@@ -3,14 +3,17 @@
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 
+use crate::http2::memory::MemoryLoan;
+use crate::http2::session::Http2Session;
 use crate::server::ClientLimits;
 use crate::server::counters::ConnectionPhase;
-use crate::server::http2::session::Http2Session;
 use crate::server::worker::{ConnectionMonitor, Direction};
 
 /// Maximum total size of the request headers of a connection's open streams, in bytes. With
 /// compression, a client can send 30 KB in a few bytes.
 const MAX_HEADER_BYTES: usize = 1024 * 1024;
+/// Headers beyond that may be at most this many times their compressed size.
+const MAX_INFLATION: usize = 4;
 
 pub struct SharedSession {
     /// Never borrowed while the handler or a body runs.
@@ -40,6 +43,7 @@ impl SharedSession {
             received: Cell::new(0),
             shared: Rc::clone(self),
             head: Cell::new(0),
+            head_loan: Cell::default(),
         })
     }
 }
@@ -52,6 +56,8 @@ pub struct OpenStream {
     shared: Rc<SharedSession>,
     /// Memory used by the request's headers, in bytes.
     head: Cell<usize>,
+    /// The same if the connection had no room for them.
+    head_loan: Cell<MemoryLoan>,
 }
 
 impl OpenStream {
@@ -66,9 +72,29 @@ impl OpenStream {
     /// Sets the memory used by the request's headers. Returns false if the connection's streams
     /// exceed their limit.
     pub fn set_header_bytes(&self, head: usize) -> bool {
+        self.head_loan.take();
         let header_bytes = self.shared.header_bytes.get() - self.head.replace(head) + head;
         self.shared.header_bytes.set(header_bytes);
         header_bytes <= MAX_HEADER_BYTES
+    }
+
+    /// Finds memory for the headers that the session has just received. Returns false if there is
+    /// none.
+    ///
+    /// A client may use all its streams for requests with large tokens, so the node lends what the
+    /// connection lacks. It doesn't for headers that were much smaller on the wire.
+    pub(super) fn admit_headers(&self, head: usize) -> bool {
+        if self.set_header_bytes(head) {
+            return true;
+        }
+        self.set_header_bytes(0);
+
+        let session = self.session();
+        let is_inflated = session.section().size > MAX_INFLATION * session.section().block_size;
+        let mut loan = MemoryLoan::default();
+        let is_lent = !is_inflated && loan.grow(head);
+        self.head_loan.set(loan);
+        is_lent
     }
 }
 

@@ -1,6 +1,8 @@
 //! Counts what a client does, to detect behavior that only causes work.
 
-use crate::server::http2::frame::Http2Error;
+use std::time::Duration;
+
+use crate::http2::frame::Http2Error;
 
 /// Number of streams that a client may reset before their response, while more than half of all
 /// streams are reset. Browsers never reach it, but attacks by resetting streams need far more
@@ -8,6 +10,8 @@ use crate::server::http2::frame::Http2Error;
 const MAX_RESETS: u64 = 1000;
 /// After this many, requests that are reset before they start are neither processed nor logged.
 const FEW_RESETS: u64 = 20;
+/// A client that cancels a call after this long has waited for it, as with a timeout.
+const PATIENCE: Duration = Duration::from_millis(50);
 /// Number of errors in streams. Each makes the server reset one (CVE-2025-8671).
 const MAX_STREAM_ERRORS: u64 = 1024;
 /// Like nginx, allows this many bytes plus a share of all traffic for frames without useful data,
@@ -23,6 +27,8 @@ pub struct AbuseCounters {
     /// Streams that the client reset before their response.
     pub cancelled: u64,
     pub stream_errors: u64,
+    /// Canceled requests on which an upstream may still be working.
+    abandoned: u64,
     /// Bytes received, sent or decompressed since there was last no open stream.
     processed: u64,
     /// The part of `processed` that was headers and bodies.
@@ -45,6 +51,26 @@ impl AbuseCounters {
 
     pub fn resets_often(&self) -> bool {
         self.cancelled + self.stream_errors > FEW_RESETS
+    }
+
+    /// Called when a request has ended because the client canceled it after `waited`.
+    ///
+    /// A gRPC server learns of this and stops, so a call that times out leaves no work behind.
+    /// Other servers often don't notice until they respond.
+    pub(crate) fn request_cancelled(&mut self, is_call: bool, waited: Duration) {
+        if is_call && waited >= PATIENCE {
+            self.cancelled = self.cancelled.saturating_sub(1);
+        } else {
+            self.abandoned += 1;
+        }
+    }
+
+    /// Whether to ask the client for a new connection, which harms none of its open streams.
+    ///
+    /// This keeps a client from evading `max_streams` by canceling requests. It also keeps one user
+    /// behind a load balancer from getting the connection closed that others share.
+    pub(crate) fn is_worn_out(&self, max_streams: u32) -> bool {
+        self.abandoned > u64::from(max_streams) || self.stream_errors > MAX_STREAM_ERRORS / 2
     }
 
     pub fn check(&self) -> Result<(), Http2Error> {

@@ -1,16 +1,16 @@
-//! The decoded fields of a request, and the rules that make it malformed (RFC 9113, section 8).
+//! The decoded fields of a message, and the rules that make it malformed (RFC 9113, section 8).
 
 use std::ops::Range;
 
 use troop_http::syntax::is_token;
 use troop_http::{Headers, HopByHop};
 
-use crate::server::http2::frame::Http2Error;
-use crate::server::http2::hpack::{FIELD_OVERHEAD, HpackDecoder};
+use crate::http2::frame::Http2Error;
+use crate::http2::hpack::{FIELD_OVERHEAD, HpackDecoder};
 
 /// A section that is too large is still decoded, to keep the table in step with the client's. One
 /// with this many times the maximum size closes the connection.
-const BOMB_FACTOR: usize = 4;
+pub(crate) const BOMB_FACTOR: usize = 4;
 /// Maximum memory to keep for the next section, in bytes.
 const KEPT_MEMORY: usize = 4096;
 
@@ -20,6 +20,7 @@ pub enum PseudoField {
     Scheme,
     Authority,
     Path,
+    Status,
 }
 
 /// Headers or trailers.
@@ -30,15 +31,17 @@ pub struct FieldSection {
     pub content_length: Option<u64>,
     /// As SETTINGS_MAX_HEADER_LIST_SIZE counts it.
     pub size: usize,
+    /// The size of the compressed block, in bytes.
+    pub(crate) block_size: usize,
     /// If so, the fields are incomplete.
     pub is_too_large: bool,
     pub has_pseudo: bool,
     /// Whether a field is forbidden or misplaced, in headers as well as in trailers.
     pub is_malformed: bool,
-    /// Whether there is a pseudo-header field of responses or of an extension.
+    /// Whether there is a pseudo-header field that Troop doesn't support.
     has_foreign_pseudo: bool,
     /// Where each [`PseudoField`] is in `pseudo_values`.
-    pseudo: [Option<Range<usize>>; 4],
+    pseudo: [Option<Range<usize>>; 5],
     pseudo_values: Vec<u8>,
 }
 
@@ -50,21 +53,37 @@ impl FieldSection {
         block: &[u8],
         max_size: usize,
     ) -> Result<(), Http2Error> {
+        let max_decoded = max_size.saturating_mul(BOMB_FACTOR);
+        self.decode_up_to(decoder, block, max_size, max_decoded)
+    }
+
+    /// Fields beyond `max_size` are discarded. Fields beyond `max_decoded` are an error.
+    pub(crate) fn decode_up_to(
+        &mut self,
+        decoder: &mut HpackDecoder,
+        block: &[u8],
+        max_size: usize,
+        max_decoded: usize,
+    ) -> Result<(), Http2Error> {
         self.headers.clear();
         self.pseudo_values.clear();
         *self = Self {
             headers: std::mem::take(&mut self.headers),
             pseudo_values: std::mem::take(&mut self.pseudo_values),
+            block_size: block.len(),
             ..Self::default()
         };
+
         decoder.decode(block, |name, value| {
             self.size += name.len() + value.len() + FIELD_OVERHEAD;
-            if self.size / BOMB_FACTOR > max_size {
+            if self.size > max_decoded {
                 return Err(Http2Error::abuse("headers far too large"));
             } else if self.size > max_size {
                 self.is_too_large = true;
+            } else if name.is_empty() {
+                self.is_malformed = true;
             } else if name.starts_with(b":") {
-                self.add_pseudo(name, value)?;
+                self.add_pseudo(name, value);
             } else {
                 self.add(name, value);
             }
@@ -79,7 +98,7 @@ impl FieldSection {
         }
     }
 
-    fn add_pseudo(&mut self, name: &[u8], value: &[u8]) -> Result<(), Http2Error> {
+    fn add_pseudo(&mut self, name: &[u8], value: &[u8]) {
         self.has_pseudo = true;
         self.is_malformed |= !self.headers.is_empty();
         let field = match name {
@@ -87,17 +106,16 @@ impl FieldSection {
             b":scheme" => PseudoField::Scheme,
             b":authority" => PseudoField::Authority,
             b":path" => PseudoField::Path,
-            b":status" | b":protocol" => {
+            b":status" => PseudoField::Status,
+            _ => {
                 self.has_foreign_pseudo = true;
-                return Ok(());
+                return;
             }
-            _ => return Err(Http2Error::protocol("unknown pseudo-header field")),
         };
         let start = self.pseudo_values.len();
         self.pseudo_values.extend_from_slice(value);
         let earlier = self.pseudo[field as usize].replace(start..start + value.len());
         self.is_malformed |= earlier.is_some();
-        Ok(())
     }
 
     fn add(&mut self, name: &[u8], value: &[u8]) {
@@ -141,9 +159,25 @@ impl FieldSection {
         &path[..memchr::memchr(b'#', path).unwrap_or(path.len())]
     }
 
+    /// The status, if these are well-formed headers of a response (section 8.3.2).
+    pub fn status(&self) -> Option<u16> {
+        let has_only_status = self.pseudo.iter().flatten().count() == 1;
+        if self.is_malformed || self.has_foreign_pseudo || !has_only_status {
+            return None;
+        }
+        match self.pseudo(PseudoField::Status)? {
+            digits @ [b'1'..=b'9', b'0'..=b'9', b'0'..=b'9'] => {
+                let values = digits.iter().map(|digit| u16::from(digit - b'0'));
+                Some(values.fold(0, |status, value| 10 * status + value))
+            }
+            _ => None,
+        }
+    }
+
     /// Whether these are well-formed headers of a request (sections 8.3.1 and 8.5).
     pub fn is_request(&self) -> bool {
-        if self.is_malformed || self.has_foreign_pseudo {
+        let has_status = self.pseudo(PseudoField::Status).is_some();
+        if self.is_malformed || self.has_foreign_pseudo || has_status {
             return false;
         }
         match (
@@ -167,18 +201,8 @@ fn is_scheme(scheme: &[u8]) -> bool {
         .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'-' | b'.'))
 }
 
-/// Whether a target is UTF-8 without the delimiters that clients must percent-encode. The rules of
-/// HTTP/1 are applied later.
+/// Whether a target would be one word in a request line. The rules of HTTP/1 are applied later, so
+/// that both protocols accept the same targets.
 fn is_target(target: &[u8]) -> bool {
-    let mut is_query = false;
-    for byte in target {
-        match byte {
-            b'?' => is_query = true,
-            b'\t' | b' ' | b'<' | b'>' => return false,
-            b'`' if !is_query => return false,
-            b'"' if is_query => return false,
-            _ => {}
-        }
-    }
-    !target.is_empty() && std::str::from_utf8(target).is_ok()
+    !target.is_empty() && !target.iter().any(|byte| matches!(byte, b' ' | b'\t'))
 }

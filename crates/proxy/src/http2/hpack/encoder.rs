@@ -1,4 +1,4 @@
-//! Encodes the fields of responses.
+//! Encodes field blocks.
 
 use troop_http::syntax::{is_token, is_value, same};
 
@@ -8,11 +8,12 @@ use super::{
     WITHOUT_INDEXING, huffman,
 };
 
-/// Fields that stay out of the table. The size of a response must not confirm the guess of a secret
+/// Fields that stay out of the table. The size of a message must not confirm the guess of a secret
 /// (RFC 7541, section 7.1), and values that rarely repeat would only push out others.
-const UNINDEXED: [&[u8]; 9] = [
+const UNINDEXED: [&[u8]; 10] = [
     b"content-length",
     b"x-kong-request-id",
+    b"grpc-timeout",
     b"etag",
     b"age",
     b"location",
@@ -29,12 +30,21 @@ pub struct HpackEncoder {
     field_hashes: Vec<u8>,
     /// The same for names alone.
     name_hashes: Vec<u8>,
-    /// Whether the client has yet to be told the table's capacity.
+    /// Whether the peer has yet to be told the table's capacity.
     has_shrunk: bool,
+    /// Shorter strings are sent without the Huffman code.
+    min_coded: usize,
 }
 
 impl Default for HpackEncoder {
     fn default() -> Self {
+        Self::coding_from(1)
+    }
+}
+
+impl HpackEncoder {
+    /// An encoder that only uses the Huffman code for strings of at least this many bytes.
+    pub(crate) fn coding_from(min_coded: usize) -> Self {
         let (field_hashes, name_hashes) = STATIC
             .iter()
             .map(|(name, value)| (name.as_bytes(), value.as_bytes()))
@@ -45,12 +55,11 @@ impl Default for HpackEncoder {
             field_hashes,
             name_hashes,
             has_shrunk: false,
+            min_coded,
         }
     }
-}
 
-impl HpackEncoder {
-    /// Follows the client's SETTINGS_HEADER_TABLE_SIZE. The table never grows again.
+    /// Follows the peer's SETTINGS_HEADER_TABLE_SIZE. The table never grows again.
     pub fn limit_table(&mut self, capacity: usize) {
         if capacity < self.table.capacity() {
             self.table.set_capacity(capacity);
@@ -58,18 +67,23 @@ impl HpackEncoder {
         }
     }
 
-    /// Starts a field block. Trailers have no status.
+    /// Starts a field block. Requests and trailers have no status.
     pub fn begin(&mut self, out: &mut Vec<u8>, status: Option<u16>) {
         if std::mem::take(&mut self.has_shrunk) {
             SIZE_UPDATE.write(out, self.table.capacity());
         }
         if let Some(status) = status {
             let mut digits = itoa::Buffer::new();
-            let digits = digits.format(status).as_bytes();
-            match self.find_field(b":status", digits) {
-                Some(index) => INDEXED.write(out, index),
-                None => self.literal(out, b":status", digits),
-            }
+            self.pseudo_field(out, b":status", digits.format(status).as_bytes());
+        }
+    }
+
+    /// Appends a pseudo-header field, which must be valid.
+    #[inline]
+    pub(crate) fn pseudo_field(&mut self, out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+        match self.find_field(name, value) {
+            Some(index) => INDEXED.write(out, index),
+            None => self.literal(out, name, value),
         }
     }
 
@@ -96,11 +110,11 @@ impl HpackEncoder {
         };
         prefix.write(out, index.unwrap_or(0));
         if index.is_none() {
-            write_string(out, &name.to_ascii_lowercase());
+            self.write_string(out, &name.to_ascii_lowercase());
         }
-        write_string(out, value);
+        self.write_string(out, value);
         if is_added {
-            self.table.insert(name, value);
+            self.table.insert(name, value, true);
             self.field_hashes
                 .insert(FIRST_DYNAMIC - 1, hash(name, value));
             self.name_hashes.insert(FIRST_DYNAMIC - 1, hash(name, b""));
@@ -108,6 +122,18 @@ impl HpackEncoder {
             self.field_hashes.truncate(entries);
             self.name_hashes.truncate(entries);
         }
+    }
+
+    fn write_string(&self, out: &mut Vec<u8>, text: &[u8]) {
+        if text.len() >= self.min_coded {
+            let length = huffman::encoded_length(text);
+            if length <= text.len() {
+                HUFFMAN_STRING.write(out, length);
+                return huffman::encode(text, out);
+            }
+        }
+        RAW_STRING.write(out, text.len());
+        out.extend_from_slice(text);
     }
 
     #[inline]
@@ -140,15 +166,4 @@ impl HpackEncoder {
 fn hash(name: &[u8], value: &[u8]) -> u8 {
     let last = |text: &[u8]| text.last().map_or(0, |byte| usize::from(byte | 0x20));
     (name.len() * 29 + last(name) * 7 + value.len() * 11 + last(value)) as u8
-}
-
-fn write_string(out: &mut Vec<u8>, text: &[u8]) {
-    let length = huffman::encoded_length(text);
-    if length <= text.len() && !text.is_empty() {
-        HUFFMAN_STRING.write(out, length);
-        huffman::encode(text, out);
-    } else {
-        RAW_STRING.write(out, text.len());
-        out.extend_from_slice(text);
-    }
 }

@@ -1,7 +1,10 @@
 use bytes::BytesMut;
 
+use super::server::CONNECTION_WINDOW;
 use super::*;
-use crate::server::http2::frame::{HEAD, Http2Error, Http2Frame, PREFACE, flag, u31};
+use crate::http2::frame::{HEAD, Http2Error, Http2Frame, MAX_PAYLOAD, PREFACE, flag, u31};
+use crate::http2::memory::MAX_LENT;
+use crate::server::ClientLimits;
 
 /// `POST http:/`
 const REQUEST: &[u8] = &[0x83, 0x86, 0x84];
@@ -19,7 +22,7 @@ fn with_streams(ids: &[u32]) -> Http2Session {
     session
 }
 
-fn feed(
+pub(super) fn feed(
     session: &mut Http2Session,
     kind: u8,
     flags: u8,
@@ -37,7 +40,7 @@ fn update_window(session: &mut Http2Session, id: u32, by: u32) {
 
 /// Takes the output. Returns the stream of each frame of a kind, with the length of DATA or else
 /// the first number.
-fn sent(session: &mut Http2Session, wanted: u8) -> Vec<(u32, usize)> {
+pub(super) fn sent(session: &mut Http2Session, wanted: u8) -> Vec<(u32, usize)> {
     let mut found = Vec::new();
     while let Some(frame) = Http2Frame::parse(session.output()).unwrap() {
         let length = frame.payload.len();
@@ -52,7 +55,7 @@ fn sent(session: &mut Http2Session, wanted: u8) -> Vec<(u32, usize)> {
 }
 
 /// The length of the next chunk, or `None` for an error.
-fn read(session: &mut Http2Session, id: u32) -> Poll<Option<usize>> {
+pub(super) fn read(session: &mut Http2Session, id: u32) -> Poll<Option<usize>> {
     let polled = session.poll_data(id, &Context::from_waker(Waker::noop()));
     polled.map(|next| Some(next.transpose().ok()?.unwrap_or_default().len()))
 }
@@ -100,6 +103,56 @@ fn padding_and_unread_and_late_data_return_to_the_window() {
         window += updates.iter().map(|(_, by)| by).sum::<usize>();
         assert!(window <= CONNECTION_WINDOW);
     }
+}
+
+/// Sends data on these streams, which aren't read, until their windows or that of the connection
+/// are closed. Returns the number of bytes.
+fn stall(session: &mut Http2Session, ids: &[u32]) -> usize {
+    let (mut window, mut total) = (CONNECTION_WINDOW, 0);
+    for id in ids {
+        for _ in 0..STREAM_WINDOW / MAX_PAYLOAD {
+            if window < MAX_PAYLOAD {
+                return total;
+            }
+            feed(session, kind::DATA, 0, *id, &[0; MAX_PAYLOAD]).unwrap();
+            (window, total) = (window - MAX_PAYLOAD, total + MAX_PAYLOAD);
+            let updates = sent(session, kind::WINDOW_UPDATE);
+            window += updates.iter().map(|(_, by)| by).sum::<usize>();
+        }
+    }
+    total
+}
+
+/// This is the only test that borrows memory, as all tests of a process share it.
+#[test]
+fn stalled_streams_hold_up_no_others_while_the_node_has_memory() {
+    let ids: Vec<u32> = (1..256).step_by(2).collect();
+    let mut first = with_streams(&ids);
+    assert_eq!(stall(&mut first, &ids), ids.len() * STREAM_WINDOW);
+
+    let mut rest = MemoryLoan::default();
+    while rest.grow(1024) {}
+    assert_eq!(stall(&mut with_streams(&ids), &ids), CONNECTION_WINDOW);
+    drop(rest);
+
+    for id in &ids {
+        first.release(*id);
+    }
+    assert!(MemoryLoan::default().grow(MAX_LENT), "all is repaid");
+}
+
+#[test]
+fn a_client_that_ignores_goaway_gets_only_the_streams_that_were_on_their_way() {
+    let mut session = with_streams(&[]);
+    session.leave();
+    let mut accepted = 0;
+    for id in (1..1000).step_by(2) {
+        let opened = feed(&mut session, kind::HEADERS, WHOLE, id, REQUEST).unwrap();
+        accepted += u32::from(opened.is_some());
+        session.release(id);
+    }
+    assert_eq!(accepted, ClientLimits::default().streams);
+    assert!(session.is_finished());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Decodes the fields of requests.
+//! Decodes field blocks.
 
 use troop_http::syntax::{is_token, is_value};
 
@@ -6,9 +6,9 @@ use super::table::{HpackTable, MAX_CAPACITY};
 use super::{
     HUFFMAN_STRING, INDEXED, RAW_STRING, SIZE_UPDATE, WITH_INDEXING, WITHOUT_INDEXING, huffman,
 };
-use crate::server::http2::frame::Http2Error;
+use crate::http2::frame::{ErrorCode, Http2Error};
 
-const UNDECODABLE: Http2Error = Http2Error::protocol("invalid HPACK");
+const UNDECODABLE: Http2Error = Http2Error::new(ErrorCode::Compression, "invalid HPACK");
 
 #[derive(Default)]
 pub struct HpackDecoder {
@@ -20,8 +20,8 @@ impl HpackDecoder {
     /// can't be used anymore.
     ///
     /// Names are tokens in lower case, possibly after a colon, and values have no control
-    /// characters (RFC 9113, section 8.2.1). Nothing else enters the table, so a field that is
-    /// repeated needn't be checked again.
+    /// characters (RFC 9113, section 8.2.1). Any other field is passed with an empty name. It only
+    /// makes its own message malformed, so it still enters the table.
     pub fn decode(
         &mut self,
         mut block: &[u8],
@@ -35,22 +35,20 @@ impl HpackDecoder {
         while !block.is_empty() {
             if INDEXED.starts(block) {
                 let index = INDEXED.read(&mut block).ok_or(UNDECODABLE)?;
-                let (name, value) = self.table.get(index).ok_or(UNDECODABLE)?;
-                field(name, value)?;
+                let entry = self.table.get_with_validity(index);
+                let (name, value, is_valid) = entry.ok_or(UNDECODABLE)?;
+                field(if is_valid { name } else { &[] }, value)?;
                 continue;
             }
+
             let is_added = WITH_INDEXING.starts(block);
             let (name, value) = self.literal(&mut block, &mut text).ok_or(UNDECODABLE)?;
             let token = name.strip_prefix(b":").unwrap_or(name);
-            if !is_token(token) || token.iter().any(u8::is_ascii_uppercase) {
-                return Err(Http2Error::protocol("malformed field name"));
-            }
-            if !is_value(value) {
-                return Err(Http2Error::protocol("control character in a field"));
-            }
-            field(name, value)?;
+            let is_valid =
+                is_token(token) && !token.iter().any(u8::is_ascii_uppercase) && is_value(value);
+            field(if is_valid { name } else { &[] }, value)?;
             if is_added {
-                self.table.insert(name, value);
+                self.table.insert(name, value, is_valid);
             }
         }
         Ok(())

@@ -39,18 +39,32 @@ fn the_requests_of_the_rfc_are_decoded() {
 
 #[test]
 fn invalid_blocks_are_rejected() {
-    let cases: [(&str, &[u8]); 8] = [
+    let cases: [(&str, &[u8]); 6] = [
         ("a size update after a field", b"\x82\x20\x01a\x01b"),
         ("padding with zeros", b"\x04\x81\x18"),
         ("a whole byte of padding", b"\x04\x82\x1f\xff"),
         ("the end-of-string symbol", b"\x04\x84\xff\xff\xff\xff"),
         ("a long integer", b"\x0f\x80\x80\x80\x80\x00\x00"),
         ("an entry that didn't fit", b"\x3f\x02\x40\x01a\x01b\xbe"),
-        ("an empty name", b"\x00\x00\x00"),
-        ("a colon within a name", b"\x00\x03a:b\x00"),
     ];
     for (what, block) in cases {
         assert_eq!(decode(&mut HpackDecoder::default(), block), None, "{what}");
+    }
+}
+
+#[test]
+fn invalid_fields_lose_their_name_and_keep_their_place_in_the_table() {
+    let cases: [(&[u8], &str); 5] = [
+        (b"\x40\x01a\x01b", "a=b;"),
+        (b"\x40\x03a:b\x01c\x40\x01d\x01\x01", "=c;=\\x01;"),
+        (b"\xbe\xbf\xc0", "=\\x01;=c;a=b;"),
+        // These take only the names of the two invalid entries.
+        (b"\x0f\x2f\x01e\x0f\x30\x01f", "d=e;=f;"),
+        (b"\x00\x00\x00", "=;"),
+    ];
+    let mut decoder = HpackDecoder::default();
+    for (block, fields) in cases {
+        assert_eq!(decode(&mut decoder, block).as_deref(), Some(fields));
     }
 }
 

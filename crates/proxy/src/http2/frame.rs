@@ -40,8 +40,7 @@ pub mod setting {
     pub const ENABLE_CONNECT_PROTOCOL: u16 = 8;
 }
 
-/// The error codes that the server sends. `Protocol` may stand for any more specific one (section
-/// 5.4).
+/// The error codes that Troop sends (section 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorCode {
     NoError = 0,
@@ -52,10 +51,46 @@ pub enum ErrorCode {
     FrameSize = 6,
     RefusedStream = 7,
     Cancel = 8,
+    Compression = 9,
     EnhanceYourCalm = 11,
 }
 
-/// An error of the client that ends its connection. GOAWAY tells it both code and reason.
+/// An error code that the peer has sent. It may be one that Troop doesn't know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerErrorCode(pub u32);
+
+impl PeerErrorCode {
+    pub fn is(self, code: ErrorCode) -> bool {
+        self.0 == code as u32
+    }
+}
+
+impl std::fmt::Display for PeerErrorCode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        const NAMES: [&str; 14] = [
+            "NO_ERROR",
+            "PROTOCOL_ERROR",
+            "INTERNAL_ERROR",
+            "FLOW_CONTROL_ERROR",
+            "SETTINGS_TIMEOUT",
+            "STREAM_CLOSED",
+            "FRAME_SIZE_ERROR",
+            "REFUSED_STREAM",
+            "CANCEL",
+            "COMPRESSION_ERROR",
+            "CONNECT_ERROR",
+            "ENHANCE_YOUR_CALM",
+            "INADEQUATE_SECURITY",
+            "HTTP_1_1_REQUIRED",
+        ];
+        match NAMES.get(self.0 as usize) {
+            Some(name) => f.write_str(name),
+            None => write!(f, "error code {}", self.0),
+        }
+    }
+}
+
+/// An error of the peer that ends its connection. GOAWAY tells it both code and reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Http2Error {
@@ -77,7 +112,8 @@ impl Http2Error {
     }
 }
 
-pub const WRONG_LENGTH: Http2Error = Http2Error::protocol("frame with an invalid length");
+pub const WRONG_LENGTH: Http2Error =
+    Http2Error::new(ErrorCode::FrameSize, "frame with an invalid length");
 
 #[derive(Clone, Copy, Debug)]
 pub struct Http2Frame<'a> {

@@ -5,14 +5,18 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use troop_http::{BodyError, Headers};
 
-use super::{Http2Session, known};
-use crate::server::http2::frame::{ErrorCode, Http2Error, Http2Frame, MAX_PAYLOAD, flag};
+use super::client::FIRST_WINDOW;
+use super::{Http2Session, STREAM_WINDOW, SessionRole, known};
+use crate::http2::frame::{ErrorCode, Http2Error, Http2Frame, MAX_PAYLOAD, flag};
+
+/// A response with a chunk of this size is a bulk transfer, which needs a larger window.
+const BULK_CHUNK: usize = 4096;
 
 #[derive(Default)]
 pub struct ReceiveWindow {
-    /// What the client may still send.
+    /// What the peer may still send.
     available: usize,
-    /// What was freed without telling the client yet.
+    /// What was freed without telling the peer yet.
     freed: usize,
 }
 
@@ -24,14 +28,14 @@ impl ReceiveWindow {
         }
     }
 
-    /// Returns false if the client has exceeded the window.
+    /// Returns false if the peer has exceeded the window.
     fn consume(&mut self, bytes: usize) -> bool {
         let fits = bytes <= self.available;
         self.available = self.available.saturating_sub(bytes);
         fits
     }
 
-    /// Returns an increment if it is worth a frame. That depends on what the client has left, as
+    /// Returns an increment if it is worth a frame. That depends on what the peer has left, as
     /// stalled streams may occupy most of the window.
     fn free(&mut self, bytes: usize) -> Option<usize> {
         self.freed += bytes;
@@ -50,26 +54,38 @@ impl Http2Session {
         if !self.receive_window.consume(length) {
             return Err(Http2Error::new(ErrorCode::FlowControl, "window exceeded"));
         }
+        self.has_progress = true;
+
         let Some(stream) = self.streams.get_mut(&id).filter(|s| !s.is_reset) else {
             if !self.may_be_late(id) {
-                self.stream_error(id, ErrorCode::StreamClosed);
+                self.stream_error(id, ErrorCode::StreamClosed, "DATA on a closed stream");
             }
             self.open_connection_window(length);
             return Ok(());
         };
-        if stream.has_received_end {
-            return Err(Http2Error::protocol("DATA after the end of a stream"));
-        }
+
         let size = data.len() as u64;
-        let error = match stream.announced {
-            Some(left) if size > left || (is_last && size < left) => Some(ErrorCode::Protocol),
-            _ => (!stream.receive_window.consume(length)).then_some(ErrorCode::FlowControl),
+        let differs = |left: u64| size > left || (is_last && size < left);
+        let error = if stream.has_received_end {
+            Some((ErrorCode::StreamClosed, "DATA after the end"))
+        } else if !stream.has_head {
+            Some((ErrorCode::Protocol, "DATA before the headers"))
+        } else if stream.announced.is_some_and(differs) {
+            Some((
+                ErrorCode::Protocol,
+                "a body that differs from its Content-Length",
+            ))
+        } else if !stream.receive_window.consume(length) {
+            Some((ErrorCode::FlowControl, "window exceeded"))
+        } else {
+            None
         };
-        if let Some(code) = error {
-            self.stream_error(id, code);
+        if let Some((code, reason)) = error {
+            self.stream_error(id, code, reason);
             self.open_connection_window(length);
             return Ok(());
         }
+
         stream.announced = stream.announced.map(|left| left - size);
         // Data is copied and small frames are joined, so that the windows limit its memory.
         match stream.unread.back_mut() {
@@ -83,7 +99,7 @@ impl Http2Session {
         Ok(())
     }
 
-    /// The next chunk of a request's body, which is never empty; `None` at its end. The client may
+    /// The next chunk of a received body, which is never empty; `None` at its end. The peer may
     /// then replace the chunk before.
     pub fn poll_data(
         &mut self,
@@ -110,7 +126,7 @@ impl Http2Session {
         Poll::Pending
     }
 
-    /// Whether a request's body is complete, and all its chunks were read.
+    /// Whether a received body is complete, and all its chunks were read.
     pub fn is_read(&mut self, id: u32) -> bool {
         let stream = known(&mut self.streams, id);
         stream.has_received_end && stream.unread.is_empty() && stream.malformed.is_none()
@@ -120,7 +136,7 @@ impl Http2Session {
         Some(*known(&mut self.streams, id).trailers.take()?)
     }
 
-    /// Lets the client replace the chunk that was read last.
+    /// Lets the peer replace the chunk that was read last.
     pub fn free_taken(&mut self, id: u32) {
         let taken = std::mem::take(&mut known(&mut self.streams, id).taken);
         if taken > 0 {
@@ -128,18 +144,43 @@ impl Http2Session {
         }
     }
 
-    fn open_windows(&mut self, id: u32, bytes: usize) {
+    fn open_windows(&mut self, id: u32, mut bytes: usize) {
         self.open_connection_window(bytes);
         let stream = known(&mut self.streams, id);
-        if !stream.has_received_end
-            && !stream.is_reset
-            && let Some(increment) = stream.receive_window.free(bytes)
+        if stream.has_received_end || stream.is_reset {
+            return;
+        }
+
+        // Users share the window of a connection to an upstream, so it must never close. It is the
+        // windows of its streams that stay small if the node has no memory for them.
+        let growth = STREAM_WINDOW - FIRST_WINDOW;
+        if self.role == SessionRole::Client
+            && bytes >= BULK_CHUNK
+            && stream.window_loan.is_empty()
+            && stream.window_loan.grow(growth)
         {
+            bytes += growth;
+        }
+
+        if let Some(increment) = stream.receive_window.free(bytes) {
             self.write_window_update(id, increment);
         }
     }
 
-    pub(super) fn open_connection_window(&mut self, bytes: usize) {
+    /// Returns bytes that are no longer buffered to the connection's window.
+    ///
+    /// Stalled streams must not hold up the others. So when they fill the window, the connection
+    /// borrows enough memory from the node to keep room for one more stream.
+    pub(super) fn open_connection_window(&mut self, mut bytes: usize) {
+        let room = self.receive_window.available + self.receive_window.freed + bytes;
+        if room >= STREAM_WINDOW {
+            bytes -= self.window_loan.repay(bytes.min(room - STREAM_WINDOW));
+        } else if self.window_loan.grow(STREAM_WINDOW - room) {
+            bytes += STREAM_WINDOW - room;
+        } else if room == 0 {
+            tracing::debug!("HTTP/2 uploads wait: the node has no memory left for their buffers");
+        }
+
         if let Some(increment) = self.receive_window.free(bytes) {
             self.write_window_update(0, increment);
         }

@@ -74,9 +74,17 @@ pub const STATIC: &[(&str, &str)] = &[
     ("www-authenticate", ""),
 ];
 
+struct TableEntry {
+    /// The name, followed by the value.
+    text: Box<[u8]>,
+    name_length: usize,
+    /// Whether HTTP allows the field. The peer's table has it either way.
+    is_valid: bool,
+}
+
 pub struct HpackTable {
-    /// Name and value in one piece, and the length of the name. The newest entry comes first.
-    entries: VecDeque<(Box<[u8]>, usize)>,
+    /// The newest entry comes first.
+    entries: VecDeque<TableEntry>,
     size: usize,
     capacity: usize,
 }
@@ -95,11 +103,19 @@ impl HpackTable {
     /// The name and value at an index of either table.
     #[inline]
     pub fn get(&self, index: usize) -> Option<(&[u8], &[u8])> {
+        let (name, value, _) = self.get_with_validity(index)?;
+        Some((name, value))
+    }
+
+    /// Also returns whether the field is valid.
+    #[inline]
+    pub fn get_with_validity(&self, index: usize) -> Option<(&[u8], &[u8], bool)> {
         if let Some((name, value)) = STATIC.get(index.checked_sub(1)?) {
-            return Some((name.as_bytes(), value.as_bytes()));
+            return Some((name.as_bytes(), value.as_bytes(), true));
         }
-        let (field, name) = self.entries.get(index - FIRST_DYNAMIC)?;
-        Some(field.split_at(*name))
+        let entry = self.entries.get(index - FIRST_DYNAMIC)?;
+        let (name, value) = entry.text.split_at(entry.name_length);
+        Some((name, value, entry.is_valid))
     }
 
     pub fn dynamic_entries(&self) -> usize {
@@ -116,18 +132,21 @@ impl HpackTable {
     }
 
     /// An entry that exceeds the capacity empties the table (section 4.4).
-    pub fn insert(&mut self, name: &[u8], value: &[u8]) {
-        let field = [name, value].concat().into_boxed_slice();
-        self.size += field.len() + FIELD_OVERHEAD;
-        self.entries.push_front((field, name.len()));
+    pub fn insert(&mut self, name: &[u8], value: &[u8], is_valid: bool) {
+        self.size += name.len() + value.len() + FIELD_OVERHEAD;
+        self.entries.push_front(TableEntry {
+            text: [name, value].concat().into_boxed_slice(),
+            name_length: name.len(),
+            is_valid,
+        });
         self.evict();
     }
 
     fn evict(&mut self) {
         while self.size > self.capacity
-            && let Some((field, _)) = self.entries.pop_back()
+            && let Some(entry) = self.entries.pop_back()
         {
-            self.size -= field.len() + FIELD_OVERHEAD;
+            self.size -= entry.text.len() + FIELD_OVERHEAD;
         }
     }
 }

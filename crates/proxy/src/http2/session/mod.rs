@@ -4,14 +4,18 @@
 //! | module | contents |
 //! |---|---|
 //! | [`receive`] | dispatches frames, and handles those that control the connection |
-//! | [`headers`] | receives headers and trailers |
+//! | [`headers`] | assembles and decodes field blocks |
 //! | [`data`] | receives bodies, and opens windows as they are read |
-//! | [`send`] | sends responses, in turns and within the client's windows |
+//! | [`send`] | sends messages, in turns and within the peer's windows |
+//! | [`server`] | what only a server does: accepts requests |
+//! | [`client`] | what only a client does: opens streams and receives responses |
 
+mod client;
 mod data;
 mod headers;
 mod receive;
 mod send;
+mod server;
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
@@ -20,23 +24,21 @@ use ahash::AHashMap;
 use bytes::Bytes;
 use troop_http::Headers;
 
-use crate::server::ClientLimits;
-use crate::server::http2::abuse::AbuseCounters;
-use crate::server::http2::fields::FieldSection;
-use crate::server::http2::frame::{self, ErrorCode, MAX_PAYLOAD, MAX_U31, kind, setting};
-use crate::server::http2::hpack::{FIELD_OVERHEAD, HpackDecoder, HpackEncoder};
+use crate::http2::abuse::AbuseCounters;
+use crate::http2::fields::FieldSection;
+use crate::http2::frame::{self, ErrorCode, kind};
+use crate::http2::hpack::{HpackDecoder, HpackEncoder};
+use crate::http2::memory::MemoryLoan;
+pub use client::{Http2Request, StreamCapacity, StreamFailure};
 use data::ReceiveWindow;
-pub use headers::NewStream;
 use headers::PartialBlock;
 use receive::ExpectedInput;
+pub use server::NewStream;
 
-/// Flow-control windows for requests, in bytes.
+/// The largest flow-control window that a stream gets, in bytes.
 const STREAM_WINDOW: usize = 256 * 1024;
-const CONNECTION_WINDOW: usize = 4 * STREAM_WINDOW;
 /// Every window until its receiver says otherwise (RFC 9113, section 6.9.2).
 const DEFAULT_WINDOW: u16 = 65_535;
-/// The payload of the PING that follows the first GOAWAY.
-const LEAVING: [u8; 8] = *b"shutdown";
 /// Number of streams for which an idle connection keeps room.
 const KEPT_STREAMS: usize = 16;
 
@@ -52,30 +54,55 @@ pub enum CloseStage {
     Closed,
 }
 
-/// The server's end of a connection.
+/// Which end of the connection Troop is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SessionRole {
+    Server,
+    Client,
+}
+
+/// One end of a connection: the server's from [`Self::new`], or the client's from [`Self::client`].
 ///
-/// A stream that [`Self::receive`] returns is known until [`Self::release`] is called for it. Other
-/// methods panic if they get the ID of an unknown stream.
+/// A stream that [`Self::receive`] or [`Self::open`] returns is known until [`Self::release`] is
+/// called for it. Other methods panic if they get the ID of an unknown stream.
 pub struct Http2Session {
     pub counters: AbuseCounters,
+    role: SessionRole,
     max_streams: usize,
-    /// Maximum size of a decoded field section.
+    /// A decoded field section that is larger than this fails its stream.
     max_section: usize,
+    /// A field block that is larger than one of these, before or after it is decoded, closes the
+    /// connection.
+    max_block: usize,
+    max_decoded: usize,
+    /// The limits that the peer has announced.
+    peer_max_streams: usize,
+    peer_max_section: Option<usize>,
+
     stage: CloseStage,
-    /// Whether the client has sent GOAWAY.
-    is_client_leaving: bool,
+    /// Whether the peer has sent GOAWAY.
+    is_peer_leaving: bool,
+    /// Streams that the client has opened since it was asked not to.
+    late_streams: usize,
+    awaits_pong: bool,
+    /// Whether headers or data have arrived since [`Self::take_progress`] was called.
+    has_progress: bool,
+
     streams: AHashMap<u32, StreamState>,
-    /// The highest IDs that the client has used, that were accepted, and that the server has reset
-    /// or ignored.
+    /// The highest IDs that the client has used, that the server has accepted, and that this end
+    /// has reset or ignored.
     last_seen: u32,
     last_accepted: u32,
     last_reset: u32,
+    resets_sent: u64,
 
     expected: ExpectedInput,
     partial: Option<PartialBlock>,
     decoder: HpackDecoder,
     section: FieldSection,
     receive_window: ReceiveWindow,
+    /// By how much the window has grown for streams that are stalled.
+    window_loan: MemoryLoan,
 
     encoder: HpackEncoder,
     output: Vec<u8>,
@@ -90,13 +117,22 @@ pub struct Http2Session {
 
 #[derive(Default)]
 struct StreamState {
+    /// Whether the headers of the request, or of the final response, have arrived.
+    has_head: bool,
     has_received_end: bool,
     has_responded: bool,
     has_sent_end: bool,
     /// By either side, or because the connection is closed.
     is_reset: bool,
+    /// Whether the client has reset it before its response.
+    is_cancelled: bool,
+    /// Why it was reset. Only a client asks for that.
+    failure: Option<StreamFailure>,
 
-    /// Chunks of the request's body.
+    is_head_request: bool,
+    /// The status and headers that a client has received and not read yet.
+    response: Option<(u16, Headers)>,
+    /// Chunks of the received body.
     unread: VecDeque<Vec<u8>>,
     /// Length of the chunk that was read last, which still occupies the windows.
     taken: usize,
@@ -106,11 +142,13 @@ struct StreamState {
     /// Why the request's body is invalid.
     malformed: Option<&'static str>,
     receive_window: ReceiveWindow,
+    /// By how much the window has grown for a large response.
+    window_loan: MemoryLoan,
 
-    /// The rest of a chunk of the response, and whether it is the last.
+    /// The rest of a chunk that is being sent, and whether it is the last.
     unsent: Bytes,
     is_last_chunk: bool,
-    /// Negative if the client has lowered the initial window by more than was left.
+    /// Negative if the peer has lowered the initial window by more than was left.
     send_window: i64,
     awaits_turn: bool,
 
@@ -122,6 +160,12 @@ struct StreamState {
 impl StreamState {
     fn is_closed(&self) -> bool {
         self.is_reset || (self.has_received_end && self.has_sent_end)
+    }
+
+    /// Like `abort`, with a reason. The first reason is the one that counts.
+    fn fail(&mut self, failure: StreamFailure) {
+        self.failure.get_or_insert(failure);
+        self.abort();
     }
 
     fn abort(&mut self) {
@@ -156,44 +200,53 @@ fn known(streams: &mut AHashMap<u32, StreamState>, id: u32) -> &mut StreamState 
 }
 
 impl Http2Session {
-    /// A new connection, with the server's preface as its output.
-    pub fn new(limits: &ClientLimits) -> Self {
-        let overhead = limits.head.fields.saturating_mul(FIELD_OVERHEAD);
-        let mut session = Self {
+    /// A session whose limits have yet to be set and announced.
+    fn with_role(role: SessionRole) -> Self {
+        Self {
             counters: AbuseCounters::default(),
-            max_streams: limits.streams as usize,
-            max_section: limits.head.size.saturating_add(overhead),
+            role,
+            max_streams: 0,
+            max_section: 0,
+            max_block: 0,
+            max_decoded: 0,
+            peer_max_streams: usize::MAX,
+            peer_max_section: None,
             stage: CloseStage::Serving,
-            is_client_leaving: false,
+            is_peer_leaving: false,
+            late_streams: 0,
+            awaits_pong: false,
+            has_progress: false,
             streams: AHashMap::new(),
             last_seen: 0,
             last_accepted: 0,
             last_reset: 0,
+            resets_sent: 0,
             expected: ExpectedInput::Preface,
             partial: None,
             decoder: HpackDecoder::default(),
             section: FieldSection::default(),
-            receive_window: ReceiveWindow::new(CONNECTION_WINDOW),
+            receive_window: ReceiveWindow::default(),
+            window_loan: MemoryLoan::default(),
             encoder: HpackEncoder::default(),
             output: Vec::new(),
             writer: WakerSlot::default(),
             send_window: i64::from(DEFAULT_WINDOW),
             initial_window: i64::from(DEFAULT_WINDOW),
             turns: VecDeque::new(),
-        };
-        let mut settings = Vec::new();
-        for (id, value) in [
-            (setting::MAX_CONCURRENT_STREAMS, session.max_streams),
-            (setting::INITIAL_WINDOW_SIZE, STREAM_WINDOW),
-            (setting::MAX_FRAME_SIZE, MAX_PAYLOAD),
-            (setting::MAX_HEADER_LIST_SIZE, session.max_section),
-        ] {
-            settings.extend_from_slice(&id.to_be_bytes());
-            settings.extend_from_slice(&u32::try_from(value).unwrap_or(u32::MAX).to_be_bytes());
         }
-        session.write(kind::SETTINGS, 0, 0, &settings);
-        session.write_window_update(0, CONNECTION_WINDOW - usize::from(DEFAULT_WINDOW));
-        session
+    }
+
+    /// Sends this end's settings, and opens the connection's window.
+    fn announce(&mut self, settings: &[(u16, usize)], window: usize) {
+        let mut payload = Vec::new();
+        for (id, value) in settings {
+            payload.extend_from_slice(&id.to_be_bytes());
+            payload.extend_from_slice(&u32::try_from(*value).unwrap_or(u32::MAX).to_be_bytes());
+        }
+        self.write(kind::SETTINGS, 0, 0, &payload);
+
+        self.receive_window = ReceiveWindow::new(window);
+        self.write_window_update(0, window - usize::from(DEFAULT_WINDOW));
     }
 
     pub fn stage(&self) -> CloseStage {
@@ -207,20 +260,10 @@ impl Http2Session {
 
     /// Whether there are no streams, and no more are expected.
     pub fn is_finished(&self) -> bool {
-        self.is_idle() && (self.stage == CloseStage::Finishing || self.is_client_leaving)
+        self.is_idle() && (self.stage == CloseStage::Finishing || self.is_peer_leaving)
     }
 
-    /// Asks the client not to open more streams. Once it has responded to the PING, all that it
-    /// opened before have arrived.
-    pub fn leave(&mut self) {
-        if self.stage == CloseStage::Serving {
-            self.stage = CloseStage::Leaving;
-            self.write_goaway(MAX_U31, ErrorCode::NoError, "");
-            self.write(kind::PING, 0, 0, &LEAVING);
-        }
-    }
-
-    /// Ends all streams, and tells the client unless it knows.
+    /// Ends all streams, and tells the peer unless it knows.
     pub fn close(&mut self, code: ErrorCode, reason: &str) {
         if self.stage < CloseStage::Finishing || code != ErrorCode::NoError {
             self.write_goaway(self.last_accepted, code, reason);
@@ -228,7 +271,7 @@ impl Http2Session {
         self.abort();
     }
 
-    /// Ends all streams, as the client is gone.
+    /// Ends all streams, as the peer is gone.
     pub fn abort(&mut self) {
         self.stage = CloseStage::Closed;
         self.streams.values_mut().for_each(StreamState::abort);
@@ -264,7 +307,7 @@ impl Http2Session {
         };
         if !stream.is_closed() {
             // a complete response stays valid (RFC 9113, section 8.1)
-            let code = if stream.has_sent_end {
+            let code = if self.role == SessionRole::Server && stream.has_sent_end {
                 ErrorCode::NoError
             } else {
                 ErrorCode::Cancel
@@ -283,19 +326,21 @@ impl Http2Session {
         }
     }
 
-    /// Resets a stream, known or not, because of an error of the client.
-    fn stream_error(&mut self, id: u32, code: ErrorCode) {
+    /// Resets a stream, known or not, because of an error of the peer.
+    fn stream_error(&mut self, id: u32, code: ErrorCode, reason: &'static str) {
+        tracing::debug!(stream = id, ?code, reason, "resetting an HTTP/2 stream");
         self.counters.stream_errors += 1;
         if let Some(stream) = self.streams.get_mut(&id) {
-            if code == ErrorCode::Protocol {
+            // An upstream must not get the rest of a malformed request, or it might act on it.
+            if self.role == SessionRole::Server && code == ErrorCode::Protocol {
                 stream.malformed = Some("framing of HTTP/2");
             }
-            stream.abort();
+            stream.fail(StreamFailure::Malformed(reason));
         }
         self.write_reset(id, code);
     }
 
-    /// Whether the client may have sent a frame for this closed stream before it learned of a
+    /// Whether the peer may have sent a frame for this closed stream before it learned of a
     /// reset. Frames of any closed stream may be discarded (RFC 9113, section 5.1), so there is no
     /// list of those that were reset.
     fn may_be_late(&self, id: u32) -> bool {
@@ -317,6 +362,7 @@ impl Http2Session {
 
     fn write_reset(&mut self, id: u32, code: ErrorCode) {
         self.last_reset = self.last_reset.max(id);
+        self.resets_sent += 1;
         self.write(kind::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
     }
 
@@ -336,5 +382,7 @@ impl Http2Session {
     }
 }
 
+#[cfg(test)]
+mod client_tests;
 #[cfg(test)]
 mod tests;

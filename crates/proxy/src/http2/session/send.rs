@@ -1,4 +1,4 @@
-//! Sends responses. All frames go into one buffer, so that one system call writes those of many
+//! Sends messages. All frames go into one buffer, so that one system call writes those of many
 //! streams. Streams take turns with their data, a frame at a time.
 
 use std::collections::VecDeque;
@@ -6,16 +6,20 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
 
-use super::{Http2Session, StreamState, WakerSlot, known};
+use super::{Http2Session, SessionRole, StreamState, WakerSlot, known};
 use crate::buffers;
 use crate::handler::ExchangeEnd;
-use crate::server::http2::frame::{self, MAX_PAYLOAD, flag, kind};
+use crate::http2::frame::{self, MAX_PAYLOAD, flag, kind};
+use crate::http2::hpack::FIELD_OVERHEAD;
 
 /// With this much output, data waits in its stream.
 const FULL_OUTPUT: usize = 64 * 1024;
-/// With this much, nothing is read. Data alone never reaches it, so that a client can still cancel
-/// a download or send a request.
-const CONGESTED_OUTPUT: usize = 2 * FULL_OUTPUT;
+/// With this much, a server reads nothing, and a client opens no stream. Data alone never reaches
+/// it, so that a client can still cancel a download or send a request.
+pub(super) const CONGESTED_OUTPUT: usize = 2 * FULL_OUTPUT;
+/// With this much, a client reads nothing. It must go on for longer than a server, or both could
+/// wait for each other.
+const CONGESTED_CLIENT_OUTPUT: usize = 16 * FULL_OUTPUT;
 
 /// The output only holds memory while it has data.
 pub fn with_memory(output: &mut Vec<u8>) -> &mut Vec<u8> {
@@ -39,6 +43,17 @@ impl StreamState {
 }
 
 impl Http2Session {
+    /// The peer's limit for a field section, if these fields exceed it. They must not be sent then,
+    /// as some peers would close the connection (RFC 9113, section 6.5.2).
+    pub fn exceeded_limit<'a>(
+        &self,
+        fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    ) -> Option<usize> {
+        let limit = self.peer_max_section?;
+        let sizes = fields.map(|(name, value)| name.len() + value.len() + FIELD_OVERHEAD);
+        (sizes.sum::<usize>() > limit).then_some(limit)
+    }
+
     /// Sends headers, or without a status, trailers. Fails if the stream was reset.
     pub fn send_fields<'a>(
         &mut self,
@@ -154,7 +169,7 @@ impl Http2Session {
         }
     }
 
-    /// The bytes to send to the client.
+    /// The bytes to send to the peer.
     pub fn output(&self) -> &[u8] {
         &self.output
     }
@@ -168,9 +183,12 @@ impl Http2Session {
         }
     }
 
-    /// Whether input has to wait, as it could add to output that the client doesn't read.
+    /// Whether input has to wait, as it could add to output that the peer doesn't read.
     pub fn is_congested(&self) -> bool {
-        self.output.len() >= CONGESTED_OUTPUT
+        match self.role {
+            SessionRole::Server => self.output.len() >= CONGESTED_OUTPUT,
+            SessionRole::Client => self.output.len() >= CONGESTED_CLIENT_OUTPUT,
+        }
     }
 
     /// Sets the task to wake when there is new output, or the last stream is released.

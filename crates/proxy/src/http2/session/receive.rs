@@ -2,15 +2,18 @@
 
 use bytes::{Buf, BytesMut};
 
-use super::{CloseStage, Http2Session, LEAVING, NewStream};
-use crate::server::http2::frame::{
-    ErrorCode, HEAD, Http2Error, Http2Frame, MAX_PAYLOAD, MAX_U31, PREFACE, WRONG_LENGTH, flag,
-    kind, setting, u31,
+use super::server::LEAVING;
+use super::{CloseStage, Http2Session, NewStream, SessionRole, StreamFailure};
+use crate::http2::frame::{
+    ErrorCode, HEAD, Http2Error, Http2Frame, MAX_PAYLOAD, MAX_U31, PREFACE, PeerErrorCode,
+    WRONG_LENGTH, flag, kind, setting, u31,
 };
 
 const INVALID_PREFACE: Http2Error = Http2Error::protocol("invalid preface");
 const WINDOW_TOO_LARGE: Http2Error = Http2Error::new(ErrorCode::FlowControl, "window too large");
 const MAX_WINDOW: i64 = MAX_U31 as i64;
+/// How many bytes of the explanation in a GOAWAY frame are logged.
+const MAX_LOGGED_DETAILS: usize = 200;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ExpectedInput {
@@ -20,14 +23,18 @@ pub enum ExpectedInput {
 }
 
 impl Http2Session {
-    /// Consumes frames until one opens a stream. Returns `None` if more input is needed. An error
-    /// closes the session.
+    /// Consumes frames until one opens a stream, which only happens to a server. Returns `None` if
+    /// more input is needed. An error closes the session.
     pub fn receive(&mut self, input: &mut BytesMut) -> Result<Option<NewStream>, Http2Error> {
         if self.stage == CloseStage::Closed {
             return Ok(None);
         }
-        self.receive_frames(input)
-            .inspect_err(|error| self.close(error.code, error.reason))
+        self.receive_frames(input).inspect_err(|error| {
+            for stream in self.streams.values_mut() {
+                stream.fail(StreamFailure::Malformed(error.reason));
+            }
+            self.close(error.code, error.reason);
+        })
     }
 
     fn receive_frames(&mut self, input: &mut BytesMut) -> Result<Option<NewStream>, Http2Error> {
@@ -40,7 +47,10 @@ impl Http2Session {
             self.expected = ExpectedInput::Settings;
         }
         loop {
-            self.counters.check()?;
+            // Any user could make an upstream's connection look abusive, by canceling requests.
+            if self.role == SessionRole::Server {
+                self.counters.check()?;
+            }
             let Some(frame) = Http2Frame::parse(input)? else {
                 self.section.shrink();
                 return Ok(None);
@@ -68,9 +78,10 @@ impl Http2Session {
         // even IDs are for pushed streams, of which there are none
         let is_of_client = frame.stream % 2 == 1;
         let was_opened = is_of_client && frame.stream <= self.last_seen;
+        let may_open = is_of_client && self.role == SessionRole::Server;
         let is_of_connection = frame.stream == 0;
         match frame.kind {
-            kind::HEADERS if is_of_client => return self.on_headers(frame),
+            kind::HEADERS if may_open || was_opened => return self.on_headers(frame),
             kind::DATA if was_opened => self.on_data(frame)?,
             kind::RST_STREAM if was_opened => self.on_reset(frame)?,
             kind::WINDOW_UPDATE if was_opened || is_of_connection => {
@@ -79,9 +90,8 @@ impl Http2Session {
             kind::PRIORITY if !is_of_connection => self.on_priority(frame, was_opened)?,
             kind::SETTINGS if is_of_connection => self.on_settings(frame)?,
             kind::PING if is_of_connection => self.on_ping(frame)?,
-            kind::GOAWAY if frame.payload.len() < 8 => return Err(WRONG_LENGTH),
-            kind::GOAWAY if is_of_connection => self.is_client_leaving = true,
-            kind::PUSH_PROMISE => return Err(Http2Error::protocol("PUSH_PROMISE from a client")),
+            kind::GOAWAY if is_of_connection => self.on_goaway(frame)?,
+            kind::PUSH_PROMISE => return Err(Http2Error::protocol("PUSH_PROMISE is not allowed")),
             known if known <= kind::CONTINUATION => {
                 return Err(Http2Error::protocol("frame not allowed on this stream"));
             }
@@ -92,26 +102,46 @@ impl Http2Session {
     }
 
     fn on_reset(&mut self, frame: Http2Frame<'_>) -> Result<(), Http2Error> {
-        frame.exactly::<4>()?;
+        let code = PeerErrorCode(u32::from_be_bytes(frame.exactly()?));
         if let Some(stream) = self.streams.get_mut(&frame.stream)
             && !stream.is_closed()
         {
-            self.counters.cancelled += u64::from(!stream.has_responded);
-            stream.abort();
+            stream.is_cancelled = !stream.has_responded;
+            self.counters.cancelled += u64::from(stream.is_cancelled);
+            stream.fail(match code.is(ErrorCode::RefusedStream) {
+                true => StreamFailure::Refused,
+                false => StreamFailure::Reset(code),
+            });
+        }
+        Ok(())
+    }
+
+    fn on_goaway(&mut self, frame: Http2Frame<'_>) -> Result<(), Http2Error> {
+        let (last, rest) = frame.payload.split_first_chunk().ok_or(WRONG_LENGTH)?;
+        let (code, details) = rest.split_first_chunk().ok_or(WRONG_LENGTH)?;
+        self.is_peer_leaving = true;
+
+        if self.role == SessionRole::Client {
+            let (last, code) = (u31(*last), PeerErrorCode(u32::from_be_bytes(*code)));
+            let details = details[..details.len().min(MAX_LOGGED_DETAILS)].escape_ascii();
+            tracing::debug!(last_stream = last, %code, %details, "the upstream has sent GOAWAY");
+            self.refuse_streams_after(last);
         }
         Ok(())
     }
 
     /// Priorities are deprecated (section 5.3.2), and only validated.
     fn on_priority(&mut self, frame: Http2Frame<'_>, was_opened: bool) -> Result<(), Http2Error> {
-        let [dependency @ .., _weight] = frame.exactly::<5>()?;
-        if u31(dependency) == frame.stream {
-            // an idle stream can't be reset
-            if !was_opened {
-                return Err(Http2Error::protocol("stream depends on itself"));
-            }
-            self.stream_error(frame.stream, ErrorCode::Protocol);
+        let error = match frame.exactly::<5>() {
+            Ok([dependency @ .., _weight]) if u31(dependency) != frame.stream => return Ok(()),
+            Ok(_) => Http2Error::protocol("stream depends on itself"),
+            Err(error) => error,
+        };
+        // an idle stream can't be reset
+        if !was_opened {
+            return Err(error);
         }
+        self.stream_error(frame.stream, error.code, error.reason);
         Ok(())
     }
 
@@ -120,8 +150,9 @@ impl Http2Session {
         if !frame.has(flag::ACK) {
             self.write(kind::PING, flag::ACK, 0, &payload);
         } else if self.stage == CloseStage::Leaving && payload == LEAVING {
-            self.stage = CloseStage::Finishing;
-            self.write_goaway(self.last_accepted, ErrorCode::NoError, "");
+            self.stop_accepting();
+        } else {
+            self.awaits_pong = false;
         }
         Ok(())
     }
@@ -129,9 +160,12 @@ impl Http2Session {
     fn on_window_update(&mut self, frame: Http2Frame<'_>) -> Result<(), Http2Error> {
         let increment = i64::from(u31(frame.exactly()?));
         if increment == 0 {
-            return Err(Http2Error::protocol("window update of 0"));
-        }
-        if frame.stream == 0 {
+            let error = Http2Error::protocol("window update of 0");
+            if frame.stream == 0 {
+                return Err(error);
+            }
+            self.stream_error(frame.stream, error.code, error.reason);
+        } else if frame.stream == 0 {
             self.send_window += increment;
             if self.send_window > MAX_WINDOW {
                 return Err(WINDOW_TOO_LARGE);
@@ -141,7 +175,7 @@ impl Http2Session {
         {
             stream.send_window += increment;
             if stream.send_window > MAX_WINDOW {
-                self.stream_error(frame.stream, ErrorCode::FlowControl);
+                self.stream_error(frame.stream, WINDOW_TOO_LARGE.code, WINDOW_TOO_LARGE.reason);
             } else {
                 stream.await_turn(frame.stream, &mut self.turns);
             }
@@ -152,7 +186,7 @@ impl Http2Session {
 
     fn on_settings(&mut self, frame: Http2Frame<'_>) -> Result<(), Http2Error> {
         if frame.has(flag::ACK) {
-            // the server's settings apply from the start
+            // Troop's own settings apply from the start
             frame.exactly::<0>()?;
             return Ok(());
         }
@@ -164,7 +198,6 @@ impl Http2Session {
             let (id, value) = (u16::from_be_bytes([a, b]), u32::from_be_bytes(value));
             let allowed = match id {
                 setting::ENABLE_PUSH | setting::ENABLE_CONNECT_PROTOCOL => 0..=1,
-                setting::INITIAL_WINDOW_SIZE => 0..=MAX_U31,
                 setting::MAX_FRAME_SIZE => MAX_PAYLOAD as u32..=0xff_ffff,
                 _ => 0..=u32::MAX,
             };
@@ -173,7 +206,10 @@ impl Http2Session {
             }
             match id {
                 setting::HEADER_TABLE_SIZE => self.encoder.limit_table(value as usize),
+                setting::INITIAL_WINDOW_SIZE if value > MAX_U31 => return Err(WINDOW_TOO_LARGE),
                 setting::INITIAL_WINDOW_SIZE => self.initial_window = i64::from(value),
+                setting::MAX_CONCURRENT_STREAMS => self.peer_max_streams = value as usize,
+                setting::MAX_HEADER_LIST_SIZE => self.peer_max_section = Some(value as usize),
                 _ => {}
             }
         }
