@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the tools, servers and clients of the tests into target/tools, as any user. Starts nothing.
 # What is already installed from the same list or lock file stays as it is.
-#   tests/tools/install.sh [conda | debian | python | npm | model | gateway_api]...
+#   tests/tools/install.sh [conda | debian | python | npm | model | gateway_api | h2spec]...
 set -euo pipefail
 shopt -s inherit_errexit nullglob
 cd "$(dirname "$0")/../.."
@@ -127,7 +127,18 @@ install_gateway_api() {
     once "$TOOLS/gateway-api" tests/kubernetes/conformance/go.{mod,sum} -- copy_gateway_api "$TOOLS/gateway-api"
 }
 
-[ $# != 0 ] || set -- conda debian python npm model gateway_api
+# Neither conda-forge nor Debian has h2spec.
+build_h2spec() {
+    local settings=${GOENV:-${XDG_CONFIG_HOME:-$HOME/.config}/go/env}
+    GOENV=$settings XDG_CONFIG_HOME=$TOOLS/cache go -C tests/tools/h2spec build -o "$1/h2spec" github.com/summerwind/h2spec/cmd/h2spec
+}
+
+install_h2spec() {
+    once "$TOOLS/h2spec" tests/tools/h2spec/go.{mod,sum} -- build_h2spec "$TOOLS/h2spec"
+    ln -sf "$TOOLS/h2spec/h2spec" "$TOOLS/bin"
+}
+
+[ $# != 0 ] || set -- conda debian python npm model gateway_api h2spec
 mkdir -p "$TOOLS/bin"
 exec 9> "$TOOLS/lock"
 flock 9

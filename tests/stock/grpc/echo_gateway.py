@@ -47,9 +47,9 @@ class EchoGateway:
             self.node.admin("POST", f"/routes/{name}/plugins", {"name": plugin, "config": config})
         return name
 
-    def client(self, host: str) -> services.EchoStub:
+    def client(self, host: str, *more: tuple[str, str]) -> services.EchoStub:
         # retries would hide failures, and a growing window the effect of flow control
-        options = [*OPTIONS, ("grpc.default_authority", host), ("grpc.enable_retries", 0), ("grpc.http2.bdp_probe", 0)]
+        options = [*OPTIONS, ("grpc.default_authority", host), ("grpc.enable_retries", 0), ("grpc.http2.bdp_probe", 0), *more]
         return services.EchoStub(self.lab.enter_context(grpc.insecure_channel(f"127.0.0.1:{self.node.port}", options)))
 
     def stub(self, plugins: Plugins | None = None, **service: object) -> services.EchoStub:
