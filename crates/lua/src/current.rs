@@ -10,6 +10,7 @@ use troop_plugin::{Env, Exchange, Phases, Reply, Services};
 use troop_runtime::services::config_view::EmptyConfig;
 use uuid::Uuid;
 
+use crate::custom_plugin::calls::BundledCall;
 use crate::socket::SocketCall;
 
 /// The phases that can have Lua code.
@@ -119,6 +120,8 @@ pub enum LuaEvent {
     Sleep(f64),
     /// The end of this operation.
     Socket(Box<SocketCall>),
+    /// The end of this phase of a bundled plugin.
+    Bundled(Box<BundledCall>),
 }
 
 /// What the Lua code of a request shares between phases.

@@ -18,6 +18,7 @@
 //! | [`dictionary`] | values that all workers share |
 //! | [`socket`] | connections to other servers |
 //! | [`spans`] | what code adds to traces |
+//! | [`log`] | the messages that code writes |
 //! | [`process`] | the settings, and the IDs of workers |
 //! | [`library`] | the parts of the library that are loaded on demand |
 //! | [`request_changes`] | changes to requests, with templates as values |
@@ -42,6 +43,7 @@ pub mod exit_functions;
 mod json;
 mod library;
 mod limits;
+pub mod log;
 mod native;
 mod pattern;
 pub mod phases;

@@ -15,26 +15,30 @@ macro_rules! files {
 
 /// For `require`, in addition to the small ones in `library/modules.lua`.
 const MODULES: LibraryFiles = files!("modules":
-    "debug" "ffi-zlib" "lfs" "ltn12" "mime" "ngx.ssl" "string.buffer" "zlib"
+    "debug" "ffi-zlib" "inspect" "lfs" "ltn12" "mime" "ngx.ssl" "string.buffer" "zlib"
     "kong.plugins.acl.groups"
     "kong.reports" "kong.tools.gzip" "kong.tools.queue" "kong.tools.redis.schema"
     "kong.tools.sandbox" "kong.tools.sha256" "kong.tools.timestamp"
     "resty.aes" "resty.evp" "resty.hmac" "resty.http" "resty.http_headers" "resty.ipmatcher"
-    "resty.lock" "resty.redis"
-    "resty.openssl" "resty.openssl.cipher" "resty.openssl.kdf" "resty.openssl.pkey"
-    "resty.openssl.rand"
+    "resty.lock" "resty.redis" "resty.session"
+    "resty.openssl" "resty.openssl.bn" "resty.openssl.cipher" "resty.openssl.kdf"
+    "resty.openssl.pkey" "resty.openssl.rand" "resty.openssl.x509" "resty.openssl.x509.chain"
+    "resty.openssl.x509.store"
     "socket" "socket.http" "socket.url" "ssl.https"
 );
 
 /// The parts of `kong` and `ngx` that reach beyond a request. The sandbox only has those that
 /// `untrusted_lua_sandbox_environment` names.
 const PRIVILEGED: LibraryFiles = files!("privileged":
-    "kong.configuration" "kong.core_cache" "kong.tracing" "kong.worker_events"
+    "kong.configuration" "kong.core_cache" "kong.worker_events"
     "ngx.shared" "ngx.socket" "ngx.timer"
 );
 
 /// Only for other files of the library.
-const INTERNAL: LibraryFiles = files!("internal": "der" "http_messages" "lookup" "variables");
+const INTERNAL: LibraryFiles = files!("internal":
+    "bundled" "der" "http_messages" "lookup" "session_cookies" "session_storage" "tracing"
+    "variables" "x509_names"
+);
 
 pub fn has_module(name: &str) -> bool {
     MODULES.iter().any(|(known, _)| *known == name)

@@ -116,7 +116,8 @@ impl PhaseCode {
         needed
     }
 
-    fn has(&self, phase: LuaPhase) -> bool {
+    /// Whether there is code for this phase.
+    pub(crate) fn has(&self, phase: LuaPhase) -> bool {
         self.phases.has(phase.of_plugin())
     }
 
@@ -192,7 +193,7 @@ impl PhaseCode {
         let result = LuaWorker::current()
             .and_then(|worker| Ok((worker.call(&self.source, &self.owner, phase)?, worker)))
             .map_err(|error| message(&error))
-            .and_then(|(call, worker)| worker.resume(call, x, &self.owner));
+            .and_then(|(call, worker)| worker.run_through(call, x, &self.owner));
         match result {
             Ok(LuaProgress::Ended(None)) => true,
             Ok(LuaProgress::Ended(Some(reply))) => {
@@ -331,6 +332,7 @@ async fn wait_for(event: LuaEvent, x: &mut Exchange, owner: &LuaOwner) -> PhaseR
             let sockets = x.shared::<RequestSockets>();
             sockets.perform(*call, &owner.services.network).await;
         }
+        LuaEvent::Bundled(call) => call.run_early(x).await?,
     }
     Ok(())
 }

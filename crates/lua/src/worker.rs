@@ -20,6 +20,7 @@ use troop_plugin::{Exchange, Reply};
 use troop_runtime::services::LuaPermissions;
 
 use super::current::{LuaEvent, LuaOwner, LuaPhase, LuaRequest, LuaWait, enter, with};
+use super::custom_plugin::calls::BundledCall;
 use super::limits::{self, MAX_MEMORY, MAX_TIME};
 use super::source::{LuaHandler, LuaScope, LuaSource};
 use super::{json, message, native};
@@ -580,9 +581,42 @@ impl LuaWorker {
     ) -> Result<Vec<u8>, String> {
         self.set_chunk(chunk, last)
             .map_err(|error| message(&error))?;
-        self.resume(call, x, owner)?;
-        let chunk = self.state.raw_get::<LuaString>("chunk");
-        let chunk = chunk.map_err(|error| message(&error))?;
+        self.run_through(call, x, owner)?;
+        self.chunk().map_err(|error| message(&error))
+    }
+
+    /// Runs code in a phase that cannot wait, and the bundled plugins that the code calls.
+    pub fn run_through(
+        &self,
+        mut call: LuaCall,
+        x: &mut Exchange,
+        owner: &LuaOwner,
+    ) -> Result<LuaProgress, String> {
+        loop {
+            match self.resume(call, x, owner)? {
+                LuaProgress::Waiting(waiting, LuaEvent::Bundled(bundled)) => {
+                    self.run_bundled(&bundled, x)
+                        .map_err(|error| message(&error))?;
+                    call = *waiting;
+                }
+                progress => return Ok(progress),
+            }
+        }
+    }
+
+    fn run_bundled(&self, bundled: &BundledCall, x: &mut Exchange) -> mlua::Result<()> {
+        if bundled.phase != LuaPhase::BodyFilter {
+            bundled.run_late(x);
+            return Ok(());
+        }
+        let (mut chunk, last) = (Bytes::from(self.chunk()?), self.state.raw_get("last")?);
+        bundled.filter(x, &mut chunk, last);
+        self.set_chunk(&chunk, last)
+    }
+
+    /// The current chunk of the response's body, as code has left it.
+    fn chunk(&self) -> mlua::Result<Vec<u8>> {
+        let chunk: LuaString = self.state.raw_get("chunk")?;
         Ok(chunk.as_bytes().to_vec())
     }
 

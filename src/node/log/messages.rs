@@ -15,7 +15,8 @@ pub struct KeptMessages(pub Arc<LogMessages>);
 
 impl<S: Subscriber> Layer<S> for KeptMessages {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        if !self.0.is_read() {
+        // Lua code adds its messages itself.
+        if !self.0.is_read() || event.metadata().target() == troop_lua::log::TARGET {
             return;
         }
         let mut fields = EventFields::default();

@@ -128,8 +128,11 @@ impl Actors {
         ));
         let current = Arc::clone(&snapshot);
         services.configuration.set(move || current.load_full());
-        for plugin in enabled {
-            (plugin.start)(&services);
+        for plugin in troop_plugin::registry::PLUGINS.iter() {
+            let is_enabled = enabled.iter().any(|enabled| enabled.name == plugin.name);
+            if is_enabled || troop_lua::custom_plugin::is_wrapped(plugin.name) {
+                (plugin.start)(&services);
+            }
         }
         let publish = publisher(builder, &snapshot, &upstreams, &services);
         let store = storage.catalog_store();

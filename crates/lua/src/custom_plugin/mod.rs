@@ -2,11 +2,17 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`bundled`] | the handlers and schemas of Troop's own plugins, for plugins that wrap them |
+//! | [`calls`] | runs the phases of bundled plugins that code calls |
 //! | [`schema_file`] | converts `schema.lua` |
+//! | [`schema_rules`] | the rules of a schema that need Lua or JSON Schema |
 //! | [`typedefs`] | the types of `kong.db.schema.typedefs` |
 //! | [`unavailable`] | finds what a plugin uses although Troop doesn't have it |
 
+pub(crate) mod bundled;
+pub(crate) mod calls;
 mod schema_file;
+mod schema_rules;
 pub mod typedefs;
 mod unavailable;
 
@@ -23,11 +29,13 @@ use troop_plugin::{Descriptor, Env, Exchange, PhaseResult, Phases, Plugin, Servi
 use uuid::Uuid;
 
 use super::current::{LuaOwner, LuaPhase};
-use super::native::find_module;
+use super::native::{absolute, find_module};
 use super::phases::PhaseCode;
 use super::source::LuaHandler;
 use super::worker::LuaWorker;
 use super::{message, process};
+pub use bundled::is_wrapped;
+use calls::{BundledCall, BundledInstances};
 use schema_file::{CustomSchema, PluginFiles, SchemaReader};
 
 static LOADED: Mutex<BTreeMap<&str, LoadedFiles>> = Mutex::new(BTreeMap::new());
@@ -45,12 +53,16 @@ fn loaded_files(plugin: &str) -> LoadedFiles {
 }
 
 /// A configured custom plugin.
-pub struct CustomPlugin(PhaseCode);
+pub struct CustomPlugin {
+    code: PhaseCode,
+    /// `None` if the plugin's code can't call bundled plugins.
+    bundled: Option<Arc<BundledInstances>>,
+}
 
 /// Loads a custom plugin. `paths` is `lua_package_path`. `None` if there are no files for it.
 pub fn load(name: &str, paths: &str) -> Option<Result<Descriptor, String>> {
     let mut characters = name.chars();
-    if !characters.all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_')) {
+    if !characters.all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')) {
         return None;
     }
     let paths = &absolute(paths);
@@ -137,16 +149,6 @@ fn check_handler(description: &Value, phases: &[&str]) -> Vec<String> {
     warnings
 }
 
-/// The same paths, even if the process changes its directory.
-fn absolute(paths: &str) -> String {
-    let paths = paths.split(';').map(str::trim);
-    let paths = paths.filter(|path| !path.is_empty()).map(|path| {
-        let absolute = std::path::absolute(path);
-        absolute.map_or_else(|_| path.to_owned(), |path| path.display().to_string())
-    });
-    paths.collect::<Vec<_>>().join(";")
-}
-
 fn describe(name: &str, paths: &str) -> Result<Descriptor, String> {
     let mut phases = LuaPhase::ALL.map(LuaPhase::name).to_vec();
     phases.extend(["init_worker", "configure"]);
@@ -158,7 +160,6 @@ fn describe(name: &str, paths: &str) -> Result<Descriptor, String> {
         plugin: leak(name),
         paths: leak(paths),
     };
-    let schema = SchemaReader(files).read(&description["schema"])?;
     let priority = priority(&description["priority"]).ok_or_else(|| {
         format!(
             "PRIORITY must be an integer, but is {}",
@@ -171,26 +172,74 @@ fn describe(name: &str, paths: &str) -> Result<Descriptor, String> {
             description["version"]
         )
     })?;
-    let loaded = LoadedFiles {
+    let mut loaded = LoadedFiles {
         paths: files.paths,
         handler_warnings: check_handler(&description, &phases),
         unavailable_uses: unavailable::uses(&worker, files),
     };
+
+    let mut descriptor = match renamed_plugin(&description) {
+        Some(original) => {
+            tracing::debug!(
+                plugin = name,
+                original = original.name,
+                "a custom plugin only renames a bundled one, and runs no Lua code for requests"
+            );
+            bundled::copy_of(original)
+        }
+        None => {
+            let schema = SchemaReader(files).read(&description["schema"])?;
+            for part in &schema.without_effect {
+                let warning = format!("'{part}' at the top of its schema.lua has no effect");
+                loaded.handler_warnings.push(warning);
+            }
+            loaded.unavailable_uses.extend(unavailable::files(files));
+            with_schema(
+                with_code(files, implemented(&description["phases"])?),
+                schema,
+            )
+        }
+    };
     LOADED.lock().insert(files.plugin, loaded);
-    let phases = implemented(&description["phases"])?;
+
+    descriptor.name = files.plugin;
+    descriptor.version = Some(leak(version));
+    descriptor.priority = priority;
+    Ok(descriptor)
+}
+
+/// The bundled plugin whose handler and schema a custom plugin uses without changing them.
+fn renamed_plugin(description: &Value) -> Option<&'static Descriptor> {
+    let (schema, original) = (&description["schema"], &description["original_schema"]);
+    let mut parts = schema
+        .as_object()?
+        .keys()
+        .chain(original.as_object()?.keys());
+    let is_unchanged = parts.all(|part| part == "name" || schema[part] == original[part]);
+    registry::included(original["name"].as_str()?).filter(|_| is_unchanged)
+}
+
+/// A plugin that runs its handler's functions for these phases.
+fn with_code(files: PluginFiles, phases: Phases) -> Descriptor {
+    let calls_bundled = bundled::may_be_called_by(files.plugin);
     let mut descriptor = Descriptor::created_by(move |config, env| {
         let handler = LuaHandler {
             plugin: files.plugin,
             paths: files.paths,
             config: with_scope(config, env),
         };
-        Ok(CustomPlugin(PhaseCode::of_handler(handler, phases, env)))
+        Ok(CustomPlugin {
+            code: PhaseCode::of_handler(handler, phases, env),
+            bundled: calls_bundled.then(|| BundledInstances::new(env)),
+        })
     });
-    descriptor.name = files.plugin;
-    descriptor.version = Some(leak(version));
-    descriptor.priority = priority;
+
     descriptor.phases = PhaseCode::needed_for(phases);
-    Ok(with_schema(descriptor, schema))
+    if calls_bundled {
+        // The plugins that the code calls may need phases that the code itself doesn't have.
+        descriptor.phases = descriptor.phases.or(Phases::BODY_FILTER).or(Phases::LOG);
+    }
+    descriptor
 }
 
 /// The schema of another node's plugin, from its response to `GET /schemas/plugins/{name}`. It has
@@ -220,17 +269,18 @@ fn leak(text: &str) -> &'static str {
     text.to_owned().leak()
 }
 
+/// Kong accepts any integer. Those that don't fit still run before or after all other plugins.
 fn priority(value: &Value) -> Option<i32> {
-    i32::try_from(value.as_i64()?).ok()
+    let number = value.as_f64().filter(|number| number.fract() == 0.0)?;
+    Some((number as i32).max(-i32::MAX))
 }
 
-/// The part of a version that Kong shows, such as `1.0.0` of `1.0.0-2`.
+/// The part of a version that Kong shows, such as `1.0.0` of `v1.0.0-2`.
 fn version(value: &Value) -> Option<&str> {
     let text = value.as_str()?;
+    let text = &text[text.find(|c: char| c.is_ascii_digit())?..];
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');
-    let version = &text[..end.unwrap_or(text.len())];
-    let parts = version.split('.');
-    (parts.clone().all(|part| !part.is_empty()) && parts.count() <= 3).then_some(version)
+    Some(text[..end.unwrap_or(text.len())].trim_end_matches('.'))
 }
 
 /// The phases that the handler has functions for.
@@ -271,6 +321,21 @@ fn with_scope(mut config: Value, env: &Env) -> Value {
     config
 }
 
+impl CustomPlugin {
+    /// Lets the code call bundled plugins for this request.
+    fn attach_bundled(&self, x: &mut Exchange) {
+        if let Some(bundled) = &self.bundled {
+            bundled.attach(x);
+        }
+    }
+
+    /// The calls of bundled plugins that the code has left out in this phase.
+    fn left_out(&self, x: &mut Exchange, phase: LuaPhase) -> Vec<BundledCall> {
+        let bundled = self.bundled.as_ref();
+        bundled.map_or_else(Vec::new, |bundled| bundled.left_out(x, phase))
+    }
+}
+
 impl Plugin for CustomPlugin {
     const NAME: &'static str = "custom";
     const PRIORITY: i32 = 0;
@@ -284,35 +349,49 @@ impl Plugin for CustomPlugin {
     }
 
     fn certificate(&self, server_name: Option<&str>) -> Option<Arc<CertifiedKey>> {
-        self.0.certificate(server_name);
+        self.code.certificate(server_name);
         None
     }
 
     async fn rewrite(&self, x: &mut Exchange) -> PhaseResult {
-        self.0.run(x, LuaPhase::Rewrite).await
+        self.attach_bundled(x);
+        self.code.run(x, LuaPhase::Rewrite).await
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        self.0.access(x).await
+        self.attach_bundled(x);
+        self.code.access(x).await
     }
 
     async fn response(&self, x: &mut Exchange) -> PhaseResult {
-        self.0.response(x).await
+        self.code.response(x).await
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        self.0.header_filter(x);
+        self.attach_bundled(x);
+        self.code.header_filter(x);
+        for call in self.left_out(x, LuaPhase::HeaderFilter) {
+            call.run_late(x);
+        }
     }
 
     fn body_filter(&self, x: &mut Exchange, chunk: &mut Bytes, last: bool) {
+        // Code with its own filter decides for each chunk whether it calls a bundled plugin's.
+        if !self.code.has(LuaPhase::BodyFilter) {
+            for call in self.left_out(x, LuaPhase::BodyFilter) {
+                call.filter(x, chunk, last);
+            }
+            return;
+        }
+
         if !last || chunk.is_empty() || x.source != ResponseSource::Upstream {
-            return self.0.body_filter(x, chunk, last);
+            return self.code.body_filter(x, chunk, last);
         }
         // In nginx, an upstream's body ends with an empty chunk. Plugins rely on that.
         let mut end = Bytes::new();
-        self.0.body_filter(x, chunk, false);
+        self.code.body_filter(x, chunk, false);
         if x.failed_body_filter.is_none() {
-            self.0.body_filter(x, &mut end, true);
+            self.code.body_filter(x, &mut end, true);
         }
         if !end.is_empty() {
             *chunk = [&chunk[..], &end[..]].concat().into();
@@ -320,7 +399,11 @@ impl Plugin for CustomPlugin {
     }
 
     fn log(&self, x: &mut Exchange) {
-        self.0.log(x);
+        self.attach_bundled(x);
+        self.code.log(x);
+        for call in self.left_out(x, LuaPhase::Log) {
+            call.run_late(x);
+        }
     }
 }
 

@@ -1,6 +1,4 @@
 //! Converts `schema.lua`, whose attributes are those of Kong, to the schema of a plugin.
-//!
-//! Functions in the schema stay in Lua. Their place in the schema identifies them.
 
 use std::mem::discriminant;
 
@@ -10,10 +8,12 @@ use schema::record::{Shorthand, ShorthandMeaning};
 use schema::{Check, Field, FieldKind, Object, OnDelete, RecordSchema, Rule, Value};
 use troop_plugin::{ALL_PROTOCOLS, HTTP_PROTOCOLS, Scopes};
 
+use super::bundled::{self, ORIGIN};
+use super::schema_rules::{
+    ConfigValidator, InlineSchema, MustMatch, PatternRule, SchemaFunction, ShorthandFunction,
+};
 use super::{leak, typedefs};
-use crate::message;
 use crate::regular_expression::LuaRegex;
-use crate::worker::LuaWorker;
 
 /// Name of a custom plugin, and `lua_package_path`.
 #[derive(Clone, Copy, Debug)]
@@ -31,73 +31,46 @@ pub struct CustomSchema {
     pub scopes: Scopes,
     pub protocols: &'static [&'static str],
     pub allowed_protocols: &'static [&'static str],
+    /// The names of its parts that have no effect.
+    pub without_effect: Vec<String>,
 }
 
-/// A function in a schema, such as a `custom_validator`.
-#[derive(Debug)]
-struct SchemaFunction {
-    files: PluginFiles,
-    /// Its place in the schema.
-    path: String,
-}
-
-impl ValueCheck for SchemaFunction {
-    fn check(&self, value: &Value) -> Result<(), String> {
-        let PluginFiles { plugin, paths } = self.files;
-        let worker = LuaWorker::current().map_err(|error| message(&error))?;
-        let arguments = [
-            plugin.into(),
-            paths.into(),
-            self.path.as_str().into(),
-            value.clone(),
-        ];
-        match worker.call_library("validate", &arguments)? {
-            None => Ok(()),
-            Some(error) => Err(error.as_str().unwrap_or_default().to_owned()),
-        }
-    }
-}
-
-/// The `custom_validator` of the record `config`, as a check of the whole plugin.
-#[derive(Debug)]
-struct ConfigValidator(&'static dyn ValueCheck);
-
-impl ValueCheck for ConfigValidator {
-    fn check(&self, plugin: &Value) -> Result<(), String> {
-        self.0.check(&plugin["config"])
-    }
-}
-
-/// The pattern of `not_match`.
-#[derive(Debug)]
-struct ForbiddenPattern(&'static str);
-
-impl ValueCheck for ForbiddenPattern {
-    fn check(&self, value: &Value) -> Result<(), String> {
-        let text = value.as_str().unwrap_or_default();
-        if schema::lua::matches(self.0, text) {
-            return Err(format!("invalid value: {text}"));
-        }
-        Ok(())
-    }
-}
+/// The fields of all plugins that a schema may repeat. Troop keeps its own rules for them.
+const COMMON_FIELDS: &[&str] = &[
+    "created_at",
+    "enabled",
+    "id",
+    "instance_name",
+    "name",
+    "tags",
+    "updated_at",
+];
 
 impl SchemaReader {
     /// Reads a schema in which functions are replaced by their place.
     pub fn read(&self, schema: &Value) -> Result<CustomSchema, String> {
-        for name in schema.as_object().into_iter().flat_map(Object::keys) {
-            if !matches!(name.as_str(), "name" | "fields" | "entity_checks") {
-                return Err(format!("schema.lua: '{name}' is not supported"));
-            }
-        }
         let mut read = CustomSchema {
             config: Box::leak(Box::default()),
             checks: self.checks(&schema["entity_checks"])?,
             scopes: Scopes::ALL,
             protocols: HTTP_PROTOCOLS,
             allowed_protocols: ALL_PROTOCOLS,
+            without_effect: Vec::new(),
         };
-        let mut has_config = false;
+
+        for (name, value) in schema.as_object().into_iter().flatten() {
+            match name.as_str() {
+                "name" | "fields" | "entity_checks" => {}
+                "transformations" | "shorthand_fields" if is_empty(value) => {}
+                // Kong accepts these in the schema of a plugin, but never uses them there.
+                "check" | "shorthand_fields" => read.without_effect.push(name.clone()),
+                _ => return Err(format!("schema.lua: '{name}' is not supported")),
+            }
+        }
+        if schema["fields"].is_null() {
+            return Err("schema.lua: 'fields' is missing".to_owned());
+        }
+
         for field in self.fields(&schema["fields"])? {
             let is_null = field
                 .rules
@@ -110,12 +83,12 @@ impl SchemaReader {
                         if let Rule::Dynamic(validator) = rule {
                             read.checks.push(Check::Dynamic {
                                 fields: vec!["config"],
-                                check: Box::leak(Box::new(ConfigValidator(*validator))),
+                                check: leak_check(ConfigValidator(*validator)),
                             });
                         }
                     }
-                    has_config = true;
                 }
+                ("config", _) => return Err("schema.lua: 'config' must be a record".to_owned()),
                 ("consumer", _) => read.scopes.consumer = !is_null,
                 ("consumer_group", _) => read.scopes.consumer_group = !is_null,
                 ("route", _) => read.scopes.route = !is_null,
@@ -130,24 +103,25 @@ impl SchemaReader {
                         }
                     }
                 }
+                (name, _) if COMMON_FIELDS.contains(&name) => {
+                    read.without_effect.push(name.to_owned());
+                }
                 (name, _) => return Err(format!("schema.lua: unexpected field '{name}'")),
             }
-        }
-        if !has_config {
-            return Err("schema.lua: the record 'config' is missing".to_owned());
         }
         Ok(read)
     }
 
-    fn record(&self, attributes: &Object) -> Result<&'static RecordSchema, String> {
-        Ok(Box::leak(Box::new(RecordSchema {
+    fn record(&self, attributes: &Object) -> Result<RecordSchema, String> {
+        Ok(RecordSchema {
             fields: self.fields(attributes.get("fields").unwrap_or_default())?,
             checks: self.checks(attributes.get("entity_checks").unwrap_or_default())?,
             shorthands: self.shorthands(attributes.get("shorthand_fields").unwrap_or_default())?,
-        })))
+        })
     }
 
-    /// Former names of fields. Each must say where its value belongs, as `func` isn't called.
+    /// Other ways to set fields. If a shorthand says which field it is the former name of, its
+    /// `func` isn't needed.
     fn shorthands(&self, list: &Value) -> Result<Vec<Shorthand>, String> {
         let mut shorthands = Vec::new();
         for (name, attributes) in entries(list, "shorthand_fields")? {
@@ -155,17 +129,23 @@ impl SchemaReader {
                 [only] if only["reverse_mapping_function"].is_null() => names(&only["path"])?,
                 _ => names(&attributes["translate_backwards"])?,
             };
-            if path.is_empty() {
-                return Err(format!(
-                    "shorthand_fields: {name}: only renamed fields are supported; name the new one \
-                     in translate_backwards"
-                ));
-            }
+            let meaning = if path.is_empty() {
+                let function = self.function(&attributes["func"]);
+                let function =
+                    function.map_err(|_| format!("shorthand_fields: {name}: func is missing"))?;
+                ShorthandMeaning::Dynamic(Box::leak(Box::new(ShorthandFunction {
+                    function,
+                    is_deprecated: !attributes["deprecation"].is_null(),
+                })))
+            } else {
+                ShorthandMeaning::Alias(path.leak())
+            };
+
             let mut rest = attributes.as_object().cloned().unwrap_or_default();
             rest.retain(|name, _| !matches!(name.as_str(), "func" | "translate_backwards"));
             shorthands.push(Shorthand {
                 field: self.field(&Value::Object(rest))?.named(leak(name)),
-                meaning: ShorthandMeaning::Alias(path.leak()),
+                meaning,
             });
         }
         Ok(shorthands)
@@ -183,11 +163,8 @@ impl SchemaReader {
 
     fn field(&self, attributes: &Value) -> Result<Field, String> {
         let attributes = attributes.as_object().ok_or("expected a table")?;
-        let mut field = match text(attributes, "typedef") {
-            Some(name) => {
-                let known = typedefs::TYPEDEFS.iter().find(|(known, _)| *known == name);
-                let (_, typedef) = known.ok_or_else(|| format!("unknown type {name}"))?;
-                let mut field = typedef();
+        let mut field = match known_field(attributes)? {
+            Some(mut field) => {
                 self.replace_parts(&mut field.kind, attributes)?;
                 field
             }
@@ -230,7 +207,11 @@ impl SchemaReader {
                 replace("values", values)?;
             }
             FieldKind::Record(record) if attributes.contains_key("fields") => {
-                *record = self.record(attributes)?;
+                let mut changed = self.record(attributes)?;
+                if attributes.contains_key(ORIGIN) {
+                    bundled::add_hidden_rules(&mut changed, record);
+                }
+                *record = Box::leak(Box::new(changed));
             }
             FieldKind::Record(record) => {
                 if let Some(checks) = attributes.get("entity_checks") {
@@ -256,7 +237,9 @@ impl SchemaReader {
                 keys: self.part(attributes, "keys")?,
                 values: self.part(attributes, "values")?,
             },
-            "record" => FieldKind::Record(self.record(attributes)?),
+            "record" => FieldKind::Record(Box::leak(Box::new(self.record(attributes)?))),
+            // `GET /schemas` calls it `any`
+            "json" | "any" => FieldKind::Any,
             "foreign" => FieldKind::Foreign {
                 to: leak(text(attributes, "reference").ok_or("reference is missing")?),
                 on_delete: OnDelete::Restrict,
@@ -270,8 +253,15 @@ impl SchemaReader {
         match name {
             // read with the field's kind, or only documentation
             "type" | "typedef" | "fields" | "entity_checks" | "elements" | "keys" | "values"
-            | "reference" | "deprecation" | "examples" | "on_delete" | "shorthand_fields" => {}
-            "default" => field.default = Some(default(&field.kind, value)),
+            | "reference" | "deprecation" | "examples" | "on_delete" | "shorthand_fields"
+            | ORIGIN => {}
+            // In Kong, these only affect the fields of entities, not those in a configuration.
+            "unique" | "unique_across_ws" | "indexed" | "transient" | "abstract"
+            | "generate_admin_api" => {}
+            "default" => {
+                let default = field.default.insert(value.clone());
+                mend_empty_tables(&field.kind, default);
+            }
             "description" => field.doc = leak(value.as_str().unwrap_or_default()),
             "err" => field.error = value.as_str().map(leak),
             "required" => field.required = is_set,
@@ -318,17 +308,8 @@ impl SchemaReader {
             "starts_with" => Rule::StartsWith(string(value)?),
             "contains" => Rule::Contains(value.clone()),
             "uuid" => Rule::Uuid,
-            "match" => Rule::Matches(pattern(value)?),
-            "not_match" => Rule::Dynamic(Box::leak(Box::new(ForbiddenPattern(pattern(value)?)))),
-            "match_none" => Rule::MatchNone(patterns(value)?),
-            "match_all" => Rule::MatchAll(patterns(value)?),
-            "match_any" => {
-                let patterns = items(&value["patterns"]).iter().map(pattern);
-                let patterns = patterns.collect::<Result<Vec<_>, _>>()?;
-                Rule::MatchAny(
-                    patterns.leak(),
-                    string(&value["err"]).unwrap_or("invalid value"),
-                )
+            "match" | "not_match" | "match_all" | "match_none" | "match_any" => {
+                pattern_rule(name, value)?
             }
             "is_regex" => Rule::Custom {
                 name: "is_regex",
@@ -338,21 +319,27 @@ impl SchemaReader {
                 let sets = items(value).iter().map(names);
                 Rule::MutuallyExclusiveSubsets(sets.collect::<Result<_, _>>()?)
             }
-            "custom_validator" => Rule::Dynamic(self.function(value)?),
+            "custom_validator" => Rule::Dynamic(leak_check(self.function(value)?)),
+            "json_schema" => Rule::Dynamic(leak_check(InlineSchema::new(value)?)),
             _ => return Err("this attribute is not supported".to_owned()),
         }))
     }
 
-    fn function(&self, place: &Value) -> Result<&'static dyn ValueCheck, String> {
-        Ok(Box::leak(Box::new(SchemaFunction {
+    fn function(&self, place: &Value) -> Result<SchemaFunction, String> {
+        Ok(SchemaFunction {
             files: self.0,
             path: string(place)?.to_owned(),
-        })))
+        })
     }
 
     fn checks(&self, list: &Value) -> Result<Vec<Check>, String> {
         let mut checks = Vec::new();
         for (name, value) in entries(list, "entity_checks")? {
+            if name == ORIGIN {
+                let of_plugin = value.as_str().and_then(bundled::checks);
+                checks.extend(of_plugin.ok_or_else(|| format!("there is no plugin {value}"))?);
+                continue;
+            }
             let check = self.check(name, value);
             checks.push(check.map_err(|error| format!("{name}: {error}"))?);
         }
@@ -396,7 +383,7 @@ impl SchemaReader {
             },
             "custom_entity_check" => Check::Dynamic {
                 fields: names(&value["field_sources"])?,
-                check: self.function(&value["fn"])?,
+                check: leak_check(self.function(&value["fn"])?),
             },
             _ => return Err("this check is not supported".to_owned()),
         })
@@ -462,10 +449,33 @@ fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
+fn is_empty(table: &Value) -> bool {
+    table.is_null() || table.as_object().is_some_and(Object::is_empty)
+}
+
+/// The typedef or the field of a bundled plugin that these attributes start from, if any.
+fn known_field(attributes: &Object) -> Result<Option<Field>, String> {
+    if let Some(origin) = text(attributes, ORIGIN) {
+        let field = bundled::field(origin);
+        return field
+            .map(Some)
+            .ok_or_else(|| format!("there is no field {origin}"));
+    }
+    let Some(name) = text(attributes, "typedef") else {
+        return Ok(None);
+    };
+    let known = typedefs::TYPEDEFS.iter().find(|(known, _)| *known == name);
+    let (_, typedef) = known.ok_or_else(|| format!("unknown type {name}"))?;
+    Ok(Some(typedef()))
+}
+
+fn leak_check(check: impl ValueCheck + 'static) -> &'static dyn ValueCheck {
+    Box::leak(Box::new(check))
+}
+
 /// The names and values in a list such as `{ { a = ... }, { b = ... } }`.
 fn entries<'a>(list: &'a Value, name: &str) -> Result<Vec<(&'a String, &'a Value)>, String> {
-    let is_empty = list.is_null() || list.as_object().is_some_and(Object::is_empty);
-    if !(is_empty || list.is_array() && items(list).iter().all(Value::is_object)) {
+    if !(is_empty(list) || list.is_array() && items(list).iter().all(Value::is_object)) {
         return Err(format!(
             "{name}: each entry needs its own braces, as in {{ {{ a = ... }}, {{ b = ... }} }}"
         ));
@@ -502,31 +512,84 @@ fn names(list: &Value) -> Result<Vec<&'static str>, String> {
     items(list).iter().map(string).collect()
 }
 
-fn pattern(value: &Value) -> Result<&'static str, String> {
-    let pattern = string(value)?;
-    schema::lua::compile(pattern)?;
-    Ok(pattern)
-}
-
-/// Patterns with the error for each.
-fn patterns(list: &Value) -> Result<&'static [(&'static str, &'static str)], String> {
+/// The rule for an attribute with Lua patterns.
+fn pattern_rule(name: &str, value: &Value) -> Result<Rule, String> {
     let mut patterns = Vec::new();
-    for entry in items(list) {
-        let error = string(&entry["err"]).unwrap_or("invalid value");
-        patterns.push((pattern(&entry["pattern"])?, error));
+    match name {
+        "match" | "not_match" => patterns.push((string(value)?, None)),
+        "match_any" => {
+            let error = string(&value["err"]).ok();
+            patterns.extend(
+                names(&value["patterns"])?
+                    .into_iter()
+                    .map(|pattern| (pattern, error)),
+            );
+        }
+        _ => {
+            for entry in items(value) {
+                patterns.push((string(&entry["pattern"])?, string(&entry["err"]).ok()));
+            }
+        }
     }
-    Ok(patterns.leak())
+
+    // `GET /schemas` can only show the rules of the crate `schema`, but they lack some features.
+    let is_simple = patterns
+        .iter()
+        .all(|(pattern, _)| schema::lua::compile(pattern).is_ok());
+    let with_errors = || {
+        let patterns = patterns.iter();
+        Vec::from_iter(
+            patterns.map(|(pattern, error)| (*pattern, error.unwrap_or("invalid value"))),
+        )
+    };
+    let must_match = match name {
+        "match" if is_simple => return Ok(Rule::Matches(patterns[0].0)),
+        "match_all" if is_simple => return Ok(Rule::MatchAll(with_errors().leak())),
+        "match_none" if is_simple => return Ok(Rule::MatchNone(with_errors().leak())),
+        "match_any" if is_simple => {
+            let error = string(&value["err"]).unwrap_or("invalid value");
+            return Ok(Rule::MatchAny(names(&value["patterns"])?.leak(), error));
+        }
+        "match" | "match_all" => MustMatch::All,
+        "match_any" => MustMatch::Any,
+        _ => MustMatch::None,
+    };
+    Ok(Rule::Dynamic(leak_check(PatternRule {
+        must_match,
+        patterns,
+    })))
 }
 
 fn at_least_one(error: &Value) -> &'static str {
     string(error).unwrap_or("at least one of these fields must be non-empty: %s")
 }
 
-fn default(kind: &FieldKind, value: &Value) -> Value {
-    let is_empty = value.as_object().is_some_and(Object::is_empty);
-    match kind {
-        FieldKind::Array(_) | FieldKind::Set(_) if is_empty => Value::Array(Vec::new()),
-        _ => value.clone(),
+/// Turns the empty tables in a value from Lua into empty lists where the schema expects lists.
+pub fn mend_empty_tables(kind: &FieldKind, value: &mut Value) {
+    let is_empty_table = value.as_object().is_some_and(Object::is_empty);
+    if is_empty_table && matches!(kind, FieldKind::Array(_) | FieldKind::Set(_)) {
+        *value = Value::Array(Vec::new());
+    }
+
+    match (kind, value) {
+        (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(elements)) => {
+            for element in elements {
+                mend_empty_tables(&of.kind, element);
+            }
+        }
+        (FieldKind::Map { values, .. }, Value::Object(table)) => {
+            for inner in table.values_mut() {
+                mend_empty_tables(&values.kind, inner);
+            }
+        }
+        (FieldKind::Record(record), Value::Object(table)) => {
+            for (name, inner) in table {
+                if let Some(field) = record.get(name) {
+                    mend_empty_tables(&field.kind, inner);
+                }
+            }
+        }
+        _ => {}
     }
 }
 

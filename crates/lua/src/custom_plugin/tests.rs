@@ -444,12 +444,12 @@ fn mistakes_are_found_when_files_are_loaded() {
             "m7",
             HANDLER,
             "return {}",
-            "schema.lua: the record 'config' is missing",
+            "schema.lua: 'fields' is missing",
         ),
         (
             "m12",
             HANDLER,
-            "return { fields = {}, transformations = {} }",
+            "return { fields = {}, transformations = { { on_write = print } } }",
             "schema.lua: 'transformations' is not supported",
         ),
         (

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use regex::Match;
 use serde_json::Value;
 
+use super::bundled;
 use super::schema_file::PluginFiles;
 use crate::native::{self, find_module};
 use crate::scan;
@@ -14,7 +15,7 @@ use crate::worker::LuaWorker;
 /// Each name with its file and line: `ngx.exec at /opt/kong/plugins/mine/handler.lua:3`.
 pub fn uses(worker: &LuaWorker, files: PluginFiles) -> Vec<String> {
     let PluginFiles { plugin, paths } = files;
-    let folder = format!("kong/plugins/{plugin}/");
+    let folder = format!("kong/plugins/{}/", plugin.replace('.', "/"));
     let mut pending = native::files();
     pending.retain(|path, _| path.contains(&folder));
     let mut seen = BTreeSet::from_iter(pending.keys().cloned());
@@ -24,7 +25,7 @@ pub fn uses(worker: &LuaWorker, files: PluginFiles) -> Vec<String> {
         let mut missing = missing_names(worker, &code, paths);
         for module in scan::required_modules(&code) {
             let name = module.as_str();
-            if worker.has_module(name) {
+            if worker.has_module(name) || bundled::of_module(name, paths).is_some() {
                 continue;
             }
             match find_module(name, paths) {
@@ -43,6 +44,12 @@ pub fn uses(worker: &LuaWorker, files: PluginFiles) -> Vec<String> {
             uses.push(format!("{what} at {path}:{line}"));
         }
     }
+    uses
+}
+
+/// The files of a plugin that Kong would load, but Troop doesn't, each with what it is for.
+pub fn files(PluginFiles { plugin, paths }: PluginFiles) -> Vec<String> {
+    let mut uses = Vec::new();
     for (file, what) in [("daos", "own entities"), ("api", "own Admin API endpoints")] {
         if let Ok((path, _)) = find_module(&format!("kong.plugins.{plugin}.{file}"), paths) {
             uses.push(format!("{what} at {path}"));

@@ -56,6 +56,7 @@ local read = {
     end
     return { uri_captures = unnamed }
   end,
+  KONG_SPANS = function() return kong.tracing.get_spans() end,
   workspace = function() return native.variable("workspace_id") end,
 }
 
@@ -112,6 +113,14 @@ function state.shared()
     setmetatable(values, of_plugins)
   end
   return values
+end
+
+-- Tells the plugin `opentelemetry` what the code has written into the fields of its spans.
+function state.record_spans()
+  local request = rawget(state, "request")
+  if request and request.trace then
+    request.trace.record_unfinished()
+  end
 end
 
 -- Tells the plugin `acl` which groups the code has set.

@@ -23,11 +23,17 @@ local function define(attributes)
   })
 end
 
+-- As in Kong, an unknown typedef is nil, so that plugins can test for it. If their schema is broken
+-- afterwards, this message says why.
+local missing_typedef
+
 local typedefs = setmetatable({}, {
   __index = function(_, name)
     local meant = native.closest_typedef(tostring(name))
     local advice = meant and "did you mean '" .. meant .. "'?" or "write out the field's attributes"
-    error("typedefs." .. tostring(name) .. " is not available in Troop; " .. advice, 2)
+    -- This adds the file and the line of the plugin's code.
+    missing_typedef = select(2, pcall(error,
+      "typedefs." .. tostring(name) .. " is not available in Troop; " .. advice, 3))
   end,
 })
 for _, name in ipairs(native.typedefs) do
@@ -37,12 +43,16 @@ modules["kong.db.schema.typedefs"] = typedefs
 modules["kong.db.schema"] = unavailable("kong.db.schema", { define = define })
 
 local MAX_DEPTH = 50
+-- JSON has no infinity, which schemas use as in `between = { 0, math.huge }`.
+local LARGEST = 1.7976931348623157e308
 
 -- A copy of a schema in which functions are replaced by their path. They are added to `functions`.
 local function plain(value, path, functions, depth)
   if type(value) == "function" then
     functions[path] = value
     return path
+  elseif type(value) == "number" then
+    return math.max(-LARGEST, math.min(value, LARGEST))
   elseif type(value) ~= "table" then
     return value
   elseif depth > MAX_DEPTH then
@@ -78,12 +88,41 @@ local function load_file(plugin, file, paths)
   return loaded
 end
 
+-- Whether a list of fields, at any level, has an entry such as `{ name = nil }`.
+local function has_empty_entry(schema)
+  for _, entry in ipairs(type(schema.fields) == "table" and schema.fields or {}) do
+    if type(entry) == "table" and next(entry) == nil then
+      return true
+    end
+  end
+  for _, part in pairs(schema) do
+    if type(part) == "table" and has_empty_entry(part) then
+      return true
+    end
+  end
+  return false
+end
+
+local function read_schema(plugin, paths)
+  missing_typedef = nil
+  local ok, schema = pcall(load_file, plugin, "schema", paths)
+  if not ok then
+    error(missing_typedef and missing_typedef .. " (" .. tostring(schema) .. ")" or schema, 0)
+  end
+
+  schema = plain(schema, "schema", {}, 0)
+  if missing_typedef and has_empty_entry(schema) then
+    error(missing_typedef, 0)
+  end
+  return schema
+end
+
 -- Describes a plugin for crates/lua/src/custom_plugin/.
 function library.describe(plugin, paths, phases)
   local handler = load_file(plugin, "handler", paths)
-  local implemented = {}
+  local bundled, implemented = use("bundled"), {}
   for _, phase in ipairs(phases) do
-    implemented[phase] = type(handler[phase]) == "function"
+    implemented[phase] = type(handler[phase]) == "function" and handler[phase] ~= bundled.nothing
   end
   local functions = {}
   for name, value in pairs(handler) do
@@ -93,13 +132,14 @@ function library.describe(plugin, paths, phases)
   end
   table.sort(functions)
   return {
-    schema = plain(load_file(plugin, "schema", paths), "schema", {}, 0),
+    schema = read_schema(plugin, paths),
+    original_schema = plain(bundled.original_schema(handler), "schema", {}, 0),
     priority = handler.PRIORITY, version = handler.VERSION, phases = implemented,
     functions = functions,
   }
 end
 
-library.has_module = state.has_module
+function library.has_module(name) return name == "ngx" or state.has_module(name) end
 
 function library.missing(paths, name, is_called)
   return use("lookup").missing(environment(paths), name, is_called)
@@ -111,16 +151,25 @@ function library.module_lacks(module, field)
 end
 
 -- The functions in the schemas of plugins, by their path.
-local validators = {}
+local schema_functions = {}
 
--- Calls a function in a schema. Returns the error in the value.
-function library.validate(plugin, paths, path, value)
-  if not validators[plugin] then
+local function schema_function(plugin, paths, path)
+  if not schema_functions[plugin] then
     local functions = {}
     plain(load_file(plugin, "schema", paths), "schema", functions, 0)
-    validators[plugin] = functions
+    schema_functions[plugin] = functions
   end
-  local ok, problem = validators[plugin][path](value)
+  return schema_functions[plugin][path]
+end
+
+-- Calls the function of a shorthand. Returns the fields that the value stands for.
+function library.expand(plugin, paths, path, value)
+  return (schema_function(plugin, paths, path)(value))
+end
+
+-- Calls a validator in a schema. Returns the error in the value.
+function library.validate(plugin, paths, path, value)
+  local ok, problem = schema_function(plugin, paths, path)(value)
   if ok then
     return nil
   elseif type(problem) == "table" then

@@ -38,6 +38,11 @@ files.service(native, state, wait, ngx, kong, common)
 files.entities(native, state, kong)
 files.context(native, state, kong, common)
 local modules, requirer, use = files.modules(native, state, wait, ngx, kong)
+-- Most code has no spans, so their functions are only loaded when they are needed.
+kong.tracing = setmetatable({}, {
+  __index = function(_, name) return use("tracing")[name] end,
+  __call = function(tracer) return tracer end,
+})
 files.jwt(native, ngx, modules)
 local unavailable = files.unavailable(native, state, ngx, kong)
 local library = files.sandbox(native, state, yield, WAIT, ngx, kong, modules, requirer, use)

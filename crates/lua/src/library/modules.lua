@@ -476,7 +476,7 @@ local REPLACEABLE = {
   ["kong.tools.timestamp"] = true, ["resty.hmac"] = true, ["resty.redis"] = true, ltn12 = true,
   ["kong.tools.sha256"] = true, ["resty.aes"] = true, ["resty.http_headers"] = true,
   ["resty.ipmatcher"] = true, ["resty.lock"] = true, ["string.buffer"] = true, lfs = true,
-  mime = true, socket = true, zlib = true,
+  mime = true, socket = true, zlib = true, inspect = true, ["resty.session"] = true,
 }
 
 -- What to do about a module that is missing.
@@ -512,13 +512,17 @@ local function requirer(paths, env)
       return module
     elseif package.preload[name] then
       module = package.preload[name](name)
+    elseif name == "ngx" then
+      -- Environments differ in the parts that they have.
+      module = env.ngx
     elseif REPLACEABLE[name] then
       local ok, own = pcall(run_file, name)
       module = ok and own or use(name)
     elseif state.has_module(name) then
       module = use(name)
     else
-      module = run_file(name)
+      local is_of_plugin = tostring(name):find("^kong%.plugins%.")
+      module = is_of_plugin and use("bundled").load(name, package.path) or run_file(name)
     end
     if module == nil then
       module = package.loaded[name] or true

@@ -58,6 +58,7 @@ local function serve(code, request)
     if rawget(state, "request") then
       state.finish_output()
       state.share_groups()
+      state.record_spans()
     end
     code, request = yield(done)
   end

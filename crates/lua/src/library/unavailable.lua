@@ -42,6 +42,13 @@ function state.placeholder(name)
   return fail
 end
 
+-- Adds such functions to a table. `names` are separated by spaces, and errors show them after `prefix`.
+function state.add_placeholders(fields, prefix, names)
+  for name in names:gmatch("%S+") do
+    fields[name] = state.placeholder(prefix .. name)
+  end
+end
+
 for name in NAMES:gmatch("%S+") do
   local at, last = { kong = kong, ngx = ngx }, nil
   for part in name:gmatch("[^.]+") do

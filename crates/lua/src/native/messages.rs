@@ -10,10 +10,9 @@ use troop_kit::form::{self, MAX_BODY};
 use troop_kit::logs::fields::{self, FieldMode, path_of};
 use troop_kit::logs::finished::FinishedRequest;
 use troop_kit::{durations, json_value};
-use troop_plugin::exchange::{RequestId, ResponseSource, UpstreamOptions};
+use troop_plugin::exchange::{ResponseSource, UpstreamOptions};
 use troop_plugin::reply::ReplyBody;
 use troop_plugin::{Exchange, Reply};
-use troop_runtime::services::printable::one_line;
 
 use super::set;
 use crate::current::{CurrentRequest, LuaEvent, LuaPhase, LuaRequest, LuaWait, with};
@@ -388,22 +387,6 @@ fn set_log_field(
 
 /// Writes to the node's log. The levels are those of `ngx.log`.
 fn log(_: &Lua, (level, text): (u8, LuaString)) -> mlua::Result<()> {
-    // code of a custom plugin can also run when its files are loaded
-    let (plugin, request_id) = with(|current| {
-        let request_id = match current.phase {
-            LuaPhase::Certificate | LuaPhase::InitWorker | LuaPhase::Timer => None,
-            _ => Some(current.x.request_id),
-        };
-        Ok((Some(current.owner.plugin), request_id))
-    })
-    .unwrap_or_default();
-    let request_id = request_id.as_ref().map(RequestId::as_str);
-    let text = one_line(&text.to_string_lossy());
-    match level {
-        0..=4 => tracing::error!(plugin, request_id, "{text}"),
-        5 => tracing::warn!(plugin, request_id, "{text}"),
-        6 | 7 => tracing::info!(plugin, request_id, "{text}"),
-        _ => tracing::debug!(plugin, request_id, "{text}"),
-    }
+    crate::log::write(level, &text.to_string_lossy());
     Ok(())
 }

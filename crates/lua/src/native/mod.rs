@@ -18,6 +18,8 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`bundled`] | the handlers and schemas of Troop's own plugins |
+//! | [`certificates`] | X.509 |
 //! | [`ciphers`] | AES and PBKDF2 |
 //! | [`compression`] | gzip and zlib |
 //! | [`dictionaries`] | `ngx.shared` |
@@ -26,6 +28,8 @@
 //! | [`sockets`] | `ngx.socket` |
 //! | [`system`] | files, addresses, the call stack |
 
+mod bundled;
+mod certificates;
 mod ciphers;
 mod client;
 mod compression;
@@ -49,7 +53,7 @@ use super::json::{ARRAY, ARRAY_FIELD, EMPTY_ARRAY};
 use super::{library, limits};
 pub use client::db_entity;
 pub use headers::apply_early;
-pub use modules::{any_file, changed_files, files, find as find_module, is_penlight};
+pub use modules::{absolute, any_file, changed_files, files, find as find_module, is_penlight};
 
 /// All functions in a table.
 pub fn table(lua: &Lua) -> mlua::Result<Table> {
@@ -86,6 +90,8 @@ pub fn table(lua: &Lua) -> mlua::Result<Table> {
 fn group(lua: &Lua, name: String) -> mlua::Result<Table> {
     let group = lua.create_table()?;
     match name.as_str() {
+        "bundled" => bundled::add(lua, &group)?,
+        "certificates" => certificates::add(lua, &group)?,
         "ciphers" => ciphers::add(lua, &group)?,
         "compression" => compression::add(lua, &group)?,
         "dictionaries" => dictionaries::add(lua, &group)?,

@@ -1,15 +1,34 @@
 //! The files of Lua modules.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock};
 
 use mlua::{Lua, LuaString, Table};
 use parking_lot::Mutex;
 
 use super::set;
 
-/// Where modules are searched after `lua_package_path`, as in Kong.
-const DEFAULT_PATHS: &str = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
+/// Where LuaRocks installs modules.
+const ROCKS: &str = "/usr/local/share/lua/5.1";
+
+/// Where modules are searched after `lua_package_path`, as in Kong: in the variable `LUA_PATH`, and
+/// then in the default folders of OpenResty and LuaRocks.
+static DEFAULT_PATHS: LazyLock<String> = LazyLock::new(|| {
+    let folders = [
+        std::env::current_dir().ok(),
+        Some("/usr/local/openresty/site/lualib".into()),
+        Some("/usr/local/openresty/lualib".into()),
+        Some(ROCKS.into()),
+        Some("/usr/local/openresty/luajit/share/lua/5.1".into()),
+        std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".luarocks/share/lua/5.1")),
+    ];
+    let mut paths = vec![absolute(&std::env::var("LUA_PATH").unwrap_or_default())];
+    for folder in folders.into_iter().flatten() {
+        paths.extend(["?.lua", "?/init.lua"].map(|file| folder.join(file).display().to_string()));
+    }
+    paths.join(";")
+});
 /// Where distributions install Penlight. Its files are the same for all versions of Lua.
 const PENLIGHT_PATHS: &str = "/usr/share/lua/5.1/?.lua;/usr/share/lua/5.1/?/init.lua;\
     /usr/share/lua/5.4/?.lua;/usr/share/lua/5.3/?.lua";
@@ -46,12 +65,28 @@ pub fn changed_files() -> Vec<String> {
     files.into_keys().collect()
 }
 
+/// The same paths, even if the process changes its directory.
+pub fn absolute(paths: &str) -> String {
+    let paths = templates(paths).map(|path| {
+        let absolute = std::path::absolute(path);
+        absolute.map_or_else(|_| path.to_owned(), |path| path.display().to_string())
+    });
+    paths.collect::<Vec<_>>().join(";")
+}
+
+fn templates(paths: &str) -> impl Iterator<Item = &str> {
+    paths
+        .split(';')
+        .map(str::trim)
+        .filter(|path| !path.is_empty())
+}
+
 pub fn is_penlight(module: &str) -> bool {
     module.split('.').next() == Some("pl")
 }
 
 /// The file of a module, such as `kong.plugins.mine.handler`. `paths` is `lua_package_path`. Fails
-/// with the paths where there is none.
+/// with the paths where there is none. Of the default paths, it only names those of LuaRocks.
 pub fn find(name: &str, paths: &str) -> Result<(String, Arc<[u8]>), String> {
     let packaged = if is_penlight(name) {
         PENLIGHT_PATHS
@@ -60,10 +95,10 @@ pub fn find(name: &str, paths: &str) -> Result<(String, Arc<[u8]>), String> {
     };
     let name = name.replace('.', "/");
     let mut tried = Vec::new();
-    let templates = [paths, DEFAULT_PATHS, packaged]
+    for template in [paths, DEFAULT_PATHS.as_str(), packaged]
         .into_iter()
-        .flat_map(|paths| paths.split(';'));
-    for template in templates.map(str::trim).filter(|path| !path.is_empty()) {
+        .flat_map(templates)
+    {
         let path = template.replace('?', &name);
         let known = FILES.lock().get(&path).cloned();
         if let Some(source) = known {
@@ -74,7 +109,15 @@ pub fn find(name: &str, paths: &str) -> Result<(String, Arc<[u8]>), String> {
             FILES.lock().insert(path.clone(), Arc::clone(&source));
             return Ok((path, source));
         }
-        tried.push(path);
+
+        let is_named = template.starts_with(ROCKS)
+            || [paths, packaged]
+                .into_iter()
+                .flat_map(templates)
+                .any(|named| named == template);
+        if is_named && !tried.contains(&path) {
+            tried.push(path);
+        }
     }
     Err(tried.join(", "))
 }

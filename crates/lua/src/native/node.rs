@@ -1,5 +1,6 @@
 //! Settings, workers, their events, and traces.
 
+use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
 use mlua::{BString, Function, Lua, Table, Value};
@@ -19,6 +20,7 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "worker_count", |_, ()| {
         Ok(process::worker_count())
     })?;
+    set(lua, native, "secret", secret)?;
     set(lua, native, "post", post)?;
     set(lua, native, "listen", listen)?;
     set(lua, native, "time", time)?;
@@ -28,6 +30,12 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
 
 fn settings(lua: &Lua, (): ()) -> mlua::Result<Value> {
     json::to_lua(lua, process::settings(), Nulls::Dropped)
+}
+
+/// Random bytes that are the same for all workers, until the process ends.
+fn secret(_: &Lua, (): ()) -> mlua::Result<BString> {
+    static SECRET: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
+    Ok(SECRET.to_vec().into())
 }
 
 fn post(_: &Lua, event: String) -> mlua::Result<()> {

@@ -51,13 +51,22 @@ fn innermost(spans: &[Span], time: u64) -> Option<&Span> {
         .min_by_key(|span| span.end_time_unix_nano - span.start_time_unix_nano)
 }
 
-fn record(message: LogMessage) -> ExportedLog {
-    let (severity_number, severity_text) = match message.level {
-        Level::ERROR => (17, "ERR"),
-        Level::WARN => (13, "WARN"),
-        Level::INFO => (9, "INFO"),
-        Level::DEBUG | Level::TRACE => (5, "DEBUG"),
+fn record(mut message: LogMessage) -> ExportedLog {
+    // Lua code has all of Kong's levels, which are more than those of the node's log.
+    let mut fields = message.fields.iter();
+    let lua_level = fields.position(|(name, _)| *name == troop_lua::log::LEVEL_FIELD);
+    let lua_level = lua_level.map(|at| message.fields.remove(at).1);
+    let (severity_number, severity_text) = match (lua_level.as_deref(), message.level) {
+        (Some("emerg"), _) => (23, "EMERG"),
+        (Some("alert"), _) => (21, "ALERT"),
+        (Some("crit"), _) => (19, "CRIT"),
+        (Some("notice"), _) => (11, "NOTICE"),
+        (_, Level::ERROR) => (17, "ERR"),
+        (_, Level::WARN) => (13, "WARN"),
+        (_, Level::INFO) => (9, "INFO"),
+        (_, Level::DEBUG | Level::TRACE) => (5, "DEBUG"),
     };
+
     let line = AttributeValue::Number(message.line.into());
     let mut attributes = vec![
         KeyValue::new("introspection.source", message.file),

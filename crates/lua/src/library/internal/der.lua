@@ -101,4 +101,31 @@ function der.to_jwk(public, kind)
   return { kty = "EC", crv = kind, x = encode(key:sub(2, size + 1)), y = encode(key:sub(-size)) }
 end
 
+-- The private fields of a JSON Web Key, for a valid key in PKCS #8 format.
+function der.to_private_jwk(private, kind)
+  local encode = use("ngx.base64").encode_base64url
+  local key = contents((select(3, contents((contents(private))))))
+  if kind == "Ed25519" then
+    return { d = encode(key) }
+  elseif CURVES[kind] then
+    return { d = encode(padded((select(2, contents(key))), CURVES[kind].size)) }
+  end
+
+  -- The version, the modulus and the public exponent come first.
+  local jwk, numbers = {}, { select(4, contents(key)) }
+  for at, name in ipairs({ "d", "p", "q", "dp", "dq", "qi" }) do
+    jwk[name] = encode(numbers[at]:match("^%z*(.*)"))
+  end
+  return jwk
+end
+
+-- `label` is like `PUBLIC KEY`.
+function der.to_pem(label, bytes)
+  local encoded, lines = ngx.encode_base64(bytes), { "-----BEGIN " .. label .. "-----" }
+  for at = 1, #encoded, 64 do
+    lines[#lines + 1] = encoded:sub(at, at + 63)
+  end
+  return table.concat(lines, "\n") .. "\n-----END " .. label .. "-----\n"
+end
+
 return der

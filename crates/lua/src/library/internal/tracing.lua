@@ -1,4 +1,5 @@
--- Spans, which the plugin `opentelemetry` sends. Rust gets a copy of a span after each change.
+-- Spans, which the plugin `opentelemetry` sends. Rust gets a copy of a span after each call that
+-- changes it, and of the unfinished ones after each phase, as code can also set their fields.
 
 local native, state = ...
 local node = native.group("node")
@@ -9,12 +10,19 @@ local INTERNAL, SERVER = 1, 2
 local function now() return node.time() * 1e9 end
 
 local function record(span)
-  if span.linked and span.should_sample then
-    node.record_span(span.span_id, span.parent_id or span.span_id, {
-      name = span.name, kind = span.kind, status = span.status,
-      start_time_ns = span.start_time_ns, end_time_ns = span.end_time_ns,
-      attributes = span.attributes, events = span.events,
-    })
+  if not (span.linked and span.should_sample) then
+    return
+  end
+
+  local ok, problem = pcall(node.record_span, span.span_id, span.parent_id or span.span_id, {
+    name = span.name, kind = span.kind, status = span.status,
+    start_time_ns = span.start_time_ns, end_time_ns = span.end_time_ns,
+    attributes = span.attributes, events = span.events,
+  })
+  -- As in Kong, a value that can't be sent doesn't fail the request.
+  if not ok then
+    span.linked = false
+    ngx.log(ngx.ERR, "cannot record the span '", span.name, "': ", tostring(problem):match("[^\n]*"))
   end
 end
 
@@ -33,8 +41,18 @@ local function current()
     local root = setmetatable({
       name = "kong", kind = SERVER, span_id = select(2, node.trace_ids()),
       start_time_ns = ngx.req.start_time() * 1e9, should_sample = true, linked = true,
+      attributes = {},
     }, instance)
-    request.trace = { spans = { root }, active = root }
+    local spans = { root }
+    request.trace = { spans = spans, active = root }
+
+    function request.trace.record_unfinished()
+      for _, span in ipairs(spans) do
+        if not span.end_time_ns then
+          record(span)
+        end
+      end
+    end
   end
   return request.trace
 end
@@ -69,6 +87,9 @@ function methods:set_status(status)
   self.status = status
   record(self)
 end
+
+-- Kong reuses the table of a span. Here, the garbage collector frees it.
+function methods.release() end
 
 local tracer = {}
 
@@ -107,6 +128,6 @@ function tracer.process_span(process, ...)
 end
 
 -- All tracers add to the same trace.
-function tracer.new() return tracer end
+function tracer.new() return setmetatable({}, { __index = tracer }) end
 
-return setmetatable(tracer, { __call = tracer.new })
+return tracer
