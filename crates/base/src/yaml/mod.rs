@@ -512,7 +512,7 @@ mod tests {
             ("a: 1\nb: \"\\", "3:1: found unexpected end of stream"),
             (
                 "a: 1\nb: [!c, d]\n",
-                "3:1: did not find expected whitespace or line break",
+                "3:4: did not find expected whitespace or line break",
             ),
         ] {
             assert_eq!(refused(&format!("{FOR_LIBYAML}{text}")), expected);
