@@ -282,6 +282,7 @@ fn valid_settings(location: &NodeLocation, sources: &Sources) -> anyhow::Result<
     print_settings_file(location, sources);
     let settings =
         Settings::load(sources).map_err(|errors| explain_settings_error(location, errors))?;
+    reject_declarative_file(location, &settings)?;
     print_settings(location, &settings);
     Ok(settings)
 }
@@ -294,8 +295,18 @@ fn settings_with_errors(location: &NodeLocation) -> anyhow::Result<(Settings, Se
     if !errors.0.is_empty() && declarative_advice(location).is_some() {
         return Err(explain_settings_error(location, errors));
     }
+    reject_declarative_file(location, &settings)?;
     print_settings(location, &settings);
     Ok((settings, errors))
+}
+
+/// Fails if a declarative configuration is given as the settings file, as the node would run
+/// without it. If the environment names one too, the mistake is harmless, and Kong starts with it.
+fn reject_declarative_file(location: &NodeLocation, settings: &Settings) -> anyhow::Result<()> {
+    if settings.declarative_config.is_some() || !settings.has_skipped_lines() {
+        return Ok(());
+    }
+    declarative_advice(location).map_or(Ok(()), |advice| Err(anyhow!(advice)))
 }
 
 /// Errors in settings, unless the file is a declarative configuration.

@@ -33,7 +33,10 @@ const STOP_GRACE: Duration = Duration::from_secs(15);
 /// Starts the gateway, in the background if the command is `kong start`.
 pub fn start(options: &StartOptions, name: Program) -> CommandResult {
     let (settings, location) = (startable(options, name)?, &options.location);
-    if name.command == "kong" && settings.nginx_daemon {
+
+    // A container ends with its first process, so that one never leaves the work to another.
+    let is_first_process = std::process::id() == 1;
+    if name.command == "kong" && settings.nginx_daemon && !is_first_process {
         background::start(location, &settings, name)
     } else {
         serve(settings, name)

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::Settings;
 use crate::value::{SettingValue, Size, TimeSpan};
+use crate::{Settings, Sources};
 
 fn accepted(pairs: &[(&str, &str)]) -> Settings {
     Settings::from_pairs(pairs).expect("valid settings")
@@ -81,6 +81,24 @@ fn certificates_are_only_read_where_tls_is_used() {
         assert!(is_valid(without_tls), "{user}");
         assert!(!is_valid(with_tls), "{user}");
     }
+}
+
+#[test]
+fn lines_that_name_no_setting_are_a_warning_without_their_text() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let text = "log_level = warn\nhunter2\nplugins:\n- key: aHVudGVyMg==\n= 5\n";
+    std::fs::write(file.path(), text).expect("written");
+
+    let sources = Sources {
+        file: Some(file.path().into()),
+        ..Sources::default()
+    };
+    let settings = Settings::load(&sources).expect("valid settings");
+
+    let path = file.path().display();
+    let expected = format!("{path}:2 (and 3 more) has no effect: expected `name = value`");
+    assert_eq!(settings.warnings(), [expected]);
+    assert_eq!(settings.log_level.as_str(), "warn");
 }
 
 #[test]

@@ -331,6 +331,11 @@ impl Settings {
         self.sources.file.as_ref()
     }
 
+    /// Whether the settings file has lines that are neither settings nor comments.
+    pub fn has_skipped_lines(&self) -> bool {
+        self.sources.skipped_lines().is_some()
+    }
+
     /// Whether `database` is unset.
     pub fn has_default_database(&self) -> bool {
         !self.explicit.contains("database")
@@ -524,6 +529,7 @@ impl Settings {
         for (name, day) in self.expired_certificates() {
             warnings.push(format!("{name}: the certificate expired on {day}"));
         }
+        warnings.extend(self.sources.skipped_lines());
         for name in self.sources.repeated_settings() {
             warnings.push(format!(
                 "{name} is set more than once in the file; the last value is used"

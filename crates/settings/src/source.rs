@@ -252,7 +252,8 @@ impl Sources {
                     texts.hides_prefix = problems
                         .iter()
                         .any(|problem| problem.setting == Some("prefix"));
-                    errors.extend(problems.into_iter().map(|problem| {
+                    let about_settings = problems.iter().filter(|line| line.setting.is_some());
+                    errors.extend(about_settings.map(|problem| {
                         format!("{}:{}: {}", path.display(), problem.line, problem.text)
                     }));
                 }
@@ -270,6 +271,22 @@ impl Sources {
             }
         }
         texts
+    }
+
+    /// A warning about the lines of the file that name no setting, which Kong skips too. A line
+    /// such as `admin_listen: off` is an error instead, as skipping it could expose the node.
+    pub(super) fn skipped_lines(&self) -> Option<String> {
+        let path = self.chosen_file()?;
+        let (_, mut lines) = parse_file(&text_file::read(path).ok()?);
+        lines.retain(|line| line.setting.is_none());
+
+        let InvalidLine { line, text, .. } = lines.first()?;
+        let others = match lines.len() - 1 {
+            0 => String::new(),
+            count => format!(" (and {count} more)"),
+        };
+        let path = path.display();
+        Some(format!("{path}:{line}{others} has no effect: {text}"))
     }
 
     /// Settings that the file contains more than once, with different values.
@@ -438,7 +455,7 @@ pub fn parse_file(text: &str) -> ParsedFile {
             continue;
         }
         match whole.split_once('=') {
-            Some((name, value)) if !name.trim().is_empty() => {
+            Some((name, value)) if is_name(name) => {
                 let name = name
                     .trim()
                     .replace(|c: char| !c.is_ascii_alphanumeric(), "_");
@@ -450,6 +467,11 @@ pub fn parse_file(text: &str) -> ParsedFile {
     (pairs, problems)
 }
 
+/// Whether the text before a `=` is a name. After a `:`, the `=` is part of a value.
+fn is_name(text: &str) -> bool {
+    !text.trim().is_empty() && !text.contains(':')
+}
+
 /// What is wrong with a line that sets nothing.
 fn invalid_line(line: usize, content: &str) -> InvalidLine {
     let first = content
@@ -459,9 +481,12 @@ fn invalid_line(line: usize, content: &str) -> InvalidLine {
         .to_ascii_lowercase();
     let mut names = TABLE
         .iter()
-        .map(|setting| setting.name)
+        .flat_map(|setting| setting.aliases.iter().copied().chain([setting.name]))
         .chain(IGNORED.iter().map(|setting| setting.name));
-    let setting = names.find(|name| *name == first);
+
+    // In YAML, a name without a value starts a list, as `plugins:` does in a declarative file.
+    let has_value = !content.ends_with(':');
+    let setting = names.find(|name| has_value && *name == first);
     let text = match setting {
         _ if content.starts_with('[') => {
             "sections are not supported: only `name = value` lines".to_owned()

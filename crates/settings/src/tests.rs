@@ -115,11 +115,11 @@ fn file_syntax() {
 }
 
 #[test]
-fn lines_that_set_nothing_are_errors_with_their_numbers() {
+fn settings_without_an_equals_sign_are_errors_with_their_numbers() {
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     std::fs::write(
         file.path(),
-        "a = 1\ndatabase: off\n\nhunter2 # why\n[kong]\n= 5\nlog_level = loud\n",
+        "a = 1\ndatabase: off\n\nadmin_listen: [::1]:1 backlog=1\nlog_level = loud\n",
     )
     .expect("written");
     let sources = Sources {
@@ -133,9 +133,7 @@ fn lines_that_set_nothing_are_errors_with_their_numbers() {
             .0,
         [
             format!("{path}:2: there is no `=`: write `database = VALUE`"),
-            format!("{path}:4: expected `name = value`"),
-            format!("{path}:5: sections are not supported: only `name = value` lines"),
-            format!("{path}:6: expected `name = value`"),
+            format!("{path}:4: there is no `=`: write `admin_listen = VALUE`"),
             "log_level has an invalid value: 'loud' (debug, info, notice, warn, error, crit, \
                 alert, emerg)"
                 .to_owned(),
