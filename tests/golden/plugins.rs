@@ -75,7 +75,7 @@ const OTHER_DEFAULTS: &[&str] = &[
     "ai-mcp-proxy: server.preserve_upstream_tool_names = false",
     "ai-proxy-advanced: balancer.fail_timeout = 10000",
     "ai-proxy-advanced: balancer.max_fails = 0",
-    "ai-proxy-advanced: max_request_body_size = 1048576",
+    "ai-proxy-advanced: max_request_body_size = 8388608",
     "ai-rate-limiting-advanced: policies.limits.tokens_count_strategy = \"total_tokens\"",
     "ai-rate-limiting-advanced: policies.match.partition_by = false",
     "ai-rate-limiting-advanced: policies.window_type = \"sliding\"",
@@ -274,7 +274,7 @@ fn plugins_have_the_defaults_of_kong() {
             let is_record = field.is_some_and(|field| matches!(field.kind, FieldKind::Record(_)));
             // Kong's 8 KiB rejects ordinary prompts
             if plugin.name.starts_with("ai-") && name == "max_request_body_size" {
-                assert_eq!(default, 1_048_576, "{}", plugin.name);
+                assert_eq!(default, 8_388_608, "{}", plugin.name);
                 continue;
             }
             // such as a random key

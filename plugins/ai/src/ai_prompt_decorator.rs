@@ -28,9 +28,9 @@
 //!           - {role: system, content: Don't give legal advice.}
 //! ```
 //!
-//! The plugin reads OpenAI's chats and the `input` of its Responses API. With
-//! `llm_format: anthropic`, messages of the system are added to `system`. It runs before
-//! [ai-proxy](ai-proxy.md), which can convert requests for other providers.
+//! The plugin reads OpenAI's chats and the `input` of its Responses API. For Anthropic's
+//! clients, and with `llm_format: anthropic`, messages of the system are added to `system`. It runs
+//! before [ai-proxy](ai-proxy.md), which can convert requests for other providers.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -50,12 +50,22 @@ use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm;
+use crate::kit::llm::endpoint::{ModelLookup, is_from_anthropic_client};
 
 pub struct AiPromptDecorator {
+    /// For requests in the format that `llm_format` names.
+    configured: Decoration,
+    /// For Anthropic's clients, which can share a route with those of OpenAI.
+    anthropic: Decoration,
+    max_size: u64,
+}
+
+/// What is added to requests in one format.
+#[derive(Default)]
+struct Decoration {
     messages: AddedItems,
     /// Blocks for Anthropic's `system`.
     system: AddedItems,
-    max_size: u64,
 }
 
 /// What comes before and after the items of a list, as JSON.
@@ -115,31 +125,25 @@ impl Plugin for AiPromptDecorator {
     }
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {
-        let (prepend, append) = match config.prompts {
-            Some(prompts) => (prompts.prepend, prompts.append),
-            None => (None, None),
-        };
-        let (mut messages, mut system) = (AddedItems::default(), AddedItems::default());
-        for (side, list) in [prepend, append].into_iter().enumerate() {
-            for message in list.into_iter().flatten() {
-                if config.llm_format == "anthropic" && message.role == "system" {
-                    system.0[side]
-                        .push(json!({"type": "text", "text": message.content}).to_string());
-                } else {
-                    messages.0[side].push(json!(message).to_string());
-                }
-            }
-        }
+        let prompts = config.prompts.as_ref();
         Ok(Self {
-            messages,
-            system,
+            configured: Decoration::new(prompts, config.llm_format == "anthropic"),
+            anthropic: Decoration::new(prompts, true),
             max_size: config.max_request_body_size,
         })
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        if ModelLookup::of(x).is_some() {
+            return Ok(());
+        }
+
         let (body, _) = llm::read_with_bytes(x, self.max_size, llm::NOT_JSON).await?;
-        let Some(decorated) = self.decorate(&body) else {
+        let decoration = match is_from_anthropic_client(x) {
+            true => &self.anthropic,
+            false => &self.configured,
+        };
+        let Some(decorated) = decoration.decorate(&body) else {
             let message = "this LLM route only supports llm/chat type requests";
             return Err(llm::rejection(400, message));
         };
@@ -148,7 +152,25 @@ impl Plugin for AiPromptDecorator {
     }
 }
 
-impl AiPromptDecorator {
+impl Decoration {
+    fn new(prompts: Option<&DecoratorPrompts>, is_anthropic: bool) -> Self {
+        let mut decoration = Self::default();
+        let sides = prompts
+            .into_iter()
+            .flat_map(|prompts| [&prompts.prepend, &prompts.append]);
+        for (side, list) in sides.enumerate() {
+            for message in list.iter().flatten() {
+                if is_anthropic && message.role == "system" {
+                    let block = json!({"type": "text", "text": message.content});
+                    decoration.system.0[side].push(block.to_string());
+                } else {
+                    decoration.messages.0[side].push(json!(message).to_string());
+                }
+            }
+        }
+        decoration
+    }
+
     /// `None` if the request isn't a chat.
     fn decorate(&self, body: &[u8]) -> Option<String> {
         let mut request = JsonFields::of_object(body)?;

@@ -55,6 +55,7 @@ use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose};
 
 use crate::kit::llm;
+use crate::kit::llm::endpoint::ModelLookup;
 use crate::kit::llm::enterprise::{EMBEDDINGS_CATEGORY, GENAI_CATEGORY};
 
 /// Maximum size of a compiled pattern, in bytes.
@@ -169,6 +170,10 @@ impl Plugin for AiPromptGuard {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        if ModelLookup::of(x).is_some() {
+            return Ok(());
+        }
+
         let max_size = self.config.max_request_body_size;
         let (_, request) = llm::read_with_bytes(x, max_size, llm::NOT_JSON).await?;
         if let Some(prompt) = self.prompt(&request) {

@@ -55,6 +55,7 @@ use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm;
+use crate::kit::llm::endpoint::ModelLookup;
 
 static VARIABLE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{([A-Za-z0-9_]+)\}\}").expect("a valid pattern"));
@@ -107,6 +108,10 @@ impl Plugin for AiPromptTemplate {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        if ModelLookup::of(x).is_some() {
+            return Ok(());
+        }
+
         let config = &self.0;
         let (_, request) =
             llm::read_with_bytes(x, config.max_request_body_size, llm::NOT_JSON).await?;

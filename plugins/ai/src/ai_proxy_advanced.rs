@@ -16,7 +16,7 @@
 //! ```
 //!
 //! The models take turns, and `X-Kong-LLM-Model` says which one has answered. Each target has the
-//! options of [ai-proxy](ai-proxy.md). This uses Anthropic only while OpenAI fails:
+//! options of [ai-proxy](ai-proxy.md). This uses Anthropic while OpenAI fails:
 //!
 //! ```yaml
 //! plugins:
@@ -41,9 +41,29 @@
 //!             options: {anthropic_version: "2023-06-01"}
 //! ```
 //!
-//! Clients can name any of the models, or none: the balancer decides. To let them choose, give
-//! targets a `model.model_alias`. A request with that name only goes to the targets that have it,
-//! and they get no other requests.
+//! # Choosing a model
+//! If a request names one of the models, its targets come first, and the others are fallbacks. If
+//! it names none, the balancer decides. A target with a `model.model_alias` only gets the requests
+//! with that name, and these go to no target without it.
+//!
+//! Targets can have different route types, except for `preserve`. The end of a request's path, such
+//! as `/responses`, then chooses among them. So one route can serve
+//! [all APIs under one URL](../how-to/language-models.md).
+//!
+//! # Conversations
+//! In the Responses API, a request can refer to an earlier response, to its items or to its
+//! encrypted reasoning. Only the account that has made them knows them. If several accounts could
+//! serve a request, Troop therefore seals the account into these values of the response. A request
+//! that needs them goes to that account, on any node, and doesn't fail over to another one. An
+//! account is a server with an API key.
+//!
+//! Only the same consumer can use a sealed value, and only with the same plugin, whose ID is the
+//! key. In a declarative file, give the plugin a random `id`, as it could be guessed otherwise. If
+//! you replace an API key, keep the order and the weights of the targets.
+//!
+//! State without a seal, such as a `conversation` or a response from before you added the second
+//! account, goes to the first target with the highest weight. Nothing is sealed with `preserve`,
+//! and Anthropic's `container` isn't either.
 //!
 //! # Algorithms
 //! | `algorithm` | The first target is |
@@ -79,9 +99,13 @@
 //!
 //! | Status | Reason |
 //! |---|---|
+//! | 400 | The account of the conversation doesn't have the requested model |
+//! | 404 | The previous response is another consumer's, or its account was removed |
+//! | 429 | All targets are paused, and the next to return has responded with 429 |
 //! | 500 | `ai-proxy` applies to the request too |
-//! | 503 | All targets are paused. `Retry-After` says for how long. |
+//! | 503 | All targets are paused after other failures. `Retry-After` says for how long. |
 
+use std::cmp::Reverse;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -97,11 +121,14 @@ use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm::config::{LlmModelConfig, TargetConfig, check_route_type};
+use crate::kit::llm::conversation::Conversations;
+use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::enterprise::{
     COHERE, DASHSCOPE, EMBEDDINGS_CATEGORY, GENAI_CATEGORY, MODEL_FEATURES,
 };
 use crate::kit::llm::proxy::balancer::{BalancerConfig, ModelBalancer};
 use crate::kit::llm::proxy::{ClientOptions, ModelProxy, PHASES, ProxyTarget};
+use crate::kit::llm::target::ModelTarget;
 
 const DEFAULT_WEIGHT: u64 = 100;
 
@@ -117,7 +144,7 @@ pub struct Config {
 
 #[derive(Deserialize, Record)]
 struct BalancedTargets {
-    /// The models. All need the same `route_type`.
+    /// The models. If their `route_type` differs, the path of a request chooses among them.
     #[field(len_min(1), len_max(256))]
     targets: Vec<WeightedTarget>,
     balancer: BalancerConfig,
@@ -170,15 +197,23 @@ impl RecordType for Config {
 }
 
 fn check_targets(config: &Object) -> Result<(), Violations> {
-    let targets = at(config, "targets");
-    let route_type = &targets[0]["route_type"];
-    let mut all = targets.as_array().into_iter().flatten();
-    if all.any(|target| target["route_type"] != *route_type) {
+    let targets = at(config, "targets").as_array().into_iter().flatten();
+    let route_types: Vec<&Value> = targets.map(|target| &target["route_type"]).collect();
+
+    let preserving = route_types
+        .iter()
+        .filter(|name| ***name == "preserve")
+        .count();
+    if preserving != 0 && preserving != route_types.len() {
         return Err(Violations::entity(
-            "all targets need the same route_type; use a route for each",
+            "all targets or none need the route_type preserve; use a route for each",
         ));
     }
-    check_route_type(at(config, "llm_format"), route_type)
+
+    let llm_format = at(config, "llm_format");
+    route_types
+        .into_iter()
+        .try_for_each(|name| check_route_type(llm_format, name))
 }
 
 impl Plugin for AiProxyAdvanced {
@@ -247,7 +282,17 @@ impl Plugin for AiProxyAdvanced {
             weights.push((weight, format!("{} {name}", target.host_header())));
             targets.push(ProxyTarget { target, alias });
         }
+
+        let mut by_weight: Vec<usize> = (0..targets.len()).collect();
+        by_weight.sort_by_key(|at| Reverse(weights[*at].0));
+        let with_state = by_weight
+            .into_iter()
+            .map(|at| &targets[at].target)
+            .filter(|target| target.serves(ApiFormat::Responses));
+        let conversations = Conversations::new(env.id, with_state.map(ModelTarget::account));
+
         Ok(Self(Arc::new(ModelProxy {
+            conversations: Some(Arc::new(conversations)),
             options: config.options,
             targets,
             balancer: Some(ModelBalancer::new(config.balanced.balancer, &weights)),
@@ -306,10 +351,10 @@ mod tests {
     }
 
     #[test]
-    fn targets_need_the_same_route_type() {
+    fn preserve_cannot_be_mixed_with_other_route_types() {
         let mut targets = [target("a", None), target("b", None)];
         targets[1]["route_type"] = "preserve".into();
         let error = rejected_config::<AiProxyAdvanced>(json!({ "targets": targets })).to_string();
-        assert!(error.contains("the same route_type"), "{error}");
+        assert!(error.contains("all targets or none"), "{error}");
     }
 }

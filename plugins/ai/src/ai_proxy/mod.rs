@@ -40,13 +40,23 @@
 //! # APIs
 //! | `route_type` | Clients call | Providers |
 //! |---|---|---|
-//! | `llm/v1/chat` | OpenAI's chats, or Anthropic's messages with `llm_format: anthropic` | All |
+//! | `llm/v1/chat` | OpenAI's chats, or Anthropic's messages | All |
 //! | `llm/v1/completions` | OpenAI's completions | All |
 //! | `llm/v1/responses` | OpenAI's Responses API | Those that serve it |
 //! | `llm/v1/embeddings` | OpenAI's embeddings | Those that serve it |
 //! | `preserve` | Anything, in the provider's own format | All |
 //!
-//! Use one route for each. Other endpoints, such as `count_tokens`, need a route with `preserve`.
+//! A chat is in Anthropic's format if its path ends with `/messages` and it has the header
+//! `anthropic-version`, or with `llm_format: anthropic`. For several route types on one route, use
+//! [ai-proxy-advanced](ai-proxy-advanced.md). Except with `preserve`, these endpoints work too:
+//!
+//! | The path ends with | Response |
+//! |---|---|
+//! | `/models`, `/models/{name}` | The configured models |
+//! | `/messages/count_tokens` | Anthropic's count, or an estimate for other providers |
+//! | `/responses/input_tokens`, `/responses/compact` | The provider's |
+//!
+//! Other endpoints, such as those for files, need a route with `preserve`.
 //!
 //! # Providers
 //! | `provider` | Server | Format |
@@ -66,41 +76,55 @@
 //! # Conversion
 //! Between equal formats, a request keeps its bytes, apart from what you configure and the fields
 //! that a provider names differently. Otherwise, texts, images, PDFs, tools, schemas and reasoning
-//! are converted. A field without an equivalent gets a 400 that names it. Only these are left out:
+//! are converted. A field without an equivalent, such as `logprobs` or `json_object` for Anthropic,
+//! gets a 400 that names it. Hints don't change what a response means, so they are left out
+//! instead, and the response's header `X-Troop-Omitted-Fields` names them:
 //!
-//! | Field | For |
+//! | Hints for | Fields |
 //! |---|---|
-//! | Values that are the default, such as `n: 1`, and the name of a schema | All |
-//! | `cache_control` | OpenAI's and Ollama's format, whose servers cache by themselves |
-//! | Earlier reasoning, between OpenAI's format and signed blocks | All |
-//! | The name of a tool in its result, and copies that SDKs add, such as `parsed` | All |
-//! | The ID of the end user | Bedrock, Ollama, TGI |
-//! | `thinking.display` | OpenAI's and Ollama's format |
+//! | Sampling | `seed`, `frequency_penalty`, `presence_penalty`, `top_k` |
+//! | Length and effort | `verbosity`, the effort, `task_budget`, `context_management` |
+//! | Caching and speed | `cache_control`, `prompt_cache_*`, `prediction`, `service_tier`, `speed` |
+//! | Records | `user`, `safety_identifier`, `metadata`, `store`, `diagnostics` |
+//! | Tools | `defer_loading`, `eager_input_streaming`, `input_examples` |
+//! | Messages | An image's `detail`, `annotations`, earlier reasoning, `thinking.display` |
 //!
-//! Anthropic and Bedrock have no `seed` and no `json_object`: remove the first with
-//! [request-transformer](request-transformer.md), and use `json_schema`. A message's `name` comes
-//! before its text. Arguments that aren't JSON are sent as `{"invalid_json": "..."}`. After a
-//! conversion or with several targets, Gemini gets its placeholder for missing signatures.
+//! Default values such as `n: 1`, signed reasoning, and copies that SDKs add, such as `parsed`, are
+//! left out without notice. Some values are adapted:
 //!
-//! Anthropic's `thread` needs a single target in that format, and `anthropic-beta` in
+//! - IDs of users and tool calls that the provider would reject are replaced by a hash.
+//! - A message's `name` comes before its text, and an assistant's empty message is left out.
+//! - Arguments that aren't JSON are sent as `{"invalid_json": "..."}`.
+//! - A `temperature` above 1 becomes 1 for Anthropic and Bedrock.
+//! - If a request allows no tools, Bedrock gets earlier calls and their results as text.
+//! - After a conversion or with several targets, Gemini gets its placeholder for signatures.
+//!
+//! Anthropic's `thread` needs a single possible target in that format, and `anthropic-beta` in
 //! `allowed_client_headers`. Otherwise it gets a 400, after which the SDK sends whole histories.
 //!
 //! # Models
-//! With `model.name`, clients can only use this model. Options such as `max_tokens` replace those
-//! of clients. With `max_tokens`, clients can't ask for several answers.
+//! With `model.name`, clients can only use this model. Options such as `temperature` replace those
+//! of clients, except while a model of Anthropic thinks, as it would reject them.
 //!
-//! It is sent as `max_completion_tokens` to OpenAI, to Azure's API since 2024-09, and for models
-//! named like `o3` or `gpt-5`. Anthropic gets 4,096 if nobody sets it. Newer models of Anthropic
-//! reject `temperature`, `top_p` and `top_k`. If clients send these, remove them with
+//! `max_tokens` is a limit: clients can ask for less, but not for several answers. If it lowers a
+//! client's value, a thinking budget is lowered to half of it, but not below 1,024. If even that
+//! doesn't fit, the model doesn't think.
+//!
+//! The limit is sent as `max_completion_tokens` to OpenAI, to Azure's API since 2024-09, and for
+//! models named like `o3` or `gpt-5`. Anthropic gets 4,096 if nobody sets it. Newer models of
+//! Anthropic reject `temperature`, `top_p` and `top_k`. If clients send these, remove them with
 //! [request-transformer](request-transformer.md).
 //!
 //! With `route_type: preserve`, none of this applies: clients can use any model and any number of
 //! tokens with your API key, and `response_streaming` has no effect.
 //!
 //! # Streams and errors
-//! Clients that set `stream` get each event as it arrives. Errors of the provider and the gateway
-//! have the form that the client's SDK expects. A stream that breaks or times out ends with an
-//! error event. Responses and events that are converted can have up to 4 MiB.
+//! Clients that set `stream` get each event as it arrives. If tokens are counted, only OpenAI's
+//! event with the `finish_reason` waits for the usage that follows it. Responses and events that
+//! are converted can have up to 4 MiB.
+//!
+//! Errors of the provider and the gateway have the form that the client's SDK expects. A stream
+//! that breaks or times out ends with an error event.
 //!
 //! # Privacy
 //! Of the client's headers, providers only get `Accept`, `Content-Type`, `Idempotency-Key`,
@@ -108,6 +132,9 @@
 //! `allowed_client_headers`. `preserve` adds `OpenAI-Beta` and those for compression, ranges and
 //! WebSockets. Providers also get `X-Forwarded-*` and the headers that plugins set, except for
 //! credentials and consumers.
+//!
+//! Clients don't get the headers that name your account, nor the text of a provider's 401 or 403,
+//! which can quote your key.
 //!
 //! With `allow_override`, clients can use their own API key. With it, they can also send
 //! `OpenAI-Organization`, `OpenAI-Project`, `anthropic-workspace-id` and `anthropic-beta`.
@@ -127,9 +154,10 @@
 //! |---|---|
 //! | 400 | The request is invalid, can't be converted, or asks for another model or a stream |
 //! | 401 | An `OPTIONS` request without credentials |
-//! | 404 | The endpoint needs `preserve` |
+//! | 404 | No model of the route serves the endpoint |
 //! | 413 | The body is larger than `max_request_body_size` |
 //! | 415 | The body is compressed, or in a charset such as UTF-7 or UTF-16 |
+//! | 426 | A WebSocket, which needs `preserve` and no budget |
 //! | 502, 504 | The provider's response is missing, incomplete or late |
 
 #[cfg(test)]
@@ -206,6 +234,7 @@ impl Plugin for AiProxy {
                 alias: None,
             }],
             balancer: None,
+            conversations: None,
         })))
     }
 

@@ -40,12 +40,16 @@
 //! | Afterwards, a request with | Counts as |
 //! |---|---|
 //! | Usage in its response | That usage |
-//! | No usage, such as a stream that ends early | The prompt's estimate, and that of the text |
+//! | No usage, or a stream that the provider breaks off | The estimates of prompt and text |
+//! | A client that leaves before the usage | All that it has reserved |
+//! | A response that Troop can't read, or `background` | All that it has reserved |
 //! | An error status of the provider, no connection, or a cached response | Nothing |
-//! | `background` in the Responses API | All that it has reserved |
+//!
+//! A model can reason without showing it, so the text that was sent says little about the cost of
+//! an answer that a client cancels. Log records still have the estimate.
 //!
 //! Requests count in the window in which they start. Costs are rounded up to millionths. Calls of
-//! the AI transformers count too, and WebSockets don't. See
+//! the AI transformers count too. WebSockets can't be counted, and are rejected. See
 //! [what happens if nodes fail](../cluster.md#rate-limits-across-nodes).
 //!
 //! # Policies
@@ -66,7 +70,8 @@
 //! policy for all models.
 //!
 //! With `route_type: preserve`, bodies must be JSON or multipart forms, and fit into
-//! `max_request_body_size`. The model in a form isn't read.
+//! `max_request_body_size`. The model in a form isn't read. Streams of OpenAI's chats are asked for
+//! their usage, which the client only gets if it has asked too.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -78,6 +83,10 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 429 | A budget has too little left. `Retry-After` says when to try again. |
+//!
+//! If that is more than a minute away, the message says so too, and `X-Should-Retry: false` makes
+//! the SDKs of OpenAI and Anthropic fail at once. The Vercel AI SDK ignores that header and tries
+//! twice more, within seconds. To prevent that, set `error_code: 402`.
 
 mod admin;
 mod config;
@@ -103,6 +112,7 @@ use troop_runtime::services::counters::Period;
 use uuid::Uuid;
 
 use crate::kit::llm::budgets::{ClientBudgets, ExceededLimit, RequestBudgets, TokenLimit};
+use crate::kit::llm::errors;
 use crate::kit::llm::tokens::UsageUnit;
 use config::{Config, PolicyLimit};
 use policy::{BudgetClient, Policy, policies};
@@ -287,6 +297,15 @@ fn label(policy: &Policy, limit: &PolicyLimit) -> String {
     }
 }
 
+/// A wait of more than a minute, rounded up.
+fn in_words(seconds: u64) -> String {
+    match seconds {
+        0..=7200 => format!("{} minutes", seconds.div_ceil(60)),
+        7201..=172_800 => format!("{} hours", seconds.div_ceil(3600)),
+        _ => format!("{} days", seconds.div_ceil(86_400)),
+    }
+}
+
 impl ClientBudgets for MatchedPolicies {
     fn limits(&self, provider: &str, model: &str) -> Vec<(&TokenLimit, String)> {
         let mut found = Vec::new();
@@ -305,15 +324,20 @@ impl ClientBudgets for MatchedPolicies {
         if !config.error_hide_providers {
             message = format!("{message} {}", exceeded.provider);
         }
+
+        let jitter = rand::rng().random_range(0.0..=config.retry_after_jitter_max);
+        let reset = exceeded.balance.reset;
+        let wait = reset + jitter.ceil() as u64;
         let can_fit = exceeded.needed <= limit.limit;
         if !can_fit {
             message.push_str(" (the prompt and max_tokens exceed the whole budget)");
+        } else if wait > errors::MAX_WAIT {
+            message = format!("{message} (try again in {})", in_words(wait));
         }
+
         let mut reply = limits::rejection(config.error_code, Some(&message))
             .because(format!("the budget {} has too little left", limit.label));
-        let jitter = rand::rng().random_range(0.0..=config.retry_after_jitter_max);
-        let reset = exceeded.balance.reset;
-        let (wait, headers) = (reset + jitter.ceil() as u64, &mut reply.headers);
+        let headers = &mut reply.headers;
         headers.set("Retry-After", wait.to_string());
         for (name, seconds) in [("Reset", reset), ("Retry-After", wait)] {
             headers.set(format!("X-AI-RateLimit-{name}"), seconds.to_string());
@@ -327,9 +351,8 @@ impl ClientBudgets for MatchedPolicies {
         if !config.hide_client_headers {
             limit.set_headers(exceeded.balance, headers);
         }
-        if !can_fit {
-            // the SDKs of OpenAI and Anthropic would try again
-            headers.set("X-Should-Retry", "false");
+        if !can_fit || wait > errors::MAX_WAIT {
+            errors::forbid_retries(headers);
         }
         reply
     }

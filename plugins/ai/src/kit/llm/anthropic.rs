@@ -3,10 +3,15 @@
 use serde_json::{Map, Value};
 
 use super::answer::{Answer, AnswerPart, FinishReason};
-use super::convert::ApiFormat;
+use super::convert::{ApiFormat, shortened_id, substitute_id};
 use super::format::{LlmFormat, LlmTask};
 use super::json::{Json, object};
 use super::openai;
+
+/// Maximum length of `metadata.user_id`.
+const MAX_USER: usize = 256;
+/// Maximum length of a tool call's ID on Bedrock.
+const MAX_CALL_ID: usize = 64;
 
 /// See [`LlmFormat::request`].
 pub fn request(task: LlmTask, openai: Map<String, Value>) -> Map<String, Value> {
@@ -35,16 +40,15 @@ pub(super) fn from_chat(chat: &mut Json) -> Json {
         } else if message.take_if("role", "tool") {
             // the call has the name
             message.take("name");
-            results.push(object! {
-                "type": "tool_result",
-                "tool_use_id": message.take("tool_call_id"),
-                "cache_control": message.take("cache_control"),
-                "content": content(take_blocks(message)),
-            });
+            results.push(tool_result(message));
         } else if matches!(message["role"].text(), "user" | "assistant") {
             add_results(&mut results, &mut messages);
-            let said = content(take_blocks(message));
-            messages.push(object! {"role": message.take("role"), "content": said});
+            let (blocks, role) = (take_blocks(message), message.take("role"));
+
+            // Models sometimes answer with nothing, but the API rejects that in a history.
+            if !blocks.is_empty() || role.is("user") {
+                messages.push(object! {"role": role, "content": content(blocks)});
+            }
         }
     }
     add_results(&mut results, &mut messages);
@@ -64,7 +68,7 @@ pub(super) fn from_chat(chat: &mut Json) -> Json {
         "system": (!system.is_empty()).then(|| content(system)),
         "messages": messages,
         "stream": chat.take("stream"),
-        "temperature": chat.take("temperature"),
+        "temperature": temperature(chat.take("temperature")),
         "top_p": chat.take("top_p"),
         "top_k": chat.take("top_k"),
         "stop_sequences": openai::take_stop(chat),
@@ -72,9 +76,57 @@ pub(super) fn from_chat(chat: &mut Json) -> Json {
         "tools": Json::non_empty(tools),
         "output_config": object! {"format": format, "effort": effort},
         "thinking": object! {"type": thinking},
-        "metadata": object! {"user_id": openai::take_user(chat)},
+        "metadata": object! {"user_id": shortened_id(openai::take_user(chat), MAX_USER)},
         "cache_control": chat.take("cache_control"),
     }
+}
+
+/// OpenAI's scale goes up to 2, and Anthropic's up to 1.
+fn temperature(requested: Json) -> Json {
+    match &requested {
+        Json::Number(number) if number.as_f64() > Some(1.0) => Json::from(1_u64),
+        _ => requested,
+    }
+}
+
+/// A mark for caching is only allowed on the result, and not on the blocks in it.
+fn tool_result(message: &mut Json) -> Json {
+    let mut mark = message.take("cache_control");
+    let mut blocks = take_blocks(message);
+    for block in &mut blocks {
+        mark = block.take("cache_control").or(mark);
+    }
+
+    let blocks = blocks.into_iter().map(Json::without_nulls).collect();
+    object! {
+        "type": "tool_result",
+        "tool_use_id": call_id(message.take("tool_call_id")),
+        "cache_control": mark,
+        "content": content(blocks),
+    }
+}
+
+/// The ID of a tool call in a form that Anthropic and Bedrock accept. Other providers, whose calls
+/// can be in the same history, write IDs such as `functions.search:0`.
+pub(super) fn call_id(id: Json) -> Json {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
+    match id.text().bytes().all(is_allowed) {
+        true => shortened_id(id, MAX_CALL_ID),
+        false => substitute_id(id.text()),
+    }
+}
+
+/// A text for a block that loads a deferred tool. Other formats give the model all tools at once.
+pub(super) fn take_tool_notice(block: &mut Json) -> Option<String> {
+    let name = if block.take_if("type", "tool_reference") {
+        block.take("tool_name")
+    } else if block["type"].is("tool_addition") && block.take_if("tool.type", "tool_reference") {
+        block.take("type");
+        block.take("tool.name")
+    } else {
+        return None;
+    };
+    Some(format!("The tool {} is available.", name.text()))
 }
 
 /// The results of parallel calls belong in one message.
@@ -103,11 +155,10 @@ fn take_blocks(message: &mut Json) -> Vec<Json> {
             .filter_map(take_block),
     );
     blocks.push(openai::text_part(openai::take_text(message)));
-    // the API rejects empty texts, and reasoning without its signature
-    blocks.retain(|block| !block["text"].is(""));
-    message.take("reasoning_content");
+    // The API rejects blank texts.
+    blocks.retain(|block| !block["type"].is("text") || !block["text"].text().trim().is_empty());
     for [id, name, input] in openai::take_calls(message) {
-        blocks.push(object! {"type": "tool_use", "id": id, "name": name, "input": input});
+        blocks.push(object! {"type": "tool_use", "id": call_id(id), "name": name, "input": input});
     }
     if let Some(last) = blocks.pop() {
         blocks.push(last.with_some("cache_control", message.take("cache_control")));

@@ -2,24 +2,43 @@
 //! <https://docs.aws.amazon.com/bedrock/latest/userguide/conversation-inference.html>.
 
 use super::answer::{Answer, AnswerPart, FinishReason};
+use super::anthropic;
 use super::json::{Json, object};
+
+/// What the conversion of a block depends on.
+struct BlockContext {
+    /// The number of documents so far.
+    documents: u64,
+    /// Without tools, Bedrock rejects their calls and results, so these become texts.
+    has_tools: bool,
+}
 
 /// Converts a request in Anthropic's format, which has the same structure.
 pub fn from_messages(request: &mut Json) -> Json {
-    // these two are in the path
+    // These two are in the path.
     request.take("model");
     request.take("stream");
-    request.take("metadata.user_id");
-    request.take_if("system", "");
-    let mut documents = 0;
-    let system = take_blocks(request, "system", &mut documents);
+
+    let tools = tool_config(request);
+    let mut context = BlockContext {
+        documents: 0,
+        has_tools: !tools["tools"].is_null(),
+    };
+    let system = take_blocks(request, "system", &mut context);
+
     let mut turns: Vec<(Json, Vec<Json>)> = Vec::new();
     for message in request.list_mut("messages") {
-        let role = message.take("role");
-        let blocks = take_blocks(message, "content", &mut documents);
-        // roles must alternate
+        // Most of Bedrock's models only have a system prompt at the start.
+        let role = match message.take_if("role", "system") {
+            true => Json::from("user"),
+            false => message.take("role"),
+        };
+        let blocks = take_blocks(message, "content", &mut context);
+
+        // Roles must alternate, and no message may be empty.
         match turns.last_mut() {
             Some((last, content)) if *last == role => content.extend(blocks),
+            _ if blocks.is_empty() && role.is("assistant") => {}
             _ => turns.push((role, blocks)),
         }
     }
@@ -37,7 +56,7 @@ pub fn from_messages(request: &mut Json) -> Json {
             "topP": request.take("top_p"),
             "stopSequences": request.take("stop_sequences"),
         },
-        "toolConfig": tool_config(request),
+        "toolConfig": tools,
         "outputConfig": object! {
             "textFormat": text_format(request),
             "effort": request.take("output_config.effort"),
@@ -56,47 +75,86 @@ fn take_cache_point(marked: &mut Json) -> Option<Json> {
     })
 }
 
-fn take_blocks(parent: &mut Json, field: &str, documents: &mut u64) -> Vec<Json> {
-    let mut blocks = Vec::from_iter(parent.take_text(field).map(|text| object! {"text": text}));
+fn take_blocks(parent: &mut Json, field: &str, context: &mut BlockContext) -> Vec<Json> {
+    let mut blocks = Vec::from_iter(parent.take_text(field).and_then(text_block));
     for block in parent.list_mut(field) {
-        blocks.extend(take_block(block, documents));
-        blocks.extend(take_cache_point(block));
+        if block.take_if("type", "tool_result") {
+            add_tool_result(block, context, &mut blocks);
+        } else {
+            blocks.extend(take_block(block, context));
+        }
+
+        // A mark needs something to cache before it.
+        let is_markable = blocks.last().is_some_and(|last| !is_cache_point(last));
+        blocks.extend(take_cache_point(block).filter(|_| is_markable));
     }
     blocks
 }
 
-fn take_block(block: &mut Json, documents: &mut u64) -> Option<Json> {
+/// Bedrock rejects blank texts.
+fn text_block(text: String) -> Option<Json> {
+    (!text.trim().is_empty()).then(|| object! {"text": text})
+}
+
+fn is_cache_point(block: &Json) -> bool {
+    block["cachePoint"].is_object()
+}
+
+/// A mark for caching isn't allowed within a result, so it follows the result.
+fn add_tool_result(block: &mut Json, context: &mut BlockContext, blocks: &mut Vec<Json>) {
+    let all = take_blocks(block, "content", context).into_iter();
+    let (mut marks, content): (Vec<Json>, Vec<Json>) = all.partition(is_cache_point);
+    let id = anthropic::call_id(block.take("tool_use_id"));
+    let is_error = block.take("is_error").is(true);
+
+    if context.has_tools {
+        let status = is_error.then_some("error");
+        let result = object! {"toolUseId": id, "content": content, "status": status};
+        blocks.push(object! {"toolResult": result});
+    } else {
+        let outcome = if is_error { "error" } else { "result" };
+        blocks.extend(text_block(format!(
+            "The {outcome} of the tool call {}:",
+            id.text()
+        )));
+        blocks.extend(content);
+    }
+    blocks.extend(marks.pop());
+}
+
+fn take_tool_call(block: &mut Json, context: &BlockContext) -> Json {
+    block.take_if("caller.type", "direct");
+    let id = anthropic::call_id(block.take("id"));
+    let (name, input) = (block.take("name"), block.take("input"));
+
+    match context.has_tools {
+        true => object! {"toolUse": object! {"toolUseId": id, "name": name, "input": input}},
+        false => object! {"text": format!("Tool call {}: {}({input})", id.text(), name.text())},
+    }
+}
+
+fn take_block(block: &mut Json, context: &mut BlockContext) -> Option<Json> {
     Some(if block.take_if("type", "text") {
         block.take("parsed_output");
-        object! {"text": block.take("text")}
+        text_block(block.take_text("text")?)?
+    } else if let Some(notice) = anthropic::take_tool_notice(block) {
+        text_block(notice)?
     } else if block.take_if("type", "image") {
         object! {"image": take_file(block)?}
     } else if block.take_if("type", "document") {
         // names must be unique, and may have few other characters than letters and digits
-        *documents += 1;
+        context.documents += 1;
         let title = format!(
-            "{:.100} {documents}",
-            block.take("title").or("document").text()
+            "{:.100} {}",
+            block.take("title").or("document").text(),
+            context.documents
         );
         let words = title.split(|c: char| !c.is_ascii_alphanumeric());
         let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
         let file = take_file(block)?.with("name", words.join(" "));
         object! {"document": file.with_some("context", block.take("context"))}
     } else if block.take_if("type", "tool_use") {
-        block.take_if("caller.type", "direct");
-        let call = object! {
-            "toolUseId": block.take("id"),
-            "name": block.take("name"),
-            "input": block.take("input"),
-        };
-        object! {"toolUse": call}
-    } else if block.take_if("type", "tool_result") {
-        let result = object! {
-            "toolUseId": block.take("tool_use_id"),
-            "content": take_blocks(block, "content", documents),
-            "status": block.take("is_error").is(true).then_some("error"),
-        };
-        object! {"toolResult": result}
+        take_tool_call(block, context)
     } else if block.take_if("type", "thinking") {
         block.take_if("signature", "");
         let text = object! {"text": block.take("thinking"), "signature": block.take("signature")};
@@ -129,6 +187,11 @@ fn tool_config(request: &mut Json) -> Json {
         };
         tools.push(object! {"toolSpec": specification});
         tools.extend(take_cache_point(tool));
+    }
+
+    // Bedrock can't forbid calls, so the model gets no tools instead.
+    if request.take_if("tool_choice.type", "none") {
+        return Json::Null;
     }
     request.take_if("tool_choice.type", "auto");
     request.take_if("tool_choice.disable_parallel_tool_use", false);

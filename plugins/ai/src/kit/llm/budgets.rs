@@ -59,9 +59,21 @@ pub struct RequestBudgets {
     pub headers: Headers,
 }
 
-/// What a call has reserved. Dropping it returns all of it.
+/// What a call has reserved. Dropping it returns all of it, unless the request was sent: then the
+/// provider may charge for it, and all of it counts.
 #[derive(Default)]
-pub struct ReservedTokens(Vec<(ReservedCost, UsageUnit)>);
+pub struct ReservedTokens {
+    costs: Vec<(ReservedCost, UsageUnit)>,
+    pub is_sent: bool,
+}
+
+impl Drop for ReservedTokens {
+    fn drop(&mut self) {
+        if self.is_sent {
+            self.costs.drain(..).for_each(|(cost, _)| cost.keep());
+        }
+    }
+}
 
 impl ReservedTokens {
     /// Reserves the estimate in all budgets that apply, or in none.
@@ -81,6 +93,8 @@ impl ReservedTokens {
             let needed = limit.unit.amount(request.estimate, cost);
             let taken = limit.budget.reserve(counter, needed, now).await;
             let taken = taken.map_err(|balance| {
+                let (budget, remaining) = (&limit.label, balance.remaining);
+                tracing::debug!(budget, needed, remaining, "the budget has too little left");
                 client.reject(ExceededLimit {
                     limit,
                     balance,
@@ -89,14 +103,14 @@ impl ReservedTokens {
                 })
             })?;
             limit.set_headers(taken.balance, &mut headers);
-            reserved.0.push((taken, limit.unit));
+            reserved.costs.push((taken, limit.unit));
         }
         x.shared::<RequestBudgets>().headers = headers;
         Ok(reserved)
     }
 
-    pub fn settle(self, tokens: Tokens, cost: f64) {
-        for (reserved, unit) in self.0 {
+    pub fn settle(mut self, tokens: Tokens, cost: f64) {
+        for (reserved, unit) in self.costs.drain(..) {
             reserved.settle(unit.amount(tokens, cost));
         }
     }

@@ -21,7 +21,7 @@ use super::json::Json;
 use super::model::LlmModel;
 use super::request::ModelRequest;
 use super::target::{ModelTarget, ProviderRequest};
-use super::tokens::TokenMeter;
+use super::tokens::{TokenMeter, Tokens};
 use super::{MAX_REQUEST, errors, rejection};
 
 /// Kong's message if the model has failed.
@@ -185,14 +185,26 @@ impl LlmClient {
             {"role": "user", "content": text}]});
         let chat = ModelRequest::new(chat.to_string().into(), Default::default());
         let request = self.target.prepare(&chat, "/", true).await?;
-        let reserved = ReservedTokens::reserve(x, &self.target.model, &request).await?;
+        let mut reserved = ReservedTokens::reserve(x, &self.target.model, &request).await?;
         let started = Instant::now();
-        let response = match self.http.send(self.http_request(&request)).await {
+
+        // If the client leaves while the model works, the reservation counts.
+        reserved.is_sent = true;
+        let outcome = self.http.send(self.http_request(&request)).await;
+        reserved.is_sent = false;
+
+        let response = match outcome {
             Ok(response) if response.status == 200 => {
                 Json::parse(response.body).unwrap_or_default()
             }
             Ok(response) => return Err(self.provider_error(x, &response)),
             Err(error @ HttpClientError::Timeout(_)) => {
+                // The provider has probably read the prompt.
+                let prompt = Tokens {
+                    completion: 0,
+                    ..request.estimate
+                };
+                reserved.settle(prompt, self.target.model.cost_of(prompt));
                 return Err(self.fail(x, 504, &error.to_string()));
             }
             Err(error) => return Err(self.fail(x, 502, &error.to_string())),

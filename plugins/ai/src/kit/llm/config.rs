@@ -129,7 +129,7 @@ pub struct LlmModelConfig {
 
 #[derive(Clone, Debug, Default, Deserialize, Record)]
 pub struct LlmOptions {
-    /// Maximum number of tokens in a response.
+    /// Maximum number of tokens in a response. Clients can ask for fewer.
     pub max_tokens: Option<i64>,
     /// Cost of a million tokens in requests, for statistics and budgets.
     #[field(gt(0.0))]
@@ -152,7 +152,7 @@ pub struct LlmOptions {
     /// Only considers the most likely tokens with this probability together.
     #[field(between_numbers(0.0, 1.0))]
     pub top_p: Option<f64>,
-    /// Only considers this many of the most likely tokens.
+    /// Only considers this many of the most likely tokens. OpenAI's format has no such option.
     #[field(between(0, 500))]
     pub top_k: Option<i64>,
     /// Version of Anthropic's API, such as `2023-06-01`.

@@ -1,7 +1,7 @@
 //! Errors in the form that the client's SDK expects.
 
 use bytes::Bytes;
-use troop_http::{Body, Response, sse};
+use troop_http::{Body, Headers, Response, sse};
 use troop_plugin::Reply;
 
 use super::convert::ApiFormat;
@@ -16,6 +16,16 @@ const MESSAGES: [&str; 6] = [
     "Message",
     "detail",
 ];
+
+/// A longer `Retry-After` isn't worth waiting for, in seconds.
+pub const MAX_WAIT: u64 = 60;
+const SHOULD_RETRY: &str = "X-Should-Retry";
+
+/// Makes the SDKs of OpenAI and Anthropic fail at once. They would otherwise sleep for as long as
+/// `Retry-After` says, even for hours.
+pub fn forbid_retries(headers: &mut Headers) {
+    headers.set(SHOULD_RETRY, "false");
+}
 
 /// Status 400 for a field of the request.
 pub fn invalid_field(path: &str, problem: &str) -> Reply {
@@ -80,6 +90,16 @@ fn has_form_of(client: ApiFormat, body: &Json) -> bool {
         && body["type"].is("error") == (client == ApiFormat::Messages)
 }
 
+/// Replaces a provider's 401 or 403 for the gateway's credentials, as it can quote parts of them.
+pub fn hide_credentials_error(response: &mut Response, client: ApiFormat) {
+    let message = match response.status {
+        401 => "the provider has rejected the gateway's credentials",
+        _ => "the provider doesn't allow this request with the gateway's credentials",
+    };
+    let error = add_error(Json::Null, client, response.status, message);
+    set_body(response, &error);
+}
+
 /// Converts the error of a provider, which has this body.
 pub fn convert_provider_error(response: &mut Response, body: &[u8], client: ApiFormat) {
     let error = Json::parse(body).unwrap_or_default();
@@ -99,6 +119,11 @@ pub fn convert_provider_error(response: &mut Response, body: &[u8], client: ApiF
 
 /// Adds the fields that SDKs read to an error of the gateway, if that is JSON with a message.
 pub fn extend_gateway_error(response: &mut Response, client: ApiFormat) {
+    let wait = response.headers.get_str("retry-after");
+    if wait.and_then(|seconds| seconds.parse().ok()) > Some(MAX_WAIT) {
+        forbid_retries(&mut response.headers);
+    }
+
     let Body::Bytes(body) = &response.body else {
         return;
     };
@@ -108,7 +133,14 @@ pub fn extend_gateway_error(response: &mut Response, client: ApiFormat) {
         return;
     }
     if let Some(message) = message(&error) {
-        let error = add_error(error.tree, client, response.status, &message);
+        let mut error = add_error(error.tree, client, response.status, &message);
+
+        // This is how OpenAI tells a used-up budget from a rate limit that is soon over.
+        let is_used_up = response.status == 429 && response.headers.contains(SHOULD_RETRY);
+        if is_used_up && client != ApiFormat::Messages {
+            let details = error.take("error").with("code", "insufficient_quota");
+            error = error.with("error", details);
+        }
         set_body(response, &error);
     }
 }

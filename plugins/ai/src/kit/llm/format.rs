@@ -31,8 +31,8 @@ impl LlmFormat {
     /// Converts a request. Fields that have no equivalent are left out.
     pub fn request(self, task: LlmTask, request: Map<String, Value>) -> Map<String, Value> {
         let request = Json::from(&Value::Object(request));
-        let (converted, _) = Self::OpenAi.api(task).convert(self.api(task), request);
-        match converted.to_value() {
+        let converted = Self::OpenAi.api(task).convert(self.api(task), request);
+        match converted.request.to_value() {
             Value::Object(fields) => fields,
             _ => Map::new(),
         }

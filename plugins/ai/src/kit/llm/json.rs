@@ -74,6 +74,14 @@ impl Json {
         }
     }
 
+    /// Removes the fields of an object that are null, such as those that were taken.
+    pub fn without_nulls(mut self) -> Self {
+        if let Self::Object(fields) = &mut self {
+            fields.retain(|(_, value)| !value.is_null());
+        }
+        self
+    }
+
     pub fn or(self, other: impl Into<Self>) -> Self {
         if self.is_null() { other.into() } else { self }
     }

@@ -27,7 +27,6 @@ pub fn response(task: LlmTask, response: &Value) -> Result<Value, &'static str> 
 pub(super) fn from_chat(chat: &mut Json) -> Json {
     // the server has one model
     chat.take("model");
-    openai::take_user(chat);
     let parameters = object! {
         "max_new_tokens": openai::take_max_tokens(chat),
         "stop": openai::take_stop(chat),

@@ -6,11 +6,15 @@
 //! | [`enterprise`] | options that only Kong Enterprise has |
 //! | [`model`] | a configured model, and where it is |
 //! | [`login`] | credentials of clouds |
-//! | [`request`] | a client's request, and the options that are set in it |
+//! | [`endpoint`] | what a client asks for |
+//! | [`request`] | a client's request |
+//! | [`options`] | sets the configured options in a request |
+//! | [`conversation`] | keeps a conversation with the account that has its state |
 //! | [`target`] | builds the request for a provider |
 //! | [`proxy`] | sends the requests of clients to models |
 //! | [`client`] | asks a model to change a text |
 //! | [`convert`] | chooses the converters between two formats |
+//! | [`hints`] | the fields that a request can do without |
 //! | [`openai`], [`anthropic`], [`bedrock`], [`ollama`], [`llama2`] | the formats |
 //! | [`format`](mod@format) | the converters for `serde_json`'s values |
 //! | [`answer`] | what a model has generated |
@@ -26,16 +30,20 @@ mod bedrock;
 pub(crate) mod budgets;
 pub mod client;
 pub mod config;
+pub(crate) mod conversation;
 pub(crate) mod convert;
+pub(crate) mod endpoint;
 pub(crate) mod enterprise;
-mod errors;
+pub(crate) mod errors;
 pub mod format;
+pub(crate) mod hints;
 mod json;
 pub mod llama2;
 mod login;
 pub mod model;
 pub mod ollama;
 mod openai;
+mod options;
 pub(crate) mod proxy;
 mod request;
 pub mod stream;
@@ -55,8 +63,8 @@ use troop_plugin::{Exchange, Reply};
 /// Kong's message for bodies that aren't JSON.
 pub const NOT_JSON: &str = "this LLM route only supports application/json requests";
 const NO_STREAMING: &str = "response streaming is not enabled for this LLM";
-/// The default of `max_request_body_size`.
-pub(crate) const MAX_REQUEST: u64 = 1 << 20;
+/// The default of `max_request_body_size`. A photo of 5 MB fits, in Base64.
+pub(crate) const MAX_REQUEST: u64 = 8 << 20;
 /// Kong's values of `llm_format`.
 pub(crate) const FORMATS: &[&str] = &["openai", "anthropic", "bedrock", "gemini"];
 

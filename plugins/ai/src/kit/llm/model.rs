@@ -1,5 +1,6 @@
 //! A configured model: where it is, and how to ask it.
 
+use bytes::Bytes;
 use schema::url::Url;
 use serde_json::{Map, Value};
 use troop_kit::json::{JsonFields, uncounted_object};
@@ -8,7 +9,8 @@ use troop_runtime::aws;
 use super::config::{LlmAuthConfig, LlmModelConfig, LlmOptions, PROVIDERS};
 use super::convert::ApiFormat;
 use super::format::{LlmFormat, LlmTask};
-use super::request::CHOICE_FIELDS;
+use super::hints::OmittedFields;
+use super::request::{CHOICE_FIELDS, ModelRequest};
 use super::tokens::Tokens;
 
 pub struct LlmModel {
@@ -92,11 +94,19 @@ impl LlmModel {
             // clients could get more tokens with these
             openai.retain(|name, _| !CHOICE_FIELDS.contains(&name.as_str()));
         }
-        let text = Value::Object(openai).to_string();
+
+        let text = Value::Object(openai.clone()).to_string();
+        let length = ModelRequest::new(Bytes::new(), openai).max_tokens;
         let edited = JsonFields::of_object(text.as_bytes()).and_then(|mut request| {
-            self.set_options(LlmFormat::OpenAi.api(task), &mut request);
+            let mut omitted = OmittedFields::default();
+            self.set_options(
+                LlmFormat::OpenAi.api(task),
+                length,
+                &mut request,
+                &mut omitted,
+            );
             if self.format == LlmFormat::OpenAi {
-                self.rename_fields(&mut request);
+                self.adapt_fields(&mut request, &mut omitted);
             }
             uncounted_object(request.edited().as_bytes())
         });
@@ -416,6 +426,7 @@ mod tests {
             completion: 0,
             cache_read: 1_000_000,
             cache_write: 1_000_000,
+            reasoning: 0,
         };
         let prices = json!({"input_cost": 10, "cache_read_cost": 1, "cache_write_cost": 100});
         for (options, cost) in [(json!({"input_cost": 10}), 30.0), (prices, 111.0)] {
@@ -446,7 +457,7 @@ mod tests {
         let expected = "/openai/deployments/d/chat/completions?api-version=2024-10-21";
         assert_eq!(target.as_deref(), Some(expected));
         for (format, expected) in [
-            ("openai", json!({"top_k": 5})),
+            ("openai", json!({})),
             ("ollama", json!({"stream": false, "options": {"top_k": 5}})),
         ] {
             let options = json!({"mistral_format": format, "top_k": 5});

@@ -39,7 +39,6 @@ pub fn finish_reason(response: &Value, message: &Value) -> &'static str {
 
 /// Converts a chat or a completion.
 pub(super) fn from_openai(request: &mut Json) -> Json {
-    openai::take_user(request);
     let mut tool_names = HashMap::new();
     let messages = request.list_mut("messages").iter_mut();
     let messages: Vec<Json> = messages

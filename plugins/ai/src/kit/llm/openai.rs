@@ -1,7 +1,13 @@
 //! OpenAI's format: <https://platform.openai.com/docs/api-reference/chat>.
 
 use super::answer::{Answer, AnswerPart, FinishReason};
+use super::anthropic;
+use super::convert::shortened_id;
 use super::json::{Json, object};
+
+/// Maximum lengths of `user` and of a tool call's ID.
+const MAX_USER: usize = 64;
+const MAX_CALL_ID: usize = 40;
 
 /// Takes the fields whose values ask for what all providers do anyway, and `stream_options`, which
 /// the gateway follows itself.
@@ -103,7 +109,6 @@ pub fn take_text(message: &mut Json) -> String {
     texts.extend(message.take_text("content"));
     for part in message.list_mut("content") {
         if part.take_if("type", "text") {
-            part.take("cache_control");
             texts.extend(part.take_text("text"));
         }
     }
@@ -172,10 +177,8 @@ pub fn from_completion(request: &mut Json) -> Json {
     Json::of_fields(same.map(|name| (name, request.take(name)))).with("messages", vec![message])
 }
 
-/// A chat from a request in Anthropic's format. Marks for caching aren't needed: servers with
-/// OpenAI's format cache prompts by themselves.
+/// A chat from a request in Anthropic's format.
 pub fn from_messages(request: &mut Json) -> Json {
-    request.take("cache_control");
     let mut messages = Vec::new();
     let system = content(take_parts(request, "system"));
     if !system.is_null() {
@@ -198,7 +201,7 @@ pub fn from_messages(request: &mut Json) -> Json {
         "top_p": request.take("top_p"),
         "top_k": request.take("top_k"),
         "stop": request.take("stop_sequences"),
-        "user": request.take("metadata.user_id"),
+        "user": shortened_id(request.take("metadata.user_id"), MAX_USER),
         "tools": Json::non_empty(tools),
         "tool_choice": tool_choice(request),
         "parallel_tool_calls": is_serial.then_some(false),
@@ -215,7 +218,8 @@ fn add_message(message: &mut Json, messages: &mut Vec<Json>) {
             block.take_if("caller.type", "direct");
             let arguments = block.take("input").to_string();
             let function = object! {"name": block.take("name"), "arguments": arguments};
-            calls.push(object! {"id": block.take("id"), "type": "function", "function": function});
+            let id = shortened_id(block.take("id"), MAX_CALL_ID);
+            calls.push(object! {"id": id, "type": "function", "function": function});
         } else if block.take_if("type", "tool_result") {
             let result = take_parts(block, "content").into_iter();
             let (mut texts, files): (Vec<_>, Vec<_>) =
@@ -225,7 +229,8 @@ fn add_message(message: &mut Json, messages: &mut Vec<Json>) {
             if block.take("is_error").is(true) {
                 texts.insert(0, text_part("Error:".to_owned()));
             }
-            let (id, text) = (block.take("tool_use_id"), content(texts).or(""));
+            let id = shortened_id(block.take("tool_use_id"), MAX_CALL_ID);
+            let text = content(texts).or("");
             messages.push(object! {"role": "tool", "tool_call_id": id, "content": text});
         } else if matches!(block["type"].text(), "thinking" | "redacted_thinking") {
             // reasoning with a signature is only for the provider that has signed it
@@ -265,11 +270,12 @@ fn content(mut parts: Vec<Json>) -> Json {
 fn take_parts(parent: &mut Json, field: &str) -> Vec<Json> {
     let mut parts = Vec::from_iter(parent.take_text(field).map(text_part));
     for block in parent.list_mut(field) {
-        block.take("cache_control");
         block.take_if("citations.enabled", false);
         if block.take_if("type", "text") {
             block.take("parsed_output");
             parts.extend(block.take_text("text").map(text_part));
+        } else if let Some(notice) = anthropic::take_tool_notice(block) {
+            parts.push(text_part(notice));
         } else if block.take_if("type", "image") {
             let url = match block.take_if("source.type", "url") {
                 true => block.take_text("source.url"),
@@ -301,8 +307,6 @@ fn take_data_url(block: &mut Json) -> Option<String> {
 
 fn tool(tool: &mut Json) -> Json {
     tool.take_if("type", "custom");
-    tool.take("cache_control");
-    tool.take_if("eager_input_streaming", true);
     let function = object! {
         "name": tool.take("name"),
         "description": tool.take("description"),
@@ -343,12 +347,15 @@ fn reasoning_effort(request: &mut Json) -> Json {
             _ => "medium",
         });
     } else if request.take_if("thinking.type", "disabled") {
-        // these never reason, and reject the field
-        let model = request["model"].text();
-        effort = (!model.contains("gpt-3") && !model.contains("gpt-4")).then_some("none");
+        effort = Some("none");
     }
     request.take_if("thinking.type", "adaptive");
-    request.take("thinking.display");
+
+    // These models never reason, and reject the field.
+    let model = request["model"].text();
+    if model.contains("gpt-3") || model.contains("gpt-4") {
+        return Json::Null;
+    }
     request.take("output_config.effort").or(effort)
 }
 
@@ -390,13 +397,11 @@ pub fn read(response: &Json, field: &str) -> Option<Answer> {
     Some(answer)
 }
 
-/// Reads the text and the end of a stream of the Responses API, which is never converted.
+/// Reads the text of a stream of the Responses API, which is never converted.
 pub fn read_responses_event(event: &Json) -> Answer {
     let mut answer = Answer::default();
-    match event["type"].text() {
-        "response.output_text.delta" => answer.add(AnswerPart::Text, &event["delta"]),
-        "response.completed" | "response.incomplete" => answer.is_last = true,
-        _ => {}
+    if event["type"].text() == "response.output_text.delta" {
+        answer.add(AnswerPart::Text, &event["delta"]);
     }
     answer
 }

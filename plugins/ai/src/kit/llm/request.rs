@@ -1,13 +1,13 @@
-//! A client's request, and what a provider gets instead.
+//! What the gateway needs to know about a client's request.
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
-use troop_kit::json::{JsonFields, has_other_case};
+use troop_kit::json::has_other_case;
 use troop_plugin::Reply;
 
 use super::convert::ApiFormat;
+use super::endpoint::ModelEndpoint;
 use super::errors;
-use super::model::LlmModel;
 use super::tokens::{MAX_TOKENS, TOKEN_BYTES};
 
 /// The estimate for an image or another file, whose size says little about its tokens.
@@ -19,12 +19,19 @@ pub const LENGTH_FIELDS: [&str; 4] = [
     "max_output_tokens",
     "n_predict",
 ];
+/// Where the own formats of Bedrock, Gemini and Ollama have that length, for `preserve`.
+const NESTED_LENGTHS: [&str; 3] = [
+    "/inferenceConfig/maxTokens",
+    "/generationConfig/maxOutputTokens",
+    "/options/num_predict",
+];
 /// The fields that ask for several answers.
 pub const CHOICE_FIELDS: [&str; 3] = ["n", "best_of", "n_cmpl"];
 
-/// What the gateway needs to know about a request.
 #[derive(Default)]
 pub struct ModelRequest {
+    /// With `preserve`, its format is only a guess.
+    pub endpoint: ModelEndpoint,
     /// `None` if it wasn't read.
     pub body: Option<Bytes>,
     pub model: Option<String>,
@@ -42,6 +49,8 @@ pub struct ModelRequest {
     pub more_prompts: u64,
     /// Whether other targets may have written its history.
     pub is_balanced: bool,
+    /// Whether a budget applies to it. This is only set with `preserve`.
+    pub has_budget: bool,
 }
 
 impl ModelRequest {
@@ -52,7 +61,14 @@ impl ModelRequest {
             Value::String(text) => text.trim().parse::<f64>().unwrap_or(0.0) as u64,
             other => other.as_f64().unwrap_or(0.0) as u64,
         };
-        let length = LENGTH_FIELDS.into_iter().map(number).fold(0, u64::max);
+        let nested = NESTED_LENGTHS
+            .into_iter()
+            .filter_map(|path| fields.pointer(path)?.as_u64());
+        let length = LENGTH_FIELDS
+            .into_iter()
+            .map(number)
+            .chain(nested)
+            .fold(0, u64::max);
         let answers = CHOICE_FIELDS.into_iter().map(number).fold(1, u64::max);
         let excess = excess_of_files(&fields["messages"]) + excess_of_files(&fields["input"]);
         let size = (body.len() as u64).saturating_sub(excess);
@@ -69,7 +85,7 @@ impl ModelRequest {
             several_answers: CHOICE_FIELDS.into_iter().find(|name| number(name) > 1),
             is_background: fields["background"] == true,
             more_prompts: prompts.saturating_sub(1),
-            is_balanced: false,
+            ..Self::default()
         }
     }
 
@@ -130,98 +146,4 @@ fn excess_of_files(value: &Value) -> u64 {
         _ => return 0,
     };
     (file.as_str().map_or(0, str::len) as u64).saturating_sub(FILE_TOKENS * TOKEN_BYTES)
-}
-
-impl LlmModel {
-    /// Replaces the options of a request in this format by the configured ones.
-    pub(super) fn set_options(&self, format: ApiFormat, request: &mut JsonFields<'_>) {
-        let options = &self.options;
-        if format == ApiFormat::Embeddings {
-            if let Some(dimensions) = options.embeddings_dimensions {
-                request.set_value("dimensions", dimensions);
-            }
-            return;
-        }
-        if let Some(length) = options.max_tokens {
-            let name = self.length_field(format, request);
-            for other in LENGTH_FIELDS.into_iter().filter(|other| *other != name) {
-                request.remove(other);
-            }
-            request.set_value(name, length);
-        }
-        for (name, value) in [
-            ("temperature", options.temperature.map(Value::from)),
-            ("top_p", options.top_p.map(Value::from)),
-            ("top_k", options.top_k.map(Value::from)),
-        ] {
-            if let Some(value) = value {
-                request.set_value(name, value);
-            }
-        }
-    }
-
-    /// OpenAI's reasoning models reject `max_tokens`, and many other servers ignore its successor.
-    pub(super) fn length_field(&self, format: ApiFormat, request: &JsonFields<'_>) -> &'static str {
-        let (host, model) = (&self.server.host, request.get("model").unwrap_or_default());
-        let has_new_name = match self.provider {
-            "azure" => self.has_azure_api_since("2024-09"),
-            "openai" => {
-                host.ends_with(".openai.com")
-                    || host.ends_with(".openai.azure.com")
-                    || is_reasoning_model(model)
-            }
-            _ => false,
-        };
-        match format {
-            ApiFormat::Responses => "max_output_tokens",
-            ApiFormat::Chat if has_new_name => "max_completion_tokens",
-            _ => "max_tokens",
-        }
-    }
-
-    /// Renames the fields of OpenAI's format for which the provider has other names.
-    pub(super) fn rename_fields(&self, request: &mut JsonFields<'_>) {
-        if matches!(self.provider, "mistral" | "cohere" | "huggingface") {
-            request.rename("max_completion_tokens", "max_tokens");
-        }
-        if self.provider == "mistral" {
-            request.rename("seed", "random_seed");
-            request.rename("dimensions", "output_dimension");
-        }
-    }
-
-    /// Makes a stream in OpenAI's format end with the usage. Returns false if the provider doesn't
-    /// have that option.
-    pub(super) fn ask_for_usage(&self, request: &mut JsonFields<'_>) -> bool {
-        let is_old = self.provider == "azure" && !self.has_azure_api_since("2024-08");
-        if is_old || matches!(self.provider, "mistral" | "cohere") {
-            return false;
-        }
-        let text = request.get("stream_options").unwrap_or("{}").to_owned();
-        let Some(mut options) = JsonFields::of_object(text.as_bytes()) else {
-            return false;
-        };
-        options.set_value("include_usage", true);
-        request.set_value("stream_options", options.edited());
-        true
-    }
-
-    /// Versions are dates, or names such as `v1`, which came later and are sorted after them.
-    fn has_azure_api_since(&self, month: &str) -> bool {
-        let target = self.server.target.as_deref().unwrap_or_default();
-        let version = match target.split_once("api-version=") {
-            Some((_, version)) => Some(version),
-            None if target.starts_with("/openai/v1/") => return true,
-            None => self.options.azure_api_version.as_deref(),
-        };
-        version >= Some(month)
-    }
-}
-
-/// `o1` and later, or `gpt-5` and later. The name is in quotes.
-fn is_reasoning_model(name: &str) -> bool {
-    match name.strip_prefix("\"gpt-") {
-        Some(version) => matches!(version.as_bytes(), [b'5'..=b'9', ..]),
-        None => matches!(name.as_bytes(), [b'"', b'o', b'1'..=b'9', ..]),
-    }
 }

@@ -9,10 +9,14 @@ use troop_plugin::{Env, Reply};
 use troop_runtime::aws::signature;
 use troop_runtime::services::http::HttpClient;
 use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::config::LlmLoggingConfig;
+use super::conversation::AccountHash;
 use super::convert::ApiFormat;
+use super::endpoint::{ModelEndpoint, ModelOperation};
 use super::errors;
+use super::hints::OmittedFields;
 use super::json::{Json, object};
 use super::login::CloudLogin;
 use super::model::LlmModel;
@@ -27,7 +31,8 @@ pub struct ModelTarget {
     plugin: Uuid,
     pub model: LlmModel,
     pub logging: LlmLoggingConfig,
-    /// With `preserve`, both formats are the provider's one for chats.
+    /// The format of clients whose requests don't name another one. With `preserve`, both formats
+    /// are the provider's one for chats.
     pub client: ApiFormat,
     pub provider: ApiFormat,
     pub preserves: bool,
@@ -49,6 +54,9 @@ pub struct ProviderRequest {
     pub estimate: Tokens,
     /// Whether the client gets the usage at the end of a stream in OpenAI's format.
     pub sends_usage: bool,
+    pub omitted: OmittedFields,
+    /// False if the provider only counts the tokens of the prompt, which costs nothing.
+    pub runs_model: bool,
 }
 
 impl ModelTarget {
@@ -79,6 +87,25 @@ impl ModelTarget {
         }
     }
 
+    /// Whether it takes requests in this format. A target for chats takes Anthropic's too.
+    pub fn serves(&self, format: ApiFormat) -> bool {
+        self.client == format || (self.client, format) == (ApiFormat::Chat, ApiFormat::Messages)
+    }
+
+    /// Equal for targets that share their stored conversations, on all nodes.
+    pub fn account(&self) -> AccountHash {
+        let auth = &self.model.auth;
+        let credentials = [
+            &auth.header_value,
+            &auth.param_value,
+            &auth.aws_access_key_id,
+            &auth.gcp_service_account_json,
+        ];
+        let credentials = credentials.map(|value| value.as_deref().unwrap_or_default());
+        let identity = format!("{}\n{}", self.host_header(), credentials.join("\n"));
+        xxh3_64(identity.as_bytes()) as AccountHash
+    }
+
     pub fn host_header(&self) -> String {
         let server = &self.model.server;
         host_with_port(&server.host, server.port, server.scheme)
@@ -92,35 +119,33 @@ impl ModelTarget {
         needs_usage: bool,
     ) -> Result<ProviderRequest, Reply> {
         let name = self.model_name(request)?;
-        let length = self.model.options.max_tokens.filter(|_| !self.preserves);
-        let completion = match length {
-            _ if self.client == ApiFormat::Embeddings => 0,
-            Some(length) => u64::try_from(length).unwrap_or(0),
-            None => request.max_tokens,
-        };
-        let completion = completion
-            .saturating_mul(request.more_prompts + 1)
-            .min(MAX_TOKENS);
+        let target = self.path_and_query(name, request, client_target);
+        let runs_model = !only_counts_tokens(&target);
         let headers = self.model.headers().into_iter();
         let mut prepared = ProviderRequest {
-            target: self.path_and_query(name, request.streams, client_target),
+            target,
             headers: headers
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect(),
             body: request.body.clone(),
             payload: None,
             model: self.model.shown_name(name).to_owned(),
-            estimate: Tokens {
-                prompt: request.estimated_prompt,
-                completion,
-                ..Tokens::default()
+            estimate: match runs_model {
+                true => self.estimate(request),
+                false => Tokens::default(),
             },
-            sends_usage: request.wants_usage || self.client == self.provider,
+            sends_usage: request.wants_usage || request.endpoint.format == self.provider,
+            omitted: OmittedFields::default(),
+            runs_model,
         };
-        if !self.preserves {
+
+        if self.preserves {
+            self.ask_for_preserved_usage(request, &mut prepared)?;
+        } else {
             let _memory = self.reserve_memory(request).await?;
             self.write_body(request, name, needs_usage, &mut prepared)?;
         }
+
         if let Some(login) = &self.login {
             let body = prepared.body.as_deref().unwrap_or_default();
             // boxed to keep the future small for other providers
@@ -130,6 +155,44 @@ impl ModelTarget {
             prepared.headers.extend(headers.map_err(failed)?);
         }
         Ok(prepared)
+    }
+
+    /// The tokens of a request with the longest possible answer.
+    fn estimate(&self, request: &ModelRequest) -> Tokens {
+        let limited = self.model.limited_length(request.max_tokens);
+        let length = match limited.filter(|_| !self.preserves) {
+            _ if request.endpoint.format == ApiFormat::Embeddings => 0,
+            Some(length) => u64::try_from(length).unwrap_or(0),
+            None => request.max_tokens,
+        };
+        Tokens {
+            prompt: request.estimated_prompt,
+            completion: length
+                .saturating_mul(request.more_prompts + 1)
+                .min(MAX_TOKENS),
+            ..Tokens::default()
+        }
+    }
+
+    /// OpenAI's streams only have their usage on request, so a client could hide the tokens of
+    /// reasoning from its budget. This is the only change to a request with `preserve`.
+    fn ask_for_preserved_usage(
+        &self,
+        request: &ModelRequest,
+        prepared: &mut ProviderRequest,
+    ) -> Result<(), Reply> {
+        let is_needed = request.has_budget && request.streams && !request.wants_usage;
+        let path = path_of(&prepared.target).trim_end_matches('/');
+        if !is_needed || !path.ends_with("/completions") {
+            return Ok(());
+        }
+
+        let mut body = edit(request.body.as_deref().unwrap_or_default())?;
+        if self.model.ask_for_usage(&mut body) {
+            prepared.body = Some(body.edited().into());
+            prepared.sends_usage = false;
+        }
+        Ok(())
     }
 
     /// Empty if the server knows the model.
@@ -148,7 +211,7 @@ impl ModelTarget {
         }
     }
 
-    fn path_and_query(&self, model: &str, streams: bool, client_target: &str) -> String {
+    fn path_and_query(&self, model: &str, request: &ModelRequest, client_target: &str) -> String {
         let target = self.model.server.target.as_deref().unwrap_or(client_target);
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (mut path, mut query) = (path.to_owned(), query.to_owned());
@@ -161,8 +224,16 @@ impl ModelTarget {
                     signature::encode(model)
                 ),
             };
-            path.push_str(if streams { "-stream" } else { "" });
+            path.push_str(if request.streams { "-stream" } else { "" });
         }
+        if request.endpoint.operation != ModelOperation::Generate {
+            path = format!(
+                "{}{}",
+                path.trim_end_matches('/'),
+                request.endpoint.path_suffix()
+            );
+        }
+
         if let Some((name, value)) = self.model.parameter("query") {
             let others = query::arguments(&query).map(|argument| argument.raw);
             let others: Vec<&str> = others.filter(|raw| !query::may_name(raw, name)).collect();
@@ -186,8 +257,10 @@ impl ModelTarget {
         &self,
         request: &'a ModelRequest,
         name: &str,
+        omitted: &mut OmittedFields,
     ) -> Result<JsonFields<'a>, Reply> {
-        let options = &self.model.options;
+        let (options, ModelEndpoint { format, operation }) =
+            (&self.model.options, request.endpoint);
         if let Some(field) = request
             .several_answers
             .filter(|_| options.max_tokens.is_some())
@@ -200,7 +273,7 @@ impl ModelTarget {
         let mut body = edit(request.body.as_deref().unwrap_or_default())?;
         if options.vertex().is_some() && !name.contains('/') {
             body.set_text("model", &format!("google/{name}"));
-        } else if self.model.provider == "azure" && self.client == ApiFormat::Responses {
+        } else if self.model.provider == "azure" && format == ApiFormat::Responses {
             // this API has the deployment in the body
             body.set_text(
                 "model",
@@ -212,17 +285,26 @@ impl ModelTarget {
         if request.streams {
             body.set_value("stream", true);
         }
-        self.model.set_options(self.client, &mut body);
+
+        // The other operations reject these options.
+        if operation == ModelOperation::Generate {
+            self.model
+                .set_options(format, request.max_tokens, &mut body, omitted);
+        }
         Ok(body)
     }
 
     fn marks_unsigned_calls(&self, request: &ModelRequest) -> bool {
-        self.model.provider == "gemini" && (self.client != self.provider || request.is_balanced)
+        self.model.provider == "gemini" && (self.converts(request) || request.is_balanced)
+    }
+
+    fn converts(&self, request: &ModelRequest) -> bool {
+        request.endpoint.format != self.provider
     }
 
     /// Waits for the memory that [`ModelTarget::write_body`] needs, if that parses the request.
     async fn reserve_memory(&self, request: &ModelRequest) -> Result<ParsingMemory, Reply> {
-        if self.client == self.provider && !self.marks_unsigned_calls(request) {
+        if !self.converts(request) && !self.marks_unsigned_calls(request) {
             return Ok(ParsingMemory::default());
         }
         // The arguments of tool calls are JSON in strings.
@@ -240,26 +322,28 @@ impl ModelTarget {
         if request.streams && self.provider == ApiFormat::Llama2 {
             return Err(super::rejection(400, super::NO_STREAMING));
         }
+
         let converted: String;
-        let mut body = self.configured(request, name)?;
-        if self.client != self.provider {
-            let source = Json::uncounted(body.edited()).unwrap_or_default();
-            converted = match self.client.convert(self.provider, source) {
-                (_, Some(rejection)) => return Err(rejection),
-                (json, None) => json.to_string(),
-            };
+        let omitted = &mut prepared.omitted;
+        let mut body = self.configured(request, name, omitted)?;
+        if self.converts(request) {
+            converted = self.convert(request.endpoint.format, &body.edited(), omitted)?;
             body = edit(converted.as_bytes())?;
             let length = self.model.length_field(self.provider, &body);
             if length != "max_tokens" {
                 body.rename("max_tokens", length);
             }
+            if !self.model.has_top_k() && body.remove("top_k").is_some() {
+                omitted.add("top_k");
+            }
         }
-        self.model.rename_fields(&mut body);
+
+        self.model.adapt_fields(&mut body, omitted);
         if self.marks_unsigned_calls(request) {
             mark_unsigned_calls(&mut body);
         }
         if request.streams
-            && (needs_usage || self.client != self.provider)
+            && (needs_usage || self.converts(request))
             && matches!(self.provider, ApiFormat::Chat | ApiFormat::Completions)
             && self.model.ask_for_usage(&mut body)
         {
@@ -271,6 +355,24 @@ impl ModelTarget {
         }
         prepared.body = Some(body.edited().into());
         Ok(())
+    }
+
+    /// Converts a request to the provider's format, unless that would lose a field that matters.
+    fn convert(
+        &self,
+        format: ApiFormat,
+        body: &str,
+        omitted: &mut OmittedFields,
+    ) -> Result<String, Reply> {
+        let converted = format.convert(self.provider, Json::uncounted(body).unwrap_or_default());
+        if let Some(lost) = converted.lost {
+            // Only one tree fits into the reserved memory.
+            drop(converted.request);
+            return Err(format.reject(self.provider, &lost, body));
+        }
+
+        omitted.extend(converted.omitted);
+        Ok(converted.request.to_string())
     }
 
     /// The statistics of a request, without its latency.
@@ -288,6 +390,21 @@ impl ModelTarget {
             latency: 0,
         }
     }
+}
+
+fn path_of(target: &str) -> &str {
+    target.split_once('?').map_or(target, |(path, _)| path)
+}
+
+/// Whether a provider's path and query are those of an endpoint that only counts tokens.
+fn only_counts_tokens(target: &str) -> bool {
+    let endings = [
+        "/count_tokens",
+        "/input_tokens",
+        "/count-tokens",
+        ":countTokens",
+    ];
+    endings.iter().any(|end| path_of(target).ends_with(end))
 }
 
 /// Gemini requires its signature on the first tool call of each message, or else this placeholder.

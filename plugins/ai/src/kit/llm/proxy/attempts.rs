@@ -15,6 +15,7 @@ use super::call::{self, CallPlan, CallResponse, ModelCall, ProxyState};
 use super::headers::{self, ProviderHeaders};
 use super::{ModelProxy, response};
 use crate::kit::llm::budgets::ReservedTokens;
+use crate::kit::llm::errors;
 use crate::kit::llm::request::ModelRequest;
 use crate::kit::llm::target::{ModelTarget, ProviderRequest};
 
@@ -26,6 +27,8 @@ pub struct ModelAttempts {
     /// The numbers of the targets that are left.
     targets: std::vec::IntoIter<usize>,
     retries: u32,
+    /// For whom the state in the response is sealed, if it is.
+    owner: Option<Vec<u8>>,
     headers: ProviderHeaders,
 }
 
@@ -43,6 +46,7 @@ impl ModelAttempts {
         proxy: Arc<ModelProxy>,
         request: ModelRequest,
         targets: Vec<usize>,
+        owner: Option<Vec<u8>>,
         x: &mut Exchange,
     ) -> Self {
         // a body that wasn't read can only be sent once
@@ -52,6 +56,7 @@ impl ModelAttempts {
             client_target: (*x.upstream.target).to_owned(),
             targets: targets.into_iter(),
             headers: ProviderHeaders::new(&mut x.request.headers),
+            owner,
             proxy,
             request,
         }
@@ -64,7 +69,15 @@ impl ModelAttempts {
         while let Some(at) = self.targets.next() {
             match self.begin(at, x).await {
                 Ok(()) => return Ok(()),
-                Err(reply) => rejection = rejection.or(Some(reply)),
+                Err(reply) => {
+                    let status = reply.status;
+                    tracing::debug!(
+                        position = at,
+                        status,
+                        "skipping a target that can't take the request"
+                    );
+                    rejection = rejection.or(Some(reply));
+                }
             }
         }
         Err(rejection.unwrap_or_else(|| Reply::status(503)))
@@ -81,7 +94,24 @@ impl ModelAttempts {
             true => ReservedTokens::reserve(x, &target.model, &request).await?,
             false => ReservedTokens::default(),
         };
+
+        let (provider, model, omitted) = (
+            target.model.provider,
+            &request.model,
+            request.omitted.header(),
+        );
+        tracing::debug!(
+            position = at,
+            provider,
+            model,
+            ?omitted,
+            "sending the request to a model"
+        );
         let plan = Rc::new(CallPlan {
+            client: self.request.endpoint.format,
+            omitted,
+            owner: self.owner.clone(),
+            runs_model: request.runs_model,
             proxy: Arc::clone(&proxy),
             target: at,
             model: request.model.clone(),
@@ -155,6 +185,7 @@ impl ModelAttempts {
                 match response::read(&mut x.response, plan, awaits_event).await {
                     Err(reply) => (response::failure_name(reply.status), true, Some(reply)),
                     Ok(read) => {
+                        self.hide_credentials_error(x, plan);
                         let failed = (x.response.status >= 400).then(|| FailedCall {
                             name: format!("http_{}", x.response.status),
                             was_sent: true,
@@ -182,13 +213,34 @@ impl ModelAttempts {
 
     fn set_response_headers(&self, x: &mut Exchange, plan: &CallPlan) {
         let (target, headers) = (self.proxy.target(plan.target), &mut x.response.headers);
-        // they belong to the gateway's account
         headers.remove("set-cookie");
+        if !self.headers.uses_own_key {
+            headers::remove_account(headers);
+        }
+
+        if let Some(omitted) = &plan.omitted {
+            headers.set("X-Troop-Omitted-Fields", omitted);
+        }
         if self.proxy.options.model_name_header && !target.preserves {
             headers.set(
                 "X-Kong-LLM-Model",
                 format!("{}/{}", target.model.provider, plan.model),
             );
+        }
+    }
+
+    fn hide_credentials_error(&self, x: &mut Exchange, plan: &CallPlan) {
+        let status = x.response.status;
+        if matches!(status, 401 | 403) && !self.headers.uses_own_key {
+            let provider = self.proxy.target(plan.target).model.provider;
+            let request_id = x.request_id.as_str();
+            tracing::warn!(
+                request_id,
+                provider,
+                status,
+                "the provider has rejected the gateway's credentials"
+            );
+            errors::hide_credentials_error(&mut x.response, plan.client);
         }
     }
 
@@ -218,6 +270,7 @@ impl ModelAttempts {
         }
         call::end(x);
         if self.may_retry(&failed.name, failed.was_sent) && self.next_target(x).await.is_ok() {
+            tracing::debug!(failure = failed.name, "trying another target");
             self.retries -= 1;
             return Ok(true);
         }

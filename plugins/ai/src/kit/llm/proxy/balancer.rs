@@ -1,7 +1,7 @@
 //! The order in which targets are tried, and their health. Each node has its own numbers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 use schema::Record;
@@ -98,6 +98,8 @@ struct TargetState {
     failures: AtomicU64,
     failed_at: AtomicU64,
     paused_until: AtomicU64,
+    /// Whether its last failure was a 429.
+    is_rate_limited: AtomicBool,
     /// The bits of the usage or the latency, as it was at `scored_at`.
     score: AtomicU64,
     scored_at: AtomicU64,
@@ -131,6 +133,7 @@ impl ModelBalancer {
                 failures: AtomicU64::new(0),
                 failed_at: AtomicU64::new(0),
                 paused_until: AtomicU64::new(0),
+                is_rate_limited: AtomicBool::new(false),
                 score: AtomicU64::new(0),
                 scored_at: AtomicU64::new(0),
             })
@@ -162,18 +165,30 @@ impl ModelBalancer {
     }
 
     /// Removes the paused targets, and puts the others into the order in which they are tried.
-    pub fn sort(&self, candidates: &mut Vec<usize>, headers: &Headers) -> PhaseResult {
-        let shortest = candidates.iter().map(|at| self.targets[*at].pause()).min();
+    /// Those that the client has named come first.
+    pub fn sort(
+        &self,
+        candidates: &mut Vec<usize>,
+        is_named: impl Fn(usize) -> bool,
+        headers: &Headers,
+    ) -> PhaseResult {
+        let states = candidates.iter().map(|at| &self.targets[*at]);
+        let first_back = states.min_by_key(|target| target.pause());
         candidates.retain(|at| self.targets[*at].pause() == 0);
-        if candidates.is_empty() {
-            let seconds = shortest.unwrap_or(0).div_ceil(1000).max(1);
-            let reply = Reply::error(503, "all models are paused after failures");
+        if let Some(target) = first_back.filter(|_| candidates.is_empty()) {
+            let reply = match target.is_rate_limited.load(Relaxed) {
+                true => Reply::error(429, "all models have reached their providers' rate limits"),
+                false => Reply::error(503, "all models are paused after failures"),
+            };
+            let seconds = target.pause().div_ceil(1000).max(1);
             return Err(reply.header("Retry-After", seconds.to_string()));
         }
+
         let key = headers.get(&self.config.hash_on_header);
-        let rank = |at: &usize| (self.rank(&self.targets[*at], key), *at);
-        let mut ranked: Vec<(f64, usize)> = candidates.iter().map(rank).collect();
-        ranked.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let rank = |at: &usize| ((!is_named(*at), self.rank(&self.targets[*at], key)), *at);
+        let mut ranked: Vec<((bool, f64), usize)> = candidates.iter().map(rank).collect();
+        ranked.sort_by(|(a, _), (b, _)| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+
         candidates.clear();
         for equals in ranked.chunk_by(|a, b| a.0 == b.0) {
             let start = candidates.len();
@@ -266,6 +281,9 @@ impl ActiveRequest {
         let is_listed = self.config.lists(failure) && !matches!(failure, "http_403" | "http_404");
         if is_listed || !failure.starts_with("http_") {
             self.count_failure();
+            self.target
+                .is_rate_limited
+                .store(failure == "http_429", Relaxed);
         }
         if let Some(pause) = retry_after(headers).filter(|_| is_listed) {
             let end = self.target.now() + pause.min(MAX_PAUSE).as_millis() as u64;
@@ -276,6 +294,7 @@ impl ActiveRequest {
     pub fn count_failure(&self) {
         let (config, target, now) = (&self.config, &self.target, self.target.now());
         target.failed_at.store(now, Relaxed);
+        target.is_rate_limited.store(false, Relaxed);
         let failures = target.failures.fetch_add(1, Relaxed) + 1;
         if config.max_fails > 0 && failures >= config.max_fails {
             target
@@ -353,7 +372,9 @@ mod tests {
         let (mut targets, mut headers) =
             (Vec::from_iter(0..balancer.targets.len()), Headers::new());
         headers.set("Session", key.to_string());
-        balancer.sort(&mut targets, &headers).expect("a target");
+        balancer
+            .sort(&mut targets, |_| true, &headers)
+            .expect("a target");
         targets
     }
 

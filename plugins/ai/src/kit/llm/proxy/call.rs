@@ -11,8 +11,10 @@ use troop_plugin::Exchange;
 
 use super::ModelProxy;
 use super::balancer::{ActiveRequest, CallResult};
-use super::response::{self, BodyTail};
+use super::observed::ObservedBody;
+use super::response;
 use crate::kit::llm::budgets::ReservedTokens;
+use crate::kit::llm::conversation::StateSealer;
 use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::stream::relay::{StreamRelay, StreamState};
 use crate::kit::llm::tokens::{TokenMeter, Tokens};
@@ -42,7 +44,13 @@ pub struct CallPlan {
     pub proxy: Arc<ModelProxy>,
     /// The number of the target.
     pub target: usize,
+    pub client: ApiFormat,
     pub model: String,
+    /// The names of the client's fields that the provider doesn't get.
+    pub omitted: Option<String>,
+    /// For whom the state in the response is sealed, if it is.
+    pub owner: Option<Vec<u8>>,
+    pub runs_model: bool,
     pub estimate: Tokens,
     pub needs_usage: bool,
     pub sends_usage: bool,
@@ -57,7 +65,7 @@ pub enum CallResponse {
     Free,
     /// With its text, if that is logged.
     Whole(TokenMeter, Option<String>),
-    Large(BodyTail),
+    Observed(Rc<RefCell<ObservedBody>>),
     Stream(Rc<RefCell<StreamRelay>>),
 }
 
@@ -72,8 +80,60 @@ impl CallPlan {
     /// The tokens as long as the provider has reported none.
     pub fn meter(&self) -> TokenMeter {
         TokenMeter {
-            estimated_prompt: self.estimate.prompt,
+            // An upload has no estimate, but isn't free either.
+            estimated_prompt: self.estimate.prompt.max(self.runs_model.into()),
             ..TokenMeter::default()
+        }
+    }
+
+    pub fn sealer(&self) -> Option<StateSealer> {
+        let (owner, conversations) = (self.owner.clone()?, self.proxy.conversations.clone()?);
+        let account = self.proxy.target(self.target).account();
+        Some(StateSealer::new(conversations, account, owner))
+    }
+}
+
+/// What a response has told, once its call has ended.
+struct CallOutcome {
+    meter: TokenMeter,
+    /// The text of the response, if it is logged.
+    payload: Option<String>,
+    state: StreamState,
+    /// Whether the model may have generated much more than the gateway has seen. Reasoning is often
+    /// hidden, so a client could otherwise get it for free by leaving just before the usage.
+    may_hide_tokens: bool,
+}
+
+impl CallResponse {
+    fn outcome(self, plan: &CallPlan) -> CallOutcome {
+        let is_unreadable = |meter: &TokenMeter| !meter.has_usage() && meter.generated_bytes == 0;
+        let (meter, payload, state, may_hide_tokens) = match self {
+            Self::Missing => (plan.meter(), None, StreamState::Open, true),
+            Self::Free => (TokenMeter::default(), None, StreamState::Ended, false),
+            Self::Whole(meter, payload) => {
+                let is_hidden = is_unreadable(&meter) || (plan.is_background && !meter.has_usage());
+                (meter, payload, StreamState::Ended, is_hidden)
+            }
+            Self::Observed(body) => {
+                let (meter, has_ended) = (body.borrow().meter(), body.borrow().has_ended);
+                let is_hidden =
+                    is_unreadable(&meter) || (!has_ended && meter.reported.completion == 0);
+                (meter, None, StreamState::Ended, is_hidden)
+            }
+            Self::Stream(relay) => {
+                let progress = &mut relay.borrow_mut().progress;
+                let is_cut =
+                    (progress.is_open() || plan.is_background) && !progress.has_final_usage();
+                let is_hidden = is_cut || is_unreadable(&progress.meter);
+                let payload = progress.text.take().map(chat_payload);
+                (progress.meter.clone(), payload, progress.state, is_hidden)
+            }
+        };
+        CallOutcome {
+            meter,
+            payload,
+            state,
+            may_hide_tokens,
         }
     }
 }
@@ -91,28 +151,15 @@ pub fn end(x: &mut Exchange) -> bool {
     let Some(started) = call.started else {
         return false;
     };
-    let (plan, mut state) = (&*call.plan, StreamState::Ended);
-    let (mut meter, payload) = match call.response {
-        CallResponse::Missing => {
-            state = StreamState::Open;
-            (plan.meter(), None)
-        }
-        CallResponse::Free => (TokenMeter::default(), None),
-        CallResponse::Whole(meter, payload) => (meter, payload),
-        CallResponse::Large(tail) => (response::read_tail(&tail, plan), None),
-        CallResponse::Stream(relay) => {
-            let mut relay = relay.borrow_mut();
-            state = relay.progress.state;
-            (
-                relay.progress.meter.clone(),
-                relay.progress.text.take().map(chat_payload),
-            )
-        }
-    };
+
+    let plan = &*call.plan;
+    let CallOutcome {
+        meter,
+        payload,
+        state,
+        may_hide_tokens,
+    } = call.response.outcome(plan);
     let is_estimated = meter.tokens() != meter.reported;
-    if plan.is_background && is_estimated && call.failure.is_none() {
-        meter.reported.completion = meter.tokens().completion.max(plan.estimate.completion);
-    }
     if let (StreamState::Failed(status), None) = (state, &call.failure) {
         let failure = response::failure_name(status);
         call.failure = Some(failure.to_owned());
@@ -120,10 +167,22 @@ pub fn end(x: &mut Exchange) -> bool {
             active.count_failure();
         }
     }
+
     let target = plan.proxy.target(plan.target);
     let (tokens, mut usage) = (meter.tokens(), target.usage(&plan.model, &meter));
     usage.latency = started.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
-    call.reserved.settle(tokens, usage.cost);
+
+    // A client doesn't pay for the longest possible answer if the provider has failed.
+    let mut charged = tokens;
+    if may_hide_tokens && call.failure.is_none() {
+        charged.completion = charged.completion.max(plan.estimate.completion);
+        tracing::debug!(
+            tokens = charged.total(),
+            "the usage is unknown, so the reservation counts"
+        );
+    }
+    call.reserved.settle(charged, target.model.cost_of(charged));
+
     if let Some(active) = call.active {
         let is_whole = state == StreamState::Ended && call.failure.is_none();
         let latency = is_whole.then(|| started.elapsed());
@@ -133,11 +192,12 @@ pub fn end(x: &mut Exchange) -> bool {
             latency,
         });
     }
+
     if let Some(payload) = payload {
         add_log_field(x, &["ai", "proxy", "payload", "response"], payload.into());
     }
     if target.logging.log_statistics && plan.needs_usage {
-        if target.client == ApiFormat::Embeddings {
+        if plan.client == ApiFormat::Embeddings {
             x.shared::<EmbeddingsRequest>();
         }
         log(x, usage, is_estimated, call.failure);

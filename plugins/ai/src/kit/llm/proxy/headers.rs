@@ -44,6 +44,13 @@ const ACCOUNT: &[&str] = &[
     "openai-organization",
     "openai-project",
 ];
+/// These name the account that has paid.
+const ACCOUNT_OF_RESPONSE: &[&str] = &[
+    "anthropic-organization-id",
+    "anthropic-workspace-id",
+    "openai-organization",
+    "openai-project",
+];
 /// Where providers expect an API key.
 const KEYS: &[&str] = &["api-key", "authorization", "x-api-key", "x-goog-api-key"];
 const GATEWAY_CREDENTIALS: &[&str] = &["apikey", "cookie", "proxy-authorization"];
@@ -123,6 +130,11 @@ impl ProviderHeaders {
                     .any(|listed| name.eq_ignore_ascii_case(listed.as_bytes()))
         });
     }
+}
+
+/// Removes the headers of a response that say which account of the provider the gateway uses.
+pub fn remove_account(headers: &mut Headers) {
+    headers.retain(|name, _| !is_in(ACCOUNT_OF_RESPONSE, name));
 }
 
 pub fn restore(x: &mut Exchange) {

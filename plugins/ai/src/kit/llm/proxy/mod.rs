@@ -6,26 +6,33 @@
 //! | [`balancer`] | the order of targets, and their health |
 //! | [`call`] | logs and settles the use of a model |
 //! | [`headers`] | which headers reach a provider |
+//! | [`observed`] | counts the tokens of responses that pass unread |
 //! | [`response`] | reads and converts responses |
+//! | [`selection`] | the API and the targets that a request asks for |
 
 mod attempts;
 pub mod balancer;
 mod call;
 mod headers;
+mod observed;
 mod response;
+mod selection;
 
 use std::sync::Arc;
 
 use schema::Record;
 use schema::types::HeaderName;
 use serde::Deserialize;
+use serde_json::json;
 use troop_http::{Method, Need};
 use troop_kit::cloud_functions;
 use troop_kit::form::{self, FormKind};
 use troop_plugin::{Exchange, PhaseResult, Phases, Reply};
 
 use super::budgets::RequestBudgets;
+use super::conversation::{self, AccountHash, Conversations};
 use super::convert::ApiFormat;
+use super::endpoint::{ModelLookup, ModelOperation, is_from_anthropic_client};
 use super::request::ModelRequest;
 use super::target::ModelTarget;
 use super::{FORMATS, MAX_REQUEST, NO_STREAMING, check_client_format, errors, rejection};
@@ -39,12 +46,6 @@ pub const PHASES: Phases = Phases::ACCESS
     .or(Phases::LOG);
 pub const NOT_JSON: &str =
     "content-type header does not match request body, or bad JSON formatting";
-/// Requests to these look like requests for an answer.
-const OTHER_ENDPOINTS: [&str; 3] = [
-    "/messages/count_tokens",
-    "/responses/input_tokens",
-    "/responses/compact",
-];
 
 /// The options that don't depend on the model.
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -58,7 +59,8 @@ pub struct ClientOptions {
     /// Adds the model to responses, as `X-Kong-LLM-Model`.
     #[field(optional, default = true)]
     model_name_header: bool,
-    /// Format of clients: `openai`, or `anthropic` for chats. Others are not supported.
+    /// Format of chats: `openai` or `anthropic`. Others are not supported. Anthropic's clients are
+    /// also recognized without it.
     #[field(
         optional,
         default = "openai",
@@ -73,15 +75,27 @@ pub struct ClientOptions {
 
 pub struct ModelProxy {
     pub options: ClientOptions,
-    /// At least one. All have the same route type.
+    /// At least one. Either all have the route type `preserve`, or none has.
     pub targets: Vec<ProxyTarget>,
     pub balancer: Option<ModelBalancer>,
+    /// Only with a balancer, as a single target needs no help to keep its conversations.
+    pub conversations: Option<Arc<Conversations>>,
 }
 
 pub struct ProxyTarget {
     pub target: ModelTarget,
     /// The name by which clients ask for it, instead of the model's.
     pub alias: Option<String>,
+}
+
+/// A request, and what ties it to earlier ones.
+#[derive(Default)]
+struct ReadRequest {
+    request: ModelRequest,
+    /// See [`conversation::needed_state`].
+    state: Option<String>,
+    /// Whether it has Anthropic's `thread`.
+    has_thread: bool,
 }
 
 impl ModelProxy {
@@ -92,16 +106,50 @@ impl ModelProxy {
                 "both ai-proxy and ai-proxy-advanced apply",
             ));
         }
-        let request = match self.target(0).preserves {
-            true => self.read_preserved(x).await?,
+
+        let preserves = self.target(0).preserves;
+        let is_upgrade = x
+            .request
+            .headers
+            .get_str("upgrade")
+            .is_some_and(|to| to.eq_ignore_ascii_case("websocket"));
+        if is_upgrade && (!preserves || x.find_shared::<RequestBudgets>().is_some()) {
+            // The tokens in a WebSocket can't be counted. After this status, Codex uses HTTP.
+            return Err(rejection(426, "this route doesn't support WebSockets"));
+        }
+        if !preserves && let Some(lookup) = ModelLookup::of(x) {
+            return Err(self.list_models(lookup, self.client_format(x)));
+        }
+
+        let mut read = match preserves {
+            true => {
+                let mut request = self.read_preserved(x).await?;
+                request.endpoint.format = self.target(0).client;
+                ReadRequest {
+                    request,
+                    ..ReadRequest::default()
+                }
+            }
             false => self.read(x).await?,
         };
-        let mut targets = self.candidates(&request)?;
+        let mut targets = self.candidates(&read.request)?;
+        read.request.is_balanced = targets.len() > 1;
+        if read.has_thread && !self.keeps_threads(&targets) {
+            return Err(errors::unsupported_thread());
+        }
+        let owner = self.continue_conversation(x, &mut read, &mut targets)?;
+
+        let request = read.request;
         if let Some(balancer) = &self.balancer {
-            balancer.sort(&mut targets, &x.request.headers)?;
+            let is_named = |at: usize| self.targets[at].is_named_by(&request);
+            balancer.sort(&mut targets, is_named, &x.request.headers)?;
             balancer.set_options(x);
         }
-        let mut attempts = ModelAttempts::new(Arc::clone(self), request, targets, x);
+        if request.endpoint.operation == ModelOperation::CountTokens {
+            self.keep_counting_targets(&request, &mut targets)?;
+        }
+
+        let mut attempts = ModelAttempts::new(Arc::clone(self), request, targets, owner, x);
         attempts.next_target(x).await?;
         x.hooks().failover = Some(Box::new(attempts));
         Ok(())
@@ -109,9 +157,9 @@ impl ModelProxy {
 
     pub fn header_filter(&self, x: &mut Exchange) {
         headers::restore(x);
-        let target = self.target(0);
         if x.error.is_some() && x.response.status >= 400 {
-            errors::extend_gateway_error(&mut x.response, target.client);
+            let format = self.client_format(x);
+            errors::extend_gateway_error(&mut x.response, format);
         }
     }
 
@@ -144,38 +192,104 @@ impl ModelProxy {
         is_needed && (!target.preserves || x.request.method == Method::Post)
     }
 
-    async fn read(&self, x: &mut Exchange) -> Result<ModelRequest, Reply> {
-        if OTHER_ENDPOINTS.iter().any(|end| x.path.ends_with(end)) {
-            return Err(rejection(
-                404,
-                "this endpoint needs a route with the route_type 'preserve'",
-            ));
+    /// The format of the gateway's own responses, also if the request was never read.
+    fn client_format(&self, x: &Exchange) -> ApiFormat {
+        match is_from_anthropic_client(x) {
+            true => ApiFormat::Messages,
+            false => self.target(0).client,
         }
-        let (format, max_size) = (self.target(0).client, self.options.max_request_body_size);
+    }
+
+    async fn read(&self, x: &mut Exchange) -> Result<ReadRequest, Reply> {
+        let endpoint = self.endpoint(x)?;
+        let (format, max_size) = (endpoint.format, self.options.max_request_body_size);
         let (body, fields) = super::read_with_bytes(x, max_size, NOT_JSON).await?;
         ModelRequest::check(format, &fields)?;
+
         let has_thread = fields.get("thread").is_some_and(|thread| !thread.is_null());
-        if format == ApiFormat::Messages && has_thread && !self.keeps_threads() {
-            return Err(errors::unsupported_thread());
-        }
+        let state = match format {
+            ApiFormat::Responses => conversation::needed_state(&fields),
+            _ => None,
+        };
         let mut request = ModelRequest::new(body, fields.tree);
-        request.is_balanced = self.targets.len() > 1;
+        request.endpoint = endpoint;
+
+        let can_stream =
+            endpoint.operation == ModelOperation::Generate && format != ApiFormat::Embeddings;
         match &*self.options.response_streaming {
             "deny" if request.streams => return Err(rejection(400, NO_STREAMING)),
-            "always" => request.streams = format != ApiFormat::Embeddings,
+            "always" => request.streams = can_stream,
             _ => {}
         }
+
         x.request.method = Method::Post;
         x.request.headers.set("Content-Type", "application/json");
-        Ok(request)
+        Ok(ReadRequest {
+            request,
+            state,
+            has_thread: has_thread && format == ApiFormat::Messages,
+        })
     }
 
     /// Whether a request with Anthropic's `thread` always reaches the server that has its history.
-    fn keeps_threads(&self) -> bool {
+    fn keeps_threads(&self, targets: &[usize]) -> bool {
         let mut allowed = self.options.allowed_client_headers.iter().flatten();
-        self.targets.len() == 1
-            && self.target(0).provider == ApiFormat::Messages
+        matches!(targets, [only] if self.target(*only).provider == ApiFormat::Messages)
             && allowed.any(|name| name.eq_ignore_ascii_case("anthropic-beta"))
+    }
+
+    /// Leaves the targets whose account has the state that a request needs, and opens its seals.
+    /// If several accounts have the model, returns for whom the response must be sealed.
+    fn continue_conversation(
+        &self,
+        x: &Exchange,
+        read: &mut ReadRequest,
+        targets: &mut Vec<usize>,
+    ) -> Result<Option<Vec<u8>>, Reply> {
+        let has_state = read.request.endpoint.format == ApiFormat::Responses;
+        let Some(conversations) = self.conversations.as_ref().filter(|_| has_state) else {
+            return Ok(None);
+        };
+        let owner = conversation::owner(x);
+        let offered: Vec<AccountHash> = targets
+            .iter()
+            .map(|at| self.target(*at).account())
+            .collect();
+
+        if let Some(state) = &read.state {
+            let account = conversations.account_of(state, &owner, &offered)?;
+            targets.retain(|at| self.target(*at).account() == account);
+            tracing::debug!(
+                ?targets,
+                "only these targets have the state of the conversation"
+            );
+        }
+
+        let body = read.request.body.take();
+        read.request.body = body.map(|body| conversations.restore(body, &owner));
+        Ok(offered
+            .iter()
+            .any(|account| *account != offered[0])
+            .then_some(owner))
+    }
+
+    /// Only a provider with the client's format can count its tokens. If the first target has
+    /// another one, the gateway responds with its own estimate.
+    fn keep_counting_targets(
+        &self,
+        request: &ModelRequest,
+        targets: &mut Vec<usize>,
+    ) -> PhaseResult {
+        let can_count = |at: &usize| self.target(*at).provider == request.endpoint.format;
+        if !targets.first().is_some_and(can_count) {
+            tracing::debug!("estimating the tokens, as the provider can't count them");
+            return Err(Reply::json(
+                200,
+                &json!({"input_tokens": request.estimated_prompt}),
+            ));
+        }
+        targets.retain(can_count);
+        Ok(())
     }
 
     /// Accepts JSON and uploads. Servers read JSON whatever its type is said to be.
@@ -191,7 +305,10 @@ impl ModelProxy {
         }
         let (_, fields) = super::read_with_bytes(x, max_size, NOT_JSON).await?;
         ModelRequest::check_options(&fields)?;
-        Ok(ModelRequest::new(body, fields.tree))
+        Ok(ModelRequest {
+            has_budget: true,
+            ..ModelRequest::new(body, fields.tree)
+        })
     }
 
     /// Reads the body if it is counted or may be sent twice. Only budgets require valid JSON.
@@ -218,55 +335,5 @@ impl ModelProxy {
                 ..ModelRequest::default()
             },
         })
-    }
-
-    /// The targets that can serve the requested model. There is at least one.
-    fn candidates(&self, request: &ModelRequest) -> Result<Vec<usize>, Reply> {
-        let with_alias = |alias: Option<&str>| -> Vec<usize> {
-            let all = 0..self.targets.len();
-            all.filter(|at| self.targets[*at].alias.as_deref() == alias)
-                .collect()
-        };
-        let requested = request.model.as_deref();
-        let aliased = with_alias(requested);
-        if requested.is_some() && !aliased.is_empty() {
-            return Ok(aliased);
-        }
-        let mut found = with_alias(None);
-        let is_known = (found.iter()).any(|at| self.target(*at).model.name.as_deref() == requested);
-        found.retain(|at| {
-            let ModelTarget {
-                model, preserves, ..
-            } = self.target(*at);
-            *preserves
-                || match requested {
-                    Some(_) => is_known || model.name.is_none(),
-                    // a deployment has a model
-                    None => model.name.is_some() || model.provider == "azure",
-                }
-        });
-        if found.is_empty() {
-            return Err(self.reject_model(requested.is_some()));
-        }
-        Ok(found)
-    }
-
-    fn reject_model(&self, is_named: bool) -> Reply {
-        if !is_named {
-            return rejection(
-                400,
-                "model parameter not found in request, nor in gateway configuration",
-            );
-        }
-        let mut names = Vec::new();
-        for ProxyTarget { target, alias } in &self.targets {
-            names.extend(alias.as_deref().or(target.model.name.as_deref()));
-        }
-        names.sort_unstable();
-        names.dedup();
-        rejection(
-            400,
-            &format!("cannot use own model - must be: {}", names.join(", ")),
-        )
     }
 }

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use memchr::memmem;
 use troop_http::{Body, BodyError, BodySource, Need, Response};
 use troop_kit::gzip::BodyCoding;
 use troop_kit::json::{JsonFields, ParsingMemory, nested_tree_size};
@@ -14,6 +13,7 @@ use troop_kit::transform::json_response::json_coding;
 use troop_plugin::Reply;
 
 use super::call::{CallPlan, CallResponse};
+use super::observed::{self, ObservedBody};
 use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::errors;
 use crate::kit::llm::json::Json;
@@ -23,10 +23,6 @@ use crate::kit::llm::tokens::TokenMeter;
 
 /// Maximum size of a response that is read as a whole, in bytes.
 const MAX_RESPONSE: usize = 4 << 20;
-/// This many bytes at the end of a larger one are searched for the usage.
-const TAIL: usize = 4096;
-
-pub type BodyTail = Rc<RefCell<Vec<u8>>>;
 
 /// The entry of `failover_criteria` for a response that has failed with 502 or 504.
 pub fn failure_name(status: u16) -> &'static str {
@@ -47,28 +43,48 @@ pub async fn read(
     let target = plan.proxy.target(plan.target);
     if response.status >= 400 && !target.preserves {
         let body = buffer(response, Need::Required).await.ok().flatten();
-        errors::convert_provider_error(response, &body.unwrap_or_default(), target.client);
+        errors::convert_provider_error(response, &body.unwrap_or_default(), plan.client);
     }
     if !(200..300).contains(&response.status) || (target.preserves && !plan.needs_usage) {
         return Ok(CallResponse::Free);
     }
-    let is_json = json_coding(&response.headers).is_some();
+
     let kind = response.headers.get("content-type").unwrap_or_default();
+    let is_json = json_coding(&response.headers).is_some() && !observed::is_other_stream(kind);
     let may_stream = plan.streams && !target.preserves;
     if kind.starts_with(b"text/event-stream")
         || (may_stream && (!is_json || target.provider == ApiFormat::Ollama))
     {
         return relay(response, plan, awaits_event).await;
     }
-    let (meter, body) = if target.client != target.provider {
+
+    let read = read_whole(response, plan, is_json).await?;
+    if let Some(sealer) = plan.sealer() {
+        sealer.seal_body(response);
+    }
+    Ok(read)
+}
+
+/// Reads a successful response that isn't relayed event by event.
+async fn read_whole(
+    response: &mut Response,
+    plan: &CallPlan,
+    is_json: bool,
+) -> Result<CallResponse, Reply> {
+    let target = plan.proxy.target(plan.target);
+    let (meter, body) = if plan.client != target.provider {
         convert(response, plan).await?
-    } else if target.preserves && !is_json {
-        return Ok(CallResponse::Free);
-    } else if let Some(body) = buffer(response, Need::Optional).await? {
+    } else if (is_json || !target.preserves)
+        && let Some(body) = buffer(response, Need::Optional).await?
+    {
         (measure(&body, plan)?, body)
     } else {
-        return Ok(keep_tail(response));
+        return Ok(CallResponse::Observed(ObservedBody::of(
+            response,
+            plan.meter(),
+        )));
     };
+
     let is_logged = target.logging.log_payloads && !target.preserves;
     let payload = is_logged.then(|| String::from_utf8_lossy(&body).into_owned());
     Ok(CallResponse::Whole(meter, payload))
@@ -107,7 +123,7 @@ async fn convert(response: &mut Response, plan: &CallPlan) -> Result<(TokenMeter
     meter.read(&json);
     meter.generated_bytes = answer.size();
     let model = meter.model.as_ref().unwrap_or(&plan.model);
-    let converted = answer.response(target.client, model, meter.tokens());
+    let converted = answer.response(plan.client, model, meter.tokens());
     let converted = converted.ok_or_else(|| invalid("calls a tool with invalid arguments"))?;
     Ok((meter, errors::set_body(response, &converted)))
 }
@@ -118,15 +134,8 @@ fn measure(body: &[u8], plan: &CallPlan) -> Result<TokenMeter, Reply> {
     let mut meter = plan.meter();
     match JsonFields::of_object(body) {
         Some(fields) => {
-            let names = [
-                "model",
-                "usage",
-                "usageMetadata",
-                "prompt_eval_count",
-                "eval_count",
-            ];
             let mut found = JsonFields::default();
-            for name in names {
+            for name in TokenMeter::FIELDS {
                 if let Some(value) = fields.get(name) {
                     found.set(name, value.into());
                 }
@@ -136,41 +145,14 @@ fn measure(body: &[u8], plan: &CallPlan) -> Result<TokenMeter, Reply> {
         None if !preserves && body.trim_ascii_start().starts_with(b"{") => {
             return Err(invalid("is incomplete or not JSON"));
         }
-        None => {}
+        // Gemini streams the elements of a list.
+        None => observed::read_tail(body, &mut meter),
     }
-    if preserves && !plan.is_background {
-        // many endpoints don't run a model
-        meter.estimated_prompt = 0;
-    } else if meter.reported.completion == 0 && plan.needs_usage {
+
+    if meter.reported.completion == 0 && plan.needs_usage {
         meter.generated_bytes = scan(body).text_bytes;
     }
     Ok(meter)
-}
-
-fn keep_tail(response: &mut Response) -> CallResponse {
-    let tail = BodyTail::default();
-    let kept = Rc::clone(&tail);
-    response.headers.remove("content-length");
-    response.body.filter(move |chunk, _| {
-        let mut tail = kept.borrow_mut();
-        tail.extend_from_slice(&chunk[chunk.len().saturating_sub(TAIL)..]);
-        let excess = tail.len().saturating_sub(TAIL);
-        tail.drain(..excess);
-    });
-    CallResponse::Large(tail)
-}
-
-/// The usage at the end of a large response, or else the estimate.
-pub fn read_tail(tail: &BodyTail, plan: &CallPlan) -> TokenMeter {
-    const NAME: &[u8] = b"\"usage\":";
-    let (tail, mut meter) = (tail.borrow(), plan.meter());
-    let rest = memmem::rfind(&tail, NAME).map(|at| &tail[at + NAME.len()..]);
-    let parser = serde_json::Deserializer::from_slice(rest.unwrap_or_default());
-    match parser.into_iter::<Json>().next() {
-        Some(Ok(usage)) => meter.read_usage(&usage),
-        _ => meter.reported.completion = plan.estimate.completion,
-    }
-    meter
 }
 
 async fn relay(
@@ -184,12 +166,14 @@ async fn relay(
     let target = plan.proxy.target(plan.target);
     let mut relay = StreamRelay::new(StreamOptions {
         provider: target.provider,
-        client: target.client,
+        client: plan.client,
         model: plan.model.clone(),
-        estimated_prompt: plan.estimate.prompt,
+        estimated_prompt: plan.meter().estimated_prompt,
         sends_usage: plan.sends_usage,
         has_known_end: !target.preserves,
+        awaits_usage: plan.needs_usage,
     });
+    relay.sealer = plan.sealer();
     relay.progress.text = (target.logging.log_payloads && !target.preserves).then(String::new);
     let relay = Rc::new(RefCell::new(relay));
     let mut body = RelayedBody {
@@ -210,7 +194,7 @@ async fn relay(
     }
     response.body = Body::Stream(Box::new(body));
     response.headers.remove("content-length");
-    if target.client != target.provider {
+    if plan.client != target.provider {
         response.headers.set("Content-Type", "text/event-stream");
     }
     Ok(CallResponse::Stream(relay))

@@ -7,7 +7,7 @@
 //! | [`frames`] | streams that aren't server-sent events |
 //! | [`writer`] | writes an answer as events |
 
-mod frames;
+pub(super) mod frames;
 pub(super) mod relay;
 pub(super) mod scan;
 #[cfg(test)]
@@ -43,6 +43,7 @@ impl LlmStream {
             estimated_prompt: 0,
             sends_usage,
             has_known_end: true,
+            awaits_usage: false,
         };
         Self {
             relay: StreamRelay::new(options),

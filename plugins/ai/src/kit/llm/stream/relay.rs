@@ -10,6 +10,7 @@ use super::frames::{FrameDecoder, InvalidFrame};
 use super::scan::scan;
 use super::writer::StreamWriter;
 use crate::kit::llm::answer::{Answer, FinishReason};
+use crate::kit::llm::conversation::StateSealer;
 use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::errors;
 use crate::kit::llm::json::Json;
@@ -34,6 +35,9 @@ pub struct StreamOptions {
     pub sends_usage: bool,
     /// False if the stream can be that of any API.
     pub has_known_end: bool,
+    /// Whether the event with the finish reason waits for the next one. OpenAI's format has the
+    /// usage there, and many clients would disconnect before it.
+    pub awaits_usage: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +53,17 @@ pub struct StreamRelay {
     /// Used instead, for providers without server-sent events.
     frames: Option<FrameDecoder>,
     pub progress: StreamProgress,
+    pub sealer: Option<StateSealer>,
+    /// The event that waits for the next one. It is empty if there is none.
+    held: Vec<u8>,
+}
+
+/// What happens to an event that isn't converted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EventFate {
+    Sent,
+    Held,
+    Dropped,
 }
 
 /// What the events so far have said.
@@ -76,6 +91,8 @@ impl StreamRelay {
         Self {
             events: EventDecoder::new(MAX_EVENT),
             frames: has_frames.then(|| FrameDecoder::new(is_binary, MAX_EVENT)),
+            sealer: None,
+            held: Vec::new(),
             progress: StreamProgress {
                 options,
                 state: StreamState::Open,
@@ -117,14 +134,31 @@ impl StreamRelay {
         let mut copy = (!self.events.unfinished().is_empty()).then(Vec::<u8>::new);
         let (mut input, mut unchanged) = (&chunk[..], 0);
         while let Some(part) = self.events.decode(&mut input) {
-            if !self.progress.inspect(part) {
-                copy.get_or_insert_with(|| chunk[..unchanged].to_vec());
-            } else if let Some(copy) = &mut copy {
-                copy.extend_from_slice(part.raw());
-            } else {
+            let fate = self.progress.inspect(part);
+            let sealed = match (&mut self.sealer, part) {
+                (Some(sealer), StreamPart::Event(event)) => sealer.seal_event(event.raw()),
+                _ => None,
+            };
+            if fate == EventFate::Sent && sealed.is_none() && copy.is_none() && self.held.is_empty()
+            {
                 unchanged += part.raw().len();
+                continue;
+            }
+
+            let copy = copy.get_or_insert_with(|| chunk[..unchanged].to_vec());
+            copy.append(&mut self.held);
+            match (fate, sealed) {
+                (EventFate::Sent, Some(sealed)) if copy.is_empty() => *copy = sealed,
+                (EventFate::Sent, sealed) => {
+                    copy.extend_from_slice(sealed.as_deref().unwrap_or(part.raw()))
+                }
+                (EventFate::Held, sealed) => {
+                    self.held = sealed.unwrap_or_else(|| part.raw().to_vec())
+                }
+                (EventFate::Dropped, _) => {}
             }
         }
+
         chunk.truncate(unchanged);
         copy.map_or(chunk, Bytes::from)
     }
@@ -142,6 +176,8 @@ impl StreamRelay {
         if error.is_none() && self.lacks_line_feeds() {
             out.extend_from_slice(&self.push(Bytes::from_static(b"\n\n")));
         }
+        out.append(&mut self.held);
+
         let may_have_ended = self.progress.is_unread && !self.is_within_event();
         let progress = &mut self.progress;
         // not all servers send a last event after the reason
@@ -173,38 +209,65 @@ impl StreamProgress {
         self.state == StreamState::Open
     }
 
+    /// Whether the provider has reported the tokens of the whole answer.
+    pub fn has_final_usage(&self) -> bool {
+        (self.finish.is_some() || !self.is_open()) && self.meter.reported.completion > 0
+    }
+
     fn converts(&self) -> bool {
         self.options.provider != self.options.client
     }
 
-    /// Looks at a part of a stream that isn't converted. Returns whether the client gets it.
-    fn inspect(&mut self, part: StreamPart<'_>) -> bool {
+    /// Looks at a part of a stream that isn't converted.
+    fn inspect(&mut self, part: StreamPart<'_>) -> EventFate {
         self.is_unread = matches!(part, StreamPart::Oversized(_));
         let (StreamPart::Event(event), true) = (part, self.is_open()) else {
-            return true;
+            return EventFate::Sent;
         };
+
         self.passed_events += 1;
-        let data = event.data().unwrap_or_default();
-        let found = scan(&data);
+        let found = scan(event.raw());
         self.meter.generated_bytes += found.text_bytes;
         if event.raw().trim_ascii_end().ends_with(DONE) {
             self.state = StreamState::Ended;
         }
         if !found.is_notable && self.text.is_none() {
-            return true;
+            return EventFate::Sent;
         }
-        let Some(event) = Json::parse(data) else {
-            return true;
-        };
-        if self.read(&event).is_last {
+
+        match event.data().and_then(Json::parse) {
+            Some(event) => self.inspect_parsed(&event),
+            None => EventFate::Sent,
+        }
+    }
+
+    fn inspect_parsed(&mut self, event: &Json) -> EventFate {
+        let answer = self.read(event);
+        if is_error(event) {
+            self.state = StreamState::Failed(502);
+            return EventFate::Sent;
+        }
+
+        // With `preserve`, the stream can have another format than the provider's one for chats.
+        let is_last = matches!(
+            event["type"].text(),
+            "message_stop" | "response.completed" | "response.incomplete"
+        );
+        if is_last {
             self.state = StreamState::Ended;
         }
-        if is_error(&event) {
-            self.state = StreamState::Failed(502);
-            return true;
-        }
+        self.finish = self
+            .finish
+            .or(FinishReason::named(&event["candidates.0.finishReason"]));
+
         let has_no_choices = matches!(&event["choices"], Json::List(list) if list.is_empty());
-        self.options.sends_usage || !has_no_choices || event["usage"].is_null()
+        if has_no_choices && !event["usage"].is_null() && !self.options.sends_usage {
+            EventFate::Dropped
+        } else if answer.finish.is_some() && self.options.awaits_usage && !self.has_final_usage() {
+            EventFate::Held
+        } else {
+            EventFate::Sent
+        }
     }
 
     fn read(&mut self, event: &Json) -> Answer {

@@ -109,6 +109,7 @@ fn relay_between(provider: ApiFormat, client: ApiFormat) -> StreamRelay {
         estimated_prompt: 0,
         sends_usage: true,
         has_known_end: true,
+        awaits_usage: true,
     })
 }
 
@@ -129,6 +130,23 @@ fn streams_between_equal_formats_keep_their_bytes() {
         assert_eq!(relay.progress.meter.reported.total(), 9);
         assert_eq!(relay.progress.state, StreamState::Ended);
     }
+}
+
+#[test]
+fn the_reason_is_held_back_until_the_usage_has_arrived() {
+    let (reason, usage) = [
+        "data: {\"choices\":[{\"delta\":{},",
+        "data: {\"choices\":[], ",
+    ]
+    .map(|start| CHAT.find(start).expect("an event"))
+    .into();
+    let mut relay = relay_between(ApiFormat::Chat, ApiFormat::Chat);
+    assert_eq!(relay.push(CHAT[..usage].into()), CHAT[..reason]);
+    assert_eq!(relay.push(CHAT[usage..].into()), CHAT[reason..]);
+
+    let mut relay = relay_between(ApiFormat::Chat, ApiFormat::Chat);
+    let without_usage = &CHAT.as_bytes()[..usage];
+    assert_eq!(relayed(&mut relay, without_usage, 7), without_usage);
 }
 
 #[test]

@@ -1,0 +1,223 @@
+//! Sets the configured options in a request, so that its provider still accepts it.
+
+use serde_json::Value;
+use troop_kit::json::JsonFields;
+
+use super::convert::ApiFormat;
+use super::format::LlmFormat;
+use super::hints::OmittedFields;
+use super::json::Json;
+use super::model::LlmModel;
+use super::request::LENGTH_FIELDS;
+
+/// Anthropic rejects a lower `thinking.budget_tokens`.
+const MIN_THINKING_BUDGET: u64 = 1024;
+
+impl LlmModel {
+    /// The maximum length of the answer, if one is configured: that one, or the client's if it is
+    /// lower. `requested` is 0 if the client has set none.
+    pub(super) fn limited_length(&self, requested: u64) -> Option<i64> {
+        let limit = self.options.max_tokens?;
+        match i64::try_from(requested) {
+            Ok(requested @ 1..) => Some(limit.min(requested)),
+            _ => Some(limit),
+        }
+    }
+
+    /// Applies the configured options to a request in this format. `requested_length` is as for
+    /// [`LlmModel::limited_length`].
+    pub(super) fn set_options(
+        &self,
+        format: ApiFormat,
+        requested_length: u64,
+        request: &mut JsonFields<'_>,
+        omitted: &mut OmittedFields,
+    ) {
+        if format == ApiFormat::Embeddings {
+            if let Some(dimensions) = self.options.embeddings_dimensions {
+                request.set_value("dimensions", dimensions);
+            }
+            return;
+        }
+
+        if let Some(length) = self.limited_length(requested_length) {
+            let name = self.length_field(format, request);
+            for other in LENGTH_FIELDS.into_iter().filter(|other| *other != name) {
+                request.remove(other);
+            }
+            request.set_value(name, length);
+
+            let length = u64::try_from(length).unwrap_or(0);
+            if format == ApiFormat::Messages && length < requested_length {
+                fit_thinking(length, request, omitted);
+            }
+        }
+
+        self.set_sampling(format, request, omitted);
+    }
+
+    fn set_sampling(
+        &self,
+        format: ApiFormat,
+        request: &mut JsonFields<'_>,
+        omitted: &mut OmittedFields,
+    ) {
+        let options = &self.options;
+        let top_k = options
+            .top_k
+            .filter(|_| self.has_top_k() && format != ApiFormat::Responses);
+        let configured = [
+            ("temperature", options.temperature.map(Value::from)),
+            ("top_p", options.top_p.map(Value::from)),
+            ("top_k", top_k.map(Value::from)),
+        ];
+        if configured.iter().all(|(_, value)| value.is_none()) {
+            return;
+        }
+
+        if self.may_be_claude(request) {
+            if format == ApiFormat::Messages && is_thinking(request) {
+                tracing::debug!(
+                    "not setting sampling options, which the model rejects while it thinks"
+                );
+                return;
+            }
+
+            // These models reject a request that has both.
+            let competing = match (options.temperature, options.top_p) {
+                (Some(_), None) => Some("top_p"),
+                (None, Some(_)) => Some("temperature"),
+                _ => None,
+            };
+            if let Some(name) = competing.filter(|name| request.remove(name).is_some()) {
+                omitted.add(name);
+            }
+        }
+
+        for (name, value) in configured {
+            if let Some(value) = value {
+                request.set_value(name, value);
+            }
+        }
+    }
+
+    fn may_be_claude(&self, request: &JsonFields<'_>) -> bool {
+        let model = request.get("model").unwrap_or_default();
+        self.provider == "anthropic" || (self.provider == "bedrock" && model.contains("anthropic"))
+    }
+
+    /// OpenAI's format has no `top_k`, but servers for Llama accept it anyway.
+    pub(super) fn has_top_k(&self) -> bool {
+        self.format != LlmFormat::OpenAi || matches!(self.provider, "llama2" | "bedrock")
+    }
+
+    /// OpenAI's reasoning models reject `max_tokens`, and many other servers ignore its successor.
+    pub(super) fn length_field(&self, format: ApiFormat, request: &JsonFields<'_>) -> &'static str {
+        let (host, model) = (&self.server.host, request.get("model").unwrap_or_default());
+        let has_new_name = match self.provider {
+            "azure" => self.has_azure_api_since("2024-09"),
+            "openai" => {
+                host.ends_with(".openai.com")
+                    || host.ends_with(".openai.azure.com")
+                    || is_reasoning_model(model)
+            }
+            _ => false,
+        };
+        match format {
+            ApiFormat::Responses => "max_output_tokens",
+            ApiFormat::Chat if has_new_name => "max_completion_tokens",
+            _ => "max_tokens",
+        }
+    }
+
+    /// Renames the fields of OpenAI's format for which the provider has other names, and removes
+    /// the hints that it rejects.
+    pub(super) fn adapt_fields(&self, request: &mut JsonFields<'_>, omitted: &mut OmittedFields) {
+        if matches!(self.provider, "mistral" | "cohere" | "huggingface") {
+            request.rename("max_completion_tokens", "max_tokens");
+        }
+        if self.provider == "mistral" {
+            request.rename("seed", "random_seed");
+            request.rename("dimensions", "output_dimension");
+            for name in ["user", "safety_identifier", "store"] {
+                if request.remove(name).is_some() {
+                    omitted.add(name);
+                }
+            }
+        }
+    }
+
+    /// Makes a stream in OpenAI's format end with the usage. Returns false if the provider doesn't
+    /// have that option.
+    pub(super) fn ask_for_usage(&self, request: &mut JsonFields<'_>) -> bool {
+        let is_old = self.provider == "azure" && !self.has_azure_api_since("2024-08");
+        if is_old || matches!(self.provider, "mistral" | "cohere") {
+            return false;
+        }
+        let text = request.get("stream_options").unwrap_or("{}").to_owned();
+        let Some(mut options) = JsonFields::of_object(text.as_bytes()) else {
+            return false;
+        };
+        options.set_value("include_usage", true);
+        request.set_value("stream_options", options.edited());
+        true
+    }
+
+    /// Versions are dates, or names such as `v1`, which came later and are sorted after them.
+    fn has_azure_api_since(&self, month: &str) -> bool {
+        let target = self.server.target.as_deref().unwrap_or_default();
+        let version = match target.split_once("api-version=") {
+            Some((_, version)) => Some(version),
+            None if target.starts_with("/openai/v1/") => return true,
+            None => self.options.azure_api_version.as_deref(),
+        };
+        version >= Some(month)
+    }
+}
+
+/// `o1` and later, or `gpt-5` and later. The name is in quotes.
+fn is_reasoning_model(name: &str) -> bool {
+    match name.strip_prefix("\"gpt-") {
+        Some(version) => matches!(version.as_bytes(), [b'5'..=b'9', ..]),
+        None => matches!(name.as_bytes(), [b'"', b'o', b'1'..=b'9', ..]),
+    }
+}
+
+/// The `thinking` of a request in Anthropic's format. The real ones are tiny, so it isn't parsed if
+/// it is large.
+fn thinking(request: &JsonFields<'_>) -> Json {
+    let text = request.get("thinking").filter(|text| text.len() <= 1024);
+    text.and_then(Json::uncounted).unwrap_or_default()
+}
+
+fn is_thinking(request: &JsonFields<'_>) -> bool {
+    !matches!(thinking(request)["type"].text(), "" | "disabled")
+}
+
+/// Anthropic's `max_tokens` includes the thinking, and must be above its budget. Half of the length
+/// is left for the answer, as a model that only thinks makes agents stop without a word.
+fn fit_thinking(length: u64, request: &mut JsonFields<'_>, omitted: &mut OmittedFields) {
+    let thinking = thinking(request);
+    let Some(requested) = thinking["budget_tokens"].count() else {
+        return;
+    };
+
+    let budget = requested.min((length / 2).max(MIN_THINKING_BUDGET));
+    tracing::debug!(
+        requested,
+        budget,
+        length,
+        "fitting the thinking budget into max_tokens"
+    );
+    if budget < length {
+        request.set_value("thinking", thinking.with("budget_tokens", budget));
+        return;
+    }
+
+    // There is no room for thinking, and edits that clear it are rejected without it.
+    for name in ["thinking", "context_management"] {
+        if request.remove(name).is_some() {
+            omitted.add(name);
+        }
+    }
+}
