@@ -91,7 +91,8 @@ pub fn proxy_tls(
     settings: &Settings,
     snapshot: &Arc<ArcSwap<Snapshot>>,
 ) -> Result<Option<TlsListeners>, StartError> {
-    if !settings.proxy_listen.iter().any(|listen| listen.ssl) {
+    let has_tls = settings.proxy_listen.iter().any(|listen| listen.ssl);
+    if !has_tls && settings.listener_ports.is_none() {
         return Ok(None);
     }
     let own = certificates::load_or_create(settings, certificates::ListenerKind::Proxy)?;
@@ -108,13 +109,13 @@ pub fn proxy_tls(
     }))
 }
 
-/// The options of `stream_listen`, unless it is off.
+/// The options of streams, unless no port can have any.
 pub fn streams(
     settings: &Settings,
     snapshot: &Arc<ArcSwap<Snapshot>>,
     services: &Services,
 ) -> Result<Option<Arc<StreamOptions>>, StartError> {
-    if settings.stream_listen.is_empty() {
+    if settings.stream_listen.is_empty() && settings.listener_ports.is_none() {
         return Ok(None);
     }
     let mut tls = None;

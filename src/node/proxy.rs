@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use troop_http::buffers::BODY_MEMORY;
 use troop_plugin::Services;
 use troop_proxy::client::connection_limit::ConnectionLimit;
+use troop_proxy::listeners::ListenerSockets;
 use troop_proxy::server::{BoundListener, ConnectionCounters, ShutdownStage};
 use troop_proxy::workers::{MayServe, Threads, WorkerParts, Workers};
 use troop_settings::Settings;
@@ -28,6 +29,7 @@ pub struct Proxy {
     old: Vec<Arc<Workers>>,
     /// Kept open, so that new workers accept connections from the same queues.
     sockets: Vec<BoundListener>,
+    listener_sockets: Option<Arc<ListenerSockets>>,
     snapshot: Arc<ArcSwap<Snapshot>>,
     counters: Arc<ConnectionCounters>,
     connection_limit: ConnectionLimit,
@@ -48,7 +50,7 @@ impl Proxy {
     /// Starts the workers with open sockets. They reject requests while the node isn't `ready`.
     pub fn start(
         settings: &Settings,
-        sockets: Vec<BoundListener>,
+        (sockets, listener_sockets): (Vec<BoundListener>, Option<Arc<ListenerSockets>>),
         snapshot: Arc<ArcSwap<Snapshot>>,
         counters: Arc<ConnectionCounters>,
         connection_limit: ConnectionLimit,
@@ -61,6 +63,7 @@ impl Proxy {
             &mut threads,
             settings,
             &sockets,
+            &listener_sockets,
             &snapshot,
             &counters,
             &connection_limit,
@@ -76,6 +79,7 @@ impl Proxy {
             workers,
             old: Vec::new(),
             sockets,
+            listener_sockets,
             snapshot,
             counters,
             connection_limit,
@@ -103,6 +107,7 @@ impl Proxy {
             &mut self.threads,
             settings,
             &sockets,
+            &self.listener_sockets,
             &self.snapshot,
             &self.counters,
             &self.connection_limit,
@@ -157,6 +162,9 @@ impl Proxy {
     pub async fn stop(self, limit: Option<Duration>, force: impl Future<Output = ()>) {
         // now only the workers hold the sockets, and accept the connections that still wait
         drop(self.sockets);
+        if let Some(sockets) = &self.listener_sockets {
+            sockets.stop();
+        }
         // connections from before a reload get the same time as others
         drop(self.limit);
         let all: Vec<_> = self.old.iter().chain([&self.workers]).collect();
@@ -241,6 +249,7 @@ fn start(
     threads: &mut Threads,
     settings: &Settings,
     sockets: &[BoundListener],
+    listener_sockets: &Option<Arc<ListenerSockets>>,
     snapshot: &Arc<ArcSwap<Snapshot>>,
     counters: &Arc<ConnectionCounters>,
     connection_limit: &ConnectionLimit,
@@ -259,10 +268,15 @@ fn start(
         counters: Arc::clone(counters),
         tls: listeners::proxy_tls(settings, snapshot)?,
         streams: listeners::streams(settings, snapshot, services)?,
+        listener_sockets: listener_sockets.clone(),
         external_port: Arc::new(move |port| port_maps.external_port(port)),
         ready: ready.clone(),
     };
-    let workers = threads.serve(settings.workers(), &parts, sockets);
+    let count = settings.workers();
+    let resized = listener_sockets
+        .iter()
+        .try_for_each(|sockets| sockets.resize(count));
+    let workers = resized.and_then(|()| threads.serve(count, &parts, sockets));
     workers.map(Arc::new).map_err(|error| StartError::Io {
         what: "cannot start the workers",
         error,

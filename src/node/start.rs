@@ -200,6 +200,9 @@ fn unknown(entity: &str, name: &str) -> Option<UnknownName> {
 /// What the entities' schemas depend on.
 pub fn schemas(settings: &Settings, enabled: Vec<&'static Descriptor>) -> Schemas {
     let mut features = Vec::from_iter(settings.router_flavor.feature());
+    if settings.listener_ports.is_some() {
+        features.extend([troop_model::LISTENERS, troop_model::EXPRESSIONS]);
+    }
     if settings.nginx_http_lua_shared_dict.is_some() {
         features.push("shared_dict");
     }

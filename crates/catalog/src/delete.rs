@@ -75,24 +75,27 @@ pub(super) fn children(
     })
 }
 
-/// Checks whether a CA certificate is used. Services and plugins reference them in lists instead of
-/// foreign keys.
+/// Checks whether a certificate or a CA certificate is used. Services, plugins and listeners
+/// reference them in lists instead of foreign keys.
 pub(super) fn check_lists(
     catalog: &Catalog,
     entity: &EntitySchema,
     id: Uuid,
 ) -> Result<(), WriteError> {
-    if entity.name != "ca_certificates" {
-        return Ok(());
-    }
+    let (noun, users): (&str, &[&'static str]) = match entity.name {
+        "ca_certificates" => ("ca certificate", &["services", "plugins", "listeners"]),
+        "certificates" => ("certificate", &["listeners"]),
+        _ => return Ok(()),
+    };
+
     let text = id.to_string();
-    for other in ["services", "plugins"] {
+    for &other in users {
         for row in catalog.rows(other).filter(|row| row.text().contains(&text)) {
             let body = row.object();
             let config = body.get("config").and_then(Value::as_object);
             let lists = [
-                body.get("ca_certificates"),
-                config.and_then(|config| config.get("ca_certificates")),
+                body.get(entity.name),
+                config.and_then(|config| config.get(entity.name)),
             ];
             let mut named = lists
                 .into_iter()
@@ -100,7 +103,7 @@ pub(super) fn check_lists(
                 .filter_map(Value::as_array)
                 .flatten();
             if named.any(|authority| authority.as_str() == Some(&text)) {
-                return Err(WriteError::listed_by("ca certificate", id, other, row.id));
+                return Err(WriteError::listed_by(noun, id, other, row.id));
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Trusted CA certificates with their dates. rustls ignores these dates, but OpenSSL checks them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::CertificateError;
+use rustls::{CertificateError, DistinguishedName, OtherError};
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{
     ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert,
@@ -66,6 +67,29 @@ impl TrustAnchors {
         self.periods.push(ValidityPeriod::of(certificate).ok()?);
         self.anchors.push(anchor);
         Some(())
+    }
+
+    /// The names by which a client can choose its certificate.
+    pub fn subjects(&self) -> Vec<DistinguishedName> {
+        let subjects = self.anchors.iter().map(|anchor| &*anchor.subject);
+        subjects.map(DistinguishedName::in_sequence).collect()
+    }
+
+    /// Fails unless a client's certificate has a path to an anchor that is valid now.
+    pub fn verify_client(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), CertificateError> {
+        let own = EndEntityCert::try_from(own).map_err(|_| CertificateError::BadEncoding)?;
+        match self.verify(&own, intermediates, now, KeyUsage::client_auth()) {
+            Ok(_) => Ok(()),
+            Err(webpki::Error::CertNotValidYet { .. }) => Err(CertificateError::NotValidYet),
+            Err(webpki::Error::CertExpired { .. }) => Err(CertificateError::Expired),
+            Err(webpki::Error::UnknownIssuer) => Err(CertificateError::UnknownIssuer),
+            Err(error) => Err(CertificateError::Other(OtherError(Arc::new(error)))),
+        }
     }
 
     /// Finds a path to an anchor that is valid now, and the index of that anchor.

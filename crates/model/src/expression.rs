@@ -20,6 +20,7 @@ pub fn http() -> &'static Schema {
             "http.path.segments.*",
             "http.headers.*",
             "http.queries.*",
+            "http.query_pairs",
         ] {
             schema.add_field(field, Type::String);
         }

@@ -8,6 +8,7 @@ mod consumer;
 pub mod expression;
 mod key;
 pub mod listen;
+mod listener;
 pub mod mistakes;
 pub mod pcre;
 pub mod pem;
@@ -29,6 +30,7 @@ use schema::{EntitySchema, EntityType};
 pub use certificate::{CaCertificate, Certificate, Sni};
 pub use consumer::{Consumer, ConsumerGroup, ConsumerGroupConsumer};
 pub use key::{Key, KeySet, PemPair, check_jwk_fields, check_pem_pair};
+pub use listener::{LISTENERS, Listener};
 pub use plugin::{PluginRow, UNSUPPORTED_OPTION, is_plugin_not_enabled};
 pub use rbac::{
     BUILT_IN_ROLES, RBAC_ACTIONS, RbacEndedSession, RbacRole, RbacRoleEndpoint, RbacRoleEntity,
@@ -54,6 +56,7 @@ pub fn entities() -> Vec<&'static EntitySchema> {
         Certificate::entity(),
         Sni::entity(),
         CaCertificate::entity(),
+        Listener::entity(),
         Service::entity(),
         Route::entity(),
         Consumer::entity(),

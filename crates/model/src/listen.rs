@@ -42,6 +42,25 @@ impl Transport {
     }
 }
 
+/// The ports from `first` to `last`, including both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PortRange {
+    pub first: u16,
+    pub last: u16,
+}
+
+impl PortRange {
+    pub const EMPTY: Self = Self {
+        first: u16::MAX,
+        last: 0,
+    };
+
+    #[inline]
+    pub fn contains(self, port: u16) -> bool {
+        self.first <= port && port <= self.last
+    }
+}
+
 /// An address of a listener with its options, such as
 /// `0.0.0.0:8443 http2 ssl reuseport backlog=16384`.
 #[derive(Clone, Debug, PartialEq, Eq)]

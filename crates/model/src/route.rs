@@ -11,6 +11,7 @@ use serde::Deserialize;
 use troop_http::path::normalize;
 
 use super::expression;
+use super::listener::LISTENERS;
 use super::regex::{needs_pcre, pattern_error, patterns_error, unsupported_feature};
 use super::route_regex::{RouteRegex, of_same_size};
 
@@ -113,6 +114,11 @@ pub struct Route {
     #[field(feature(EXPRESSIONS), default = 0, between(0, 70368744177663))]
     #[serde(default)]
     pub priority: u64,
+    /// The names of the listeners on which the route matches. Without this field, it matches on
+    /// `proxy_listen` or `stream_listen` instead.
+    #[field(feature(LISTENERS), len_min(1), cost(at_most::<1_000>))]
+    #[serde(default)]
+    pub listeners: Option<Set<String>>,
 }
 
 impl Route {
@@ -453,7 +459,7 @@ fn check_expression(route: &Object, context: &ValidationContext) -> Result<(), V
     if regex_priority.is_some_and(|priority| priority != 0) {
         return invalid_expression("cannot set 'regex_priority' with 'expression' simultaneously");
     }
-    if context.has(TRADITIONAL) {
+    if context.has(TRADITIONAL) && !context.has(EXPRESSIONS) {
         return Ok(());
     }
     let first = route

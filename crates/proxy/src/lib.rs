@@ -10,6 +10,7 @@
 //! | [`handler`] | the interface between servers and the engine |
 //! | [`http2`] | HTTP/2 without I/O, for the server and the client |
 //! | [`workers`] | the threads that run all this |
+//! | [`listeners`] | ports that the configuration opens and closes |
 //! | [`server`] | the HTTP servers for clients |
 //! | [`socket`] | a connection with or without TLS |
 //! | [`spool`] | buffers bodies in temporary files |
@@ -23,6 +24,7 @@ pub mod engine;
 mod future;
 pub mod handler;
 pub mod http2;
+pub mod listeners;
 pub mod server;
 pub mod socket;
 pub mod spool;

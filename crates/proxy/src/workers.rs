@@ -21,6 +21,7 @@ use troop_snapshot::Snapshot;
 use crate::client::connection_limit::ConnectionLimit;
 use crate::client::{PoolLimits, UpstreamClient};
 use crate::engine::{ProxyEngine, ProxyOptions};
+use crate::listeners::{ListenerSockets, ListenerWorker};
 use crate::server::{
     BoundListener, ClientLimits, ConnectionCounters, ListenerOptions, ShutdownStage, TlsListener,
     Worker,
@@ -50,6 +51,8 @@ pub struct WorkerParts {
     pub tls: Option<TlsListeners>,
     /// Set if there are listeners for streams.
     pub streams: Option<Arc<StreamOptions>>,
+    /// Set with `listener_ports`, together with `tls` and `streams`.
+    pub listener_sockets: Option<Arc<ListenerSockets>>,
     /// Maps the port of a listener to the one that clients use.
     pub external_port: Arc<dyn Fn(u16) -> u16 + Send + Sync>,
     /// Runs on the thread of each worker, before it serves its first request.
@@ -86,10 +89,10 @@ impl Threads {
         }
         let draining = Arc::new(AtomicBool::new(false));
         let (stage, stages) = watch::channel(ShutdownStage::Serving);
-        for (arbiter, own) in self.0.iter().zip(by_worker) {
+        for (index, (arbiter, own)) in self.0.iter().zip(by_worker).enumerate() {
             let (parts, draining, stages) = (parts.clone(), Arc::clone(&draining), stages.clone());
             arbiter.spawn_fn(move || {
-                actix_rt::spawn(work(parts, draining, stages, own));
+                actix_rt::spawn(work(index, parts, draining, stages, own));
             });
         }
         Ok(Workers { draining, stage })
@@ -146,6 +149,7 @@ fn ports_of(
 
 /// Runs a worker.
 async fn work(
+    index: usize,
     parts: WorkerParts,
     draining: Arc<AtomicBool>,
     mut stages: watch::Receiver<ShutdownStage>,
@@ -160,7 +164,7 @@ async fn work(
     ));
     engine.accept_inner_requests();
     actix_rt::spawn(send_traffic(Rc::downgrade(&engine)));
-    let worker = Worker::new(Rc::clone(&engine), parts.limits, &parts.counters);
+    let worker = Worker::new(Rc::clone(&engine), parts.limits.clone(), &parts.counters);
     let streams = parts.streams.map(|options| {
         StreamWorker::new(
             options,
@@ -201,6 +205,22 @@ async fn work(
             tracing::error!(%error, %address, "worker cannot use its socket");
         }
     }
+
+    let mut listeners = None;
+    if let (Some(sockets), Some(streams), Some(tls)) = (parts.listener_sockets, streams, parts.tls)
+    {
+        let listener_worker = ListenerWorker {
+            index,
+            engine: Rc::clone(&engine),
+            streams,
+            tls: tls.http2,
+            limits: parts.limits,
+            counters: parts.counters,
+            stages: stages.clone(),
+        };
+        listeners = Some(actix_rt::spawn(listener_worker.run(sockets)));
+    }
+
     let mut sweep = tokio::time::interval(SWEEP);
     loop {
         tokio::select! {
@@ -209,9 +229,15 @@ async fn work(
         }
     }
     client.retire();
+    let all_closed = async {
+        worker.end(stages.clone()).await;
+        if let Some(listeners) = listeners {
+            let _ = listeners.await;
+        }
+    };
     tokio::select! {
-        () = worker.end(stages.clone()) => (),
-        () = engine.announce_stop(stages) => (),
+        () = all_closed => (),
+        () = engine.announce_stop(stages.clone()) => (),
     }
     if let Some(following) = following {
         following.abort();

@@ -91,6 +91,21 @@ fn addresses(settings: &Settings, errors: &mut Vec<String>) {
             ));
         }
     }
+
+    let Some(reserved) = settings.listener_ports else {
+        return;
+    };
+    for (name, listen) in &all {
+        let address = listen.address;
+        if reserved.contains(address.port()) {
+            errors.push(format!(
+                "{name}: the port of {address} is in listener_ports; change one of them"
+            ));
+        }
+    }
+    if settings.listener_addresses.is_empty() {
+        errors.push("listener_ports needs at least one address in listener_addresses".into());
+    }
 }
 
 fn cluster(settings: &Settings, errors: &mut Vec<String>) {

@@ -25,6 +25,18 @@ pub fn check(settings: &Settings, errors: &mut Vec<String>) {
         errors.push("ingress_failover_timeout must be between 2s and 10m".into());
     }
 
+    if let Some(template) = &settings.ingress_gateway_service {
+        let service: serde_json::Value = serde_json::from_str(template).unwrap_or_default();
+        let selector = service["spec"]["selector"].as_object();
+        if selector.is_none_or(serde_json::Map::is_empty) {
+            errors.push(
+                "ingress_gateway_service must be a Service in JSON, with the labels of Troop's \
+                 pods in spec.selector"
+                    .into(),
+            );
+        }
+    }
+
     let trusted = settings.ingress_trusted_namespaces.iter();
     let addresses = settings.ingress_publish_addresses.iter();
     let names: [(&str, Vec<&String>); 6] = [
@@ -82,6 +94,11 @@ mod tests {
         for (name, value) in [
             ("ingress_watch_namespaces", "shop, team-2"),
             ("ingress_trusted_namespaces", "*"),
+            (
+                "ingress_gateway_service",
+                r#"{"spec": {"selector": {"a": "b"}}}"#,
+            ),
+            ("listener_ports", "20000-20999"),
             ("ingress_publish_addresses", "2001:db8::1, lb.example.com"),
         ] {
             assert_eq!(with(name, value).err(), None);
@@ -92,6 +109,10 @@ mod tests {
     fn values_that_cannot_work_are_rejected() {
         for (name, value, expected) in [
             ("database", "off", "set database to"),
+            ("ingress_gateway_service", "{}", "in spec.selector"),
+            ("listener_ports", "20999-20000", "must be a range of ports"),
+            ("listener_ports", "8000-8100", "is in listener_ports"),
+            ("listener_addresses", "localhost", "is not an IP address"),
             ("ingress_failover_timeout", "1s", "between 2s and 10m"),
             ("ingress_watch_namespaces", "*", "'*' is not a name"),
             ("ingress_publish_service", "kong/proxy", "is not a name"),

@@ -1,9 +1,9 @@
 //! Addresses and options of listeners.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::ops::Deref;
 
-use troop_model::listen::{Listen, address};
+use troop_model::listen::{Listen, PortRange, address};
 
 use crate::value::{SettingKind, SettingValue, list};
 
@@ -31,6 +31,31 @@ impl SettingValue for Listeners {
             .map(|entry| entry_of(name, entry))
             .collect::<Result<_, _>>()
             .map(Self)
+    }
+}
+
+impl SettingValue for PortRange {
+    const KIND: SettingKind = SettingKind::String;
+
+    fn read(name: &str, text: &str) -> Result<Self, String> {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        match (first.trim().parse(), last.trim().parse()) {
+            (Ok(first), Ok(last)) if 0 < first && first <= last => Ok(Self { first, last }),
+            _ => Err(format!(
+                "{name} must be a range of ports, such as 20000-20999: '{text}'"
+            )),
+        }
+    }
+}
+
+impl SettingValue for Vec<IpAddr> {
+    const KIND: SettingKind = SettingKind::Array;
+
+    fn read(name: &str, text: &str) -> Result<Self, String> {
+        let invalid = |entry| format!("{name}: '{entry}' is not an IP address");
+        list(text)
+            .map(|entry| entry.parse().map_err(|_| invalid(entry)))
+            .collect()
     }
 }
 

@@ -1,10 +1,12 @@
 //! The table of settings. A setting is one entry here: its documentation, name, type and default.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use troop_http::Version;
 use troop_http::directives::{FixedHeaders, GzipProxied, GzipTypes, RetryConditions};
+use troop_model::listen::PortRange;
 use troop_routing::router::RouterFlavor;
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use uuid::Uuid;
@@ -192,6 +194,12 @@ settings! {
     /// Addresses and ports for TCP, TLS and UDP routes, or `off`. Flags are the same as for
     /// `proxy_listen`, with `udp` instead of `http2`.
     stream_listen: Listeners = "off" [live];
+    /// The ports that the entities `listeners` may open, such as `20000-20999`. With this setting,
+    /// routes can have `listeners`, and an `expression` with any `router_flavor`. Unset: no
+    /// listener is served.
+    listener_ports: Option<PortRange> = "";
+    /// The IP addresses on which the ports of `listeners` are opened.
+    listener_addresses: Vec<IpAddr> = "0.0.0.0";
     /// Maximum number of connections to `stream_listen`. Further ones are closed. 0: as many as
     /// there are file descriptors for, which HTTP clients need too.
     stream_connection_limit: u32 = "0" [live];
@@ -579,6 +587,14 @@ settings! {
     /// IP addresses or host names that Ingresses show, instead of the address of
     /// `ingress_publish_service`.
     ingress_publish_addresses: Vec<String> = "";
+    /// What the Service of each Gateway starts from, as a Kubernetes Service in JSON. It needs
+    /// `spec.selector` for Troop's pods. Unset: Gateways get no Service, and so no address.
+    ingress_gateway_service: Option<String> = "";
+    /// The labels and annotations that a Gateway may set on its Service. A name that ends with `*`
+    /// stands for all that start like it. Gateways in `ingress_trusted_namespaces` may set any.
+    ingress_gateway_metadata: Vec<String> = "";
+    /// Whether the load balancers of Gateways start TCP connections with a PROXY protocol header.
+    ingress_gateway_proxy_protocol: bool = "off";
     /// The name of the Lease, in Troop's own namespace, that elects the node that writes the
     /// configuration.
     ingress_lease: String = "troop-ingress";

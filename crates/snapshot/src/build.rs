@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ahash::{AHashMap, AHashSet};
 use troop_base::flat_map::FlatMap;
 use troop_catalog::{Catalog, Row};
+use troop_model::listen::PortRange;
 use troop_model::{PluginRow, Route, Service};
 use troop_plugin::registry::{PLUGINS, plugin, shared_route};
 use troop_plugin::unusable::{PluginProblems, UNKNOWN, WITH_CONSUMER};
@@ -17,6 +18,7 @@ use uuid::Uuid;
 use crate::check_transport::{self, CheckTransports};
 use crate::instance::BuiltPlugin;
 use crate::latencies::PluginLatencies;
+use crate::listeners::ListenersBuilder;
 use crate::plan::{InstancesByScope, ScopedInstance};
 use crate::route_table::RouteTable;
 use crate::shared_route::SharedRoutes;
@@ -51,6 +53,7 @@ pub struct SnapshotBuilder {
     check_transports: (Arc<Catalog>, CheckTransports),
     certificates: certificates::CertificatesBuilder,
     router: router::RouterBuilder,
+    listeners: ListenersBuilder,
     routes: RouteTable,
     /// The index of each route in `routes`, and free indexes.
     indexes: AHashMap<Uuid, usize>,
@@ -152,6 +155,7 @@ impl SnapshotBuilder {
             check_transports: Default::default(),
             certificates: certificates::CertificatesBuilder::default(),
             router: router::RouterBuilder::new(flavor),
+            listeners: ListenersBuilder::new(flavor, None),
             routes: RouteTable::default(),
             indexes: AHashMap::new(),
             free: Vec::new(),
@@ -160,6 +164,12 @@ impl SnapshotBuilder {
             certificate_requests: Arc::default(),
             building: false,
         }
+    }
+
+    /// Only serves the listeners that have one of these ports, and no other routes on them.
+    pub fn with_listener_ports(mut self, ports: PortRange) -> Self {
+        self.listeners.allowed = Some(ports);
+        self
     }
 
     /// The certificates that the snapshot of this catalog will have.
@@ -185,12 +195,14 @@ impl SnapshotBuilder {
     pub fn build(&mut self, catalog: Arc<Catalog>, upstreams: BalancersByName) -> Snapshot {
         if self.building {
             // the last build panicked, so its state may be inconsistent
+            let listener_ports = self.listeners.allowed;
             *self = Self::new(
                 self.flavor,
                 self.defaults.clone(),
                 Arc::clone(&self.plugin_services),
                 self.destinations.resolver.clone(),
             );
+            self.listeners.allowed = listener_ports;
         }
         self.building = true;
         let mut touched = OutdatedRoutes::default();
@@ -208,6 +220,11 @@ impl SnapshotBuilder {
             ));
             self.certificate_requests = Arc::new(CertificateRequests::new(&self.by_name, &catalog));
         }
+        let entities = ["listeners", "certificates", "ca_certificates"];
+        let have_rows_changed = differ(&self.last, &catalog, &entities);
+        let listeners = self
+            .listeners
+            .build(&catalog, &certificates, have_rows_changed);
         let global = self.plan(None, None, false);
         let global_streams = self.plan(None, None, true);
         let (certifiers, mut rewriters) = (
@@ -222,6 +239,8 @@ impl SnapshotBuilder {
         Snapshot {
             catalog,
             router: self.router.router(),
+            listener_ports: self.listeners.reserved_ports(),
+            listeners,
             routes: self.routes.clone(),
             shared_routes: Arc::clone(&self.shared_routes),
             weighted_routes: self.weighted_routes.build(),
@@ -409,8 +428,10 @@ impl SnapshotBuilder {
             .indexes
             .entry(row.id)
             .or_insert_with(|| self.free.pop().unwrap_or(used));
-        self.router.set(index, Some(&route));
         self.weighted_routes.set(index, Some(&route));
+        self.router
+            .set(index, route.listeners.is_none().then_some(&*route));
+        self.listeners.set_route(index, Some(&route));
         self.routes.set(index, Some(entry));
         Some(index)
     }
@@ -446,6 +467,7 @@ impl SnapshotBuilder {
         if let Some(index) = self.indexes.remove(id) {
             self.router.set(index, None);
             self.weighted_routes.set(index, None);
+            self.listeners.set_route(index, None);
             self.routes.set(index, None);
             self.free.push(index);
         }

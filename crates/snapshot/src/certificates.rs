@@ -17,6 +17,8 @@ use uuid::Uuid;
 #[derive(Default)]
 pub struct Certificates {
     by_name: AHashMap<Box<str>, Arc<KeyPairs>>,
+    /// By ID, for listeners.
+    by_id: AHashMap<Uuid, Arc<KeyPairs>>,
     /// By ID, for connections to other servers.
     texts: AHashMap<Uuid, Arc<PemCertificate>>,
     problems: Vec<CertificateProblem>,
@@ -67,6 +69,11 @@ impl Certificates {
     /// The certificate for a server name in lower case, or `None` for the default certificate.
     pub fn find(&self, name: &str) -> Option<&Arc<KeyPairs>> {
         find_by_server_name(&self.by_name, name)
+    }
+
+    /// The last valid version of a certificate.
+    pub fn get(&self, id: Uuid) -> Option<&Arc<KeyPairs>> {
+        self.by_id.get(&id)
     }
 
     pub fn pem(&self, id: Uuid) -> Option<&Arc<PemCertificate>> {
@@ -155,8 +162,10 @@ impl CertificatesBuilder {
             }
         }
         for (id, made) in &self.made {
-            let texts = made.valid.clone().map(|(_, texts)| (*id, texts));
-            certificates.texts.extend(texts);
+            if let Some((pairs, texts)) = made.valid.clone() {
+                certificates.by_id.insert(*id, pairs);
+                certificates.texts.insert(*id, texts);
+            }
             let snis = catalog.children("snis", "certificate", *id);
             let problem = made.error.clone().map(|reason| CertificateProblem {
                 id: *id,

@@ -12,6 +12,7 @@
 //! | [`instance`] | creates plugins, and replaces those that can't be used |
 //! | [`latencies`] | how long the plugins of a route take |
 //! | [`lazy_route`] | a route that is parsed on first use |
+//! | [`listeners`] | listeners, with their routes and certificates |
 //! | [`offline`] | snapshots without a node |
 //! | [`plan`] | which plugin configurations run on a request |
 //! | [`references`] | what entities refer to without a foreign key |
@@ -35,6 +36,7 @@ pub mod check_transport;
 pub mod instance;
 pub mod latencies;
 mod lazy_route;
+pub mod listeners;
 pub mod offline;
 pub mod plan;
 pub mod references;
@@ -58,6 +60,7 @@ use troop_base::flat_map::FlatMap;
 use troop_catalog::Catalog;
 use troop_http::path::without_parameters;
 use troop_model::Route;
+use troop_model::listen::PortRange;
 use troop_model::pem::PemCertificate;
 use troop_plugin::exchange::Captures;
 use troop_plugin::unusable::PluginProblems;
@@ -70,6 +73,7 @@ pub use certificate_requests::CertificateRequests;
 pub use certificates::Certificates;
 pub use latencies::PluginLatencies;
 pub use lazy_route::LazyRoute;
+use listeners::{ListenerEntry, ListenerTable, NoListener};
 pub use plan::PluginPlan;
 use route_table::RouteTable;
 use service::splits_segment;
@@ -80,7 +84,11 @@ pub use upstream_tls::UpstreamTls;
 /// One version of the configuration, ready for requests.
 pub struct Snapshot {
     pub catalog: Arc<Catalog>,
+    /// For the routes without listeners.
     router: Router,
+    /// The ports on which only the routes of listeners match.
+    listener_ports: PortRange,
+    listeners: Arc<ListenerTable>,
     routes: RouteTable,
     shared_routes: Arc<shared_route::SharedRoutes>,
     weighted_routes: Arc<weighted_routes::WeightedRoutes>,
@@ -181,7 +189,7 @@ impl Snapshot {
     /// Finds the route for a request.
     pub fn find_route(&self, x: &Exchange) -> Option<FoundRoute<'_>> {
         let query = RouterInput::of(x);
-        let found = self.router.find(&query)?;
+        let found = self.router_of(x.client.local_port, &query)?.find(&query)?;
         let index = self.shared_routes.select(found.route_index, x);
         let entry = self.routes.get(self.weighted_routes.select(index, x))?;
         Some(FoundRoute {
@@ -189,6 +197,26 @@ impl Snapshot {
             captures: found.captures,
             prefix: found.prefix,
         })
+    }
+
+    /// The router for a client of this port: that of its listener, or the one for all other ports.
+    #[inline]
+    fn router_of(&self, local_port: u16, query: &RouterInput<'_>) -> Option<&Router> {
+        if !self.listener_ports.contains(local_port) {
+            return Some(&self.router);
+        }
+        Some(&self.listeners.find(local_port, query).ok()?.router)
+    }
+
+    pub fn listeners(&self) -> &Arc<ListenerTable> {
+        &self.listeners
+    }
+
+    /// The listener of a request or session. `None` if its port isn't one for listeners.
+    pub fn listener_of(&self, x: &Exchange) -> Option<Result<&ListenerEntry, NoListener>> {
+        let port = x.client.local_port;
+        let is_reserved = self.listener_ports.contains(port);
+        is_reserved.then(|| self.listeners.find(port, &RouterInput::of(x)))
     }
 
     /// Whether the path matches the same route without path parameters, which Java servers ignore.
@@ -338,6 +366,11 @@ impl ConfigView for Snapshot {
 
     fn matching_route(&self, request: &RouterInput<'_>) -> Option<usize> {
         Some(self.router.find(request)?.route_index)
+    }
+
+    fn matching_route_on(&self, local_port: u16, request: &RouterInput<'_>) -> Option<usize> {
+        let router = self.router_of(local_port, request)?;
+        Some(router.find(request)?.route_index)
     }
 
     fn is_upstream_healthy(&self, name: &str) -> Option<bool> {

@@ -151,7 +151,7 @@ fn equal_routes(
 }
 
 /// The fields that decide which requests a route matches, and with which priority.
-pub const CONDITIONS: [&str; 9] = [
+pub const CONDITIONS: [&str; 10] = [
     "paths",
     "hosts",
     "methods",
@@ -161,6 +161,7 @@ pub const CONDITIONS: [&str; 9] = [
     "regex_priority",
     "expression",
     "priority",
+    "listeners",
 ];
 
 /// Whether two routes match the same requests with the same priority.
@@ -180,5 +181,6 @@ pub(crate) fn conditions(route: &Route) -> impl Hash + Eq {
         route.regex_priority,
         &route.expression,
         route.priority,
+        route.listeners.as_deref(),
     )
 }

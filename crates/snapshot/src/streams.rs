@@ -126,7 +126,9 @@ impl PluginsForAnyone {
 impl Snapshot {
     /// Finds the route for a session.
     pub fn find_stream_route(&self, x: &Exchange) -> Option<&Arc<RouteEntry>> {
-        let index = self.router.find_stream(&RouterInput::of(x))?;
+        let query = RouterInput::of(x);
+        let router = self.router_of(x.client.local_port, &query)?;
+        let index = router.find_stream(&query)?;
         self.routes.get(self.weighted_routes.select(index, x))
     }
 
@@ -162,7 +164,7 @@ impl Snapshot {
                     .any(|end| end.port.is_none_or(|own| own == port));
                 listen.transport().reaches(route) && (ends.is_empty() || has_port)
             });
-            if !has_listener {
+            if !has_listener && route.listeners.is_none() {
                 warnings.push(format!(
                     "route {name} gets no traffic: stream_listen has no address for its port and \
                      protocol; TLS needs the flag ssl, and UDP the flag udp"

@@ -21,7 +21,7 @@ use troop_declarative::diff::{
 use troop_declarative::dump::{DumpOptions, dump};
 use troop_declarative::{IdSalt, yaml};
 use troop_lint::tied_routes;
-use troop_model::{EXPRESSIONS, TRADITIONAL};
+use troop_model::{EXPRESSIONS, LISTENERS, TRADITIONAL};
 use troop_routing::router::RouterFlavor;
 
 use super::args::{DumpCommand, NodeAccess, SyncOptions};
@@ -88,10 +88,13 @@ impl ConfiguredNode {
         let mut schemas = all_schemas(&settings);
         schemas
             .features
-            .retain(|feature| ![EXPRESSIONS, TRADITIONAL].contains(feature));
+            .retain(|feature| ![EXPRESSIONS, LISTENERS, TRADITIONAL].contains(feature));
         let flavor = configuration["router_flavor"].as_str().unwrap_or_default();
         let router_flavor = flavor.parse::<RouterFlavor>().unwrap_or_default();
         schemas.features.extend(router_flavor.feature());
+        if configuration["listener_ports"].is_string() {
+            schemas.features.extend([LISTENERS, EXPRESSIONS]);
+        }
         if let Ok(names) =
             serde_json::from_value::<Vec<String>>(configuration["without_plugins"].clone())
         {

@@ -10,8 +10,10 @@ use troop_admin_core::context::NodeIdentity;
 use troop_catalog::{Catalog, Schemas};
 use troop_kit::cache::Cache;
 use troop_lua::events::{self, ChangedEntity};
+use troop_model::listen::PortRange;
 use troop_plugin::entities::ENTITIES;
 use troop_plugin::{Descriptor, Services};
+use troop_proxy::listeners::ListenerSockets;
 use troop_runtime::services::NodeInfo;
 use troop_runtime::services::delivery::Deliveries;
 use troop_runtime::services::disk_cache::DiskCache;
@@ -51,6 +53,8 @@ pub struct Actors {
     pub secrets: Arc<SecretCache>,
     pub configuration: CatalogHandle,
     pub snapshot: Arc<ArcSwap<Snapshot>>,
+    /// Set with `listener_ports`.
+    pub listener_sockets: Option<Arc<ListenerSockets>>,
     /// These also check a plugin's configuration by creating it.
     pub schemas: Schemas,
     pub defaults: ServiceDefaults,
@@ -119,7 +123,8 @@ impl Actors {
             defaults.clone(),
             Arc::clone(&services),
             resolver,
-        );
+        )
+        .with_listener_ports(settings.listener_ports.unwrap_or(PortRange::EMPTY));
         let secrets = SecretCache::new(Arc::clone(&services));
         let catalog = secrets.resolve(catalog).await;
         let first = Arc::new(catalog.clone());
@@ -134,7 +139,14 @@ impl Actors {
                 (plugin.start)(&services);
             }
         }
-        let publish = publisher(builder, &snapshot, &upstreams, &services);
+        let listener_sockets = settings.listener_ports.map(|_| {
+            let addresses = settings.listener_addresses.clone();
+            let sockets = ListenerSockets::start(addresses, settings.workers(), &services.metrics);
+            sockets.follow(snapshot.load().listeners());
+            sockets
+        });
+        let sockets = listener_sockets.clone();
+        let publish = publisher(builder, &snapshot, &upstreams, sockets, &services);
         let store = storage.catalog_store();
         let configuration =
             CatalogHandle::start(&arbiter, store, catalog, schemas.clone(), publish);
@@ -149,6 +161,7 @@ impl Actors {
             secrets,
             configuration,
             snapshot,
+            listener_sockets,
             schemas,
             defaults,
             save_usage,
@@ -205,6 +218,7 @@ fn publisher(
     builder: SnapshotBuilder,
     snapshot: &Arc<ArcSwap<Snapshot>>,
     upstreams: &Arc<Upstreams>,
+    sockets: Option<Arc<ListenerSockets>>,
     services: &Services,
 ) -> Arc<BuildSnapshot> {
     let (snapshot, upstreams) = (Arc::clone(snapshot), Arc::clone(upstreams));
@@ -219,8 +233,15 @@ fn publisher(
             let _timer = applied.start_timer();
             let next = Arc::new(upstreams.snapshot(&mut builder.lock(), catalog));
             let snapshot = Arc::clone(&snapshot);
-            let catalog = Arc::clone(catalog);
-            Box::new(move || announce_changes(&snapshot.swap(next).catalog, &catalog))
+            let sockets = sockets.clone();
+            Box::new(move || {
+                let before = snapshot.swap(Arc::clone(&next));
+                // The ports are open before the change is confirmed.
+                if let Some(sockets) = sockets {
+                    sockets.follow(next.listeners());
+                }
+                announce_changes(&before.catalog, &next.catalog);
+            })
         },
     )
 }

@@ -103,7 +103,7 @@ impl StartingNode {
         let replication = chosen.replication;
         let proxy = Proxy::start(
             &settings,
-            sockets.proxy,
+            (sockets.proxy, actors.listener_sockets),
             actors.snapshot,
             counters,
             ConnectionLimit::new(shares.upstreams),

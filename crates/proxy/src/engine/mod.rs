@@ -80,6 +80,7 @@ use troop_plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, 
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use troop_runtime::services::config_view::EmptyConfig;
 use troop_snapshot::Snapshot;
+use troop_snapshot::listeners::NoListener;
 
 use crate::client::UpstreamClient;
 use crate::future::out_of_line;
@@ -251,7 +252,7 @@ impl ProxyEngine {
         }
         let Some(found) = snapshot.find_route(x) else {
             snapshot.global_plan().add_remaining_plugins(x, 0);
-            return Err(Reply::error(404, "no Route matched with those values").into());
+            return Err(no_route(x, snapshot));
         };
         let entry = found.entry;
         if has_parameters && !snapshot.matches_without_parameters(x, entry) {
@@ -581,6 +582,22 @@ impl RequestHandler for ProxyEngine {
     fn draining(&self) -> bool {
         self.draining.load(Ordering::Relaxed)
     }
+}
+
+#[cold]
+fn no_route(x: &Exchange, snapshot: &Snapshot) -> ErrorReply {
+    let listener = snapshot.listener_of(x);
+    if let Some(Err(NoListener::Misdirected)) = listener {
+        return Reply::error(421, "this connection doesn't serve the requested host").into();
+    }
+
+    // gRPC specifies UNIMPLEMENTED for unknown methods. The other ports keep Kong's NOT_FOUND.
+    let message = "no Route matched with those values";
+    let mut reply = Reply::error(404, message);
+    if listener.is_some() && troop_http::grpc::is_grpc(&x.request.headers) {
+        GrpcStatus::Unimplemented.write(message, &mut reply.headers);
+    }
+    reply.into()
 }
 
 fn ambiguous_path() -> ErrorReply {

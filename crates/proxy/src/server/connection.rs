@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -36,16 +37,34 @@ pub struct ListenerOptions {
     pub tls: Option<Arc<TlsListener>>,
 }
 
+/// A connection that is ready for HTTP. `None` if it has failed or was rejected.
+pub(crate) type OpenedConnection = Option<(Stream, Rc<ClientConnection>)>;
+
 /// Serves a connection until it is closed.
-pub async fn serve<H: RequestHandler>(
+pub fn serve<H: RequestHandler>(
     worker: Rc<Worker<H>>,
     tcp: TcpStream,
     peer: SocketAddr,
     port: Rc<ListenerOptions>,
     monitor: Rc<ConnectionMonitor>,
+) -> impl Future<Output = ()> {
+    let detects_http2 = port.http2 && port.tls.is_none();
+    let opening = {
+        let (worker, monitor) = (Rc::clone(&worker), Rc::clone(&monitor));
+        async move { open(&worker, tcp, peer, &port, &monitor).await }
+    };
+    serve_opened(worker, Box::pin(opening), detects_http2, monitor)
+}
+
+/// Serves HTTP on the connection that `opening` returns. That future is boxed, so that the state of
+/// its handshakes is freed afterwards.
+pub(crate) async fn serve_opened<H: RequestHandler>(
+    worker: Rc<Worker<H>>,
+    opening: Pin<Box<dyn Future<Output = OpenedConnection>>>,
+    detects_http2: bool,
+    monitor: Rc<ConnectionMonitor>,
 ) {
-    let opened = out_of_line(|| open(&worker, tcp, peer, &port, &monitor)).await;
-    let Some((stream, connection)) = opened else {
+    let Some((stream, connection)) = opening.await else {
         return;
     };
     let has_chosen_http2 = match &stream {
@@ -56,7 +75,6 @@ pub async fn serve<H: RequestHandler>(
         Some((stream, BytesMut::new()))
     } else {
         let (connection, monitor) = (Rc::clone(&connection), Rc::clone(&monitor));
-        let detects_http2 = port.http2 && port.tls.is_none();
         http1::serve(&worker, stream, connection, monitor, detects_http2).await
     };
     if let Some((stream, read_ahead)) = for_http2 {
@@ -64,14 +82,14 @@ pub async fn serve<H: RequestHandler>(
     }
 }
 
-/// Reads what comes before HTTP. `None` if the connection has failed or was rejected.
+/// Reads what comes before HTTP.
 async fn open<H: RequestHandler>(
     worker: &Worker<H>,
     mut tcp: TcpStream,
     peer: SocketAddr,
     port: &ListenerOptions,
     monitor: &Rc<ConnectionMonitor>,
-) -> Option<(Stream, Rc<ClientConnection>)> {
+) -> OpenedConnection {
     let rejected = |reason: &'static str, error: &dyn Display| {
         worker.handler.rejected(peer, reason, error);
         None

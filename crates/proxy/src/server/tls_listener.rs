@@ -5,13 +5,17 @@ use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::Acceptor;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{Acceptor, ClientHello, NoServerSessionStorage, ParsedCertificate};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
+use troop_model::anchors::TrustAnchors;
+use troop_snapshot::certificates::KeyPairs;
+use troop_snapshot::listeners::ListenerEntry;
 
 use crate::server::tls::{CertificateSelector, TlsOptions};
 
@@ -38,7 +42,7 @@ impl TlsListener {
         let mut asking = options.without_sessions(
             Arc::clone(&certificates) as Arc<_>,
             http2,
-            UnverifiedClient::new(Vec::new()),
+            ClientVerifier::new(Vec::new(), None),
         )?;
         options.add_sessions(&mut asking)?;
         Ok(Self {
@@ -69,17 +73,55 @@ impl TlsListener {
     /// Reads the server name first, which decides whether to ask for a certificate.
     async fn accept_by_name(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let started = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
-        let names = {
-            let snapshot = self.certificates.snapshot.load();
-            let hello = started.client_hello();
-            snapshot.certificate_requests().find(hello.server_name())
-        };
-        let config = match names {
+        let config = self.for_name(started.client_hello().server_name());
+        started.into_stream(config.map_err(io::Error::other)?).await
+    }
+
+    /// Asks for a certificate if a plugin needs one from the clients of this server name.
+    fn for_name(&self, server_name: Option<&str>) -> Result<Arc<ServerConfig>, Error> {
+        let snapshot = self.certificates.snapshot.load();
+        Ok(match snapshot.certificate_requests().find(server_name) {
             None => Arc::clone(self.acceptor.config()),
             Some(names) if names.is_empty() => Arc::clone(&self.asking),
-            Some(names) => Arc::new(self.naming(names).map_err(io::Error::other)?),
+            Some(names) => Arc::new(self.naming(names)?),
+        })
+    }
+
+    /// The configuration for one handshake with a client of an entity `listeners`.
+    pub(crate) fn for_listener(
+        &self,
+        entry: &ListenerEntry,
+        hello: &ClientHello<'_>,
+    ) -> Result<Arc<ServerConfig>, Error> {
+        let mut config = match &entry.client_authorities {
+            Some(anchors) if entry.listener.verifies_clients() => self.verifying(anchors)?,
+            Some(anchors) => self.naming(anchors.subjects())?,
+            None => Arc::unwrap_or_clone(self.for_name(hello.server_name())?),
         };
-        started.into_stream(config).await
+
+        if let Some(certificates) = &entry.certificates {
+            let chosen = choose_certificate(certificates, hello);
+            let chosen = chosen.ok_or_else(|| Error::General("no usable certificate".into()))?;
+            config.cert_resolver = Arc::new(SingleCertAndKey::from(chosen));
+        }
+        if entry.scheme != "https" {
+            // The clients of a stream would be rejected for offering other protocols than HTTP.
+            config.alpn_protocols.clear();
+        }
+        Ok(Arc::new(config))
+    }
+
+    /// Only accepts clients with a certificate from these authorities. They can't resume sessions,
+    /// as that would skip the verification.
+    fn verifying(&self, anchors: &Arc<TrustAnchors>) -> Result<ServerConfig, Error> {
+        let verifier = ClientVerifier::new(anchors.subjects(), Some(Arc::clone(anchors)));
+        let certificates = Arc::clone(&self.certificates) as Arc<_>;
+        let mut config = self
+            .options
+            .without_sessions(certificates, self.http2, verifier)?;
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(config)
     }
 
     /// Like `asking`, with the names of accepted authorities.
@@ -87,7 +129,7 @@ impl TlsListener {
         let mut config = self.options.without_sessions(
             Arc::clone(&self.certificates) as Arc<_>,
             self.http2,
-            UnverifiedClient::new(names),
+            ClientVerifier::new(names, None),
         )?;
         config.session_storage = Arc::clone(&self.asking.session_storage);
         config.ticketer = Arc::clone(&self.asking.ticketer);
@@ -96,27 +138,59 @@ impl TlsListener {
     }
 }
 
-/// Asks for a certificate and accepts any, or none. Plugins verify it once they know the request.
-/// The client must have the certificate's key.
+/// The first certificate that is valid for the server name, or else the first that the client
+/// supports.
+fn choose_certificate(
+    certificates: &[Arc<KeyPairs>],
+    hello: &ClientHello<'_>,
+) -> Option<Arc<CertifiedKey>> {
+    let schemes = hello.signature_schemes();
+    let supported = Vec::from_iter(
+        certificates
+            .iter()
+            .filter_map(|pairs| pairs.choose(schemes)),
+    );
+
+    let has_name = |pair: &&Arc<CertifiedKey>| {
+        let name = hello.server_name().map(ServerName::try_from);
+        let leaf = pair.cert.first().map(ParsedCertificate::try_from);
+        match (name, leaf) {
+            (Some(Ok(name)), Some(Ok(leaf))) => {
+                rustls::client::verify_server_name(&leaf, &name).is_ok()
+            }
+            _ => false,
+        }
+    };
+    match &supported[..] {
+        [only] => Some(Arc::clone(only)),
+        several => several.iter().find(has_name).or(several.first()).cloned(),
+    }
+}
+
+/// Asks for a certificate, whose key the client must have.
 #[derive(Debug)]
-struct UnverifiedClient {
+struct ClientVerifier {
     authorities: Vec<DistinguishedName>,
+    /// Without these, any certificate is accepted, or none. Plugins verify it once they know the
+    /// request.
+    required: Option<Arc<TrustAnchors>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl UnverifiedClient {
-    fn new(authorities: Vec<DistinguishedName>) -> Arc<Self> {
+impl ClientVerifier {
+    fn new(authorities: Vec<DistinguishedName>, required: Option<Arc<TrustAnchors>>) -> Arc<Self> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         Arc::new(Self {
             authorities,
+            required,
             algorithms: provider.signature_verification_algorithms,
         })
     }
 }
 
-impl ClientCertVerifier for UnverifiedClient {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        false
+        self.required.is_some()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -125,10 +199,13 @@ impl ClientCertVerifier for UnverifiedClient {
 
     fn verify_client_cert(
         &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if let Some(anchors) = &self.required {
+            anchors.verify_client(own, intermediates, now)?;
+        }
         Ok(ClientCertVerified::assertion())
     }
 

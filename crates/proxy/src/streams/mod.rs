@@ -13,12 +13,12 @@
 //! | [`udp`] | sessions of datagrams |
 //! | [`datagrams`] | a UDP socket that replies from the address that was asked |
 
-mod client_hello;
+pub(crate) mod client_hello;
 mod datagrams;
 mod pipes;
 mod relay;
 mod session;
-mod tcp;
+pub(crate) mod tcp;
 mod udp;
 
 use std::cell::RefCell;
@@ -98,7 +98,7 @@ impl Drop for SessionPermit {
     }
 }
 
-/// An address of `stream_listen`.
+/// An address of `stream_listen`, or of a listener for streams.
 pub(crate) struct StreamPort {
     pub listen: Listen,
     /// As it is bound.
@@ -109,7 +109,7 @@ pub(crate) struct StreamPort {
 
 impl StreamPort {
     /// A client at `peer` that has reached this port at `local`.
-    fn client(&self, peer: SocketAddr, local: SocketAddr) -> ClientInfo {
+    pub fn client(&self, peer: SocketAddr, local: SocketAddr) -> ClientInfo {
         ClientInfo {
             ip: peer.ip().to_canonical(),
             peer,
@@ -123,6 +123,7 @@ impl StreamPort {
 }
 
 /// What the sessions of a worker share.
+#[derive(Clone)]
 pub(crate) struct StreamWorker {
     options: Arc<StreamOptions>,
     proxy: Arc<ProxyOptions>,
@@ -131,7 +132,7 @@ pub(crate) struct StreamWorker {
     state: Rc<WorkerState>,
     connection_limit: ConnectionLimit,
     /// Everything is read into this buffer and sent on at once, so that idle sessions need none.
-    scratch: RefCell<Vec<u8>>,
+    scratch: Rc<RefCell<Vec<u8>>>,
     pipes: Rc<PipePool>,
 }
 
@@ -152,8 +153,20 @@ impl StreamWorker {
             state,
             pipes: PipePool::start(connection_limit.clone()),
             connection_limit,
-            scratch: RefCell::new(vec![0; SCRATCH]),
+            scratch: Rc::new(RefCell::new(vec![0; SCRATCH])),
         })
+    }
+
+    /// A worker for a port that shuts down separately. It shares this one's buffers.
+    pub fn with_state(&self, state: Rc<WorkerState>) -> Rc<Self> {
+        Rc::new(Self {
+            state,
+            ..self.clone()
+        })
+    }
+
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.snapshot.load_full()
     }
 
     /// Serves the clients of `socket` until the worker shuts down.

@@ -9,6 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustls::ServerConfig;
 use rustls::pki_types::ServerName;
 use rustls::server::Accepted;
 use tokio::io::AsyncWriteExt;
@@ -27,7 +28,25 @@ use crate::socket::Stream;
 use crate::streams::client_hello::{HelloError, ReceivedHello};
 use crate::streams::relay::StreamRelay;
 use crate::streams::session::{StreamSession, idle_timeout};
-use crate::streams::{StreamPort, StreamWorker};
+use crate::streams::{SessionPermit, StreamPort, StreamWorker};
+
+/// A connection whose PROXY header and ClientHello have been read, if it has them.
+pub struct StreamClient {
+    pub tcp: TcpStream,
+    pub client: ClientInfo,
+    pub hello: Option<(ReceivedHello, StreamTls)>,
+}
+
+/// What happens to a client's TLS.
+pub enum StreamTls {
+    PassThrough,
+    Terminate(Arc<ServerConfig>),
+    /// It is terminated, unless the route has the protocol `tls_passthrough`.
+    ByRoute(Arc<ServerConfig>),
+}
+
+/// A session whose bytes can be relayed, and its idle timeout.
+type OpenedSession = (StreamSession, StreamRelay, Duration);
 
 /// Serves a connection until it is closed.
 pub async fn serve(
@@ -38,10 +57,39 @@ pub async fn serve(
     monitor: Rc<ConnectionMonitor>,
 ) {
     // boxed, so that the state of the handshakes is freed afterwards
-    let opened = Box::pin(open(&worker, &port, tcp, peer, &monitor)).await;
-    let Some((mut session, mut relay, idle)) = opened else {
+    let opening = Box::pin(async {
+        let permit = acquire_permit(&worker, peer)?;
+        let greeted = greet(&worker, &port, tcp, peer).await?;
+        open(&worker, greeted, permit, &monitor).await
+    });
+    let Some(mut opened) = opening.await else {
         return;
     };
+    relay(&worker, &mut opened, peer, &monitor).await;
+}
+
+/// The same for a connection that a listener has selected by its ClientHello.
+pub async fn serve_greeted(
+    worker: &Rc<StreamWorker>,
+    greeted: StreamClient,
+    monitor: &ConnectionMonitor,
+) {
+    let peer = greeted.client.peer;
+    let Some(permit) = acquire_permit(worker, peer) else {
+        return;
+    };
+    let Some(mut opened) = Box::pin(open(worker, greeted, permit, monitor)).await else {
+        return;
+    };
+    relay(worker, &mut opened, peer, monitor).await;
+}
+
+async fn relay(
+    worker: &StreamWorker,
+    (session, relay, idle): &mut OpenedSession,
+    peer: SocketAddr,
+    monitor: &ConnectionMonitor,
+) {
     poll_fn(|cx| {
         let polled = relay.poll(cx, &mut worker.scratch.borrow_mut(), &worker.pipes);
         let size = &mut session.x.size;
@@ -50,7 +98,7 @@ pub async fn serve(
             monitor.moved(Direction::Read);
         }
         match polled {
-            Poll::Pending if !monitor.is_expired(Direction::Read, idle) => return Poll::Pending,
+            Poll::Pending if !monitor.is_expired(Direction::Read, *idle) => return Poll::Pending,
             Poll::Pending => tracing::info!(client = %peer, "stream connection timed out"),
             Poll::Ready(Err(error)) => tracing::debug!(client = %peer, %error, "stream aborted"),
             Poll::Ready(Ok(())) => {}
@@ -60,41 +108,65 @@ pub async fn serve(
     .await;
 }
 
-/// Does everything until bytes can be relayed. Also returns the idle timeout.
-async fn open(
-    worker: &Rc<StreamWorker>,
+fn acquire_permit(worker: &StreamWorker, peer: SocketAddr) -> Option<SessionPermit> {
+    let permit = worker.options.connections.acquire();
+    if permit.is_none() {
+        let rejections = &worker.proxy.rejections;
+        rejections.connection(peer, "too many streams", &"see stream_connection_limit");
+    }
+    permit
+}
+
+/// Reads what a client sends before it can be routed.
+async fn greet(
+    worker: &StreamWorker,
     port: &StreamPort,
     mut tcp: TcpStream,
     peer: SocketAddr,
-    monitor: &ConnectionMonitor,
-) -> Option<(StreamSession, StreamRelay, Duration)> {
-    let Some(permit) = worker.options.connections.acquire() else {
-        let rejections = &worker.proxy.rejections;
-        rejections.connection(peer, "too many streams", &"see stream_connection_limit");
-        return None;
-    };
+) -> Option<StreamClient> {
     // the ends have already decided when to send
     let _ = tcp.set_nodelay(true);
     let mut client = port.client(peer, tcp.local_addr().unwrap_or(port.address));
     if port.listen.proxy_protocol {
         read_proxy_header(worker, &mut tcp, &mut client).await?;
     }
-    let hello = match port.listen.ssl {
-        true => Some(read_hello(worker, &mut tcp, &mut client).await?),
-        false => None,
-    };
+
+    let mut hello = None;
+    if port.listen.ssl {
+        let tls = StreamTls::ByRoute(worker.options.tls.clone()?);
+        hello = Some((read_hello(worker, &mut tcp, &mut client).await?, tls));
+    }
+    Some(StreamClient { tcp, client, hello })
+}
+
+/// Routes a client, completes its handshake, and connects to the upstream.
+async fn open(
+    worker: &Rc<StreamWorker>,
+    greeted: StreamClient,
+    permit: SessionPermit,
+    monitor: &ConnectionMonitor,
+) -> Option<OpenedSession> {
+    let StreamClient { tcp, client, hello } = greeted;
     let mut session = StreamSession::new(worker, client, permit);
     let service = session.admit().await?;
     let route = session.x.route.clone()?;
-    let passes_through = route.protocols.iter().any(|name| name == "tls_passthrough");
+
+    let passes_through = match &hello {
+        Some((_, StreamTls::PassThrough)) => true,
+        Some((_, StreamTls::Terminate(_))) => false,
+        _ => route.protocols.iter().any(|name| name == "tls_passthrough"),
+    };
     let (client, read_ahead) = match hello {
         None => (Stream::Tcp(tcp), Bytes::new()),
-        Some(hello) if passes_through => (Stream::Tcp(tcp), Bytes::from(hello.bytes)),
-        Some(hello) => (
-            terminate(worker, &mut session, hello.accepted, tcp).await?,
-            Bytes::new(),
-        ),
+        Some((hello, StreamTls::Terminate(config) | StreamTls::ByRoute(config)))
+            if !passes_through =>
+        {
+            let client = terminate(worker, &mut session, hello.accepted, tcp, config).await?;
+            (client, Bytes::new())
+        }
+        Some((hello, _)) => (Stream::Tcp(tcp), Bytes::from(hello.bytes)),
     };
+
     // from now on, it isn't closed to make room for other clients
     monitor.enter(ConnectionPhase::Writing);
     monitor.moved(Direction::Read);
@@ -125,20 +197,15 @@ async fn open(
     }
 }
 
-/// Only `trusted_ips` can name another client. `None` if the connection is rejected.
+/// `None` if the connection is rejected.
 async fn read_proxy_header(
     worker: &StreamWorker,
     tcp: &mut TcpStream,
     client: &mut ClientInfo,
 ) -> Option<()> {
     let read = timeout(worker.options.preread_timeout, proxy_protocol::read(tcp)).await;
-    client.trusted = worker.proxy.real_ip.trusts(client.ip);
     match read.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(Some((source, _))) if client.trusted => {
-            client.ip = source.ip().to_canonical();
-            client.peer = source;
-        }
-        Ok(_) => {}
+        Ok(proxied) => apply_proxy_header(worker, proxied, client),
         Err(error) => {
             worker
                 .proxy
@@ -150,7 +217,21 @@ async fn read_proxy_header(
     Some(())
 }
 
-async fn read_hello(
+/// Only `trusted_ips` can name another client.
+pub fn apply_proxy_header(
+    worker: &StreamWorker,
+    proxied: Option<(SocketAddr, SocketAddr)>,
+    client: &mut ClientInfo,
+) {
+    client.trusted = worker.proxy.real_ip.trusts(client.ip);
+    if let Some((source, _)) = proxied.filter(|_| client.trusted) {
+        client.ip = source.ip().to_canonical();
+        client.peer = source;
+    }
+}
+
+/// `None` if the connection is rejected.
+pub async fn read_hello(
     worker: &StreamWorker,
     tcp: &mut TcpStream,
     client: &mut ClientInfo,
@@ -183,8 +264,9 @@ async fn terminate(
     session: &mut StreamSession,
     hello: Accepted,
     tcp: TcpStream,
+    config: Arc<ServerConfig>,
 ) -> Option<Stream> {
-    let handshake = StartHandshake::from_parts(hello, tcp).into_stream(worker.options.tls.clone()?);
+    let handshake = StartHandshake::from_parts(hello, tcp).into_stream(config);
     let done = timeout(worker.options.preread_timeout, handshake).await;
     match done.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(stream) => {

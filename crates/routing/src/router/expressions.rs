@@ -2,7 +2,8 @@
 //!
 //! Expressions are evaluated one after the other. Those that require a certain path prefix
 //! (`http.path ^= "/a" && ...`) are stored in the bucket of this prefix, so that a request only
-//! evaluates the buckets for its path.
+//! evaluates the buckets for its path. Within a bucket, those that require certain hosts are only
+//! evaluated for these.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -17,13 +18,15 @@ use atc_router::schema::Schema;
 use atc_router::semantics::{FieldCounter, Validate};
 use troop_base::flat_map::{FlatMap, Keyed};
 use troop_http::{host, query};
+use troop_model::Route;
 use troop_model::captures::Captures;
 use uuid::Uuid;
 
+use crate::router::condition::{SimpleCondition, header_values};
 use crate::router::{RouteMatch, RouterInput};
 
 /// The fields available in expressions.
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let mut schema = Schema::default();
     for name in [
         "net.protocol",
@@ -34,6 +37,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
         "http.path.segments.*",
         "http.headers.*",
         "http.queries.*",
+        "http.query_pairs",
     ] {
         schema.add_field(name, Type::String);
     }
@@ -72,22 +76,83 @@ pub struct Expressions {
     buckets: FlatMap<Arc<ExpressionBucket>>,
     /// Lengths of the prefixes.
     lengths: Arc<[usize]>,
-    /// Fields used by the expressions.
+    /// Fields used by the expressions that need the engine.
     fields: Arc<[String]>,
 }
 
 struct ExpressionBucket {
     prefix: String,
-    /// Sorted by precedence.
-    members: Vec<Arc<RouteExpression>>,
+    /// Those that require certain hosts. Each list is sorted by precedence.
+    by_host: AHashMap<Arc<str>, Vec<Arc<RouteExpression>>>,
+    others: Vec<Arc<RouteExpression>>,
+}
+
+impl ExpressionBucket {
+    fn new<'a>(prefix: &str, members: impl Iterator<Item = &'a Arc<RouteExpression>>) -> Self {
+        let mut members = Vec::from_iter(members);
+        members.sort_by(|a, b| b.order.cmp(&a.order));
+
+        let mut bucket = Self {
+            prefix: prefix.to_owned(),
+            by_host: AHashMap::new(),
+            others: Vec::new(),
+        };
+        for member in members {
+            if member.hosts.is_empty() {
+                bucket.others.push(Arc::clone(member));
+            }
+            for host in &member.hosts {
+                let of_host = bucket.by_host.entry(Arc::clone(host)).or_default();
+                of_host.push(Arc::clone(member));
+            }
+        }
+        bucket
+    }
+
+    /// The members that may match a request for this host.
+    fn lists(&self, host: &str) -> [&[Arc<RouteExpression>]; 2] {
+        let of_host = self.by_host.get(host).map_or(&[][..], Vec::as_slice);
+        [of_host, &self.others]
+    }
 }
 
 /// The expression of a route.
 struct RouteExpression {
-    /// Priority and ID of the route: the greatest has precedence.
-    order: (u64, Uuid),
+    order: RouteOrder,
     route_index: usize,
-    expression: Expression,
+    /// The hosts of which it requires one. Empty if it may match any.
+    hosts: Box<[Arc<str>]>,
+    condition: RouteCondition,
+}
+
+/// The greatest has precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RouteOrder {
+    priority: u64,
+    /// On a listener, the older route wins a tie, and then the one whose name comes first. Other
+    /// routes keep Kong's order.
+    seniority: Option<Reverse<(i64, Box<str>)>>,
+    id: Uuid,
+}
+
+impl RouteOrder {
+    fn of(route: &Route) -> Self {
+        let seniority = route.listeners.as_ref().map(|_| {
+            // Names are compared by their parts, so `shop.web` comes before `shop-2.web`.
+            let name = route.name.as_ref().map(|name| name.replace('.', "\0"));
+            Reverse((route.created_at, name.unwrap_or_default().into()))
+        });
+        Self {
+            priority: route.priority,
+            seniority,
+            id: route.id,
+        }
+    }
+}
+
+enum RouteCondition {
+    Simple(SimpleCondition),
+    Engine(Box<Expression>),
 }
 
 /// Creates [`Expressions`]. Each expression is compiled once.
@@ -108,13 +173,21 @@ impl ExpressionsBuilder {
     pub fn insert(
         &mut self,
         route_index: usize,
-        id: Uuid,
-        priority: u64,
+        route: &Route,
         expression: &str,
     ) -> Result<(), String> {
         let expression = compile(expression)?;
         let prefix = prefix(&expression).unwrap_or_default();
-        expression.add_to_counter(&mut self.fields);
+        let hosts = hosts(&expression).unwrap_or_default();
+        let hosts = hosts.into_iter().map(Arc::from).collect();
+        let condition = match SimpleCondition::of(&expression) {
+            Some(simple) => RouteCondition::Simple(simple),
+            None => {
+                expression.add_to_counter(&mut self.fields);
+                RouteCondition::Engine(Box::new(expression))
+            }
+        };
+
         let members = self.members.entry(prefix.clone()).or_default();
         if members.is_empty() {
             *self.lengths.entry(prefix.len()).or_default() += 1;
@@ -122,9 +195,10 @@ impl ExpressionsBuilder {
         members.insert(
             route_index,
             Arc::new(RouteExpression {
-                order: (priority, id),
+                order: RouteOrder::of(route),
                 route_index,
-                expression,
+                hosts,
+                condition,
             }),
         );
         self.changed.insert(prefix.clone());
@@ -137,8 +211,10 @@ impl ExpressionsBuilder {
             return;
         };
         if let Some(members) = self.members.get_mut(&prefix) {
-            if let Some(member) = members.remove(&route_index) {
-                member.expression.remove_from_counter(&mut self.fields);
+            if let Some(member) = members.remove(&route_index)
+                && let RouteCondition::Engine(expression) = &member.condition
+            {
+                expression.remove_from_counter(&mut self.fields);
             }
             if members.is_empty() {
                 self.members.remove(&prefix);
@@ -158,15 +234,8 @@ impl ExpressionsBuilder {
         for prefix in std::mem::take(&mut self.changed) {
             match self.members.get(&prefix) {
                 Some(members) => {
-                    let mut members: Vec<_> = members.values().cloned().collect();
-                    members.sort_by_key(|member| Reverse(member.order));
-                    self.made.buckets.insert(
-                        &*prefix,
-                        Arc::new(ExpressionBucket {
-                            prefix: prefix.clone(),
-                            members,
-                        }),
-                    );
+                    let bucket = ExpressionBucket::new(&prefix, members.values());
+                    self.made.buckets.insert(&*prefix, Arc::new(bucket));
                 }
                 None => drop(self.made.buckets.remove(prefix.as_str())),
             }
@@ -203,80 +272,137 @@ fn prefix(expression: &Expression) -> Option<String> {
                 (Some(a), Some(b)) => Some(if a.len() >= b.len() { a } else { b }),
                 (a, b) => a.or(b),
             },
-            LogicalExpression::Or(..) | LogicalExpression::Not(_) => None,
+            LogicalExpression::Or(a, b) => {
+                let (a, b) = (prefix(a)?, prefix(b)?);
+                let common = a.chars().zip(b.chars()).take_while(|(a, b)| a == b);
+                Some(common.map(|(character, _)| character).collect())
+            }
+            LogicalExpression::Not(_) => None,
+        },
+    }
+}
+
+/// The hosts of which the expression requires one.
+fn hosts(expression: &Expression) -> Option<BTreeSet<&str>> {
+    match expression {
+        Expression::Predicate(p) => match (p.lhs.var_name.as_str(), &p.op, &p.rhs) {
+            ("http.host", BinaryOperator::Equals, Value::String(host))
+                if p.lhs.transformations.is_empty() =>
+            {
+                Some(BTreeSet::from([host.as_str()]))
+            }
+            _ => None,
+        },
+        Expression::Logical(logical) => match logical.as_ref() {
+            LogicalExpression::And(a, b) => hosts(a).or_else(|| hosts(b)),
+            LogicalExpression::Or(a, b) => {
+                let mut either = hosts(a)?;
+                either.extend(hosts(b)?);
+                Some(either)
+            }
+            LogicalExpression::Not(_) => None,
         },
     }
 }
 
 impl Expressions {
     /// The first matching expression.
+    #[inline]
     pub fn find(&self, query: &RouterInput<'_>) -> Option<RouteMatch> {
         if self.buckets.is_empty() {
             return None;
         }
-        let mut context = Context::new(&SCHEMA);
-        let mut best: Option<(&RouteExpression, Found)> = None;
-        let mut filled = false;
-        for length in self.lengths.iter() {
-            let Some(bucket) = query
-                .path
-                .get(..*length)
-                .and_then(|start| self.buckets.get(start))
-            else {
-                continue;
-            };
-            if !std::mem::replace(&mut filled, true) {
-                self.fields
-                    .iter()
-                    .for_each(|field| fill(&mut context, field, query));
-            }
-            for member in &bucket.members {
-                if best
-                    .as_ref()
-                    .is_some_and(|(best, _)| best.order > member.order)
-                {
-                    break;
-                }
-                let mut found = Found::new();
-                if member.expression.execute(&mut context, &mut found) {
-                    best = Some((member, found));
-                    break;
+        self.find_best(query)
+    }
+
+    fn find_best(&self, query: &RouterInput<'_>) -> Option<RouteMatch> {
+        let (host, _) = host::parts(query.host());
+        let mut context = None;
+        let (mut best, mut best_order) = (None, None);
+
+        for bucket in self.buckets_of(query.path) {
+            for members in bucket.lists(&host) {
+                for member in members {
+                    if best_order > Some(&member.order) {
+                        break;
+                    }
+                    if let Some(found) = self.evaluate(member, query, &host, &mut context) {
+                        (best, best_order) = (Some(found), Some(&member.order));
+                        break;
+                    }
                 }
             }
         }
-        let (member, found) = best?;
-        let prefix = match found.matches.get("http.path") {
-            Some(Value::String(text)) => Some(text.len()),
-            _ => None,
+        best
+    }
+
+    /// The numbers of all routes that match.
+    pub fn matching(&self, query: &RouterInput<'_>) -> Vec<usize> {
+        let (host, _) = host::parts(query.host());
+        let mut context = None;
+        self.buckets_of(query.path)
+            .flat_map(|bucket| bucket.lists(&host))
+            .flatten()
+            .filter_map(|member| self.evaluate(member, query, &host, &mut context))
+            .map(|found| found.route_index)
+            .collect()
+    }
+
+    /// The longest prefixes come first, as their routes usually have precedence.
+    fn buckets_of<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a Arc<ExpressionBucket>> {
+        let lengths = self.lengths.iter().rev();
+        lengths.filter_map(move |length| self.buckets.get(path.get(..*length)?))
+    }
+
+    /// `context` gets the request's fields when an expression first needs the engine.
+    #[inline]
+    fn evaluate(
+        &self,
+        member: &RouteExpression,
+        query: &RouterInput<'_>,
+        host: &str,
+        context: &mut Option<Context<'static>>,
+    ) -> Option<RouteMatch> {
+        let (prefix, captures) = match &member.condition {
+            RouteCondition::Simple(simple) => {
+                let mut prefix = None;
+                let is_match = simple.matches(query, host, &mut prefix);
+                is_match.then(|| (prefix, Captures::default()))?
+            }
+            RouteCondition::Engine(expression) => self.run_engine(expression, query, context)?,
         };
         Some(RouteMatch {
             route_index: member.route_index,
             prefix,
-            captures: captures(found.captures.into_iter()),
+            captures,
         })
     }
-}
 
-impl Expressions {
-    /// The numbers of all routes that match.
-    pub fn matching(&self, query: &RouterInput<'_>) -> Vec<usize> {
-        let mut context = Context::new(&SCHEMA);
-        self.fields
-            .iter()
-            .for_each(|field| fill(&mut context, field, query));
-        let mut matching = Vec::new();
-        for length in self.lengths.iter() {
-            let bucket = query.path.get(..*length);
-            let members = bucket
-                .and_then(|start| self.buckets.get(start))
-                .map_or(&[][..], |bucket| &bucket.members);
-            for member in members {
-                if member.expression.execute(&mut context, &mut Found::new()) {
-                    matching.push(member.route_index);
-                }
+    /// If the expression matches, returns the length of the matched path, and the captures.
+    #[inline(never)]
+    fn run_engine(
+        &self,
+        expression: &Expression,
+        query: &RouterInput<'_>,
+        context: &mut Option<Context<'static>>,
+    ) -> Option<(Option<usize>, Captures)> {
+        let context = context.get_or_insert_with(|| {
+            let mut context = Context::new(&SCHEMA);
+            for field in self.fields.iter() {
+                fill(&mut context, field, query);
             }
+            context
+        });
+
+        let mut found = Found::new();
+        if !expression.execute(context, &mut found) {
+            return None;
         }
-        matching
+        let prefix = match found.matches.get("http.path") {
+            Some(Value::String(text)) => Some(text.len()),
+            _ => None,
+        };
+        Some((prefix, captures(found.captures.into_iter())))
     }
 }
 
@@ -339,7 +465,7 @@ fn captures(found: impl Iterator<Item = (String, String)>) -> Captures {
 }
 
 /// Adds the value of a field to the context, if the request has one.
-fn fill(context: &mut Context<'_>, field: &str, query: &RouterInput<'_>) {
+pub(super) fn fill(context: &mut Context<'_>, field: &str, query: &RouterInput<'_>) {
     match field {
         "net.protocol" => put(context, field, query.scheme),
         "tls.sni" => {
@@ -350,20 +476,20 @@ fn fill(context: &mut Context<'_>, field: &str, query: &RouterInput<'_>) {
         "http.method" => put(context, field, query.method),
         "http.host" => put(context, field, &host::parts(query.host()).0),
         "http.path" => put(context, field, query.path),
+        "http.query_pairs" => {
+            for argument in query::arguments(query.query.unwrap_or_default()) {
+                let value = argument.value.unwrap_or_default();
+                put(context, field, &format!("{}={value}", argument.name));
+            }
+        }
         "net.src.ip" => context.add_value(field, Value::IpAddr(query.source.ip())),
         "net.dst.ip" => context.add_value(field, Value::IpAddr(query.destination.0)),
         "net.src.port" => context.add_value(field, Value::Int(query.source.port().into())),
         "net.dst.port" => context.add_value(field, Value::Int(query.destination.1.into())),
         _ => {
             if let Some(name) = field.strip_prefix("http.headers.") {
-                for (n, value) in query.headers.iter() {
-                    if n.len() == name.len()
-                        && n.iter()
-                            .zip(name.bytes())
-                            .all(|(a, b)| *a == b'-' && b == b'_' || a.eq_ignore_ascii_case(&b))
-                    {
-                        put(context, field, &String::from_utf8_lossy(value));
-                    }
+                for value in header_values(query, name) {
+                    put(context, field, &String::from_utf8_lossy(value));
                 }
             } else if let Some(name) = field.strip_prefix("http.queries.") {
                 for value in query_values(query.query.unwrap_or_default(), name) {

@@ -7,6 +7,7 @@
 //! | [`entry`] | the conditions of a route, and its priority |
 //! | [`index`] | finds entries by host and path prefix |
 //! | [`expressions`] | expression routes |
+//! | [`condition`] | evaluates simple expressions without the engine |
 //! | [`streams`] | routes for TCP, TLS and UDP |
 //! | [`comparison`] | explains why routes don't get a request |
 //! | [`overlap`] | whether a route can take requests away from another one |
@@ -14,6 +15,7 @@
 
 pub mod ambiguous_paths;
 pub mod comparison;
+mod condition;
 mod entry;
 pub mod expressions;
 mod index;
@@ -125,10 +127,7 @@ impl RouterBuilder {
         match &route.expression {
             // in every flavor: without its expression, the route would match all requests
             Some(expression) => {
-                if let Err(error) =
-                    self.expressions
-                        .insert(route_index, route.id, route.priority, expression)
-                {
+                if let Err(error) = self.expressions.insert(route_index, route, expression) {
                     tracing::error!(route = %route.id, %error, "route ignored: invalid expression");
                 }
             }

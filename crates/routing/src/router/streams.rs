@@ -60,10 +60,7 @@ impl StreamRouterBuilder {
             return;
         };
         self.routes.insert(index, None);
-        if let Err(error) = self
-            .expressions
-            .insert(index, route.id, route.priority, expression)
-        {
+        if let Err(error) = self.expressions.insert(index, route, expression) {
             tracing::error!(route = %route.id, %error, "route ignored: invalid expression");
         }
     }

@@ -69,6 +69,11 @@ pub trait ConfigView: Send + Sync {
         None
     }
 
+    /// The same for a request to this port of the node, which may be that of a listener.
+    fn matching_route_on(&self, _local_port: u16, request: &RouterInput<'_>) -> Option<usize> {
+        self.matching_route(request)
+    }
+
     /// Whether the upstream with this name has a healthy target. `None` if there is no upstream.
     fn is_upstream_healthy(&self, _name: &str) -> Option<bool> {
         None

@@ -204,14 +204,17 @@ impl Snapshot {
     ) -> (usize, Vec<ConsideredRoute<'_>>) {
         let query = RouterInput::of(x);
         let selected = selected.map(|entry| &*entry.route);
-        let comparison = RouteComparison::new(&self.router, &query, selected);
+        let Some(router) = self.router_of(x.client.local_port, &query) else {
+            return (0, Vec::new());
+        };
+        let comparison = RouteComparison::new(router, &query, selected);
         let selected_index = self
             .routes
             .iter()
             .find_map(|(index, entry)| (entry.route.id == selected?.id).then_some(index));
         let (mut count, mut considered) = (0, Vec::new());
         for (index, entry) in self.routes.iter() {
-            if entry.route.is_http() == x.client.is_stream() {
+            if entry.route.is_http() == x.client.is_stream() || !self.reaches(x, &entry.route) {
                 continue;
             }
             count += 1;
@@ -232,6 +235,17 @@ impl Snapshot {
         (count, considered)
     }
 
+    /// Whether a route is served on the request's listener, or neither of them has one.
+    fn reaches(&self, x: &Exchange, route: &Route) -> bool {
+        match (self.listener_of(x), route.listeners.as_deref()) {
+            (Some(Ok(entry)), Some(names)) => {
+                names.iter().any(|name| *name == *entry.listener.name)
+            }
+            (None, None) => true,
+            _ => false,
+        }
+    }
+
     /// The route that would get the request instead of `selected` if its service were enabled.
     pub fn disabled_route(
         &self,
@@ -240,7 +254,8 @@ impl Snapshot {
     ) -> Option<Arc<Route>> {
         let rows = self.catalog.rows("routes");
         let disabled = rows.filter(|row| !is_enabled(row, &self.catalog));
-        let routes = Vec::from_iter(disabled.filter_map(|row| row.typed::<Route>()));
+        let mut routes = Vec::from_iter(disabled.filter_map(|row| row.typed::<Route>()));
+        routes.retain(|route| self.reaches(x, route));
         let selected = selected.map(|entry| entry.route.parsed());
         let mut builder = RouterBuilder::new(self.router.flavor());
         for (index, route) in routes.iter().chain(selected).enumerate() {

@@ -297,10 +297,12 @@ impl OpenIdConnect {
         Some(identity.and_then(|identity| {
             let route = |x: &Exchange| {
                 let query = Some(x.query());
-                x.configuration.matching_route(&RouterInput {
+                let request = RouterInput {
                     query,
                     ..RouterInput::of(x)
-                })
+                };
+                x.configuration
+                    .matching_route_on(x.client.local_port, &request)
             };
             let before = route(x);
             let attempt = restore_request(x, login);
