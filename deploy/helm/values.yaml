@@ -107,7 +107,7 @@ admin:
     path: /
     pathType: ImplementationSpecific
 
-# Serves Ingresses, with Kong's kinds and annotations. The controller runs in the gateway's pods. See "Ingress" in README.md.
+# Serves Ingresses and Gateway API, with Kong's kinds and annotations. The controller runs in the gateway's pods. See "Ingress" in README.md.
 ingressController:
   enabled: false
   ingressClass: kong
@@ -121,6 +121,21 @@ ingressController:
     create: true
     # `false` gives the controller no rights outside of `watchNamespaces` and its own. It then doesn't see KongClusterPlugins.
     enableClusterRoles: true
+  gateways:
+    # Whether to create a GatewayClass named `ingressClass`, if the cluster has Gateway API. Unset: as `createIngressClass`.
+    createClass: null
+    # Each port of a Gateway gets one of these in the pods.
+    podPorts: 20000-20999
+    # The service of each Gateway. It can also have `loadBalancerClass`, `loadBalancerSourceRanges`, `externalTrafficPolicy`,
+    # `allocateLoadBalancerNodePorts`, `ipFamilyPolicy`, `ipFamilies` and `trafficDistribution`.
+    service:
+      type: LoadBalancer
+      annotations: {}
+      labels: {}
+    # The labels and annotations that a Gateway may add to its service, such as `service.beta.kubernetes.io/aws-load-balancer-*`.
+    allowedMetadata: []
+    # Whether the load balancers send a PROXY header. Also set `env.trusted_ips` and `env.real_ip_header=proxy_protocol`.
+    proxyProtocol: false
 
 # Probes and metrics. Without a service.
 status:

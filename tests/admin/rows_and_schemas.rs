@@ -35,6 +35,7 @@ pub fn samples() -> Vec<(&'static str, Value)> {
             json!({"id": 2, "name": "a.test", "certificate": parent(1)}),
         ),
         ("ca_certificates", json!({"id": 3, "cert": authority.pem()})),
+        ("listeners", json!({"id": 43, "name": "l", "port": 20000})),
         ("services", json!({"id": 4, "host": "h.test"})),
         (
             "routes",

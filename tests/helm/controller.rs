@@ -6,6 +6,7 @@ use super::{GUIDE, container, find, render, variable, with_values};
 
 const ENABLED: &str = "ingressController.enabled=true";
 const NO_DEFINITIONS: &str = "ingressController.installCRDs=false";
+const GATEWAY_API: &str = "--api-versions=gateway.networking.k8s.io/v1/GatewayClass";
 const CLUSTER_ROLE: &str = "troop:kong:kong-kong";
 
 fn of_kind<'a>(objects: &'a [Value], kind: &str) -> Vec<&'a Value> {
@@ -132,6 +133,52 @@ fn the_controller_can_do_without_a_cluster_role() {
     let gateway = container(find(&objects, "StatefulSet", "kong"));
     let setting = variable(gateway, "KONG_INGRESS_WATCH_CLUSTER_OBJECTS");
     assert_eq!(setting, "off");
+}
+
+#[test]
+fn a_gateway_class_is_only_created_where_gateway_api_is_installed() {
+    let objects = with_values(&[ENABLED]).expect("good values");
+    assert!(of_kind(&objects, "GatewayClass").is_empty());
+
+    let objects = render(&[GATEWAY_API, "--set", ENABLED]).expect("good values");
+    let controller = &find(&objects, "GatewayClass", "kong")["spec"]["controllerName"];
+    let gateway = container(find(&objects, "StatefulSet", "kong"));
+    assert_eq!(
+        variable(gateway, "KONG_INGRESS_CONTROLLER_NAME"),
+        *controller
+    );
+
+    for values in ["createIngressClass=false", "gateways.createClass=false"] {
+        let values = format!("{ENABLED},ingressController.{values}");
+        let objects = render(&[GATEWAY_API, "--set", &values]).expect("good values");
+        assert!(of_kind(&objects, "GatewayClass").is_empty(), "{values}");
+    }
+}
+
+#[test]
+fn the_services_of_gateways_select_the_pods_and_belong_to_the_release() {
+    let annotation = "ingressController.gateways.service.annotations.internal=true";
+    let objects = with_values(&[ENABLED, annotation]).expect("good values");
+    let gateway = container(find(&objects, "StatefulSet", "kong"));
+    let template = variable(gateway, "KONG_INGRESS_GATEWAY_SERVICE");
+    let template: Value = serde_json::from_str(template.as_str().expect("a text")).expect("JSON");
+
+    let proxy = find(&objects, "Service", "kong-kong-proxy");
+    assert_eq!(template["spec"]["selector"], proxy["spec"]["selector"]);
+    assert_eq!(template["spec"]["type"], "LoadBalancer");
+    assert_eq!(template["metadata"]["annotations"]["internal"], "true");
+    let owner = &template["metadata"]["ownerReferences"][0]["name"];
+    find(&objects, "Service", owner.as_str().expect("a name"));
+}
+
+#[test]
+fn services_can_only_be_written_in_the_own_namespace() {
+    let objects = with_values(&[ENABLED]).expect("good values");
+    let everywhere = find(&objects, "ClusterRole", CLUSTER_ROLE);
+    assert_eq!(verbs(everywhere, "services"), ["list", "watch"]);
+
+    let own = find(&objects, "Role", "kong-kong-ingress");
+    assert!(verbs(own, "services").contains(&json!("create")));
 }
 
 #[test]

@@ -12,10 +12,39 @@ name: troop.internal/{{ include "kong.namespace" . }}/{{ include "kong.fullname"
 lease: {{ include "kong.fullname" . }}-ingress
 namespaces: {{ $values.watchNamespaces | default list | toStrings | uniq | toJson }}
 createsClass: {{ ne (toString $values.createIngressClass) "false" }}
+createsGatewayClass: {{ include "kong.controller.createsGatewayClass" . | empty | not }}
 createsRoles: {{ ne (toString ($values.rbac).create) "false" }}
 readsClusterObjects: {{ ne (toString ($values.rbac).enableClusterRoles) "false" }}
 # With Kong's chart, `helm install` adds the definitions in spite of installCRDs=false, and guides rely on that.
 addsDefinitions: {{ or (ne (toString $values.installCRDs) "false") (and .Release.IsInstall (not (include "kong.isOffline" .))) }}
+{{- end -}}
+
+{{/* Not empty if the cluster has Gateway API, and the class is left to the chart. */}}
+{{- define "kong.controller.createsGatewayClass" -}}
+{{- $values := .Values.ingressController -}}
+{{- $creates := ($values.gateways).createClass -}}
+{{- if kindIs "invalid" $creates -}}
+{{- $creates = $values.createIngressClass -}}
+{{- end -}}
+{{- if and (ne (toString $creates) "false") (.Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1/GatewayClass") }}true{{ end -}}
+{{- end -}}
+
+{{/* What the Service of each Gateway starts from, as JSON. Its owner makes Kubernetes delete it with the release. */}}
+{{- define "kong.controller.gatewayService" -}}
+{{- $values := (.Values.ingressController.gateways).service | default dict -}}
+{{- $owner := dict "apiVersion" "v1" "kind" "Service" "name" (printf "%s-nodes" (include "kong.fullname" .)) -}}
+{{- $metadata := dict "ownerReferences" (list $owner) -}}
+{{- range $field := list "labels" "annotations" -}}
+{{- $texts := dict -}}
+{{- range $name, $value := index $values $field -}}
+{{- $_ := set $texts $name (include "kong.text" $value) -}}
+{{- end -}}
+{{- $_ := set $metadata $field $texts -}}
+{{- end -}}
+{{- $spec := omit $values "labels" "annotations" -}}
+{{- $_ := set $spec "type" ($values.type | default "LoadBalancer") -}}
+{{- $_ := set $spec "selector" (include "kong.selector" . | fromYaml) -}}
+{{- dict "metadata" $metadata "spec" $spec | toJson -}}
 {{- end -}}
 
 {{/* The settings of the controller, as YAML. */}}
@@ -26,6 +55,16 @@ KONG_INGRESS_CONTROLLER: "on"
 KONG_INGRESS_CLASS: {{ quote $controller.class }}
 KONG_INGRESS_CONTROLLER_NAME: {{ $controller.name }}
 KONG_INGRESS_LEASE: {{ $controller.lease }}
+{{- $gateways := .Values.ingressController.gateways | default dict }}
+KONG_LISTENER_PORTS: {{ $gateways.podPorts | default "20000-20999" | quote }}
+KONG_LISTENER_ADDRESSES: "0.0.0.0, ::"
+KONG_INGRESS_GATEWAY_SERVICE: {{ include "kong.controller.gatewayService" . | quote }}
+{{- with $gateways.allowedMetadata }}
+KONG_INGRESS_GATEWAY_METADATA: {{ join "," . | quote }}
+{{- end }}
+{{- if $gateways.proxyProtocol }}
+KONG_INGRESS_GATEWAY_PROXY_PROTOCOL: "on"
+{{- end }}
 {{- if .Values.proxy.enabled }}
 KONG_INGRESS_PUBLISH_SERVICE: {{ tpl (.Values.proxy.nameOverride | default (printf "%s-proxy" $fullname)) . | quote }}
 {{- else }}
@@ -60,7 +99,7 @@ The given values that Troop's controller doesn't use, as YAML with two lists of 
 */}}
 {{- define "kong.controller.otherValues" -}}
 {{- $values := .Values.ingressController -}}
-{{- $given := omit $values "enabled" "ingressClass" "createIngressClass" "ingressClassAnnotations" "watchNamespaces" "installCRDs" "rbac" "env" -}}
+{{- $given := omit $values "enabled" "ingressClass" "createIngressClass" "ingressClassAnnotations" "watchNamespaces" "installCRDs" "rbac" "env" "gateways" -}}
 {{- range $name, $value := $values.env -}}
 {{- $_ := set $given (printf "env.%s" $name) true -}}
 {{- end -}}
@@ -101,6 +140,14 @@ The given values that Troop's controller doesn't use, as YAML with two lists of 
 {{- if ne $owner $controller.name -}}
 {{- $advice := "set another ingressController.ingressClass or ingressController.enabled=false, or delete the class if Troop replaces that controller" -}}
 {{- $problems = append $problems (printf "the IngressClass %s belongs to the controller %s: %s" $controller.class $owner $advice) -}}
+{{- end -}}
+{{- end -}}
+
+{{- if $controller.createsGatewayClass -}}
+{{- $owner := dig "spec" "controllerName" $controller.name (lookup "gateway.networking.k8s.io/v1" "GatewayClass" "" $controller.class) -}}
+{{- if ne $owner $controller.name -}}
+{{- $advice := "set another ingressController.ingressClass or ingressController.gateways.createClass=false, or delete the class if Troop replaces that controller" -}}
+{{- $problems = append $problems (printf "the GatewayClass %s belongs to the controller %s: %s" $controller.class $owner $advice) -}}
 {{- end -}}
 {{- end -}}
 

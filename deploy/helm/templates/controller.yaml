@@ -8,9 +8,23 @@
 - apiGroups: [networking.k8s.io]
   resources: [ingresses/status]
   verbs: [patch]
+- apiGroups: [gateway.networking.k8s.io]
+  resources: [gateways, listenersets, httproutes, grpcroutes, tlsroutes, tcproutes, udproutes, referencegrants, backendtlspolicies]
+  verbs: [list, watch]
+- apiGroups: [gateway.networking.k8s.io]
+  resources:
+    - gateways/status
+    - listenersets/status
+    - httproutes/status
+    - grpcroutes/status
+    - tlsroutes/status
+    - tcproutes/status
+    - udproutes/status
+    - backendtlspolicies/status
+  verbs: [patch]
 {{ include "kong.controller.serviceRules" . }}
 - apiGroups: [""]
-  resources: [secrets]
+  resources: [secrets, configmaps]
   verbs: [get, list, watch]
 - apiGroups: [""]
   resources: [events]
@@ -44,12 +58,22 @@
 - apiGroups: [networking.k8s.io]
   resources: [ingressclasses]
   verbs: [list, watch]
+- apiGroups: [gateway.networking.k8s.io]
+  resources: [gatewayclasses]
+  verbs: [list, watch]
+- apiGroups: [gateway.networking.k8s.io]
+  resources: [gatewayclasses/status]
+  verbs: [patch]
+# Listeners can select the namespaces of their routes by label.
+- apiGroups: [""]
+  resources: [namespaces]
+  verbs: [list, watch]
 - apiGroups: [configuration.konghq.com]
   resources: [kongclusterplugins, kongvaults, konglicenses]
   verbs: [list, watch]
 {{- end -}}
 
-{{/* What it may do in its own namespace: elect the pod that writes, and find its own address and pods. */}}
+{{/* What it may do in its own namespace: elect the pod that writes, find its own address and pods, and give Gateways their Services. */}}
 {{- define "kong.controller.ownRules" -}}
 # Kubernetes can't restrict `create` to a name.
 - apiGroups: [coordination.k8s.io]
@@ -59,6 +83,9 @@
   resources: [leases]
   resourceNames: [{{ (include "kong.controller" . | fromYaml).lease }}]
   verbs: [get, update]
+- apiGroups: [""]
+  resources: [services]
+  verbs: [create, patch, delete]
 {{ include "kong.controller.serviceRules" . }}
 {{- end -}}
 
@@ -112,6 +139,18 @@ metadata:
   {{- end }}
 spec:
   controller: {{ $controller.name }}
+{{- end }}
+
+{{- if $controller.createsGatewayClass }}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: GatewayClass
+metadata:
+  name: {{ quote $controller.class }}
+  labels:
+    {{- include "kong.labels" . | nindent 4 }}
+spec:
+  controllerName: {{ $controller.name }}
 {{- end }}
 
 {{- if $controller.createsRoles }}

@@ -125,14 +125,14 @@ impl TlsPort {
         };
 
         let listener = &entry.listener;
-        tracing::debug!(client = %client.peer, server_name = name, listener = %*listener.name,
+        tracing::debug!(client = %client.peer, server_name = name, listener = &*listener.name,
             "the server name has selected a listener");
         if listener.protocol == "tls_passthrough" {
             return Ok(NextStep::Stream(StreamTls::PassThrough));
         }
 
         let config = self.tls.for_listener(entry, &hello.accepted.client_hello());
-        let config = config.map_err(|error| format!("listener {}: {error}", *listener.name))?;
+        let config = config.map_err(|error| format!("listener {}: {error}", &*listener.name))?;
         Ok(match entry.scheme {
             "https" => NextStep::Https(config),
             _ => NextStep::Stream(StreamTls::Terminate(config)),

@@ -26,7 +26,7 @@ pub struct SampleRequest {
 }
 
 /// Requests that represent everything that a route matches. `None` if this isn't known, because it
-/// has regular expressions, an expression, or too many combinations.
+/// has regular expressions, an expression, listeners, or too many combinations.
 pub fn probes(route: &Route) -> Option<Vec<SampleRequest>> {
     with_paths(route, route.paths.as_deref().unwrap_or_default())
 }
@@ -68,7 +68,7 @@ fn example(part: &Hir) -> Option<String> {
 }
 
 fn with_paths(route: &Route, paths: &[String]) -> Option<Vec<SampleRequest>> {
-    if route.expression.is_some() {
+    if route.expression.is_some() || route.listeners.is_some() {
         return None;
     }
     let headers: Vec<_> = route.headers.iter().flatten().collect();
