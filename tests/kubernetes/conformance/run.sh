@@ -18,6 +18,7 @@ chart=../../../deploy/helm
 helm upgrade --install kong "$chart" --namespace troop-conformance --create-namespace \
     --set "image.unifiedRepoTag=$IMAGE,replicaCount=3,ingressController.enabled=true" > /dev/null
 kubectl --namespace troop-conformance rollout status statefulset/kong --timeout=10m
+kubectl wait --for=condition=Accepted gatewayclass/kong --timeout=2m
 
 # The suite reads the supported features from the GatewayClass. `go vet` would take minutes to analyze the suite's libraries.
 exec go test -v -vet=off -count=1 -timeout=2h . -args \
