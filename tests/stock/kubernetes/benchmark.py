@@ -21,7 +21,7 @@ pytestmark = pytest.mark.timeout(0)
 
 SIZES = [int(size) for size in os.environ.get("ROUTES", "1000,10000").split(",")]
 SAMPLES = int(os.environ.get("SAMPLES", "15"))
-# Seconds between new routes. Traefik applies at most one change in two seconds, so both sides of that are measured.
+# Seconds between new routes. The pause may matter, as Traefik applies at most one change in two seconds.
 PAUSES = [1, 3]
 IDLE_SECONDS = 20
 REQUESTS_PER_BATCH = 200
