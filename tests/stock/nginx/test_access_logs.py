@@ -57,7 +57,7 @@ def test_combined(lab: Lab, urls: dict[str, str]) -> None:
 
 def test_check_names_what_is_unknown(lab: Lab) -> None:
     log = lab.new_folder() / "access.log"
-    gateway = lab.gateway({}, nginx_http_log_format="a '$status $gzip_ratio'", proxy_access_log=f"{log} a if=$b", admin_access_log="x.log c")
+    gateway = lab.gateway(nginx_http_log_format="a '$status $gzip_ratio'", proxy_access_log=f"{log} a if=$b", admin_access_log="x.log c")
     check = gateway.run("check")
     assert check.returncode == 0
     for part in "no variable $gzip_ratio", "'if=$b' has no effect", "admin_access_log: 'c' is not a format":
@@ -69,7 +69,7 @@ def test_check_names_what_is_unknown(lab: Lab) -> None:
 @pytest.mark.parametrize("accept_first", [True, False])
 def test_an_invalid_request_gets_its_format_of_errors_and_a_line(lab: Lab, accept_first: bool) -> None:
     log = lab.new_folder() / "access.log"
-    gateway = lab.gateway({}, nginx_http_log_format=FORMATS[0], proxy_access_log=f"{log} json")
+    gateway = lab.gateway(nginx_http_log_format=FORMATS[0], proxy_access_log=f"{log} json")
     accept, twice = "Accept: application/json\r\nUser-Agent: test\r\n", "Authorization: a\r\nAuthorization: b\r\n"
     with socket.create_connection(("127.0.0.1", gateway.port)) as client:
         client.sendall(f"GET /?apikey=secret HTTP/1.1\r\nHost: a\r\n{accept + twice if accept_first else twice + accept}\r\n".encode())
@@ -82,6 +82,6 @@ def test_an_invalid_request_gets_its_format_of_errors_and_a_line(lab: Lab, accep
 
 def test_the_admin_api_uses_the_format_too(lab: Lab) -> None:
     log = lab.new_folder() / "admin.log"
-    gateway = lab.gateway({}, nginx_http_log_format="a '$request $status $http_x_id $http_kong_admin_token'", admin_access_log=f"{log} a")
+    gateway = lab.gateway(nginx_http_log_format="a '$request $status $http_x_id $http_kong_admin_token'", admin_access_log=f"{log} a")
     request(gateway.admin_port, "GET", "/key-auths/secret?a=1", headers={"X-Id": "7", "Kong-Admin-Token": "secret"})
     assert first_line(log) == "GET /key-auths/****** HTTP/1.1 404 7 REDACTED"
