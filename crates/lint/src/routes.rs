@@ -13,6 +13,7 @@ use troop_plugin::registry::shared_route;
 use troop_plugin::{Descriptor, Exchange, Phases};
 use troop_snapshot::analysis::sample_requests::{COMMON_METHODS, SampleRequest, probes};
 use troop_snapshot::shared_route::CONDITIONS;
+use troop_snapshot::weighted_routes::WEIGHT_TAG;
 use troop_snapshot::{RouteEntry, Snapshot};
 use uuid::Uuid;
 
@@ -365,8 +366,14 @@ pub fn tied_routes(catalog: &Catalog) -> Vec<[Arc<Route>; 2]> {
     pairs
 }
 
-/// Whether a plugin divides the requests between this route and one with the same conditions.
+/// Whether a weight or a plugin divides the requests between this route and one with the same
+/// conditions.
 fn shares_requests(catalog: &Catalog, route: &Route) -> bool {
+    let mut tags = route.tags.iter().flat_map(|tags| tags.iter());
+    if tags.any(|tag| tag.starts_with(WEIGHT_TAG)) {
+        return true;
+    }
+
     catalog
         .children("plugins", "route", route.id)
         .filter_map(|row| row.typed::<PluginRow>())
