@@ -498,7 +498,8 @@ impl SnapshotBuilder {
                             .map(|priority| (priority, &UNKNOWN, by_scope)),
                     );
                 }
-                plugins.sort_by_key(|(priority, d, _)| (-priority, d.name));
+                // As in Kong, plugins with the same priority run in descending order of names.
+                plugins.sort_by_key(|(priority, d, _)| std::cmp::Reverse((*priority, d.name)));
                 let plugins = plugins.into_iter().map(|(_, d, by_scope)| (d, by_scope));
                 if is_stream {
                     return Arc::new(PluginPlan::for_streams(plugins, route, service));

@@ -114,7 +114,7 @@ pub fn handler_warnings(plugin: &str) -> Vec<String> {
 pub fn start_worker(services: &Arc<Services>) {
     process::register_worker();
     let mut plugins = Vec::from_iter(registry::PLUGINS.iter().filter(|plugin| plugin.is_custom()));
-    plugins.sort_by_key(|plugin| std::cmp::Reverse(plugin.priority));
+    plugins.sort_by_key(|plugin| std::cmp::Reverse((plugin.priority, plugin.name)));
     for plugin in plugins.into_iter().map(|plugin| plugin.name) {
         let owner = LuaOwner {
             plugin,
@@ -272,7 +272,7 @@ fn leak(text: &str) -> &'static str {
 /// Kong accepts any integer. Those that don't fit still run before or after all other plugins.
 fn priority(value: &Value) -> Option<i32> {
     let number = value.as_f64().filter(|number| number.fract() == 0.0)?;
-    Some((number as i32).max(-i32::MAX))
+    Some(number as i32)
 }
 
 /// The part of a version that Kong shows, such as `1.0.0` of `v1.0.0-2`.

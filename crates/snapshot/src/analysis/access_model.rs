@@ -62,7 +62,7 @@ impl<'a> AccessModel<'a> {
             }
         }
         let mut plugins = Vec::from_iter(by_name.into_values());
-        plugins.sort_by_key(|(plugin, _)| (Reverse(plugin.priority), plugin.name));
+        plugins.sort_by_key(|(plugin, _)| Reverse((plugin.priority, plugin.name)));
         Self {
             catalog,
             plugins,
