@@ -48,6 +48,7 @@
 //! | `kong.vault` | `get`, `is_reference` |
 //! | `kong.router`, `kong.ctx`, `kong.log`, `kong.ip` | All |
 //! | `kong.node`, `kong.plugin`, `kong.table` | Most |
+//! | `kong.tracing` | [Spans for `opentelemetry`](../lua-plugins.md#add-to-traces) |
 //! | `ngx` | `var`, `ctx`, `header`, `status`, `arg`, `req`, `resp`, `re`, `exit`, `say`, `sleep` |
 //! | `ngx` | Functions for logs, times, encodings and digests |
 //!

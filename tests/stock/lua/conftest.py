@@ -61,12 +61,12 @@ def gateway(shared_lab: Lab, web: Web) -> Gateway:
         plugins="bundled,probe",
         lua_package_path=Path(__file__).parent / "?.lua",
         nginx_worker_processes=2,
-        nginx_http_lua_shared_dict="notes 1m; lua_shared_dict small 16k",
+        nginx_http_lua_shared_dict="notes 1m; lua_shared_dict small 16k; lua_shared_dict sessions 1m",
         lua_ssl_trusted_certificate=web.folder / "cert.pem",
         tracing_instrumentations="request",
         tracing_sampling_rate=1,
         router_flavor="traditional",
-        untrusted_lua_sandbox_environment="kong.tracing",
+        untrusted_lua_sandbox_environment="kong.core_cache",
         untrusted_lua_sandbox_requires="resty.http,resty.openssl.digest",
     )
     started.admin("POST", "/services", {"name": "web", "url": web.url})

@@ -30,3 +30,11 @@ def add_route(gateway: Gateway, name: str, plugins: dict[str, dict]) -> None:
     gateway.admin("POST", "/services/web/routes", {"name": name, "paths": [f"/{name}"]})
     for plugin, config in plugins.items():
         gateway.admin("POST", f"/routes/{name}/plugins", {"name": plugin, "config": config})
+
+
+def write_plugin(folder: Path, name: str, handler: str, schema: str) -> None:
+    """Installs a custom plugin below a folder of `lua_package_path`."""
+    own = folder / "kong/plugins" / name
+    own.mkdir(parents=True)
+    (own / "handler.lua").write_text(handler)
+    (own / "schema.lua").write_text(schema)

@@ -150,3 +150,13 @@ def test_the_acl_groups_of_a_consumer_can_be_read(gateway: Gateway, lua: Probe) 
     gateway.admin("POST", "/consumers/ben/acls", {"group": "gold"})
     code = "local groups = require('kong.plugins.acl.groups').get_consumer_groups(id) return groups[1], groups.gold"
     assert lua(code, id=consumer["id"]) == ["gold", "gold"]
+
+
+def test_inspect_shows_values_in_its_usual_format(lua: Probe) -> None:
+    code = """local inspect = require 'inspect'
+        local value = { 1, 'two', name = { 'say "a"\\n' }, ['a b'] = print, secret = 's3cret' }
+        value.self = value
+        local function hide(item, path) return path[#path] ~= 'secret' and item or nil end
+        return inspect(value, { process = hide }), inspect({ a = { b = {} } }, { depth = 1, newline = ' ', indent = '' })"""
+    whole = """<1>{ 1, "two",\n  ["a b"] = <function 1>,\n  name = { 'say "a"\\n' },\n  self = <table 1>\n}"""
+    assert lua(code) == [whole, "{ a = {...} }"]

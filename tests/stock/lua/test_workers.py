@@ -116,4 +116,4 @@ def test_the_sandbox_only_has_what_the_settings_name(gateway: Gateway) -> None:
         end
         kong.response.exit(200, reached)"""
     add_route(gateway, "sandbox", {"pre-function": {"access": [code]}})
-    assert gateway.request("GET", "/sandbox").json() == ["tracing"]
+    assert sorted(gateway.request("GET", "/sandbox").json()) == ["cache", "tracing"]
