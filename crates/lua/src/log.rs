@@ -17,6 +17,8 @@ use crate::current::{CurrentRequest, LuaPhase, with};
 pub const TARGET: &str = "troop_lua::code";
 /// The field of an exported message that has Kong's name of its level, such as `notice`.
 pub const LEVEL_FIELD: &str = "lua.level";
+/// Maximum size of an exported message in bytes, as in nginx's log. Many wait for their requests.
+const MAX_EXPORTED: usize = 4096;
 
 /// Writes a message. The levels are those of `ngx.log`.
 pub(crate) fn write(lua_level: u8, text: &str) {
@@ -73,7 +75,7 @@ fn export(current: &CurrentRequest, level: Level, level_name: &str, text: &str) 
     let message = LogMessage {
         time: SystemTime::now(),
         level,
-        text: text.to_owned(),
+        text: text[..text.floor_char_boundary(MAX_EXPORTED)].to_owned(),
         fields: vec![
             ("plugin", current.owner.plugin.to_owned()),
             (LEVEL_FIELD, level_name.to_owned()),

@@ -430,6 +430,21 @@ fn remove_outdated(
     within: &str,
     removed: &mut Vec<String>,
 ) {
+    // Rows repeat values under their deprecated names, so nothing is lost with those.
+    for shorthand in &record.shorthands {
+        let name = shorthand.field.name;
+        let is_repeated = match shorthand.meaning {
+            ShorthandMeaning::Alias(path) => {
+                table.get(name) == Some(crate::check::at(table, &path.join(".")))
+            }
+            ShorthandMeaning::Replaced(_) => true,
+            ShorthandMeaning::Expand(_) | ShorthandMeaning::Dynamic(_) => false,
+        };
+        if is_repeated {
+            table.remove(name);
+        }
+    }
+
     table.retain(|name, value| {
         let path = format!("{within}{name}");
         let Some(field) = record.get(name) else {

@@ -108,6 +108,8 @@ def node(shared_lab: Lab, web: Web) -> Gateway:
 def test_a_limit_with_a_higher_priority_counts_requests_without_a_key(node: Gateway) -> None:
     add_route(node, "early", {"key-auth": {}, "rate-limiting_2000": {"year": 2, "limit_by": "ip", "policy": "local"}})
     assert [node.request("GET", "/early").status for _ in range(3)] == [401, 401, 429]
+    # The row also has the deprecated names of its fields, such as `redis_port`.
+    assert "a stored field is ignored" not in node.log()
 
 
 def test_a_plugin_and_its_copy_both_run(node: Gateway) -> None:
@@ -126,7 +128,7 @@ def test_a_copy_uses_the_credentials_of_the_original(node: Gateway) -> None:
 
 def test_a_copy_works_without_the_original_being_enabled(node: Gateway) -> None:
     add_route(node, "cached", {"proxy-cache_50": {"strategy": "memory", "content_type": ["text/plain"]}})
-    assert [node.request("GET", "/cached").headers["X-Cache-Status"] for _ in range(2)] == ["Miss", "Hit"]
+    assert [node.request("GET", "/cached/seen").headers["X-Cache-Status"] for _ in range(2)] == ["Miss", "Hit"]
 
 
 def test_code_calls_a_phase_and_the_later_ones_follow(node: Gateway) -> None:

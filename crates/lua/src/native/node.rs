@@ -1,5 +1,6 @@
 //! Settings, workers, their events, and traces.
 
+use std::collections::HashMap;
 use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
@@ -10,6 +11,9 @@ use crate::current::with;
 use crate::json::{self, Nulls};
 use crate::spans::{LuaSpan, LuaTrace};
 use crate::{events, process};
+
+/// Maximum size of all spans of a request, as JSON.
+const MAX_SPAN_BYTES: usize = 8 << 20;
 
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "settings", settings)?;
@@ -63,17 +67,37 @@ fn trace_ids(_: &Lua, (): ()) -> mlua::Result<(BString, BString)> {
     })
 }
 
+/// The sizes of a request's spans as JSON. Spans are kept outside of Lua's limited memory.
+#[derive(Default)]
+struct SpanSizes {
+    by_id: HashMap<u64, usize>,
+    total: usize,
+}
+
+impl SpanSizes {
+    /// Sets the size of a span, unless the request's spans would become too large.
+    fn reserve(&mut self, id: u64, size: usize) -> mlua::Result<()> {
+        let total = self.total - self.by_id.get(&id).copied().unwrap_or_default() + size;
+        if total > MAX_SPAN_BYTES {
+            return Err(mlua::Error::runtime(
+                "the spans of the request have more than 8 MiB",
+            ));
+        }
+        self.by_id.insert(id, size);
+        self.total = total;
+        Ok(())
+    }
+}
+
 /// Adds or replaces a span.
 fn record_span(_: &Lua, (id, parent, fields): (BString, BString, Value)) -> mlua::Result<()> {
     let fields = json::of_lua(&fields).map_err(mlua::Error::runtime)?;
+    let (id, size) = (span_id(&id)?, fields.to_string().len());
     let mut span: LuaSpan = serde_json::from_value(fields).map_err(mlua::Error::runtime)?;
     span.parent = span_id(&parent)?;
     with(|current| {
-        current
-            .x
-            .shared::<LuaTrace>()
-            .spans
-            .insert(span_id(&id)?, span);
+        current.x.shared::<SpanSizes>().reserve(id, size)?;
+        current.x.shared::<LuaTrace>().spans.insert(id, span);
         Ok(())
     })
 }
