@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
-from echo_gateway import Chat, EchoGateway, status
-from echo_server import Note
+from echo_gateway import CERTIFICATES, Chat, EchoGateway, status
+from echo_server import OPTIONS, Note, services
 from harness import Lab, free_port, wait_for
 from test_calls import stalled
 
@@ -88,6 +88,22 @@ def test_responses_that_are_not_read_have_a_limit_for_the_node(lab: Lab) -> None
 def test_a_success_of_the_gateway_has_a_status(echo: EchoGateway) -> None:
     call = echo.stub({"request-termination": {"status_code": 200}}).Repeat(Note())
     assert (list(call), call.code().name) == ([], "OK")
+
+
+def test_calls_pass_through_a_tls_route(lab: Lab) -> None:
+    port = free_port()
+    echo = EchoGateway(lab, stream_listen=f"127.0.0.1:{port} ssl")
+    echo.publish(route={"protocols": ["tls"], "hosts": None, "snis": ["localhost"]}, protocol="tcp")
+    trusted = grpc.ssl_channel_credentials((CERTIFICATES / "ca.crt").read_bytes())
+    with grpc.secure_channel(f"localhost:{port}", trusted, OPTIONS) as channel:
+        assert status(services.EchoStub(channel)) == "OK"
+
+
+def test_the_log_names_the_flag_that_a_port_lacks(lab: Lab) -> None:
+    node = lab.gateway(log_level="info")
+    with grpc.insecure_channel(f"127.0.0.1:{node.port}", OPTIONS) as channel:
+        assert status(services.EchoStub(channel)) == "UNAVAILABLE"
+    wait_for("the reason", lambda: "on a port without the flag http2" in node.log(), 30)
 
 
 def test_etcd_and_its_client_use_grpc_go(lab: Lab, echo: EchoGateway) -> None:

@@ -1,7 +1,9 @@
 //! Reads a ClientHello without responding, as its server name decides who does.
 
 use std::io;
+use std::sync::Arc;
 
+use rustls::ServerConfig;
 use rustls::server::{Accepted, Acceptor};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -61,4 +63,19 @@ impl ReceivedHello {
         let name = hello.server_name()?;
         Some(name.trim_end_matches('.').to_ascii_lowercase())
     }
+}
+
+/// Agrees to HTTP/2 if the client can't fall back to HTTP/1.1. gRPC clients are like that, and give
+/// up without ALPN. Others get no protocol, as Troop doesn't know which ones the upstream speaks.
+pub(super) fn with_alpn_for(hello: &Accepted, config: Arc<ServerConfig>) -> Arc<ServerConfig> {
+    let hello = hello.client_hello();
+    let offers = |name: &[u8]| hello.alpn().is_some_and(|mut all| all.any(|id| id == name));
+    if !offers(b"h2") || offers(b"http/1.1") {
+        return config;
+    }
+
+    tracing::debug!("the client of a TLS route only offers HTTP/2; agreeing to it");
+    let mut config = ServerConfig::clone(&config);
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Arc::new(config)
 }

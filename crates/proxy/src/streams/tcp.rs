@@ -25,7 +25,7 @@ use crate::server::counters::ConnectionPhase;
 use crate::server::worker::{ConnectionMonitor, Direction};
 use crate::server::{proxy_protocol, tls};
 use crate::socket::Stream;
-use crate::streams::client_hello::{HelloError, ReceivedHello};
+use crate::streams::client_hello::{HelloError, ReceivedHello, with_alpn_for};
 use crate::streams::relay::StreamRelay;
 use crate::streams::session::{StreamSession, idle_timeout};
 use crate::streams::{SessionPermit, StreamPort, StreamWorker};
@@ -266,6 +266,7 @@ async fn terminate(
     tcp: TcpStream,
     config: Arc<ServerConfig>,
 ) -> Option<Stream> {
+    let config = with_alpn_for(&hello, config);
     let handshake = StartHandshake::from_parts(hello, tcp).into_stream(config);
     let done = timeout(worker.options.preread_timeout, handshake).await;
     match done.unwrap_or_else(|elapsed| Err(elapsed.into())) {

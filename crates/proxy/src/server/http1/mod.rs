@@ -141,7 +141,10 @@ impl<H: RequestHandler> Http1Server<'_, H> {
                     out_of_line(|| self.reject_protocol()).await;
                     false
                 }
-                ReadResult::Rejected(rejection) => {
+                ReadResult::Rejected(mut rejection) => {
+                    if !with_http2 && self.io.borrow().input.starts_with(b"PRI * HTTP/2.0") {
+                        rejection.reason = "HTTP/2 or gRPC on a port without the flag http2";
+                    }
                     out_of_line(|| self.reject(rejection)).await;
                     false
                 }
