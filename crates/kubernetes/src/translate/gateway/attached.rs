@@ -1,5 +1,7 @@
 //! What the translation of a route's rules is given, and what it reports back.
 
+use std::rc::Rc;
+
 use uuid::Uuid;
 
 use crate::objects::gateway::SubjectAltName;
@@ -18,23 +20,17 @@ pub struct AttachedRoute<'a> {
 }
 
 /// A listener that serves a route.
-#[derive(Clone, Hash)]
+#[derive(Clone)]
 pub struct Attachment<'a> {
+    /// The name of the listener's row, for the field `listeners` of routes.
+    pub listener: Rc<str>,
     pub gateway: &'a ObjectRef,
     /// The port that clients connect to.
     pub port: u16,
-    /// The port of the pods that it leads to. No other Gateway has it.
-    pub pod_port: u16,
     pub protocol: ListenerProtocol,
-    /// The host name of the listener, which may start with `*.`. Empty for all hosts. It identifies
-    /// the listener among those of its port.
-    pub listener_hostname: &'a str,
     /// The host names that both the route and the listener have. Empty for all hosts. A wildcard
     /// stands for one or more labels.
     pub hostnames: Vec<&'a str>,
-    /// The host names within `hostnames` that belong to more specific listeners of the same port.
-    /// The route must not get their requests.
-    pub excluded_hostnames: Vec<&'a str>,
     pub client_certificate: ClientCertificate,
 }
 
