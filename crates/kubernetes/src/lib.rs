@@ -1,4 +1,4 @@
-//! The ingress controller: serves Ingresses and Kong's kinds of Kubernetes objects.
+//! The ingress controller: serves Ingresses, Gateway API and Kong's kinds of Kubernetes objects.
 //!
 //! A [`Translator`] turns [`Objects`] into rows and problems. It does no I/O, so it works the same
 //! for a cluster and for files. The [`IngressController`] feeds it from the API server.

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 use serde_json::{Value, json};
 use troop_catalog::{Catalog, Row, Schemas};
-use troop_model::{PluginRow, Route};
+use troop_model::{EXPRESSIONS, LISTENERS, PluginRow, Route};
 
 use crate::{Kind, Object, Options, Reason, Translator, owner_of};
 use manifests::Manifests;
@@ -63,6 +63,11 @@ struct RouteSummary {
     hosts: Vec<String>,
     paths: Vec<String>,
     methods: Vec<String>,
+    /// For the route of a Gateway, the names of its listeners, and its conditions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    listeners: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expression: Option<String>,
     /// The name of the service. `None` if the route is refused.
     service: Option<String>,
     /// The plugins of the route, of its service and of all routes, that run for every client.
@@ -95,7 +100,9 @@ pub fn check_text(text: &str, options: &CheckOptions, schemas: Schemas) -> Check
 }
 
 impl CheckReport {
-    fn of(mut manifests: Manifests, options: &CheckOptions, schemas: Schemas) -> Self {
+    fn of(mut manifests: Manifests, options: &CheckOptions, mut schemas: Schemas) -> Self {
+        // A node that serves Gateways has these, whatever the settings of this command are.
+        schemas.features.extend([LISTENERS, EXPRESSIONS]);
         if options.default_class {
             let annotations = json!({"ingressclass.kubernetes.io/is-default-class": "true"});
             let class = json!({"metadata": {"name": options.class, "annotations": annotations}});
@@ -118,7 +125,7 @@ impl CheckReport {
         routes.sort();
 
         let unused = manifests.places.keys().filter(|id| {
-            let is_passive = matches!(id.kind, Kind::IngressClass | Kind::Service | Kind::Secret);
+            let is_passive = id.kind.is_read_by_name() || matches!(id.kind, Kind::IngressClass | Kind::Service | Kind::Namespace | Kind::ReferenceGrant);
             !is_passive && !translation.ours.contains(id)
         });
         let unused = unused.map(ToString::to_string).collect();
@@ -220,9 +227,10 @@ impl CheckReport {
 
 impl RouteSummary {
     fn line(&self) -> String {
-        let hosts = match self.hosts.is_empty() {
-            true => "*".to_owned(),
-            false => self.hosts.join(","),
+        let hosts = match &self.expression {
+            Some(expression) => format!("on {} if {expression}", self.listeners.join(",")),
+            None if self.hosts.is_empty() => "*".to_owned(),
+            None => self.hosts.join(","),
         };
         let mut parts = vec![format!("{}:", self.object), self.methods.join(","), hosts];
         parts.extend(self.paths.iter().cloned());
@@ -271,11 +279,14 @@ fn route_summaries(catalog: &Catalog) -> Vec<RouteSummary> {
         let own = own.filter_map(|row| Some(for_every_client(row)?.name.clone()));
 
         let methods = route.methods.iter().flat_map(|methods| methods.iter());
+        let listeners = route.listeners.iter().flat_map(|names| names.iter());
         Some(RouteSummary {
             object: owner_of(row)?.to_string(),
             hosts: route.hosts.clone().unwrap_or_default(),
             paths: route.paths.clone().unwrap_or_default(),
             methods: methods.cloned().collect(),
+            listeners: listeners.cloned().collect(),
+            expression: route.expression.clone(),
             service: service.and_then(|service| service.name()),
             plugins: own.chain(global.iter().cloned()).collect(),
         })

@@ -101,14 +101,14 @@ fn a_broken_document_hides_no_other_one() {
 fn lists_are_read_and_foreign_kinds_are_named() {
     let list = r#"{"apiVersion": "v1", "kind": "List", "items": [
         {"apiVersion": "extensions/v1beta1", "kind": "Ingress", "metadata": {"name": "a"}},
-        {"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute",
+        {"apiVersion": "gateway.networking.k8s.io/v1alpha2", "kind": "TCPRoute",
             "metadata": {"name": "b"}},
         {"apiVersion": "configuration.konghq.com/v1", "kind": "KongCredential",
             "metadata": {"name": "c"}},
         {"apiVersion": "serving.knative.dev/v1", "kind": "Service", "metadata": {"name": "d"}}]}"#;
     let findings = report(list, &[]).findings;
     let objects = Vec::from_iter(findings.iter().map(|finding| finding.object.as_str()));
-    assert_eq!(objects, ["Ingress a", "HTTPRoute b", "KongCredential c"]);
+    assert_eq!(objects, ["Ingress a", "TCPRoute b", "KongCredential c"]);
 }
 
 #[test]

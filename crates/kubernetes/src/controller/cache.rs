@@ -2,19 +2,23 @@
 //!
 //! Secrets are only watched by their metadata. Those that an object names, and those that are
 //! labelled as CA certificates, are then fetched one by one. So other people's Secrets are neither
-//! read nor kept.
+//! read nor kept. The same goes for ConfigMaps, which count as Secrets here.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use serde_json::Value;
 
 use super::api::metadata;
 use super::watch::{ObjectName, WatchEvent, covers};
+use crate::translate::gateway::status::{WantedStatus, WantedStatuses};
+use crate::translate::gateway::wanted::{ServiceState, WantedService};
 use crate::{Kind, Object, ObjectRef, Objects, Problem};
 
-/// The kinds whose status the controller writes.
-const WITH_STATUS: [Kind; 3] = [Kind::Ingress, Kind::KongConsumer, Kind::KongConsumerGroup];
+/// The kinds whose status the controller writes, apart from routes.
+const WITH_STATUS: [Kind; 7] = [Kind::Ingress, Kind::KongConsumer, Kind::KongConsumerGroup, Kind::GatewayClass, Kind::Gateway, Kind::ListenerSet, Kind::BackendTlsPolicy];
 
 #[derive(Default)]
 pub struct ObjectCache {
@@ -28,17 +32,30 @@ pub struct ObjectCache {
     pub addresses: Option<Value>,
     /// What the last update of the configuration has put into effect.
     pub applied: Option<Rc<AppliedObjects>>,
+    /// Counts the writes that some node of the cluster hasn't confirmed in time.
+    pub unconfirmed_writes: u64,
+    /// For each Gateway, the Service that was last worked on, and what has become of it.
+    pub service_states: BTreeMap<ObjectRef, (WantedService, ServiceState)>,
     secrets: BTreeMap<ObjectRef, NamedSecret>,
 }
 
 /// The status of an object, as the API server has it.
 pub struct ObservedStatus {
-    pub status: Value,
+    /// JSON, which takes a tenth of the memory as text.
+    pub text: Box<str>,
     pub uid: String,
     pub resource_version: String,
-    pub generation: Value,
+    pub generation: Option<u64>,
     /// The [`ObjectCache::revision`] that has the object's last change.
     pub revision: u64,
+    /// The status of a route that this one was found to agree with, which saves comparing again.
+    pub agrees_with: RefCell<Option<Arc<WantedStatus>>>,
+}
+
+impl ObservedStatus {
+    pub fn status(&self) -> Value {
+        serde_json::from_str(&self.text).unwrap_or_default()
+    }
 }
 
 /// The result of a translation whose rows have been written.
@@ -48,6 +65,8 @@ pub struct AppliedObjects {
     pub problems: Vec<Problem>,
     pub accepted: BTreeSet<ObjectRef>,
     pub ours: BTreeSet<ObjectRef>,
+    pub services: Vec<WantedService>,
+    pub statuses: WantedStatuses,
 }
 
 struct NamedSecret {
@@ -69,7 +88,7 @@ impl ObjectCache {
     /// anything new for the leader.
     pub fn apply(&mut self, kind: Kind, scope: &str, event: WatchEvent<'_>) -> bool {
         match event {
-            WatchEvent::Changed(object) if kind == Kind::Secret => {
+            WatchEvent::Changed(object) if kind.is_read_by_name() => {
                 let secret = Object::read(kind, object);
                 let is_new = secret.is_ca_certificate() && self.add_secret(&secret.id);
                 let version = metadata(object, "resourceVersion");
@@ -91,18 +110,19 @@ impl ObjectCache {
     fn insert(&mut self, kind: Kind, object: &Value) -> bool {
         let has_changed = self.objects.insert(Object::read(kind, object));
         self.revision += u64::from(has_changed);
-        if !WITH_STATUS.contains(&kind) {
+        if !WITH_STATUS.contains(&kind) && !kind.is_route() {
             return has_changed;
         }
 
         let id = id_of(kind, object);
         let known = self.statuses.get(&id).filter(|_| !has_changed);
         let status = ObservedStatus {
-            status: object["status"].clone(),
+            text: object["status"].to_string().into(),
             uid: metadata(object, "uid").to_owned(),
             resource_version: metadata(object, "resourceVersion").to_owned(),
-            generation: object["metadata"]["generation"].clone(),
+            generation: object["metadata"]["generation"].as_u64(),
             revision: known.map_or(self.revision, |known| known.revision),
+            agrees_with: RefCell::default(),
         };
         self.statuses.insert(id, status);
         true
@@ -110,7 +130,7 @@ impl ObjectCache {
 
     fn remove(&mut self, id: &ObjectRef) -> bool {
         // A Secret may have been created again, and fetched, before this event arrives.
-        if id.kind == Kind::Secret {
+        if id.kind.is_read_by_name() {
             return self.notice_secret(id, None);
         }
 
@@ -204,7 +224,7 @@ impl ObjectCache {
             secret.resource_version = version.map(str::to_owned);
         }
         match fetched {
-            Some(object) => self.objects.insert(Object::read(Kind::Secret, object)),
+            Some(object) => self.objects.insert(Object::read(id.kind, object)),
             None => self.objects.remove(id),
         };
     }

@@ -66,6 +66,9 @@ pub async fn lead(context: &ControllerContext) -> String {
 
     let mut watches = Vec::new();
     for &kind in Kind::ALL {
+        if kind.is_for_gateways() && context.options.listener_ports.is_none() {
+            continue;
+        }
         let scopes = match (kind.is_namespaced(), context.watches_cluster_objects) {
             (true, _) => context.namespaces.clone(),
             (false, true) => vec![String::new()],
@@ -106,7 +109,8 @@ impl LeaderTerm<'_> {
             ..WatchedCollection::default()
         };
         match kind {
-            Kind::Ingress | Kind::IngressClass | Kind::Service => {}
+            Kind::Ingress | Kind::IngressClass | Kind::Service | Kind::Namespace => {}
+            Kind::ConfigMap => collection.only_metadata = true,
             Kind::Secret => {
                 collection.only_metadata = true;
                 collection.field_selector = "type!=helm.sh/release.v1".to_owned();
@@ -359,10 +363,12 @@ impl ConfigWriter<'_> {
         };
         let origin = ChangeOrigin::new(ChangeSource::Controller, None);
         let authority = &self.term.context.node.admin.authority;
-        authority
-            .decide(change, origin, WriteConcern::default())
-            .await
-            .map(drop)
+        let (_, receipt) = authority.decide(change, origin, WriteConcern::default()).await?;
+
+        if receipt.is_some_and(|receipt| !receipt.pending.is_empty()) {
+            self.term.cache.borrow_mut().unconfirmed_writes += 1;
+        }
+        Ok(())
     }
 
     /// Passes on what is now in effect, for status and Events.
@@ -373,6 +379,8 @@ impl ConfigWriter<'_> {
             accepted,
             ours,
             secrets,
+            services,
+            statuses,
             ..
         } = translation;
         tracing::debug!(
@@ -391,6 +399,8 @@ impl ConfigWriter<'_> {
             problems,
             accepted,
             ours,
+            services,
+            statuses,
         }));
         self.term.news.send_replace(());
     }

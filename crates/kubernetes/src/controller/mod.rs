@@ -14,6 +14,7 @@
 //! | [`leader`] | keeps the configuration in line with the objects |
 //! | [`steps`] | divides a change into parts that are safe one by one |
 //! | [`status`] | writes the status of objects |
+//! | [`gateway_status`] | merges our part into the status of an object of Gateway API |
 //! | [`events`] | reports problems as Events |
 //! | [`metrics`] | the controller's metrics |
 
@@ -21,6 +22,7 @@ mod api;
 mod cache;
 mod detours;
 mod events;
+mod gateway_status;
 mod leader;
 mod lease;
 mod metrics;
@@ -161,6 +163,9 @@ impl ControllerContext {
                 listeners.iter().map(|(_, listen)| listen.address.port()),
             ),
             trusted_namespaces: settings.ingress_trusted_namespaces.clone(),
+            listener_ports: settings.listener_ports.map(|range| range.first..=range.last),
+            gateway_proxy_protocol: settings.ingress_gateway_proxy_protocol,
+            assumes_gateway_class: !settings.ingress_watch_cluster_objects,
         };
 
         let mut namespaces = settings.ingress_watch_namespaces.clone();

@@ -1,12 +1,16 @@
-//! Writes the address of Ingresses, and the condition `Programmed` of consumers and their groups.
+//! Writes the address of Ingresses, the condition `Programmed` of consumers and their groups, and
+//! the status of the objects of Gateway API.
 //!
 //! A status is only written after the configuration, and only if it differs. It is left as it is
 //! when the leader changes or stops.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hash;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use ahash::RandomState;
 use futures_util::{StreamExt, stream};
 use http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -16,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::api::{ApiError, collection_path, items, object_path};
 use super::cache::{AppliedObjects, ObjectCache, ObservedStatus};
+use super::gateway_status::{Readiness, StatusMerger};
 use super::leader::{CONCURRENT_REQUESTS, LeaderTerm};
 use super::watch::{self, WatchEvent, WatchedCollection};
 use crate::{Kind, ObjectRef};
@@ -25,6 +30,11 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The same status is written at most this often. Otherwise, Troop and another controller that
 /// claims the object would overwrite each other as fast as they can.
 const REPEAT_PAUSE: Duration = Duration::from_secs(60);
+/// Maximum number of writes in a round. Preparing thousands at once would delay the configuration,
+/// and they would be outdated before they are sent.
+const MAX_ROUND: usize = 100;
+/// How long a round waits for the other nodes to get the configuration.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps the status of objects up to date. It never returns.
 pub async fn report(term: &LeaderTerm<'_>) {
@@ -97,15 +107,18 @@ fn addresses_of(service: &Value) -> Vec<&str> {
 struct StatusWriter {
     /// The Ingresses that show Troop's address. It is removed if they move to another class.
     published: BTreeSet<ObjectRef>,
-    /// What was last sent for the object with this UID, and when it may be sent again.
-    sent: BTreeMap<String, (Value, Instant)>,
+    /// The hash of what was last sent for the object with this UID, and when it may be sent again.
+    sent: BTreeMap<String, (u64, Instant)>,
+    /// The [`ObjectCache::unconfirmed_writes`] when the cluster last passed a barrier.
+    confirmed_writes: Option<u64>,
+    hasher: RandomState,
 }
 
 struct StatusUpdate {
     id: ObjectRef,
     uid: String,
-    /// The addresses, or the condition without its time.
-    wanted: Value,
+    /// The hash of our part of the status, without its times.
+    wanted: u64,
     patch: Value,
 }
 
@@ -113,7 +126,10 @@ impl StatusWriter {
     async fn run(&mut self, term: &LeaderTerm<'_>) {
         let mut news = term.news.subscribe();
         loop {
-            let updates = self.due_updates(&term.cache.borrow());
+            let is_confirmed = self.await_cluster(term).await;
+            let controller = &term.context.options.controller;
+            let updates = self.due_updates(&term.cache.borrow(), controller, is_confirmed);
+            let has_more = updates.len() == MAX_ROUND;
             let mut results = stream::iter(updates)
                 .map(|update| async move { (send(term, &update).await, update) })
                 .buffer_unordered(CONCURRENT_REQUESTS);
@@ -137,7 +153,13 @@ impl StatusWriter {
                     .insert(update.uid, (update.wanted, Instant::now() + pause));
             }
 
+            if has_more {
+                continue;
+            }
             sleep(ROUND_PAUSE).await;
+            if !is_confirmed {
+                continue;
+            }
             // The sender lives as long as the term, and both results mean that it is time to look.
             let _ = match self.sent.values().map(|(_, again)| *again).min() {
                 Some(again) => timeout_at(again, news.changed()).await,
@@ -146,7 +168,31 @@ impl StatusWriter {
         }
     }
 
-    fn due_updates(&mut self, cache: &ObjectCache) -> Vec<StatusUpdate> {
+    /// Waits until all live nodes of the cluster have what was written. Returns whether they do. A
+    /// write already waits for them, so this is only needed if that has timed out, and for the
+    /// writes of the previous leader.
+    async fn await_cluster(&mut self, term: &LeaderTerm<'_>) -> bool {
+        let (writes, has_gateways) = {
+            let cache = term.cache.borrow();
+            let services = cache.applied.as_ref().map(|applied| &applied.services);
+            (cache.unconfirmed_writes, services.is_some_and(|services| !services.is_empty()))
+        };
+        let Some(cluster) = term.context.node.admin.peers.cluster() else {
+            return true;
+        };
+        if !has_gateways || self.confirmed_writes == Some(writes) {
+            return true;
+        }
+
+        match cluster.handle().barrier(BARRIER_TIMEOUT).await {
+            Ok(missing) if missing.is_empty() => self.confirmed_writes = Some(writes),
+            Ok(missing) => tracing::debug!(?missing, "some nodes lack the configuration"),
+            Err(error) => tracing::debug!(%error, "cannot wait for the other nodes"),
+        }
+        self.confirmed_writes == Some(term.cache.borrow().unconfirmed_writes)
+    }
+
+    fn due_updates(&mut self, cache: &ObjectCache, controller: &str, is_confirmed: bool) -> Vec<StatusUpdate> {
         let now = Instant::now();
         self.sent.retain(|_, (_, again)| now < *again);
         self.published.retain(|id| cache.statuses.contains_key(id));
@@ -162,9 +208,14 @@ impl StatusWriter {
             }
             let change = match id.kind {
                 Kind::Ingress => {
-                    self.address_change(id, observed, applied, cache.addresses.as_ref())
+                    let addresses = cache.addresses.as_ref();
+                    let change = self.address_change(id, observed, applied, addresses);
+                    change.map(|change| self.hashed(change))
                 }
-                _ => condition_change(id, observed, applied),
+                Kind::KongConsumer | Kind::KongConsumerGroup => {
+                    condition_change(id, observed, applied).map(|change| self.hashed(change))
+                }
+                _ => self.gateway_change(id, observed, (cache, applied), controller, is_confirmed),
             };
             let Some((wanted, status)) = change else {
                 continue;
@@ -185,8 +236,51 @@ impl StatusWriter {
                     patch,
                 });
             }
+            if updates.len() == MAX_ROUND {
+                break;
+            }
         }
         updates
+    }
+
+    fn hashed(&self, (wanted, status): (impl Hash, Value)) -> (u64, Value) {
+        (self.hasher.hash_one(wanted), status)
+    }
+
+    /// The hash of what an object of Gateway API should say and its new status, unless it already
+    /// says that.
+    fn gateway_change(
+        &self,
+        id: &ObjectRef,
+        observed: &ObservedStatus,
+        (cache, applied): (&ObjectCache, &AppliedObjects),
+        controller: &str,
+        is_confirmed: bool,
+    ) -> Option<(u64, Value)> {
+        let wanted = applied.statuses.get(id);
+        let is_settled = match (wanted, &*observed.agrees_with.borrow()) {
+            (Some(wanted), Some(agreed)) => Arc::ptr_eq(wanted, agreed),
+            (Some(_), None) => false,
+            // An object that is no longer ours may still have our entries.
+            (None, _) => !observed.text.contains(controller),
+        };
+        if is_settled {
+            return None;
+        }
+
+        let gateway = wanted.and_then(|wanted| wanted.gateway());
+        let merger = StatusMerger {
+            controller,
+            generation: observed.generation,
+            readiness: Readiness::of(gateway, &applied.services, &cache.service_states, is_confirmed),
+        };
+        let status = merger.changes(id.kind, wanted.map(Arc::as_ref), &observed.status());
+
+        // The status of a Gateway also depends on its Service, so it is always compared.
+        if status.is_none() && id.kind.is_route() {
+            observed.agrees_with.replace(wanted.cloned());
+        }
+        Some(self.hashed(((wanted, &merger), status?)))
     }
 
     /// The addresses that an Ingress should show and its new status, unless it already has them.
@@ -198,7 +292,8 @@ impl StatusWriter {
         addresses: Option<&Value>,
     ) -> Option<(Value, Value)> {
         let addresses = items(addresses?);
-        let shown = items(&observed.status["loadBalancer"]["ingress"]);
+        let status = observed.status();
+        let shown = items(&status["loadBalancer"]["ingress"]);
 
         // A refused Ingress gets the address too. It may be waiting for a certificate, whose
         // challenge needs a DNS record.
@@ -242,14 +337,14 @@ fn condition_change(
         "observedGeneration": observed.generation,
     });
 
-    let (own, mut conditions): (Vec<Value>, Vec<Value>) = items(&observed.status["conditions"])
+    let (own, mut conditions): (Vec<Value>, Vec<Value>) = items(&observed.status()["conditions"])
         .iter()
         .cloned()
         .partition(|condition| condition["type"] == "Programmed");
     let unchanged = own
         .first()
         .filter(|condition| condition["status"] == status);
-    if unchanged.is_some_and(|condition| condition["observedGeneration"] == observed.generation) {
+    if unchanged.is_some_and(|condition| condition["observedGeneration"].as_u64() == observed.generation) {
         return None;
     }
 
@@ -266,7 +361,7 @@ async fn send(term: &LeaderTerm<'_>, update: &StatusUpdate) -> Result<(), ApiErr
     let Some(path) = object_path(&update.id) else {
         return Ok(());
     };
-    tracing::debug!(object = %update.id, status = %update.wanted, "writing the status");
+    tracing::debug!(object = %update.id, status = %update.patch["status"], "writing the status");
     let path = format!("{path}/status");
     term.context
         .api

@@ -246,7 +246,7 @@ pub struct RouteFields<R> {
     pub rules: Vec<R>,
 }
 
-#[derive(Clone, Default, Deserialize, PartialEq)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Hash)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct ParentRef {
     pub group: Option<String>,

@@ -1,5 +1,7 @@
 //! The kinds of objects, and where the API server has them.
 
+use super::gateway::GROUP as GATEWAY;
+
 /// The API group of Kong's kinds.
 const KONG: &str = "configuration.konghq.com";
 const NETWORKING: &str = "networking.k8s.io";
@@ -23,6 +25,18 @@ pub enum Kind {
     KongLicense,
     KongCustomEntity,
     KongServiceFacade,
+    GatewayClass,
+    Gateway,
+    ListenerSet,
+    BackendTlsPolicy,
+    HttpRoute,
+    GrpcRoute,
+    TlsRoute,
+    TcpRoute,
+    UdpRoute,
+    ReferenceGrant,
+    Namespace,
+    ConfigMap,
 }
 
 impl Kind {
@@ -43,6 +57,18 @@ impl Kind {
         Self::KongLicense,
         Self::KongCustomEntity,
         Self::KongServiceFacade,
+        Self::GatewayClass,
+        Self::Gateway,
+        Self::ListenerSet,
+        Self::BackendTlsPolicy,
+        Self::HttpRoute,
+        Self::GrpcRoute,
+        Self::TlsRoute,
+        Self::TcpRoute,
+        Self::UdpRoute,
+        Self::ReferenceGrant,
+        Self::Namespace,
+        Self::ConfigMap,
     ];
 
     /// The name, plural, group and version.
@@ -74,13 +100,36 @@ impl Kind {
                 "incubator.ingress-controller.konghq.com",
                 "v1alpha1",
             ],
+            Self::GatewayClass => ["GatewayClass", "gatewayclasses", GATEWAY, "v1"],
+            Self::Gateway => ["Gateway", "gateways", GATEWAY, "v1"],
+            Self::ListenerSet => ["ListenerSet", "listenersets", GATEWAY, "v1"],
+            Self::BackendTlsPolicy => ["BackendTLSPolicy", "backendtlspolicies", GATEWAY, "v1"],
+            Self::HttpRoute => ["HTTPRoute", "httproutes", GATEWAY, "v1"],
+            Self::GrpcRoute => ["GRPCRoute", "grpcroutes", GATEWAY, "v1"],
+            Self::TlsRoute => ["TLSRoute", "tlsroutes", GATEWAY, "v1"],
+            Self::TcpRoute => ["TCPRoute", "tcproutes", GATEWAY, "v1"],
+            Self::UdpRoute => ["UDPRoute", "udproutes", GATEWAY, "v1"],
+            // Older releases of Gateway API lack `v1`, and all have this version.
+            Self::ReferenceGrant => ["ReferenceGrant", "referencegrants", GATEWAY, "v1beta1"],
+            Self::Namespace => ["Namespace", "namespaces", "", "v1"],
+            Self::ConfigMap => ["ConfigMap", "configmaps", "", "v1"],
         }
     }
 
     /// The kind of a manifest with this `apiVersion` and `kind`.
     pub fn of(api_version: &str, name: &str) -> Option<Self> {
         let mut kinds = Self::ALL.iter().copied();
-        kinds.find(|kind| kind.name() == name && kind.api_version() == api_version)
+        kinds.find(|kind| kind.name() == name && kind.has_version(api_version))
+    }
+
+    /// Whether manifests can have this `apiVersion`. The API server converts between versions.
+    fn has_version(self, api_version: &str) -> bool {
+        match self {
+            Self::GatewayClass | Self::Gateway | Self::HttpRoute | Self::ReferenceGrant => {
+                matches!(api_version.split_once('/'), Some((GATEWAY, "v1" | "v1beta1")))
+            }
+            _ => self.api_version() == api_version,
+        }
     }
 
     /// The name in manifests, such as `KongPlugin`.
@@ -112,8 +161,23 @@ impl Kind {
     pub fn is_namespaced(self) -> bool {
         !matches!(
             self,
-            Self::IngressClass | Self::KongClusterPlugin | Self::KongVault | Self::KongLicense
+            Self::IngressClass | Self::KongClusterPlugin | Self::KongVault | Self::KongLicense | Self::GatewayClass | Self::Namespace
         )
+    }
+
+    /// Whether it is one of the routes of Gateway API.
+    pub fn is_route(self) -> bool {
+        matches!(self, Self::HttpRoute | Self::GrpcRoute | Self::TlsRoute | Self::TcpRoute | Self::UdpRoute)
+    }
+
+    /// Whether the kind is only needed to serve Gateways.
+    pub(crate) fn is_for_gateways(self) -> bool {
+        self.group() == GATEWAY || matches!(self, Self::Namespace | Self::ConfigMap)
+    }
+
+    /// Whether an object of this kind is only read when another one names it.
+    pub(crate) fn is_read_by_name(self) -> bool {
+        matches!(self, Self::Secret | Self::ConfigMap)
     }
 
     /// Objects of the other kinds are only read to tell their authors that they have no effect.
@@ -125,7 +189,8 @@ impl Kind {
     pub(crate) fn alternative(self) -> Option<&'static str> {
         Some(match self {
             Self::KongIngress => "use annotations and a KongUpstreamPolicy",
-            Self::TcpIngress | Self::UdpIngress => "create the route with the Admin API",
+            Self::TcpIngress => "use a TCPRoute or TLSRoute",
+            Self::UdpIngress => "use a UDPRoute",
             Self::KongVault => "create the vault with the Admin API",
             Self::KongLicense => "Troop needs no license",
             Self::KongCustomEntity => "create the entity with the Admin API",

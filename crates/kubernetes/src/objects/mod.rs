@@ -2,9 +2,13 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`gateway`] | the fields of the kinds of Gateway API |
+//! | [`http_rules`] | the rules of HTTPRoutes and GRPCRoutes |
 //! | [`kind`] | the kinds, and where the API server has them |
 //! | [`spec`] | the fields of each kind |
 
+pub(crate) mod gateway;
+pub(crate) mod http_rules;
 mod kind;
 pub(crate) mod spec;
 
@@ -14,14 +18,19 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use imbl::ordmap::DiffItem;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::problem::Fault;
+use gateway::{BackendTlsPolicySpec, GatewayClassSpec, GatewaySpec, ListenerSetSpec, ReferenceGrantSpec, RouteFields, RouteRules, RouteSpec};
 pub use kind::Kind;
 use spec::{ConsumerSpec, IngressClassSpec, IngressSpec, PluginSpec, SecretData, ServiceSpec};
+
+/// The key under which a ConfigMap or Secret has CA certificates.
+pub(crate) const CA_KEY: &str = "ca.crt";
 
 /// Identifies an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -75,6 +84,14 @@ pub(crate) enum Body {
     Plugin(Box<PluginSpec>),
     Consumer(ConsumerSpec),
     UpstreamPolicy(schema::Object),
+    GatewayClass(Box<GatewayClassSpec>),
+    Gateway(Box<GatewaySpec>),
+    ListenerSet(Box<ListenerSetSpec>),
+    Route(RouteSpec),
+    ReferenceGrant(ReferenceGrantSpec),
+    BackendTlsPolicy(Box<BackendTlsPolicySpec>),
+    /// All labels of a namespace, as selectors can name any.
+    Namespace(BTreeMap<String, String>),
     /// The kind has no fields of interest, or they are unreadable.
     Empty,
 }
@@ -96,14 +113,7 @@ impl Object {
         let annotations = relevant_entries(metadata, "annotations", &mut fault);
         let body = read_body(kind, manifest).unwrap_or_else(|unreadable| {
             fault = Some(unreadable);
-            // The class says whose business it is to report the fault.
-            match manifest["spec"]["ingressClassName"].as_str() {
-                Some(class) if kind == Kind::Ingress => Body::Ingress(IngressSpec {
-                    ingress_class_name: Some(class.to_owned()),
-                    ..IngressSpec::default()
-                }),
-                _ => Body::Empty,
-            }
+            read_responsibility(kind, &manifest["spec"]).unwrap_or(Body::Empty)
         });
 
         Self {
@@ -193,7 +203,71 @@ fn read_body(kind: Kind, manifest: &Value) -> Result<Body, Fault> {
             Body::Plugin(typed(own_fields(manifest), "")?)
         }
         Kind::KongConsumer => Body::Consumer(typed(own_fields(manifest), "")?),
+        Kind::GatewayClass => Body::GatewayClass(typed(spec(), "spec")?),
+        Kind::Gateway => Body::Gateway(typed(spec(), "spec")?),
+        Kind::ListenerSet => Body::ListenerSet(typed(spec(), "spec")?),
+        Kind::HttpRoute => route(spec(), RouteRules::Http)?,
+        Kind::GrpcRoute => route(spec(), RouteRules::Grpc)?,
+        Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute => route(spec(), RouteRules::Stream)?,
+        Kind::ReferenceGrant => Body::ReferenceGrant(typed(spec(), "spec")?),
+        Kind::BackendTlsPolicy => Body::BackendTlsPolicy(typed(spec(), "spec")?),
+        Kind::Namespace => {
+            let labels = manifest["metadata"]["labels"].clone();
+            Body::Namespace(typed(labels, "metadata.labels")?)
+        }
+        Kind::ConfigMap => {
+            let authorities = manifest["data"][CA_KEY].as_str();
+            let entry = authorities.map(|pem| (CA_KEY.to_owned(), pem.into()));
+            Body::Secret(SecretData::from_iter(entry))
+        }
         _ => Body::Empty,
+    })
+}
+
+fn route<R: DeserializeOwned>(spec: Value, rules: fn(Vec<R>) -> RouteRules) -> Result<Body, Fault> {
+    let mut fields: RouteFields<R> = typed(spec, "spec")?;
+
+    // A cluster can have many thousands of routes, most of which have one entry in each list.
+    fields.parent_refs.shrink_to_fit();
+    fields.hostnames.shrink_to_fit();
+    fields.rules.shrink_to_fit();
+    Ok(Body::Route(RouteSpec {
+        parent_refs: fields.parent_refs,
+        hostnames: fields.hostnames,
+        rules: rules(fields.rules),
+    }))
+}
+
+/// Reads those fields of an unreadable object that say whose business it is to report the fault,
+/// and which traffic must not be served without the object.
+fn read_responsibility(kind: Kind, spec: &Value) -> Option<Body> {
+    fn field<T: DeserializeOwned>(spec: &Value, name: &str) -> Option<T> {
+        serde_json::from_value(without_nulls(&spec[name])).ok()
+    }
+
+    Some(match kind {
+        Kind::Ingress => Body::Ingress(IngressSpec {
+            ingress_class_name: Some(field(spec, "ingressClassName")?),
+            ..IngressSpec::default()
+        }),
+        Kind::Gateway => Body::Gateway(Box::new(GatewaySpec {
+            gateway_class_name: field(spec, "gatewayClassName")?,
+            ..GatewaySpec::default()
+        })),
+        Kind::ListenerSet => Body::ListenerSet(Box::new(ListenerSetSpec {
+            parent_ref: field(spec, "parentRef")?,
+            listeners: Vec::new(),
+        })),
+        Kind::BackendTlsPolicy => Body::BackendTlsPolicy(Box::new(BackendTlsPolicySpec {
+            target_refs: field(spec, "targetRefs")?,
+            ..BackendTlsPolicySpec::default()
+        })),
+        _ if kind.is_route() => Body::Route(RouteSpec {
+            parent_refs: field(spec, "parentRefs")?,
+            hostnames: field(spec, "hostnames").unwrap_or_default(),
+            rules: RouteRules::Unreadable,
+        }),
+        _ => return None,
     })
 }
 
@@ -276,5 +350,21 @@ impl Objects {
         let from_first = self.0.range(ObjectRef::new(kind, "", "")..);
         let objects = from_first.map(|(_, object)| &**object);
         objects.take_while(move |object| object.id.kind == kind)
+    }
+
+    /// The objects of a kind in one namespace, by name.
+    pub fn in_namespace(&self, kind: Kind, namespace: &str) -> Vec<&Object> {
+        let from_first = self.0.range(ObjectRef::new(kind, namespace, "")..);
+        let entries = from_first.take_while(|(id, _)| id.kind == kind && id.namespace == namespace);
+        entries.map(|(_, object)| &**object).collect()
+    }
+
+    /// The objects that were added, changed or removed. This is quick if one set stems from the
+    /// other.
+    pub fn changes_since<'s>(&'s self, before: &'s Self) -> impl Iterator<Item = &'s ObjectRef> {
+        before.0.diff(&self.0).map(|change| match change {
+            DiffItem::Add(id, _) | DiffItem::Remove(id, _) => id,
+            DiffItem::Update { new: (id, _), .. } => id,
+        })
     }
 }

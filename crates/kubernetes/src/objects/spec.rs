@@ -95,9 +95,10 @@ pub struct ServicePort {
     /// A number, or the name of a container's port.
     pub target_port: Value,
     pub protocol: String,
+    pub app_protocol: String,
 }
 
-/// The decoded values of a Secret.
+/// The decoded values of a Secret, or the CA certificates of a ConfigMap.
 pub type SecretData = BTreeMap<String, Vec<u8>>;
 
 /// A KongPlugin or KongClusterPlugin.

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::annotations::{self, CA_CERTIFICATES, CLIENT_CERTIFICATE};
 use super::rows::{Rejection, row_id};
 use super::{Pass, Secret};
-use crate::objects::Body;
+use crate::objects::{Body, CA_KEY};
 use crate::objects::spec::IngressSpec;
 use crate::problem::{Checked, Fault};
 use crate::{Kind, Object, Reason};
@@ -36,7 +36,8 @@ impl<'a> Pass<'a> {
             }
 
             let field = format!("spec.tls[{index}].secretName");
-            match self.certificate(ingress, &field, &tls.secret_name) {
+            let namespace = &ingress.id.namespace;
+            match self.certificate(ingress, &field, namespace, &tls.secret_name) {
                 Ok(None) => {}
                 Ok(Some(certificate)) => {
                     let field = format!("spec.tls[{index}].hosts");
@@ -78,13 +79,13 @@ impl<'a> Pass<'a> {
     }
 
     /// The ID of the certificate in the TLS Secret that a field of `user` names.
-    fn certificate(&mut self, user: &Object, field: &str, name: &str) -> Checked<Option<Uuid>> {
-        let Some(secret) = self.secret(user, field, &user.id.namespace, name)? else {
+    pub(super) fn certificate(&mut self, user: &Object, field: &str, namespace: &str, name: &str) -> Checked<Option<Uuid>> {
+        let Some(secret) = self.secret(user, field, namespace, name)? else {
             return Ok(None);
         };
         let owner = &secret.object.id;
         let id = row_id(owner, "certificate");
-        if self.rows.get("certificates", id).is_some() {
+        if !self.rows.allows_repeats && self.rows.get("certificates", id).is_some() {
             return Ok(Some(id));
         }
 
@@ -115,7 +116,7 @@ impl<'a> Pass<'a> {
     ) -> Checked<()> {
         if let Some(name) = service.annotation(CLIENT_CERTIFICATE) {
             let field = annotations::field(CLIENT_CERTIFICATE);
-            if let Some(id) = self.certificate(service, &field, name)? {
+            if let Some(id) = self.certificate(service, &field, &service.id.namespace, name)? {
                 fields["client_certificate"] = json!({"id": id});
             }
         }
@@ -133,10 +134,15 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// The IDs of the CA certificates in a Secret. Each can only exist once, so it is shared.
-    fn authorities_in(&mut self, secret: Secret, field: &str) -> Checked<Vec<Uuid>> {
+    /// The IDs of the CA certificates in a Secret or ConfigMap. Each can only exist once, so it
+    /// is shared.
+    pub(super) fn authorities_in(&mut self, secret: Secret, field: &str) -> Checked<Vec<Uuid>> {
         let owner = &secret.object.id;
         let bundle = authority_text(secret, field)?.trim_end();
+
+        if bundle.is_empty() {
+            return Err(Fault::invalid(field, format!("{owner} has no certificate")).into());
+        }
 
         let mut ids = Vec::new();
         for (index, pem) in bundle.split_inclusive(END_OF_CERTIFICATE).enumerate() {
@@ -184,7 +190,7 @@ impl<'a> Pass<'a> {
 fn authority_text<'s>(secret: Secret<'s>, field: &str) -> Result<&'s str, Fault> {
     secret
         .text("cert", field)
-        .or_else(|_| secret.text("ca.crt", field))
+        .or_else(|_| secret.text(CA_KEY, field))
 }
 
 /// Whether a host of `spec.tls`, which may have a wildcard, stands for the host of a rule.

@@ -150,6 +150,11 @@ impl Pass<'_> {
             return Ok(());
         }
 
+        // The verdict on a name depends on the rows that there are.
+        if matches!(found.reach, Some(Reach::Upstream | Reach::Entity(_))) {
+            self.objects.note_other_input();
+        }
+
         let text = found.value.as_str().unwrap_or_default();
         let objection = match found.reach {
             None => "refers to a vault",

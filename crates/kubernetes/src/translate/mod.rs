@@ -10,8 +10,10 @@
 //! | [`backends`] | services, upstreams and targets |
 //! | [`certificates`] | certificates, SNIs and CA certificates |
 //! | [`consumers`] | consumers, their credentials and groups |
+//! | [`gateway`] | the kinds of Gateway API |
 //! | [`ingress`] | the routes of Ingresses |
 //! | [`isolation`] | keeps objects within their namespace |
+//! | [`lookups`] | notes which objects a part of the translation has read |
 //! | [`paths`] | the path types of Ingresses, as paths of routes |
 //! | [`plugin_config`] | the configuration of a plugin, with values from Secrets |
 //! | [`plugins`] | applies plugins to routes, services, consumers and groups |
@@ -22,8 +24,10 @@ mod annotations;
 mod backends;
 mod certificates;
 mod consumers;
+pub(crate) mod gateway;
 mod ingress;
 mod isolation;
+mod lookups;
 mod paths;
 mod plugin_config;
 mod plugins;
@@ -31,6 +35,7 @@ mod rows;
 mod upstream_policy;
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use ahash::{AHashMap, AHashSet};
@@ -42,6 +47,8 @@ use crate::objects::Body;
 use crate::objects::spec::SecretData;
 use crate::problem::{Checked, Fault};
 use crate::{Kind, Object, ObjectRef, Objects, Problem, Reason, owner_of};
+use gateway::{GatewayState, RouteMemos, WantedService, WantedStatuses};
+use lookups::TrackedObjects;
 use rows::{RowCache, Rows};
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
@@ -61,6 +68,12 @@ pub struct Options {
     /// The namespaces whose objects may run Lua code, name files and vaults, and reach other
     /// namespaces and protected ports. `*` stands for all.
     pub trusted_namespaces: Vec<String>,
+    /// The ports of the pods that the listeners of Gateways can get. `None` turns Gateway API off.
+    pub listener_ports: Option<RangeInclusive<u16>>,
+    /// Whether the load balancers of Gateways send the PROXY protocol.
+    pub gateway_proxy_protocol: bool,
+    /// Whether Gateways with the class `class` are served even if there is no such GatewayClass.
+    pub assumes_gateway_class: bool,
 }
 
 impl Default for Options {
@@ -71,6 +84,9 @@ impl Default for Options {
             own_namespace: String::new(),
             protected_ports: vec![8001, 8002, 8444, 8445],
             trusted_namespaces: Vec::new(),
+            listener_ports: Some(20_000..=29_999),
+            gateway_proxy_protocol: false,
+            assumes_gateway_class: true,
         }
     }
 }
@@ -95,8 +111,12 @@ pub struct Translation {
     pub ours: BTreeSet<ObjectRef>,
     /// Those of `ours` that have no errors, and the Ingresses of which at least one path is served.
     pub accepted: BTreeSet<ObjectRef>,
-    /// The Secrets that objects name, whether or not they exist.
+    /// The Secrets and ConfigMaps that objects name, whether or not they exist.
     pub secrets: BTreeSet<ObjectRef>,
+    /// The Services that Gateways need.
+    pub(crate) services: Vec<WantedService>,
+    /// What the status of our objects of Gateway API should say.
+    pub(crate) statuses: WantedStatuses,
 }
 
 impl Translation {
@@ -121,12 +141,14 @@ impl Translation {
     }
 }
 
-/// Translates objects again and again. It only validates the rows that have changed.
+/// Translates objects again and again. It only validates the rows that have changed, and skips the
+/// routes of Gateways whose inputs haven't.
 pub struct Translator {
     options: Options,
     schemas: Schemas,
     assumes_secrets: bool,
     cache: RowCache,
+    memos: RouteMemos,
 }
 
 impl Translator {
@@ -136,6 +158,7 @@ impl Translator {
             schemas,
             assumes_secrets: false,
             cache: RowCache::default(),
+            memos: RouteMemos::default(),
         }
     }
 
@@ -148,6 +171,7 @@ impl Translator {
 
     /// Translates all objects. `present` is the configuration that the rows will become part of.
     pub fn translate(&mut self, objects: &Objects, present: &Catalog) -> Translation {
+        let objects = &TrackedObjects::new(objects.clone());
         let mut pass = Pass {
             options: &self.options,
             objects,
@@ -159,6 +183,7 @@ impl Translator {
             consumer_namespaces: AHashMap::new(),
             plugins: plugins::PluginState::default(),
             routes: ingress::RouteState::default(),
+            gateways: GatewayState::default(),
         };
 
         if pass.read_class() {
@@ -167,6 +192,7 @@ impl Translator {
             pass.survey_consumers();
             pass.add_global_plugins();
             pass.add_ingresses();
+            pass.add_gateway_api(&mut self.memos);
             pass.add_consumers();
         }
         pass.finish()
@@ -176,7 +202,7 @@ impl Translator {
 /// The state of one translation. Each module adds the methods for its objects.
 struct Pass<'a> {
     options: &'a Options,
-    objects: &'a Objects,
+    objects: &'a TrackedObjects,
     assumes_secrets: bool,
     /// Whether objects without a class are ours.
     is_default_class: bool,
@@ -188,6 +214,7 @@ struct Pass<'a> {
     consumer_namespaces: AHashMap<&'a str, &'a str>,
     plugins: plugins::PluginState<'a>,
     routes: ingress::RouteState<'a>,
+    gateways: GatewayState<'a>,
 }
 
 impl<'a> Pass<'a> {
@@ -241,10 +268,7 @@ impl<'a> Pass<'a> {
     /// The objects of a kind that are of our class, the oldest first.
     fn of_our_class(&self, kind: Kind) -> Vec<&'a Object> {
         let all = self.objects.of_kind(kind);
-        let mut ours = Vec::from_iter(all.filter(|object| self.has_our_class(object)));
-        // The sort is stable, so namespace and name decide between objects of the same second.
-        ours.sort_by_key(|object| object.created.unwrap_or(i64::MAX));
-        ours
+        oldest_first(all.filter(|object| self.has_our_class(object)))
     }
 
     fn report_unsupported_kinds(&mut self) {
@@ -291,7 +315,16 @@ impl<'a> Pass<'a> {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Secret<'a>>, Fault> {
-        let id = ObjectRef::new(Kind::Secret, namespace, name);
+        self.named_data(user, field, ObjectRef::new(Kind::Secret, namespace, name))
+    }
+
+    /// Like [`Self::secret`], for a Secret or ConfigMap.
+    fn named_data(
+        &mut self,
+        user: &Object,
+        field: &str,
+        id: ObjectRef,
+    ) -> Result<Option<Secret<'a>>, Fault> {
         self.result.secrets.insert(id.clone());
 
         match self.objects.get(&id) {
@@ -324,7 +357,14 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// A readable Secret.
+/// Sorts objects that come by namespace and name. These decide between those of the same second.
+fn oldest_first<'o>(objects: impl IntoIterator<Item = &'o Object>) -> Vec<&'o Object> {
+    let mut sorted = Vec::from_iter(objects);
+    sorted.sort_by_cached_key(|object| object.created.unwrap_or(i64::MAX));
+    sorted
+}
+
+/// A readable Secret or ConfigMap.
 #[derive(Clone, Copy)]
 struct Secret<'a> {
     object: &'a Object,

@@ -3,6 +3,8 @@
 //! As in Kong, a plugin that is named both by an Ingress or Service and by a consumer or group of
 //! the same namespace only applies to their combinations.
 
+use std::collections::BTreeSet;
+use std::hash::Hash;
 use std::rc::Rc;
 
 use ahash::AHashMap;
@@ -45,6 +47,19 @@ struct Combination {
     is_limited: bool,
     /// The routes and services of those.
     scopes: Vec<Scope>,
+}
+
+impl PluginState<'_> {
+    /// Has plugins read again when they are next named, so that their inputs are noted.
+    pub fn forget_configs(&mut self) {
+        self.configs.clear();
+    }
+
+    /// The state that the plugins of routes depend on, apart from objects.
+    pub fn shared_inputs(&self) -> impl Hash {
+        let combined = BTreeSet::from_iter(self.combinations.keys());
+        (combined, self.global_fault.as_ref().map(|fault| &fault.message))
+    }
 }
 
 impl<'a> Pass<'a> {
@@ -121,6 +136,7 @@ impl<'a> Pass<'a> {
                     self.plugins.combinations.get_mut(&(namespace, &plugin.id))
             {
                 combination.is_limited = true;
+                self.objects.note_other_input();
             }
 
             let field = || annotations::field(PLUGINS);
@@ -147,7 +163,13 @@ impl<'a> Pass<'a> {
         for plugin in plugins {
             let key = (user.id.namespace.as_str(), &plugin.object.id);
             match self.plugins.combinations.get_mut(&key) {
-                Some(combination) => combination.scopes.push(scope),
+                Some(combination) => {
+                    self.objects.note_other_input();
+                    // Each route of a Gateway adds the services that it shares with others.
+                    if scope.0 != "service" || !combination.scopes.contains(&scope) {
+                        combination.scopes.push(scope);
+                    }
+                }
                 None => faults.extend(self.attach(plugin, &[scope]).err()),
             }
         }

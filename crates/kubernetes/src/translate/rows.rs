@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ahash::{AHashMap, RandomState};
 use schema::references::is_credential;
-use schema::{EntitySchema, Value, Violations, located, validate};
+use schema::{Value, Violations, located, validate};
 use troop_catalog::row::automatic_fields;
 use troop_catalog::vault::process_variable;
 use troop_catalog::{Catalog, Row, Schemas, unique_values};
@@ -51,6 +51,21 @@ pub struct ValidRow {
     /// For a plugin, the options of Kong Enterprise that were given but have no effect.
     pub ignored: Vec<&'static str>,
     unique_values: Vec<UniqueValue>,
+    input_hash: u64,
+}
+
+/// Identifies a row and its input, so that a later translation can add it again without the input.
+#[derive(Clone, Copy)]
+pub struct RowReceipt {
+    entity_name: &'static str,
+    id: Uuid,
+    input_hash: u64,
+}
+
+struct AddedRow {
+    valid: Arc<ValidRow>,
+    /// Whether an earlier entry has the same row.
+    is_repeated: bool,
 }
 
 /// The entity, the field and the value.
@@ -103,9 +118,13 @@ pub struct Rows<'a> {
     schemas: &'a Schemas,
     pub present: &'a Catalog,
     cache: &'a mut RowCache,
-    added: Vec<Arc<ValidRow>>,
-    by_id: AHashMap<(&'static str, Uuid), Arc<Row>>,
+    added: Vec<AddedRow>,
+    by_id: AHashMap<(&'static str, Uuid), Arc<ValidRow>>,
     claims: AHashMap<UniqueValue, Arc<Row>>,
+    /// Whether adding a row again with the same input shares it, instead of being a conflict.
+    pub allows_repeats: bool,
+    /// Counts the rows that were rejected because of other rows.
+    pub conflicts: usize,
 }
 
 impl<'a> Rows<'a> {
@@ -119,6 +138,8 @@ impl<'a> Rows<'a> {
             added: Vec::with_capacity(expected),
             by_id: AHashMap::with_capacity(expected),
             claims: AHashMap::with_capacity(expected),
+            allows_repeats: false,
+            conflicts: 0,
         }
     }
 
@@ -130,23 +151,78 @@ impl<'a> Rows<'a> {
         id: Uuid,
         input: Value,
     ) -> Result<Arc<ValidRow>, Rejection> {
-        let valid = self.validated(owner, entity_name, id, input)?;
-        self.claim(&valid)?;
+        let receipt = RowReceipt {
+            entity_name,
+            id,
+            input_hash: self.cache.hasher.hash_one((owner, &input)),
+        };
+        if self.allows_repeats
+            && let Some(valid) = self.already_added(receipt).cloned()
+        {
+            self.added.push(AddedRow {
+                valid: Arc::clone(&valid),
+                is_repeated: true,
+            });
+            return Ok(valid);
+        }
+
+        let valid = match self.cached(receipt) {
+            Some(result) => result?,
+            None => self.validate(owner, receipt, input)?,
+        };
+        self.claim(&valid).inspect_err(|_| self.conflicts += 1)?;
         Ok(valid)
+    }
+
+    /// The receipts of the rows that were added or shared after a checkpoint.
+    pub fn receipts_since(&self, checkpoint: usize) -> Box<[RowReceipt]> {
+        let added = self.added[checkpoint..].iter();
+        let receipts = added.map(|AddedRow { valid, .. }| RowReceipt {
+            entity_name: valid.row.schema.name,
+            id: valid.row.id,
+            input_hash: valid.input_hash,
+        });
+        receipts.collect()
+    }
+
+    /// Adds rows of the previous translation again. Returns false, and adds none, if one of them
+    /// has to be validated anew or is in conflict.
+    pub fn add_again(&mut self, receipts: &[RowReceipt]) -> bool {
+        let checkpoint = self.checkpoint();
+        for &receipt in receipts {
+            if self.already_added(receipt).is_some() {
+                continue;
+            }
+            let valid = self.cached(receipt).and_then(Result::ok);
+            if valid.is_none_or(|valid| self.claim(&valid).is_err()) {
+                self.roll_back(checkpoint);
+                return false;
+            }
+        }
+        true
+    }
+
+    fn already_added(&self, receipt: RowReceipt) -> Option<&Arc<ValidRow>> {
+        let valid = self.by_id.get(&(receipt.entity_name, receipt.id));
+        valid.filter(|valid| valid.input_hash == receipt.input_hash)
     }
 
     /// Adds a row of the present configuration as it is.
     pub fn keep(&mut self, row: &Arc<Row>) -> Result<(), Rejection> {
-        self.claim(&Arc::new(ValidRow::of(Arc::clone(row), Vec::new())))
+        self.claim(&Arc::new(ValidRow::of(Arc::clone(row), Vec::new(), 0)))
     }
 
     pub fn get(&self, entity_name: &'static str, id: Uuid) -> Option<&Arc<Row>> {
-        self.by_id.get(&(entity_name, id))
+        self.by_id.get(&(entity_name, id)).map(|valid| &valid.row)
     }
 
     pub fn of_entity(&self, entity_name: &str) -> impl Iterator<Item = &Arc<Row>> {
-        let rows = self.added.iter().map(|valid| &valid.row);
-        rows.filter(move |row| row.schema.name == entity_name)
+        self.all().filter(move |row| row.schema.name == entity_name)
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Arc<Row>> {
+        let distinct = self.added.iter().filter(|added| !added.is_repeated);
+        distinct.map(|added| &added.valid.row)
     }
 
     /// Whether a row other than `id` has this name, and would win a conflict over it.
@@ -165,7 +241,10 @@ impl<'a> Rows<'a> {
     /// Removes the rows that were added after a checkpoint. The keys of credentials stay taken, so
     /// that the clients of a refused consumer don't turn into those of a newer one.
     pub fn roll_back(&mut self, checkpoint: usize) {
-        for valid in self.added.drain(checkpoint..) {
+        for AddedRow { valid, is_repeated } in self.added.drain(checkpoint..) {
+            if is_repeated {
+                continue;
+            }
             self.by_id.remove(&(valid.row.schema.name, valid.row.id));
             if !is_credential(valid.row.schema) {
                 for value in &valid.unique_values {
@@ -189,7 +268,7 @@ impl<'a> Rows<'a> {
         let pass = self.cache.pass;
         self.cache.rows.retain(|_, row| row.used_in_pass == pass);
 
-        let mut rows = Vec::from_iter(self.added.iter().map(|valid| Arc::clone(&valid.row)));
+        let mut rows = Vec::from_iter(self.all().cloned());
         rows.sort_by_cached_key(|row| {
             let mut entities = ENTITIES.iter();
             entities.position(|entity| entity.name == row.schema.name)
@@ -197,47 +276,48 @@ impl<'a> Rows<'a> {
         rows
     }
 
-    fn validated(
+    /// The result of validating the same input before, unless it no longer holds.
+    fn cached(&mut self, receipt: RowReceipt) -> Option<Result<Arc<ValidRow>, Rejection>> {
+        let cached = self.cache.rows.get_mut(&(receipt.entity_name, receipt.id));
+        let cached = cached.filter(|cached| cached.input_hash == receipt.input_hash)?;
+        cached.used_in_pass = self.cache.pass;
+        let valid = match &mut cached.result {
+            Ok(valid) => valid,
+            Err(fields) => return Some(Err(Rejection::Invalid(fields.clone()))),
+        };
+
+        match self.present.get(receipt.entity_name, &receipt.id) {
+            None => {}
+            Some(before) if Arc::ptr_eq(before, &valid.row) => {}
+            // The row was written and read back. Sharing it keeps one copy in memory.
+            Some(before) if before.same_content(&valid.row) => {
+                if let Some(unshared) = Arc::get_mut(valid) {
+                    unshared.row = Arc::clone(before);
+                }
+            }
+            // Automatic values, such as generated secrets, must be taken from the present row.
+            Some(_) => return None,
+        }
+        Some(Ok(Arc::clone(valid)))
+    }
+
+    fn validate(
         &mut self,
         owner: &ObjectRef,
-        entity_name: &'static str,
-        id: Uuid,
+        receipt: RowReceipt,
         input: Value,
     ) -> Result<Arc<ValidRow>, Rejection> {
-        let input_hash = self.cache.hasher.hash_one((owner, &input));
-        let before = self.present.get(entity_name, &id);
-
-        if let Some(cached) = self.cache.rows.get_mut(&(entity_name, id))
-            && cached.input_hash == input_hash
-        {
-            cached.used_in_pass = self.cache.pass;
-            let valid = cached.result.as_mut();
-            let valid = valid.map_err(|fields| Rejection::Invalid(fields.clone()))?;
-            match before {
-                None => return Ok(Arc::clone(valid)),
-                Some(before) if Arc::ptr_eq(before, &valid.row) => return Ok(Arc::clone(valid)),
-                // The row was written and read back. Sharing it keeps one copy in memory.
-                Some(before) if before.same_content(&valid.row) => {
-                    if let Some(unshared) = Arc::get_mut(valid) {
-                        unshared.row = Arc::clone(before);
-                    }
-                    return Ok(Arc::clone(valid));
-                }
-                // Automatic values, such as generated secrets, must be taken from the present row.
-                Some(_) => {}
-            }
-        }
-
-        let schema = entity(entity_name).expect("only bundled entities are translated");
-        let result = validate_row(self.schemas, schema, owner, id, input, before)
+        let before = self.present.get(receipt.entity_name, &receipt.id);
+        let result = validate_row(self.schemas, owner, receipt, input, before)
             .map(Arc::new)
             .map_err(|violations| invalid_fields(&violations));
+
         let cached = CachedRow {
-            input_hash,
+            input_hash: receipt.input_hash,
             used_in_pass: self.cache.pass,
             result: result.clone(),
         };
-        self.cache.rows.insert((entity_name, id), cached);
+        self.cache.rows.insert((receipt.entity_name, receipt.id), cached);
         result.map_err(Rejection::Invalid)
     }
 
@@ -272,19 +352,22 @@ impl<'a> Rows<'a> {
         }
 
         match self.by_id.entry((row.schema.name, row.id)) {
-            Entry::Occupied(holder) => return Err(taken("id", holder.get())),
-            Entry::Vacant(place) => place.insert(Arc::clone(row)),
+            Entry::Occupied(holder) => return Err(taken("id", &holder.get().row)),
+            Entry::Vacant(place) => place.insert(Arc::clone(valid)),
         };
         for value in &valid.unique_values {
             self.claims.insert(Arc::clone(value), Arc::clone(row));
         }
-        self.added.push(Arc::clone(valid));
+        self.added.push(AddedRow {
+ valid: Arc::clone(valid),
+ is_repeated: false,
+});
         Ok(())
     }
 }
 
 impl ValidRow {
-    fn of(row: Arc<Row>, ignored: Vec<&'static str>) -> Self {
+    fn of(row: Arc<Row>, ignored: Vec<&'static str>, input_hash: u64) -> Self {
         let values = unique_values(row.schema, &row.indexed()).into_iter();
         let values = values.map(|(field, value)| Arc::new((row.schema.name, field, value)));
         let reaching = match row.schema.name {
@@ -295,6 +378,7 @@ impl ValidRow {
             unique_values: values.collect(),
             reaching,
             ignored,
+            input_hash,
             row,
         }
     }
@@ -303,12 +387,13 @@ impl ValidRow {
 /// Completes and validates a row. It keeps the automatic values of the row that it replaces.
 fn validate_row(
     schemas: &Schemas,
-    schema: &'static EntitySchema,
     owner: &ObjectRef,
-    id: Uuid,
+    receipt: RowReceipt,
     input: Value,
     before: Option<&Arc<Row>>,
 ) -> Result<ValidRow, Violations> {
+    let schema = entity(receipt.entity_name).expect("only bundled entities are translated");
+    let id = receipt.id;
     let Value::Object(mut input) = input else {
         return Err(Violations::entity("expected an object"));
     };
@@ -338,7 +423,7 @@ fn validate_row(
         Some(before) => Arc::new(row).in_place_of(before),
         None => Arc::new(row),
     };
-    Ok(ValidRow::of(row, ignored))
+    Ok(ValidRow::of(row, ignored, receipt.input_hash))
 }
 
 fn invalid_fields(violations: &Violations) -> Vec<InvalidField> {

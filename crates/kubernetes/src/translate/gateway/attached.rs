@@ -35,7 +35,7 @@ pub struct Attachment<'a> {
 }
 
 /// The protocols of listeners.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ListenerProtocol {
     Http,
     Https,
@@ -45,8 +45,22 @@ pub enum ListenerProtocol {
     Udp,
 }
 
+impl ListenerProtocol {
+    /// The name in the rows of listeners and routes.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Https => "https",
+            Self::TlsTerminate => "tls",
+            Self::TlsPassthrough => "tls_passthrough",
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+        }
+    }
+}
+
 /// The certificate that a Gateway presents to backends with a BackendTLSPolicy.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ClientCertificate {
     None,
     /// The ID of the certificate's row.

@@ -28,7 +28,7 @@ pub struct WantedPort {
 }
 
 /// What has become of a [`WantedService`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ServiceState {
     /// The Service has all wanted ports, and clients reach it at these IP addresses or host names.
     Ready(Vec<String>),

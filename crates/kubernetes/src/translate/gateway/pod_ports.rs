@@ -1,0 +1,69 @@
+//! Gives each port of a Gateway a port of the pods, which no other Gateway has.
+//!
+//! The rows of listeners are the only record of this, so a new leader finds the same ports.
+
+use std::ops::RangeInclusive;
+
+use ahash::{AHashMap, AHashSet};
+use troop_catalog::Catalog;
+use troop_model::Listener;
+
+use crate::translate::rows::row_id;
+use crate::{ObjectRef, owner_of};
+
+pub struct PodPorts {
+    range: RangeInclusive<u16>,
+    /// The pod port of each Gateway's port, which is for UDP or for TCP.
+    assigned: AHashMap<(ObjectRef, u16, bool), u16>,
+    /// Includes the ports that this translation gives up, as Services still lead to them.
+    taken: AHashSet<u16>,
+}
+
+impl PodPorts {
+    pub fn new(range: RangeInclusive<u16>, present: &Catalog) -> Self {
+        let (mut assigned, mut taken) = (AHashMap::new(), AHashSet::new());
+        let mut owners = AHashMap::new();
+
+        for row in present.rows("listeners") {
+            let Some(listener) = row.typed::<Listener>() else {
+                continue;
+            };
+            taken.insert(listener.port);
+            let (Some(gateway), Some(port)) = (owner_of(row), listener.external_port) else {
+                continue;
+            };
+
+            // Two leaders on the sides of a partition may have given one port to two Gateways.
+            let key = (gateway, port, listener.protocol == "udp");
+            let owner = owners.entry(listener.port).or_insert_with(|| key.clone());
+            if *owner == key && range.contains(&listener.port) {
+                assigned.insert(key, listener.port);
+            }
+        }
+        Self {
+            range,
+            assigned,
+            taken,
+        }
+    }
+
+    /// Returns `None` if all ports are taken.
+    pub fn port_for(&mut self, gateway: &ObjectRef, port: u16, is_udp: bool) -> Option<u16> {
+        let key = (gateway.clone(), port, is_udp);
+        if let Some(&pod_port) = self.assigned.get(&key) {
+            return Some(pod_port);
+        }
+
+        // The search starts at a hash. So a port that was just given up is unlikely to be chosen,
+        // and pods that have lost their store mostly arrive at the same ports again.
+        let hash = row_id(gateway, &format!("port/{port}/{is_udp}")).as_fields().0;
+        let start = (hash as usize).checked_rem(self.range.len())?;
+        let mut candidates = self.range.clone().skip(start).chain(self.range.clone());
+        let pod_port = candidates.find(|candidate| !self.taken.contains(candidate))?;
+
+        tracing::debug!(%gateway, port, is_udp, pod_port, "assigned a port of the pods");
+        self.taken.insert(pod_port);
+        self.assigned.insert(key, pod_port);
+        Some(pod_port)
+    }
+}
