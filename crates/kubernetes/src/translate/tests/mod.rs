@@ -2,6 +2,7 @@
 
 mod backends;
 mod consumers;
+mod gateway;
 mod isolation;
 mod plugins;
 mod properties;
@@ -21,6 +22,7 @@ use crate::{Kind, Object, ObjectRef, Objects, Options, Reason, Translation, Tran
 pub fn schemas() -> Schemas {
     Schemas {
         find_subschema: Arc::new(|_, name| Some(registry::plugin(name)?.subschema())),
+        features: vec![troop_model::LISTENERS, troop_model::EXPRESSIONS],
         ..Schemas::bare()
     }
 }
@@ -28,6 +30,7 @@ pub fn schemas() -> Schemas {
 /// Objects, and the configuration that they have resulted in.
 struct Cluster {
     objects: Objects,
+    options: Options,
     translator: Translator,
     catalog: Catalog,
     translation: Translation,
@@ -50,7 +53,8 @@ impl Cluster {
         };
         let mut cluster = Self {
             objects: Objects::default(),
-            translator: Translator::new(options, schemas()),
+            translator: Translator::new(options.clone(), schemas()),
+            options,
             catalog: Catalog::default(),
             translation: Translation::default(),
             applied: 0,
@@ -79,7 +83,14 @@ impl Cluster {
         self.translate()
     }
 
-    /// Also checks that the rows are consistent, and that translating again changes nothing.
+    /// Replaces the translator, as a new leader does.
+    fn restart(&mut self) -> &mut Self {
+        self.translator = Translator::new(self.options.clone(), schemas());
+        self
+    }
+
+    /// Also checks that the rows are consistent, and that translating again changes nothing, with
+    /// or without what the translator remembers.
     fn translate(&mut self) -> &mut Self {
         self.translation = self.translator.translate(&self.objects, &self.catalog);
         self.catalog = self.catalog.edited(&self.translation.edits(&self.catalog));
@@ -91,9 +102,14 @@ impl Cluster {
                 assert!(self.catalog.get(entity, &id).is_some(), "{}", row.text());
             }
         }
-        let again = self.translator.translate(&self.objects, &self.catalog);
-        let edits = again.edits(&self.catalog);
-        assert!(edits.is_empty(), "{edits:?}");
+        let mut fresh = Translator::new(self.options.clone(), schemas());
+        for translator in [&mut self.translator, &mut fresh] {
+            let again = translator.translate(&self.objects, &self.catalog);
+            let edits = again.edits(&self.catalog);
+            assert!(edits.is_empty(), "{edits:?}");
+            assert_eq!(again.statuses, self.translation.statuses);
+            assert_eq!(again.secrets, self.translation.secrets);
+        }
         self
     }
 
@@ -112,6 +128,11 @@ impl Cluster {
     }
 
     fn send(&self, method: &str, url: &str, headers: &[(&str, &str)]) -> String {
+        self.send_to(None, method, url, headers)
+    }
+
+    /// Sends a request to the port of a listener, or else to that of the proxy.
+    fn send_to(&self, port: Option<u16>, method: &str, url: &str, headers: &[(&str, &str)]) -> String {
         let (host, target) = url.split_at(url.find('/').unwrap());
         let snapshot = Arc::new(offline::snapshot(
             self.catalog.clone(),
@@ -119,6 +140,7 @@ impl Cluster {
         ));
         let mut x = exchange(method, target, &[&[("Host", host)], headers].concat());
         x.configuration = snapshot.clone();
+        x.client.local_port = port.unwrap_or(x.client.local_port);
 
         let Some(found) = snapshot.find_route(&x) else {
             return "404".to_owned();
