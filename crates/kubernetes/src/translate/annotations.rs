@@ -1,6 +1,7 @@
 //! Which annotations there are, and the fields of entities that they set.
 
 use schema::{Value, closest, json};
+use troop_snapshot::weighted_routes::{SPLIT_TAG, WEIGHT_TAG};
 
 use crate::problem::Fault;
 use crate::{ENDPOINTS_TAG, Kind, OWNER_TAG, Object, Reason};
@@ -43,6 +44,18 @@ const ROUTE_FIELDS: &[(&str, Format)] = &[
     ("konghq.com/response-buffering", Format::Flag),
     ("konghq.com/snis", Format::List),
     ("konghq.com/strip-path", Format::Flag),
+];
+
+/// The annotations that HTTPRoutes and GRPCRoutes share with Ingresses.
+const OF_REQUEST_ROUTES: &[&str] = &[
+    PLUGINS,
+    FORCE_SSL_REDIRECT,
+    "konghq.com/https-redirect-status-code",
+    "konghq.com/preserve-host",
+    "konghq.com/protocols",
+    "konghq.com/request-buffering",
+    "konghq.com/response-buffering",
+    "konghq.com/strip-path",
 ];
 
 /// The annotations of a Service that set the service's field of the same name.
@@ -98,6 +111,8 @@ fn supported(kind: Kind) -> impl Iterator<Item = &'static str> {
                 SERVICE_UPSTREAM,
             ],
         ),
+        Kind::HttpRoute | Kind::GrpcRoute => (&[], OF_REQUEST_ROUTES),
+        Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute => (&[], &[PLUGINS]),
         Kind::KongConsumer | Kind::KongConsumerGroup => (&[], &[PLUGINS]),
         _ => (&[], &[]),
     };
@@ -144,8 +159,9 @@ pub fn tags(object: &Object) -> Vec<&str> {
 }
 
 fn is_usable_tag(tag: &str) -> bool {
-    !tag.starts_with(OWNER_TAG)
-        && !tag.starts_with(ENDPOINTS_TAG)
+    // With the tags of a split, a route could take a share of another namespace's requests.
+    let reserved = [OWNER_TAG, ENDPOINTS_TAG, WEIGHT_TAG, SPLIT_TAG];
+    !reserved.iter().any(|start| tag.starts_with(start))
         && !tag.contains(|c: char| c == '/' || c.is_ascii_control())
 }
 
@@ -192,6 +208,11 @@ fn unknown_kong_annotation(kind: Kind, name: &str) -> (Reason, String) {
         let message = format!("unknown annotation; did you mean '{PLUGINS}'?");
         return (Reason::Invalid, message);
     }
+    let is_condition = name.starts_with(HEADERS) || matches!(short_name, "methods" | "snis");
+    if kind.is_route() && is_condition {
+        let message = "not supported here; put the condition into the route's spec".to_owned();
+        return (Reason::Unsupported, message);
+    }
     if kind == Kind::Service && name == "konghq.com/ca-certificates-configmaps" {
         let message = format!("not supported; use '{CA_CERTIFICATES}'");
         return (Reason::Unsupported, message);
@@ -201,6 +222,7 @@ fn unknown_kong_annotation(kind: Kind, name: &str) -> (Reason, String) {
         _ if name == "konghq.com/override" => {
             "KongIngress is not supported; use annotations and a KongUpstreamPolicy".to_owned()
         }
+        _ if is_for(Kind::Ingress) && kind.is_route() => "has no effect on this kind".to_owned(),
         _ if is_for(Kind::Ingress) => "has no effect here; put it on the Ingress".to_owned(),
         _ if is_for(Kind::Service) => "has no effect here; put it on the Service".to_owned(),
         Some(similar) => format!("unknown annotation; did you mean '{PREFIX}{similar}'?"),

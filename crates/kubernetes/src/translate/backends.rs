@@ -2,18 +2,24 @@
 //! named as by Kong's controller.
 
 use schema::{Value, json};
+use troop_snapshot::upstream_names::{DNS_NAME_TAG, SERVER_NAME_TAG, URI_TAG};
 use uuid::Uuid;
 
 use super::annotations::{self, HOST_HEADER, SERVICE_UPSTREAM, UPSTREAM_POLICY};
+use super::gateway::attached::{ClientCertificate, VerifiedTls};
 use super::isolation::{Address, Port, not_trusted};
 use super::rows::row_id;
 use super::{Pass, upstream_policy};
 use crate::objects::Body;
+use crate::objects::gateway::SubjectAltName;
 use crate::objects::spec::{BackendPort, IngressBackend, ServicePort, ServiceSpec};
 use crate::problem::{Checked, Fault, require_none};
 use crate::{ENDPOINTS_TAG, Kind, Object, ObjectRef, Reason};
 
 const EXTERNAL_NAME: &str = "ExternalName";
+
+/// How many intermediate certificates a BackendTLSPolicy allows, unless an annotation says it.
+const POLICY_VERIFY_DEPTH: u8 = 8;
 
 /// What the names of the gateway's container ports start with, other than the proxy's.
 const PROTECTED_PORT_NAMES: [&str; 4] = ["admin", "cluster", "manager", "status"];
@@ -46,16 +52,31 @@ impl<'a> Pass<'a> {
 
         let key = (&service.id, port.port);
         if !self.backends.contains_key(&key) {
-            let checkpoint = self.rows.checkpoint();
-            let added = self.add_service(service, spec, &port);
-            if let Err(faults) = &added {
-                self.rows.roll_back(checkpoint);
-                self.report(service, faults.clone());
-            }
+            let fields = Value::Object(annotations::service_fields(service));
+            let added = self.add_service_variant(service, spec, &port, "", fields);
             self.backends.insert(key, added);
         }
         let added = self.backends[&key].as_ref().copied();
         added.map_err(|faults| Fault::depends_on("", &id, faults))
+    }
+
+    /// Adds a service with these fields for a Service's port, or else reports the Service's faults.
+    /// `variant` is the end of its name, and is empty if the fields are those of the annotations.
+    pub(super) fn add_service_variant(
+        &mut self,
+        service: &'a Object,
+        spec: &ServiceSpec,
+        port: &ServicePort,
+        variant: &str,
+        fields: Value,
+    ) -> Checked<Uuid> {
+        let checkpoint = self.rows.checkpoint();
+        let added = self.add_service(service, spec, port, variant, fields);
+        if let Err(faults) = &added {
+            self.rows.roll_back(checkpoint);
+            self.report(service, faults.clone());
+        }
+        added
     }
 
     fn add_service(
@@ -63,6 +84,8 @@ impl<'a> Pass<'a> {
         service: &'a Object,
         spec: &ServiceSpec,
         port: &ServicePort,
+        variant: &str,
+        mut fields: Value,
     ) -> Checked<Uuid> {
         let ObjectRef {
             namespace, name, ..
@@ -75,14 +98,18 @@ impl<'a> Pass<'a> {
         let upstream = self.add_upstream(service, spec, port, &upstream_name);
         faults.extend(upstream.err().unwrap_or_default());
 
-        let mut fields = Value::Object(annotations::service_fields(service));
-        fields["name"] = format!("{namespace}.{name}.{number}").into();
+        // The certificates that a variant has chosen come before those of the annotations.
+        let mut certificates = json!({});
+        let added = self.add_service_certificates(service, &mut certificates);
+        faults.extend(added.err().unwrap_or_default());
+        for (field, value) in certificates.as_object().into_iter().flatten() {
+            if fields.get(field).is_none() {
+                fields[field] = value.clone();
+            }
+        }
+
+        fields["name"] = format!("{namespace}.{name}.{number}{variant}").into();
         fields["host"] = upstream_name.into();
-        faults.extend(
-            self.add_service_certificates(service, &mut fields)
-                .err()
-                .unwrap_or_default(),
-        );
         let protocol = fields["protocol"].as_str().unwrap_or("http");
         if !matches!(protocol, "http" | "https" | "grpc" | "grpcs") {
             let message = "expected one of: http, https, grpc, grpcs";
@@ -90,7 +117,7 @@ impl<'a> Pass<'a> {
         }
         require_none(faults)?;
 
-        let id = row_id(&service.id, &format!("service/{number}"));
+        let id = row_id(&service.id, &format!("service/{number}{variant}"));
         let added = self.rows.add(&service.id, "services", id, fields);
         added.map_err(|rejection| {
             rejection.faults(|field| match field {
@@ -102,7 +129,7 @@ impl<'a> Pass<'a> {
         Ok(id)
     }
 
-    fn add_upstream(
+    pub(super) fn add_upstream(
         &mut self,
         service: &Object,
         spec: &ServiceSpec,
@@ -150,7 +177,7 @@ impl<'a> Pass<'a> {
 
     /// The only target of a Service's port. Its name is in DNS, so that a node that doesn't know
     /// the Service's endpoints can use its cluster IP.
-    fn target(
+    pub(super) fn target(
         &self,
         service: &Object,
         spec: &ServiceSpec,
@@ -234,6 +261,44 @@ impl<'a> Pass<'a> {
         self.report(policy, faults);
         fault
     }
+}
+
+/// Makes a service verify its server as a BackendTLSPolicy says, whatever its annotations say.
+pub fn apply_tls_policy(fields: &mut Value, policy: &VerifiedTls, client: ClientCertificate) {
+    if let ClientCertificate::Valid(id) = client {
+        fields["client_certificate"] = json!({"id": id});
+    }
+    fields["tls_verify"] = true.into();
+    fields["ca_certificates"] = json!(Some(&policy.authorities).filter(|ids| !ids.is_empty()));
+    if fields["tls_verify_depth"].is_null() {
+        fields["tls_verify_depth"] = POLICY_VERIFY_DEPTH.into();
+    }
+
+    let mut tags = vec![format!("{SERVER_NAME_TAG}{}", policy.hostname)];
+    for name in policy.subject_alt_names {
+        tags.push(match name {
+            SubjectAltName::Hostname { hostname } => format!("{DNS_NAME_TAG}{hostname}"),
+            SubjectAltName::Uri { uri } => {
+                let encoded = uri.replace('%', "%25").replace('/', "%2F");
+                format!("{URI_TAG}{}", encoded.replace(',', "%2C"))
+            }
+        });
+    }
+    replace_tags(fields, &[SERVER_NAME_TAG, DNS_NAME_TAG, URI_TAG], tags);
+}
+
+/// Removes the tags that begin with one of `starts`, and adds others.
+pub fn replace_tags(fields: &mut Value, starts: &[&str], added: Vec<String>) {
+    let before = fields["tags"].as_array().into_iter().flatten();
+    let mut tags = Vec::from_iter(before.filter_map(Value::as_str).map(str::to_owned));
+    tags.retain(|tag| !starts.iter().any(|start| tag.starts_with(start)));
+
+    for tag in added {
+        if !tags.contains(&tag) {
+            tags.push(tag);
+        }
+    }
+    fields["tags"] = tags.into();
 }
 
 fn find_port(spec: &ServiceSpec, wanted: &BackendPort) -> Option<ServicePort> {

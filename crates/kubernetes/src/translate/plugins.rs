@@ -1,7 +1,7 @@
 //! Applies plugins to routes, services, consumers and groups, or to all requests.
 //!
-//! As in Kong, a plugin that is named both by an Ingress or Service and by a consumer or group of
-//! the same namespace only applies to their combinations.
+//! As in Kong, a plugin that is named both by an Ingress, route or Service and by a consumer or
+//! group of the same namespace only applies to their combinations.
 
 use std::collections::BTreeSet;
 use std::hash::Hash;
@@ -43,7 +43,7 @@ pub struct PluginState<'a> {
 struct Combination {
     /// The number of consumers and groups that name the plugin.
     clients: usize,
-    /// Whether an Ingress or Service names it too, even one that is refused.
+    /// Whether an Ingress, route or Service names it too, even one that is refused.
     is_limited: bool,
     /// The routes and services of those.
     scopes: Vec<Scope>,
@@ -58,7 +58,10 @@ impl PluginState<'_> {
     /// The state that the plugins of routes depend on, apart from objects.
     pub fn shared_inputs(&self) -> impl Hash {
         let combined = BTreeSet::from_iter(self.combinations.keys());
-        (combined, self.global_fault.as_ref().map(|fault| &fault.message))
+        (
+            combined,
+            self.global_fault.as_ref().map(|fault| &fault.message),
+        )
     }
 }
 
@@ -120,36 +123,41 @@ impl<'a> Pass<'a> {
         user: &'a Object,
         faults: &mut Vec<Fault>,
     ) -> Vec<Rc<PluginConfig<'a>>> {
-        let (kind, namespace) = (user.id.kind, user.id.namespace.as_str());
         let mut configs = Vec::new();
-
         for name in annotations::list(user, PLUGINS) {
-            let plugin = match self.find_plugin(namespace, name) {
-                Ok(plugin) => plugin,
-                Err(fault) => {
-                    faults.push(fault);
-                    continue;
-                }
-            };
-            if matches!(kind, Kind::Ingress | Kind::Service)
-                && let Some(combination) =
-                    self.plugins.combinations.get_mut(&(namespace, &plugin.id))
-            {
-                combination.is_limited = true;
-                self.objects.note_other_input();
-            }
-
-            let field = || annotations::field(PLUGINS);
-            match self.config_of(plugin) {
-                Ok(config) if can_apply_to(plugin, kind) => configs.push(config),
-                Ok(_) => {
-                    let message = format!("{} can't be applied to this kind", plugin.id);
-                    faults.push(Fault::invalid(field(), message));
-                }
-                Err(causes) => faults.push(Fault::depends_on(field(), &plugin.id, &causes)),
+            match self.plugin_named(user, name) {
+                Ok(config) => configs.push(config),
+                Err(fault) => faults.push(fault),
             }
         }
         configs
+    }
+
+    /// A plugin that an object names. A fault has the field of the annotation.
+    pub(super) fn plugin_named(
+        &mut self,
+        user: &'a Object,
+        name: &str,
+    ) -> Result<Rc<PluginConfig<'a>>, Fault> {
+        let (kind, namespace) = (user.id.kind, user.id.namespace.as_str());
+        let plugin = self.find_plugin(namespace, name)?;
+
+        if (matches!(kind, Kind::Ingress | Kind::Service) || kind.is_route())
+            && let Some(combination) = self.plugins.combinations.get_mut(&(namespace, &plugin.id))
+        {
+            combination.is_limited = true;
+            self.objects.note_other_input();
+        }
+
+        let field = annotations::field(PLUGINS);
+        match self.config_of(plugin) {
+            Ok(config) if can_apply_to(plugin, kind) => Ok(config),
+            Ok(_) => {
+                let message = format!("{} can't be applied to this kind", plugin.id);
+                Err(Fault::invalid(field, message))
+            }
+            Err(causes) => Err(Fault::depends_on(field, &plugin.id, &causes)),
+        }
     }
 
     /// Applies plugins to a route or service, except those that wait for their consumers.

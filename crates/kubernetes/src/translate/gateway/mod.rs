@@ -20,7 +20,7 @@
 //! | [`streams`] | the rules of TLSRoutes, TCPRoutes and UDPRoutes |
 //! | [`wanted`] | the Services that Gateways need |
 
-mod attached;
+pub(super) mod attached;
 mod backend_tls;
 mod conflicts;
 mod gateways;

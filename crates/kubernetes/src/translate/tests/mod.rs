@@ -3,6 +3,7 @@
 mod backends;
 mod consumers;
 mod gateway;
+mod http_rules;
 mod isolation;
 mod plugins;
 mod properties;
