@@ -160,7 +160,9 @@ fn why_unsupported(api_version: &str, kind: &str) -> Option<String> {
             "{api_version} is not supported; use {}",
             known.api_version()
         )),
-        _ if group.starts_with("gateway.networking.") || group.ends_with("konghq.com") => Some(format!("{kind} is not supported")),
+        _ if group.starts_with("gateway.networking.") || group.ends_with("konghq.com") => {
+            Some(format!("{kind} is not supported"))
+        }
         _ => None,
     }
 }

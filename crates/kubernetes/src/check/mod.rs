@@ -125,7 +125,11 @@ impl CheckReport {
         routes.sort();
 
         let unused = manifests.places.keys().filter(|id| {
-            let is_passive = id.kind.is_read_by_name() || matches!(id.kind, Kind::IngressClass | Kind::Service | Kind::Namespace | Kind::ReferenceGrant);
+            let is_passive = id.kind.is_read_by_name()
+                || matches!(
+                    id.kind,
+                    Kind::IngressClass | Kind::Service | Kind::Namespace | Kind::ReferenceGrant
+                );
             !is_passive && !translation.ours.contains(id)
         });
         let unused = unused.map(ToString::to_string).collect();

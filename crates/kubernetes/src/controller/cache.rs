@@ -18,7 +18,15 @@ use crate::translate::gateway::wanted::{ServiceState, WantedService};
 use crate::{Kind, Object, ObjectRef, Objects, Problem};
 
 /// The kinds whose status the controller writes, apart from routes.
-const WITH_STATUS: [Kind; 7] = [Kind::Ingress, Kind::KongConsumer, Kind::KongConsumerGroup, Kind::GatewayClass, Kind::Gateway, Kind::ListenerSet, Kind::BackendTlsPolicy];
+const WITH_STATUS: [Kind; 7] = [
+    Kind::Ingress,
+    Kind::KongConsumer,
+    Kind::KongConsumerGroup,
+    Kind::GatewayClass,
+    Kind::Gateway,
+    Kind::ListenerSet,
+    Kind::BackendTlsPolicy,
+];
 
 #[derive(Default)]
 pub struct ObjectCache {

@@ -65,7 +65,12 @@ pub struct StatusMerger<'a> {
 impl StatusMerger<'_> {
     /// The fields of the status that must change, if any. `wanted` is `None` for an object that
     /// isn't ours.
-    pub fn changes(&self, kind: Kind, wanted: Option<&WantedStatus>, shown: &Value) -> Option<Value> {
+    pub fn changes(
+        &self,
+        kind: Kind,
+        wanted: Option<&WantedStatus>,
+        shown: &Value,
+    ) -> Option<Value> {
         let mut fields = match wanted {
             Some(WantedStatus::Class(conditions)) => {
                 let features = SUPPORTED_FEATURES.iter().map(|name| json!({"name": name}));
@@ -116,9 +121,11 @@ impl StatusMerger<'_> {
 
         fields["attachedListenerSets"] = status.attached_listener_sets.into();
         fields["addresses"] = match self.readiness {
-            Readiness::Known(ServiceState::Ready(addresses)) => {
-                addresses.iter().take(MAX_ADDRESSES).map(|value| address(value)).collect()
-            }
+            Readiness::Known(ServiceState::Ready(addresses)) => addresses
+                .iter()
+                .take(MAX_ADDRESSES)
+                .map(|value| address(value))
+                .collect(),
             // DNS records may depend on the addresses, so they stay while the Service changes.
             Readiness::Unknown | Readiness::Known(ServiceState::Pending(_)) => {
                 items(&shown["addresses"]).into()
@@ -213,16 +220,21 @@ impl StatusMerger<'_> {
             {
                 return None;
             }
-            Readiness::Unknown | Readiness::WithoutService => {
-                ("Pending", "waiting for the Service, and for all pods to get the configuration")
-            }
+            Readiness::Unknown | Readiness::WithoutService => (
+                "Pending",
+                "waiting for the Service, and for all pods to get the configuration",
+            ),
             Readiness::Known(ServiceState::Pending(cause)) => ("AddressNotAssigned", &**cause),
             Readiness::Known(ServiceState::AddressNotUsable(cause)) => {
                 ("AddressNotUsable", &**cause)
             }
         };
 
-        let reason = if kind == Kind::Gateway { reason } else { "Pending" };
+        let reason = if kind == Kind::Gateway {
+            reason
+        } else {
+            "Pending"
+        };
         Some(ConditionType::Programmed.false_because(reason, message.to_owned()))
     }
 }
@@ -293,7 +305,9 @@ mod tests {
 
     fn parent_names(status: &Value) -> Vec<&str> {
         let entries = items(&status["parents"]).iter();
-        entries.map(|entry| entry["parentRef"]["name"].as_str().unwrap()).collect()
+        entries
+            .map(|entry| entry["parentRef"]["name"].as_str().unwrap())
+            .collect()
     }
 
     #[test]
@@ -302,14 +316,22 @@ mod tests {
         let foreign = json!({"controllerName": "other.test/x", "parentRef": {"name": "theirs"}});
         let mut status = json!({"parents": [foreign]});
 
-        write(&merger, Kind::HttpRoute, Some(&accepted_by(&["a", "b"])), &mut status);
+        write(
+            &merger,
+            Kind::HttpRoute,
+            Some(&accepted_by(&["a", "b"])),
+            &mut status,
+        );
         assert_eq!(parent_names(&status), ["theirs", "a", "b"]);
         assert_eq!(status["parents"][0], foreign);
 
         // The other controller prefers another order, which is no reason to write.
         status["parents"].as_array_mut().unwrap().reverse();
         let wanted = accepted_by(&["a", "b"]);
-        assert_eq!(merger.changes(Kind::HttpRoute, Some(&wanted), &status), None);
+        assert_eq!(
+            merger.changes(Kind::HttpRoute, Some(&wanted), &status),
+            None
+        );
     }
 
     #[test]
@@ -318,8 +340,18 @@ mod tests {
         let mut status = Value::Null;
         assert_eq!(merger.changes(Kind::TcpRoute, None, &status), None);
 
-        write(&merger, Kind::TcpRoute, Some(&accepted_by(&["a", "b"])), &mut status);
-        write(&merger, Kind::TcpRoute, Some(&accepted_by(&["b", "c"])), &mut status);
+        write(
+            &merger,
+            Kind::TcpRoute,
+            Some(&accepted_by(&["a", "b"])),
+            &mut status,
+        );
+        write(
+            &merger,
+            Kind::TcpRoute,
+            Some(&accepted_by(&["b", "c"])),
+            &mut status,
+        );
         assert_eq!(parent_names(&status), ["b", "c"]);
         write(&merger, Kind::TcpRoute, None, &mut status);
         assert_eq!(status, json!({"parents": []}));
@@ -346,7 +378,12 @@ mod tests {
         let mut status = json!({"conditions": [foreign, outdated, old]});
 
         let merger = merger(Readiness::Known(&ready));
-        write(&merger, Kind::Gateway, Some(&gateway_with_rows()), &mut status);
+        write(
+            &merger,
+            Kind::Gateway,
+            Some(&gateway_with_rows()),
+            &mut status,
+        );
         let [kept, programmed] = items(&status["conditions"]) else {
             panic!("{status}");
         };
@@ -367,13 +404,24 @@ mod tests {
             (Readiness::Known(&pending), "AddressNotAssigned"),
             (Readiness::Known(&ready), "Programmed"),
         ] {
-            write(&merger(readiness), Kind::Gateway, Some(&wanted), &mut status);
+            write(
+                &merger(readiness),
+                Kind::Gateway,
+                Some(&wanted),
+                &mut status,
+            );
             assert_eq!(status["conditions"][0]["reason"], reason);
         }
-        assert_eq!(status["addresses"], json!([{"type": "Hostname", "value": "lb.test"}]));
+        assert_eq!(
+            status["addresses"],
+            json!([{"type": "Hostname", "value": "lb.test"}])
+        );
 
         let new_leader = merger(Readiness::Unknown);
-        assert_eq!(new_leader.changes(Kind::Gateway, Some(&wanted), &status), None);
+        assert_eq!(
+            new_leader.changes(Kind::Gateway, Some(&wanted), &status),
+            None
+        );
     }
 
     #[test]

@@ -363,7 +363,9 @@ impl ConfigWriter<'_> {
         };
         let origin = ChangeOrigin::new(ChangeSource::Controller, None);
         let authority = &self.term.context.node.admin.authority;
-        let (_, receipt) = authority.decide(change, origin, WriteConcern::default()).await?;
+        let (_, receipt) = authority
+            .decide(change, origin, WriteConcern::default())
+            .await?;
 
         if receipt.is_some_and(|receipt| !receipt.pending.is_empty()) {
             self.term.cache.borrow_mut().unconfirmed_writes += 1;

@@ -163,7 +163,9 @@ impl ControllerContext {
                 listeners.iter().map(|(_, listen)| listen.address.port()),
             ),
             trusted_namespaces: settings.ingress_trusted_namespaces.clone(),
-            listener_ports: settings.listener_ports.map(|range| range.first..=range.last),
+            listener_ports: settings
+                .listener_ports
+                .map(|range| range.first..=range.last),
             gateway_proxy_protocol: settings.ingress_gateway_proxy_protocol,
             assumes_gateway_class: !settings.ingress_watch_cluster_objects,
         };

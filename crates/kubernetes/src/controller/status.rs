@@ -175,7 +175,10 @@ impl StatusWriter {
         let (writes, has_gateways) = {
             let cache = term.cache.borrow();
             let services = cache.applied.as_ref().map(|applied| &applied.services);
-            (cache.unconfirmed_writes, services.is_some_and(|services| !services.is_empty()))
+            (
+                cache.unconfirmed_writes,
+                services.is_some_and(|services| !services.is_empty()),
+            )
         };
         let Some(cluster) = term.context.node.admin.peers.cluster() else {
             return true;
@@ -192,7 +195,12 @@ impl StatusWriter {
         self.confirmed_writes == Some(term.cache.borrow().unconfirmed_writes)
     }
 
-    fn due_updates(&mut self, cache: &ObjectCache, controller: &str, is_confirmed: bool) -> Vec<StatusUpdate> {
+    fn due_updates(
+        &mut self,
+        cache: &ObjectCache,
+        controller: &str,
+        is_confirmed: bool,
+    ) -> Vec<StatusUpdate> {
         let now = Instant::now();
         self.sent.retain(|_, (_, again)| now < *again);
         self.published.retain(|id| cache.statuses.contains_key(id));
@@ -272,7 +280,12 @@ impl StatusWriter {
         let merger = StatusMerger {
             controller,
             generation: observed.generation,
-            readiness: Readiness::of(gateway, &applied.services, &cache.service_states, is_confirmed),
+            readiness: Readiness::of(
+                gateway,
+                &applied.services,
+                &cache.service_states,
+                is_confirmed,
+            ),
         };
         let status = merger.changes(id.kind, wanted.map(Arc::as_ref), &observed.status());
 
@@ -344,7 +357,9 @@ fn condition_change(
     let unchanged = own
         .first()
         .filter(|condition| condition["status"] == status);
-    if unchanged.is_some_and(|condition| condition["observedGeneration"].as_u64() == observed.generation) {
+    if unchanged
+        .is_some_and(|condition| condition["observedGeneration"].as_u64() == observed.generation)
+    {
         return None;
     }
 

@@ -126,7 +126,10 @@ impl Kind {
     fn has_version(self, api_version: &str) -> bool {
         match self {
             Self::GatewayClass | Self::Gateway | Self::HttpRoute | Self::ReferenceGrant => {
-                matches!(api_version.split_once('/'), Some((GATEWAY, "v1" | "v1beta1")))
+                matches!(
+                    api_version.split_once('/'),
+                    Some((GATEWAY, "v1" | "v1beta1"))
+                )
             }
             _ => self.api_version() == api_version,
         }
@@ -161,13 +164,21 @@ impl Kind {
     pub fn is_namespaced(self) -> bool {
         !matches!(
             self,
-            Self::IngressClass | Self::KongClusterPlugin | Self::KongVault | Self::KongLicense | Self::GatewayClass | Self::Namespace
+            Self::IngressClass
+                | Self::KongClusterPlugin
+                | Self::KongVault
+                | Self::KongLicense
+                | Self::GatewayClass
+                | Self::Namespace
         )
     }
 
     /// Whether it is one of the routes of Gateway API.
     pub fn is_route(self) -> bool {
-        matches!(self, Self::HttpRoute | Self::GrpcRoute | Self::TlsRoute | Self::TcpRoute | Self::UdpRoute)
+        matches!(
+            self,
+            Self::HttpRoute | Self::GrpcRoute | Self::TlsRoute | Self::TcpRoute | Self::UdpRoute
+        )
     }
 
     /// Whether the kind is only needed to serve Gateways.

@@ -25,7 +25,10 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::problem::Fault;
-use gateway::{BackendTlsPolicySpec, GatewayClassSpec, GatewaySpec, ListenerSetSpec, ReferenceGrantSpec, RouteFields, RouteRules, RouteSpec};
+use gateway::{
+    BackendTlsPolicySpec, GatewayClassSpec, GatewaySpec, ListenerSetSpec, ReferenceGrantSpec,
+    RouteFields, RouteRules, RouteSpec,
+};
 pub use kind::Kind;
 use spec::{ConsumerSpec, IngressClassSpec, IngressSpec, PluginSpec, SecretData, ServiceSpec};
 

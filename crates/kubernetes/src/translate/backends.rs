@@ -94,9 +94,10 @@ impl<'a> Pass<'a> {
         let mut faults = self.begin(service);
         let plugins = self.plugins_of(service, &mut faults);
 
-        let upstream_name = format!("{name}.{namespace}.{number}.svc");
-        let upstream = self.add_upstream(service, spec, port, &upstream_name);
-        faults.extend(upstream.err().unwrap_or_default());
+        match self.add_upstream(service, spec, port) {
+            Ok(upstream) => fields["host"] = upstream.into(),
+            Err(found) => faults.extend(found),
+        }
 
         // The certificates that a variant has chosen come before those of the annotations.
         let mut certificates = json!({});
@@ -109,7 +110,6 @@ impl<'a> Pass<'a> {
         }
 
         fields["name"] = format!("{namespace}.{name}.{number}{variant}").into();
-        fields["host"] = upstream_name.into();
         let protocol = fields["protocol"].as_str().unwrap_or("http");
         if !matches!(protocol, "http" | "https" | "grpc" | "grpcs") {
             let message = "expected one of: http, https, grpc, grpcs";
@@ -129,13 +129,28 @@ impl<'a> Pass<'a> {
         Ok(id)
     }
 
+    /// Adds the upstream for a Service's port, and returns its name.
     pub(super) fn add_upstream(
         &mut self,
         service: &Object,
         spec: &ServiceSpec,
         port: &ServicePort,
-        name: &str,
-    ) -> Checked<()> {
+    ) -> Checked<String> {
+        // A Service can have the same number for TCP and for UDP.
+        let ObjectRef {
+            namespace, name, ..
+        } = &service.id;
+        let (label, name) = match (port.protocol.as_str(), port.port) {
+            ("UDP", number) => (
+                format!("udp-{number}"),
+                format!("udp-{number}.{name}.{namespace}.svc"),
+            ),
+            (_, number) => (
+                number.to_string(),
+                format!("{name}.{namespace}.{number}.svc"),
+            ),
+        };
+
         let mut target = self.target(service, spec, port)?;
         let policy = self.upstream_policy(service)?;
 
@@ -143,7 +158,7 @@ impl<'a> Pass<'a> {
         if let Some((_, fields)) = &policy {
             upstream = Value::Object(fields.clone());
         }
-        upstream["name"] = name.into();
+        upstream["name"] = name.as_str().into();
         upstream["tags"] = annotations::tags(service).into();
         if let Some(host) = service
             .annotation(HOST_HEADER)
@@ -152,7 +167,7 @@ impl<'a> Pass<'a> {
             upstream["host_header"] = host.into();
         }
 
-        let id = row_id(&service.id, &format!("upstream/{}", port.port));
+        let id = row_id(&service.id, &format!("upstream/{label}"));
         if let Err(rejection) = self.rows.add(&service.id, "upstreams", id, upstream) {
             let faults = rejection.faults(|field| match field {
                 "name" => "metadata.name".to_owned(),
@@ -169,15 +184,15 @@ impl<'a> Pass<'a> {
         }
 
         target["upstream"] = json!({"id": id});
-        let id = row_id(&service.id, &format!("target/{}", port.port));
+        let id = row_id(&service.id, &format!("target/{label}"));
         let added = self.rows.add(&service.id, "targets", id, target);
         added.map_err(|rejection| rejection.faults(|_| "spec".to_owned()))?;
-        Ok(())
+        Ok(name)
     }
 
     /// The only target of a Service's port. Its name is in DNS, so that a node that doesn't know
     /// the Service's endpoints can use its cluster IP.
-    pub(super) fn target(
+    fn target(
         &self,
         service: &Object,
         spec: &ServiceSpec,

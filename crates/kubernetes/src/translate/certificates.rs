@@ -7,8 +7,8 @@ use uuid::Uuid;
 use super::annotations::{self, CA_CERTIFICATES, CLIENT_CERTIFICATE};
 use super::rows::{Rejection, row_id};
 use super::{Pass, Secret};
-use crate::objects::{Body, CA_KEY};
 use crate::objects::spec::IngressSpec;
+use crate::objects::{Body, CA_KEY};
 use crate::problem::{Checked, Fault};
 use crate::{Kind, Object, Reason};
 
@@ -79,7 +79,13 @@ impl<'a> Pass<'a> {
     }
 
     /// The ID of the certificate in the TLS Secret that a field of `user` names.
-    pub(super) fn certificate(&mut self, user: &Object, field: &str, namespace: &str, name: &str) -> Checked<Option<Uuid>> {
+    pub(super) fn certificate(
+        &mut self,
+        user: &Object,
+        field: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Checked<Option<Uuid>> {
         let Some(secret) = self.secret(user, field, namespace, name)? else {
             return Ok(None);
         };

@@ -317,7 +317,9 @@ impl<'a> Rows<'a> {
             used_in_pass: self.cache.pass,
             result: result.clone(),
         };
-        self.cache.rows.insert((receipt.entity_name, receipt.id), cached);
+        self.cache
+            .rows
+            .insert((receipt.entity_name, receipt.id), cached);
         result.map_err(Rejection::Invalid)
     }
 
@@ -359,9 +361,9 @@ impl<'a> Rows<'a> {
             self.claims.insert(Arc::clone(value), Arc::clone(row));
         }
         self.added.push(AddedRow {
- valid: Arc::clone(valid),
- is_repeated: false,
-});
+            valid: Arc::clone(valid),
+            is_repeated: false,
+        });
         Ok(())
     }
 }

@@ -91,12 +91,19 @@ impl<'a> Pass<'a> {
         tls
     }
 
-    fn note_policy(&mut self, policy: &Object, rejection: Option<Objection>, unresolved: Vec<Objection>) {
+    fn note_policy(
+        &mut self,
+        policy: &Object,
+        rejection: Option<Objection>,
+        unresolved: Vec<Objection>,
+    ) {
         let conditions = vec![
             ConditionType::Accepted.unless(rejection.as_ref()),
             ConditionType::ResolvedRefs.unless(unresolved.first()),
         ];
-        self.gateways.met_policies.push((policy.id.clone(), conditions));
+        self.gateways
+            .met_policies
+            .push((policy.id.clone(), conditions));
 
         let objections = rejection.into_iter().chain(unresolved);
         self.result.ours.insert(policy.id.clone());
@@ -119,14 +126,16 @@ impl<'a> Pass<'a> {
 
     pub(super) fn add_policy_statuses(&mut self) {
         for (policy, ancestors) in std::mem::take(&mut self.gateways.policy_ancestors) {
-            let entries = ancestors.into_iter().map(|(gateway, conditions)| ParentStatus {
-                parent: ParentRef {
-                    namespace: Some(gateway.namespace),
-                    name: gateway.name,
-                    ..ParentRef::default()
-                },
-                conditions,
-            });
+            let entries = ancestors
+                .into_iter()
+                .map(|(gateway, conditions)| ParentStatus {
+                    parent: ParentRef {
+                        namespace: Some(gateway.namespace),
+                        name: gateway.name,
+                        ..ParentRef::default()
+                    },
+                    conditions,
+                });
             let status = WantedStatus::Parents(entries.collect());
             self.result.statuses.insert(policy, Arc::new(status));
         }

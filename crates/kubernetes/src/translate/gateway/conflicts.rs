@@ -115,9 +115,10 @@ pub fn mark_overlaps<'l, 'a: 'l>(listeners: impl Iterator<Item = &'l mut Gateway
     });
     let mut https = Vec::from_iter(https);
     let indexes = https.iter().enumerate();
-    let indexes = AHashMap::from_iter(
-        indexes.map(|(index, listener)| ((listener.spec.port, listener.hostname().to_owned()), index)),
-    );
+    let indexes =
+        AHashMap::from_iter(indexes.map(|(index, listener)| {
+            ((listener.spec.port, listener.hostname().to_owned()), index)
+        }));
 
     for ((port, hostname), &index) in &indexes {
         for wider in hostnames::wider_than(hostname) {

@@ -81,7 +81,11 @@ impl<'a> Parent<'a> {
         let programmed = if self.serves_any() {
             ConditionType::Programmed.fulfilled()
         } else {
-            let reason = if is_gateway { "Invalid" } else { accepted.reason };
+            let reason = if is_gateway {
+                "Invalid"
+            } else {
+                accepted.reason
+            };
             ConditionType::Programmed.false_because(reason, accepted.message.clone())
         };
 
@@ -94,7 +98,10 @@ impl<'a> Parent<'a> {
     }
 
     fn resolved_refs(&self) -> Condition {
-        let mut of_listeners = self.listeners.iter().flat_map(|listener| &listener.unresolved);
+        let mut of_listeners = self
+            .listeners
+            .iter()
+            .flat_map(|listener| &listener.unresolved);
         match (&self.unresolved, of_listeners.next()) {
             (None, Some(first)) => {
                 ConditionType::ResolvedRefs.false_because("ListenersNotResolved", first.message())
@@ -107,7 +114,9 @@ impl<'a> Parent<'a> {
 fn insecure_validation(spec: &GatewaySpec) -> Option<Condition> {
     let frontend = &spec.tls.frontend;
     let all = frontend.per_port.iter().map(|entry| &entry.tls);
-    let mut validations = all.chain([&frontend.default]).flat_map(|tls| &tls.validation);
+    let mut validations = all
+        .chain([&frontend.default])
+        .flat_map(|tls| &tls.validation);
 
     let is_insecure = validations.any(|each| each.mode == ValidationMode::AllowInsecureFallback);
     is_insecure.then(|| {
@@ -120,7 +129,10 @@ fn insecure_validation(spec: &GatewaySpec) -> Option<Condition> {
 fn static_addresses(spec: &GatewaySpec) -> Result<Vec<IpAddr>, Objection> {
     let mut addresses = Vec::new();
     for (index, address) in spec.addresses.iter().enumerate() {
-        let is_ip = address.r#type.as_deref().is_none_or(|name| name == "IPAddress");
+        let is_ip = address
+            .r#type
+            .as_deref()
+            .is_none_or(|name| name == "IPAddress");
         match address.value.parse() {
             Ok(ip) if is_ip => addresses.push(ip),
             _ if is_ip && address.value.is_empty() => {}
@@ -149,7 +161,10 @@ impl<'a> Pass<'a> {
             if let Body::ListenerSet(spec) = &set.body
                 && let Some(gateway) = spec.parent_ref.target(&set.id, &[Kind::Gateway])
             {
-                sets_by_gateway.entry(gateway).or_default().push((set, &**spec));
+                sets_by_gateway
+                    .entry(gateway)
+                    .or_default()
+                    .push((set, &**spec));
             }
         }
 
@@ -186,9 +201,13 @@ impl<'a> Pass<'a> {
 
             let parameters = spec.parameters_ref.as_ref();
             let refusal = self.begin_parent(class);
-            let refusal = refusal.or(parameters.map(|_| unsupported_parameters("spec.parametersRef")));
-            let status = WantedStatus::Class(vec![ConditionType::Accepted.unless(refusal.as_ref())]);
-            self.result.statuses.insert(class.id.clone(), Arc::new(status));
+            let refusal =
+                refusal.or(parameters.map(|_| unsupported_parameters("spec.parametersRef")));
+            let status =
+                WantedStatus::Class(vec![ConditionType::Accepted.unless(refusal.as_ref())]);
+            self.result
+                .statuses
+                .insert(class.id.clone(), Arc::new(status));
             classes.insert(class.id.name.as_str(), refusal.is_none());
             self.report(class, refusal.map(|refusal| refusal.fault));
         }
@@ -213,7 +232,9 @@ impl<'a> Pass<'a> {
         gateway.refusal = addresses.as_ref().err().cloned();
         self.read_client_certificate(&mut gateway, spec);
 
-        let sets = sets.iter().map(|set| self.read_listener_set(*set, &gateway, spec));
+        let sets = sets
+            .iter()
+            .map(|set| self.read_listener_set(*set, &gateway, spec));
         let mut parents = Vec::from_iter(sets);
         parents.insert(0, gateway);
 
@@ -226,7 +247,8 @@ impl<'a> Pass<'a> {
         }
         let listeners = parents.iter_mut().flat_map(|parent| &mut parent.listeners);
         mark_overlaps(listeners.filter(|listener| listener.is_served));
-        parents[0].attached_listener_sets = parents[1..].iter().filter(|set| set.serves_any()).count();
+        parents[0].attached_listener_sets =
+            parents[1..].iter().filter(|set| set.serves_any()).count();
 
         ports.sort_by_key(|wanted| (wanted.port, wanted.is_udp));
         ports.dedup();
@@ -248,7 +270,9 @@ impl<'a> Pass<'a> {
             let own = own.map(|objection| objection.fault.clone());
             let of_listeners = parent.listeners.iter().flat_map(GatewayListener::faults);
             self.report(parent.object, own.chain(of_listeners));
-            self.gateways.parents.insert(&parent.object.id, Rc::new(parent));
+            self.gateways
+                .parents
+                .insert(&parent.object.id, Rc::new(parent));
         }
     }
 

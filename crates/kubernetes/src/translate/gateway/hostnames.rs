@@ -22,7 +22,9 @@ pub fn intersection<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
 /// for all hosts.
 pub fn on_listener<'h>(route: &'h [String], listener: &'h str) -> Option<Vec<&'h str>> {
     if route.is_empty() {
-        return Some(Vec::from_iter(Some(listener).filter(|name| !name.is_empty())));
+        return Some(Vec::from_iter(
+            Some(listener).filter(|name| !name.is_empty()),
+        ));
     }
 
     let shared = route.iter().filter_map(|name| intersection(name, listener));

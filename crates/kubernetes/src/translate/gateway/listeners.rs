@@ -105,7 +105,8 @@ impl<'a> GatewayListener<'a> {
                         named.kind, self.spec.protocol
                     );
                     let fault = Fault::new(field, Reason::Unsupported, message);
-                    self.unresolved.push(Objection::new("InvalidRouteKinds", fault));
+                    self.unresolved
+                        .push(Objection::new("InvalidRouteKinds", fault));
                 }
             }
         }
@@ -200,7 +201,11 @@ impl<'a> Pass<'a> {
         let (port, is_udp) = (listener.spec.port, protocol == ListenerProtocol::Udp);
         let Some(pod_port) = pod_ports.port_for(&gateway.id, port, is_udp) else {
             let message = "all ports in the setting listener_ports are taken";
-            let fault = Fault::new(format!("{}.port", listener.field), Reason::Conflict, message);
+            let fault = Fault::new(
+                format!("{}.port", listener.field),
+                Reason::Conflict,
+                message,
+            );
             listener.refusal = Some(Objection::new("PortUnavailable", fault));
             return None;
         };
@@ -214,7 +219,10 @@ impl<'a> Pass<'a> {
             "proxy_protocol": self.options.gateway_proxy_protocol && !is_udp,
         });
         let mut is_complete = true;
-        if matches!(protocol, ListenerProtocol::Https | ListenerProtocol::TlsTerminate) {
+        if matches!(
+            protocol,
+            ListenerProtocol::Https | ListenerProtocol::TlsTerminate
+        ) {
             // A listener that lacks a certificate still gets a row, whose handshakes all fail.
             // Otherwise, a listener with a wildcard would serve its hosts.
             row["certificates"] = json!([]);
@@ -252,7 +260,9 @@ impl<'a> Pass<'a> {
         let validation = client_validation(spec, listener.spec.port)
             .filter(|_| listener.protocol == Some(ListenerProtocol::Https));
         let authorities = match &validation {
-            Some((field, validation)) => self.client_authorities(gateway, field, validation, listener),
+            Some((field, validation)) => {
+                self.client_authorities(gateway, field, validation, listener)
+            }
             None => Some(Vec::new()),
         };
         let (Some(certificates), Some(authorities)) = (certificates, authorities) else {

@@ -56,7 +56,9 @@ impl PodPorts {
 
         // The search starts at a hash. So a port that was just given up is unlikely to be chosen,
         // and pods that have lost their store mostly arrive at the same ports again.
-        let hash = row_id(gateway, &format!("port/{port}/{is_udp}")).as_fields().0;
+        let hash = row_id(gateway, &format!("port/{port}/{is_udp}"))
+            .as_fields()
+            .0;
         let start = (hash as usize).checked_rem(self.range.len())?;
         let mut candidates = self.range.clone().skip(start).chain(self.range.clone());
         let pod_port = candidates.find(|candidate| !self.taken.contains(candidate))?;

@@ -23,8 +23,11 @@ impl<'a> Pass<'a> {
             return true;
         }
 
-        let is_kind = |kind: Kind, group: &str, name: &str| kind.group() == group && kind.name() == name;
-        let grants = self.objects.in_namespace(Kind::ReferenceGrant, &to.namespace);
+        let is_kind =
+            |kind: Kind, group: &str, name: &str| kind.group() == group && kind.name() == name;
+        let grants = self
+            .objects
+            .in_namespace(Kind::ReferenceGrant, &to.namespace);
         grants.into_iter().any(|grant| {
             let (Body::ReferenceGrant(spec), None) = (&grant.body, &grant.fault) else {
                 return false;
@@ -61,13 +64,15 @@ impl<'a> Pass<'a> {
 
     /// If the Namespace isn't known, only requirements on its name can be met.
     fn selects(&self, selector: &LabelSelector, namespace: &str) -> bool {
-        let object = self.objects.get(&ObjectRef::new(Kind::Namespace, "", namespace));
-        let meets = |key: &str, is_met: &dyn Fn(Option<&str>) -> bool| {
-            match object.map(|object| &object.body) {
-                _ if key == NAME_LABEL => is_met(Some(namespace)),
-                Some(Body::Namespace(labels)) => is_met(labels.get(key).map(String::as_str)),
-                _ => false,
-            }
+        let object = self
+            .objects
+            .get(&ObjectRef::new(Kind::Namespace, "", namespace));
+        let meets = |key: &str, is_met: &dyn Fn(Option<&str>) -> bool| match object
+            .map(|object| &object.body)
+        {
+            _ if key == NAME_LABEL => is_met(Some(namespace)),
+            Some(Body::Namespace(labels)) => is_met(labels.get(key).map(String::as_str)),
+            _ => false,
         };
 
         let mut labels = selector.match_labels.iter();
@@ -173,7 +178,11 @@ impl<'a> Pass<'a> {
         backend: &BackendRef,
     ) -> Result<ResolvedBackend<'a>, RouteFault> {
         let Some(id) = backend.target(&route.id) else {
-            let fault = Fault::new(field, Reason::Unsupported, "only a Service can be a backend");
+            let fault = Fault::new(
+                field,
+                Reason::Unsupported,
+                "only a Service can be a backend",
+            );
             return Err(RouteReason::InvalidKind.with(fault));
         };
         if !self.is_granted(&route.id, &id) {
@@ -184,11 +193,18 @@ impl<'a> Pass<'a> {
         let service = self.objects.get(&id);
         let service = service.ok_or_else(|| not_found(Fault::not_found(field, &id)))?;
         let (Body::Service(spec), None) = (&service.body, &service.fault) else {
-            return Err(not_found(Fault::depends_on(field, &id, service.fault.as_slice())));
+            return Err(not_found(Fault::depends_on(
+                field,
+                &id,
+                service.fault.as_slice(),
+            )));
         };
 
         let Some(number) = backend.port else {
-            return Err(not_found(Fault::invalid(format!("{field}.port"), "is required")));
+            return Err(not_found(Fault::invalid(
+                format!("{field}.port"),
+                "is required",
+            )));
         };
         let protocol = match route.id.kind {
             Kind::UdpRoute => "UDP",

@@ -38,18 +38,29 @@ impl<'a> Pass<'a> {
         let Body::Route(spec) = &object.body else {
             return None;
         };
-        let bindings = spec.parent_refs.iter().enumerate().filter_map(|(index, reference)| {
-            let parent = self.our_parent(&reference.target(&object.id)?)?;
-            let field = format!("spec.parentRefs[{index}]");
-            Some((reference, self.bind((object, spec), reference, &field, &parent)))
-        });
+        let bindings = spec
+            .parent_refs
+            .iter()
+            .enumerate()
+            .filter_map(|(index, reference)| {
+                let parent = self.our_parent(&reference.target(&object.id)?)?;
+                let field = format!("spec.parentRefs[{index}]");
+                Some((
+                    reference,
+                    self.bind((object, spec), reference, &field, &parent),
+                ))
+            });
         let bindings = Vec::from_iter(bindings);
         if bindings.is_empty() {
             return None;
         }
 
         // Two references can select the same listener.
-        let bound = || bindings.iter().filter_map(|(_, binding)| binding.as_ref().ok());
+        let bound = || {
+            bindings
+                .iter()
+                .filter_map(|(_, binding)| binding.as_ref().ok())
+        };
         let mut attachments = Vec::from_iter(bound().flat_map(|each| each.attachments.clone()));
         attachments.sort_by(|one, other| one.listener.cmp(&other.listener));
         attachments.dedup_by(|one, other| one.listener == other.listener);
@@ -96,7 +107,9 @@ impl<'a> Pass<'a> {
 
     /// Adds a route to the status of itself, of its listeners and of its policies.
     pub(super) fn apply_verdict(&mut self, route: &ObjectRef, verdict: &RouteVerdict) {
-        self.result.statuses.insert(route.clone(), Arc::clone(&verdict.status));
+        self.result
+            .statuses
+            .insert(route.clone(), Arc::clone(&verdict.status));
         for listener in &verdict.listeners {
             *self.gateways.attached_routes.entry(*listener).or_default() += 1;
         }
@@ -124,7 +137,11 @@ impl<'a> Pass<'a> {
             Objection::new(name, Fault::new(field, reason, format!("{id} {predicate}")))
         };
         if parent.refusal.is_some() {
-            return Err(objection("NoMatchingParent", Reason::Invalid, "isn't accepted"));
+            return Err(objection(
+                "NoMatchingParent",
+                Reason::Invalid,
+                "isn't accepted",
+            ));
         }
 
         let mut listeners = Vec::from_iter(parent.listeners.iter().filter(|listener| {
@@ -145,7 +162,11 @@ impl<'a> Pass<'a> {
         });
         if listeners.is_empty() {
             let predicate = "has no listener that allows routes of this kind and namespace";
-            return Err(objection("NotAllowedByListeners", Reason::NotAllowed, predicate));
+            return Err(objection(
+                "NotAllowedByListeners",
+                Reason::NotAllowed,
+                predicate,
+            ));
         }
 
         let mut binding = Binding {
@@ -154,7 +175,8 @@ impl<'a> Pass<'a> {
             attachments: Vec::new(),
         };
         for listener in listeners {
-            let Some(hostnames) = hostnames::on_listener(&spec.hostnames, listener.hostname()) else {
+            let Some(hostnames) = hostnames::on_listener(&spec.hostnames, listener.hostname())
+            else {
                 continue;
             };
             binding.listeners.push(listener.id);
@@ -171,7 +193,11 @@ impl<'a> Pass<'a> {
         }
         if binding.listeners.is_empty() {
             let predicate = "has no listener for any of the route's host names";
-            return Err(objection("NoMatchingListenerHostname", Reason::NotFound, predicate));
+            return Err(objection(
+                "NoMatchingListenerHostname",
+                Reason::NotFound,
+                predicate,
+            ));
         }
         Ok(binding)
     }

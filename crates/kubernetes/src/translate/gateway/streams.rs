@@ -17,6 +17,7 @@ use super::attached::{
 use super::hostnames;
 use crate::objects::gateway::{BackendRef, StreamRule};
 use crate::problem::{Checked, Fault, require_none};
+use crate::translate::backends::apply_tls_policy;
 use crate::translate::plugin_config::PluginConfig;
 use crate::translate::rows::row_id;
 use crate::translate::{Pass, annotations};
@@ -79,7 +80,10 @@ impl<'a> Pass<'a> {
         for (rule_index, rule) in rules.iter().enumerate() {
             for (index, backend) in rule.backend_refs.iter().enumerate() {
                 let field = format!("spec.rules[{rule_index}].backendRefs[{index}]");
-                faults.extend(self.resolve_plain_backend(route.object, &field, backend).err());
+                faults.extend(
+                    self.resolve_plain_backend(route.object, &field, backend)
+                        .err(),
+                );
                 if is_open && backend.weight != Some(0) {
                     backends.push((field, backend));
                 }
@@ -99,7 +103,8 @@ impl<'a> Pass<'a> {
             }
 
             let checkpoint = self.rows.checkpoint();
-            if let Err(found) = self.add_stream_routes(route.object, &conditions, &shares, &plugins) {
+            if let Err(found) = self.add_stream_routes(route.object, &conditions, &shares, &plugins)
+            {
                 faults.extend(found.into_iter().map(unusable));
                 self.rows.roll_back(checkpoint);
                 // This only fails for an invalid host name, which no connection has.
@@ -146,7 +151,10 @@ impl<'a> Pass<'a> {
                     protocol: attachment.protocol,
                     client_certificate: attachment.client_certificate,
                 };
-                claimed.entry(traffic).or_default().push(Rc::clone(&attachment.listener));
+                claimed
+                    .entry(traffic)
+                    .or_default()
+                    .push(Rc::clone(&attachment.listener));
             }
         }
         claimed
@@ -162,13 +170,20 @@ impl<'a> Pass<'a> {
     ) -> Checked<()> {
         let owner = &object.id;
         let split = row_id(owner, &format!("split/{conditions}"));
-        let shares = if shares.is_empty() { &[(None, 1)] } else { shares };
+        let shares = if shares.is_empty() {
+            &[(None, 1)]
+        } else {
+            shares
+        };
 
         for (index, (service, weight)) in shares.iter().enumerate() {
             let id = row_id(owner, &format!("route/{split}/{index}"));
             let mut tags = Vec::from_iter(annotations::tags(object).into_iter().map(str::to_owned));
             if shares.len() > 1 {
-                tags.extend([format!("{WEIGHT_TAG}{weight}"), format!("{SPLIT_TAG}{split}")]);
+                tags.extend([
+                    format!("{WEIGHT_TAG}{weight}"),
+                    format!("{SPLIT_TAG}{split}"),
+                ]);
             }
 
             let (kind, hash) = (owner.kind.name().to_lowercase(), id.as_fields().0);
@@ -213,7 +228,11 @@ impl<'a> Pass<'a> {
         })
     }
 
-    fn add_stream_service(&mut self, backend: &ResolvedBackend<'a>, traffic: Traffic<'a>) -> Checked<Uuid> {
+    fn add_stream_service(
+        &mut self,
+        backend: &ResolvedBackend<'a>,
+        traffic: Traffic<'a>,
+    ) -> Checked<Uuid> {
         let service = backend.service;
         let (namespace, name, port) = (&service.id.namespace, &service.id.name, backend.port.port);
         let mut faults = self.begin(service);
@@ -245,14 +264,16 @@ impl<'a> Pass<'a> {
         let mut variant = protocol.to_owned();
         if let BackendTls::Required(tls) = &backend.tls {
             fields["protocol"] = "tls".into();
-            crate::translate::backends::apply_tls_policy(&mut fields, tls, traffic.client_certificate);
+            apply_tls_policy(&mut fields, tls, traffic.client_certificate);
             variant = match traffic.client_certificate {
                 ClientCertificate::Valid(id) => format!("verified-{}", id.simple()),
                 _ => "verified".to_owned(),
             };
         }
 
-        fields["host"] = self.add_stream_upstream(backend, protocol == "udp")?.into();
+        fields["host"] = self
+            .add_upstream(service, backend.spec, &backend.port)?
+            .into();
         fields["name"] = format!("{namespace}.{name}.{port}.stream-{variant}").into();
         let id = row_id(&service.id, &format!("service/{port}/stream-{variant}"));
         let added = self.rows.add(&service.id, "services", id, fields);

@@ -71,7 +71,11 @@ pub fn tls_policy(name: &str, service: &str) -> Manifest {
 fn summary(conditions: &[Condition], wanted: ConditionType) -> String {
     let found = conditions.iter().find(|each| each.r#type == wanted);
     let found = found.unwrap_or_else(|| panic!("no {wanted:?} in {conditions:?}"));
-    format!("{} {}", if found.is_true { "True" } else { "False" }, found.reason)
+    format!(
+        "{} {}",
+        if found.is_true { "True" } else { "False" },
+        found.reason
+    )
 }
 
 impl Cluster {
@@ -99,7 +103,9 @@ impl Cluster {
 
     fn listener_conditions(&self, name: &str, wanted: ConditionType) -> Vec<String> {
         let listeners = self.listeners_status(name).listeners.iter();
-        listeners.map(|each| summary(&each.conditions, wanted)).collect()
+        listeners
+            .map(|each| summary(&each.conditions, wanted))
+            .collect()
     }
 
     fn attached_routes(&self, name: &str) -> Vec<usize> {
@@ -110,7 +116,11 @@ impl Cluster {
     /// The port of the pods that a Gateway's first port leads to.
     pub(super) fn pod_port(&self, gateway: &str) -> u16 {
         let mut services = self.translation.services.iter();
-        services.find(|each| each.gateway.name == gateway).unwrap().ports[0].pod_port
+        services
+            .find(|each| each.gateway.name == gateway)
+            .unwrap()
+            .ports[0]
+            .pod_port
     }
 
     /// Like [`Cluster::get`], on the first port of a Gateway.
@@ -122,7 +132,9 @@ impl Cluster {
     fn stream_backends(&self) -> Vec<String> {
         let backends = self.rows("routes").into_iter().map(|route| {
             let services = self.rows("services");
-            let service = services.iter().find(|each| each["id"] == route["service"]["id"]);
+            let service = services
+                .iter()
+                .find(|each| each["id"] == route["service"]["id"]);
             let name = service.and_then(|service| service["name"].as_str()?.split('.').nth(1));
             let mut tags = route["tags"].as_array().unwrap().iter();
             let weight = tags.find_map(|tag| tag.as_str()?.strip_prefix("troop:weight"));
@@ -154,16 +166,27 @@ fn gateways_with_the_same_port_and_ingresses_never_share_traffic() {
 fn a_port_of_the_pods_stays_with_its_gateway() {
     let mut cluster = Cluster::new();
     cluster.options.listener_ports = Some(20_000..=20_001);
-    cluster.restart().apply(["edge", "inner", "late"].map(|name| gateway(name, &["web HTTP 80"])));
+    cluster
+        .restart()
+        .apply(["edge", "inner", "late"].map(|name| gateway(name, &["web HTTP 80"])));
     let (edge, inner) = (cluster.pod_port("edge"), cluster.pod_port("inner"));
-    assert_eq!(cluster.listener_conditions("late", Accepted), ["False PortUnavailable"]);
+    assert_eq!(
+        cluster.listener_conditions("late", Accepted),
+        ["False PortUnavailable"]
+    );
 
-    cluster.restart().apply([gateway("inner", &["renamed HTTP 80 shop.test"])]);
+    cluster
+        .restart()
+        .apply([gateway("inner", &["renamed HTTP 80 shop.test"])]);
     assert_eq!(cluster.pod_port("inner"), inner);
 
     // The Service of the deleted Gateway still leads to its port, so that isn't given away at once.
-    cluster.objects.remove(&ObjectRef::new(Kind::Gateway, "shop", "edge"));
-    let translation = cluster.translator.translate(&cluster.objects, &cluster.catalog);
+    cluster
+        .objects
+        .remove(&ObjectRef::new(Kind::Gateway, "shop", "edge"));
+    let translation = cluster
+        .translator
+        .translate(&cluster.objects, &cluster.catalog);
     assert_eq!(translation.services.len(), 1);
     cluster.catalog = cluster.catalog.edited(&translation.edits(&cluster.catalog));
     assert_eq!(cluster.translate().pod_port("late"), edge);
@@ -202,9 +225,15 @@ fn attached_routes_follow_every_change() {
     ]);
     assert_eq!(cluster.attached_routes("edge"), [2, 1]);
 
-    cluster.apply([gateway("edge", &["all HTTP 80 all.test", "shop HTTP 80 *.shop.test"])]);
+    cluster.apply([gateway(
+        "edge",
+        &["all HTTP 80 all.test", "shop HTTP 80 *.shop.test"],
+    )]);
     assert_eq!(cluster.attached_routes("edge"), [1, 1]);
-    assert_eq!(cluster.condition("two", Accepted), "False NoMatchingListenerHostname");
+    assert_eq!(
+        cluster.condition("two", Accepted),
+        "False NoMatchingListenerHostname"
+    );
 
     cluster.apply([http_route("one", "a").set("spec.parentRefs", json!([{"name": "gone"}]))]);
     assert_eq!(cluster.attached_routes("edge"), [0, 0]);
@@ -225,7 +254,10 @@ fn a_route_is_only_translated_again_if_its_inputs_change() {
     assert_eq!(cluster.get_at("edge", "second.test/"), "a");
 
     cluster.delete(Kind::Service, "a");
-    assert_eq!(cluster.condition("second", ResolvedRefs), "False BackendNotFound");
+    assert_eq!(
+        cluster.condition("second", ResolvedRefs),
+        "False BackendNotFound"
+    );
 }
 
 #[test]
@@ -250,7 +282,8 @@ fn an_unchanged_route_follows_its_plugin_and_the_plugins_consumers() {
 
 #[test]
 fn a_selector_follows_the_labels_of_namespaces() {
-    let namespace = |team: &str| Manifest::new(Kind::Namespace, "depot", json!({})).label("team", team);
+    let namespace =
+        |team: &str| Manifest::new(Kind::Namespace, "depot", json!({})).label("team", team);
     let mut edge = gateway("edge", &["web HTTP 80"]);
     let not_guests = json!([{"key": "team", "operator": "NotIn", "values": ["guests"]}]);
     edge.1["spec"]["listeners"][0]["allowedRoutes"] =
@@ -259,11 +292,17 @@ fn a_selector_follows_the_labels_of_namespaces() {
     // The labels of an unknown namespace could be anything.
     let mut cluster = Cluster::new();
     cluster.apply([edge, http_route("site", "a").namespace("depot")]);
-    assert_eq!(cluster.condition("site", Accepted), "False NotAllowedByListeners");
+    assert_eq!(
+        cluster.condition("site", Accepted),
+        "False NotAllowedByListeners"
+    );
     cluster.apply([namespace("staff")]);
     assert_eq!(cluster.condition("site", Accepted), "True Accepted");
     cluster.apply([namespace("guests")]);
-    assert_eq!(cluster.condition("site", Accepted), "False NotAllowedByListeners");
+    assert_eq!(
+        cluster.condition("site", Accepted),
+        "False NotAllowedByListeners"
+    );
 }
 
 #[test]
@@ -279,7 +318,10 @@ fn a_backend_in_another_namespace_is_only_served_with_a_grant() {
     assert_eq!(cluster.get_at("edge", "shop.test/"), "stock");
 
     cluster.apply([grant(Kind::GrpcRoute, Kind::Service)]);
-    assert_eq!(cluster.condition("site", ResolvedRefs), "False RefNotPermitted");
+    assert_eq!(
+        cluster.condition("site", ResolvedRefs),
+        "False RefNotPermitted"
+    );
     assert_eq!(cluster.get_at("edge", "shop.test/"), "500");
 }
 
@@ -289,7 +331,10 @@ fn a_secret_in_another_namespace_is_not_even_read_without_a_grant() {
     edge.1["spec"]["listeners"][0]["tls"]["certificateRefs"][0]["namespace"] = "depot".into();
     let mut cluster = Cluster::new();
     cluster.apply([edge, tls_secret("web").namespace("depot")]);
-    assert_eq!(cluster.listener_conditions("edge", ResolvedRefs), ["False RefNotPermitted"]);
+    assert_eq!(
+        cluster.listener_conditions("edge", ResolvedRefs),
+        ["False RefNotPermitted"]
+    );
     assert!(cluster.translation.secrets.is_empty());
 
     cluster.apply([grant(Kind::Gateway, Kind::Secret)]);
@@ -307,7 +352,10 @@ fn a_listener_without_its_certificate_keeps_its_port_and_hosts_but_serves_nothin
     let port = cluster.pod_port("edge");
 
     cluster.delete(Kind::Secret, "web");
-    assert_eq!(cluster.listener_conditions("edge", ResolvedRefs), ["False InvalidCertificateRef"]);
+    assert_eq!(
+        cluster.listener_conditions("edge", ResolvedRefs),
+        ["False InvalidCertificateRef"]
+    );
     assert_eq!(cluster.condition("edge", Programmed), "False Invalid");
     assert_eq!(cluster.attached_routes("edge"), [1]);
     assert_eq!(cluster.pod_port("edge"), port);
@@ -317,7 +365,8 @@ fn a_listener_without_its_certificate_keeps_its_port_and_hosts_but_serves_nothin
 
 #[test]
 fn a_listener_never_serves_without_the_authorities_for_its_clients() {
-    let validation = json!({"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "ca"}]});
+    let validation =
+        json!({"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "ca"}]});
     let frontend = json!({"default": {"validation": validation},
         "perPort": [{"port": 8443, "tls": {}}]});
     let edge = gateway("edge", &["strict HTTPS 443", "open HTTPS 8443"]);
@@ -329,7 +378,9 @@ fn a_listener_never_serves_without_the_authorities_for_its_clients() {
         authority("ca"),
     ]);
     let listeners = cluster.rows("listeners");
-    let mut checking = listeners.iter().filter(|row| row["ca_certificates"].is_array());
+    let mut checking = listeners
+        .iter()
+        .filter(|row| row["ca_certificates"].is_array());
     assert_eq!(checking.next().unwrap()["external_port"], 443);
     assert_eq!(checking.next(), None);
 
@@ -343,20 +394,44 @@ fn a_listener_never_serves_without_the_authorities_for_its_clients() {
 
 #[test]
 fn listeners_of_one_object_all_lose_a_conflict_and_others_by_age() {
-    let edge = gateway("edge", &["a HTTP 80 a.test", "b HTTP 81", "c TCP 81", "d UDP 80"]);
+    let edge = gateway(
+        "edge",
+        &["a HTTP 80 a.test", "b HTTP 81", "c TCP 81", "d UDP 80"],
+    );
     let mut cluster = Cluster::new();
     cluster.apply([
         edge.set("spec.allowedListeners.namespaces.from", "Same".into()),
-        listener_set("older", &["a HTTP 80 a.test", "b TCP 80", "c HTTP 80 c.test"]),
+        listener_set(
+            "older",
+            &["a HTTP 80 a.test", "b TCP 80", "c HTTP 80 c.test"],
+        ),
         listener_set("newer", &["c HTTP 80 c.test"]),
-        listener_set("stranger", &["d HTTP 80 d.test"]).namespace("depot").set("spec.parentRef.namespace", "shop".into()),
+        listener_set("stranger", &["d HTTP 80 d.test"])
+            .namespace("depot")
+            .set("spec.parentRef.namespace", "shop".into()),
     ]);
 
-    let [none, hostname, protocol] = ["False NoConflicts", "True HostnameConflict", "True ProtocolConflict"];
-    assert_eq!(cluster.listener_conditions("edge", Conflicted), [none, protocol, protocol, none]);
-    assert_eq!(cluster.listener_conditions("older", Conflicted), [hostname, protocol, none]);
-    assert_eq!(cluster.condition("newer", Accepted), "False ListenersNotValid");
-    assert_eq!(cluster.condition("stranger", Programmed), "False NotAllowed");
+    let [none, hostname, protocol] = [
+        "False NoConflicts",
+        "True HostnameConflict",
+        "True ProtocolConflict",
+    ];
+    assert_eq!(
+        cluster.listener_conditions("edge", Conflicted),
+        [none, protocol, protocol, none]
+    );
+    assert_eq!(
+        cluster.listener_conditions("older", Conflicted),
+        [hostname, protocol, none]
+    );
+    assert_eq!(
+        cluster.condition("newer", Accepted),
+        "False ListenersNotValid"
+    );
+    assert_eq!(
+        cluster.condition("stranger", Programmed),
+        "False NotAllowed"
+    );
     assert_eq!(cluster.listeners_status("edge").attached_listener_sets, 1);
     assert_eq!(cluster.rows("listeners").len(), 3);
 }
@@ -369,8 +444,14 @@ fn a_refused_gateway_accepts_no_route() {
         gateway("edge", &["web HTTP 80"]).set("spec.addresses", addresses),
         http_route("site", "a"),
     ]);
-    assert_eq!(cluster.condition("edge", Accepted), "False UnsupportedAddress");
-    assert_eq!(cluster.condition("site", Accepted), "False NoMatchingParent");
+    assert_eq!(
+        cluster.condition("edge", Accepted),
+        "False UnsupportedAddress"
+    );
+    assert_eq!(
+        cluster.condition("site", Accepted),
+        "False NoMatchingParent"
+    );
     assert_eq!(cluster.translation.services, []);
 }
 
@@ -380,9 +461,14 @@ fn a_route_with_an_unknown_field_is_not_accepted_and_rejects_its_requests() {
     cluster.apply([
         gateway("edge", &["web HTTP 80"]),
         http_route("site", "a"),
-        http_route("admin", "b").set("spec.hostnames", json!(["admin.test"])).set("spec.rules", json!([{"externalAuth": {}}])),
+        http_route("admin", "b")
+            .set("spec.hostnames", json!(["admin.test"]))
+            .set("spec.rules", json!([{"externalAuth": {}}])),
     ]);
-    assert_eq!(cluster.condition("admin", Accepted), "False UnsupportedValue");
+    assert_eq!(
+        cluster.condition("admin", Accepted),
+        "False UnsupportedValue"
+    );
     assert_eq!(cluster.attached_routes("edge"), [1]);
     assert!(cluster.get_at("edge", "admin.test/").starts_with("50"));
     assert_eq!(cluster.get_at("edge", "shop.test/"), "a");
@@ -397,7 +483,10 @@ fn the_oldest_policy_wins_and_follows_its_config_map() {
         tls_policy("older", "a"),
         tls_policy("newer", "a"),
     ]);
-    assert_eq!(cluster.condition("older", Accepted), "False NoValidCACertificate");
+    assert_eq!(
+        cluster.condition("older", Accepted),
+        "False NoValidCACertificate"
+    );
     assert_eq!(cluster.condition("newer", Accepted), "False Conflicted");
     assert!(cluster.get_at("edge", "shop.test/").starts_with("50"));
 
@@ -426,19 +515,26 @@ fn the_oldest_stream_route_gets_a_listener_even_if_it_is_refused() {
 #[test]
 fn an_invalid_backend_keeps_its_share_of_connections() {
     let backends = [("a", 7), ("missing", 3), ("b", 0)];
-    let backends = backends.map(|(name, weight)| json!({"name": name, "port": 80, "weight": weight}));
+    let backends =
+        backends.map(|(name, weight)| json!({"name": name, "port": 80, "weight": weight}));
     let mut cluster = Cluster::new();
     cluster.apply([
         gateway("edge", &["tls TLS 443 *.shop.test"]),
-        route(Kind::TlsRoute, "db", "").set("spec.hostnames", json!(["db.shop.test", "db.other.test"])).set("spec.rules", json!([{"backendRefs": backends}])),
+        route(Kind::TlsRoute, "db", "")
+            .set("spec.hostnames", json!(["db.shop.test", "db.other.test"]))
+            .set("spec.rules", json!([{"backendRefs": backends}])),
     ]);
-    assert_eq!(cluster.condition("db", ResolvedRefs), "False BackendNotFound");
+    assert_eq!(
+        cluster.condition("db", ResolvedRefs),
+        "False BackendNotFound"
+    );
     assert_eq!(cluster.stream_backends(), ["a=7", "closed=3"]);
 }
 
 #[test]
 fn tcp_and_udp_routes_use_their_own_port_of_a_service() {
-    let ports = json!([{"name": "tcp", "port": 80}, {"name": "udp", "port": 80, "protocol": "UDP"}]);
+    let ports =
+        json!([{"name": "tcp", "port": 80}, {"name": "udp", "port": 80, "protocol": "UDP"}]);
     let mut cluster = Cluster::new();
     cluster.apply([
         service("dns").set("spec.ports", ports),
@@ -449,5 +545,8 @@ fn tcp_and_udp_routes_use_their_own_port_of_a_service() {
     cluster.assert_no_problems();
     let targets = cluster.rows("targets").into_iter();
     let tags = BTreeSet::from_iter(targets.map(|target| target["tags"][1].to_string()));
-    assert_eq!(Vec::from_iter(tags), [r#""troop:endpoints=tcp""#, r#""troop:endpoints=udp""#]);
+    assert_eq!(
+        Vec::from_iter(tags),
+        [r#""troop:endpoints=tcp""#, r#""troop:endpoints=udp""#]
+    );
 }

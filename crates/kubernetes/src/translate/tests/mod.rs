@@ -133,7 +133,13 @@ impl Cluster {
     }
 
     /// Sends a request to the port of a listener, or else to that of the proxy.
-    fn send_to(&self, port: Option<u16>, method: &str, url: &str, headers: &[(&str, &str)]) -> String {
+    fn send_to(
+        &self,
+        port: Option<u16>,
+        method: &str,
+        url: &str,
+        headers: &[(&str, &str)],
+    ) -> String {
         let (host, target) = url.split_at(url.find('/').unwrap());
         let snapshot = Arc::new(offline::snapshot(
             self.catalog.clone(),
