@@ -4,10 +4,10 @@ use std::rc::Rc;
 
 use uuid::Uuid;
 
+use crate::Object;
 use crate::objects::gateway::SubjectAltName;
 use crate::objects::spec::{ServicePort, ServiceSpec};
 use crate::problem::Fault;
-use crate::{Object, ObjectRef};
 
 /// A route, with the listeners that serve it.
 pub struct AttachedRoute<'a> {
@@ -24,9 +24,6 @@ pub struct AttachedRoute<'a> {
 pub struct Attachment<'a> {
     /// The name of the listener's row, for the field `listeners` of routes.
     pub listener: Rc<str>,
-    pub gateway: &'a ObjectRef,
-    /// The port that clients connect to.
-    pub port: u16,
     pub protocol: ListenerProtocol,
     /// The host names that both the route and the listener have. Empty for all hosts. A wildcard
     /// stands for one or more labels.

@@ -183,8 +183,6 @@ impl<'a> Pass<'a> {
             if let Some(protocol) = listener.protocol.filter(|_| listener.is_served) {
                 binding.attachments.push(Attachment {
                     listener: Rc::clone(&listener.row_name),
-                    gateway: parent.gateway,
-                    port: listener.spec.port,
                     protocol,
                     hostnames,
                     client_certificate: parent.client_certificate,
