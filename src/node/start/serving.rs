@@ -21,6 +21,7 @@ use troop_proxy::client::connection_limit::ConnectionLimit;
 use troop_proxy::server::{BoundListener, ConnectionCounters};
 use troop_settings::Settings;
 use troop_settings::value::LogTarget;
+use troop_snapshot::listeners::PortNumber;
 
 use crate::node::certificates::ListenerKind;
 use crate::node::encrypt_again::encrypt_again;
@@ -84,9 +85,15 @@ impl StartingNode {
         context.peers.serve(&context, &table.queries);
         self.start_background_work(&context).await;
         let upstreams = Arc::clone(&self.actors.upstreams);
+        let listener_sockets = self.actors.listener_sockets.clone();
         let node = ControllerNode {
             admin: Arc::clone(&context),
             balancers: Box::new(move || upstreams.balancers()),
+            port_failure: Box::new(move |port, is_udp| {
+                listener_sockets
+                    .as_ref()?
+                    .failure(PortNumber { port, is_udp })
+            }),
             awaits_routes,
         };
         let controller = IngressController::start(&self.settings, node).await;

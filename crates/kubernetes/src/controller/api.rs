@@ -18,6 +18,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response, in bytes. It can be a page of a list.
 const MAX_RESPONSE: usize = 256 << 20;
 pub const JSON: &str = "application/json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
@@ -102,10 +104,25 @@ impl ApiClient {
         self.within(limit, read).await
     }
 
-    /// Sends an object with POST or PUT, or a JSON merge patch with PATCH.
+    /// Sends an object with POST, PUT or DELETE, or a JSON merge patch with PATCH.
     pub async fn write(&self, method: Method, path: &str, body: &Value) -> Result<Value, ApiError> {
-        let written = async { parse(self.send(method, path, JSON, Some(body)).await?).await };
+        let content_type = if method == Method::PATCH {
+            MERGE_PATCH
+        } else {
+            JSON
+        };
+        let body = Some((content_type, body));
+        let written = async { parse(self.send(method, path, JSON, body).await?).await };
         self.within(REQUEST_TIMEOUT, written).await
+    }
+
+    /// Creates or changes an object with server-side apply. This removes the fields that were
+    /// applied before and are missing now, and keeps those that others have set.
+    pub async fn apply(&self, path: &str, manifest: &Value) -> Result<(), ApiError> {
+        let path = format!("{path}?fieldManager=troop&force=true");
+        let body = Some((APPLY_PATCH, manifest));
+        let written = async { parse(self.send(Method::PATCH, &path, JSON, body).await?).await };
+        self.within(REQUEST_TIMEOUT, written).await.map(drop)
     }
 
     /// Starts a watch. The caller must limit how long it waits for the body.
@@ -132,18 +149,18 @@ impl ApiClient {
         result
     }
 
+    /// `body` has its content type.
     async fn send(
         &self,
         method: Method,
         path: &str,
         accept: &str,
-        body: Option<&Value>,
+        body: Option<(&str, &Value)>,
     ) -> Result<Body, ApiError> {
-        let content_type = match method {
-            Method::PATCH => "application/merge-patch+json",
-            _ => JSON,
+        let (content_type, body) = match body {
+            Some((content_type, body)) => (content_type, body.to_string()),
+            None => (JSON, String::new()),
         };
-        let body = body.map(Value::to_string).unwrap_or_default();
         let request = Request::builder()
             .method(method)
             .uri(path)

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::api::metadata;
 use super::watch::{ObjectName, WatchEvent, covers};
 use crate::translate::gateway::status::{WantedStatus, WantedStatuses};
-use crate::translate::gateway::wanted::{ServiceState, WantedService};
+use crate::translate::gateway::wanted::{ServiceState, WantedPort, WantedService};
 use crate::{Kind, Object, ObjectRef, Objects, Problem};
 
 /// The kinds whose status the controller writes, apart from routes.
@@ -44,6 +44,8 @@ pub struct ObjectCache {
     pub unconfirmed_writes: u64,
     /// For each Gateway, the Service that was last worked on, and what has become of it.
     pub service_states: BTreeMap<ObjectRef, (WantedService, ServiceState)>,
+    /// The ports that the existing Services of Gateways have, also those that are being deleted.
+    pub service_ports: Vec<(ObjectRef, WantedPort)>,
     secrets: BTreeMap<ObjectRef, NamedSecret>,
 }
 

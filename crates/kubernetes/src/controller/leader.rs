@@ -22,7 +22,7 @@ use super::api::{ApiError, collection_path, object_path};
 use super::cache::{AppliedObjects, ObjectCache};
 use super::steps::{WriteStep, batches, steps};
 use super::watch::{self, WatchEvent, WatchNeed, WatchedCollection};
-use super::{ControllerContext, events, status};
+use super::{ControllerContext, events, services, status};
 use crate::{Kind, ObjectRef, Objects, Translation, Translator};
 
 /// Objects that are applied together arrive through different watches, so an update waits this long
@@ -86,6 +86,7 @@ pub async fn lead(context: &ControllerContext) -> String {
     let background = async {
         tokio::join!(
             join_all(watches),
+            services::reconcile(term),
             status::report(term),
             events::report(term)
         );
@@ -304,6 +305,7 @@ impl ConfigWriter<'_> {
         let mut translator = self.translator.take().unwrap_or_else(|| {
             Translator::new(context.options.clone(), context.node.admin.schemas.clone())
         });
+        translator.service_ports = self.term.cache.borrow().service_ports.clone();
 
         let translated = tokio::task::spawn_blocking(move || {
             let translation = translator.translate(&objects, &present);

@@ -13,6 +13,7 @@
 //! | [`cache`] | what the leader knows about the cluster |
 //! | [`leader`] | keeps the configuration in line with the objects |
 //! | [`steps`] | divides a change into parts that are safe one by one |
+//! | [`services`] | gives each Gateway a Service |
 //! | [`status`] | writes the status of objects |
 //! | [`gateway_status`] | merges our part into the status of an object of Gateway API |
 //! | [`events`] | reports problems as Events |
@@ -26,6 +27,7 @@ mod gateway_status;
 mod leader;
 mod lease;
 mod metrics;
+mod services;
 mod slices;
 mod status;
 mod steps;
@@ -48,6 +50,7 @@ use crate::Options;
 use api::ApiClient;
 use lease::Election;
 use metrics::ControllerMetrics;
+use services::ServiceTemplate;
 use slices::SliceIndex;
 
 /// How long a node that stops waits for the API server to take its Lease back.
@@ -60,6 +63,8 @@ pub struct ControllerNode {
     pub admin: Arc<AdminContext>,
     /// Returns the node's current balancers.
     pub balancers: Box<dyn Fn() -> BalancersByName + Send + Sync>,
+    /// Returns why the node can't open the port of a listener, for UDP if the flag is set.
+    pub port_failure: Box<dyn Fn(u16, bool) -> Option<String> + Send + Sync>,
     /// Set by the controller while the node must not get traffic, as its routes are yet to come.
     pub awaits_routes: Arc<AtomicBool>,
 }
@@ -82,6 +87,8 @@ struct ControllerContext {
     watches_cluster_objects: bool,
     publish_service: Option<String>,
     publish_addresses: Vec<String>,
+    /// `None` if Gateways get no Services.
+    gateway_services: Option<ServiceTemplate>,
     lease_name: String,
     failover_timeout: Duration,
     resign: Notify,
@@ -188,6 +195,7 @@ impl ControllerContext {
             watches_cluster_objects: settings.ingress_watch_cluster_objects,
             publish_service,
             publish_addresses: settings.ingress_publish_addresses.clone(),
+            gateway_services: ServiceTemplate::of(settings),
             lease_name: settings.ingress_lease.clone(),
             failover_timeout: settings.ingress_failover_timeout.0,
             resign: Notify::new(),

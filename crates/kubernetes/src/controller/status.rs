@@ -86,7 +86,7 @@ async fn follow_addresses(term: &LeaderTerm<'_>) {
 }
 
 /// Where clients reach a Service. A load balancer has no address until it is provisioned.
-fn addresses_of(service: &Value) -> Vec<&str> {
+pub fn addresses_of(service: &Value) -> Vec<&str> {
     let spec = &service["spec"];
     let balancers = items(&service["status"]["loadBalancer"]["ingress"]).iter();
     let mut addresses: Vec<&str> = balancers

@@ -47,6 +47,7 @@ use crate::objects::Body;
 use crate::objects::spec::SecretData;
 use crate::problem::{Checked, Fault};
 use crate::{Kind, Object, ObjectRef, Objects, Problem, Reason, owner_of};
+use gateway::wanted::WantedPort;
 use gateway::{GatewayState, RouteMemos, WantedService, WantedStatuses};
 use lookups::TrackedObjects;
 use rows::{RowCache, Rows};
@@ -149,6 +150,8 @@ pub struct Translator {
     assumes_secrets: bool,
     cache: RowCache,
     memos: RouteMemos,
+    /// The ports that the existing Services of Gateways have.
+    pub(crate) service_ports: Vec<(ObjectRef, WantedPort)>,
 }
 
 impl Translator {
@@ -159,6 +162,7 @@ impl Translator {
             assumes_secrets: false,
             cache: RowCache::default(),
             memos: RouteMemos::default(),
+            service_ports: Vec::new(),
         }
     }
 
@@ -192,7 +196,7 @@ impl Translator {
             pass.survey_consumers();
             pass.add_global_plugins();
             pass.add_ingresses();
-            pass.add_gateway_api(&mut self.memos);
+            pass.add_gateway_api(&mut self.memos, &self.service_ports);
             pass.add_consumers();
         }
         pass.finish()

@@ -48,6 +48,7 @@ pub(super) use memos::RouteMemos;
 use pod_ports::PodPorts;
 use status::Condition;
 pub(crate) use status::WantedStatuses;
+use wanted::WantedPort;
 pub(crate) use wanted::WantedService;
 
 /// What is known about Gateways during a translation.
@@ -66,14 +67,18 @@ pub(super) struct GatewayState<'a> {
 }
 
 impl Pass<'_> {
-    pub(super) fn add_gateway_api(&mut self, memos: &mut RouteMemos) {
+    pub(super) fn add_gateway_api(
+        &mut self,
+        memos: &mut RouteMemos,
+        service_ports: &[(ObjectRef, WantedPort)],
+    ) {
         let Some(range) = self.options.listener_ports.clone() else {
             return;
         };
 
         // Listeners and routes each add all the rows that they need, also those that they share.
         self.rows.allows_repeats = true;
-        self.add_gateways(&mut PodPorts::new(range, self.rows.present));
+        self.add_gateways(&mut PodPorts::new(range, self.rows.present, service_ports));
         self.add_gateway_routes(memos);
         self.rows.allows_repeats = false;
 

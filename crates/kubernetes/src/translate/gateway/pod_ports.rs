@@ -1,6 +1,7 @@
 //! Gives each port of a Gateway a port of the pods, which no other Gateway has.
 //!
-//! The rows of listeners are the only record of this, so a new leader finds the same ports.
+//! The rows of listeners and the Gateways' Services record this, so a new leader finds the same
+//! ports.
 
 use std::ops::RangeInclusive;
 
@@ -8,6 +9,7 @@ use ahash::{AHashMap, AHashSet};
 use troop_catalog::Catalog;
 use troop_model::Listener;
 
+use super::wanted::WantedPort;
 use crate::translate::rows::row_id;
 use crate::{ObjectRef, owner_of};
 
@@ -20,7 +22,11 @@ pub struct PodPorts {
 }
 
 impl PodPorts {
-    pub fn new(range: RangeInclusive<u16>, present: &Catalog) -> Self {
+    pub fn new(
+        range: RangeInclusive<u16>,
+        present: &Catalog,
+        service_ports: &[(ObjectRef, WantedPort)],
+    ) -> Self {
         let (mut assigned, mut taken) = (AHashMap::new(), AHashSet::new());
         let mut owners = AHashMap::new();
 
@@ -40,6 +46,14 @@ impl PodPorts {
                 assigned.insert(key, listener.port);
             }
         }
+
+        // A Service can outlast the rows of its Gateway, and its clients must not reach another.
+        for (gateway, port) in service_ports {
+            if taken.insert(port.pod_port) && range.contains(&port.pod_port) {
+                let key = (gateway.clone(), port.port, port.is_udp);
+                assigned.entry(key).or_insert(port.pod_port);
+            }
+        }
         Self {
             range,
             assigned,
@@ -54,8 +68,8 @@ impl PodPorts {
             return Some(pod_port);
         }
 
-        // The search starts at a hash. So a port that was just given up is unlikely to be chosen,
-        // and pods that have lost their store mostly arrive at the same ports again.
+        // The search starts at a hash. So a port that was just given up is unlikely to be chosen
+        // while nodes of the cluster may still forward to it.
         let hash = row_id(gateway, &format!("port/{port}/{is_udp}"))
             .as_fields()
             .0;
