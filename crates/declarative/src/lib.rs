@@ -7,6 +7,7 @@
 //! | [`ids`] | IDs derived from names |
 //! | [`generated`] | options of plugins that a document leaves to the gateway |
 //! | [`load`](mod@load) | converts entities to rows, or returns all errors |
+//! | [`service_url`] | the parts of a service's `url` that Kong ignores |
 //! | [`error`], [`flatten`] | errors in Kong's formats |
 //! | [`problem`], [`source_lines`] | errors for users, with names and lines |
 //! | [`export`](mod@export) | exports rows to YAML |
@@ -34,6 +35,7 @@ mod load;
 pub mod match_existing;
 pub mod missing_plugins;
 pub mod problem;
+mod service_url;
 pub mod shell_variables;
 mod source_lines;
 mod tree;

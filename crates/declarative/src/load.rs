@@ -21,6 +21,7 @@ use super::ids::{id_of, id_of_content};
 use super::problem::{DECK_ENTITY_FIELDS, DECK_HINT, DocumentError};
 use super::tree::{DocumentEntity, EntityPosition, Tree, similar_list};
 use crate::match_existing::hashed_secrets;
+use crate::service_url;
 
 /// Maximum `ttl`, in seconds.
 const MAX_TTL: f64 = 100_000_000.0;
@@ -249,7 +250,7 @@ fn endpoint_key(item: &DocumentEntity) -> Option<&str> {
 /// A validated entity.
 struct CheckedEntity {
     body: Result<ValidEntity, Violations>,
-    /// Fields of Kong Enterprise without an effect.
+    /// Fields of Kong Enterprise and parts of a `url` that have no effect.
     ignored: Vec<&'static str>,
     /// Foreign keys to missing entities: `(field, written, entity)`.
     unresolved: Vec<(&'static str, String, &'static str)>,
@@ -315,7 +316,10 @@ fn check(
         ..*context
     };
     let mut input = item.input.clone();
-    let (ignored, mut wrong) = remove_enterprise_fields(item.entity, &mut input);
+    let (mut ignored, mut wrong) = remove_enterprise_fields(item.entity, &mut input);
+    if item.entity.name == "services" {
+        ignored.extend(service_url::remove_ignored_parts(&mut input));
+    }
     wrong.merge(Violations(item.problems.clone(), Vec::new()));
     let (mut unresolved, mut foreign_parent) = (Vec::new(), None);
     if !input.contains_key("id") {

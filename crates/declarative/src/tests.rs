@@ -454,6 +454,22 @@ upstreams:
 }
 
 #[test]
+fn the_parts_of_a_url_that_kong_ignores_are_warnings() {
+    let text = "_format_version: '3.0'\nservices:\n- url: http://anna:hunter2@shop:81/a@b?c=1#d";
+    let document = parse(text, &context()).expect("a valid document");
+
+    let service = Value::Object(document.rows[0].object());
+    assert_eq!(service["host"], "shop");
+    assert_eq!(service["port"], 81);
+    assert_eq!(service["path"], "/a@b");
+    assert_eq!(
+        document.warnings,
+        ["#fragment", "?query", "user:password"]
+            .map(|part| format!("'{part} in url' of 1 services has no effect here and is ignored"))
+    );
+}
+
+#[test]
 fn enterprise_fields_with_an_effect_are_errors() {
     let text = "_format_version: '3.0'\nplugins:\n- name: cors\n  ordering: {before: {access: \
         [key-auth]}}\nconsumers:\n- {username: a, type: 2}\n";
