@@ -31,8 +31,7 @@ if [[ $(docker run --rm "$name" troop version 2>&1) == *GLIBC_* ]]; then
     exit 77
 fi
 
-echo "a script for Kong's image"
-docker run --rm "$name" bash -c 'cd ~ && touch /home/kong/kong.yml /usr/local/kong/kong.yml && ls kong.yml && /docker-entrypoint.sh kong version' > /dev/null
+tests/compose/as-kong.sh "$name"
 
 echo "the guide's Compose file"
 sed "s|kong/kong-gateway:3.5|$name|" tests/compose/guide.yml > "$work/guide.yml"

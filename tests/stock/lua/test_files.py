@@ -29,6 +29,7 @@ def troop(folder: Path, command: str, files: dict[str, str | bytes], **settings:
     [
         ("KONG.YML", YAML, "parse successful"),
         ("kong.yml", YAML.encode("utf-16"), "parse successful"),
+        ("kong.yml", YAML + "  tags: [\n    a,\n  ]# as libyaml reads it", "parse successful"),
         ("kong.yml", (YAML + "# café").encode("latin-1"), "line 5 is not valid UTF-8"),
         ("kong.yml", f"```yaml\n{YAML}```\n", "Markdown fence"),
         ("kong.yml", YAML.replace("version: ", "version:\xa0"), "no-break space"),
