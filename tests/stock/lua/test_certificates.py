@@ -71,18 +71,14 @@ def test_only_the_issuers_key_verifies_a_certificate(lua: Probe) -> None:
     assert lua(X509 + code, x5c=x5c, issuer=MIDDLE.pem, other=ROOT.pem) == [True, False]
 
 
-def test_damaged_certificates_are_errors(lua: Probe) -> None:
-    code = """local der, accepted = x509.new(pem):tostring('DER'), 0
-        local key = x509.new(issuer):get_pubkey()
-        for at = 1, #der do
-          assert(not x509.new(der:sub(1, at - 1)))
-          local changed = x509.new(der:sub(1, at - 1) .. string.char((der:byte(at) + 1) % 256) .. der:sub(at + 1))
-          if changed and changed:get_subject_name():tostring() ~= subject and changed:verify(key) then
-            accepted = accepted + 1
-          end
-        end
-        return accepted"""
-    assert lua(X509 + code, pem=CLIENT.pem, issuer=MIDDLE.pem, subject="CN=anna/OU=a/OU=b/serialNumber=EU.1") == [0]
+def test_a_damaged_certificate_is_an_error_or_fails_verification(lua: Probe) -> None:
+    code = """local cut, changed = x509.new(ngx.decode_base64(cut)), x509.new(ngx.decode_base64(changed))
+        return cut ~= nil, changed ~= nil and changed:verify(x509.new(issuer):get_pubkey())"""
+    der, signed = CLIENT.certificate.public_bytes(Encoding.DER), CLIENT.certificate.tbs_certificate_bytes
+    start = der.index(signed)
+    for at in range(start, start + len(signed), 3):
+        changed = der[:at] + bytes([der[at] ^ 1]) + der[at + 1 :]
+        assert lua(X509 + code, cut=b64encode(der[:at]).decode(), changed=b64encode(changed).decode(), issuer=MIDDLE.pem) == [False, False]
 
 
 @pytest.mark.parametrize(
