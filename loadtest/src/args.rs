@@ -63,7 +63,7 @@ pub enum LoadtestCommand {
         /// Updates the committed counts.
         #[arg(long)]
         write: bool,
-        /// Names of the HTTP/1.1 scenarios to count. Default: those with committed counts.
+        /// Names of the HTTP/1.1 or gRPC scenarios to count. Default: those with committed counts.
         #[arg(long, value_delimiter = ',', conflicts_with_all = ["check", "write"])]
         of: Vec<String>,
         /// Counts a plain request, and shows what each plugin adds to it.

@@ -21,9 +21,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::bench::say;
 use crate::documents::requests;
-use crate::load::Protocol;
 use crate::load::http1::{Http1Connection, connect};
 use crate::load::tls::TlsClient;
+use crate::load::{Protocol, grpc};
 use crate::peers::TestBed;
 use crate::scenarios::{SCENARIOS, Scenario, plugins, scenario};
 use crate::service::program;
@@ -47,7 +47,7 @@ const CLUSTERED: f64 = 0.02;
 /// The scenario that is also counted on a node in a cluster.
 const IN_A_CLUSTER: &str = "plain";
 /// Part of the names of functions that only the worker's thread calls.
-const SERVING: &str = "proxy::server::http1";
+const SERVING: &str = "proxy::server::http";
 /// Where callgrind takes commands. The default depends on variables that Troop doesn't get.
 const PIPES: &str = "--vgdb-prefix=/tmp/vgdb-pipe";
 /// The first one also warms up.
@@ -254,16 +254,20 @@ async fn count(
     let batches = match (scenario.asks.protocol, listeners.https) {
         (Protocol::Http1, _) => {
             let stream = connect(listeners.http).await?;
-            counter.batches(scenario, listeners.http, stream).await?
+            counter.requests(scenario, listeners.http, stream).await?
         }
         (Protocol::Tls, Some(address)) => {
             let tls = TlsClient::new(Protocol::Tls)?
                 .connect(connect(address).await?)
                 .await?;
-            counter.batches(scenario, address, tls).await?
+            counter.requests(scenario, address, tls).await?
+        }
+        (Protocol::Grpc(_), _) => {
+            let address = listeners.h2c.context("no listener for HTTP/2")?;
+            counter.calls(scenario, address).await?
         }
         _ => bail!(
-            "{} asks otherwise than by requests over HTTP/1.1 on one connection",
+            "{} sends neither HTTP/1.1 requests on one connection nor unary gRPC calls",
             scenario.name
         ),
     };
@@ -300,8 +304,8 @@ impl Counter {
         Ok(())
     }
 
-    /// Sends the batches, and returns their counts.
-    async fn batches<S: AsyncRead + AsyncWrite + Unpin>(
+    /// Sends the batches over HTTP/1.1, and returns their counts.
+    async fn requests<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         scenario: &Scenario,
         address: SocketAddr,
@@ -309,19 +313,48 @@ impl Counter {
     ) -> Result<Vec<ProcessEvents>> {
         let requests = requests(&scenario.asks, &scenario.setup, address).await?;
         let mut connection = Http1Connection::new(stream);
+        self.batches(async |at| {
+            let request = &requests.http1[at * STRIDE % requests.http1.len()];
+            let answer = connection.exchange(request, |_| {}).await?;
+            ensure!(
+                answer.status == 200 && answer.size == requests.answer && !answer.close,
+                "{}: {answer:?}",
+                scenario.name
+            );
+            Ok(())
+        })
+        .await
+    }
+
+    /// The same with gRPC calls.
+    async fn calls(&self, scenario: &Scenario, address: SocketAddr) -> Result<Vec<ProcessEvents>> {
+        let requests = requests(&scenario.asks, &scenario.setup, address).await?;
+        let (mut sender, connection) = h2::client::handshake(connect(address).await?).await?;
+        tokio::task::spawn_local(connection);
+        self.batches(async |_| {
+            let answer = grpc::call(&requests, &mut sender).await?;
+            ensure!(
+                answer == (200, requests.answer),
+                "{}: {answer:?}",
+                scenario.name
+            );
+            Ok(())
+        })
+        .await
+    }
+
+    /// Calls `send` with the number of each request, and returns the counts of the batches.
+    async fn batches(
+        &self,
+        mut send: impl AsyncFnMut(usize) -> Result<()>,
+    ) -> Result<Vec<ProcessEvents>> {
         let mut batches = Vec::new();
         self.tell("instrumentation on")?;
         for batch in 0..BATCHES {
             let out = self.out.with_added_extension((batch + 1).to_string());
             by_thread(&out)?.iter().try_for_each(std::fs::remove_file)?;
             for at in batch * self.requests..(batch + 1) * self.requests {
-                let request = &requests.http1[at * STRIDE % requests.http1.len()];
-                let answer = connection.exchange(request, |_| {}).await?;
-                ensure!(
-                    answer.status == 200 && answer.size == requests.answer && !answer.close,
-                    "{}: {answer:?}",
-                    scenario.name
-                );
+                send(at).await?;
             }
             self.tell("dump")?;
             let mut threads = Vec::new();

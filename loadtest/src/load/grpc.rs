@@ -7,7 +7,7 @@ use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use tokio::net::TcpStream;
 
-use crate::load::LoadRun;
+use crate::load::{LoadRun, Requests};
 use crate::peers::BODY;
 
 pub const METHOD: &str = "/loadtest.Echo/Echo";
@@ -19,9 +19,12 @@ static MESSAGE: [u8; BODY] = {
 };
 
 /// Makes a unary call. Returns 200 if it has succeeded, and the size of the response.
-pub async fn call(run: &LoadRun, sender: &mut SendRequest<Bytes>) -> Result<(u16, u64), h2::Error> {
+pub async fn call(
+    requests: &Requests,
+    sender: &mut SendRequest<Bytes>,
+) -> Result<(u16, u64), h2::Error> {
     std::future::poll_fn(|cx| sender.poll_ready(cx)).await?;
-    let (response, mut request) = sender.send_request(run.plan.requests.http2[0].clone(), false)?;
+    let (response, mut request) = sender.send_request(requests.http2[0].clone(), false)?;
     request.send_data(Bytes::from_static(&MESSAGE), true)?;
     let mut body = response.await?.into_body();
     let size = read(&mut body, usize::MAX).await?;

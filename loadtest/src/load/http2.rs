@@ -84,7 +84,7 @@ async fn requests(run: Rc<LoadRun>, mut sender: SendRequest<Bytes>) -> bool {
     }
     while let Some(turn) = run.turn().await {
         let response = match run.plan.protocol {
-            Protocol::Grpc(_) => grpc::call(&run, &mut sender).await,
+            Protocol::Grpc(_) => grpc::call(&run.plan.requests, &mut sender).await,
             _ => request(&run, &mut sender).await,
         };
         match response {
