@@ -165,12 +165,12 @@ fn late_frames_of_a_canceled_stream_still_change_the_table() {
 
 #[test]
 fn headers_above_the_limit_of_the_server_are_not_sent() {
-    // The four pseudo-header fields take 174 of these 256 bytes.
+    // The four pseudo-header fields take 171 of these 256 bytes.
     let mut session = connected(&[0, 6, 0, 0, 1, 0]);
-    let opened = session.open(&request("GET", &[(b"a", &[b'v'; 50])]), false);
+    let opened = session.open(&request("GET", &[(b"a", &[b'v'; 53])]), false);
     assert_eq!(opened, Err(StreamFailure::HeadersTooLarge(256)));
     assert!(session.output().is_empty());
-    let opened = session.open(&request("GET", &[(b"a", &[b'v'; 49])]), false);
+    let opened = session.open(&request("GET", &[(b"a", &[b'v'; 52])]), false);
     assert_eq!(opened, Ok(1));
 }
 

@@ -86,6 +86,7 @@ impl Http2Session {
             return Ok(());
         }
 
+        self.counters.useful(data.len());
         stream.announced = stream.announced.map(|left| left - size);
         // Data is copied and small frames are joined, so that the windows limit its memory.
         match stream.unread.back_mut() {
@@ -113,7 +114,6 @@ impl Http2Session {
         }
         if let Some(chunk) = stream.unread.pop_front() {
             stream.taken = chunk.len();
-            self.counters.useful(chunk.len());
             return Poll::Ready(Some(Ok(chunk.into())));
         }
         if stream.has_received_end {
