@@ -244,7 +244,7 @@ mod tests {
     fn other_requests_are_rejected() {
         let config = json!({"prompts": {"append": [{"content": "a"}]}});
         let plugin = plugin::<AiPromptDecorator>(config);
-        let large = format!("{{\"messages\":[],\"a\":\"{}\"}}", "a".repeat(1 << 20));
+        let large = format!("{{\"messages\":[],\"a\":\"{}\"}}", "a".repeat(8 << 20));
         for (headers, body, status, error) in [
             (
                 &[("Content-Type", "text/plain")][..],
@@ -259,7 +259,7 @@ mod tests {
                 400,
                 "only supports llm/chat type requests",
             ),
-            (JSON, &large, 413, "larger than 1048576 bytes"),
+            (JSON, &large, 413, "larger than 8388608 bytes"),
         ] {
             let mut x = exchange_with_body("POST", "/", headers, body);
             let reply = run(plugin.access(&mut x)).expect_err(error);

@@ -30,7 +30,7 @@ pub const CHOICE_FIELDS: [&str; 3] = ["n", "best_of", "n_cmpl"];
 
 #[derive(Default)]
 pub struct ModelRequest {
-    /// With `preserve`, its format is only a guess.
+    /// It isn't known with `preserve`.
     pub endpoint: ModelEndpoint,
     /// `None` if it wasn't read.
     pub body: Option<Bytes>,

@@ -89,7 +89,17 @@ impl ModelTarget {
 
     /// Whether it takes requests in this format. A target for chats takes Anthropic's too.
     pub fn serves(&self, format: ApiFormat) -> bool {
-        self.client == format || (self.client, format) == (ApiFormat::Chat, ApiFormat::Messages)
+        self.preserves
+            || self.client == format
+            || (self.client, format) == (ApiFormat::Chat, ApiFormat::Messages)
+    }
+
+    /// The format of a request and of its response. With `preserve`, it is the provider's.
+    pub fn client_format(&self, request: &ModelRequest) -> ApiFormat {
+        match self.preserves {
+            true => self.provider,
+            false => request.endpoint.format,
+        }
     }
 
     /// Equal for targets that share their stored conversations, on all nodes.
@@ -134,7 +144,7 @@ impl ModelTarget {
                 true => self.estimate(request),
                 false => Tokens::default(),
             },
-            sends_usage: request.wants_usage || request.endpoint.format == self.provider,
+            sends_usage: request.wants_usage || !self.converts(request),
             omitted: OmittedFields::default(),
             runs_model,
         };
@@ -299,7 +309,7 @@ impl ModelTarget {
     }
 
     fn converts(&self, request: &ModelRequest) -> bool {
-        request.endpoint.format != self.provider
+        self.client_format(request) != self.provider
     }
 
     /// Waits for the memory that [`ModelTarget::write_body`] needs, if that parses the request.

@@ -108,7 +108,7 @@ impl ModelAttempts {
             "sending the request to a model"
         );
         let plan = Rc::new(CallPlan {
-            client: self.request.endpoint.format,
+            client: target.client_format(&self.request),
             omitted,
             owner: self.owner.clone(),
             runs_model: request.runs_model,

@@ -122,14 +122,10 @@ impl ModelProxy {
         }
 
         let mut read = match preserves {
-            true => {
-                let mut request = self.read_preserved(x).await?;
-                request.endpoint.format = self.target(0).client;
-                ReadRequest {
-                    request,
-                    ..ReadRequest::default()
-                }
-            }
+            true => ReadRequest {
+                request: self.read_preserved(x).await?,
+                ..ReadRequest::default()
+            },
             false => self.read(x).await?,
         };
         let mut targets = self.candidates(&read.request)?;

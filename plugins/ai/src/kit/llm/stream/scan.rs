@@ -8,14 +8,13 @@
 use memchr::{memchr_iter, memchr2};
 
 /// The ends of the names of strings with generated text. Providers nest them differently.
-const TEXTS: [&[u8]; 7] = [
+const TEXTS: [&[u8]; 6] = [
     b"\"content",
     b"\"text",
     b"\"arguments",
     b"\"reasoning_content",
     b"\"thinking",
     b"\"reasoning",
-    b"\"generated_text",
 ];
 /// The names of objects that are the usage or contain it.
 const USAGES: [&[u8]; 3] = [b"\"usage", b"\"response", b"\"usageMetadata"];
