@@ -12,6 +12,8 @@ from providers import Provider
 
 SDKS = {"openai": openai, "anthropic": anthropic}
 HELLO = [{"role": "user", "content": "Hello"}]
+# Long enough that sliding makes no difference during a test.
+YEAR = 365 * 86400
 
 
 @functools.cache
@@ -64,6 +66,27 @@ class Route(Clients):
 
     def tokens(self, count: int = 1) -> list[tuple[int, int]]:
         return [(logged["usage"]["prompt_tokens"], logged["usage"]["completion_tokens"]) for logged in self.statistics(count)]
+
+
+def budgeted(target: dict, limit: float, counted: str = "total_tokens", per: str = "consumer", **options: object) -> dict:
+    limits = [{"limit": limit, "window_size": YEAR, "tokens_count_strategy": counted}]
+    policy = {"id": "yearly", "match": [{"type": per, "partition_by": True}], "limits": limits, "window_type": "sliding"}
+    return {"key-auth": {}, "ai-proxy": target, "ai-rate-limiting-advanced": {"policies": [policy]} | options}
+
+
+def new_consumer(gateway: Gateway) -> dict[str, str]:
+    """Returns its headers. The key is also its name."""
+    name = secrets.token_hex(8)
+    gateway.admin("POST", "/consumers", {"username": name})
+    gateway.admin("POST", f"/consumers/{name}/key-auth", {"key": name})
+    return {"apikey": name}
+
+
+def used(route: Route, consumer: dict[str, str]) -> float:
+    service = route.gateway.admin("GET", f"/services/{route.name}")["id"]
+    budgets = route.gateway.admin("GET", f"/consumers/{consumer['apikey']}/budgets")["data"]
+    [budget] = [budget for budget in budgets if budget["service"] == {"id": service}]
+    return budget["used"]
 
 
 NewRoute = Callable[..., Route]

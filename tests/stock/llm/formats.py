@@ -1,7 +1,11 @@
-"""The formats of providers. Each validates a request with the vendor's own types, and returns a response and its events."""
+"""The formats of providers. Each validates a request with the vendor's own types, and returns a response and its events.
+
+The assertions are rules that the types lack. They come from the error messages of providers, as public bug reports quote them.
+"""
 
 import functools
 import json
+import re
 import struct
 import zlib
 from collections.abc import Iterator
@@ -10,11 +14,11 @@ from dataclasses import dataclass, field
 import botocore.session
 import ollama
 from anthropic.types import MessageCreateParams
+from anthropic.types.beta import MessageCreateParams as BetaMessageParams
 from botocore.model import ServiceModel
 from botocore.validate import validate_parameters
 from openai.types import CompletionCreateParams, EmbeddingCreateParams
 from openai.types.chat import CompletionCreateParams as ChatParams
-from openai.types.responses import ResponseCreateParams
 from pydantic import TypeAdapter
 
 Output = tuple[dict, list[bytes]]
@@ -28,6 +32,8 @@ class Answer:
     is_cut: bool = False
     prompt_tokens: int = 30
     completion_tokens: int = 12
+    # The IDs and the encrypted content that this account of the Responses API knows.
+    issued: set[str] = field(default_factory=set)
 
     @property
     def text(self) -> str:
@@ -47,7 +53,19 @@ def evaluated(value: object) -> object:
 def validate(kind: object, request: dict) -> None:
     """Unknown fields are missing from the validated value."""
     known = evaluated(adapter(kind).validate_python(request))
-    assert known == request, f"only this is valid: {known}"
+    unknown = unknown_fields(request, known)
+    assert not unknown, f"unknown fields: {unknown}"
+
+
+def unknown_fields(sent: object, known: object, path: str = "") -> list[str]:
+    # A schema can have any keywords, although Anthropic's type only names a few.
+    if path.endswith(".input_schema") and isinstance(known, dict):
+        return []
+    if isinstance(sent, dict) and isinstance(known, dict):
+        return [found for name in sent for found in unknown_fields(sent[name], known.get(name, ...), f"{path}.{name}")]
+    if isinstance(sent, list) and isinstance(known, list):
+        return [found for at, pair in enumerate(zip(sent, known)) for found in unknown_fields(*pair, f"{path}[{at}]")]
+    return [] if sent == known else [path]
 
 
 def halves(arguments: dict) -> list[str]:
@@ -67,6 +85,9 @@ def openai_usage(answer: Answer, prompt: str = "prompt_tokens", completion: str 
 
 def chat(request: dict, answer: Answer) -> Output:
     validate(ChatParams, request)
+    assert len(request.get("user", "")) <= 64, "'user' is too long"
+    assert all(len(message.get("tool_call_id", "")) <= 40 for message in request["messages"]), "the ID of a call is too long"
+
     head, reason = {"id": "c1", "created": 1, "model": request["model"]}, answer.reason("stop", "tool_calls", "length")
     deltas, calls = [{"role": "assistant", "content": ""}, *({"content": piece} for piece in answer.pieces)], []
     for index, (name, arguments) in enumerate(answer.calls):
@@ -88,17 +109,6 @@ def completions(request: dict, answer: Answer) -> Output:
     return {"id": "c1", "created": 1, "model": "m", "object": "text_completion", "choices": choices, "usage": openai_usage(answer)}, []
 
 
-def responses(request: dict, answer: Answer) -> Output:
-    validate(ResponseCreateParams, request)
-    content = [{"type": "output_text", "text": answer.text, "annotations": []}]
-    output = [{"id": "m1", "type": "message", "role": "assistant", "status": "completed", "content": content}]
-    started = {"id": "r1", "object": "response", "model": request["model"], "output": [], "error": None, "usage": None}
-    whole = started | {"output": output, "usage": openai_usage(answer, "input_tokens", "output_tokens")}
-    deltas = [{"type": "response.output_text.delta", "delta": piece} for piece in answer.pieces]
-    events = [{"type": "response.created", "response": started}, *deltas, {"type": "response.completed", "response": whole}]
-    return whole, [event(data | {"sequence_number": number}) for number, data in enumerate(events)]
-
-
 def embeddings(request: dict, answer: Answer) -> Output:
     validate(EmbeddingCreateParams, request)
     # three zeros of 32 bits, in Base64
@@ -107,8 +117,27 @@ def embeddings(request: dict, answer: Answer) -> Output:
     return {"object": "list", "data": data, "model": request["model"], "usage": usage}, []
 
 
-def messages(request: dict, answer: Answer) -> Output:
-    validate(MessageCreateParams, request)
+def check_messages(request: dict) -> None:
+    thinking = request.get("thinking", {})
+    assert 1024 <= thinking.get("budget_tokens", 1024) and thinking.get("budget_tokens", 0) < request["max_tokens"], "wrong budget_tokens"
+    if thinking.get("type") in ("enabled", "adaptive"):
+        assert request.get("temperature", 1) == 1 and "top_k" not in request, "no sampling options with thinking"
+    assert request.get("temperature", 1) <= 1, "the temperature is too high"
+
+    for message in request["messages"]:
+        assert message["content"], "messages must have content"
+        for block in message["content"] if isinstance(message["content"], list) else []:
+            assert block.get("text", "text").strip(), "texts must not be blank"
+            assert re.fullmatch(r"[\w-]+", block.get("tool_use_id", "id")), "invalid tool_use_id"
+            assert "cache_control" not in json.dumps(block.get("content")), "no cache_control within a tool result"
+
+
+def messages(request: dict, answer: Answer, is_beta: bool = False) -> Output:
+    # The SDK no longer has these options, which older models still accept.
+    typed = {name: value for name, value in request.items() if name not in ("temperature", "top_k")}
+    validate(BetaMessageParams if is_beta else MessageCreateParams, typed)
+    check_messages(request)
+
     usage = {"input_tokens": answer.prompt_tokens - 9, "cache_read_input_tokens": 5, "cache_creation_input_tokens": 4, "output_tokens": 1}
     started = {"id": "m1", "type": "message", "role": "assistant", "model": request["model"], "content": [], "usage": usage}
     blocks = [({"type": "text", "text": answer.text}, {"text": ""}, [{"type": "text_delta", "text": piece} for piece in answer.pieces])]
@@ -162,6 +191,12 @@ def converse(request: dict, answer: Answer) -> Output:
     validate_parameters(request | {"modelId": "m"}, operation.input_shape)
     roles = [message["role"] for message in request["messages"]]
     assert roles == (["user", "assistant"] * len(roles))[: len(roles)], "roles must alternate"
+    for message in request["messages"]:
+        assert message["content"] and all(block.get("text", "text").strip() for block in message["content"]), "blank content"
+        for result in (block["toolResult"] for block in message["content"] if "toolResult" in block):
+            assert "toolConfig" in request, "toolConfig must be defined when using toolUse and toolResult"
+            assert re.fullmatch(r"[\w-]{1,64}", result["toolUseId"]), "invalid toolUseId"
+
     content, events = [{"text": answer.text}], [("messageStart", {"role": "assistant"})]
     events += [("contentBlockDelta", {"contentBlockIndex": 0, "delta": {"text": piece}}) for piece in answer.pieces]
     for index, (name, arguments) in enumerate(answer.calls):

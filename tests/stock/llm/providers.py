@@ -1,13 +1,17 @@
 """Stand-ins for providers, on 127.0.0.1."""
 
 import contextlib
+import functools
 import json
 import threading
+import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import formats
+import responses_api
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
@@ -18,7 +22,7 @@ KINDS = ["openai", "anthropic", "bedrock", "ollama"]
 ENDPOINTS = {
     "/chat/completions": formats.chat,
     "/completions": formats.completions,
-    "/responses": formats.responses,
+    "/responses": responses_api.responses,
     "/embeddings": formats.embeddings,
     "/messages": formats.messages,
     "/api/chat": formats.ollama_chat,
@@ -46,11 +50,16 @@ class Provider(ThreadingHTTPServer):
         self.kind, self.url = kind, f"http://127.0.0.1:{self.server_port}"
         self.answer = formats.Answer()
         self.requests: list[Received] = []
+        # Why requests were invalid.
+        self.rejections: list[str] = []
+        # Runs before each response, and can change the answer.
+        self.on_request: Callable[[Received], None] = lambda _: None
         self.status = 200
         self.response_headers: dict[str, str] = {}
         # replaces the response, and the validation
         self.fixed: dict | None = None
         # what happens after the first piece of text: "close", "end", "error" or "wait"; or before it: "overloaded" or "silent"
+        # With "late usage", the last two events come a moment after the others.
         self.fault: str | None = None
         self.released = threading.Event()
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
@@ -102,16 +111,20 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         provider, received = self.server, Received(self.path, self.headers, self.rfile.read(int(self.headers["Content-Length"])))
         provider.requests.append(received)
+        provider.on_request(received)
         if provider.fault == "silent":
             provider.released.wait()
         if provider.fixed or provider.status != 200:
             return self.send_json(provider.status, provider.fixed or provider.error("too busy"))
         respond = next(respond for end, respond in ENDPOINTS.items() if self.path.split("?")[0].endswith(end))
+        if respond is formats.messages:
+            respond = functools.partial(respond, is_beta="anthropic-beta" in self.headers)
         try:
             if provider.kind == "bedrock":
                 self.check_signature(received.body)
             whole, events = respond(received.json(), provider.answer)
         except (AssertionError, ValueError, ParamValidationError) as error:
+            provider.rejections.append(str(error))
             return self.send_json(422, provider.error(str(error)))
         if received.json().get("stream") or self.path.endswith("-stream"):
             return self.send_events(events)
@@ -146,6 +159,10 @@ class Handler(BaseHTTPRequestHandler):
         self.send_chunks([] if provider.fault == "overloaded" else start)
         if provider.fault == "wait":
             provider.released.wait()
+        if provider.fault == "late usage":
+            self.send_chunks(rest[:-2])
+            rest = rest[-2:]
+            time.sleep(0.2)
         error = [provider.error_event(), b""]
         self.send_chunks({"close": [rest[0][:25]], "end": [b""], "error": error, "overloaded": error}.get(provider.fault, [*rest, b""]))
 

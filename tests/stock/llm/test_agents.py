@@ -62,6 +62,7 @@ def test_only_the_responses_api_has_items_without_a_role(new_route: NewRoute, ne
     route = new_route(
         {"ai-proxy": provider.target("responses") | {"route_type": "preserve"}, "ai-prompt-guard": {"allow_patterns": ["Hello"]}}
     )
+    provider.answer.issued.add("r1")
     result, earlier = {"type": "function_call_output", "call_id": "1", "output": "noon"}, {"model": "m", "previous_response_id": "r1"}
     assert route.post(earlier | {"input": [result]}).status == 200
     assert route.post(earlier | {"input": [result, {"role": "user", "content": "other"}]}).status == 400

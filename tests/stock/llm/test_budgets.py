@@ -2,7 +2,6 @@
 
 import json
 import math
-import secrets
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -10,12 +9,10 @@ from pathlib import Path
 
 import openai
 import pytest
-from clients import HELLO, SDKS, Clients, NewProvider, NewRoute, Route
+from clients import HELLO, SDKS, Clients, NewProvider, NewRoute, Route, budgeted, new_consumer, used
 from harness import Gateway, Lab, free_port, wait_for
 from providers import Provider
 
-# long enough that sliding makes no difference during a test
-YEAR = 365 * 86400
 CLUSTER = {"strategy": "cluster", "sync_rate": 0}
 
 
@@ -28,27 +25,6 @@ def provider(new_provider: NewProvider) -> Provider:
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Gateway]]:
     with Lab(tmp_path_factory.mktemp("c")) as lab:
         yield lab.cluster()
-
-
-def budgeted(target: dict, limit: float, counted: str = "total_tokens", per: str = "consumer", **options: object) -> dict:
-    limits = [{"limit": limit, "window_size": YEAR, "tokens_count_strategy": counted}]
-    policy = {"id": "yearly", "match": [{"type": per, "partition_by": True}], "limits": limits, "window_type": "sliding"}
-    return {"key-auth": {}, "ai-proxy": target, "ai-rate-limiting-advanced": {"policies": [policy]} | options}
-
-
-def new_consumer(gateway: Gateway) -> dict[str, str]:
-    """Returns its headers. The key is also its name."""
-    name = secrets.token_hex(8)
-    gateway.admin("POST", "/consumers", {"username": name})
-    gateway.admin("POST", f"/consumers/{name}/key-auth", {"key": name})
-    return {"apikey": name}
-
-
-def used(route: Route, consumer: dict[str, str]) -> float:
-    service = route.gateway.admin("GET", f"/services/{route.name}")["id"]
-    budgets = route.gateway.admin("GET", f"/consumers/{consumer['apikey']}/budgets")["data"]
-    [budget] = [budget for budget in budgets if budget["service"] == {"id": service}]
-    return budget["used"]
 
 
 def estimate(provider: Provider) -> int:
@@ -96,7 +72,13 @@ def test_reservations_end_with_their_request(new_route: NewRoute, provider: Prov
     assert next(pieces) == "Hello, "
     wait_for("the answer is reserved", lambda: used(route, consumer) == estimate(provider) + 50)
     pieces.close()
-    wait_for("only the sent text counts", lambda: used(route, consumer) == estimate(provider) + 2)
+
+    # The reservation of a client that has left stays. If the provider breaks off, only the sent text counts.
+    assert route.statistics(2)[1]["is_estimated"]
+    provider.fault = "close"
+    with pytest.raises(openai.APIError):
+        list(route.stream(extra_headers=consumer))
+    wait_for("both are settled", lambda: used(route, consumer) == 2 * estimate(provider) + 50 + 2)
 
 
 @pytest.mark.parametrize("prompt_tokens", [10, 40], ids=["overestimated", "underestimated"])

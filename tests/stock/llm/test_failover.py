@@ -71,14 +71,14 @@ def test_failing_targets_are_paused(new_route: NewRoute, first: Provider, second
     second.status, second.response_headers = 429, {"Retry-After": "200"}
     assert route.post({"messages": HELLO}).status == 429
     paused = route.post({"messages": HELLO})
-    assert paused.status == 503 and 100 < int(paused.headers["Retry-After"]) <= 200
+    assert paused.status == 429 and 100 < int(paused.headers["Retry-After"]) <= 200
     assert (len(first.requests), len(second.requests)) == (2, 4)
 
 
 def test_targets_that_cannot_take_a_request_are_skipped(new_route: NewRoute, first: Provider, second: Provider) -> None:
     budget = {"llm_providers": [{"name": "anthropic", "limit": [100], "window_size": [86400]}]}
     route = new_route(in_order(first.target(), second.target()) | {"ai-rate-limiting-advanced": budget})
-    responses = [route.post({"messages": HELLO, "max_tokens": 50} | more) for more in [{"seed": 1}, {}, {}]]
+    responses = [route.post({"messages": HELLO, "max_tokens": 50} | more) for more in [{"logprobs": True}, {}, {}]]
     assert [response.headers["X-Kong-LLM-Model"] for response in responses] == ["openai/m", "anthropic/m", "openai/m"]
 
 
@@ -92,6 +92,21 @@ def test_an_export_of_kong_takes_turns(new_route: NewRoute, first: Provider, sec
     assert not any(route.post({"messages": HELLO}, **{"X-Team": "t"}).headers["X-Kong-LLM-Model"] for _ in range(4))
     assert [[request.headers["X-Team"] for request in provider.requests] for provider in [first, second]] == [["t", "t"]] * 2
     assert all("Hello, world" in logged["payload"]["response"] for logged in route.statistics(4))
+
+
+def test_the_named_model_comes_first(new_route: NewRoute, first: Provider, second: Provider) -> None:
+    targets = [first.target(name="big"), second.target(name="small")]
+    route = new_route({"ai-proxy-advanced": {"targets": targets, "balancer": {"failover_criteria": CRITERIA, "max_fails": 1}}})
+
+    def answering(model: str) -> str:
+        return route.post({"messages": HELLO, "model": model}).headers["X-Kong-LLM-Model"]
+
+    assert [answering(model) for model in ["big", "big", "small", "small"]] == ["anthropic/big"] * 2 + ["openai/small"] * 2
+    first.status = 503
+    assert answering("big") == "openai/small"
+    second.status = 503
+    assert [route.post({"messages": HELLO}).status for _ in range(2)] == [503, 503]
+    assert (len(first.requests), len(second.requests)) == (3, 4)
 
 
 def test_a_key_in_the_query_stays_with_its_target(new_route: NewRoute, first: Provider, second: Provider) -> None:
