@@ -68,7 +68,8 @@ struct RouteSummary {
     listeners: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expression: Option<String>,
-    /// The name of the service. `None` if the route is refused.
+    refused: bool,
+    /// The name of the service. `None` if the route is refused, or if a plugin responds for it.
     service: Option<String>,
     /// The plugins of the route, of its service and of all routes, that run for every client.
     plugins: BTreeSet<String>,
@@ -114,7 +115,7 @@ impl CheckReport {
             trusted_namespaces: options.trusted_namespaces.clone(),
             ..Options::default()
         };
-        let mut translator = Translator::new(allowed, schemas);
+        let mut translator = Translator::new(allowed, schemas).assuming_gateways();
         if !options.require_secrets {
             translator = translator.assuming_secrets();
         }
@@ -182,14 +183,14 @@ impl CheckReport {
         };
 
         let routes = self.routes.iter();
-        let (served, refused): (Vec<_>, Vec<_>) = routes.partition(|route| route.service.is_some());
+        let (served, refused): (Vec<_>, Vec<_>) = routes.partition(|route| !route.refused);
         let findings = self.findings.iter();
         let (errors, warnings): (Vec<_>, Vec<_>) =
             findings.partition(|finding| finding.reason.is_error());
 
         section("Served:", served.iter().map(|route| route.line()).collect());
         section(
-            "Refused with 503:",
+            "Refused:",
             refused.iter().map(|route| route.line()).collect(),
         );
         section("Of another class, or not used:", self.unused.clone());
@@ -239,8 +240,8 @@ impl RouteSummary {
         let mut parts = vec![format!("{}:", self.object), self.methods.join(","), hosts];
         parts.extend(self.paths.iter().cloned());
 
-        if let Some(service) = &self.service {
-            parts.push(format!("-> {service}"));
+        if !self.refused {
+            parts.extend(self.service.as_ref().map(|service| format!("-> {service}")));
             if !self.plugins.is_empty() {
                 let plugins = Vec::from_iter(self.plugins.iter().map(String::as_str));
                 parts.push(format!("with {}", plugins.join(", ")));
@@ -282,15 +283,25 @@ fn route_summaries(catalog: &Catalog) -> Vec<RouteSummary> {
         let own = of_route.chain(of_service.into_iter().flatten());
         let own = own.filter_map(|row| Some(for_every_client(row)?.name.clone()));
 
+        // A route without a service may be a redirect. If not, its own object has it terminated.
+        let owner = owner_of(row)?;
+        let is_terminated = catalog
+            .children("plugins", "route", route.id)
+            .any(|plugin| {
+                plugin.name().as_deref() == Some("request-termination")
+                    && owner_of(plugin).as_ref() == Some(&owner)
+            });
+
         let methods = route.methods.iter().flat_map(|methods| methods.iter());
         let listeners = route.listeners.iter().flat_map(|names| names.iter());
         Some(RouteSummary {
-            object: owner_of(row)?.to_string(),
+            object: owner.to_string(),
             hosts: route.hosts.clone().unwrap_or_default(),
             paths: route.paths.clone().unwrap_or_default(),
             methods: methods.cloned().collect(),
             listeners: listeners.cloned().collect(),
             expression: route.expression.clone(),
+            refused: service.is_none() && (is_terminated || !route.is_http()),
             service: service.and_then(|service| service.name()),
             plugins: own.chain(global.iter().cloned()).collect(),
         })

@@ -63,7 +63,7 @@ fn an_error_names_file_object_and_field() {
     assert_eq!(problem.unwrap()["place"], "shop.yaml:19");
     assert_eq!(problem.unwrap()["field"], "config.key_name");
 
-    let refused = ["Refused with 503:", "  Ingress default/web: shop.test /"];
+    let refused = ["Refused:", "  Ingress default/web: shop.test /"];
     assert_eq!(report.lines()[..2], refused);
     assert!(report.has_failed());
 }
@@ -87,6 +87,36 @@ fn a_check_that_finds_nothing_of_its_class_fails() {
     );
     assert!(skipped.has_failed());
     assert!(!report(&classless, &["--default-class"]).has_failed());
+}
+
+#[test]
+fn routes_are_checked_without_their_gateway() {
+    let route = "\
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: web}
+spec:
+  parentRefs: [{name: edge, namespace: infra, sectionName: https}]
+  rules:
+  - matches: [{path: {type: Exact, value: /old}}]
+    filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]
+  - backendRefs: [{name: missing, port: 80}]
+";
+    let report = report(route, &[]);
+    let expected = [
+        "Served:",
+        r#"  HTTPRoute default/web: on infra.edge_https if http.path == "/old" with route-filters"#,
+        "",
+        "Refused:",
+        r#"  HTTPRoute default/web: on infra.edge_https if http.path ^= "/""#,
+    ];
+    assert_eq!(report.lines()[..5], expected);
+
+    let fields = Vec::from_iter(report.findings.iter().map(|finding| finding.field.as_str()));
+    assert_eq!(
+        fields,
+        ["spec.parentRefs[0]", "spec.rules[1].backendRefs[0]"]
+    );
 }
 
 #[test]

@@ -4,16 +4,15 @@
 //! labelled as CA certificates, are then fetched one by one. So other people's Secrets are neither
 //! read nor kept. The same goes for ConfigMaps, which count as Secrets here.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::rc::Rc;
-use std::sync::Arc;
 
 use serde_json::Value;
 
 use super::api::metadata;
 use super::watch::{ObjectName, WatchEvent, covers};
-use crate::translate::gateway::status::{WantedStatus, WantedStatuses};
+use crate::translate::gateway::status::WantedStatuses;
 use crate::translate::gateway::wanted::{ServiceState, WantedPort, WantedService};
 use crate::{Kind, Object, ObjectRef, Objects, Problem};
 
@@ -58,8 +57,8 @@ pub struct ObservedStatus {
     pub generation: Option<u64>,
     /// The [`ObjectCache::revision`] that has the object's last change.
     pub revision: u64,
-    /// The status of a route that this one was found to agree with, which saves comparing again.
-    pub agrees_with: RefCell<Option<Arc<WantedStatus>>>,
+    /// The hash of what this status was last found to agree with, which saves comparing again.
+    pub agrees_with: Cell<Option<u64>>,
 }
 
 impl ObservedStatus {
@@ -132,7 +131,7 @@ impl ObjectCache {
             resource_version: metadata(object, "resourceVersion").to_owned(),
             generation: object["metadata"]["generation"].as_u64(),
             revision: known.map_or(self.revision, |known| known.revision),
-            agrees_with: RefCell::default(),
+            agrees_with: Cell::default(),
         };
         self.statuses.insert(id, status);
         true

@@ -266,13 +266,8 @@ impl StatusWriter {
         is_confirmed: bool,
     ) -> Option<(u64, Value)> {
         let wanted = applied.statuses.get(id);
-        let is_settled = match (wanted, &*observed.agrees_with.borrow()) {
-            (Some(wanted), Some(agreed)) => Arc::ptr_eq(wanted, agreed),
-            (Some(_), None) => false,
-            // An object that is no longer ours may still have our entries.
-            (None, _) => !observed.text.contains(controller),
-        };
-        if is_settled {
+        // An object that is no longer ours may still have our entries.
+        if wanted.is_none() && !observed.text.contains(controller) {
             return None;
         }
 
@@ -287,13 +282,16 @@ impl StatusWriter {
                 is_confirmed,
             ),
         };
-        let status = merger.changes(id.kind, wanted.map(Arc::as_ref), &observed.status());
-
-        // The status of a Gateway also depends on its Service, so it is always compared.
-        if status.is_none() && id.kind.is_route() {
-            observed.agrees_with.replace(wanted.cloned());
+        let hash = self.hasher.hash_one((wanted, &merger));
+        if observed.agrees_with.get() == Some(hash) {
+            return None;
         }
-        Some(self.hashed(((wanted, &merger), status?)))
+
+        let status = merger.changes(id.kind, wanted.map(Arc::as_ref), &observed.status());
+        if status.is_none() {
+            observed.agrees_with.set(Some(hash));
+        }
+        Some((hash, status?))
     }
 
     /// The addresses that an Ingress should show and its new status, unless it already has them.

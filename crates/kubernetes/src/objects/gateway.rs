@@ -237,7 +237,7 @@ pub enum RouteRules {
 /// The `spec` of a route whose rules are of the type `R`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct RouteFields<R> {
+pub struct WrittenRoute<R> {
     #[serde(default)]
     pub parent_refs: Vec<ParentRef>,
     #[serde(default)]

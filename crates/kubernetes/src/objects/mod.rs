@@ -27,7 +27,7 @@ use time::format_description::well_known::Rfc3339;
 use crate::problem::Fault;
 use gateway::{
     BackendTlsPolicySpec, GatewayClassSpec, GatewaySpec, ListenerSetSpec, ReferenceGrantSpec,
-    RouteFields, RouteRules, RouteSpec,
+    RouteRules, RouteSpec, WrittenRoute,
 };
 pub use kind::Kind;
 use spec::{ConsumerSpec, IngressClassSpec, IngressSpec, PluginSpec, SecretData, ServiceSpec};
@@ -228,7 +228,7 @@ fn read_body(kind: Kind, manifest: &Value) -> Result<Body, Fault> {
 }
 
 fn route<R: DeserializeOwned>(spec: Value, rules: fn(Vec<R>) -> RouteRules) -> Result<Body, Fault> {
-    let mut fields: RouteFields<R> = typed(spec, "spec")?;
+    let mut fields: WrittenRoute<R> = typed(spec, "spec")?;
 
     // A cluster can have many thousands of routes, most of which have one entry in each list.
     fields.parent_refs.shrink_to_fit();

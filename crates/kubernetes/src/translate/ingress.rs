@@ -28,7 +28,7 @@ const CHALLENGE_SERVICE: &str = "cm-acme-http-solver-";
 #[derive(Default)]
 pub struct RouteState<'a> {
     /// The Ingress that gets the requests with these conditions.
-    holders: AHashMap<Conditions<'a>, &'a ObjectRef>,
+    holders: AHashMap<PathConditions<'a>, &'a ObjectRef>,
     /// The Ingresses of which at least one path is served.
     served: AHashSet<&'a ObjectRef>,
     /// The refused paths whose conditions are unusable: Ingress, host and a plain path.
@@ -43,7 +43,7 @@ impl RouteState<'_> {
 
 /// Everything that the router looks at. Between equal conditions, it could only pick one.
 #[derive(PartialEq, Eq, Hash)]
-struct Conditions<'a> {
+struct PathConditions<'a> {
     host: &'a str,
     path: String,
     regex_priority: i64,
@@ -57,7 +57,7 @@ struct Source<'a> {
     fields: RouteFields,
     aliases: Vec<&'a str>,
     regex_prefix: &'a str,
-    /// See [`Conditions::others`].
+    /// See [`PathConditions::others`].
     other_conditions: Rc<str>,
     plugins: Vec<Rc<PluginConfig<'a>>>,
     /// Whether all paths are refused.
@@ -285,7 +285,7 @@ impl<'a> Pass<'a> {
 
         let mut older = None;
         path.route_paths.retain(|route_path| {
-            let conditions = Conditions {
+            let conditions = PathConditions {
                 host,
                 path: route_path.clone(),
                 regex_priority: match route_path.starts_with('~') {
@@ -450,7 +450,7 @@ impl<'a> Pass<'a> {
         if !host.is_empty() {
             route["hosts"] = json!([host]);
         }
-        let conditions = Conditions {
+        let conditions = PathConditions {
             host,
             path,
             regex_priority: 0,

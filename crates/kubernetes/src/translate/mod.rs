@@ -148,6 +148,7 @@ pub struct Translator {
     options: Options,
     schemas: Schemas,
     assumes_secrets: bool,
+    assumes_gateways: bool,
     cache: RowCache,
     memos: RouteMemos,
     /// The ports that the existing Services of Gateways have.
@@ -160,6 +161,7 @@ impl Translator {
             options,
             schemas,
             assumes_secrets: false,
+            assumes_gateways: false,
             cache: RowCache::default(),
             memos: RouteMemos::default(),
             service_ports: Vec::new(),
@@ -173,6 +175,13 @@ impl Translator {
         self
     }
 
+    /// Translates the routes whose Gateway is missing, as that often belongs to another team. Their
+    /// rows name listeners that don't exist.
+    pub fn assuming_gateways(mut self) -> Self {
+        self.assumes_gateways = true;
+        self
+    }
+
     /// Translates all objects. `present` is the configuration that the rows will become part of.
     pub fn translate(&mut self, objects: &Objects, present: &Catalog) -> Translation {
         let objects = &TrackedObjects::new(objects.clone());
@@ -180,6 +189,7 @@ impl Translator {
             options: &self.options,
             objects,
             assumes_secrets: self.assumes_secrets,
+            assumes_gateways: self.assumes_gateways,
             is_default_class: false,
             rows: Rows::new(&self.schemas, present, &mut self.cache),
             result: Translation::default(),
@@ -208,6 +218,7 @@ struct Pass<'a> {
     options: &'a Options,
     objects: &'a TrackedObjects,
     assumes_secrets: bool,
+    assumes_gateways: bool,
     /// Whether objects without a class are ours.
     is_default_class: bool,
     rows: Rows<'a>,

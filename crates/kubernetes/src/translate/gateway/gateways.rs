@@ -2,7 +2,6 @@
 
 use std::hash::Hash;
 use std::net::IpAddr;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use ahash::AHashMap;
@@ -270,9 +269,7 @@ impl<'a> Pass<'a> {
             let own = own.map(|objection| objection.fault.clone());
             let of_listeners = parent.listeners.iter().flat_map(GatewayListener::faults);
             self.report(parent.object, own.chain(of_listeners));
-            self.gateways
-                .parents
-                .insert(&parent.object.id, Rc::new(parent));
+            self.gateways.parents.insert(&parent.object.id, parent);
         }
     }
 

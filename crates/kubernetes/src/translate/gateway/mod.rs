@@ -55,7 +55,7 @@ pub(crate) use wanted::WantedService;
 #[derive(Default)]
 pub(super) struct GatewayState<'a> {
     /// Our Gateways, and the ListenerSets that name them.
-    parents: AHashMap<&'a ObjectRef, Rc<Parent<'a>>>,
+    parents: AHashMap<&'a ObjectRef, Parent<'a>>,
     /// The number of accepted routes, by the ID of their listener.
     attached_routes: AHashMap<Uuid, usize>,
     /// The stream route that gets the connections to a listener with a host name.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::attached::{AttachedRoute, Attachment, RouteReason, RulesOutcome};
+use super::attached::{
+    AttachedRoute, Attachment, ClientCertificate, ListenerProtocol, RouteReason, RulesOutcome,
+};
 use super::gateways::Parent;
 use super::hostnames;
 use super::status::{Condition, ConditionType, Objection, ParentStatus, WantedStatus};
@@ -26,10 +28,38 @@ pub struct RouteVerdict {
 
 /// The listeners of one parent that take a route.
 struct Binding<'a> {
-    gateway: &'a ObjectRef,
+    /// `None` if the parent is only assumed to exist.
+    gateway: Option<&'a ObjectRef>,
     listeners: Vec<Uuid>,
     /// Those of the listeners that are served.
     attachments: Vec<Attachment<'a>>,
+}
+
+impl<'a> Binding<'a> {
+    /// The binding to an unknown parent that has a listener for all hosts.
+    fn assumed(parent: &ObjectRef, reference: &ParentRef, kind: Kind, spec: &'a RouteSpec) -> Self {
+        let port = reference.port.map(|port| port.to_string());
+        let section = reference.section_name.clone().or(port);
+        let protocol = match kind {
+            Kind::TlsRoute => ListenerProtocol::TlsPassthrough,
+            Kind::TcpRoute => ListenerProtocol::Tcp,
+            Kind::UdpRoute => ListenerProtocol::Udp,
+            _ => ListenerProtocol::Http,
+        };
+        let section = section.as_deref().unwrap_or(protocol.name());
+
+        let attachment = Attachment {
+            listener: format!("{}.{}_{section}", parent.namespace, parent.name).into(),
+            protocol,
+            hostnames: spec.hostnames.iter().map(String::as_str).collect(),
+            client_certificate: ClientCertificate::None,
+        };
+        Self {
+            gateway: None,
+            listeners: Vec::new(),
+            attachments: vec![attachment],
+        }
+    }
 }
 
 impl<'a> Pass<'a> {
@@ -38,19 +68,30 @@ impl<'a> Pass<'a> {
         let Body::Route(spec) = &object.body else {
             return None;
         };
-        let bindings = spec
-            .parent_refs
-            .iter()
-            .enumerate()
-            .filter_map(|(index, reference)| {
-                let parent = self.our_parent(&reference.target(&object.id)?)?;
-                let field = format!("spec.parentRefs[{index}]");
-                Some((
+
+        let mut bindings = Vec::new();
+        for (index, reference) in spec.parent_refs.iter().enumerate() {
+            let Some(id) = reference.target(&object.id) else {
+                continue;
+            };
+            let field = format!("spec.parentRefs[{index}]");
+
+            // The lookup also has the route translated again when its parent appears or changes.
+            if self.objects.get(&id).is_none() && self.assumes_gateways {
+                let message =
+                    format!("{id} isn't among the manifests, so it is assumed to take the route");
+                self.warn(object, &field, message);
+                bindings.push((
                     reference,
-                    self.bind((object, spec), reference, &field, &parent),
-                ))
-            });
-        let bindings = Vec::from_iter(bindings);
+                    Ok(Binding::assumed(&id, reference, object.id.kind, spec)),
+                ));
+            } else if let Some(parent) = self.gateways.parents.get(&id) {
+                bindings.push((
+                    reference,
+                    self.bind((object, spec), reference, &field, parent),
+                ));
+            }
+        }
         if bindings.is_empty() {
             return None;
         }
@@ -78,7 +119,7 @@ impl<'a> Pass<'a> {
         }
         let mut policies = Vec::new();
         for (policy, conditions) in std::mem::take(&mut self.gateways.met_policies) {
-            let gateways = bound().map(|binding| binding.gateway.clone());
+            let gateways = bound().filter_map(|binding| binding.gateway.cloned());
             policies.extend(gateways.map(|gateway| (policy.clone(), gateway, conditions.clone())));
         }
 
@@ -116,12 +157,6 @@ impl<'a> Pass<'a> {
         for (policy, gateway, conditions) in &verdict.policies {
             self.add_policy_ancestor(policy, gateway, conditions);
         }
-    }
-
-    fn our_parent(&self, id: &ObjectRef) -> Option<Rc<Parent<'a>>> {
-        // The lookup has the route translated again when its parent appears or changes.
-        let object = self.objects.get(id)?;
-        self.gateways.parents.get(&object.id).cloned()
     }
 
     /// Finds the listeners that a reference selects, and that allow the route.
@@ -170,7 +205,7 @@ impl<'a> Pass<'a> {
         }
 
         let mut binding = Binding {
-            gateway: parent.gateway,
+            gateway: Some(parent.gateway),
             listeners: Vec::new(),
             attachments: Vec::new(),
         };
