@@ -141,7 +141,7 @@ fn probes_of_the_admin_api_go_to_the_status_api() {
 fn the_notes_say_what_values_do_not_provide() {
     let defaults = notes("");
     for (values, text) in [
-        ("ingressController.enabled=true", "support Gateway API"),
+        ("ingressController.enabled=true", "To use Gateway API"),
         (
             "ingressController.enabled=true,ingressController.image.tag=1",
             "ingressController.image",
