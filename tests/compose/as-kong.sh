@@ -89,8 +89,8 @@ dependencies = { "lua ~> 5.1", "kong >= 3.0", "lua-resty-http >= 0.16", "lua-cjs
 build = { type = "builtin", modules = { ["kong.plugins.stamp.handler"] = "handler.lua", ["kong.plugins.stamp.schema"] = "schema.lua" } }
 END
 echo "plugins: [{name: stamp}]" >> "$work/kong.yml"
-for commands in "USER kong|luarocks make" "USER root|luarocks make --pack-binary-rock && luarocks install stamp-1.0-1.all.rock"; do
-    build "COPY . /plugin" "${commands%|*}" "RUN cd /plugin && ${commands#*|}" "USER kong"
+for command in "luarocks make" "luarocks make && luarocks pack stamp && luarocks remove stamp && luarocks install stamp-1.0-1.all.rock"; do
+    build "USER root" "COPY . /plugin" "RUN cd /plugin && $command" "USER kong"
     serves "${mounted[@]}" --env KONG_PLUGINS=bundled,stamp "$name"
     grep --quiet --ignore-case "X-Stamp: installed" <<< "$response" || fail "the plugin didn't run"
 done
