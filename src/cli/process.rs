@@ -308,10 +308,11 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
     if is_deleted(settings) {
         return fail(deleted(settings, pid, name));
     }
-    let (mut status, mut is_draining) = (Value::Null, false);
+    let (mut status, mut is_draining, mut is_empty) = (Value::Null, false, false);
     if has_socket(settings) {
         let message = must_be_healthy(settings)?;
         is_draining = message.starts_with(Readiness::Draining.message());
+        is_empty = message.starts_with(Readiness::NoConfiguration.message());
         let response = api::call_within(settings, "GET", "/status", "", HEALTHY_WITHIN)?;
         status = serde_json::from_str(&response.body).unwrap_or_default();
     }
@@ -330,6 +331,9 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
         }
         None if status["unusable_certificates"].is_array() => {
             format!("handles requests at {prefix}, but can't use all certificates; see GET /alerts")
+        }
+        None if is_empty => {
+            format!("is healthy at {prefix}, but not ready, as it has no configuration yet")
         }
         None if is_draining => format!(
             "is healthy at {prefix}, but draining; `{} drain --undo` makes it ready again",

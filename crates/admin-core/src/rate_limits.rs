@@ -22,13 +22,9 @@ pub fn is_per_node(name: &str, config: &Value) -> bool {
 /// The rate limits among these plugins.
 pub fn listed(plugins: &EffectivePlugins) -> Value {
     plugins
-        .descriptors()
-        .filter(|(_, descriptor)| descriptor.purpose == Purpose::RateLimit)
-        .map(|(row, descriptor)| {
-            json!({
-                "summary": plugins.summary_of(row, descriptor),
-                "per_node": is_per_node(&row.name, &row.config),
-            })
+        .limits()
+        .map(|(row, summary)| {
+            json!({"summary": summary, "per_node": is_per_node(&row.name, &row.config)})
         })
         .collect()
 }

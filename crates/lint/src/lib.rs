@@ -138,6 +138,7 @@ pub fn lint(
     }
     if coverage.has_all_entities {
         linter.run(Linter::missing_entities);
+        linter.run(Linter::routes_without_listener);
         linter.run(Linter::ignored_groups);
     }
     if coverage.has_all_routes && coverage.has_all_entities {
@@ -190,10 +191,11 @@ impl<'a> RouteGroup<'a> {
     fn all(snapshot: &'a Snapshot) -> Vec<Self> {
         let mut groups = HashMap::new();
         for entry in snapshot.served_routes() {
-            // plugins can skip preflight requests
+            // Plugins can skip preflight requests, and listeners can ask for certificates.
             let key = (
                 Arc::as_ptr(&entry.plan),
                 routes::is_for_preflights(&entry.route),
+                entry.route.listeners.as_deref(),
             );
             let group = groups.entry(key).or_insert_with(|| Self {
                 routes: Vec::new(),

@@ -13,7 +13,7 @@ use troop_plugin::registry::shared_route;
 use troop_plugin::{Descriptor, Exchange, Phases};
 use troop_snapshot::analysis::sample_requests::{COMMON_METHODS, SampleRequest, probes};
 use troop_snapshot::shared_route::CONDITIONS;
-use troop_snapshot::weighted_routes::WEIGHT_TAG;
+use troop_snapshot::weighted_routes::has_weight;
 use troop_snapshot::{RouteEntry, Snapshot};
 use uuid::Uuid;
 
@@ -290,6 +290,25 @@ impl Linter<'_> {
         }
     }
 
+    pub(super) fn routes_without_listener(&mut self) {
+        let snapshot = self.snapshot;
+        for entry in snapshot.served_routes() {
+            if snapshot.lacks_listener(&entry.route)
+                && let Some(row) = snapshot.catalog.get("routes", &entry.route.id)
+            {
+                self.add(
+                    (FindingLevel::Error, "unreachable-route"),
+                    row,
+                    [
+                        "never gets traffic",
+                        "its listeners don't exist, have another protocol or aren't served",
+                        "correct the route's listeners, or remove that field",
+                    ],
+                );
+            }
+        }
+    }
+
     pub(super) fn routes_without_service(&mut self) {
         let snapshot = self.snapshot;
         for entry in snapshot.served_routes() {
@@ -369,8 +388,7 @@ pub fn tied_routes(catalog: &Catalog) -> Vec<[Arc<Route>; 2]> {
 /// Whether a weight or a plugin divides the requests between this route and one with the same
 /// conditions.
 fn shares_requests(catalog: &Catalog, route: &Route) -> bool {
-    let mut tags = route.tags.iter().flat_map(|tags| tags.iter());
-    if tags.any(|tag| tag.starts_with(WEIGHT_TAG)) {
+    if has_weight(route) {
         return true;
     }
 

@@ -8,6 +8,7 @@ use troop_model::listen::Transport;
 use troop_snapshot::RouteEntry;
 use troop_snapshot::analysis::effective::ClientScope;
 use troop_snapshot::streams::PluginsForAnyone;
+use troop_snapshot::weighted_routes::has_weight;
 
 use super::{FindingLevel, Linter};
 
@@ -57,9 +58,21 @@ impl Linter<'_> {
         let mut seen = HashMap::new();
         for (row, entry) in routes {
             self.stream_access(row, entry, &configured);
+            if has_weight(&entry.route) {
+                // Routes that split their sessions have the same conditions on purpose.
+                continue;
+            }
+
             let body = row.object();
-            let conditions = ["snis", "sources", "destinations", "expression", "priority"]
-                .map(|field| body.get(field).cloned().unwrap_or_default());
+            let conditions = [
+                "snis",
+                "sources",
+                "destinations",
+                "expression",
+                "priority",
+                "listeners",
+            ]
+            .map(|field| body.get(field).cloned().unwrap_or_default());
             let mut rival = None;
             for transport in Transport::ALL {
                 if transport.reaches(&entry.route) {
@@ -109,7 +122,8 @@ impl Linter<'_> {
                 !sources.is_empty() && networks.all(|ip| ip.is_some_and(|ip| !ip.ends_with("/0")))
             }
         };
-        if has_allow_list || names_clients {
+        let is_public = self.snapshot.access(Some(entry), &plugins).is_public;
+        if !is_public || has_allow_list || names_clients {
             return;
         }
         let mut reason = "only its service decides who gets in".to_owned();

@@ -1,4 +1,5 @@
-//! `GET /near-limit`: the consumers that have used most of a rate limit in the last hour.
+//! `GET /near-limit`: the consumers that have used most of a rate limit or a budget in the last
+//! hour.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,6 +14,7 @@ use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_catalog::Catalog;
 use troop_model::{Consumer, PluginRow};
+use troop_plugin::limit_peaks::{LimitPeak, LimitPeaks, NEAR};
 use troop_plugin::limits::{LimitedClient, RequestLimits, RequestsByMinute};
 use troop_runtime::services::traffic;
 use troop_snapshot::Snapshot;
@@ -20,13 +22,12 @@ use uuid::Uuid;
 
 use crate::{limit_preview, series};
 
-/// From this share of a limit on, a consumer is near it.
-const NEAR: f64 = 0.8;
 /// Maximum number of counters that a node returns: those nearest to their limit.
 const MAX_COUNTERS: usize = 1_000;
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.answer::<NearLimitQuery>();
+    table.answer::<LimitPeaksQuery>();
     table
         .set("/near-limit", "GET", handler(list))
         .summary("Consumers that have used most of a rate limit in the last hour")
@@ -87,6 +88,19 @@ impl NodeQuery for NearLimitQuery {
     }
 }
 
+/// Asks nodes what their plugins have reported about limits that don't count requests.
+#[derive(Serialize, Deserialize)]
+struct LimitPeaksQuery;
+
+impl NodeQuery for LimitPeaksQuery {
+    const NAME: &'static str = "limit peaks";
+    type Response = Vec<LimitPeak>;
+
+    fn respond(self, context: &AdminContext) -> Vec<LimitPeak> {
+        LimitPeaks::of(&context.services).recent()
+    }
+}
+
 fn first_minute() -> u32 {
     ((traffic::now() / 60) as u32).saturating_sub(59)
 }
@@ -103,17 +117,29 @@ async fn list(call: AdminRequest) -> AdminResult {
     series::require_counts(&call)?;
     troop_admin_core::request::may_explain(&call)?;
     let _turn = all_nodes::turn().await?;
-    let mut all = all_nodes::ask(&call.context, NearLimitQuery).await;
+    let (mut all, reported) = tokio::join!(
+        all_nodes::ask(&call.context, NearLimitQuery),
+        all_nodes::ask(&call.context, LimitPeaksQuery),
+    );
     all.missing.extend(call.context.peers.unknown_nodes());
-    let (catalog, responses) = (call.catalog, all.responses);
-    let data = spawn_blocking(move || nearest(&catalog, &responses)).await;
+    all.missing.extend(reported.missing);
+    all.missing.sort();
+    all.missing.dedup();
+
+    let (catalog, counted, reported) = (call.catalog, all.responses, reported.responses);
+    let data = spawn_blocking(move || {
+        let mut peaks = request_peaks(&catalog, &counted);
+        peaks.extend(reported.into_iter().flat_map(|(_, peaks)| peaks));
+        nearest(&catalog, peaks)
+    });
+    let data = data.await;
     let data = data.map_err(|_| AdminResponse::unexpected())?;
     let body = json!({"data": data, "missing_nodes": all.missing});
     Ok(AdminResponse::ok(&body))
 }
 
-/// Each consumer with the limit that it is nearest to, the nearest first.
-fn nearest(catalog: &Catalog, nodes: &[(NodeLabel, LimitCounters)]) -> Vec<Value> {
+/// The limits for requests that consumers have come near to. These have no `unit`.
+fn request_peaks(catalog: &Catalog, nodes: &[(NodeLabel, LimitCounters)]) -> Vec<LimitPeak> {
     // by namespace or plugin, window, consumer, and node if each one counts by itself
     let mut sums = HashMap::<(String, u64, Uuid, usize), RequestsByMinute>::new();
     let mut windows = Vec::new();
@@ -132,26 +158,49 @@ fn nearest(catalog: &Catalog, nodes: &[(NodeLabel, LimitCounters)]) -> Vec<Value
             }
         }
     }
+
     let first = first_minute();
     let peaks = windows.into_iter().filter_map(|(counter, window, key)| {
+        let (plugin, consumer) = counter;
         let share = window.peak(sums.get(&key)?, first)?;
-        (share >= NEAR).then_some((share, counter, window))
+        (share >= NEAR).then(|| LimitPeak {
+            consumer,
+            plugin,
+            share,
+            limit: window.requests,
+            window_seconds: window.seconds,
+            unit: String::new(),
+            at: traffic::now(),
+        })
     });
-    let mut peaks: Vec<_> = peaks.collect();
-    peaks.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+    peaks.collect()
+}
+
+/// Each consumer with the limit that it is nearest to, the nearest first.
+fn nearest(catalog: &Catalog, mut peaks: Vec<LimitPeak>) -> Vec<Value> {
+    peaks.retain(|peak| {
+        catalog
+            .get(PluginRow::entity().name, &peak.plugin)
+            .is_some()
+    });
+    peaks.sort_by_key(|peak| (peak.plugin, peak.consumer));
+    peaks.sort_by(|a, b| b.share.total_cmp(&a.share));
     let mut listed = HashSet::new();
-    peaks.retain(|(_, (_, consumer), _)| listed.insert(*consumer));
-    let shown = peaks
-        .into_iter()
-        .filter_map(|(share, (plugin, id), window)| {
-            let consumer = catalog.get(Consumer::entity().name, &id)?;
-            Some(json!({
-                "consumer": {"id": id, "name": consumer.name()},
-                "plugin": {"id": plugin},
-                "percent": (100.0 * share).round() as u64,
-                "limit": window.requests,
-                "window": window.seconds,
-            }))
+    peaks.retain(|peak| listed.insert(peak.consumer));
+
+    let shown = peaks.into_iter().filter_map(|peak| {
+        let consumer = catalog.get(Consumer::entity().name, &peak.consumer)?;
+        let mut shown = json!({
+            "consumer": {"id": peak.consumer, "name": consumer.name()},
+            "plugin": {"id": peak.plugin},
+            "percent": (100.0 * peak.share).round() as u64,
+            "limit": peak.limit,
+            "window": peak.window_seconds,
         });
+        if !peak.unit.is_empty() {
+            shown["unit"] = peak.unit.into();
+        }
+        Some(shown)
+    });
     shown.collect()
 }

@@ -28,8 +28,8 @@ use crate::panics::{guard, guard_now, guard_sync};
 use crate::timed::PluginRuns;
 use crate::unusable::UnusablePlugin;
 use crate::{
-    AccessPreview, AdmissionCheck, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints,
-    Purpose, Scopes, Services,
+    AccessPreview, AccessTermsOf, AdmissionCheck, Env, Exchange, PhaseResult, Phases, Plugin,
+    PluginEndpoints, Purpose, Scopes, Services,
 };
 
 /// Describes a plugin without a configuration.
@@ -43,6 +43,8 @@ pub struct Descriptor {
     pub scopes: Scopes,
     pub purpose: Purpose,
     pub listing: Listing,
+    /// See [`Plugin::ACCESS_TERMS`].
+    pub access_terms: Option<AccessTermsOf>,
     /// See [`Plugin::LIMITS`].
     pub limits: Option<fn(&Object) -> RequestLimits>,
     /// See [`Plugin::ADMISSION`].
@@ -121,6 +123,7 @@ impl Descriptor {
             scopes: P::SCOPES,
             purpose: P::PURPOSE,
             listing: P::LISTING,
+            access_terms: P::ACCESS_TERMS,
             limits: P::LIMITS,
             admission: P::ADMISSION,
             may_identify: P::MAY_IDENTIFY,

@@ -23,6 +23,7 @@
 //! | [`listing`] | how lists show a plugin |
 //! | [`log_format`] | formats of access logs |
 //! | [`variables`] | nginx's variables, for access logs and Lua code |
+//! | [`limit_peaks`] | which consumers have nearly used up a limit of tokens, costs or calls |
 //! | [`panics`] | handles panics of plugins |
 //! | [`summary`] | what a configuration does, in a few words |
 //! | [`testing`] | for unit tests of plugins |
@@ -44,6 +45,7 @@ pub mod identity;
 pub mod inner;
 pub mod inspection;
 pub mod instance;
+pub mod limit_peaks;
 pub mod limits;
 pub mod lint;
 pub mod listing;
@@ -104,6 +106,9 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     const SCOPES: Scopes = Scopes::ALL;
     /// What the plugin means for who can send requests, and how many.
     const PURPOSE: Purpose = Purpose::Other;
+    /// For a plugin that closes, restricts or limits its routes in a way that
+    /// [`Plugin::PURPOSE`] doesn't express, for example only with some configurations.
+    const ACCESS_TERMS: Option<AccessTermsOf> = None;
     /// For a plugin that limits the number of requests: the limits of a valid configuration, for
     /// `POST /plugins/dry-run`.
     const LIMITS: Option<fn(&Object) -> RequestLimits> = None;
@@ -390,6 +395,25 @@ pub enum Purpose {
     RateLimit,
     Other,
 }
+
+/// What a configuration means for the clients of its routes. Lists of routes, explanations and
+/// `troop config lint` show this.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AccessTerms {
+    /// Is set if the plugin rejects all clients, and says how else the route can be used:
+    /// `only through MCP listeners`.
+    pub closed: Option<&'static str>,
+    /// What keeps some clients or requests out: `no known bots`.
+    pub restriction: Option<String>,
+    /// How often clients can call: `5/h for search`.
+    pub limit: Option<String>,
+    /// Whether the plugin responds in place of the service if [`Plugin::preview`] can't run it.
+    pub responds: bool,
+}
+
+/// Takes a plugin's valid configuration and the gateway's.
+pub type AccessTermsOf = fn(&Value, &(dyn ConfigView + 'static)) -> AccessTerms;
 
 /// Whether a consumer gets past a plugin. The most restrictive comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

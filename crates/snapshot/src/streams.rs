@@ -92,6 +92,24 @@ impl RouteEntry {
     }
 }
 
+/// Whether a route needs an address in `stream_listen`, and none of `addresses` has its port and
+/// protocol. `external_port` applies `port_maps`.
+pub fn lacks_stream_address(
+    route: &Route,
+    addresses: &[Listen],
+    external_port: impl Fn(u16) -> u16,
+) -> bool {
+    let ends = route.destinations.as_deref().map_or(&[][..], Vec::as_slice);
+    let has_address = addresses.iter().any(|listen| {
+        let port = external_port(listen.address.port());
+        let has_port = ends
+            .iter()
+            .any(|end| end.port.is_none_or(|own| own == port));
+        listen.transport().reaches(route) && (ends.is_empty() || has_port)
+    });
+    !has_address && !route.is_http() && route.listeners.is_none()
+}
+
 /// The enabled plugins that aren't limited to a consumer or a group, by route and service.
 pub struct PluginsForAnyone(AHashMap<[Option<Uuid>; 2], Vec<Arc<PluginRow>>>);
 
@@ -156,15 +174,7 @@ impl Snapshot {
                 .name
                 .as_ref()
                 .map_or_else(|| route.id.to_string(), |name| name.to_string());
-            let ends = route.destinations.as_deref().map_or(&[][..], Vec::as_slice);
-            let has_listener = listeners.iter().any(|listen| {
-                let port = external_port(listen.address.port());
-                let has_port = ends
-                    .iter()
-                    .any(|end| end.port.is_none_or(|own| own == port));
-                listen.transport().reaches(route) && (ends.is_empty() || has_port)
-            });
-            if !has_listener && route.listeners.is_none() {
+            if lacks_stream_address(route, listeners, &external_port) {
                 warnings.push(format!(
                     "route {name} gets no traffic: stream_listen has no address for its port and \
                      protocol; TLS needs the flag ssl, and UDP the flag udp"

@@ -138,6 +138,19 @@ fn certificate(why: &CertificateError, authorities: &str) -> String {
                 verified: issue it with version 3"
                 .to_owned()
         }
+        CertificateError::Other(other)
+            if matches!(
+                other.0.downcast_ref::<webpki::Error>(),
+                Some(webpki::Error::CaUsedAsEndEntity)
+            ) =>
+        {
+            "the server's certificate is that of an authority: issue one for the server with \
+                CA:FALSE"
+                .to_owned()
+        }
+        CertificateError::Other(other) => {
+            format!("the server's certificate cannot be verified: {}", other.0)
+        }
         why => format!("the server's certificate cannot be verified: {why}"),
     }
 }

@@ -112,6 +112,11 @@ impl WeightedRoutesBuilder {
     }
 }
 
+/// Whether a route takes part in a split.
+pub fn has_weight(route: &Route) -> bool {
+    tag_value(route, WEIGHT_TAG).is_some()
+}
+
 fn tag_value<'r>(route: &'r Route, start: &str) -> Option<&'r str> {
     let mut tags = route.tags.iter().flat_map(|tags| tags.iter());
     tags.find_map(|tag| tag.strip_prefix(start))

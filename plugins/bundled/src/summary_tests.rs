@@ -46,7 +46,12 @@ fn summaries_say_what_a_plugin_does() {
         (
             "response-ratelimiting",
             json!({"limits": {"sms": {"minute": 20}}}),
-            r#"limits: {"sms":{"minute":20}}"#,
+            "20 sms/min per consumer",
+        ),
+        (
+            "graphql-rate-limiting-advanced",
+            json!({"limit": [5000], "window_size": [3600], "sync_rate": -1}),
+            "query cost 5,000 in 3,600 s per consumer",
         ),
         ("correlation-id", json!({}), ""),
     ] {

@@ -49,7 +49,9 @@ use serde::Deserialize;
 use troop_kit::pattern::{self, MAX_TEXT, Pattern};
 use troop_kit::worker_cache::{WorkerCache, WorkerResults};
 use troop_plugin::listing::Listing;
-use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
+use troop_plugin::{
+    AccessTerms, AccessTermsOf, Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes,
+};
 
 thread_local! {
     static SEEN: WorkerResults<bool> = WorkerResults::default();
@@ -122,6 +124,11 @@ impl Plugin for BotDetection {
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
+    const ACCESS_TERMS: Option<AccessTermsOf> = Some(|_, _| {
+        let mut terms = AccessTerms::default();
+        terms.restriction = Some("no known bots".to_owned());
+        terms
+    });
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

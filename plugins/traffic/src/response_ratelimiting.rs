@@ -57,7 +57,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::redis::Pipeline;
-use schema::{Check, Record, Violations};
+use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::Value;
 use troop_http::Body;
@@ -65,7 +65,9 @@ use troop_kit::limits::shared::{ClusterLimits, OwnerTimeout};
 use troop_kit::limits::store::CounterStore;
 use troop_kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
 use troop_kit::transform::headers;
+use troop_model::grouped;
 use troop_plugin::exchange::ResponseSource;
+use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState};
 use troop_runtime::services::counters::{CounterKey, Counters, Moment, Period, Periods};
@@ -76,6 +78,7 @@ use troop_runtime::services::redis_counters::{RedisCounter, read};
 pub struct ResponseRateLimiting {
     config: Config,
     limits: Vec<NamedLimit>,
+    peaks: PeakReporter,
     state: RequestState<InitialCounts>,
     scope: CounterScope,
     store: CounterStore,
@@ -156,6 +159,22 @@ impl Plugin for ResponseRateLimiting {
     const PURPOSE: Purpose = Purpose::RateLimit;
     type Config = Config;
 
+    fn summary(config: &Object) -> Option<String> {
+        let mut texts = Vec::new();
+        for (name, windows) in config.get("limits")?.as_object()? {
+            for period in Period::ALL {
+                let limit = &windows[period.name()];
+                if !limit.is_null() {
+                    texts.push(format!("{} {name}/{}", grouped(limit), period.unit()));
+                }
+            }
+        }
+
+        let by = config.get("limit_by").and_then(Value::as_str);
+        let by = by.unwrap_or("consumer").replace("ip", "IP");
+        Some(format!("{} per {by}", texts.join(", ")))
+    }
+
     fn checks() -> Vec<Check> {
         limits::redis_checks().to_vec()
     }
@@ -171,6 +190,7 @@ impl Plugin for ResponseRateLimiting {
         Ok(Self {
             limits,
             config,
+            peaks: PeakReporter::new(env),
             state: RequestState::new(env.id),
             scope: CounterScope::of("response-ratelimiting", env),
             store,
@@ -222,6 +242,14 @@ impl Plugin for ResponseRateLimiting {
             for window in &limit.windows {
                 let remaining = window.remaining(counted);
                 refused |= cost > 0 && remaining <= 0.0;
+                let found = LimitUse {
+                    used: window.limit - remaining + cost as f64,
+                    limit: window.limit,
+                    window_seconds: window.period.seconds(),
+                    unit: &limit.name,
+                };
+                self.peaks.report(x, found);
+
                 if !self.config.hide_client_headers {
                     x.response
                         .headers

@@ -74,6 +74,10 @@ fn of_route(
         false => identity.admission,
     };
     let mut reason = (admission == ConsumerAdmission::Denied).then(|| "no credential".to_owned());
+    if let Some(closure) = snapshot.closure(entry, &plugins) {
+        (admission, reason) = (ConsumerAdmission::Denied, Some(closure));
+    }
+
     let mut restrict = |plugin: &str, own: ConsumerAdmission| {
         admission = admission.min(own);
         if own == ConsumerAdmission::Denied {
@@ -97,6 +101,9 @@ fn of_route(
         if plugin.purpose == Purpose::Restriction && plugin.admission.is_none() {
             restrict(plugin.name, ConsumerAdmission::Conditional);
         }
+    }
+    for (row, _) in plugins.declared_restrictions() {
+        restrict(&row.name, ConsumerAdmission::Conditional);
     }
     for plugin in plugins.deciding_code() {
         restrict(plugin, ConsumerAdmission::Conditional);

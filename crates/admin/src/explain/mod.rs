@@ -5,6 +5,7 @@ mod access;
 mod curl;
 mod headers;
 mod identity;
+pub(crate) mod ports;
 pub mod request;
 mod shell;
 mod shown;
@@ -39,6 +40,7 @@ use troop_runtime::services::tasks::run_limited;
 use troop_settings::value::SettingValue;
 use troop_snapshot::analysis::effective::{ClientScope, EffectivePlugins};
 use troop_snapshot::analysis::explain::PluginTrial;
+use troop_snapshot::weighted_routes::has_weight;
 use troop_snapshot::{RouteEntry, Snapshot};
 
 use crate::node::search::UNKNOWN_CREDENTIALS;
@@ -116,18 +118,16 @@ async fn explain(mut call: AdminRequest) -> AdminResult {
         let mut x = Exchange::new(request, client, Arc::clone(configuration), id);
         x.path = normalize(x.request.raw_path()).into_owned();
         x.authenticated.is_explained = true;
-        if x.client.is_stream() {
-            let explained = stream::explanation(&context, snapshot, &mut x, user.as_deref());
-            return Ok(AdminResponse::ok(&explained));
+        let arrival = ports::enter_listener(snapshot, &mut x);
+        let (consumer, user) = (consumer.as_ref(), user.as_deref());
+        let mut explained = match x.client.is_stream() {
+            true => stream::explanation(&context, snapshot, &mut x, user),
+            false => explanation(&context, snapshot, &mut x, consumer, ambiguous_paths, user),
+        };
+        if let Some(assumptions) = explained["assumptions"].as_array_mut() {
+            assumptions.extend(arrival.map(Value::from));
         }
-        let explained = explanation(
-            &context,
-            snapshot,
-            &mut x,
-            consumer.as_ref(),
-            ambiguous_paths,
-            user.as_deref(),
-        );
+
         if x.find_shared::<WrongCredential>().is_some() {
             UNKNOWN_CREDENTIALS.count(counters, &sender, now);
         }
@@ -303,6 +303,11 @@ fn may_run(plugin: &Descriptor, user: Option<&AdminUser>) -> bool {
 /// What an explanation takes for granted.
 fn assumed(x: &Exchange, trial: &PluginTrial, has_body: bool) -> Vec<String> {
     let mut assumptions = Vec::new();
+    if x.route.as_deref().is_some_and(has_weight) {
+        let text = "The route shares its traffic by weight with those that have the same \
+            conditions, so another one may get it.";
+        assumptions.push(text.to_owned());
+    }
     if !trial.untried.is_empty() {
         let names = trial.untried.join(", ");
         assumptions.push(format!(

@@ -46,7 +46,9 @@ pub fn reply(found: &PluginReply) -> Value {
             let body: Value = schema::json_value::parse(body).unwrap_or_default();
             body["message"].clone()
         }
-        ReplyBody::Default | ReplyBody::Empty | ReplyBody::InPlace => Value::Null,
+        ReplyBody::Default | ReplyBody::Empty | ReplyBody::InPlace => {
+            found.reply.reason.as_deref().into()
+        }
     };
     let mut shown = json!({"status": found.reply.status, "reason": reason, "plugin": found.plugin});
     if let Some(plugin) = found.unless {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use troop_admin_core::access::AdminUser;
 use troop_admin_core::context::AdminContext;
-use troop_model::listen::Listen;
 use troop_plugin::Exchange;
 use troop_plugin::exchange::EntityRef;
 use troop_snapshot::analysis::effective::ClientScope;
 use troop_snapshot::streams::PluginsForAnyone;
 use troop_snapshot::{RouteEntry, Snapshot};
 
+use super::ports::StreamPorts;
 use super::{MAX_CONSIDERED, add_access, assumed, may_run, shown, tls};
 
 pub fn explanation(
@@ -56,7 +56,7 @@ pub fn explanation(
     }
     explanation["assumptions"] = assumptions.into();
     let mut summary = shown::summary(&explanation, true);
-    if !has_listener(context, x) {
+    if snapshot.listener_of(x).is_none() && !StreamPorts::of(context).accept(x) {
         let (scheme, port) = (x.client.scheme, x.client.port);
         summary += &format!(" But this node's stream_listen has no port {port} for {scheme}.");
     }
@@ -109,24 +109,4 @@ fn add_route(
         assumptions.push(format!("These plugins only run for requests: {skipped}."));
     }
     assumptions
-}
-
-fn has_listener(context: &AdminContext, x: &Exchange) -> bool {
-    let settings = context.node.configuration.load();
-    let [listeners, maps] = ["stream_listen", "port_maps"].map(|name| {
-        let entries = settings
-            .get(name)
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten();
-        Vec::from_iter(entries.filter_map(Value::as_str))
-    });
-    listeners
-        .into_iter()
-        .filter_map(Listen::parse)
-        .any(|listen| {
-            let (asked, port) = (x.client.port, listen.address.port());
-            listen.transport().name() == x.client.scheme
-                && (asked == port || maps.contains(&format!("{asked}:{port}").as_str()))
-        })
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ahash::AHashMap;
+use troop_http::grpc::GrpcStatus;
 use troop_plugin::exchange::{EntityRef, ResponseSource};
 use troop_plugin::{ConfigView, Exchange};
 use troop_runtime::services::traffic::counts::has_failed;
@@ -190,6 +191,9 @@ pub(super) fn route_id(x: &Exchange) -> Option<Uuid> {
 pub(super) fn counted_status(x: &Exchange) -> u16 {
     match (&x.error, x.grpc_status) {
         (Some(error), _) if error.status / 100 > x.response.status / 100 => error.status,
+        // The client has asked for a method that the server doesn't have. Clients do that on
+        // purpose, for example to find out which version of reflection to use.
+        (None, Some(GrpcStatus::Unimplemented)) => 404,
         (None, Some(status)) => status.http_status(),
         _ => x.response.status,
     }

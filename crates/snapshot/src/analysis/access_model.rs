@@ -44,6 +44,7 @@ impl<'a> AccessModel<'a> {
                 continue;
             };
             let decides = descriptor.guards_route()
+                || descriptor.access_terms.is_some()
                 || descriptor.may_identify
                 || descriptor.replaces_upstream;
             if row.enabled && decides {

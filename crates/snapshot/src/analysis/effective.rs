@@ -1,15 +1,17 @@
 //! The plugins that run on the requests of a route, what they replace, and what they mean for
-//! clients.
+//! clients. Lists of routes, `GET /access`, explanations and `troop config lint` all ask here who
+//! can call a route and what limits it.
 
 use std::sync::Arc;
 
-use schema::Value;
+use schema::{Object, Value};
 use troop_catalog::Catalog;
-use troop_model::{PluginRow, Route};
+use troop_model::listen::Transport;
+use troop_model::{Listener, PluginRow, Route};
 use troop_plugin::limits::LimitedClient;
 use troop_plugin::listing::Listing;
 use troop_plugin::registry::plugin;
-use troop_plugin::{ConfigView, ConsumerAdmission, Descriptor, Purpose, summary};
+use troop_plugin::{AccessTerms, ConfigView, ConsumerAdmission, Descriptor, Purpose, summary};
 use uuid::Uuid;
 
 use crate::authentication::{anonymous_consumer, checks_preflights, may_satisfy_acl};
@@ -25,6 +27,8 @@ pub struct EffectivePlugins {
     service: Option<Uuid>,
     consumer: Option<Uuid>,
     groups: Vec<Uuid>,
+    /// What the running plugins declare with `Plugin::ACCESS_TERMS`.
+    terms: Vec<(Arc<PluginRow>, AccessTerms)>,
 }
 
 /// A plugin that applies to a route.
@@ -42,7 +46,8 @@ pub struct RouteAccess {
     pub is_public: bool,
     /// Whether all requests are rejected, because `acl` gets neither a consumer nor groups.
     pub is_closed: bool,
-    /// Whether it would be public, but a plugin answers all requests with 4xx.
+    /// Whether no client gets through, whatever its credentials. For example, a plugin answers all
+    /// requests with 4xx.
     pub is_blocked: bool,
     /// `API key`, `public`
     pub summary: String,
@@ -95,8 +100,16 @@ impl Snapshot {
                 exceptions,
             });
         }
+
+        let running = plugins.iter().filter_map(|each| each.running.as_ref());
+        let terms = running.filter_map(|row| {
+            let terms_of = plugin(&row.name)?.access_terms?;
+            Some((Arc::clone(row), terms_of(&row.config, configuration)))
+        });
+        let terms = terms.collect();
         EffectivePlugins {
             plugins,
+            terms,
             route: entry.map(|entry| entry.route.id),
             service: entry.and_then(|entry| Some(entry.service.as_ref()?.service.id)),
             consumer: client.consumer,
@@ -106,14 +119,10 @@ impl Snapshot {
 
     /// Who can call a route with these plugins.
     pub fn access(&self, entry: Option<&RouteEntry>, plugins: &EffectivePlugins) -> RouteAccess {
-        if let Some(instance) = entry.and_then(RouteEntry::closing_plugin) {
-            return RouteAccess {
-                is_public: false,
-                is_closed: false,
-                is_blocked: true,
-                summary: format!("closed, {} can't run on streams", instance.descriptor.name),
-            };
+        if let Some(summary) = entry.and_then(|entry| self.closure(entry, plugins)) {
+            return RouteAccess::blocked(summary);
         }
+
         let plan = self.plan_of(entry);
         let route = entry.map(|entry| &*entry.route);
         let mut access = RouteAccess::of(route, plugins.descriptors(), plan, &self.catalog);
@@ -135,10 +144,36 @@ impl Snapshot {
             (access.is_public, access.is_blocked) = (false, true);
             access.summary = format!("blocked ({status})");
         }
-        for restriction in plugins.summaries(Purpose::Restriction) {
+
+        let declared = plugins
+            .declared_restrictions()
+            .map(|(_, text)| text.to_owned());
+        for restriction in plugins.restrictions().chain(declared) {
             access.summary.push_str(&format!("; {restriction}"));
         }
         access
+    }
+
+    /// Says why no client can call a route, whatever its credentials and requests are.
+    pub fn closure(&self, entry: &RouteEntry, plugins: &EffectivePlugins) -> Option<String> {
+        if let Some(instance) = entry.closing_plugin() {
+            let name = instance.descriptor.name;
+            return Some(format!("closed, {name} can't run on streams"));
+        }
+        if self.lacks_listener(&entry.route) {
+            return Some("closed, no listener serves it".to_owned());
+        }
+
+        let closed = plugins.terms.iter().find_map(|(_, terms)| terms.closed);
+        closed.map(str::to_owned)
+    }
+
+    /// Whether a route names listeners, of which none is served and has its protocol.
+    pub fn lacks_listener(&self, route: &Route) -> bool {
+        let problems = self.listeners().problems();
+        let mut listeners = listeners_of(route, &self.catalog);
+        route.listeners.is_some()
+            && listeners.all(|listener| problems.contains_key(&*listener.name))
     }
 
     fn plan_of<'a>(&'a self, entry: Option<&'a RouteEntry>) -> &'a PluginPlan {
@@ -146,7 +181,34 @@ impl Snapshot {
     }
 }
 
+/// The listeners that a route names, if they exist and have its protocol.
+fn listeners_of(route: &Route, catalog: &Catalog) -> impl Iterator<Item = Arc<Listener>> {
+    let names = route.listeners.iter().flat_map(|names| names.iter());
+    let found = names.filter_map(|name| catalog.find("listeners", "name", name)?.typed());
+    found.filter(
+        |listener: &Arc<Listener>| match Transport::of(&listener.protocol) {
+            Some(transport) => transport.reaches(route),
+            None => route.is_http(),
+        },
+    )
+}
+
+/// Whether all listeners of a route reject clients without a valid certificate.
+fn needs_certificate(route: &Route, catalog: &Catalog) -> bool {
+    let mut listeners = listeners_of(route, catalog).peekable();
+    listeners.peek().is_some() && listeners.all(|listener| listener.verifies_clients())
+}
+
 impl RouteAccess {
+    fn blocked(summary: String) -> Self {
+        Self {
+            is_public: false,
+            is_closed: false,
+            is_blocked: true,
+            summary,
+        }
+    }
+
     /// Who can call a route with these plugins of a plan.
     pub(super) fn of<'a>(
         route: Option<&Route>,
@@ -154,12 +216,28 @@ impl RouteAccess {
         plan: &PluginPlan,
         catalog: &Catalog,
     ) -> Self {
+        let mut terms = (plugins.clone())
+            .filter_map(|(row, plugin)| Some((plugin.access_terms?)(&row.config, catalog)));
+        if let Some(closed) = terms.find_map(|terms| terms.closed) {
+            return Self::blocked(closed.to_owned());
+        }
+
         let mut access = Self::behind(plugins.clone(), plan, catalog);
         let for_options = plugins.filter(|(row, _)| checks_preflights(row));
         if !access.is_public && Self::behind(for_options, plan, catalog).is_public {
             let methods = route.and_then(|route| route.methods.as_ref());
             access.is_public = methods.is_some_and(|all| all.iter().eq(["OPTIONS"]));
             access.summary.push_str(", except for OPTIONS");
+        }
+
+        if !access.is_closed && route.is_some_and(|route| needs_certificate(route, catalog)) {
+            access.summary = match std::mem::take(&mut access.is_public) {
+                true => "client certificate".to_owned(),
+                false => format!(
+                    "{}; the listener needs a client certificate",
+                    access.summary
+                ),
+            };
         }
         access
     }
@@ -303,8 +381,24 @@ impl EffectivePlugins {
 
     /// What limits the number of requests; `None` if nothing does.
     pub fn rate_limit(&self) -> Option<String> {
-        let limits: Vec<_> = self.summaries(Purpose::RateLimit).collect();
+        let limits: Vec<_> = self.limits().map(|(_, summary)| summary).collect();
         (!limits.is_empty()).then(|| limits.join("; "))
+    }
+
+    /// The plugins that limit requests, tokens, costs or calls, each with its limits in words.
+    pub fn limits(&self) -> impl Iterator<Item = (&PluginRow, String)> {
+        let by_purpose = self
+            .descriptors()
+            .filter(|(_, descriptor)| descriptor.purpose == Purpose::RateLimit)
+            .filter_map(|(row, descriptor)| Some((row, self.summary_of(row, descriptor)?)));
+        let terms = self.terms.iter();
+        by_purpose.chain(terms.filter_map(|(row, terms)| Some((&**row, terms.limit.clone()?))))
+    }
+
+    /// The plugins that keep some clients out although that isn't their `Purpose`, and how.
+    pub fn declared_restrictions(&self) -> impl Iterator<Item = (&PluginRow, &str)> {
+        let terms = self.terms.iter();
+        terms.filter_map(|(row, terms)| Some((&**row, terms.restriction.as_deref()?)))
     }
 
     /// The plugins that run, except for those that this node doesn't have.
@@ -338,17 +432,8 @@ impl EffectivePlugins {
     /// What one of these plugins does here. Without a consumer, limits count by IP address.
     pub fn summary_of(&self, row: &PluginRow, descriptor: &Descriptor) -> Option<String> {
         let mut config = row.config.as_object()?.clone();
-        if let Some(limits) = descriptor.limits
-            && matches!(
-                limits(&config).per,
-                LimitedClient::Consumer | LimitedClient::Credential
-            )
-            && !self.may_identify()
-        {
-            // Kong's options for what a limit counts by
-            config.insert("limit_by".to_owned(), "ip".into());
-            config.insert("identifier".to_owned(), "ip".into());
-            config.remove("compound_identifier");
+        if descriptor.purpose == Purpose::RateLimit && !self.may_identify() {
+            count_by_address(descriptor, &mut config);
         }
         Some(summary::of(descriptor, &config))
     }
@@ -359,12 +444,12 @@ impl EffectivePlugins {
             || self.descriptors().any(|(_, plugin)| plugin.may_identify)
     }
 
-    fn summaries(&self, purpose: Purpose) -> impl Iterator<Item = String> {
+    fn restrictions(&self) -> impl Iterator<Item = String> {
         self.descriptors()
-            .filter(move |(_, descriptor)| descriptor.purpose == purpose)
-            .filter_map(move |(row, descriptor)| {
+            .filter(|(_, descriptor)| descriptor.purpose == Purpose::Restriction)
+            .filter_map(|(row, descriptor)| {
                 let mut text = self.summary_of(row, descriptor)?;
-                if purpose == Purpose::Restriction && self.has_exceptions(row) {
+                if self.has_exceptions(row) {
                     text.push_str(" (differs for some consumers)");
                 }
                 Some(text)
@@ -375,5 +460,24 @@ impl EffectivePlugins {
     fn has_exceptions(&self, row: &PluginRow) -> bool {
         let mut exceptions = self.plugins.iter().flat_map(|each| &each.exceptions);
         self.consumer.is_none() && exceptions.any(|other| other.name == row.name)
+    }
+}
+
+/// Changes a limit per consumer or credential to what it is for clients that have neither.
+fn count_by_address(descriptor: &Descriptor, config: &mut Object) {
+    // These are Kong's options for what a limit counts by.
+    const OPTIONS: [&str; 2] = ["limit_by", "identifier"];
+
+    let per = match descriptor.limits {
+        Some(limits) => limits(config).per,
+        None => LimitedClient::named(OPTIONS.iter().find_map(|name| config.get(*name)?.as_str())),
+    };
+    if matches!(per, LimitedClient::Consumer | LimitedClient::Credential) {
+        for name in OPTIONS {
+            if let Some(value) = config.get_mut(name) {
+                *value = "ip".into();
+            }
+        }
+        config.remove("compound_identifier");
     }
 }

@@ -94,6 +94,8 @@ impl Snapshot {
         let mut may_have_groups = is_given || rewriters.any(|each| each.descriptor.may_identify);
         // an alternative that was not run, as long as no other one has authenticated the client
         let mut untried_login: Option<&'static str> = None;
+        // This plugin was not run, and responds unless a later one rejects the request.
+        let mut last_responder = None;
         for planned in &entry.plan.plugins {
             let consumer = x
                 .authenticated
@@ -127,6 +129,8 @@ impl Snapshot {
                 may_have_groups && self.checks_external_groups(entry, plugin, has_credential);
             let runs = (is_client_known || !is_about_client) && !lacks_groups && may_run(plugin);
             let row = configuration.get::<PluginRow>(instance.id);
+            let responds = (plugin.access_terms.zip(row.as_ref()))
+                .is_some_and(|(terms_of, row)| terms_of(&row.config, configuration).responds);
             let is_optional = row.is_some_and(|row| anonymous_consumer(&row).is_some());
             let lacks_credential = missing_credentials.contains(&plugin.name);
             let done = match runs.then(|| self.preview(instance, x)).flatten() {
@@ -159,6 +163,7 @@ impl Snapshot {
                     trial.responder = Some(plugin.name);
                     break;
                 }
+                None if responds => last_responder = Some(plugin.name),
                 None => trial.untried.push(plugin.name),
                 Some(Ok(())) => trial.headers.push((plugin.name, x.request.headers.clone())),
                 Some(Err(reply)) => {
@@ -178,6 +183,10 @@ impl Snapshot {
                     trial.unauthenticated.push(plugin.name);
                 }
             }
+        }
+
+        if trial.reply.is_none() {
+            trial.responder = trial.responder.or(last_responder);
         }
         trial
     }

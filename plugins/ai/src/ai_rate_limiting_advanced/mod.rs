@@ -104,6 +104,7 @@ use troop_kit::limits::budget::{Budget, BudgetOptions};
 use troop_kit::limits::store::CounterStore;
 use troop_model::{ConsumerGroup, grouped};
 use troop_plugin::enterprise::EnterpriseOptions;
+use troop_plugin::limit_peaks::PeakReporter;
 use troop_plugin::listing::Listing;
 use troop_plugin::{
     ConfigView, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Purpose, Reply,
@@ -242,6 +243,8 @@ impl BudgetRules {
                     unit: UsageUnit::named(limit.strategy()),
                     limit: limit.counted(),
                     label: label(&policy, limit),
+                    window_seconds: limit.window_size,
+                    peaks: PeakReporter::new(env),
                 });
             }
             counted.push((policy, limits));

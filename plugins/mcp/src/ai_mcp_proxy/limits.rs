@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use troop_kit::auth::id_text;
 use troop_kit::limits::budget::{Budget, BudgetOptions, ReservedCost};
 use troop_kit::limits::store::CounterStore;
+use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::{Env, Exchange, Plugin, Services, now};
 
 use super::AiMcpProxy;
@@ -21,6 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub struct CallLimit {
     pub config: LimitConfig,
     budget: Budget,
+    peaks: PeakReporter,
 }
 
 /// The limits that apply to a request. Without a caller, those of all groups.
@@ -56,6 +58,7 @@ impl CallLimit {
         Self {
             config: config.clone(),
             budget: Budget::new(options, &env.services),
+            peaks: PeakReporter::new(env),
         }
     }
 
@@ -81,6 +84,7 @@ impl CallLimit {
                 .budget
                 .reserve(self.client(x), 1, SystemTime::now().into())
                 .await;
+            self.report_use(x, reserved.as_ref().map_or(0, |own| own.balance.remaining));
             let reserved = reserved.map_err(|balance| self.exceeded(called_tool, balance.reset))?;
             if !reserved.is_local() || services.quota.get().is_none_or(|quota| !quota.is_shared()) {
                 return Ok(reserved);
@@ -94,6 +98,17 @@ impl CallLimit {
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    fn report_use(&self, x: &Exchange, remaining: u64) {
+        let config = &self.config;
+        let found = LimitUse {
+            used: config.limit.saturating_sub(remaining) as f64,
+            limit: config.limit as f64,
+            window_seconds: config.window_size,
+            unit: config.tool.as_deref().unwrap_or(config.counted_method()),
+        };
+        self.peaks.report(x, found);
     }
 
     fn client(&self, x: &Exchange) -> String {

@@ -226,6 +226,7 @@ mod revocation;
 mod rights;
 mod screen;
 mod stream;
+mod terms;
 mod unmatched;
 mod watch;
 
@@ -233,7 +234,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use schema::{Object, Value, Violations};
+use schema::{Object, Violations};
+use serde::Deserialize;
 use troop_http::Method;
 use troop_model::PluginRow;
 use troop_plugin::endpoint::PluginEndpoints;
@@ -242,7 +244,10 @@ use troop_plugin::inner::{self, IsInner, LaterPlugins};
 use troop_plugin::inspection::{LintRoutes, RouteInspection};
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
-use troop_plugin::{Env, Exchange, Instance, PhaseResult, Phases, Plugin, Reply, Scopes};
+use troop_plugin::{
+    AccessPreview, AccessTermsOf, Env, Exchange, Instance, PhaseResult, Phases, Plugin, Reply,
+    Scopes,
+};
 
 use crate::kit::VERSION_HEADER;
 use crate::kit::error::{RpcResult, shortened};
@@ -278,6 +283,7 @@ impl Plugin for AiMcpProxy {
         .or(Phases::LOG);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const SERVES_REQUESTS: bool = true;
+    const ACCESS_TERMS: Option<AccessTermsOf> = Some(terms::of);
     const INSPECTION: Option<RouteInspection> = Some(inspection::INSPECTION);
     const LINT_ROUTES: Option<LintRoutes> = Some(unmatched::mistakes);
     const ENTERPRISE: EnterpriseOptions = EnterpriseOptions {
@@ -305,9 +311,12 @@ impl Plugin for AiMcpProxy {
         Some(config.get("mode")?.as_str()?.to_owned())
     }
 
-    /// Only listeners can use such a route, so it isn't open.
-    fn has_allow_list(config: &Value) -> bool {
-        config["mode"] == "upstream-server"
+    /// Requests that aren't for an MCP endpoint are only let through or rejected.
+    fn preview(config: &Object, x: &mut Exchange) -> AccessPreview {
+        match config.get("mode").map(ProxyMode::deserialize) {
+            Some(Ok(mode)) if !is_for_endpoint(mode, x) => AccessPreview::Run,
+            _ => AccessPreview::Unknown,
+        }
     }
 
     fn lint(row: &PluginRow) -> Vec<Mistake> {
@@ -341,7 +350,7 @@ impl Plugin for AiMcpProxy {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        if !self.is_for_endpoint(x) {
+        if !is_for_endpoint(self.policy.config.mode, x) {
             return self.guard_source(x);
         }
 
@@ -360,7 +369,9 @@ impl Plugin for AiMcpProxy {
             .error
             .as_ref()
             .is_some_and(|e| !response::is_login_error(e));
-        if x.find_shared::<SavedCall>().is_some() || is_error && self.is_for_endpoint(x) {
+        if x.find_shared::<SavedCall>().is_some()
+            || is_error && is_for_endpoint(self.policy.config.mode, x)
+        {
             let mut open = OpenCall::of(x);
             let (x, state) = open.parts();
             response::filter(&self.policy, x, state);
@@ -399,25 +410,6 @@ impl AiMcpProxy {
             .plugin::<Self>()
             .expect("this plugin has asked to respond");
         Box::pin(plugin.handle(x))
-    }
-
-    /// Whether the request is that of an MCP client.
-    fn is_for_endpoint(&self, x: &Exchange) -> bool {
-        let (mode, headers) = (self.policy.config.mode, &x.request.headers);
-        let Some(route) = &x.route else { return false };
-        if !mode.serves_clients() || x.find_shared::<IsInner>().is_some() {
-            return false;
-        }
-        if mode != ProxyMode::ConversionListener {
-            return true;
-        }
-
-        let path = x.path.trim_end_matches('/');
-        let mut paths = route.paths.iter().flatten();
-        path.is_empty()
-            || paths.any(|own| own.trim_end_matches('/') == path)
-            || headers.contains(VERSION_HEADER)
-            || input::accepts_events(headers)
     }
 
     /// The access phase for inner requests, and for clients that don't speak MCP to this route.
@@ -504,6 +496,24 @@ impl AiMcpProxy {
             .await
             .map(Some)
     }
+}
+
+/// Whether the request is that of an MCP client.
+fn is_for_endpoint(mode: ProxyMode, x: &Exchange) -> bool {
+    let Some(route) = &x.route else { return false };
+    if !mode.serves_clients() || x.find_shared::<IsInner>().is_some() {
+        return false;
+    }
+    if mode != ProxyMode::ConversionListener {
+        return true;
+    }
+
+    let (path, headers) = (x.path.trim_end_matches('/'), &x.request.headers);
+    let mut paths = route.paths.iter().flatten();
+    path.is_empty()
+        || paths.any(|own| own.trim_end_matches('/') == path)
+        || headers.contains(VERSION_HEADER)
+        || input::accepts_events(headers)
 }
 
 #[cfg(test)]

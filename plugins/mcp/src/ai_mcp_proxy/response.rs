@@ -6,6 +6,7 @@ use troop_kit::replace_response::replace_response;
 use troop_plugin::exchange::{GatewayError, ResponseSource};
 use troop_plugin::reply::{ReplyBody, default_message};
 use troop_plugin::{Exchange, Plugin, Reply};
+use troop_runtime::services::recent_requests::FailureKind;
 
 use super::call::CallState;
 use super::policy::Policy;
@@ -96,8 +97,23 @@ pub fn is_replica_gone(x: &Exchange) -> bool {
         .is_some_and(|error| error.status == 404 && error.plugin.is_none())
 }
 
-/// What a client would have read in the gateway's error.
+/// Why the proxy got no response from the server. Clients read this, so it names no address.
+fn connection_failure(x: &Exchange) -> Option<&'static str> {
+    x.error.as_ref().filter(|error| error.plugin.is_none())?;
+    match FailureKind::in_text(x.attempts.last()?.error.as_deref()?)? {
+        FailureKind::Connect | FailureKind::ConnectTimeout => Some("Can't connect to the server"),
+        FailureKind::Tls => Some("The TLS handshake with the server has failed"),
+        FailureKind::Closed => Some("The server has closed the connection without a response"),
+        _ => None,
+    }
+}
+
+/// What a client would have read in the gateway's error, or a more precise reason.
 pub fn error_text(x: &Exchange) -> String {
+    if let Some(text) = connection_failure(x) {
+        return text.to_owned();
+    }
+
     let text = match (
         x.error.as_ref().map(|error| &error.message),
         &x.response.body,

@@ -116,12 +116,13 @@ mod upstream_schema;
 
 use std::sync::Arc;
 
-use schema::{Check, EntitySchema, EntityType, Record, Violations};
+use schema::{Check, EntitySchema, EntityType, Object, Record, Violations};
 use serde::Deserialize;
 use troop_http::Headers;
 use troop_kit::limits;
 use troop_kit::limits::advanced::{self, AdvancedLimits, LimitConfig, LimitUsage};
 use troop_kit::redis_options::RedisOptions;
+use troop_plugin::limit_peaks::PeakReporter;
 use troop_plugin::listing::Listing;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Scopes, Services,
@@ -185,6 +186,7 @@ pub struct Config {
 pub struct GraphqlRateLimitingAdvanced {
     config: Config,
     limits: AdvancedLimits,
+    peaks: PeakReporter,
     strategy: CostStrategy,
     services: Arc<Services>,
     decorations: Arc<DecorationCache>,
@@ -213,6 +215,14 @@ impl Plugin for GraphqlRateLimitingAdvanced {
     const PURPOSE: Purpose = Purpose::RateLimit;
     type Config = Config;
 
+    fn summary(config: &Object) -> Option<String> {
+        let by = config.get("identifier")?.as_str()?.replace("ip", "IP");
+        Some(format!(
+            "query cost {} per {by}",
+            advanced::summary(config)?
+        ))
+    }
+
     fn checks() -> Vec<Check> {
         advanced::checks()
     }
@@ -233,6 +243,7 @@ impl Plugin for GraphqlRateLimitingAdvanced {
         };
         Ok(Self {
             limits: AdvancedLimits::new(&limits, env)?,
+            peaks: PeakReporter::new(env),
             strategy: match config.cost_strategy.as_deref() {
                 Some("node_quantifier") => CostStrategy::NodeQuantifier,
                 _ => CostStrategy::Default,
@@ -272,6 +283,10 @@ impl Plugin for GraphqlRateLimitingAdvanced {
         }
         let now = x.timing.started_at.into();
         let usages = self.limits.take(&self.client(x), cost, now).await;
+        for found in self.limits.uses(&usages, "query cost") {
+            self.peaks.report(x, found);
+        }
+
         if !advanced::is_exceeded(&usages) {
             self.state.set(x, CountedQuery { cost, usages });
             return Ok(());

@@ -28,6 +28,7 @@ use uuid::Uuid;
 use crate::dry_run::body_of;
 use crate::entities::warnings;
 use crate::explain;
+use crate::explain::ports::StreamPorts;
 
 /// Collections with details.
 const DETAILED: [(&str, DetailKind); 11] = [
@@ -155,11 +156,17 @@ fn add_access(context: &AdminContext, body: &mut Value) {
         .served_routes()
         .map(|entry| (entry.route.id, entry))
         .collect();
+    let ports = StreamPorts::of(context);
+
     for route in entities(body) {
-        let entry = id(route).and_then(|id| served.get(&id));
-        route["details"] = entry
-            .map(|entry| explain::details(snapshot, entry))
-            .unwrap_or_default();
+        let Some(entry) = id(route).and_then(|id| served.get(&id)) else {
+            route["details"] = Value::Null;
+            continue;
+        };
+        route["details"] = explain::details(snapshot, entry);
+        if let Some(reason) = ports.unserved(snapshot, &entry.route) {
+            route["details"]["unserved"] = reason.into();
+        }
     }
 }
 

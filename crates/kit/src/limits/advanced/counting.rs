@@ -80,6 +80,10 @@ impl Drop for ClusterRequest<'_> {
 }
 
 impl LimitCounters {
+    pub(super) fn limits(&self) -> &[AdvancedLimit] {
+        &self.limits
+    }
+
     pub fn new(limits: Vec<AdvancedLimit>, options: CountingOptions, services: &Services) -> Self {
         Self {
             limits,

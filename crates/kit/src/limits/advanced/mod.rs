@@ -10,6 +10,7 @@ use schema::check::at;
 use schema::{Check, Object, Violations};
 use serde_json::Value;
 use troop_model::grouped;
+use troop_plugin::limit_peaks::LimitUse;
 use troop_plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
 use troop_plugin::{Env, Exchange, Reply};
 use troop_runtime::services::counters::{Moment, Period};
@@ -154,6 +155,24 @@ impl AdvancedLimits {
     /// Like [`AdvancedLimits::take`], for a request that will try again. It never gets a penalty.
     pub async fn try_take(&self, client: &str, cost: i64, now: Moment) -> Vec<LimitUsage> {
         self.counters.take(client, cost, now, false).await.0
+    }
+
+    /// How much of each limit is used after a request. `unit` is what the limits count.
+    pub fn uses<'a>(
+        &'a self,
+        usages: &'a [LimitUsage],
+        unit: &'a str,
+    ) -> impl Iterator<Item = LimitUse<'a>> {
+        let windows = usages.iter().zip(self.counters.limits());
+        windows.map(move |(usage, window)| LimitUse {
+            used: match usage.is_exceeded {
+                true => usage.limit,
+                false => usage.limit - usage.remaining,
+            },
+            limit: usage.limit,
+            window_seconds: window.length.div_ceil(1000),
+            unit,
+        })
     }
 
     /// Adds the headers of all limits, and the general ones for the limit with the fewest requests

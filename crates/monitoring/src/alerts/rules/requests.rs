@@ -394,9 +394,48 @@ fn since_start(rule: AlertRule, series: &FoundSeries, part: f64) -> TrafficCount
     }
 }
 
+/// What a route's traffic consists of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TrafficUnit {
+    HttpRequest,
+    GrpcCall,
+    Connection,
+    UdpSession,
+}
+
+impl TrafficUnit {
+    fn of(row: &Row) -> Self {
+        let Some(route) = row.typed::<Route>() else {
+            return Self::HttpRequest;
+        };
+
+        let has = |name: &str| route.protocols.iter().any(|own| own == name);
+        if has("http") || has("https") {
+            Self::HttpRequest
+        } else if route.is_http() {
+            Self::GrpcCall
+        } else if has("udp") {
+            Self::UdpSession
+        } else {
+            Self::Connection
+        }
+    }
+
+    fn noun(self) -> &'static str {
+        match self {
+            Self::HttpRequest => "request",
+            Self::GrpcCall => "call",
+            Self::Connection => "connection",
+            Self::UdpSession => "session",
+        }
+    }
+}
+
 fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     // an alert outlasts its problem, so that it doesn't come and go
     let state = route.state();
+    let unit = TrafficUnit::of(route.row);
+    let noun = unit.noun();
     let UnusualRoute {
         rule,
         usual,
@@ -416,9 +455,9 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     };
     let usual = self::percent(usual);
     let (base, left_out) = match totals.requests - requests {
-        0 => ("requests", String::new()),
+        0 => (format!("{noun}s"), String::new()),
         rejected => (
-            "accepted requests",
+            format!("accepted {noun}s"),
             format!("; Troop rejected {} more", grouped(rejected)),
         ),
     };
@@ -437,7 +476,9 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
             (negated, "was not", "responding to".to_owned(), done)
         }
         _ => {
-            let statuses = statuses(counts);
+            // Other protocols are counted with HTTP statuses too, but their clients get none.
+            let mut statuses = statuses(counts);
+            statuses.retain(|_| unit == TrafficUnit::HttpRequest);
             let status = statuses.first().filter(|_| statuses.len() == 1);
             alert.severity = AlertSeverity::Failing;
             alert.extent.show("failed", count);
@@ -450,13 +491,13 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
             (tense, "was", format!("{problem} for"), "failed")
         }
     };
-    let rest = format!("{problem} {percent}% of requests");
+    let rest = format!("{problem} {percent}% of {noun}s");
     alert.set_message(verb, past_verb, &rest);
     let [count, all] = [count, requests].map(grouped);
     let step = RESOLUTIONS[0].step;
     let last = &traffic.last_two_steps;
     let quiet = match (last.requests, counted(rule, last)) {
-        (0, _) => format!(", no request has finished in the last {step} seconds"),
+        (0, _) => format!(", no {noun} has finished in the last {step} seconds"),
         (_, 0) => format!(", none in the last {step} seconds"),
         _ => String::new(),
     };

@@ -6,8 +6,10 @@ use std::time::SystemTime;
 
 use troop_http::Headers;
 use troop_kit::limits::budget::{Budget, BudgetBalance, ReservedCost};
+use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::{Exchange, Reply};
 use troop_runtime::services::counters::Moment;
+use uuid::Uuid;
 
 use super::model::LlmModel;
 use super::target::ProviderRequest;
@@ -21,6 +23,57 @@ pub struct TokenLimit {
     pub limit: u64,
     /// The end of its headers' names, such as `minute-openai`.
     pub label: String,
+    pub window_seconds: u64,
+    pub peaks: PeakReporter,
+}
+
+/// What a call has reserved in one budget.
+struct Reservation {
+    cost: ReservedCost,
+    /// What other calls had spent or reserved at that time, in counted units.
+    used_before: u64,
+    budget: BudgetMeter,
+}
+
+/// What is needed to report the use of a budget after a call has ended.
+struct BudgetMeter {
+    unit: UsageUnit,
+    limit: u64,
+    window_seconds: u64,
+    peaks: PeakReporter,
+    consumer: Option<Uuid>,
+}
+
+impl BudgetMeter {
+    fn new(limit: &TokenLimit, x: &Exchange) -> Self {
+        Self {
+            unit: limit.unit,
+            limit: limit.limit,
+            window_seconds: limit.window_seconds,
+            peaks: limit.peaks.clone(),
+            consumer: x.authenticated.consumer.as_ref().map(|own| own.id),
+        }
+    }
+
+    /// `used` is in counted units.
+    fn report(&self, used: u64) {
+        let Some(consumer) = self.consumer else {
+            return;
+        };
+
+        let found = LimitUse {
+            used: used as f64 / self.unit.scale(),
+            limit: self.limit as f64 / self.unit.scale(),
+            window_seconds: self.window_seconds,
+            unit: match self.unit {
+                UsageUnit::Total => "tokens",
+                UsageUnit::Prompt => "prompt tokens",
+                UsageUnit::Completion => "completion tokens",
+                UsageUnit::Cost => "cost",
+            },
+        };
+        self.peaks.report_for(consumer, found);
+    }
 }
 
 impl TokenLimit {
@@ -63,14 +116,14 @@ pub struct RequestBudgets {
 /// provider may charge for it, and all of it counts.
 #[derive(Default)]
 pub struct ReservedTokens {
-    costs: Vec<(ReservedCost, UsageUnit)>,
+    costs: Vec<Reservation>,
     pub is_sent: bool,
 }
 
 impl Drop for ReservedTokens {
     fn drop(&mut self) {
         if self.is_sent {
-            self.costs.drain(..).for_each(|(cost, _)| cost.keep());
+            self.costs.drain(..).for_each(|each| each.cost.keep());
         }
     }
 }
@@ -91,10 +144,12 @@ impl ReservedTokens {
         let (provider, cost) = (model.provider, model.cost_of(request.estimate));
         for (limit, counter) in client.limits(provider, &request.model) {
             let needed = limit.unit.amount(request.estimate, cost);
+            let meter = BudgetMeter::new(limit, x);
             let taken = limit.budget.reserve(counter, needed, now).await;
             let taken = taken.map_err(|balance| {
                 let (budget, remaining) = (&limit.label, balance.remaining);
                 tracing::debug!(budget, needed, remaining, "the budget has too little left");
+                meter.report(limit.limit);
                 client.reject(ExceededLimit {
                     limit,
                     balance,
@@ -103,15 +158,23 @@ impl ReservedTokens {
                 })
             })?;
             limit.set_headers(taken.balance, &mut headers);
-            reserved.costs.push((taken, limit.unit));
+            let left_before = taken.balance.remaining.saturating_add(needed);
+            reserved.costs.push(Reservation {
+                cost: taken,
+                used_before: limit.limit.saturating_sub(left_before),
+                budget: meter,
+            });
         }
         x.shared::<RequestBudgets>().headers = headers;
         Ok(reserved)
     }
 
     pub fn settle(mut self, tokens: Tokens, cost: f64) {
-        for (reserved, unit) in self.costs.drain(..) {
-            reserved.settle(unit.amount(tokens, cost));
+        for reserved in self.costs.drain(..) {
+            let spent = reserved.budget.unit.amount(tokens, cost);
+            let used = reserved.used_before.saturating_add(spent);
+            reserved.budget.report(used);
+            reserved.cost.settle(spent);
         }
     }
 }
