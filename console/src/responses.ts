@@ -589,6 +589,8 @@ export type RouteDetails = {
   access: RouteAccess;
   rate_limit: string | null;
   rate_limits: RateLimit[];
+  /** Why no port of this node leads to the route */
+  unserved?: string;
 };
 
 export type PluginDetails = {
@@ -687,6 +689,8 @@ export type ScopedPlugin = {
   scope: Record<string, Reference>;
   summary: string | null;
   per_node: boolean;
+  /** The Kubernetes object that it comes from */
+  owner?: string;
   problem: string | null;
 };
 
@@ -697,6 +701,8 @@ export type EffectivePlugin = {
   scope?: Record<string, Reference>;
   summary?: string | null;
   per_node?: boolean;
+  /** The Kubernetes object that it comes from */
+  owner?: string;
   problem?: string | null;
   latency?: number | null;
   /** What it sets and removes */
@@ -853,6 +859,8 @@ export type NearLimit = {
   limit: number;
   /** In seconds */
   window: number;
+  /** What the limit counts, unless that is requests */
+  unit?: string;
 };
 
 export type SearchResults = {
@@ -908,6 +916,8 @@ export type Change = {
     entity: string;
     id: string;
     name: string | null;
+    /** The Kubernetes object that it comes from */
+    owner?: string;
     action: string;
   }[];
   /** How many more changes of its group it stands for */

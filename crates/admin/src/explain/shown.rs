@@ -203,7 +203,7 @@ fn configured(snapshot: &Snapshot, row: &PluginRow) -> Value {
         .zip(row.config.as_object())
         .map(|(descriptor, config)| summary::of(descriptor, config));
     let problem = snapshot.plugin_problems().get(&row.id);
-    json!({
+    let mut shown = json!({
         "id": row.id,
         "name": row.name,
         "instance_name": row.instance_name.as_deref(),
@@ -212,7 +212,13 @@ fn configured(snapshot: &Snapshot, row: &PluginRow) -> Value {
         "summary": summary,
         "per_node": rate_limits::is_per_node(&row.name, &row.config),
         "problem": problem.map(|problem| &problem.reason),
-    })
+    });
+
+    let stored = snapshot.catalog.get("plugins", &row.id);
+    if let Some(owner) = stored.and_then(|stored| owner_name(stored)) {
+        shown["owner"] = owner.into();
+    }
+    shown
 }
 
 /// The configuration without secrets.

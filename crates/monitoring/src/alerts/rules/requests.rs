@@ -454,12 +454,9 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
         ProblemState::Ended => ("was", "was not"),
     };
     let usual = self::percent(usual);
-    let (base, left_out) = match totals.requests - requests {
-        0 => (format!("{noun}s"), String::new()),
-        rejected => (
-            format!("accepted {noun}s"),
-            format!("; Troop rejected {} more", grouped(rejected)),
-        ),
+    let left_out = match totals.requests - requests {
+        0 => String::new(),
+        rejected => format!("; Troop rejected {} others", grouped(rejected)),
     };
     let (verb, past_verb, problem, done) = match rule {
         AlertRule::Rejections => {
@@ -493,7 +490,7 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
     };
     let rest = format!("{problem} {percent}% of {noun}s");
     alert.set_message(verb, past_verb, &rest);
-    let [count, all] = [count, requests].map(grouped);
+    let [count, all] = [count, totals.requests].map(grouped);
     let step = RESOLUTIONS[0].step;
     let last = &traffic.last_two_steps;
     let quiet = match (last.requests, counted(rule, last)) {
@@ -508,7 +505,7 @@ fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
         true => format!(" (usually {usual}%)"),
     };
     alert.detail = Some(format!(
-        "{count} of {all} {base} {done}{usually}{quiet}{left_out}"
+        "{count} of {all} {noun}s {done}{usually}{quiet}{left_out}"
     ));
     alert.extent.ongoing = Some(state != ProblemState::Ended);
     alert.extent.idle = Some(state == ProblemState::Idle);

@@ -269,7 +269,7 @@ fn an_alert_tells_accepted_requests_from_all() {
     assert!(alert.message.ends_with("23.6% of requests"));
     assert_eq!(alert.extent.percent, Some(100.0));
     let detail = alert.detail.expect("a detail");
-    assert!(detail.starts_with("17 of 17") && detail.ends_with("Troop rejected 55 more"));
+    assert!(detail.starts_with("17 of 72") && detail.ends_with("Troop rejected 55 others"));
 }
 
 #[test]
