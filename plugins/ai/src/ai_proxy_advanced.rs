@@ -57,9 +57,9 @@
 //! that needs them goes to that account, on any node, and doesn't fail over to another one. An
 //! account is a server with an API key.
 //!
-//! Only the same consumer can use a sealed value, and only with the same plugin, whose ID is the
-//! key. In a declarative file, give the plugin a random `id`, as it could be guessed otherwise. If
-//! you replace an API key, keep the order and the weights of the targets.
+//! A sealed ID is of no use to another consumer. It only works with the same plugin, whose ID is
+//! the key of the seals. In a declarative file, give the plugin a random `id`, as it could be
+//! guessed otherwise. If you replace an API key, keep the order and the weights of the targets.
 //!
 //! State without a seal, such as a `conversation` or a response from before you added the second
 //! account, goes to the first target with the highest weight. Nothing is sealed with `preserve`,

@@ -38,6 +38,13 @@ class HowTo:
         [block] = [block for block in BLOCKS if word in block]
         return self.localized(block).strip()
 
+    def plugin(self, name: str) -> dict:
+        [plugin] = [each for each in self.gateway.admin("GET", "/plugins")["data"] if each["name"] == name]
+        return plugin
+
+    def save(self, plugin: dict) -> None:
+        self.gateway.admin("PATCH", f"/plugins/{plugin['id']}", {"config": plugin["config"]})
+
     def provider_of(self, model: str) -> Provider:
         return self.anthropic if model == CLAUDE else self.ollama
 

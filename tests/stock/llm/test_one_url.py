@@ -15,6 +15,7 @@ from harness import Lab
 from how_to import CLAUDE, KEY, HowTo
 from mock_server import MockServer, Reply
 from providers import Received
+from responses_api import needed_state
 
 HERE = Path(__file__).parent
 PROMPT = "Read the note."
@@ -111,6 +112,10 @@ def claude_code(how_to: HowTo, model: str) -> str:
     return how_to.command("claude --model").replace("qwen3", model) + f" --print '{PROMPT}'"
 
 
+def vercel(how_to: HowTo, api: str, model: str) -> str:
+    return f"node {HERE / 'vercel.ts'} {how_to.gateway.url}/v1 {KEY} {api} {model}"
+
+
 def test_codex(how_to: HowTo, task: Task) -> None:
     task.expect("qwen3", ("exec_command", {"cmd": "cat note.txt"}), lambda: task.output(codex(how_to)))
 
@@ -122,7 +127,21 @@ def test_claude_code(how_to: HowTo, task: Task, model: str) -> None:
 
 @pytest.mark.parametrize(("api", "model"), [("responses", "qwen3"), ("chat", CLAUDE), ("messages", "qwen3")])
 def test_vercel_ai_sdk(how_to: HowTo, task: Task, api: str, model: str) -> None:
-    task.expect_own_tool(model, lambda: task.output(f"node {HERE / 'vercel.ts'} {how_to.gateway.url}/v1 {KEY} {api} {model}"))
+    task.expect_own_tool(model, lambda: task.output(vercel(how_to, api, model)))
+
+
+@pytest.mark.parametrize("client", ["codex", "vercel"])
+def test_an_agent_stays_with_one_of_two_accounts(how_to: HowTo, task: Task, new_provider: NewProvider, client: str) -> None:
+    """Codex sends encrypted reasoning back, and the Vercel AI SDK refers to stored items."""
+    plugin = how_to.plugin("ai-proxy-advanced")
+    plugin["config"]["targets"].append(new_provider("openai").target("responses", name="qwen3"))
+    how_to.save(plugin)
+
+    if client == "codex":
+        test_codex(how_to, task)
+    else:
+        test_vercel_ai_sdk(how_to, task, "responses", "qwen3")
+    assert needed_state(how_to.ollama.requests[1].json())
 
 
 @pytest.mark.parametrize(
@@ -203,9 +222,9 @@ def test_errors_say_what_the_route_has(how_to: HowTo) -> None:
 
 def test_a_used_up_budget_stops_each_client_with_its_reason(how_to: HowTo, task: Task) -> None:
     # A day's budget would return during a test at midnight.
-    [plugin] = [each for each in how_to.gateway.admin("GET", "/plugins")["data"] if each["name"] == "ai-rate-limiting-advanced"]
+    plugin = how_to.plugin("ai-rate-limiting-advanced")
     plugin["config"]["policies"][0]["limits"][0]["window_size"] = 365 * 86400
-    how_to.gateway.admin("PATCH", f"/plugins/{plugin['id']}", {"config": plugin["config"]})
+    how_to.save(plugin)
     how_to.ollama.answer.completion_tokens = 10_000_000
     openai.OpenAI().chat.completions.create(model="qwen3", messages=HELLO)
 
