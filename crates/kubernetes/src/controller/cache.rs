@@ -11,6 +11,7 @@ use std::rc::Rc;
 use serde_json::Value;
 
 use super::api::metadata;
+use super::barrier::Confirmation;
 use super::watch::{ObjectName, WatchEvent, covers};
 use crate::translate::gateway::status::WantedStatuses;
 use crate::translate::gateway::wanted::{ServiceState, WantedPort, WantedService};
@@ -41,6 +42,8 @@ pub struct ObjectCache {
     pub applied: Option<Rc<AppliedObjects>>,
     /// Counts the writes that some node of the cluster hasn't confirmed in time.
     pub unconfirmed_writes: u64,
+    /// The latest translation that all nodes are known to have.
+    pub confirmation: Option<Confirmation>,
     /// For each Gateway, the Service that was last worked on, and what has become of it.
     pub service_states: BTreeMap<ObjectRef, (WantedService, ServiceState)>,
     /// The ports that the existing Services of Gateways have, also those that are being deleted.

@@ -14,12 +14,14 @@
 //! | [`leader`] | keeps the configuration in line with the objects |
 //! | [`steps`] | divides a change into parts that are safe one by one |
 //! | [`services`] | gives each Gateway a Service |
+//! | [`barrier`] | finds out what all nodes of the cluster have |
 //! | [`status`] | writes the status of objects |
 //! | [`gateway_status`] | merges our part into the status of an object of Gateway API |
 //! | [`events`] | reports problems as Events |
 //! | [`metrics`] | the controller's metrics |
 
 mod api;
+mod barrier;
 mod cache;
 mod detours;
 mod events;

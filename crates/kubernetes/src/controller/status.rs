@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::api::{ApiError, collection_path, items, object_path};
+use super::barrier;
 use super::cache::{AppliedObjects, ObjectCache, ObservedStatus};
 use super::gateway_status::{Readiness, StatusMerger};
 use super::leader::{CONCURRENT_REQUESTS, LeaderTerm};
@@ -33,13 +34,15 @@ const REPEAT_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum number of writes in a round. Preparing thousands at once would delay the configuration,
 /// and they would be outdated before they are sent.
 const MAX_ROUND: usize = 100;
-/// How long a round waits for the other nodes to get the configuration.
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps the status of objects up to date. It never returns.
 pub async fn report(term: &LeaderTerm<'_>) {
     let mut writer = StatusWriter::default();
-    tokio::join!(follow_addresses(term), writer.run(term));
+    tokio::join!(
+        follow_addresses(term),
+        barrier::follow(term),
+        writer.run(term)
+    );
 }
 
 /// Finds the addresses that Ingresses show.
@@ -109,8 +112,6 @@ struct StatusWriter {
     published: BTreeSet<ObjectRef>,
     /// The hash of what was last sent for the object with this UID, and when it may be sent again.
     sent: BTreeMap<String, (u64, Instant)>,
-    /// The [`ObjectCache::unconfirmed_writes`] when the cluster last passed a barrier.
-    confirmed_writes: Option<u64>,
     hasher: RandomState,
 }
 
@@ -126,9 +127,8 @@ impl StatusWriter {
     async fn run(&mut self, term: &LeaderTerm<'_>) {
         let mut news = term.news.subscribe();
         loop {
-            let is_confirmed = self.await_cluster(term).await;
             let controller = &term.context.options.controller;
-            let updates = self.due_updates(&term.cache.borrow(), controller, is_confirmed);
+            let updates = self.due_updates(&term.cache.borrow(), controller);
             let has_more = updates.len() == MAX_ROUND;
             let mut results = stream::iter(updates)
                 .map(|update| async move { (send(term, &update).await, update) })
@@ -157,9 +157,6 @@ impl StatusWriter {
                 continue;
             }
             sleep(ROUND_PAUSE).await;
-            if !is_confirmed {
-                continue;
-            }
             // The sender lives as long as the term, and both results mean that it is time to look.
             let _ = match self.sent.values().map(|(_, again)| *again).min() {
                 Some(again) => timeout_at(again, news.changed()).await,
@@ -168,39 +165,7 @@ impl StatusWriter {
         }
     }
 
-    /// Waits until all live nodes of the cluster have what was written. Returns whether they do. A
-    /// write already waits for them, so this is only needed if that has timed out, and for the
-    /// writes of the previous leader.
-    async fn await_cluster(&mut self, term: &LeaderTerm<'_>) -> bool {
-        let (writes, has_gateways) = {
-            let cache = term.cache.borrow();
-            let services = cache.applied.as_ref().map(|applied| &applied.services);
-            (
-                cache.unconfirmed_writes,
-                services.is_some_and(|services| !services.is_empty()),
-            )
-        };
-        let Some(cluster) = term.context.node.admin.peers.cluster() else {
-            return true;
-        };
-        if !has_gateways || self.confirmed_writes == Some(writes) {
-            return true;
-        }
-
-        match cluster.handle().barrier(BARRIER_TIMEOUT).await {
-            Ok(missing) if missing.is_empty() => self.confirmed_writes = Some(writes),
-            Ok(missing) => tracing::debug!(?missing, "some nodes lack the configuration"),
-            Err(error) => tracing::debug!(%error, "cannot wait for the other nodes"),
-        }
-        self.confirmed_writes == Some(term.cache.borrow().unconfirmed_writes)
-    }
-
-    fn due_updates(
-        &mut self,
-        cache: &ObjectCache,
-        controller: &str,
-        is_confirmed: bool,
-    ) -> Vec<StatusUpdate> {
+    fn due_updates(&mut self, cache: &ObjectCache, controller: &str) -> Vec<StatusUpdate> {
         let now = Instant::now();
         self.sent.retain(|_, (_, again)| now < *again);
         self.published.retain(|id| cache.statuses.contains_key(id));
@@ -223,7 +188,7 @@ impl StatusWriter {
                 Kind::KongConsumer | Kind::KongConsumerGroup => {
                     condition_change(id, observed, applied).map(|change| self.hashed(change))
                 }
-                _ => self.gateway_change(id, observed, (cache, applied), controller, is_confirmed),
+                _ => self.gateway_change(id, observed, (cache, applied), controller),
             };
             let Some((wanted, status)) = change else {
                 continue;
@@ -263,7 +228,6 @@ impl StatusWriter {
         observed: &ObservedStatus,
         (cache, applied): (&ObjectCache, &AppliedObjects),
         controller: &str,
-        is_confirmed: bool,
     ) -> Option<(u64, Value)> {
         let wanted = applied.statuses.get(id);
         // An object that is no longer ours may still have our entries.
@@ -279,7 +243,7 @@ impl StatusWriter {
                 gateway,
                 &applied.services,
                 &cache.service_states,
-                is_confirmed,
+                gateway.is_some() && cache.is_confirmed(id),
             ),
         };
         let hash = self.hasher.hash_one((wanted, &merger));

@@ -29,6 +29,17 @@ impl WantedStatus {
             Self::Class(_) | Self::Parents(_) => None,
         }
     }
+
+    /// The names of the listeners that have complete rows.
+    pub fn served_listeners(&self) -> Vec<String> {
+        let Self::Listeners(status) = self else {
+            return Vec::new();
+        };
+        let programmed = ConditionType::Programmed.fulfilled();
+        let listeners = status.listeners.iter();
+        let served = listeners.filter(|listener| listener.conditions.contains(&programmed));
+        served.map(|listener| listener.name.clone()).collect()
+    }
 }
 
 /// A condition `Programmed` that is true only says that the rows exist.
