@@ -12,7 +12,6 @@ use awc::error::{ConnectError, SendRequestError};
 use awc::http::header::HOST;
 use tokio::net::TcpStream;
 use troop_model::Healthchecks;
-use troop_proxy::http2::session::StreamFailure;
 use troop_routing::balancer::health::HealthThresholds;
 use troop_routing::balancer::policy::split;
 use troop_routing::balancer::{Address, HealthChecks, HealthReport};
@@ -174,7 +173,7 @@ enum ProbeError {
     #[error("the host name can't be resolved")]
     Unresolved,
     #[error("no response over HTTP/2: {0}")]
-    Http2(#[from] StreamFailure),
+    Http2(#[from] h2::Error),
     /// With the HTTP status that it counts as.
     #[error("the gRPC health service responds with {1}")]
     Grpc(u16, &'static str),

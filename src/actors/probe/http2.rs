@@ -4,18 +4,19 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::client::SendRequest;
+use http::{HeaderMap, Request, Response};
 use prost::Message;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use troop_http::Headers;
 use troop_http::grpc::GrpcStatus;
-use troop_http::{Headers, HopByHop};
-use troop_proxy::http2::session::{Http2Request, Http2Session, StreamFailure};
 use troop_routing::balancer::HealthReport;
 use troop_snapshot::check_transport::CheckProtocol;
 
@@ -24,9 +25,6 @@ use super::{Probe, ProbeError, ProbeResult};
 const METHOD: &str = "/grpc.health.v1.Health/Check";
 /// Maximum size of a response's body, in bytes.
 const MAX_RESPONSE: usize = 4096;
-/// Maximum size of a response's headers or trailers, in bytes.
-const MAX_HEAD: usize = 64 * 1024;
-const READ_SIZE: usize = 4096;
 /// Before each message: a flag for compression, and its length.
 const PREFIX: usize = 5;
 const SERVING: i32 = 1;
@@ -72,50 +70,37 @@ impl Probe {
     }
 
     async fn call_over(&self, io: impl AsyncRead + AsyncWrite + Unpin, host: &str) -> ProbeResult {
-        let is_grpc = self.protocol == CheckProtocol::Grpc;
-        let mut fields: Vec<(&[u8], &[u8])> = Vec::new();
-        if is_grpc {
-            fields.push((b"content-type", b"application/grpc"));
-            fields.push((b"te", b"trailers"));
+        let (client, connection) = h2::client::handshake(io).await?;
+        tokio::select! {
+            biased;
+            result = self.exchange(client, host) => result,
+            Err(error) = connection => Err(error.into()),
         }
+    }
+
+    async fn exchange(&self, client: SendRequest<Bytes>, host: &str) -> ProbeResult {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        let origin = format!("{scheme}://{}", self.host.as_deref().unwrap_or(host));
+        let is_grpc = self.protocol == CheckProtocol::Grpc;
+        let mut request = match is_grpc {
+            true => Request::post(format!("{origin}{METHOD}"))
+                .header("content-type", "application/grpc")
+                .header("te", "trailers"),
+            false => Request::get(format!("{origin}{}", self.path)),
+        };
         for (name, values) in &self.headers {
-            // HTTP/2 forbids the headers that are specific to a connection.
-            if HopByHop::of(name.as_bytes()).is_none() {
-                fields.extend(
-                    values
-                        .iter()
-                        .map(|v| (name.as_bytes(), v.trim().as_bytes())),
-                );
+            for value in values {
+                request = request.header(name.as_str(), value.as_str());
             }
         }
-        let request = Http2Request {
-            method: if is_grpc { "POST" } else { "GET" },
-            is_tls: self.tls.is_some(),
-            authority: self.host.as_deref().unwrap_or(host),
-            target: if is_grpc { METHOD } else { self.path.as_str() },
-            fields: &fields,
-        };
-
-        let mut session = Http2Session::client(MAX_HEAD);
-        let id = session.open(&request, is_grpc)?;
-        if is_grpc {
-            let sent = session.send_data(id, self.message(), true);
-            sent.map_err(|_| StreamFailure::Closed)?;
+        let request = request.body(()).map_err(io::Error::other)?;
+        let mut client = client.ready().await?;
+        let (response, mut body) = client.send_request(request, !is_grpc)?;
+        if !is_grpc {
+            return Ok(HealthReport::Status(response.await?.status().as_u16()));
         }
-        let mut check = CheckStream {
-            io,
-            input: BytesMut::new(),
-            session,
-            id,
-        };
-
-        let mut headers = Headers::new();
-        let response = check.wait(|session, cx| session.poll_response(id, &mut headers, cx));
-        let status = response.await??;
-        if !is_grpc || status != 200 {
-            return Ok(HealthReport::Status(status));
-        }
-        health(&mut check, &headers).await
+        body.send_data(self.message(), true)?;
+        health(response.await?).await
     }
 
     /// Asks for the service that `http_path` names.
@@ -132,57 +117,21 @@ impl Probe {
     }
 }
 
-/// A connection with the one stream of a check.
-struct CheckStream<T> {
-    io: T,
-    input: BytesMut,
-    session: Http2Session,
-    id: u32,
-}
-
-impl<T: AsyncRead + AsyncWrite + Unpin> CheckStream<T> {
-    /// Writes and reads the connection until `poll` is ready.
-    async fn wait<R>(
-        &mut self,
-        mut poll: impl FnMut(&mut Http2Session, &Context<'_>) -> Poll<R>,
-    ) -> Result<R, ProbeError> {
-        loop {
-            let polled = poll(&mut self.session, &Context::from_waker(Waker::noop()));
-            if let Poll::Ready(result) = polled {
-                return Ok(result);
-            }
-
-            self.io.write_all(self.session.output()).await?;
-            self.io.flush().await?;
-            self.session.consume_output(self.session.output().len());
-
-            self.input.reserve(READ_SIZE);
-            if self.io.read_buf(&mut self.input).await? == 0 {
-                return Err(StreamFailure::Closed.into());
-            }
-            let received = self.session.receive(&mut self.input);
-            received.map_err(|error| StreamFailure::Malformed(error.reason))?;
-        }
+async fn health(response: Response<RecvStream>) -> ProbeResult {
+    let (head, mut stream) = response.into_parts();
+    if head.status.as_u16() != 200 {
+        return Ok(HealthReport::Status(head.status.as_u16()));
     }
-}
-
-/// Reads the rest of the health service's response.
-async fn health(
-    check: &mut CheckStream<impl AsyncRead + AsyncWrite + Unpin>,
-    headers: &Headers,
-) -> ProbeResult {
-    let (mut found, mut body, id) = (GrpcStatus::of(headers), Vec::new(), check.id);
+    let (mut found, mut body) = (status(&head.headers), Vec::new());
     if found.is_none() {
-        while let Some(chunk) = check.wait(|session, cx| session.poll_data(id, cx)).await? {
-            body.extend_from_slice(&chunk.map_err(|_| check.session.failure(id))?);
+        while let Some(chunk) = stream.data().await {
+            body.extend_from_slice(&chunk?[..]);
             if body.len() > MAX_RESPONSE {
                 return Err(ProbeError::Grpc(0, INVALID));
             }
         }
-        let trailers = check.session.take_trailers(id);
-        found = trailers.as_ref().and_then(GrpcStatus::of);
+        found = stream.trailers().await?.as_ref().and_then(status);
     }
-
     let message = body.get(PREFIX..).map(HealthCheckResponse::decode);
     match (found, message) {
         (Some(GrpcStatus::Ok), Some(Ok(health))) => match health.status {
@@ -194,4 +143,10 @@ async fn health(
         (Some(GrpcStatus::Unimplemented), _) => Ok(HealthReport::Connected),
         (Some(error), _) => Err(ProbeError::Grpc(error.http_status(), error.name())),
     }
+}
+
+fn status(fields: &HeaderMap) -> Option<GrpcStatus> {
+    let mut headers = Headers::new();
+    headers.append("grpc-status", fields.get("grpc-status")?.as_bytes());
+    GrpcStatus::of(&headers)
 }

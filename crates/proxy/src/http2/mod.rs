@@ -1,4 +1,4 @@
-//! HTTP/2 (RFC 9113) without I/O. The server, the client for upstreams and health checks share it.
+//! HTTP/2 (RFC 9113) without I/O. The server and the client for upstreams share it.
 //!
 //! | module | contents |
 //! |---|---|
