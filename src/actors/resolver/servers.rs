@@ -4,7 +4,6 @@
 //! don't know internal names, so being faster must not let them win.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_resolver::TokioResolver;
@@ -23,23 +22,33 @@ use super::failed;
 
 /// How long a server may be silent before the next one is asked. This is Kong's timeout.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a silent server is passed over, unless it responds meanwhile.
-const SILENCE_MEMORY: Duration = Duration::from_secs(10);
+/// The same for a server that seems to be down. It is still asked, as it may only have been silent
+/// about one name.
+const SHORT_PATIENCE: Duration = Duration::from_millis(250);
+/// How long a timeout or a response says something about a server.
+const MEMORY: Duration = Duration::from_secs(30);
 
-pub struct NameServers(Vec<Arc<NameServer>>);
+pub struct NameServers(Vec<NameServer>);
 
 struct NameServer {
     address: IpAddr,
     client: TokioResolver,
-    silence: Mutex<Silence>,
+    history: Mutex<History>,
 }
 
 #[derive(Default)]
-struct Silence {
-    /// When a query has last timed out, if none has had a response since.
-    noticed: Option<Instant>,
-    /// Whether a query in the background is finding out if the server is back.
-    is_checked: bool,
+struct History {
+    /// When a query has last had a response.
+    response: Option<Instant>,
+    /// When a query has last had none in the full time.
+    timeout: Option<Instant>,
+}
+
+impl History {
+    fn seems_down(&self) -> bool {
+        let is_recent = |time: Option<Instant>| time.is_some_and(|at| at.elapsed() < MEMORY);
+        is_recent(self.timeout) && !is_recent(self.response)
+    }
 }
 
 impl NameServers {
@@ -61,10 +70,6 @@ impl NameServers {
         };
 
         for server in earlier {
-            if server.is_silent() {
-                server.check_in_background(name, kind);
-                continue;
-            }
             match server.ask_briefly(name, kind).await {
                 Err(error) if error.is_failure() => {
                     let server = server.address;
@@ -81,7 +86,7 @@ impl NameServers {
 }
 
 impl NameServer {
-    fn new(server: NameServerConfig, options: &ResolverOpts) -> Option<Arc<Self>> {
+    fn new(server: NameServerConfig, options: &ResolverOpts) -> Option<Self> {
         let address = server.ip;
         let config = ResolverConfig::from_parts(None, Vec::new(), vec![server]);
         let runtime = TokioRuntimeProvider::default();
@@ -92,47 +97,29 @@ impl NameServer {
             .build()
             .inspect_err(|error| tracing::error!(%error, "cannot start the DNS client"))
             .ok()?;
-        Some(Arc::new(Self {
+        Some(Self {
             address,
             client,
-            silence: Mutex::default(),
-        }))
-    }
-
-    fn is_silent(&self) -> bool {
-        let noticed = self.silence.lock().noticed;
-        noticed.is_some_and(|at| at.elapsed() < SILENCE_MEMORY)
+            history: Mutex::default(),
+        })
     }
 
     /// Sends a query, and remembers whether the server has responded in time.
     async fn ask_briefly(&self, name: &Name, kind: RecordType) -> Result<Lookup, DnsError> {
+        let seems_down = self.history.lock().seems_down();
+        let patience = if seems_down { SHORT_PATIENCE } else { PATIENCE };
         let query = self.client.lookup(name.clone(), kind);
-        let response = tokio::time::timeout(PATIENCE, query).await;
+        let response = tokio::time::timeout(patience, query).await;
         let response = response.unwrap_or(Err(NetError::Timeout));
 
-        let is_silent = matches!(response, Err(NetError::Timeout));
-        let noticed = is_silent.then(Instant::now);
-        let before = std::mem::replace(&mut self.silence.lock().noticed, noticed);
-        let server = self.address;
-        match (before.is_some(), is_silent) {
-            (false, true) => tracing::warn!(%server, "a name server doesn't respond"),
-            (true, false) => tracing::info!(%server, "a name server responds again"),
-            _ => {}
+        let mut history = self.history.lock();
+        if !matches!(response, Err(NetError::Timeout)) {
+            history.response = Some(Instant::now());
+        } else if !seems_down {
+            history.timeout = Some(Instant::now());
+            tracing::warn!(server = %self.address, %name, "a name server doesn't respond");
         }
         response.map_err(converted)
-    }
-
-    /// Finds out whether a silent server is back, with one query at a time.
-    fn check_in_background(self: &Arc<Self>, name: &Name, kind: RecordType) {
-        if std::mem::replace(&mut self.silence.lock().is_checked, true) {
-            return;
-        }
-        let (server, name) = (Arc::clone(self), name.clone());
-        actix_rt::spawn(async move {
-            // Only the silence counts, as the lookup has gone on without this server.
-            let _ = server.ask_briefly(&name, kind).await;
-            server.silence.lock().is_checked = false;
-        });
     }
 }
 

@@ -253,10 +253,10 @@ def test_another_name_server_is_asked_if_one_fails(lab: Lab, code: int | None) -
 
 
 class SlowRelay(socketserver.ThreadingUDPServer):
-    """Passes queries to a name server after a delay, or drops them while it is silent."""
+    """Passes queries to a name server after a delay, or drops those that contain `ignored`."""
 
     daemon_threads = True
-    is_silent = False
+    ignored = b"nothing"
 
     def __init__(self, lab: Lab, to: int) -> None:
         super().__init__(("127.0.0.1", free_port()), socketserver.BaseRequestHandler)
@@ -266,7 +266,7 @@ class SlowRelay(socketserver.ThreadingUDPServer):
         lab.callback(self.shutdown)
 
     def finish_request(self, request: tuple[bytes, socket.socket], client: tuple[str, int]) -> None:
-        if self.is_silent:
+        if self.ignored in request[0].lower():
             return
         time.sleep(0.05)
         with socket.socket(type=socket.SOCK_DGRAM) as server:
@@ -296,7 +296,16 @@ def test_a_faster_spare_server_does_not_win(lab: Lab, knows_name: bool) -> None:
 def test_the_first_server_decides_again_when_it_is_back(lab: Lab) -> None:
     site, spare, relay = with_spare_server(lab)
     spare.publish(spare.srv(spare.instance("spare").port), ttl=0)
-    relay.is_silent = True
+    relay.ignored = b""
     assert site.get() == "spare"
-    relay.is_silent = False
+    relay.ignored = b"nothing"
     wait_for("the first server", lambda: site.get() == "first")
+
+
+def test_silence_about_one_name_does_not_affect_others(lab: Lab) -> None:
+    site, spare, relay = with_spare_server(lab)
+    spare.publish(ttl=0)
+    broken = Site(lab, site.gateway, 0)
+    broken.route(None, retries=0)
+    relay.ignored = broken.id.encode()
+    assert (site.get(), broken.get(), site.spread(5)) == ("first", 503, {"first": 5})
