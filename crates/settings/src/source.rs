@@ -456,10 +456,7 @@ pub fn parse_file(text: &str) -> ParsedFile {
         }
         match whole.split_once('=') {
             Some((name, value)) if is_name(name) => {
-                let name = name
-                    .trim()
-                    .replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-                pairs.push((name.to_ascii_lowercase(), value.trim().to_owned()));
+                pairs.push((normal_name(name), value.trim().to_owned()));
             }
             _ => problems.push(invalid_line(at + 1, &whole)),
         }
@@ -472,21 +469,36 @@ fn is_name(text: &str) -> bool {
     !text.trim().is_empty() && !text.contains(':')
 }
 
-/// What is wrong with a line that sets nothing.
-fn invalid_line(line: usize, content: &str) -> InvalidLine {
+/// What is neither letter nor digit in a name is `_`.
+fn normal_name(name: &str) -> String {
+    let name = name.trim().to_ascii_lowercase();
+    name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+}
+
+/// The setting that a line without `=` was meant to set, in any spelling that files or variables
+/// allow.
+fn meant_setting(content: &str) -> Option<&'static str> {
+    // These start lists of a declarative file, which some set-ups also pass as the settings.
+    if matches!(content, "plugins:" | "vaults:") {
+        return None;
+    }
+
     let first = content
         .split(|c: char| c == ':' || c.is_whitespace())
-        .next()
-        .unwrap_or_default()
-        .to_ascii_lowercase();
+        .next();
+    let first = normal_name(first?);
+    let first = (first.strip_prefix("kong_").or(first.strip_prefix("troop_"))).unwrap_or(&first);
     let mut names = TABLE
         .iter()
         .flat_map(|setting| setting.aliases.iter().copied().chain([setting.name]))
         .chain(IGNORED.iter().map(|setting| setting.name));
+    let known = names.find(|name| *name == first);
+    known.or(directive(first).map(|_| "nginx_BLOCK_DIRECTIVE"))
+}
 
-    // In YAML, a name without a value starts a list, as `plugins:` does in a declarative file.
-    let has_value = !content.ends_with(':');
-    let setting = names.find(|name| has_value && *name == first);
+/// What is wrong with a line that sets nothing.
+fn invalid_line(line: usize, content: &str) -> InvalidLine {
+    let setting = meant_setting(content);
     let text = match setting {
         _ if content.starts_with('[') => {
             "sections are not supported: only `name = value` lines".to_owned()

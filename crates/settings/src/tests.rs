@@ -692,3 +692,18 @@ fn stream_listeners_have_their_own_flags_and_ports() {
         assert!(errors(&[(name, value)])[0].contains(expected), "{value}");
     }
 }
+
+#[test]
+fn a_line_that_means_a_setting_is_never_skipped() {
+    for line in [
+        "admin-listen: off",
+        "enforce-rbac on",
+        "KONG_ADMIN_LISTEN: off",
+        "admin_listen:",
+        "nginx_admin_allow 10.0.0.0/8",
+        "nginx_proxy_deny: all",
+    ] {
+        let (_, problems) = crate::source::parse_file(line);
+        assert!(problems[0].setting.is_some(), "{line}");
+    }
+}
