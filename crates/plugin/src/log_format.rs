@@ -11,7 +11,7 @@ use troop_runtime::services::redact::{CREDENTIAL_MARKS, REDACTED, Redactor, hide
 
 use crate::variables::{Variable, VariableSource};
 
-/// The formats that need no definition. Kong's own has no user, as clients send keys there too.
+/// The formats that need no definition.
 const PREDEFINED: [(&str, &str); 3] = [
     (
         "combined",
@@ -140,7 +140,15 @@ impl LogFormat {
             match part {
                 Part::Text(text) => line.extend_from_slice(text.as_bytes()),
                 Part::Variable(variable) if variable.write(source, &mut line).is_some() => {
-                    self.make_safe(variable, &mut line, start, redactor);
+                    let is_secret = is_secret(variable, source, redactor);
+                    if is_secret || !is_plain(&line[start..]) {
+                        let value = line.split_off(start);
+                        let value = String::from_utf8_lossy(&value);
+                        let shown = hidden(variable, &value, is_secret, redactor);
+                        shown
+                            .bytes()
+                            .for_each(|byte| self.escape.write(byte, &mut line));
+                    }
                 }
                 _ if self.escape == Escape::Default => line.push(b'-'),
                 _ => {}
@@ -148,29 +156,31 @@ impl LogFormat {
         }
         line.into()
     }
+}
 
-    /// Hides the credentials in the value at `start`, and escapes it.
-    fn make_safe(&self, variable: &Variable, line: &mut Vec<u8>, start: usize, names: &Redactor) {
-        let is_secret = is_secret(variable, names);
-        if !is_secret
-            && line[start..]
-                .iter()
-                .all(|byte| IS_PLAIN[usize::from(*byte)])
-        {
-            return;
-        }
-
-        let value = line.split_off(start);
-        let value = String::from_utf8_lossy(&value);
-        let shown: Cow<str> = match variable {
-            Variable::RequestHeader(name) if name == "cookie" => hide_cookies(&value, false).into(),
-            _ if is_secret => REDACTED.into(),
-            _ => names.hide(&value),
-        };
-        for byte in shown.bytes() {
-            self.escape.write(byte, line);
-        }
+/// A value without its credentials.
+fn hidden<'a>(
+    variable: &Variable,
+    value: &'a str,
+    is_secret: bool,
+    redactor: &Redactor,
+) -> Cow<'a, str> {
+    match variable {
+        Variable::RequestHeader(name) if name == "cookie" => hide_cookies(value, false).into(),
+        _ if is_secret => REDACTED.into(),
+        _ => match value.rsplit_once(" HTTP/") {
+            // The version that ends a request's line isn't part of the query's last argument.
+            Some((start, version)) if version.len() == 3 => match redactor.hide(start) {
+                Cow::Borrowed(_) => value.into(),
+                Cow::Owned(start) => format!("{start} HTTP/{version}").into(),
+            },
+            _ => redactor.hide(value),
+        },
     }
+}
+
+fn is_plain(value: &[u8]) -> bool {
+    value.iter().all(|byte| IS_PLAIN[usize::from(*byte)])
 }
 
 /// The bytes that need no escaping in any format, and don't mark a credential.
@@ -187,10 +197,14 @@ static IS_PLAIN: [bool; 256] = {
 };
 
 /// Whether the whole value is a credential.
-fn is_secret(variable: &Variable, redactor: &Redactor) -> bool {
+fn is_secret(variable: &Variable, source: &VariableSource<'_>, redactor: &Redactor) -> bool {
     match variable {
         Variable::Plain(_) | Variable::ForwardedHeader(_) => false,
         Variable::Cookie(_) => true,
+        // Some clients send a key as the name. One that a plugin has verified has a password too.
+        Variable::RemoteUser => {
+            source.user.is_none() && !source.x.authenticated.has_valid_authorization
+        }
         // Every line of the predefined formats has these two, so the lookup is saved.
         Variable::RequestHeader(name) if name == "user-agent" || name == "referer" => false,
         Variable::RequestHeader(name)
@@ -298,6 +312,14 @@ mod tests {
             line(&format(&format!("a '{variables}'")), &x),
             "REDACTED a=REDACTED REDACTED REDACTED apikey=REDACTED REDACTED"
         );
+    }
+
+    #[test]
+    fn only_a_verified_user_is_named() {
+        let mut x = exchange("GET", "/", &[("Authorization", "Basic YW5uYTo=")]);
+        assert_eq!(line(&format("a $remote_user"), &x), "REDACTED");
+        x.authenticated.has_valid_authorization = true;
+        assert_eq!(line(&format("a $remote_user"), &x), "anna");
     }
 
     #[test]

@@ -53,6 +53,7 @@ type WriteValue = fn(&VariableSource<'_>, &mut Vec<u8>) -> Option<()>;
 #[derive(Clone, Debug)]
 pub enum Variable {
     Plain(WriteValue),
+    RemoteUser,
     RequestHeader(String),
     ResponseHeader(String),
     /// A response header, if an upstream has responded.
@@ -66,6 +67,9 @@ pub enum Variable {
 impl Variable {
     /// The variable with this name, which is in lower case and has no `$`.
     pub fn named(name: &str) -> Option<Self> {
+        if name == "remote_user" {
+            return Some(Self::RemoteUser);
+        }
         let families = [of_request, of_connection, of_response, of_upstream];
         if let Some(write) = families.iter().find_map(|family| family(name)) {
             return Some(Self::Plain(write));
@@ -88,6 +92,7 @@ impl Variable {
         let x = source.x;
         match self {
             Self::Plain(write) => write(source, out),
+            Self::RemoteUser => remote_user(source, out),
             Self::RequestHeader(name) => header(out, &x.request.headers, name),
             Self::ResponseHeader(name) => header(out, &x.response.headers, name),
             Self::UpstreamHeader(name) => {
@@ -124,7 +129,6 @@ fn of_request(name: &str) -> Option<WriteValue> {
         },
         "http2" => |s, out| flag(out, s.x.request.version == Version::Http2, "h2"),
         "is_args" => |s, out| flag(out, !s.x.query().is_empty(), "?"),
-        "remote_user" => remote_user,
         "request" => request_line,
         "request_id" | "kong_request_id" => |s, out| text(out, s.x.request_id.0),
         "request_length" | "bytes_received" => |s, out| number(out, s.x.size.request),

@@ -29,7 +29,8 @@ def lines_of_both(lab: Lab, urls: dict[str, str], name: str) -> list[str]:
     formats = "; log_format ".join(FORMATS)
     server = f"listen 127.0.0.1:{(port := free_port())}; access_log {logs[0]} {name}; location /plain/ {{ proxy_pass {urls['plain']}/; }}"
     start_nginx(lab, port, f"log_format {formats}; server {{ {server} }}")
-    config = {"services": [service("plain", urls["plain"])]}
+    config = {"services": [service("plain", urls["plain"], plugins=[{"name": "basic-auth"}])]}
+    config["consumers"] = [{"username": "anna", "basicauth_credentials": [{"username": "anna", "password": "pass"}]}]
     gateway = lab.gateway(config, nginx_http_log_format=formats, proxy_access_log=f"{logs[1]} {name}")
 
     path = script(lambda peer: peer.reply(201, "X-Colour: red", body=b"hello")) + "?page=%222"
@@ -77,7 +78,7 @@ def test_an_invalid_request_gets_its_format_of_errors_and_a_line(lab: Lab, accep
     assert (head.split()[1], json.loads(body)["message"]) == (b"400", "Bad request")
 
     line = json.loads(first_line(log))
-    assert (line["status"], line["request"], line["http_user_agent"]) == ("400", "GET /?apikey=REDACTED", "test")
+    assert (line["status"], line["request"], line["http_user_agent"]) == ("400", "GET /?apikey=REDACTED HTTP/1.1", "test")
 
 
 def test_the_admin_api_uses_the_format_too(lab: Lab) -> None:
