@@ -3,13 +3,11 @@
 use std::net::IpAddr;
 
 use mlua::{BString, Lua, Table};
-use rustls::pki_types::{CertificateDer, UnixTime};
 use troop_model::pem;
-use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter};
 use x509_parser::error::X509Error;
 use x509_parser::prelude::{FromDer, GeneralName, SubjectPublicKeyInfo, X509Certificate, X509Name};
 
-use super::set;
+use super::{chains, set};
 
 /// Maximum size of a text with a certificate, in bytes.
 const MAX_TEXT: usize = 256 << 10;
@@ -17,7 +15,7 @@ const MAX_TEXT: usize = 256 << 10;
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "read", read)?;
     set(lua, native, "verify_signature", verify_signature)?;
-    set(lua, native, "verify_chain", verify_chain)
+    set(lua, native, "verify_chain", chains::verify)
 }
 
 /// The fields of the first certificate in a text, or `nil` and an error. `format` is `PEM`, `DER`,
@@ -142,65 +140,5 @@ fn verify_signature(_: &Lua, (der, key): (BString, BString)) -> mlua::Result<Opt
             Some("the certificate's signature algorithm with this key is not available in Troop")
         }
         Err(_) => Some("certificate signature failure"),
-    })
-}
-
-/// Like OpenSSL without a purpose, accepts certificates with any extended key usage.
-struct AnyPurpose;
-
-impl ExtendedKeyUsageValidator for AnyPurpose {
-    fn validate(&self, _: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
-        Ok(())
-    }
-}
-
-/// Why a certificate isn't trusted, or `nil` if it is. `stored` are the certificates of a store,
-/// and `untrusted` further intermediates. All are in DER format.
-fn verify_chain(
-    _: &Lua,
-    (leaf, stored, untrusted): (BString, Vec<BString>, Vec<BString>),
-) -> mlua::Result<Option<String>> {
-    let as_certificate = |der: BString| CertificateDer::from(Vec::from(der));
-    let leaf = as_certificate(leaf);
-
-    // As in OpenSSL, a chain must end at a root. Other certificates of the store only link to it.
-    let (roots, mut intermediates): (Vec<_>, Vec<_>) =
-        stored.into_iter().map(as_certificate).partition(is_root);
-    intermediates.extend(untrusted.into_iter().map(as_certificate));
-    if roots.contains(&leaf) {
-        return Ok(None);
-    }
-    let anchors = roots.iter().map(webpki::anchor_from_trusted_cert);
-    let anchors = Vec::from_iter(anchors.flatten());
-
-    let verified = EndEntityCert::try_from(&leaf).and_then(|leaf| {
-        let (algorithms, now) = (webpki::ALL_VERIFICATION_ALGS, UnixTime::now());
-        leaf.verify_for_usage(
-            algorithms,
-            &anchors,
-            &intermediates,
-            now,
-            AnyPurpose,
-            None,
-            None,
-        )
-        .map(drop)
-    });
-    Ok(verified.err().map(|error| match error {
-        webpki::Error::CertExpired { .. } => "certificate has expired".to_owned(),
-        webpki::Error::CertNotValidYet { .. } => "certificate is not yet valid".to_owned(),
-        webpki::Error::UnknownIssuer => "unable to get local issuer certificate".to_owned(),
-        other => format!("certificate verify failed: {other}"),
-    }))
-}
-
-/// Whether this is the self-issued certificate of an authority, and valid now.
-fn is_root(der: &CertificateDer<'static>) -> bool {
-    X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
-        // Version 1 has no extensions, so its certificates can't say that they are authorities.
-        let is_authority = certificate.is_ca() || certificate.version().0 == 0;
-        is_authority
-            && certificate.subject().as_raw() == certificate.issuer().as_raw()
-            && certificate.validity().is_valid()
     })
 }
