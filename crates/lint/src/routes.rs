@@ -277,16 +277,25 @@ impl Linter<'_> {
             true => "is open to everybody, without a limit",
             false => "is open to everybody, unless the rest of the configuration protects it",
         };
+
+        // Lua code may authenticate or limit clients, for example by calling a bundled plugin.
+        let with_code = self.routes_where(|_, plugins| plugins.deciding_code().next().is_some());
+        let with_code: BTreeSet<Uuid> = with_code.into_iter().map(|row| row.id).collect();
+
         for row in open {
-            self.add(
-                (FindingLevel::Warning, "open-route"),
-                row,
-                [
+            let texts = match with_code.contains(&row.id) {
+                true => [
+                    "leaves it up to Lua code who can call it, and how often",
+                    "unless that code stops it, a single client can use up the service's capacity",
+                    "check the code, or add a plugin such as key-auth or rate-limiting",
+                ],
+                false => [
                     problem,
                     "a single client can use up the capacity of its service",
                     "add an authentication plugin such as key-auth, or rate-limiting",
                 ],
-            );
+            };
+            self.add((FindingLevel::Warning, "open-route"), row, texts);
         }
     }
 
