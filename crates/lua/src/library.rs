@@ -36,8 +36,8 @@ const PRIVILEGED: LibraryFiles = files!("privileged":
 
 /// Only for other files of the library.
 const INTERNAL: LibraryFiles = files!("internal":
-    "bundled" "der" "http_messages" "lookup" "session_cookies" "session_storage" "tracing"
-    "variables" "x509_names"
+    "bundled" "der" "http_messages" "lookup" "session_cookies" "session_options" "session_storage"
+    "tracing" "variables" "x509_names"
 );
 
 pub fn has_module(name: &str) -> bool {

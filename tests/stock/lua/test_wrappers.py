@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 from harness import Gateway, Lab, request, wait_for
-from probe import Web, add_route, write_plugin
+from probe import Probe, Web, add_route, write_plugin
+from test_files import troop
 
 
 def schema_of(plugin: str) -> str:
@@ -34,7 +35,15 @@ NO_CONFIG = "return { fields = {} }"
 PLUGINS = {
     "rate-limiting_2000": renamed("rate-limiting", 2000),
     "request-transformer_999": renamed("request-transformer", 999),
-    "key-auth_5": renamed("key-auth", 5),
+    # Like the plugins that priority-updater generates, this copy gets the metatable of the original.
+    "key-auth_5": (
+        """local original = require "kong.plugins.key-auth.handler"
+        local copy = setmetatable(require("table.clone")(original), getmetatable(original))
+        copy.PRIORITY = nil
+        copy.PRIORITY = 5
+        return copy""",
+        schema_of("key-auth"),
+    ),
     "proxy-cache_50": renamed("proxy-cache", 50),
     "limit-some": (
         own_handler(
@@ -184,3 +193,44 @@ def test_the_schemas_of_all_bundled_plugins_can_be_changed(lab: Lab, gateway: Ga
         assert "added" in own["fields"].pop()
         # Descriptions of deprecated fields contain the name of their plugin.
         assert str(own).replace(f"own-{name}", name).replace(".0", "") == str(original).replace(".0", ""), name
+
+
+KEY_AUTH = "kong.plugins.key-auth.handler"
+
+
+@pytest.mark.parametrize(
+    ("patch", "message"),
+    [
+        (f"require('{KEY_AUTH}').access = print", f"handler.lua:1: changing 'access' of {KEY_AUTH}"),
+        (f"require('{KEY_AUTH}').log = print", f"changing 'log' of {KEY_AUTH}"),
+        (f"require('{KEY_AUTH}').PRIORITY = 3000", f"changing 'PRIORITY' of {KEY_AUTH}"),
+        (f"rawset(require('{KEY_AUTH}'), 'access', print)", f"changing 'access' of {KEY_AUTH}"),
+        (f"package.loaded['{KEY_AUTH}'] = {{ access = print }}", f"replacing {KEY_AUTH}"),
+    ],
+)
+def test_a_plugin_that_patches_a_bundled_handler_does_not_load(tmp_path: Path, patch: str, message: str) -> None:
+    write_plugin(tmp_path, "patch", patch + " return { PRIORITY = 1, VERSION = '1.0.0', log = print }", NO_CONFIG)
+    assert f"{message} is not available in Troop" in troop(tmp_path, "check", {}, plugins="bundled,patch")
+
+
+def test_a_later_patch_fails_too(lua: Probe) -> None:
+    (error,) = lua(f"return tostring(select(2, pcall(function() require('{KEY_AUTH}').rewrite = print end)))")
+    assert f"changing 'rewrite' of {KEY_AUTH} is not available in Troop" in error
+
+
+def test_a_handler_can_be_inherited_from(lua: Probe) -> None:
+    code = f"""local base = require '{KEY_AUTH}'
+        base.__index = base
+        local own = setmetatable({{}}, base)
+        own.PRIORITY = 5
+        return own.access == base.access, own.PRIORITY, base.PRIORITY"""
+    assert lua(code) == [True, 5, 1250]
+
+
+def test_lint_does_not_call_a_route_open_if_code_may_protect_it(tmp_path: Path) -> None:
+    write_plugin(tmp_path, "own", own_handler("key-auth", "function Own:access(conf) bundled:access(conf) end"), schema_of("key-auth"))
+    routes = "[{name: guarded, paths: [/a], plugins: [{name: own}]}, {name: bare, paths: [/b]}]"
+    files = {"kong.yml": f"_format_version: '3.0'\nservices: [{{name: shop, host: shop.test, routes: {routes}}}]"}
+    output = troop(tmp_path, "config lint kong.yml", files, plugins="bundled,own")
+    assert "'guarded' leaves it up to Lua code" in output
+    assert "'bare' is open to everybody" in output

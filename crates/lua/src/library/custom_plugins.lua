@@ -81,7 +81,9 @@ local function environment(paths)
 end
 
 local function load_file(plugin, file, paths)
-  local loaded = environment(paths).require("kong.plugins." .. plugin .. "." .. file)
+  local env = environment(paths)
+  local loaded = env.require("kong.plugins." .. plugin .. "." .. file)
+  use("bundled").reject_replacements(env.package)
   if type(loaded) ~= "table" then
     error(file .. ".lua must return a table", 0)
   end
@@ -189,6 +191,7 @@ function library.start(plugin, paths)
     found = load_file(plugin, "handler", paths)
     if type(found.init_worker) == "function" then
       found:init_worker()
+      use("bundled").reject_replacements(environment(paths).package)
     end
     handlers[plugin] = found
   end

@@ -458,6 +458,9 @@ modules["kong.constants"] = {
 local files = {}
 -- The tables that `use` has returned. The sandbox must not change them.
 state.built_in = { [kong] = true, [ngx] = true }
+-- For some of these tables, a function that creates what the sandbox gets instead. Its argument is
+-- the list in `untrusted_lua_sandbox_environment`.
+state.sandbox_versions = {}
 
 -- One of the modules above, or a file of crates/lua/src/library.rs.
 local function use(name)

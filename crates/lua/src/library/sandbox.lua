@@ -349,6 +349,8 @@ local function sandbox(options)
       return env[name] and view(env[name])
         or error("require '" .. name .. "' not allowed within sandbox; "
           .. "the setting untrusted_lua_sandbox_environment allows it", 2)
+    elseif state.sandbox_versions[module] then
+      return state.sandbox_versions[module](options.environment)
     end
     -- Modules in files are shared, as in Kong: to `pairs` and `#`, a view would look empty.
     return built_in[module] and view(module) or module

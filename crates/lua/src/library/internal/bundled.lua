@@ -36,6 +36,73 @@ local function phase_function(plugin, phase)
   return run
 end
 
+-- Changes to handlers
+--
+-- In Kong, code that changes a handler changes the plugin itself. Troop's plugins don't run through
+-- these tables, so such a change would be ignored, together with any protection that it adds.
+
+-- The fields of a handler that decide what its plugin does.
+local IS_FIXED = { PRIORITY = true, preread = true }
+for _, name in ipairs(FUNCTIONS) do
+  IS_FIXED[name] = true
+end
+
+-- The name of the module of each handler that `load` has returned.
+local module_names = {}
+
+local function refusal(change)
+  return change .. " is not available in Troop, as the bundled plugin would ignore it; change a "
+    .. "copy from kong.table.merge(handler, {}), and configure your plugin in place of the bundled one"
+end
+
+-- A table with these fields, of which code can't set the fixed ones.
+local function unchangeable(name, fields)
+  local handler, meta = {}, {}
+
+  -- Some functions give a copy the metatable of its original. Such a copy must be an ordinary table.
+  function meta.__index(self, key)
+    return self == handler and fields[key] or nil
+  end
+
+  function meta.__newindex(self, key, value)
+    if self == handler and IS_FIXED[key] then
+      error(refusal("changing '" .. key .. "' of " .. name), 2)
+    end
+    rawset(self, key, value)
+  end
+
+  function meta.__pairs(self)
+    local all = self == handler and kong.table.merge(fields, {}) or {}
+    for key, value in next, self do
+      all[key] = value
+    end
+    return next, all
+  end
+
+  module_names[handler] = name
+  return setmetatable(handler, meta)
+end
+
+-- Fails if code has put a handler of its own into `package.loaded`, or changed one with `rawset`.
+-- The change is undone, so that the plugins that load later aren't blamed for it.
+function bundled.reject_replacements(package)
+  for name, module in pairs(package.loaded) do
+    if module_names[module] == name then
+      for key in pairs(IS_FIXED) do
+        if rawget(module, key) ~= nil then
+          package.loaded[name] = nil
+          error(refusal("changing '" .. key .. "' of " .. name), 0)
+        end
+      end
+    elseif tostring(name):find("%.handler$") and plugins.describe(name, package.path) then
+      package.loaded[name] = nil
+      error(refusal("replacing " .. name), 0)
+    end
+  end
+end
+
+-- Modules
+
 -- The module with this name, or nil if it doesn't belong to a bundled plugin. `paths` is
 -- `lua_package_path`.
 function bundled.load(name, paths)
@@ -53,7 +120,7 @@ function bundled.load(name, paths)
   for _, phase in ipairs(plugin.phases) do
     handler[phase] = phase_function(plugin, phase)
   end
-  return handler
+  return unchangeable(name, handler)
 end
 
 -- If a handler does the same for requests as that of a bundled plugin, returns the unchanged schema

@@ -85,12 +85,6 @@ local function connect_to_redis(options)
 end
 
 function kinds.redis(options)
-  for _, name in ipairs({ "nodes", "sentinels", "socket" }) do
-    if options[name] then
-      error("resty.session: the option redis." .. name .. " is not available in Troop", 0)
-    end
-  end
-
   local function send(command, ...)
     local redis, problem = connect_to_redis(options)
     if not redis then

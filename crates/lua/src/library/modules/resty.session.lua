@@ -4,59 +4,19 @@
 -- that ends with the browser, and with the option `remember` also in a second one that lasts.
 
 local native, state, _, use = ...
+local session_options = use("session_options")
 local cookies, storage_for = use("session_cookies"), use("session_storage")
 local base64, json = use("ngx.base64"), use("cjson.safe").new()
 
 -- Browsers keep no cookie for more than 400 days.
 local MAX_LIFETIME = 400 * 86400
--- The iterations of PBKDF2 for each value of `remember_safety`.
-local ITERATIONS = { None = false, Low = 1e3, Medium = 1e4, High = 1e5, ["Very High"] = 1e6 }
 local HEADERS = {
   id = "Session-Id", audience = "Session-Audience", subject = "Session-Subject",
   timeout = "Session-Timeout", idling_timeout = "Session-Idling-Timeout",
   rolling_timeout = "Session-Rolling-Timeout", absolute_timeout = "Session-Absolute-Timeout",
 }
 
--- Options
-
-local defaults = {
-  audience = "default", cookie_name = "session", cookie_path = "/", cookie_same_site = "Lax",
-  cookie_http_only = true, remember = false, remember_cookie_name = "remember",
-  remember_safety = "Medium", idling_timeout = 900, rolling_timeout = 3600,
-  absolute_timeout = 86400, remember_rolling_timeout = 604800, remember_absolute_timeout = 2592000,
-  stale_ttl = 10, touch_threshold = 60, compression_threshold = 1024,
-}
-
-local function with_defaults(given)
-  local options = kong.table.merge(defaults, given or {})
-  if options.store_metadata then
-    error("resty.session: the option store_metadata is not available in Troop", 0)
-  elseif ITERATIONS[options.remember_safety] == nil then
-    error("resty.session: invalid remember_safety", 0)
-  end
-
-  -- A secret replaces the default key, also if that was given in the other form.
-  if given and given.secret and not given.ikm then
-    options.ikm = nil
-  end
-  if given and given.secret_fallbacks and not given.ikm_fallbacks then
-    options.ikm_fallbacks = nil
-  end
-  return options
-end
-
--- The keys that cookies may have been made with. New cookies get the first.
-local function secrets(options)
-  local current = options.ikm or options.secret and native.sha256(options.secret)
-  local all = { current or native.group("node").secret() }
-  for _, fallback in ipairs(options.ikm_fallbacks or options.secret_fallbacks or {}) do
-    all[#all + 1] = options.ikm_fallbacks and fallback or native.sha256(fallback)
-  end
-  for _, ikm in ipairs(all) do
-    assert(#ikm == 32, "invalid ikm size")
-  end
-  return all
-end
+-- The attributes of cookies
 
 local function cookie_prefix(options)
   local prefix = options.cookie_prefix
@@ -403,21 +363,12 @@ end
 
 -- The module
 
-local session = { _VERSION = "4.0.5" }
-
--- Changes the default options of this worker.
-function session.init(options) defaults = with_defaults(options) end
-
-function session.new(given)
-  local options = with_defaults(given)
+local function new_session(options)
   local prefix, entry = cookie_prefix(options), { {}, options.audience, options.subject }
-  local info = {}
-  state.add_placeholders(info, "session.info:", "get set save")
-
   return setmetatable({
-    state = "new", options = options, secrets = secrets(options), storage = storage_for(options),
-    attributes = cookie_attributes(options), remember = options.remember, info = info,
-    entries = { entry }, entry = entry,
+    state = "new", options = options, secrets = session_options.secrets(options),
+    storage = storage_for(options), attributes = cookie_attributes(options),
+    remember = options.remember, entries = { entry }, entry = entry,
     cookie = {
       name = prefix .. options.cookie_name,
       timeouts = {
@@ -430,39 +381,79 @@ function session.new(given)
       timeouts = {
         absolute = options.remember_absolute_timeout, rolling = options.remember_rolling_timeout,
       },
-      iterations = ITERATIONS[options.remember_safety],
+      iterations = session_options.ITERATIONS[options.remember_safety],
     },
   }, instance)
 end
 
--- Returns the session, why it couldn't be opened, and whether it exists.
-function session.open(options)
-  local self = session.new(options)
-  local exists, problem = self:open()
-  return self, problem, exists == true
+-- What code gets for a session: its methods and its `state`. The other fields contain its keys.
+local function public_part(private)
+  local info = {}
+  state.add_placeholders(info, "session.info:", "get set save")
+
+  return setmetatable({ info = info }, {
+    __index = function(_, name)
+      if name == "state" then
+        return private.state
+      end
+      local method = methods[name]
+      return method and function(_, ...) return method(private, ...) end
+    end,
+  })
 end
 
--- Like `open`, and also returns whether the session could be refreshed.
-function session.start(options)
-  local self, problem, exists = session.open(options)
-  if not exists then
-    return self, problem, false, false
+-- The functions of the module, except `init`. `complete` adds the defaults to given options.
+local function new_module(complete)
+  local session = { _VERSION = "4.0.5" }
+
+  function session.new(options) return public_part(new_session(complete(options))) end
+
+  -- Returns the session, why it couldn't be opened, and whether it exists.
+  function session.open(options)
+    local self = session.new(options)
+    local exists, problem = self:open()
+    return self, problem, exists == true
   end
-  local refreshed, failure = self:refresh()
-  return self, failure, true, refreshed == true
-end
 
--- These return whether they have succeeded, an error, whether the session existed, and whether it
--- has ended.
-for _, name in ipairs({ "logout", "destroy" }) do
-  session[name] = function(options)
+  -- Like `open`, and also returns whether the session could be refreshed.
+  function session.start(options)
     local self, problem, exists = session.open(options)
     if not exists then
-      return nil, problem, false, false
+      return self, problem, false, false
     end
-    local ok, failure = self[name](self)
-    return ok, failure, true, ok == true
+    local refreshed, failure = self:refresh()
+    return self, failure, true, refreshed == true
   end
+
+  -- These return whether they have succeeded, an error, whether the session existed, and whether it
+  -- has ended.
+  for _, name in ipairs({ "logout", "destroy" }) do
+    session[name] = function(options)
+      local self, problem, exists = session.open(options)
+      if not exists then
+        return nil, problem, false, false
+      end
+      local ok, failure = self[name](self)
+      return ok, failure, true, ok == true
+    end
+  end
+
+  return session
 end
 
-return session
+local defaults = session_options.DEFAULTS
+local trusted = new_module(function(given) return session_options.complete(given, defaults) end)
+
+-- Changes the default options of this worker, except for code in the sandbox.
+function trusted.init(given) defaults = session_options.complete(given, defaults) end
+
+state.sandbox_versions[trusted] = function(environment)
+  local session = new_module(function(given) return session_options.in_sandbox(given, environment) end)
+  function session.init()
+    error("resty.session: init is not allowed within sandbox, as it would affect other plugins; "
+      .. "pass the options to new, open or start", 2)
+  end
+  return session
+end
+
+return trusted
