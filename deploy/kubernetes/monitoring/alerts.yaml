@@ -49,6 +49,13 @@ spec:
           annotations:
             summary: The certificate {{ $labels.name }} expires within a week, or its vault returns an invalid one
             description: Replace it before it expires and before nodes restart. GET /alerts has the reason.
+        - alert: TroopListenerNotServed
+          expr: troop_listener_failures{job="troop"} > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.instance }} does not serve all listeners"
+            description: Another program has the port, the port is outside of listener_ports, or two listeners conflict. The log has the reason.
         - alert: TroopStoreNotWritable
           expr: troop_store_writable{job="troop"} == 0
           for: 1m
