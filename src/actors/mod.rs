@@ -31,4 +31,4 @@ pub mod vaults;
 
 pub use moved::{authority, entity_writer, replication};
 pub use troop_redis as redis;
-pub use troop_runtime::services::supervise;
+pub use troop_supervise as supervise;

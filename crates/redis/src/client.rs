@@ -10,7 +10,7 @@ use actix_rt::ArbiterHandle;
 use redis::Pipeline;
 use tokio::sync::Notify;
 use troop_runtime::services::redis::{RedisClient, RedisError, RedisFuture, RedisResult};
-use troop_runtime::services::supervise::supervise;
+use troop_supervise::supervise;
 
 use super::failures::FailureLog;
 use super::queue::CommandQueue;

@@ -39,8 +39,8 @@ use rustls::pki_types::CertificateDer;
 use troop_routing::balancer::Resolver;
 use troop_runtime::services::redis::{RedisAddress, RedisClient, RedisClients, RedisServers};
 use troop_runtime::services::redis_counters::SyncedCounters;
-use troop_runtime::services::supervise::supervise;
 use troop_snapshot::UpstreamTls;
+use troop_supervise::supervise;
 
 use self::client::RedisBackend;
 use self::cluster::RedisCluster;

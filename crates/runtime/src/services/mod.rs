@@ -26,7 +26,6 @@
 //! | [`redis_counters`] | counters for fixed windows in Redis |
 //! | [`secret_fields`] | hides secrets in entities |
 //! | [`shared_state`] | state that all configurations of a plugin share |
-//! | [`supervise`] | restarts actors after panics |
 //! | [`tasks`] | background tasks |
 //! | [`traffic`] | numbers of requests over time |
 //! | [`tunnel`] | tunnels through HTTP proxies |
@@ -58,7 +57,6 @@ pub mod redis;
 pub mod redis_counters;
 pub mod secret_fields;
 pub mod shared_state;
-pub mod supervise;
 pub mod tasks;
 pub mod traffic;
 pub mod tunnel;

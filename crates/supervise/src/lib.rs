@@ -12,8 +12,7 @@ use actix::dev::channel;
 use actix::{Actor, Addr, Context, Handler, Message};
 use actix_rt::ArbiterHandle;
 use arc_swap::ArcSwap;
-
-use super::tasks;
+use troop_runtime::services::tasks;
 
 /// Access to a supervised actor.
 pub struct Supervised<A: Actor> {
