@@ -18,7 +18,7 @@ return { PRIORITY = 1000, VERSION = "1.0.0", access = function()
   span.attributes = { direct = "yes" }
   ngx.ctx.KONG_SPANS[1].attributes.tenant = "a"
   tracer.start_span("unsendable"):set_attribute("code", print)
-  tracer.start_span("huge"):set_attribute("text", ("x"):rep(2 ^ 23))
+  tracer.start_span("huge"):set_attribute("text", ("x"):rep(2 ^ 20))
   for i = 1, 150 do
     kong.log.notice("line ", i)
   end
@@ -80,5 +80,5 @@ def test_all_messages_are_sent_once_with_their_level(node: Gateway, collector: h
     sent = [(record.body.string_value, record.severity_text, record.severity_number) for record in collector.logs if record.trace_id]
     assert "cannot record the span 'unsendable'" in sent[0][0]
     assert "'huge'" in sent[1][0]
-    assert "more than 8 MiB" in sent[1][0]
+    assert "more than 1 MiB" in sent[1][0]
     assert sent[2:] == [*((f"line {number}", "NOTICE", 11) for number in range(1, 151)), ("grave", "CRIT", 19)]

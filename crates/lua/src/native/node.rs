@@ -13,7 +13,7 @@ use crate::spans::{LuaSpan, LuaTrace};
 use crate::{events, process};
 
 /// Maximum size of all spans of a request, as JSON.
-const MAX_SPAN_BYTES: usize = 8 << 20;
+const MAX_SPAN_BYTES: usize = 1 << 20;
 
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "settings", settings)?;
@@ -80,7 +80,7 @@ impl SpanSizes {
         let total = self.total - self.by_id.get(&id).copied().unwrap_or_default() + size;
         if total > MAX_SPAN_BYTES {
             return Err(mlua::Error::runtime(
-                "the spans of the request have more than 8 MiB",
+                "the spans of the request have more than 1 MiB",
             ));
         }
         self.by_id.insert(id, size);
