@@ -274,7 +274,22 @@ def test_failed_calls_raise_an_alert(echo: EchoGateway) -> None:
     host = echo.publish()
     stub = echo.client(host)
     assert {status(stub, HEADERS_FIRST, fail=13) for _ in range(20)} == {"INTERNAL"}
-    wait_for("an alert", lambda: host in json.dumps(echo.node.admin("GET", "/alerts")))
+    message = f"{host} is failing for 100% of calls"
+    wait_for("an alert", lambda: message in json.dumps(echo.node.admin("GET", "/alerts")))
+
+
+def test_grpcurl_asking_for_an_unknown_version_of_reflection_is_no_failure(echo: EchoGateway) -> None:
+    host = echo.publish()
+    for _ in range(5):
+        subprocess.check_output(["grpcurl", "-plaintext", "-authority", host, f"127.0.0.1:{echo.node.port}", "list"])
+
+    query = f"/series?of=route&id={echo.node.admin('GET', f'/routes/{host}')['id']}"
+
+    def totals() -> list[dict[str, int]]:
+        return [series["total"] for series in echo.node.admin("GET", query)["data"] if series["total"]["requests"] >= 10]
+
+    (total,) = wait_for("both attempts of each command are counted", totals)
+    assert (total["failed"], total["client_errors"] >= 5) == (0, True)
 
 
 def test_grpcurl_with_reflection(echo: EchoGateway) -> None:
