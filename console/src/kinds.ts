@@ -90,6 +90,7 @@ export const formKinds: FormKind[] = [
     ["mtls-auth", "mtls_auth_credentials", "consumers"],
     ["oauth2", "oauth2_credentials", "consumers"],
     // only the search leads to these
+    ["listeners", "listeners"],
     ["oauth2_tokens", "oauth2_tokens"],
     ["rbac/roles", "rbac_roles"],
     ["rbac/users", "rbac_users"],

@@ -25,6 +25,8 @@ export interface Problem {
   kind: string;
   entity: string;
   name: string;
+  /** The Kubernetes object that the entity comes from. */
+  owner?: string;
   /** The page that helps, and its section in the navigation. */
   address: string;
   section: string;
@@ -161,6 +163,7 @@ function ofAlert(alert: Alert): Problem {
     entity: id,
     name: name ?? address ?? id.slice(0, 8),
     address: page && !isDeleted ? pageOf(kind, { id }) + tab : to(section) + filter,
+    owner: alert.entity.owner,
     isDeleted,
     successor: isDeleted ? alert.extent.route : null,
     hasEnded: alert.extent?.ongoing === false,

@@ -1293,6 +1293,8 @@ export type Upstream = {
   hash_fallback_query_arg: string | null;
   hash_on_uri_capture: string | null;
   hash_fallback_uri_capture: string | null;
+  sticky_sessions_cookie: string | null;
+  sticky_sessions_cookie_path: string | null;
   slots: number;
   healthchecks: {
     active: {

@@ -14,6 +14,7 @@ import type {
   TargetHealth,
 } from "./responses";
 import { to } from "./router.svelte";
+import { isStream } from "./routes";
 
 export type Points = (number | null)[];
 
@@ -100,6 +101,12 @@ export async function loadRequests(query: string): Promise<RecentRequest[] | nul
 /** Why a request has failed. The system's own words for a failed connection are on its page. */
 export function reasonOf(request?: RecentRequest): string {
   return request?.unreachable ? "can't connect to the upstream" : (request?.reason ?? "");
+}
+
+/** The status of a request. Connections and sessions have none, so they get a word. */
+export function resultOf({ scheme, status, outcome }: RecentRequest): string {
+  if (!isStream([scheme])) return String(status);
+  return outcome === "ok" ? "Forwarded" : capitalized(outcome);
 }
 
 /** When each interval ends. */

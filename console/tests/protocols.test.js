@@ -3,9 +3,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { connect } from "node:net";
 import { after, before } from "node:test";
 import { close, freePort, launch, mcpServer, open, problems } from "./support.js";
-import { rpc, start, test, upstream } from "./support.js";
+import { rpc, scrollsSideways, start, test, upstream, withAlerts } from "./support.js";
 
 let browser;
 let node;
@@ -167,7 +168,62 @@ test("a route of a TCP service is created, listed in one row with it, and explai
   await page.locator(".side a[href$=services]").click();
   const row = page.getByRole("row", { name: `:${streamPort} tcp → ${target}` });
   await row.getByRole("link", { name: "db", exact: true }).click();
-  await page.locator("main").getByRole("link", { name: "Explain a request" }).click();
+  await page.locator("main").getByRole("link", { name: "Explain a connection" }).click();
   await page.getByText("Matches the route db.").waitFor();
+  await close(page);
+});
+
+test("a failing TCP route has connections, and neither statuses nor consumers", async () => {
+  const port = await freePort();
+  const own = await start({ KONG_STREAM_LISTEN: `127.0.0.1:${port}` });
+  try {
+    await own.add("/services", { name: "pg", url: `tcp://127.0.0.1:${await freePort()}` });
+    await own.add("/services/pg/routes", {
+      name: "pg",
+      protocols: ["tcp"],
+      destinations: [{ port }],
+    });
+    await once(connect(port, "127.0.0.1").resume(), "close");
+
+    const page = await open(browser, own, "/routes/pg");
+    await page.getByRole("heading", { name: "Connection flow" }).waitFor();
+    await page.getByRole("row", { name: "Failed Can't connect to the upstream" }).waitFor();
+    assert.doesNotMatch(await page.locator("main").innerText(), /\b502\b|4xx|Consumer|[Rr]equest/);
+    await close(page);
+  } finally {
+    own.stop();
+  }
+});
+
+test("a UDP route that no port leads to isn't shown as working", async () => {
+  await node.add("/routes", {
+    name: "dns",
+    protocols: ["udp"],
+    destinations: [{ port: streamPort }],
+  });
+
+  const page = await open(browser, node, "/services?q=dns");
+  await page.getByRole("img", { name: "no port leads to it" }).waitFor();
+  await page.getByRole("link", { name: "dns", exact: true }).click();
+  await page.getByText("dns gets no sessions on this node").waitFor();
+  await close(page);
+});
+
+test("a long name of a tool in an alert fits on a phone", async () => {
+  const alert = {
+    id: "mcp_tool_changed:1",
+    rule: "mcp_tool_changed",
+    severity: "warning",
+    entity: { kind: "routes", id: "1", name: "wiki" },
+    since: new Date().toISOString(),
+    message: "wiki has new or changed MCP tools",
+    detail: "create_or_update_".repeat(6),
+    extent: {},
+    change: null,
+  };
+  const page = await withAlerts(browser, node, "/", (alerts) => (alerts.data = [alert]));
+  await page.setViewportSize({ width: 390, height: 900 });
+  await page.getByText(alert.detail).waitFor();
+  assert.equal(await scrollsSideways(page), false);
   await close(page);
 });

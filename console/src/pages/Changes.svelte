@@ -35,6 +35,8 @@
   } from "../responses";
   import { go, place, to, withQuery } from "../router.svelte";
   import { keepFresh, node, sayError } from "../state.svelte";
+  import { firstOwner } from "../owners";
+  import Owner from "../parts/common/Owner.svelte";
 
   /** How many groups of changes are loaded at once: to be listed, and for views without a filter. */
   const [SIZE, SEARCHED] = [100, 1_000];
@@ -72,6 +74,8 @@
     day: string;
     text: string;
     by: string;
+    /** The Kubernetes object behind the first entity that has one. */
+    owner: string;
     /** The address of all changes by the same user or from the same source. */
     same: string;
     size: number;
@@ -254,6 +258,7 @@
         day: dayOf(change.at),
         text: summaryOfGroup(own),
         by: author(change),
+        owner: firstOwner(own.flatMap(({ first }) => first ?? [])),
         same: withQuery({
           user: change.user ?? "",
           source: change.user ? "" : (change.source ?? ""),
@@ -365,6 +370,7 @@
                 >
                   {entry.text}
                 </a>
+                <Owner owner={entry.owner} />
                 {#if entry.hasLost}<span class="chip warn" style:flex="none">Lost a conflict</span>
                 {:else if entry.isReverted}<span class="chip" style:flex="none">Reverted</span>
                 {:else if entry.isPartlyReverted}
@@ -413,12 +419,12 @@
       <section class="region stack">
         <div class="row between">
           <h2 class="big cut">{titleOf(shown)}</h2>
-          <Revert
-            id={shown.id}
-            group={first.group}
-            about={shown.rows[0] && { kind: shown.rows[0].entity, entity: shown.rows[0].id }}
-            done={(made) => go(to("changes", made))}
-          />
+          {#if !firstOwner(shown.rows)}<Revert
+              id={shown.id}
+              group={first.group}
+              about={shown.rows[0] && { kind: shown.rows[0].entity, entity: shown.rows[0].id }}
+              done={(made) => go(to("changes", made))}
+            />{/if}
         </div>
         <p class="dim">
           <time title={utc(first.at)}>{dayOf(first.at)}, {timeOfDay(first.at)}</time> by {author(
@@ -446,7 +452,8 @@
             {:else}<b class="m cut">{labelOf(row)}</b>{/if}
             {#if row.place}<span class="mid cut" title={row.place}>{row.place}</span>{/if}
             <span class="dim small end">{row.action}</span>
-            {#if shown.total > 1}
+            {#if row.owner}<Owner owner={row.owner} />
+            {:else if shown.total > 1}
               <Revert
                 id={shown.id}
                 part={{ id: row.id, name: nameOfChanged(row) }}

@@ -34,6 +34,8 @@
   import Time from "../parts/common/Time.svelte";
   import { unhealthyByNode } from "../parts/charts/timeline";
   import Top from "../parts/common/Top.svelte";
+  import { ownerOf, ownTags } from "../owners";
+  import Owner from "../parts/common/Owner.svelte";
   import type { Certificate, Entity, NearLimit, Upstream } from "../responses";
   import { hides, mayFindKeys, needs, none, seesPart } from "../roles";
   import { place, to, withQuery } from "../router.svelte";
@@ -161,7 +163,9 @@
   /** `95% of 600/min` */
   function usedBy(row: Entity): string {
     const peak = near.get(row.id);
-    return peak ? `${peak.percent}% of ${perWindow(peak.limit, peak.window)}` : "";
+    if (!peak) return "";
+    const counted = peak.unit ? ` (${peak.unit})` : "";
+    return `${peak.percent}% of ${perWindow(peak.limit, peak.window)}${counted}`;
   }
 
   /** `2 key-auth, jwt` */
@@ -379,10 +383,11 @@
       {nameOf(row)}
     </a>
   {:else}<a class="m" href={pageOf(kind.path, row)}>{labelOf(row)}</a>{/if}
+  <Owner owner={ownerOf(row)} />
   {#if row.description}<span class="dim">{row.description}</span>{/if}
 {/snippet}
 {#snippet tags(row: Entity)}
-  {#each row.tags ?? [] as tag}<span class="chip">{tag}</span>
+  {#each ownTags(row) as tag}<span class="chip">{tag}</span>
   {:else}<span class="dim">–</span>{/each}
 {/snippet}
 {#snippet time(row: Entity)}<span class="dim"><Time at={row.updated_at ?? 0} /></span>{/snippet}
@@ -445,6 +450,7 @@
     {#if row.snis && row.snis.length > 1}<span class="dim">
         and {row.snis.length - 1} more
       </span>{/if}
+    <Owner owner={ownerOf(row)} />
     {#if validity.flaw}<span class="warn small cut wide">{validity.flaw}</span>{/if}
   </span>
 {/snippet}

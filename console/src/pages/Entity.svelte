@@ -41,6 +41,9 @@
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { availablePlugins } from "../schema";
   import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
+  import { ownerOf, ownership } from "../owners";
+  import { wordsFor } from "../routes";
+  import Owner from "../parts/common/Owner.svelte";
 
   /** An entity with everything that belongs to it, or its form. */
   let { kind }: { kind: Kind } = $props();
@@ -57,13 +60,17 @@
   const action = $derived(place.segments[2]);
   const hasTabs = $derived(["routes", "services"].includes(kind.path));
   const isPlugin = $derived(kind.path === "plugins");
-  const isEdited = $derived(isPlugin || action === "edit");
-  /** Whether the form is a page of its own, below that of the entity. */
-  const isBelow = $derived(isEdited && !isPlugin && !hasTabs);
   const path = $derived(apiPath`/${kind.path}/${key}`);
 
   let row = $state.raw<Entity | null>(null);
   let error = $state("");
+
+  /** An entity that comes from a Kubernetes object can only be read. */
+  const isOwned = $derived(!!ownerOf(row));
+  const isEdited = $derived(!isOwned && (isPlugin || action === "edit"));
+  const offersEdits = $derived(!isOwned && !isEdited);
+  /** Whether the form is a page of its own, below that of the entity. */
+  const isBelow = $derived(isEdited && !isPlugin && !hasTabs);
 
   /** Entities with about the name that wasn't found. */
   let similar: Entity[] = $state.raw([]);
@@ -174,6 +181,7 @@
         </span>
       {/if}
       <Waiting id={row.id} />
+      <Owner owner={ownerOf(row)} />
       {#if row.enabled === false}<span class="chip">Disabled</span>{/if}
       {#if problem && isFailing(problem)}
         <a class="chip bad" href="{to()}?alert={encodeURIComponent(problem.id)}">
@@ -191,10 +199,10 @@
           href="{to('explain')}?route={encodeURIComponent(row.id)}"
           {@attach needsAllRows}
         >
-          <Icon name="explain" />Explain a request
+          <Icon name="explain" />Explain a {wordsFor(row).isStream ? wordsFor(row).one : "request"}
         </a>
       {/if}
-      {#if typeof row.enabled === "boolean" && !isEdited}
+      {#if typeof row.enabled === "boolean" && offersEdits}
         <button
           type="button"
           class="btn"
@@ -204,12 +212,12 @@
           {row.enabled ? "Disable" : "Enable"}
         </button>
       {/if}
-      {#if kind.path === "certificates" && !isEdited}
+      {#if kind.path === "certificates" && offersEdits}
         <Replace row={row as Certificate} />
       {/if}
-      {#if !isEdited && restriction("update", path) && SHARED.includes(kind.path)}
+      {#if offersEdits && restriction("update", path) && SHARED.includes(kind.path)}
         <a class="btn" href={to(kind.path, key, "edit")}><Icon name="edit" />Suggest an edit</a>
-      {:else if !isEdited}
+      {:else if offersEdits}
         <a class="btn" href={to(kind.path, key, "edit")} {@attach needs("update", path)}>
           <Icon name="edit" />Edit
         </a>
@@ -218,6 +226,7 @@
     </div>
   </div>
   {#if /^(services|routes|consumers|upstreams)$/.test(kind.path) && !isEdited}<Incomplete />{/if}
+  {#if isOwned}<p class="note gap-x">{ownership(row)}</p>{/if}
   {#if problem?.rule === "vault" || problem?.rule === "canary"}
     <p class="note gap-x {problem.is}" role="status">{problem.message}: {problem.detail}</p>
   {/if}
@@ -271,7 +280,7 @@
       </div>
       <section class="region">
         <div class="head"><h2>Configuration</h2></div>
-        <Facts schema={kind.schema} {row} isEditable={hasTabs} />
+        <Facts schema={kind.schema} {row} isEditable={hasTabs && !isOwned} />
       </section>
     </div>
   {/if}

@@ -26,11 +26,12 @@
     Route,
   } from "../responses";
   import { go, place, replace, to, withQuery } from "../router.svelte";
-  import { isStream } from "../routes";
+  import { isStream, listenersOf } from "../routes";
   import { keepFresh, node } from "../state.svelte";
   import { METHODS } from "../schema";
   import { messagesOf, validate } from "../validation";
   import { validityOf } from "../validity";
+  import Owner from "../parts/common/Owner.svelte";
 
   const isHandedOver = place.query.url === shareable(handedOver.request);
   const asked = isHandedOver ? handedOver.request : (place.query.url ?? "");
@@ -59,8 +60,25 @@
     if (!route || visits !== place.visits) return;
     if (isStream(route.protocols)) url = connectionTo(route);
     else fillRequest(route);
+    await aimAtListener(route);
     await explain();
     if (found && found.route?.id !== route.id) missed = route;
+  }
+
+  /** A route with listeners only matches on their ports, and for their hosts. */
+  async function aimAtListener(route: Route) {
+    const [first] = listenersOf(route);
+    if (!first) return;
+
+    const listener = await get<Row>(apiPath`/listeners/${first}`).catch(() => null);
+    const [, host, rest] = url.match(/^\w+:\/\/(\[.*?\]|[^:/]*)[^/]*(.*)/) ?? [];
+    if (!listener || !host) return;
+
+    const scheme = String(listener.protocol).replace("_passthrough", "");
+    const isAnyHost = ["localhost", "127.0.0.1"].includes(host);
+    const name =
+      isAnyHost && listener.hostname ? String(listener.hostname).replace("*", "www") : host;
+    url = `${scheme}://${name}:${listener.port}${rest}`;
   }
 
   function connectionTo({ protocols, snis, sources, destinations }: Route): string {
@@ -204,6 +222,8 @@
     return admin.some(isAt) && !proxy.some(isAt);
   });
 
+  /** Connections and sessions have no status. */
+  const isSession = $derived(!!found && isConnection(found.request.url));
   /** The number of the step that selects the route. */
   const first = $derived(found?.tls ? 2 : 1);
   const running = $derived(found?.plugins.filter((plugin) => plugin.id) ?? []);
@@ -315,7 +335,8 @@
       </p>
       {#if doubt}<p class="warn wrapped">{doubt}</p>{/if}
       <p class="mid wrapped">
-        Request: <code>{found.request.method} {found.request.url}</code>
+        {#if isSession}Connection: <code>{found.request.url}</code>
+        {:else}Request: <code>{found.request.method} {found.request.url}</code>{/if}
       </p>
       <ol class="steps spaced">
         {#if found.tls}
@@ -359,6 +380,7 @@
                 <tr>
                   <td>
                     <a class="m" href={pageOf("routes", found.route)}>{nameOf(found.route)}</a>
+                    <Owner owner={found.route.owner} />
                   </td>
                   <td class="wrapped above-900"><code>{found.route.matches}</code></td>
                   <td class="ok m">Matched</td>
@@ -398,7 +420,7 @@
                     scope="col"
                     class="flex"
                   >
-                    Effect on this request
+                    Effect on this {isSession ? "connection" : "request"}
                   </th>
                 </tr>
               </thead>
@@ -414,7 +436,7 @@
                       ]}
                     >
                       {#if !plugin.problem && plugin.name === responder}
-                        <b>{status ?? "Responds"}</b>
+                        <b>{isSession ? "Closes it" : (status ?? "Responds")}</b>
                         {found.response?.reason ?? ""}
                         {#if found.response?.unless}
                           (unless {found.response.unless} authenticates the client)
@@ -430,12 +452,15 @@
         <li>
           {@render step(
             first + 2,
-            found.service ? "Service" : "Response",
+            found.service ? "Service" : isSession ? "Result" : "Response",
             found.service && found.response ? "Not reached" : "",
             !!found.service?.problem || (!!found.response && !responder),
           )}
           {#if status && !(responder && found.service)}
-            <p class="mid"><b class="bad">{status}</b> {found.response?.reason}</p>
+            <p class="mid">
+              <b class="bad">{isSession ? "Closed" : status}</b>
+              {found.response?.reason}
+            </p>
           {:else if !found.service}<p class="mid">From {responder}</p>
           {/if}
           {#if found.service}
@@ -458,8 +483,8 @@
     <div>
       {#if found.service}
         <section class="region">
-          <div class="head"><h2>Upstream request</h2></div>
-          {#if isConnection(found.request.url)}<p><code>{found.service.url}</code></p>
+          <div class="head"><h2>{isSession ? "Upstream" : "Upstream request"}</h2></div>
+          {#if isSession}<p><code>{found.service.url}</code></p>
           {:else}<Diff lines={changes(found, found.service)} />{/if}
           {#if found.headers?.unknown.length}
             <p class="dim small spaced">

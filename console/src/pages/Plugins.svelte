@@ -11,6 +11,8 @@
   import Status from "../parts/common/Status.svelte";
   import Tabs from "../parts/common/Tabs.svelte";
   import Time from "../parts/common/Time.svelte";
+  import { ownerOf } from "../owners";
+  import Owner from "../parts/common/Owner.svelte";
   import Top from "../parts/common/Top.svelte";
   import type { AvailablePlugin, Entity } from "../responses";
   import { none } from "../roles";
@@ -78,6 +80,7 @@
   <span class="row">
     <Status is={row.enabled ? "ok" : "off"} label={row.enabled ? "enabled" : "disabled"} />
     <a class="m" href={to("plugins", row.id)}>{row.name}</a>
+    <Owner owner={ownerOf(row)} />
     {#if row.instance_name}<span class="dim cut">{row.instance_name}</span>{/if}
   </span>
 {/snippet}

@@ -8,9 +8,9 @@
   import Top from "../parts/common/Top.svelte";
   import type { RecentRequest } from "../responses";
   import { place, to } from "../router.svelte";
-  import { isStream } from "../routes";
+  import { trafficWords } from "../routes";
   import { keepFresh, labelBy } from "../state.svelte";
-  import { reasonOf } from "../traffic";
+  import { reasonOf, resultOf } from "../traffic";
 
   /** A recent request: what happened to it, and why. */
   const [, id] = place.segments;
@@ -31,10 +31,10 @@
     );
   });
 
-  const isConnection = $derived(isStream([request?.scheme]));
+  const words = $derived(trafficWords([request?.scheme]));
   const title = $derived(
     request?.method
-      ? `${request.method} ${isConnection ? "connection" : (request.path ?? "")}`
+      ? `${request.method} ${words.isStream ? words.one : (request.path ?? "")}`
       : "Request",
   );
   const explained = $derived(
@@ -67,15 +67,18 @@
         label={request.outcome}
       />
       <h1 class="cut">{title}</h1>
-      <span class={["chip", { bad: request.outcome === "failed" }]}>{request.status}</span>
+      <span class={["chip", { bad: request.outcome === "failed" }]}>{resultOf(request)}</span>
     </div>
-    {#if !isConnection}<a class="btn" href={explained}><Icon name="explain" />Explain</a>{/if}
+    {#if !words.isStream}<a class="btn" href={explained}><Icon name="explain" />Explain</a>{/if}
   </div>
   <div class="cols wide-left rule fill">
     <div>
       <section class="region stack">
         <h2>{capitalized(reasonOf(request) || "Successful")}</h2>
-        {#if request.plugin}<p class="mid">The plugin {request.plugin} has responded.</p>{/if}
+        {#if request.plugin}<p class="mid">
+            The plugin {request.plugin}
+            {words.isStream ? "has closed it" : "has responded"}.
+          </p>{/if}
       </section>
       {#if request.attempts.length}
         <section class="region">
@@ -93,7 +96,7 @@
                 <tr>
                   <td><code>{attempt.target}</code></td>
                   <td class={["flex", { bad: attempt.error }]}>
-                    <code>{attempt.error ?? attempt.status}</code>
+                    <code>{attempt.error ?? (words.isStream ? "connected" : attempt.status)}</code>
                   </td>
                   <td class="num">{duration(attempt.latency)}</td>
                 </tr>
@@ -104,7 +107,7 @@
       {/if}
     </div>
     <section class="region">
-      <div class="head"><h2>Request</h2></div>
+      <div class="head"><h2>{capitalized(words.one)}</h2></div>
       <dl class="facts">
         <dt>Time</dt>
         <dd title={utc(request.at)}>{dayOf(request.at)}, {timeOfDay(request.at)}</dd>

@@ -57,6 +57,8 @@
   import { selection, type Selected } from "../selection.svelte";
   import { keepFresh, mayHavePeers, sayError } from "../state.svelte";
   import { average, isWholeList, loadOverview, rates, type Series, type Traffic } from "../traffic";
+  import { ownerOf } from "../owners";
+  import Owner from "../parts/common/Owner.svelte";
 
   /** The characters that fit in a narrow Access column. */
   const BRIEF_ACCESS = 8;
@@ -460,7 +462,7 @@
           <tr class={{ group: service, picked: selection.has(route.id) }} data-row>
             <Pick path="routes" row={route} {service} />
             <td class={{ indent: !isFlat && !service }}>
-              <RouteName {route} {load} isDisabled={isDisabled(route)}>
+              <RouteName {route} {load} namesOwner={false} isDisabled={isDisabled(route)}>
                 {#if service && !pending.affects(route.id)}<Waiting id={service.id} />{/if}
                 {#if health && health.available_targets < health.targets}<span
                     title={targetHealth(health)}
@@ -470,6 +472,7 @@
               </RouteName>
             </td>
             <td class="above-900" title="{matchOf(route)} {rest}{target ? ` → ${target}` : ''}">
+              <Owner owner={ownerOf(route)} />
               <code>{matchOf(route)}</code> <span class="dim small">{rest}</span>
               {#if service}
                 {const isNamed = $derived(service.name !== route.name)}
@@ -487,12 +490,6 @@
             <td class={["above-900", { warn: isOpen }]} title={limitsOf(details)}>
               {#if !details}<span class="dim">{unknown}</span>
               {:else if details.rate_limit}{limitsOf(details)}
-              {:else if details.plugins.includes("ai-mcp-proxy")}<a
-                  class="dim"
-                  href="{pageOf('routes', route)}/mcp"
-                >
-                  See its tools
-                </a>
               {:else}<span class={{ dim: !isOpen }}>None</span>{/if}
             </td>
             <td class="num above-900">
@@ -534,6 +531,7 @@
                 {#if service}
                   <a class="b cut" href={pageOf("services", service)}>{nameOf(service)}</a>
                   <Waiting id={service.id} />
+                  <Owner owner={ownerOf(service)} />
                   {#if !service.enabled}<span class="chip">Disabled</span>{/if}
                   <span class="dim cut">
                     → {service.host}{health ? "" : `:${service.port}`} · {service.protocol}

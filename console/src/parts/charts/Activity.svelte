@@ -2,7 +2,7 @@
   import { all, allowed, get } from "../../api.svelte";
   import type { Drawing, Line } from "../../chart";
   import { gatewayTime } from "../../clock.svelte";
-  import { number, rate } from "../../format";
+  import { capitalized, number, rate } from "../../format";
   import { incidentOf, withAlertCounts } from "../../incidents";
   import { health } from "../../live.svelte";
   import { WEEK } from "../../range";
@@ -23,12 +23,16 @@
   import Flow from "../entities/Flow.svelte";
   import Marks from "./Marks.svelte";
   import Stale from "../common/Stale.svelte";
+  import { wordsFor } from "../../routes";
 
   /** The requests of a route, service or consumer. */
   let { scope, row }: { scope: string; row: Entity } = $props();
 
   const MEASURE = "requests,client_errors,rejected,failed,p50,p95,p99";
   const HEIGHT = 150;
+
+  const words = $derived(wordsFor(row));
+  const title = $derived(capitalized(`${words.one}s`));
 
   let traffic = $state.raw<Traffic | null>(null);
   let marks: Mark[] = $state.raw([]);
@@ -98,7 +102,7 @@
     const others = whole.map((value, at) => (value === null ? null : value - (both[at] ?? 0)));
     return [
       { label: "Successful", values: whole, shown: others, color: "--c-2xx", fill: "--c-2xx" },
-      { label: "4xx", values: both, shown: errors, color: "--c-4xx", fill: "--c-4xx" },
+      { label: words.clientErrors, values: both, shown: errors, color: "--c-4xx", fill: "--c-4xx" },
       { label: "Failed", values: failed, color: "--c-5xx", fill: "--c-5xx" },
     ];
   });
@@ -137,16 +141,21 @@
   {#if flow && scope !== "consumer"}<Flow {scope} {row} {service} {...flow} />{/if}
   <div class="cols rule">
     {@render panel(
-      "Requests",
+      title,
       requests,
       "/s",
-      `Requests: ${rate(average(traffic, traffic.data[0]))}/s on average, ${number(total.failed)} failed`,
+      `${title}: ${rate(average(traffic, traffic.data[0]))}/s on average, ${number(total.failed)} failed`,
     )}
-    {@render panel("Latency", latencies, "ms", `Latency: p95 ${number(total.p95 ?? 0)} ms`)}
+    {@render panel(
+      words.isStream ? "Time to connect" : "Latency",
+      latencies,
+      "ms",
+      `Latency: p95 ${number(total.p95 ?? 0)} ms`,
+    )}
   </div>
 {:else if traffic}
   <section class="region">
-    <p class="dim">No requests in this time</p>
+    <p class="dim">No {words.one}s in this time</p>
     <Stale {traffic} />
   </section>
-{:else}<Empty {loading} title="Requests" />{/if}
+{:else}<Empty {loading} {title} />{/if}

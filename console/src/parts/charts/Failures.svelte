@@ -5,8 +5,9 @@
   import { seesPart } from "../../roles";
   import { to } from "../../router.svelte";
   import { keepFresh } from "../../state.svelte";
-  import { loadRequests, reasonOf } from "../../traffic";
+  import { loadRequests, reasonOf, resultOf } from "../../traffic";
   import Empty from "../lists/Empty.svelte";
+  import { isStream } from "../../routes";
 
   /** The latest errors of a route, service or consumer. Outcomes and reasons share the rows. */
   let { scope, id, isNarrow = false }: { scope: string; id: string; isNarrow?: boolean } = $props();
@@ -15,6 +16,8 @@
   const SEARCHED = 100;
   let requests: RecentRequest[] = $state.raw([]);
   let isHidden = $state(false);
+  /** Connections and sessions have neither a status nor a consumer. */
+  const areStreams = $derived(requests.every(({ scheme }) => isStream([scheme])));
 
   const loading = keepFresh(async () => {
     const query = `${scope}=${id}&size=${SEARCHED}&outcome=`;
@@ -38,11 +41,11 @@
       <caption class="hidden">Recent errors</caption>
       <thead>
         <tr>
-          <th scope="col">Time</th><th scope="col">Status</th>
+          <th scope="col">Time</th><th scope="col">{areStreams ? "Result" : "Status"}</th>
           <th scope="col" class="flex">Reason</th>{#if !isNarrow}<th scope="col" class="above-1560">
               Target
             </th>
-            <th scope="col" class="above-900">Consumer</th>{/if}<th
+            <th scope="col" class="above-900">{areStreams ? "Client" : "Consumer"}</th>{/if}<th
             scope="col"
             class="num above-900"
           >
@@ -58,12 +61,16 @@
                 <time title={utc(request.at)}>{timeOfDay(request.at)}</time>
               </a>
             </td>
-            <td><b class={request.outcome === "failed" ? "bad" : "warn"}>{request.status}</b></td>
+            <td>
+              <b class={request.outcome === "failed" ? "bad" : "warn"}>{resultOf(request)}</b>
+            </td>
             <td class="flex wrapped">{capitalized(reasonOf(request))}</td>
             {#if !isNarrow}<td class="above-1560">
                 <code>{request.attempts.at(-1)?.target ?? "–"}</code>
               </td>
-              <td class="above-900">{request.consumer?.name ?? "–"}</td>{/if}
+              <td class="above-900">
+                {(areStreams ? request.client_ip : request.consumer?.name) ?? "–"}
+              </td>{/if}
             <td class="num above-900">{duration(request.latency.total)}</td>
           </tr>
         {/each}

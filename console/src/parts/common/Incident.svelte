@@ -31,6 +31,7 @@
   import Sentence from "./Sentence.svelte";
   import Since from "./Since.svelte";
   import Status from "./Status.svelte";
+  import { isByController } from "../../owners";
 
   /** A problem in three lines: what is wrong, why, and the change that came just before. */
   let { problem, alike, marks }: { problem: Problem; alike: Problem[]; marks: Mark[] } = $props();
@@ -121,7 +122,7 @@
         <Icon name="explain" />Explain
       </a>
     {:else if !problem.isDeleted}<a class="btn" href={problem.address}>View</a>{/if}
-    {#if change && !isElsewhere && (!reverted || reverted.revertsOnly)}
+    {#if change && !isElsewhere && !isByController(change) && (!reverted || reverted.revertsOnly)}
       <Revert id={change.id} group={change.group} part={change.entity} about={problem} />
     {/if}
   </span>
@@ -200,7 +201,7 @@
           <a href={linkTo(other)}>{summary(other)}</a>
           {#if revert}<span class="chip ok">{revertLabel(!!revert.revertsOnly)}</span>
           {:else if elsewhere.includes(other.id)}<span class="chip">Not in effect here</span>
-          {:else}
+          {:else if !isByController(other)}
             <Revert
               id={other.id}
               group={other.group}

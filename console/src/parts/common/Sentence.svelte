@@ -1,6 +1,7 @@
 <script lang="ts">
   import { capitalized } from "../../format";
   import type { Problem } from "../../live.svelte";
+  import Owner from "./Owner.svelte";
 
   /** What is wrong, with a link to the entity, and to others that the same change has affected. */
   let { problem, alike }: { problem: Problem; alike: Problem[] } = $props();
@@ -16,6 +17,7 @@
     {problem.name}
   </a>{problem.message.slice(at + problem.name.length)}
 {:else}<a class="b" href={problem.address}>{capitalized(problem.message)}</a>{/if}
+<Owner owner={problem.owner} />
 {#if alike.length}
   <span class="mid aside">
     Also

@@ -40,7 +40,10 @@
     <dt>Algorithm</dt>
     <dd>
       {capitalized(upstream.algorithm)}
-      {#if upstream.hash_on !== "none"}by {upstream.hash_on}{/if}
+      {#if upstream.hash_on !== "none"}by {upstream.hash_on}
+      {:else if upstream.algorithm === "sticky-sessions"}with the cookie <code>
+          {upstream.sticky_sessions_cookie}
+        </code>{/if}
     </dd>
     <dt>Active checks</dt>
     <dd>

@@ -16,6 +16,8 @@
   import Failures from "../charts/Failures.svelte";
   import Icon from "../common/Icon.svelte";
   import Stale from "../common/Stale.svelte";
+  import { ownerOf } from "../../owners";
+  import Owner from "../common/Owner.svelte";
 
   /** The consumer that is open next to the list. Its page has the rest. */
   let { id }: { id: string } = $props();
@@ -48,9 +50,13 @@
     <div class="row">
       {#if row}
         <h2 class="big cut grow">{nameOf(row)}</h2>
-        <a class="btn" href="{pageOf('consumers', row)}/edit" {@attach needs("update", path)}>
-          <Icon name="edit" />Edit
-        </a>
+        {#if ownerOf(row)}<Owner owner={ownerOf(row)} />{:else}<a
+            class="btn"
+            href="{pageOf('consumers', row)}/edit"
+            {@attach needs("update", path)}
+          >
+            <Icon name="edit" />Edit
+          </a>{/if}
         <a class="btn" href={pageOf("consumers", row)}>Open page</a>
       {:else}
         <div class="grow"><Empty {loading}><h2>There is no such consumer</h2></Empty></div>

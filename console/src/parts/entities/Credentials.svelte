@@ -3,6 +3,7 @@
   import { abridged, DAY, elapsed, hoursAgo, EXPIRY_WARNING_DAYS } from "../../format";
   import { keyOf, pageOf } from "../../kinds";
   import type { Acl, ConsumerGroup, Entity } from "../../responses";
+  import { ownerOf } from "../../owners";
   import { blocked, needs, restriction, seesPart } from "../../roles";
   import { go, to } from "../../router.svelte";
   import { keepFresh, sayError } from "../../state.svelte";
@@ -153,23 +154,24 @@
                       label="Copy"
                       text={() => text}
                     />{/if}
-                  {#if isSecret && "ttl" in row}
-                    <Rotate path="{path}/{kind}" {row} {label} />
-                  {/if}
-                  <a
-                    class="link small"
-                    href={form(kind, row.id)}
-                    {@attach needs("update", `${path}/${kind}`)}
-                  >
-                    Edit
-                  </a>
-                  <Delete
-                    isSmall
-                    path="{path}/{kind}/{row.id}"
-                    one="credential"
-                    row={{ id: row.id, name: label }}
-                    done={() => {}}
-                  />
+                  {#if !ownerOf(row)}
+                    {#if isSecret && "ttl" in row}
+                      <Rotate path="{path}/{kind}" {row} {label} />
+                    {/if}
+                    <a
+                      class="link small"
+                      href={form(kind, row.id)}
+                      {@attach needs("update", `${path}/${kind}`)}
+                    >
+                      Edit
+                    </a>
+                    <Delete
+                      isSmall
+                      path="{path}/{kind}/{row.id}"
+                      one="credential"
+                      row={{ id: row.id, name: label }}
+                      done={() => {}}
+                    />{/if}
                 </span>
               </td>
             {/if}

@@ -7,6 +7,8 @@
   import { keepFresh } from "../../state.svelte";
   import { loadChanges } from "../history/changes";
   import Tabs from "../common/Tabs.svelte";
+  import { ownerOf } from "../../owners";
+  import { wordsFor } from "../../routes";
 
   /** The parts of a route's or service's page. */
   let { path, row }: { path: string; row: Entity } = $props();
@@ -32,9 +34,9 @@
     [
       ["", "Overview"],
       ...(row.details?.plugins?.includes("ai-mcp-proxy") ? [["mcp", "MCP"]] : []),
-      ["edit", "Configuration"],
+      ...(ownerOf(row) ? [] : [["edit", "Configuration"]]),
       ["plugins", "Plugins"],
-      ["consumers", "Consumers"],
+      ...(wordsFor(row).isStream ? [] : [["consumers", "Consumers"]]),
       ["changes", "Changes"],
       ["yaml", "YAML"],
     ].map(([part, name]) => ({

@@ -38,8 +38,9 @@
   const BESIDE = ["name", "username", "tags", "enabled"];
 
   let fields: Field[] = $state.raw([]);
-  const vault = $derived((schema === "vaults" && row.name) || undefined);
-  $effect(() => void schemaOf(schema, vault).then((found) => (fields = found)));
+  /** The fields of vaults and plugins depend on their name. */
+  const variant = $derived((["vaults", "plugins"].includes(schema) && row.name) || undefined);
+  $effect(() => void schemaOf(schema, variant).then((found) => (fields = found)));
 
   const set = $derived(
     fields

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { allowed, apiPath, get } from "../../api.svelte";
   import {
+    capitalized,
     count,
     duration,
     moment,
@@ -26,6 +27,7 @@
   import { to } from "../../router.svelte";
   import { keepFresh, node } from "../../state.svelte";
   import { average, loadRequests, type Traffic, reasonOf } from "../../traffic";
+  import { wordsFor } from "../../routes";
 
   /** The way of requests through the plugins to the upstream, to scale. Those that are rejected or
    * fail leave where that happens. */
@@ -59,6 +61,8 @@
    * branches. */
   const [HEIGHT, THIN, SPACE] = [34, 2, 58];
   const COLUMN = 100;
+
+  const words = $derived(wordsFor(row));
 
   let plugins: EffectivePlugin[] = $state.raw([]);
   let latest: RecentRequest[] = $state.raw([]);
@@ -156,8 +160,18 @@
       const rest = own.filter((request) => request.status !== status);
       const statuses = [...new Set(rest.map((request) => request.status))].join(", ");
       return [
-        { share: share(usual), status, reason: reason.replace(`${plugin}: `, ""), isFailure },
-        { share: share(rest), status: 0, reason: statuses, isFailure },
+        {
+          share: share(usual),
+          status: words.hasStatus ? status : 0,
+          reason: reason.replace(`${plugin}: `, ""),
+          isFailure,
+        },
+        {
+          share: share(rest),
+          status: 0,
+          reason: words.hasStatus ? statuses : "other reasons",
+          isFailure,
+        },
       ].filter((loss) => loss.share);
     });
     if (plugin || !total.unanswered) return losses;
@@ -177,7 +191,7 @@
         const address = ids[name] && to("plugins", ids[name]);
         known.push({
           name,
-          text: scope === "route" ? "In earlier requests" : "",
+          text: scope === "route" ? `In earlier ${words.one}s` : "",
           address,
           losses: lossesAt(name),
         });
@@ -192,7 +206,7 @@
     const successful = total.requests - total.client_errors - total.failed;
     return [
       {
-        name: "Requests",
+        name: capitalized(`${words.one}s`),
         text: `${rate(average(traffic, traffic.data[0]))}/s`,
         losses:
           total.rejected && sample.every(({ outcome }) => outcome === "failed")
@@ -211,7 +225,7 @@
           ]
         : []),
       {
-        name: "Responses",
+        name: words.isStream ? "Forwarded" : "Responses",
         text: total.p50 === null ? "" : `p50 ${duration(total.p50)}`,
         losses: [
           { share: successful / total.requests, status: 0, reason: "successful", isFailure: false },
@@ -244,12 +258,12 @@
 {#if total?.requests}
   <section class="region">
     <div class="head wrap">
-      <h2>Request flow</h2>
+      <h2>{capitalized(words.one)} flow</h2>
       <span class="dim small">
         {since ? `Since ${moment(since)}` : rangeCaption()} · {count(
           total.requests,
-          "request",
-        )}{scope === "route" ? "" : " · plugins appear if they reject requests"}
+          words.one,
+        )}{scope === "route" ? "" : ` · plugins appear if they reject ${words.one}s`}
       </span>
     </div>
     <ol class="flow" style:--n={steps.length}>
@@ -285,9 +299,8 @@
       {const { all, alike, isEstimate } = $derived(ofOutcome(outcome === "failed"))}
       {#if isEstimate}
         <p class="mid small">
-          Estimated from {number(alike.length)} of {count(all, `${outcome} request`)}, the first at {timeOfDay(
-            alike.at(-1)!.at,
-          )}. The others may have had different reasons.
+          Estimated from {number(alike.length)} of {count(all, `${outcome} ${words.one}`)}, the
+          first at {timeOfDay(alike.at(-1)!.at)}. The others may have had different reasons.
         </p>
       {/if}
     {/each}

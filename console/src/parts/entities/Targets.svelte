@@ -28,6 +28,7 @@
   import Timeline from "../charts/Timeline.svelte";
   import { described } from "../charts/timeline";
   import Waiting from "../forms/Waiting.svelte";
+  import { ownerOf } from "../../owners";
 
   /** The targets of an upstream, their health on all nodes, and their requests. */
   let { upstream }: { upstream: Upstream } = $props();
@@ -154,13 +155,13 @@
     <h2>Targets</h2>
     {#if targets.length}<span class="dim small wide">Requests: last {elapsed(passed)}</span>{/if}
     {#if missing.length}<span class="warn small">Without {missing.join(", ")}</span>{/if}
-    <a
-      class="btn end"
-      href={to("create", "targets") + query}
-      {@attach needs("create", targetsPath)}
-    >
-      <Icon name="plus" />Add target
-    </a>
+    {#if !ownerOf(upstream)}<a
+        class="btn end"
+        href={to("create", "targets") + query}
+        {@attach needs("create", targetsPath)}
+      >
+        <Icon name="plus" />Add target
+      </a>{/if}
   </div>
   {#if isDown}
     <p class="note bad">
@@ -238,30 +239,30 @@
               {total ? Math.round((100 * weightOf(target)) / total) : 0}%
             </td>
             <td class="num">
-              <span class="row actions">
-                <button
-                  type="button"
-                  class="link small"
-                  onclick={() => toggle(target)}
-                  {@attach needs("update", targetsPath)}
-                >
-                  {target.weight ? "Drain" : "Use again"}
-                </button>
-                <a
-                  class="link small"
-                  href={to("edit", "targets", target.id) + query}
-                  {@attach needs("update", targetsPath)}
-                >
-                  Edit
-                </a>
-                <Delete
-                  isSmall
-                  path="{path}/targets/{target.id}"
-                  one="target"
-                  row={target}
-                  done={() => {}}
-                />
-              </span>
+              {#if !ownerOf(upstream)}<span class="row actions">
+                  <button
+                    type="button"
+                    class="link small"
+                    onclick={() => toggle(target)}
+                    {@attach needs("update", targetsPath)}
+                  >
+                    {target.weight ? "Drain" : "Use again"}
+                  </button>
+                  <a
+                    class="link small"
+                    href={to("edit", "targets", target.id) + query}
+                    {@attach needs("update", targetsPath)}
+                  >
+                    Edit
+                  </a>
+                  <Delete
+                    isSmall
+                    path="{path}/targets/{target.id}"
+                    one="target"
+                    row={target}
+                    done={() => {}}
+                  />
+                </span>{/if}
             </td>
           </tr>
           {#if opened === target.id}

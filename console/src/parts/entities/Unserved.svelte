@@ -5,8 +5,8 @@
   import { pageOf } from "../../kinds";
   import { pending } from "../../pending.svelte";
   import type { Entity } from "../../responses";
-  import { isStream } from "../../routes";
-  import { keepFresh, node } from "../../state.svelte";
+  import { wordsFor } from "../../routes";
+  import { keepFresh } from "../../state.svelte";
 
   /** Says why a route can't get requests. If it can, the children are shown. */
   let { route, children }: { route: Entity; children?: Snippet } = $props();
@@ -19,13 +19,13 @@
   });
 </script>
 
-{#if isStream(route.protocols) && !node.info?.configuration.stream_listeners?.length}
+{#if route.details?.unserved}
   <p class="note warn gap-x">
-    {labelOf(route)} gets no connections on this node, as <code>stream_listen</code> is off.
+    {labelOf(route)} gets no {wordsFor(route).one}s on this node, as {route.details.unserved}.
   </p>
 {:else if service?.enabled === false && !pending.affects(service.id, "enabled")}
   <p class="note warn gap-x">
-    {labelOf(route)} gets no requests, as its service
+    {labelOf(route)} gets no {wordsFor(route).one}s, as its service
     <a class="m" href={pageOf("services", service)}>{nameOf(service)}</a> is disabled.
   </p>
 {:else}{@render children?.()}{/if}

@@ -9,6 +9,7 @@
   import { mayRevert, needs, seesPart } from "../../roles";
   import { release } from "../../router.svelte";
   import { saySaved } from "../../state.svelte";
+  import { ownerOf } from "../../owners";
 
   /** A button that deletes an entity, after saying what else is deleted. */
   interface Props {
@@ -102,14 +103,14 @@
   }
 </script>
 
-<button
-  type="button"
-  class={isSmall ? "link small" : "btn risk"}
-  onclick={open}
-  {@attach needs("delete", path)}
->
-  Delete{#if isSmall}<span class="hidden"> {labelOf(row)}</span>{/if}
-</button>
+{#if !ownerOf(row)}<button
+    type="button"
+    class={isSmall ? "link small" : "btn risk"}
+    onclick={open}
+    {@attach needs("delete", path)}
+  >
+    Delete{#if isSmall}<span class="hidden"> {labelOf(row)}</span>{/if}
+  </button>{/if}
 <dialog bind:this={dialog} aria-label="Delete {one}">
   <h2>Delete {one} {labelOf(row)}?</h2>
   {#if hasChanged}<p class="note warn" role="alert">{CHANGED}</p>{/if}

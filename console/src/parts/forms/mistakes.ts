@@ -73,7 +73,7 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
   upstreams: ({ algorithm, hash_on }) => [
     (hash_on ?? "none") === "none"
       ? algorithm === "consistent-hashing" && "Consistent hashing needs an input. Set hash_on."
-      : ["least-connections", "latency"].includes(String(algorithm)) &&
+      : ["least-connections", "latency", "sticky-sessions"].includes(String(algorithm)) &&
         `${algorithm} doesn't work with hash_on. Saving keeps only one of them.`,
   ],
   certificates: (row) =>

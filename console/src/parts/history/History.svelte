@@ -8,6 +8,8 @@
   import Empty from "../lists/Empty.svelte";
   import Status from "../common/Status.svelte";
   import Time from "../common/Time.svelte";
+  import { firstOwner } from "../../owners";
+  import Owner from "../common/Owner.svelte";
 
   /** The latest changes, of an entity or of all. */
   interface Props {
@@ -54,6 +56,7 @@
           {#if cause}<Status is="bad" label="followed by a problem" />{/if}
           {#if change.reverts}<span class="chip">Revert</span>{/if}
           {text}
+          {#if !row}<Owner owner={firstOwner(change.first)} />{/if}
         </a>
         <span class="dim small">{author(change)}</span>
       </div>

@@ -155,6 +155,7 @@ export function summary(change: Partial<Change>, isOwn = false): string {
 const SOURCES: Record<string, string> = {
   admin_api: "Admin API",
   console: "Console",
+  controller: "Kubernetes",
   declarative_config: "File",
 };
 

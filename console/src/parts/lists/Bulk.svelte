@@ -12,7 +12,7 @@
   import { effectsOf } from "../../effects";
   import { capitalized, count, labelOf } from "../../format";
   import type { ChangedRow, DryRun } from "../../responses";
-  import { needs } from "../../roles";
+  import { blocked, needs, restriction } from "../../roles";
   import { to } from "../../router.svelte";
   import { counted, selection, type Selected } from "../../selection.svelte";
   import { saySaved } from "../../state.svelte";
@@ -20,6 +20,7 @@
   import { plain } from "../../yaml";
   import Diff from "../history/Diff.svelte";
   import Icon from "../common/Icon.svelte";
+  import { ownership } from "../../owners";
 
   /** What can be done with the selected rows. Everything shows first what it would change. */
   interface Props {
@@ -171,6 +172,12 @@
       showProblem(failure);
     }
   }
+
+  /** Blocks an action if the user's role or a Kubernetes object doesn't allow it. */
+  function changes(action: "update" | "delete") {
+    const owned = ownership(...selected.map(({ row }) => row));
+    return blocked(owned || restriction(action, selected[0].path));
+  }
 </script>
 
 {#if selection.size}
@@ -183,7 +190,7 @@
         class="btn"
         data-first
         onclick={() => open("tag")}
-        {@attach needs("update", selected[0].path)}
+        {@attach changes("update")}
       >
         Tag
       </button>
@@ -197,7 +204,7 @@
           type="button"
           class="btn"
           onclick={() => open("disable")}
-          {@attach needs("update", selected[0].path)}
+          {@attach changes("update")}
         >
           Disable
         </button>
@@ -205,7 +212,7 @@
           type="button"
           class="btn"
           onclick={() => open("enable")}
-          {@attach needs("update", selected[0].path)}
+          {@attach changes("update")}
         >
           Enable
         </button>
@@ -217,7 +224,7 @@
         type="button"
         class="btn risk"
         onclick={() => open("delete")}
-        {@attach needs("delete", selected[0].path)}
+        {@attach changes("delete")}
       >
         Delete
       </button>

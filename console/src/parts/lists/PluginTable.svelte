@@ -7,13 +7,15 @@
   import { summaryOf } from "../../limits";
   import { pending } from "../../pending.svelte";
   import type { EffectivePlugins, Entity, ScopedPlugin, Service } from "../../responses";
-  import { needs, none, seesPart } from "../../roles";
+  import { blocked, needs, none, seesPart, restriction } from "../../roles";
   import { to } from "../../router.svelte";
   import { keepFresh, nameBy, sayError, saySaved } from "../../state.svelte";
   import Empty from "./Empty.svelte";
   import Icon from "../common/Icon.svelte";
   import { scopeOf } from "../forms/scopes";
   import Waiting from "../forms/Waiting.svelte";
+  import { ownerOf, ownership } from "../../owners";
+  import Owner from "../common/Owner.svelte";
 
   /** The plugins of an entity. For a route, those of all scopes, in the order in which they run. */
   let { path, id, scope }: { path: string; id: string; scope: string } = $props();
@@ -165,6 +167,7 @@
               {#if scope !== "route" && otherScopes(plugin)}<b class="m">
                   {otherScopes(plugin)}:
                 </b>{/if}
+              <Owner owner={ownerOf(plugin)} />
               {plugin.problem || note}
             </td>
             {#if scope === "route"}<td class="above-900 dim">{scopeOf(scoped(plugin), id)}</td>{/if}
@@ -176,7 +179,7 @@
                 aria-label="{plugin.name} enabled"
                 checked={plugin.enabled ?? true}
                 onclick={(event) => toggle(event, plugin)}
-                {@attach needs("update", "plugins")}
+                {@attach blocked(ownership(plugin) || restriction("update", "plugins"))}
               />
             </td>
           </tr>
