@@ -116,7 +116,7 @@ pub struct Route {
     pub priority: u64,
     /// The names of the listeners on which the route matches. Without this field, it matches on
     /// `proxy_listen` or `stream_listen` instead.
-    #[field(feature(LISTENERS), len_min(1), cost(at_most::<1_000>))]
+    #[field(feature(LISTENERS), len_min(1), comma_separated, cost(at_most::<1_000>))]
     #[serde(default)]
     pub listeners: Option<Set<String>>,
 }
