@@ -109,7 +109,7 @@ fn walk(
 
 /// The field that an unknown one was probably supposed to be, or all fields if there are few.
 fn suggestion(shape: EffectiveSchema, name: &str, within: &str) -> Option<String> {
-    // The only features are flavors of the router.
+    // Each feature is named after the setting that enables it.
     if let Some(flavor) = shape.record.get(name).and_then(|field| field.feature) {
         let instead = match name {
             "priority" => "; routes with paths have regex_priority",

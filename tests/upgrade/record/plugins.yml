@@ -21,6 +21,7 @@ canary: {percentage: 0, upstream_host: 127.0.0.1, upstream_port: 9}
 circuit-breaker: {}
 correlation-id: {echo_downstream: true}
 cors: {origins: ["*"]}
+cors-filter: {origins: ["https://*.example.com"]}
 csrf: {key: a-key-that-is-only-for-these-fixtures}
 datadog: &closed {host: 127.0.0.1, port: 9}
 degraphql: {}
@@ -67,6 +68,8 @@ rate-limiting: {hour: 1000, policy: cluster}
 rate-limiting-advanced: {limit: [1000], window_size: [60]}
 redirect: {location: "http://127.0.0.1:9/"}
 request-callout: {callouts: [{name: first, request: {url: "http://127.0.0.1:9/", error: {on_error: continue}}}]}
+request-deadline: {request_timeout: 30000}
+request-mirror: {mirrors: [{service: shared, percentage: 0}]}
 request-size-limiting: {allowed_payload_size: 1}
 request-termination: {status_code: 418}
 request-transformer: &add {add: {headers: ["X-Added:yes"]}}
@@ -76,6 +79,7 @@ response-ratelimiting: {limits: {video: {hour: 1000}}}
 response-transformer: *add
 response-transformer-advanced: *add
 route-by-header: {rules: [{upstream_name: pool, condition: {X-Region: east}}]}
+route-filters: {filters: [{request_headers: {remove: [Cookie]}}]}
 route-transformer-advanced: {path: /other}
 service-protection: {limit: [1000], window_size: [60]}
 session: {secret: a-secret-that-is-only-for-these-fixtures}

@@ -81,6 +81,9 @@ def configure(node: Gateway, upstream: str) -> None:
             "/oauth2_tokens",
             {"credential": client, "access_token": "token", "expires_in": 0},
         )
+    if node.send("GET", "/listeners").status == 200:
+        # Without the setting `listener_ports`, it is stored and opens no port.
+        node.call("POST", "/listeners", {"name": "partners", "port": 20000})
     if node.send("GET", "/rbac/users").status == 200:
         node.call("POST", "/rbac/roles", {"name": "viewer"})
         node.call(
