@@ -168,6 +168,11 @@ def test_unusual_responses_leave_the_upstream_connection_open(gateway: Gateway, 
         assert gateway.request("POST", f"/node/{path}", DATA[:100_000]).status == status
 
 
+def test_a_large_token_reaches_node(gateway: Gateway) -> None:
+    with same_upstream_connection(gateway):
+        assert gateway.request("POST", "/node/echo", b"a body", headers={"Authorization": "a" * 14_000}).body == b"a body"
+
+
 def test_a_large_trailer_fails_only_its_response(gateway: Gateway) -> None:
     with same_upstream_connection(gateway), pytest.raises(subprocess.CalledProcessError):
         curl("--http2-prior-knowledge", f"{gateway.url}/node/large-trailer")

@@ -66,6 +66,22 @@ def test_a_paused_download_holds_up_no_other_stream(to_nginx: Gateway) -> None:
     assert digest(to_nginx.request("GET", path).body) == digest(paused.read()) == digest(DATA[: 12 * MB])
 
 
+@pytest.mark.parametrize("sizes", [[14_000], [7000] * 4], ids=["one field", "several fields"])
+def test_large_headers_end_no_other_download(to_nginx: Gateway, sizes: list[int]) -> None:
+    path = "/clear" + script(lambda peer: peer.reply(200, body=DATA[: 12 * MB]))
+    client = http.client.HTTPConnection("127.0.0.1", to_nginx.port, timeout=60)
+    client.request("GET", path)
+    paused = client.getresponse()
+    shared = to_nginx.request("GET", "/clear/").body
+
+    # nginx announces no limit. It closes the connection if one field exceeds 8 KiB, and accepts these smaller ones.
+    response = to_nginx.request("GET", "/clear/", headers={f"X-{n}": "~" * size for n, size in enumerate(sizes)})
+    assert response.status == (502 if max(sizes) > 8192 else 200)
+    assert response.body != shared
+    assert to_nginx.request("GET", "/clear/").body == shared
+    assert digest(paused.read()) == digest(DATA[: 12 * MB])
+
+
 def test_no_request_fails_while_nginx_replaces_connections(to_nginx: Gateway) -> None:
     received = []
     path = "/brief" + script(lambda peer: received.append(int(peer.body)) or peer.reply(200))

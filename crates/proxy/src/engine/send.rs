@@ -166,13 +166,23 @@ impl ProxyEngine {
         options: &SendOptions,
     ) -> Result<bool, UpstreamError> {
         let is_call = outgoing.protocol == UpstreamProtocol::Grpc;
-        let Some(connection) = http2::pool::acquire(outgoing.client, options, !is_call).await?
-        else {
-            return Ok(false);
+        let mut is_shared = true;
+        let (stream, call) = loop {
+            let connection = match is_shared {
+                true => http2::pool::acquire(outgoing.client, options, !is_call).await?,
+                false => http2::pool::open_unshared(outgoing.client, options, !is_call).await?,
+            };
+            let Some(connection) = connection else {
+                return Ok(false);
+            };
+            x.timing.upstream_connected = Some(clock::now());
+            let call = is_call.then(|| calls::before_attempt(x)).transpose()?;
+            match self.open_stream(connection, is_shared, x, selected, outgoing, options)? {
+                Some(stream) => break (stream, call),
+                None => is_shared = false,
+            }
         };
-        x.timing.upstream_connected = Some(clock::now());
-        let call = is_call.then(|| calls::before_attempt(x)).transpose()?;
-        let stream = self.open_stream(connection, x, selected, outgoing, options)?;
+
         http2::stream::exchange(
             stream,
             &mut outgoing.body,
@@ -185,15 +195,17 @@ impl ProxyEngine {
         Ok(true)
     }
 
-    /// Sends the headers of the request.
+    /// Sends the headers of the request. Returns `None` instead if the connection is shared, and
+    /// the request needs one of its own.
     fn open_stream(
         &self,
         connection: Rc<Http2Connection>,
+        is_shared: bool,
         x: &Exchange,
         selected: &SelectedAddress,
         outgoing: &Outgoing<'_>,
         options: &SendOptions,
-    ) -> Result<StreamHandle, UpstreamError> {
+    ) -> Result<Option<StreamHandle>, UpstreamError> {
         let host = outgoing.service.host(x, selected);
         let mut forward = self.forward_options(&host, outgoing, options);
         if forward.body == Framing::Chunked {
@@ -208,7 +220,12 @@ impl ProxyEngine {
             target: &x.upstream.target,
             fields: &list_fields(x, &forward, &mut added),
         };
-        let stream = connection.open_stream(&request, !outgoing.body.is_empty());
+        let stream = if is_shared && connection.is_endangered_by(&request) {
+            Ok(None)
+        } else {
+            let has_body = !outgoing.body.is_empty();
+            connection.open_stream(&request, has_body).map(Some)
+        };
         buffers::release_sent(&mut added);
         Ok(stream?)
     }

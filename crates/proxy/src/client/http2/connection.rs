@@ -137,6 +137,13 @@ impl Http2Connection {
         }
     }
 
+    /// Whether the upstream might close the connection because of this request, and so end the
+    /// streams of other users. That depends on the upstream's settings, which have always arrived
+    /// by the time that a connection is available.
+    pub(crate) fn is_endangered_by(&self, request: &Http2Request<'_>) -> bool {
+        self.session.borrow().is_endangered_by(request)
+    }
+
     /// Sends the headers of a request.
     pub fn open_stream(
         self: Rc<Self>,

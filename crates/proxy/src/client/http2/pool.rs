@@ -1,4 +1,5 @@
-//! The HTTP/2 connections of one worker. Another one is only opened if all are full.
+//! The HTTP/2 connections of one worker. Another one is only opened if all are full, or for a
+//! request that can't safely share one.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -114,5 +115,28 @@ pub async fn acquire(
             Vacancy::Full | Vacancy::UsedUp => pool.vacancy(&key),
             vacancy => vacancy,
         };
+    }
+}
+
+/// Like [`acquire`], but the connection is new and stays out of the pool. So it carries only one
+/// stream, and is closed after it.
+pub(crate) async fn open_unshared(
+    client: &UpstreamClient,
+    options: &SendOptions,
+    allows_http1: bool,
+) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
+    let permit = client.permit()?;
+    let upstream = options.origin.address;
+    tracing::debug!(%upstream, "opening a separate HTTP/2 connection for large headers");
+    let connection = Http2Connection::open(options, allows_http1, client.http2.limits, permit);
+    tokio::time::timeout(options.timeouts.connect, connection.settled())
+        .await
+        .map_err(|_| UpstreamError::ConnectTimeout)?;
+
+    match connection.vacancy() {
+        Vacancy::Available(connection) => Ok(Some(connection)),
+        Vacancy::Http1 => Ok(None),
+        Vacancy::Failed(error) => Err(error),
+        Vacancy::Connecting(_) | Vacancy::Full | Vacancy::UsedUp => Err(UpstreamError::Refused),
     }
 }

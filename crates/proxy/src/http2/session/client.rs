@@ -8,7 +8,7 @@ use troop_http::syntax::is_token;
 
 use super::headers::BlockStart;
 use super::receive::ExpectedInput;
-use super::send::{CONGESTED_OUTPUT, with_memory};
+use super::send::{CONGESTED_OUTPUT, section_size, with_memory};
 use super::{CloseStage, Http2Session, ReceiveWindow, SessionRole, StreamState, known};
 use crate::http2::frame::{self, ErrorCode, MAX_U31, PREFACE, PeerErrorCode, kind, setting};
 use crate::http2::hpack::HpackEncoder;
@@ -25,6 +25,9 @@ const BLOCK_SLACK: usize = 4 * 1024 * 1024;
 /// A connection takes no more requests after this many resets. Servers take a few hundred for an
 /// attack (CVE-2023-44487), and would then also end the streams of other users.
 const MAX_RESETS: u64 = 100;
+/// Servers that announce no limit for headers are trusted to accept this many bytes. nginx is one
+/// of them, and closes the connection if a field is larger.
+const SAFE_SECTION: usize = 8 * 1024;
 /// Shorter strings are sent without the Huffman code, which would cost more than it saves.
 const MIN_CODED_STRING: usize = 128;
 const TOO_LARGE: &str = "headers or trailers too large (nginx_proxy_proxy_buffer_size)";
@@ -38,6 +41,18 @@ pub struct Http2Request<'a> {
     pub target: &'a str,
     /// Names and values, without `Host` and the fields that are specific to a connection.
     pub fields: &'a [(&'a [u8], &'a [u8])],
+}
+
+impl Http2Request<'_> {
+    fn pseudo_fields(&self) -> [(&[u8], &[u8]); 4] {
+        let scheme = if self.is_tls { "https" } else { "http" };
+        [
+            (b":method", self.method.as_bytes()),
+            (b":scheme", scheme.as_bytes()),
+            (b":authority", self.authority.as_bytes()),
+            (b":path", self.target.as_bytes()),
+        ]
+    }
 }
 
 /// Why a request has no complete response.
@@ -115,6 +130,16 @@ impl Http2Session {
         StreamCapacity::Available
     }
 
+    /// Whether the server might close the connection because of the size of a request's headers.
+    /// That can't happen if it has announced its limit, which [`Self::open`] enforces.
+    pub(crate) fn is_endangered_by(&self, request: &Http2Request<'_>) -> bool {
+        if self.peer_max_section.is_some() {
+            return false;
+        }
+        let pseudo = request.pseudo_fields();
+        section_size(pseudo.iter().chain(request.fields).copied()) > SAFE_SECTION
+    }
+
     /// Sends the headers of a request, and returns the ID of its stream. If there is no
     /// [`Self::capacity`], the request counts as refused.
     pub fn open(
@@ -134,13 +159,7 @@ impl Http2Session {
             return Err(StreamFailure::Unsendable);
         }
 
-        let scheme = if request.is_tls { "https" } else { "http" };
-        let pseudo: [(&[u8], &[u8]); 4] = [
-            (b":method", request.method.as_bytes()),
-            (b":scheme", scheme.as_bytes()),
-            (b":authority", request.authority.as_bytes()),
-            (b":path", request.target.as_bytes()),
-        ];
+        let pseudo = request.pseudo_fields();
         if let Some(limit) = self.exceeded_limit(pseudo.iter().chain(request.fields).copied()) {
             return Err(StreamFailure::HeadersTooLarge(limit));
         }

@@ -175,6 +175,16 @@ fn headers_above_the_limit_of_the_server_are_not_sent() {
 }
 
 #[test]
+fn large_headers_endanger_a_connection_only_if_the_server_has_announced_no_limit() {
+    let token = [b'v'; 14_000];
+    let fields: [(&[u8], &[u8]); 1] = [(b"a", &token)];
+    let (small, large) = (request("GET", &[]), request("GET", &fields));
+    assert!(!connected(&[]).is_endangered_by(&small));
+    assert!(connected(&[]).is_endangered_by(&large));
+    assert!(!connected(&[0, 6, 0, 1, 0, 0]).is_endangered_by(&large));
+}
+
+#[test]
 fn a_connection_is_full_at_the_limit_of_the_server_or_with_a_closed_window() {
     let mut session = connected(&[0, 3, 0, 0, 0, 1]);
     session.open(&request("GET", &[]), false).unwrap();
