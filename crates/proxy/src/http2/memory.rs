@@ -7,6 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Maximum total of all loans, in bytes.
 pub const MAX_LENT: usize = 64 * 1024 * 1024;
+/// Loans that only make a transfer faster end at this total. The rest is kept for those without
+/// which a request would wait or fail.
+const MAX_LENT_FOR_SPEED: usize = MAX_LENT / 2;
 
 static LENT: AtomicUsize = AtomicUsize::new(0);
 
@@ -21,9 +24,22 @@ impl MemoryLoan {
         self.bytes == 0
     }
 
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Borrows more bytes. Returns false if the node doesn't have as many left.
     pub fn grow(&mut self, bytes: usize) -> bool {
-        if LENT.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_LENT {
+        self.grow_within(bytes, MAX_LENT)
+    }
+
+    /// Like [`Self::grow`], for a borrower that also makes progress without the bytes.
+    pub fn grow_for_speed(&mut self, bytes: usize) -> bool {
+        self.grow_within(bytes, MAX_LENT_FOR_SPEED)
+    }
+
+    fn grow_within(&mut self, bytes: usize, max_total: usize) -> bool {
+        if LENT.fetch_add(bytes, Ordering::Relaxed) + bytes > max_total {
             LENT.fetch_sub(bytes, Ordering::Relaxed);
             return false;
         }

@@ -9,7 +9,7 @@ use crate::server::ClientLimits;
 
 const WHOLE: u8 = flag::END_HEADERS | flag::END_STREAM;
 /// `:status: 200`
-const OK: &[u8] = &[0x88];
+pub(super) const OK: &[u8] = &[0x88];
 
 fn request<'a>(method: &'a str, fields: &'a [(&'a [u8], &'a [u8])]) -> Http2Request<'a> {
     Http2Request {
@@ -30,7 +30,7 @@ fn connected(settings: &[u8]) -> Http2Session {
 }
 
 /// A client with the open streams 1 and 3.
-fn with_two_requests() -> Http2Session {
+pub(super) fn with_two_requests() -> Http2Session {
     let mut session = connected(&[]);
     for id in [1, 3] {
         assert_eq!(session.open(&request("GET", &[]), false), Ok(id));

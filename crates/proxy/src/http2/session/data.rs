@@ -9,8 +9,12 @@ use super::client::FIRST_WINDOW;
 use super::{Http2Session, STREAM_WINDOW, SessionRole, known};
 use crate::http2::frame::{ErrorCode, Http2Error, Http2Frame, MAX_PAYLOAD, flag};
 
-/// A response with a chunk of this size is a bulk transfer, which needs a larger window.
+/// A response is a bulk transfer, which needs a larger window, if it has moved its whole first
+/// window and has a chunk of this size.
 const BULK_CHUNK: usize = 4096;
+/// Maximum number of bytes that one client connection borrows for its stalled streams, so that a
+/// few connections can't take all the memory of the node.
+pub(super) const MAX_CONNECTION_LOAN: usize = 4 * 1024 * 1024;
 
 #[derive(Default)]
 pub struct ReceiveWindow {
@@ -153,13 +157,13 @@ impl Http2Session {
 
         // Users share the window of a connection to an upstream, so it must never close. It is the
         // windows of its streams that stay small if the node has no memory for them.
-        let growth = STREAM_WINDOW - FIRST_WINDOW;
-        if self.role == SessionRole::Client
-            && bytes >= BULK_CHUNK
-            && stream.window_loan.is_empty()
-            && stream.window_loan.grow(growth)
-        {
-            bytes += growth;
+        if self.role == SessionRole::Client && stream.window_loan.is_empty() {
+            stream.bytes_read = stream.bytes_read.saturating_add(bytes);
+            let is_bulk = stream.bytes_read >= FIRST_WINDOW && bytes >= BULK_CHUNK;
+            let growth = STREAM_WINDOW - FIRST_WINDOW;
+            if is_bulk && stream.window_loan.grow_for_speed(growth) {
+                bytes += growth;
+            }
         }
 
         if let Some(increment) = stream.receive_window.free(bytes) {
@@ -170,15 +174,20 @@ impl Http2Session {
     /// Returns bytes that are no longer buffered to the connection's window.
     ///
     /// Stalled streams must not hold up the others. So when they fill the window, the connection
-    /// borrows enough memory from the node to keep room for one more stream.
+    /// borrows enough memory from the node to keep room for one more stream, up to its limit.
     pub(super) fn open_connection_window(&mut self, mut bytes: usize) {
         let room = self.receive_window.available + self.receive_window.freed + bytes;
+        let credit = MAX_CONNECTION_LOAN - self.window_loan.bytes();
+        let wanted = STREAM_WINDOW.saturating_sub(room).min(credit);
         if room >= STREAM_WINDOW {
             bytes -= self.window_loan.repay(bytes.min(room - STREAM_WINDOW));
-        } else if self.window_loan.grow(STREAM_WINDOW - room) {
-            bytes += STREAM_WINDOW - room;
+        } else if wanted > 0 && self.window_loan.grow(wanted) {
+            bytes += wanted;
         } else if room == 0 {
-            tracing::debug!("HTTP/2 uploads wait: the node has no memory left for their buffers");
+            tracing::debug!(
+                borrowed = self.window_loan.bytes(),
+                "HTTP/2 uploads wait: their connection can borrow no more memory"
+            );
         }
 
         if let Some(increment) = self.receive_window.free(bytes) {

@@ -136,6 +136,8 @@ struct StreamState {
     unread: VecDeque<Vec<u8>>,
     /// Length of the chunk that was read last, which still occupies the windows.
     taken: usize,
+    /// How many bytes of a response have been read. It tells whether its window should grow.
+    bytes_read: usize,
     /// How much of the Content-Length has yet to arrive.
     announced: Option<u64>,
     trailers: Option<Box<Headers>>,

@@ -1,5 +1,8 @@
 use bytes::BytesMut;
 
+use super::client::FIRST_WINDOW;
+use super::client_tests::{OK, with_two_requests};
+use super::data::MAX_CONNECTION_LOAN;
 use super::server::CONNECTION_WINDOW;
 use super::*;
 use crate::http2::frame::{HEAD, Http2Error, Http2Frame, MAX_PAYLOAD, PREFACE, flag, u31};
@@ -123,17 +126,40 @@ fn stall(session: &mut Http2Session, ids: &[u32]) -> usize {
     total
 }
 
+/// Receives and reads a response of this many full frames, which doesn't end. Returns whether its
+/// window has grown.
+fn grows_after(frames: usize) -> bool {
+    let mut session = with_two_requests();
+    feed(&mut session, kind::HEADERS, flag::END_HEADERS, 1, OK).unwrap();
+    for _ in 0..frames {
+        feed(&mut session, kind::DATA, 0, 1, &[0; MAX_PAYLOAD]).unwrap();
+        assert_eq!(read(&mut session, 1), Poll::Ready(Some(MAX_PAYLOAD)));
+        assert_eq!(read(&mut session, 1), Poll::Pending);
+    }
+    let updates = sent(&mut session, kind::WINDOW_UPDATE);
+    updates.iter().any(|(_, by)| *by > FIRST_WINDOW)
+}
+
 /// This is the only test that borrows memory, as all tests of a process share it.
 #[test]
-fn stalled_streams_hold_up_no_others_while_the_node_has_memory() {
+fn the_node_lends_memory_for_speed_and_for_stalled_streams_within_their_limits() {
+    assert!(!grows_after(1));
+    assert!(grows_after(FIRST_WINDOW / MAX_PAYLOAD));
+
+    // Responses take all that they can get, which leaves enough for stalled uploads.
+    let mut responses = MemoryLoan::default();
+    while responses.grow_for_speed(1024) {}
+    assert_eq!(responses.bytes(), MAX_LENT / 2);
+    assert!(!grows_after(10));
+
     let ids: Vec<u32> = (1..256).step_by(2).collect();
     let mut first = with_streams(&ids);
-    assert_eq!(stall(&mut first, &ids), ids.len() * STREAM_WINDOW);
+    assert_eq!(stall(&mut first, &ids), CONNECTION_WINDOW + MAX_CONNECTION_LOAN);
 
     let mut rest = MemoryLoan::default();
     while rest.grow(1024) {}
     assert_eq!(stall(&mut with_streams(&ids), &ids), CONNECTION_WINDOW);
-    drop(rest);
+    drop((responses, rest));
 
     for id in &ids {
         first.release(*id);
