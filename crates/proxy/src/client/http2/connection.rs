@@ -41,7 +41,7 @@ pub enum Vacancy {
     Connecting(Rc<Http2Connection>),
     Http1,
     Full,
-    /// It has served its maximum number of requests, or too many of them were canceled.
+    /// It has served its maximum number of requests, or too many were or could be canceled.
     UsedUp,
     Failed(UpstreamError),
 }

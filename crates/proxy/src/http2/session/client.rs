@@ -22,9 +22,10 @@ const CONNECTION_WINDOW: usize = 1 << 30;
 /// Headers or trailers that are too large fail only their stream, unless they exceed the limit by
 /// more than this many bytes.
 const BLOCK_SLACK: usize = 4 * 1024 * 1024;
-/// A connection takes no more requests after this many resets. Servers take a few hundred for an
-/// attack (CVE-2023-44487), and would then also end the streams of other users.
-const MAX_RESETS: u64 = 100;
+/// Maximum number of streams that a connection resets. Netty takes more than 200 for an attack
+/// (CVE-2023-44487), and would then also end the streams of other users. Open streams count too,
+/// as they may all be canceled, so this must be more than [`MAX_STREAMS`].
+const MAX_RESETS: u64 = 150;
 /// Servers that announce no limit for headers are trusted to accept this many bytes. nginx is one
 /// of them, and closes the connection if a field is larger.
 const SAFE_SECTION: usize = 8 * 1024;
@@ -117,7 +118,8 @@ impl Http2Session {
         if self.is_peer_leaving || self.stage == CloseStage::Closed {
             return StreamCapacity::Closing;
         }
-        if self.resets_sent >= MAX_RESETS || self.last_seen == MAX_U31 {
+        let possible_resets = self.resets_sent + self.streams.len() as u64;
+        if possible_resets >= MAX_RESETS || self.last_seen == MAX_U31 {
             return StreamCapacity::UsedUp;
         }
 

@@ -203,11 +203,19 @@ fn a_connection_is_full_at_the_limit_of_the_server_or_with_a_closed_window() {
 #[test]
 fn a_connection_is_replaced_before_its_resets_look_like_an_attack() {
     let mut session = connected(&[]);
-    while let Ok(id) = session.open(&request("GET", &[]), false) {
-        session.release(id);
+    // Each round opens as many streams as it can, and then cancels them all.
+    for (streams, capacity) in [(128, StreamCapacity::Full), (22, StreamCapacity::UsedUp)] {
+        let mut ids = Vec::new();
+        while let Ok(id) = session.open(&request("GET", &[]), false) {
+            ids.push(id);
+        }
+        assert_eq!((ids.len(), session.capacity()), (streams, capacity));
+        for id in ids {
+            session.release(id);
+        }
     }
     assert_eq!(session.capacity(), StreamCapacity::UsedUp);
-    assert_eq!(sent(&mut session, kind::RST_STREAM).len(), 100);
+    assert_eq!(sent(&mut session, kind::RST_STREAM).len(), 150);
 }
 
 /// One end of a connection, with the bytes that are on their way to it.
