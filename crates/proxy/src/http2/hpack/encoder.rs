@@ -4,7 +4,7 @@ use troop_http::syntax::{is_token, is_value, same};
 
 use super::table::{FIRST_DYNAMIC, HpackTable, STATIC};
 use super::{
-    FIELD_OVERHEAD, HUFFMAN_STRING, INDEXED, RAW_STRING, SIZE_UPDATE, WITH_INDEXING,
+    FIELD_OVERHEAD, HUFFMAN_STRING, INDEXED, NEVER_INDEXED, RAW_STRING, SIZE_UPDATE, WITH_INDEXING,
     WITHOUT_INDEXING, huffman,
 };
 
@@ -23,6 +23,10 @@ const UNINDEXED: [&[u8]; 10] = [
     b"proxy-authorization",
 ];
 
+/// Shorter strings of requests are sent without the Huffman code, which would cost more than it
+/// saves.
+const MIN_CODED_IN_REQUESTS: usize = 128;
+
 /// Entries are found by searching for a hash of one byte, which takes a few vector instructions.
 pub struct HpackEncoder {
     table: HpackTable,
@@ -34,17 +38,12 @@ pub struct HpackEncoder {
     has_shrunk: bool,
     /// Shorter strings are sent without the Huffman code.
     min_coded: usize,
+    /// Whether fields may enter the dynamic table.
+    is_indexing: bool,
 }
 
 impl Default for HpackEncoder {
     fn default() -> Self {
-        Self::coding_from(1)
-    }
-}
-
-impl HpackEncoder {
-    /// An encoder that only uses the Huffman code for strings of at least this many bytes.
-    pub(crate) fn coding_from(min_coded: usize) -> Self {
         let (field_hashes, name_hashes) = STATIC
             .iter()
             .map(|(name, value)| (name.as_bytes(), value.as_bytes()))
@@ -55,7 +54,23 @@ impl HpackEncoder {
             field_hashes,
             name_hashes,
             has_shrunk: false,
-            min_coded,
+            min_coded: 1,
+            is_indexing: true,
+        }
+    }
+}
+
+impl HpackEncoder {
+    /// An encoder for a connection to an upstream, which carries the requests of many users.
+    ///
+    /// Any field may hold a secret, and one user must not be able to confirm a guess of another's
+    /// (RFC 7541, section 7.1). So no field enters the table, and all are marked as never indexed.
+    /// That also keeps the mark on those that had it when they arrived (section 7.1.3).
+    pub(crate) fn for_requests() -> Self {
+        Self {
+            min_coded: MIN_CODED_IN_REQUESTS,
+            is_indexing: false,
+            ..Self::default()
         }
     }
 
@@ -101,16 +116,18 @@ impl HpackEncoder {
             same(found, name)
         });
         // A new name is always worth an entry. Those of secrets are in the static table.
-        let is_added = name.len() + value.len() + FIELD_OVERHEAD <= self.table.capacity() / 4 * 3
+        let is_added = self.is_indexing && name.len() + value.len() + FIELD_OVERHEAD <= self.table.capacity() / 4 * 3
             && (index.is_none() || !UNINDEXED.iter().any(|other| same(name, other)));
         let prefix = if is_added {
             WITH_INDEXING
-        } else {
+        } else if self.is_indexing {
             WITHOUT_INDEXING
+        } else {
+            NEVER_INDEXED
         };
         prefix.write(out, index.unwrap_or(0));
         if index.is_none() {
-            self.write_string(out, &name.to_ascii_lowercase());
+            self.write_name(out, name);
         }
         self.write_string(out, value);
         if is_added {
@@ -122,6 +139,15 @@ impl HpackEncoder {
             self.field_hashes.truncate(entries);
             self.name_hashes.truncate(entries);
         }
+    }
+
+    /// Writes a name in lower case. Requests repeat their names, so those need no allocation.
+    fn write_name(&self, out: &mut Vec<u8>, name: &[u8]) {
+        if name.len() >= self.min_coded {
+            return self.write_string(out, &name.to_ascii_lowercase());
+        }
+        RAW_STRING.write(out, name.len());
+        out.extend(name.iter().map(u8::to_ascii_lowercase));
     }
 
     fn write_string(&self, out: &mut Vec<u8>, text: &[u8]) {

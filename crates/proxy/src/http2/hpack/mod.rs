@@ -23,6 +23,7 @@ struct IntegerPrefix {
 const INDEXED: IntegerPrefix = IntegerPrefix::new(0x80, 0x7f);
 const WITH_INDEXING: IntegerPrefix = IntegerPrefix::new(0x40, 0x3f);
 const SIZE_UPDATE: IntegerPrefix = IntegerPrefix::new(0x20, 0x1f);
+const NEVER_INDEXED: IntegerPrefix = IntegerPrefix::new(0x10, 0x0f);
 const WITHOUT_INDEXING: IntegerPrefix = IntegerPrefix::new(0, 0x0f);
 const HUFFMAN_STRING: IntegerPrefix = IntegerPrefix::new(0x80, 0x7f);
 const RAW_STRING: IntegerPrefix = IntegerPrefix::new(0, 0x7f);

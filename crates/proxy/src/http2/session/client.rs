@@ -29,8 +29,6 @@ const MAX_RESETS: u64 = 150;
 /// Servers that announce no limit for headers are trusted to accept this many bytes. nginx is one
 /// of them, and closes the connection if a field is larger.
 const SAFE_SECTION: usize = 8 * 1024;
-/// Shorter strings are sent without the Huffman code, which would cost more than it saves.
-const MIN_CODED_STRING: usize = 128;
 const TOO_LARGE: &str = "headers or trailers too large (nginx_proxy_proxy_buffer_size)";
 
 /// The headers of a request.
@@ -97,7 +95,7 @@ impl Http2Session {
         session.max_block = max_head.saturating_add(BLOCK_SLACK);
         session.max_decoded = session.max_block;
         session.expected = ExpectedInput::Settings;
-        session.encoder = HpackEncoder::coding_from(MIN_CODED_STRING);
+        session.encoder = HpackEncoder::for_requests();
 
         session.output.extend_from_slice(PREFACE);
         let settings = [

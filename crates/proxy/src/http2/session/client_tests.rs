@@ -185,6 +185,22 @@ fn large_headers_endanger_a_connection_only_if_the_server_has_announced_no_limit
 }
 
 #[test]
+fn no_field_of_a_request_enters_the_table() {
+    let mut session = connected(&[]);
+    let fields: [(&[u8], &[u8]); 1] = [(b"ApiKey", b"secret")];
+    let mut with_secrets = request("GET", &fields);
+    with_secrets.target = "/?key=a";
+
+    // The method and the scheme are in the static table. The other fields are never indexed.
+    let block = b"\x82\x86\x11\x06a.test\x14\x07/?key=a\x10\x06apikey\x06secret";
+    for _ in 0..2 {
+        session.open(&with_secrets, false).unwrap();
+        assert_eq!(&session.output()[frame::HEAD..], block);
+        session.consume_output(session.output().len());
+    }
+}
+
+#[test]
 fn a_connection_is_full_at_the_limit_of_the_server_or_with_a_closed_window() {
     let mut session = connected(&[0, 3, 0, 0, 0, 1]);
     session.open(&request("GET", &[]), false).unwrap();
