@@ -116,7 +116,8 @@ impl HpackEncoder {
             same(found, name)
         });
         // A new name is always worth an entry. Those of secrets are in the static table.
-        let is_added = self.is_indexing && name.len() + value.len() + FIELD_OVERHEAD <= self.table.capacity() / 4 * 3
+        let is_added = self.is_indexing
+            && name.len() + value.len() + FIELD_OVERHEAD <= self.table.capacity() / 4 * 3
             && (index.is_none() || !UNINDEXED.iter().any(|other| same(name, other)));
         let prefix = if is_added {
             WITH_INDEXING

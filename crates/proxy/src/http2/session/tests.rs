@@ -154,7 +154,10 @@ fn the_node_lends_memory_for_speed_and_for_stalled_streams_within_their_limits()
 
     let ids: Vec<u32> = (1..256).step_by(2).collect();
     let mut first = with_streams(&ids);
-    assert_eq!(stall(&mut first, &ids), CONNECTION_WINDOW + MAX_CONNECTION_LOAN);
+    assert_eq!(
+        stall(&mut first, &ids),
+        CONNECTION_WINDOW + MAX_CONNECTION_LOAN
+    );
 
     let mut rest = MemoryLoan::default();
     while rest.grow(1024) {}
