@@ -30,7 +30,8 @@
 //!
 //! The plugin reads OpenAI's chats and the `input` of its Responses API. For Anthropic's
 //! clients, and with `llm_format: anthropic`, messages of the system are added to `system`. It runs
-//! before [ai-proxy](ai-proxy.md), which can convert requests for other providers.
+//! before [ai-proxy](ai-proxy.md), which can convert requests for other providers. Requests for
+//! embeddings, whose path ends with `/embeddings`, stay as they are.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -50,7 +51,9 @@ use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm;
-use crate::kit::llm::endpoint::{ModelLookup, is_from_anthropic_client};
+use crate::kit::llm::endpoint::{
+    ModelLookup, OnlyEmbeddings, is_for_embeddings, is_from_anthropic_client,
+};
 
 pub struct AiPromptDecorator {
     /// For requests in the format that `llm_format` names.
@@ -138,7 +141,13 @@ impl Plugin for AiPromptDecorator {
             return Ok(());
         }
 
-        let (body, _) = llm::read_with_bytes(x, self.max_size, llm::NOT_JSON).await?;
+        let (body, fields) = llm::read_with_bytes(x, self.max_size, llm::NOT_JSON).await?;
+        if is_for_embeddings(&x.path) && !fields.contains_key("messages") {
+            x.shared::<OnlyEmbeddings>();
+            return Ok(());
+        }
+        drop(fields);
+
         let decoration = match is_from_anthropic_client(x) {
             true => &self.anthropic,
             false => &self.configured,

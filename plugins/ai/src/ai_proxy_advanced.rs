@@ -61,9 +61,16 @@
 //! the key of the seals. In a declarative file, give the plugin a random `id`, as it could be
 //! guessed otherwise. If you replace an API key, keep the order and the weights of the targets.
 //!
-//! State without a seal, such as a `conversation` or a response from before you added the second
-//! account, goes to the first target with the highest weight. Nothing is sealed with `preserve`,
-//! and Anthropic's `container` isn't either.
+//! Nothing is sealed with a single account, with `preserve`, or for a request that
+//! `consistent-hashing` keeps with its account by its header. Clients then get the provider's own
+//! IDs, and **any consumer who knows such an ID can continue that conversation**. The same holds
+//! for a `conversation` and for Anthropic's `container`, which are never sealed.
+//!
+//! State without a seal, such as a response from before you added the second account, goes to the
+//! target that hashing chooses, or else to the first one with the highest weight.
+//!
+//! To retrieve, cancel or delete a response, use a route with `preserve` for its account. That
+//! route accepts a sealed ID in the path, though not in the body, from the same consumer.
 //!
 //! # Algorithms
 //! | `algorithm` | The first target is |
@@ -100,7 +107,7 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 400 | The account of the conversation doesn't have the requested model |
-//! | 404 | The previous response is another consumer's, or its account was removed |
+//! | 404 | The previous response was sealed for another consumer, or its account was removed |
 //! | 429 | All targets are paused, and the next to return has responded with 429 |
 //! | 500 | `ai-proxy` applies to the request too |
 //! | 503 | All targets are paused after other failures. `Retry-After` says for how long. |

@@ -169,3 +169,18 @@ def test_lint_finds_budgets_that_do_not_hold(gateway: Gateway, provider: Provide
         result = gateway.run("config", "lint", file)
         for problem in ["without prices", "without max_tokens", "without non_idempotent"]:
             assert (problem in result.stdout + result.stderr) != bool(options), result
+
+
+def test_an_overspent_budget_allows_what_costs_nothing(new_route: NewRoute, new_provider: NewProvider) -> None:
+    priced, free = new_provider("anthropic"), new_provider("openai")
+    targets = [priced.target(input_cost=1, output_cost=1), free.target(name="free")]
+    for target in targets:
+        target["model"]["model_alias"] = target["model"]["name"]
+    plugins = budgeted({}, 1, "cost") | {"ai-proxy-advanced": {"targets": targets}}
+    del plugins["ai-proxy"]
+    route = new_route(plugins)
+    consumer, priced.answer.completion_tokens = new_consumer(route.gateway), 2_000_000
+    assert [route.post({"messages": HELLO, "model": name}, **consumer).status for name in ["m", "m", "free"]] == [200, 429, 200]
+
+    priced.fixed = {"input_tokens": 7}
+    assert route.anthropic.messages.count_tokens(model="m", messages=HELLO, extra_headers=consumer).input_tokens == 7

@@ -1,9 +1,12 @@
 """Conversations of the Responses API, with two accounts behind ai-proxy-advanced."""
 
+import json
+
 import openai
 import pytest
 from clients import Clients, NewProvider, NewRoute, Route, new_consumer
 from harness import Lab
+from mock_server import MockServer, Reply
 from openai.types.responses import Response
 from providers import Provider
 
@@ -107,3 +110,44 @@ def test_conversations_outlast_a_second_account_and_a_new_key(new_route: NewRout
         for _ in range(2):
             response = respond(route, previous_response_id=response.id)
     assert not accounts[1].requests
+
+
+def test_hashing_keeps_conversations_without_seals(new_route: NewRoute, accounts: list[Provider]) -> None:
+    plugins = balanced(accounts)
+    plugins["ai-proxy-advanced"]["balancer"] = {"algorithm": "consistent-hashing", "hash_on_header": "Session"}
+    route = new_route(plugins)
+    session = 0
+    while not all(account.requests for account in accounts):
+        session += 1
+        first = respond(route, extra_headers={"Session": str(session)})
+        assert any(first.id in account.answer.issued for account in accounts)
+        respond(route, extra_headers={"Session": str(session)}, previous_response_id=first.id)
+
+    # A conversation that has started without the header stays with its account, whatever the header says later.
+    for response in [respond(route) for _ in range(2)]:
+        for _ in range(2):
+            response = respond(route, extra_headers={"Session": "1"}, previous_response_id=response.id)
+
+
+def test_a_preserving_route_opens_the_ids_of_its_client(new_route: NewRoute, accounts: list[Provider], lab: Lab) -> None:
+    route, server = (new_route(balanced(accounts) | {"key-auth": {}}), MockServer(lab, lambda _: Reply({})))
+    target = {"route_type": "preserve", "model": {"provider": "openai", "options": {"upstream_url": server.url}}}
+    preserved = new_route({"ai-proxy": target, "key-auth": {}})
+    anna, bob = new_consumer(route.gateway), new_consumer(route.gateway)
+    sealed = respond(route, extra_headers=anna).id
+    [issued] = [each for account in accounts for each in account.answer.issued if each.startswith("resp_")]
+
+    for consumer, expected in [(anna, issued), (bob, sealed)]:
+        for method, end in [("GET", ""), ("GET", "?stream=false"), ("GET", "/input_items"), ("POST", "/cancel")]:
+            route.gateway.request(method, f"/{preserved.name}/v1/responses/{sealed}{end}", None, consumer)
+            assert server.received[-1].path == f"/v1/responses/{expected}{end}"
+
+
+def test_large_events_are_sealed_too(new_route: NewRoute, accounts: list[Provider]) -> None:
+    for account in accounts:
+        account.answer.pieces = ["Hello", "A" * 4_300_000]
+    route = new_route(balanced(accounts))
+    body = route.post({"input": "Hello", "stream": True}).body
+    whole = json.loads(body.rsplit(b"data: ", 1)[1])["response"]
+    assert whole["id"].startswith("resp_troop-") and len(whole["output"][1]["content"][0]["text"]) == 4_300_005
+    assert not any(f'"{issued}"'.encode() in body for account in accounts for issued in account.answer.issued)

@@ -7,7 +7,7 @@ from urllib.parse import parse_qs
 
 import openai
 import pytest
-from clients import HELLO, NewProvider, NewRoute
+from clients import HELLO, NewProvider, NewRoute, new_consumer
 from providers import Provider
 
 AZURE = {"azure_instance": "i", "azure_deployment_id": "d"}
@@ -163,3 +163,36 @@ def test_transformers_forward_only_whole_answers(new_route: NewRoute, new_provid
     provider.status = 429
     assert route.post("Hallo").status == 429
     assert [request.body for request in upstream.requests] == [b"Hello, world"]
+
+
+ADVISOR = {"type": "advisor_20260301", "name": "advisor", "model": "big"}
+INLINE_ADVISOR = {"type": "tool_addition", "tool": {"type": "tool_definition", "definition": ADVISOR}}
+
+
+@pytest.mark.parametrize(
+    ("fields", "path"),
+    [
+        ({"models": ["big"]}, "models"),
+        ({"fallbacks": [{"model": "big", "max_tokens": 128_000}]}, "fallbacks"),
+        ({"tools": [ADVISOR]}, "tools[0].model"),
+        ({"messages": [{"role": "system", "content": [INLINE_ADVISOR]}]}, "messages[0].content[0].tool.definition.model"),
+    ],
+)
+def test_no_field_escapes_the_configured_model(new_route: NewRoute, new_provider: NewProvider, fields: dict, path: str) -> None:
+    provider, request = (new_provider("anthropic"), {"model": "m", "messages": HELLO} | fields)
+    provider.fixed = {"content": []}
+    fixed, free = (new_route({"ai-proxy": provider.target(name=name) | {"llm_format": "anthropic"}}) for name in ["m", None])
+    response = fixed.post(request)
+    assert response.status == 400 and f"'{path}' is not allowed" in response.json()["error"]["message"]
+    assert free.post(request).status == 200
+
+
+def test_the_key_of_a_consumer_is_no_key_for_the_provider(new_route: NewRoute, new_provider: NewProvider) -> None:
+    provider = new_provider("openai")
+    target = provider.target()
+    target["auth"]["allow_override"] = True
+    for name, expected in [("Authorization", "Bearer key-openai"), ("apikey", "Bearer own")]:
+        route = new_route({"ai-proxy": target, "key-auth": {"key_names": [name], "hide_credentials": False}})
+        headers = {"Authorization": "Bearer own"} | {name: new_consumer(route.gateway)["apikey"]}
+        assert route.post({"messages": HELLO}, **headers).status == 200
+        assert provider.requests[-1].headers.get_all("Authorization") == [expected]

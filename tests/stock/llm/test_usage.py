@@ -4,6 +4,7 @@ import base64
 import json
 
 import formats
+import openai
 import pytest
 from clients import HELLO, NewProvider, NewRoute, Route, budgeted, new_consumer, used
 from harness import Lab, wait_for
@@ -92,3 +93,51 @@ def test_details_of_the_usage_are_priced_and_converted(new_route: NewRoute, new_
     provider.fixed = {"content": [], "usage": {"input_tokens": 1, "output_tokens": 9, "output_tokens_details": {"thinking_tokens": 7}}}
     usage = new_route({"ai-proxy": provider.target()}).openai.chat.completions.create(model="m", messages=HELLO).usage
     assert usage.completion_tokens_details.reasoning_tokens == 7
+
+
+def test_a_client_that_leaves_after_the_text_pays_for_its_stored_context(new_route: NewRoute, new_provider: NewProvider) -> None:
+    provider = new_provider("openai")
+    provider.fault, provider.answer.prompt_tokens = "wait", 300_000
+    route = new_route(budgeted(provider.target("responses"), 1_000_000))
+    consumer = new_consumer(route.gateway)
+    with route.openai.responses.create(model="m", input="Hello", stream=True, extra_headers=consumer) as events:
+        next(event for event in events if event.type == "response.output_text.delta")
+
+    # The log record shows that the gateway has noticed.
+    assert route.statistics()[0]["is_estimated"]
+    provider.released.set()
+    wait_for("the usage counts", lambda: used(route, consumer) == 300_012)
+
+
+@pytest.mark.parametrize("size", [10, 4_300_000], ids=["without usage", "too large to read"])
+def test_a_stream_whose_usage_was_not_read_costs_its_reservation(new_route: NewRoute, lab: Lab, size: int) -> None:
+    usage = {"input_tokens": 1, "output_tokens": 1} if size > 10 else None
+    last = {"type": "response.completed", "response": {"output": [{"result": "A" * size}], "usage": usage}}
+    body = formats.event({"type": "response.output_text.delta", "delta": "Hello"}) + formats.event(last)
+    route = preserving(new_route, MockServer(lab, lambda _: Reply(body, headers={"Content-Type": EVENTS})).url)
+    consumer = new_consumer(route.gateway)
+    assert route.post('{"max_output_tokens":500}', **consumer).body == body
+    wait_for("the reservation counts", lambda: used(route, consumer) == 7 + 500)
+
+
+@pytest.mark.parametrize("streams", [False, True])
+def test_a_usage_of_zero_is_a_usage(new_route: NewRoute, lab: Lab, streams: bool) -> None:
+    refusal = {"type": "message_delta", "usage": {"input_tokens": 0, "output_tokens": 0}}
+    reply = Reply(formats.event(refusal) if streams else refusal, headers={"Content-Type": EVENTS if streams else JSON})
+    route = preserving(new_route, MockServer(lab, lambda _: reply).url)
+    consumer = new_consumer(route.gateway)
+    assert route.post('{"max_tokens":32000}', **consumer).status == 200
+    wait_for("only the estimate of the prompt counts", lambda: used(route, consumer) == 5)
+
+
+def test_a_budget_rejects_work_that_runs_after_the_response(new_route: NewRoute, new_provider: NewProvider, lab: Lab) -> None:
+    server = MockServer(lab, lambda _: Reply({"data": []}))
+    preserved, converted = (preserving(new_route, server.url), new_route(budgeted(new_provider("openai").target("responses"), 1000)))
+    consumer = new_consumer(preserved.gateway)
+    for route in [preserved, converted]:
+        with pytest.raises(openai.BadRequestError, match="'background' must be false"):
+            route.openai.responses.create(model="m", input="Hello", background=True, extra_headers=consumer)
+    with pytest.raises(openai.BadRequestError, match="batches are not allowed"):
+        preserved.openai.batches.create(input_file_id="f", endpoint="/v1/responses", completion_window="24h", extra_headers=consumer)
+    assert not server.received
+    assert preserved.gateway.request("GET", f"/{preserved.name}/v1/batches", None, consumer).status == 200

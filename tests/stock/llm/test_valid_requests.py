@@ -3,7 +3,7 @@
 import openai
 import pytest
 from clients import HELLO, NewProvider, NewRoute, Route
-from harness import Response
+from harness import Response, wait_for
 from providers import Provider
 
 OMITTED = "X-Troop-Omitted-Fields"
@@ -132,3 +132,33 @@ def test_clients_learn_nothing_about_the_account(new_route: NewRoute, new_provid
         response = route.post({"messages": HELLO}, **own_key)
         shown = [b"sk-ab" in response.body, *(name in response.headers for name in provider.response_headers)]
         assert (response.status, shown) == (401, [bool(own_key)] * 3)
+
+
+def test_the_operator_learns_why_the_key_was_rejected(new_route: NewRoute, new_provider: NewProvider) -> None:
+    provider = new_provider("openai")
+    provider.status, provider.fixed = (403, provider.error("The region of key-openai is not supported"))
+    route = new_route({"ai-proxy": provider.target()})
+    assert b"region" not in route.post({"messages": HELLO}).body
+    wait_for("the reason is logged", lambda: "The region of [hidden] is not supported" in route.gateway.log())
+
+
+@pytest.mark.parametrize(("kind", "name"), [("anthropic", "m"), ("bedrock", "eu.anthropic.claude-sonnet-4-6")])
+def test_claude_never_gets_top_p_with_a_temperature(new_route: NewRoute, new_provider: NewProvider, kind: str, name: str) -> None:
+    provider = new_provider(kind)
+    route = new_route({"ai-proxy": provider.target(name=name)})
+    for options, omitted in [({"temperature": 0.5, "top_p": 0.875}, "top_p"), ({"temperature": None, "top_p": 0.875}, None)]:
+        response = route.post({"messages": HELLO} | options)
+        assert (response.status, response.headers.get("X-Troop-Omitted-Fields")) == (200, omitted)
+        assert (b"0.875" in provider.requests[-1].body) != bool(omitted)
+
+
+def test_the_decorator_leaves_only_real_embeddings_alone(new_route: NewRoute, new_provider: NewProvider) -> None:
+    provider, decorator = (new_provider("openai"), {"ai-prompt-decorator": {"prompts": {"prepend": [{"content": "Be brief"}]}}})
+    new_route({"ai-proxy": provider.target("embeddings")} | decorator).openai.embeddings.create(model="m", input="Hello", dimensions=3)
+
+    # These routes would send the request to the Responses API, without the added message.
+    for route_type in ["llm/v1/responses", "preserve"]:
+        route = new_route({"ai-proxy": provider.target("responses") | {"route_type": route_type}} | decorator)
+        with pytest.raises(openai.NotFoundError, match="serves embeddings"):
+            route.openai.embeddings.create(model="m", input="Hello")
+    assert [request.json()["input"] for request in provider.requests] == ["Hello"]

@@ -96,6 +96,7 @@
 //! - A message's `name` comes before its text, and an assistant's empty message is left out.
 //! - Arguments that aren't JSON are sent as `{"invalid_json": "..."}`.
 //! - A `temperature` above 1 becomes 1 for Anthropic and Bedrock.
+//! - Claude rejects `top_p` together with `temperature`, so `top_p` is then left out like a hint.
 //! - If a request allows no tools, Bedrock gets earlier calls and their results as text.
 //! - After a conversion or with several targets, Gemini gets its placeholder for signatures.
 //!
@@ -103,8 +104,14 @@
 //! `allowed_client_headers`. Otherwise it gets a 400, after which the SDK sends whole histories.
 //!
 //! # Models
-//! With `model.name`, clients can only use this model. Options such as `temperature` replace those
-//! of clients, except while a model of Anthropic thinks, as it would reject them.
+//! With `model.name`, clients can only use this model. Fields that name more models get a 400:
+//! `fallbacks`, `models`, and the `model` of a tool such as Anthropic's advisor. Options that
+//! change the provider's price, such as `speed` and `service_tier`, are passed on, but count at the
+//! configured prices. To forbid them, remove them with
+//! [request-transformer](request-transformer.md).
+//!
+//! Configured options such as `temperature` replace those of clients, except while a model of
+//! Anthropic thinks, as it would reject them.
 //!
 //! `max_tokens` is a limit: clients can ask for less, but not for several answers. If it lowers a
 //! client's value, a thinking budget is lowered to half of it, but not below 1,024. If even that
@@ -134,10 +141,11 @@
 //! credentials and consumers.
 //!
 //! Clients don't get the headers that name your account, nor the text of a provider's 401 or 403,
-//! which can quote your key.
+//! which can quote your key. Except with `preserve`, the error log has that text without the key.
 //!
 //! With `allow_override`, clients can use their own API key. With it, they can also send
-//! `OpenAI-Organization`, `OpenAI-Project`, `anthropic-workspace-id` and `anthropic-beta`.
+//! `OpenAI-Organization`, `OpenAI-Project`, `anthropic-workspace-id` and `anthropic-beta`. A header
+//! in which an authentication plugin has looked for its credential never counts as such a key.
 //!
 //! # Statistics
 //! With `log_statistics`, log records contain the model, the tokens, the cost and any `failures`,

@@ -40,17 +40,25 @@
 //! | Afterwards, a request with | Counts as |
 //! |---|---|
 //! | Usage in its response | That usage |
-//! | No usage, or a stream that the provider breaks off | The estimates of prompt and text |
-//! | A client that leaves before the usage | All that it has reserved |
-//! | A response that Troop can't read, or `background` | All that it has reserved |
+//! | A stream that the provider breaks off | The estimates of prompt and text |
+//! | No usage that Troop can read, as in an event above 4 MiB | At least what it has reserved |
 //! | An error status of the provider, no connection, or a cached response | Nothing |
 //!
-//! A model can reason without showing it, so the text that was sent says little about the cost of
-//! an answer that a client cancels. Log records still have the estimate.
+//! If a client cancels a stream of server-sent events or a converted one, Troop reads on for up to
+//! 3 seconds to get the usage. If the model takes longer, the reservation counts, because a model
+//! can reason without showing it. A reservation doesn't include context that the provider has
+//! stored, nor the real size of files, so such a request can count for less than it costs. Log
+//! records have the estimate at the time when the client left.
+//!
+//! A used-up budget of cost still allows models without prices. Except with `preserve`, any budget
+//! allows requests that only count tokens.
 //!
 //! Requests count in the window in which they start. Costs are rounded up to millionths. Calls of
-//! the AI transformers count too. WebSockets can't be counted, and are rejected. See
+//! the AI transformers count too. See
 //! [what happens if nodes fail](../cluster.md#rate-limits-across-nodes).
+//!
+//! WebSockets, batches and `background: true` can't be counted, and are rejected. With `preserve`,
+//! other work that goes on after the response, such as fine-tuning, only counts as its reservation.
 //!
 //! # Policies
 //! All policies whose conditions match apply. Their requests share a budget, unless conditions have
@@ -82,6 +90,7 @@
 //!
 //! | Status | Reason |
 //! |---|---|
+//! | 400 | The request starts a batch, or has `background: true` |
 //! | 429 | A budget has too little left. `Retry-After` says when to try again. |
 //!
 //! If that is more than a minute away, the message says so too, and `X-Should-Retry: false` makes

@@ -143,6 +143,11 @@ impl ReservedTokens {
         let (now, mut headers) = (Moment::from(SystemTime::now()), Headers::new());
         let (provider, cost) = (model.provider, model.cost_of(request.estimate));
         for (limit, counter) in client.limits(provider, &request.model) {
+            if limit.unit == UsageUnit::Cost && !model.has_prices() {
+                // Even a budget that is overspent has room for what costs nothing.
+                continue;
+            }
+
             let needed = limit.unit.amount(request.estimate, cost);
             let meter = BudgetMeter::new(limit, x);
             let taken = limit.budget.reserve(counter, needed, now).await;
@@ -167,6 +172,11 @@ impl ReservedTokens {
         }
         x.shared::<RequestBudgets>().headers = headers;
         Ok(reserved)
+    }
+
+    /// Whether no budget counts the call.
+    pub fn is_empty(&self) -> bool {
+        self.costs.is_empty()
     }
 
     pub fn settle(mut self, tokens: Tokens, cost: f64) {

@@ -107,6 +107,21 @@ pub struct LlmAuthConfig {
     pub allow_override: bool,
 }
 
+impl LlmAuthConfig {
+    /// The configured API keys, without a scheme such as `Bearer`.
+    pub(super) fn keys(&self) -> Vec<&str> {
+        let values = [
+            &self.header_value,
+            &self.param_value,
+            &self.aws_access_key_id,
+        ];
+        let values = values.into_iter().flatten();
+        values
+            .filter_map(|value| value.split_whitespace().next_back())
+            .collect()
+    }
+}
+
 /// API keys are never logged.
 impl fmt::Debug for LlmAuthConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

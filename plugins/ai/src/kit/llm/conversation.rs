@@ -14,14 +14,17 @@ use bytes::Bytes;
 use memchr::memchr;
 use memchr::memmem::{self, Finder};
 use serde_json::{Map, Value};
-use troop_http::Response;
+use troop_http::{Response, query};
 use troop_kit::json::{
     EditedChunk, JsonPlace, JsonScanner, ScanFailure, ScannedPlace, ValueEditor, quoted, unquoted,
 };
 use troop_kit::seal::{MAX_SEALED, SealKeys, SealKind};
+use troop_model::PluginRow;
 use troop_plugin::{Exchange, Reply};
 use uuid::Uuid;
 
+/// The name of the plugin whose ID is the key of seals.
+const SEALING_PLUGIN: &str = "ai-proxy-advanced";
 /// What comes before a seal.
 const MARK: &str = "troop-";
 /// Maximum length of what stays visible of an ID, such as `resp_`.
@@ -167,6 +170,38 @@ fn split_sealed(text: &str) -> Option<(&str, &str)> {
     Some(rest.split_once('.').unwrap_or((rest, "")))
 }
 
+/// Whether the gateway has issued this value, rather than a provider.
+pub fn is_sealed(text: &str) -> bool {
+    split_sealed(text).is_some()
+}
+
+/// Puts the provider's own ID into a path such as `/responses/ID/cancel`, if the ID there was
+/// sealed for this client. Such requests come through a route with `preserve`, so the seal is that
+/// of another route's plugin.
+pub fn restore_path(x: &mut Exchange) {
+    let Some((start, rest)) = x.upstream.target.split_once("/responses/") else {
+        return;
+    };
+    let (id, end) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    if !is_sealed(id) {
+        return;
+    }
+
+    let (owner, plugins) = (owner(x), x.configuration.all::<PluginRow>());
+    let mut sealing = plugins.iter().filter(|row| row.name == SEALING_PLUGIN);
+    let opened = sealing.find_map(|row| {
+        let conversations = Conversations::new(row.id, std::iter::empty());
+        conversations.open(id, &owner)
+    });
+    let Some(opened) = opened else {
+        tracing::debug!("the ID in the path wasn't sealed for this client");
+        return;
+    };
+
+    let target = format!("{start}/responses/{}{end}", query::encode(&opened.original));
+    x.upstream.target = target.into();
+}
+
 /// Who alone can continue the conversations that this request starts. All clients that aren't
 /// identified count as one.
 pub fn owner(x: &Exchange) -> Vec<u8> {
@@ -225,6 +260,8 @@ pub struct StateSealer {
     /// The last ID that was sealed, and the result, both in quotes. Nearly all events of a stream
     /// only repeat the ID of the item that they add to.
     last_id: Option<(Finder<'static>, String)>,
+    /// The position within an event that arrives in parts, because it is too large to be held.
+    large_event: JsonScanner<StatePlace>,
 }
 
 impl StateSealer {
@@ -234,6 +271,7 @@ impl StateSealer {
             account,
             owner,
             last_id: None,
+            large_event: JsonScanner::default(),
         }
     }
 
@@ -263,6 +301,19 @@ impl StateSealer {
         edit(&mut scanner, event, start, |place, text| {
             self.seal(place, text)
         })
+    }
+
+    /// Like [`StateSealer::seal_event`], for the first or a further part of a large event.
+    pub fn seal_large_event(&mut self, part: &[u8], is_continued: bool) -> Option<Vec<u8>> {
+        let (mut scanner, start) = match is_continued {
+            true => (std::mem::take(&mut self.large_event), 0),
+            false => (JsonScanner::default(), memchr(b'{', part).unwrap_or(0)),
+        };
+        let sealed = edit(&mut scanner, part, start, |place, text| {
+            self.seal(place, text)
+        });
+        self.large_event = scanner;
+        sealed
     }
 
     fn seal(&mut self, place: StatePlace, text: &str) -> Option<String> {

@@ -74,6 +74,16 @@ pub fn is_from_anthropic_client(x: &Exchange) -> bool {
     x.request.headers.contains("anthropic-version") && !is_other_api
 }
 
+/// In `x.shared`, if a plugin has left a prompt as it is because the path asks for embeddings. Some
+/// routes serve any path, and must not let a model answer such a request.
+#[derive(Default)]
+pub struct OnlyEmbeddings;
+
+/// Whether a path is that of the API for embeddings.
+pub fn is_for_embeddings(path: &str) -> bool {
+    ModelEndpoint::of_path(path).is_some_and(|at| at.format == ApiFormat::Embeddings)
+}
+
 /// A request for the list of models, or for one of its entries.
 #[derive(Clone, Copy)]
 pub enum ModelLookup<'a> {

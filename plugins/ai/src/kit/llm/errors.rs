@@ -100,6 +100,18 @@ pub fn hide_credentials_error(response: &mut Response, client: ApiFormat) {
     set_body(response, &error);
 }
 
+/// The start of the message in an error, for the log. These secrets are taken out of it.
+pub fn loggable_message(body: &[u8], secrets: &[&str]) -> Option<String> {
+    let error = Json::parse(body)?;
+    let mut text = message(&error)?;
+    for secret in secrets {
+        text = text.replace(secret, "[hidden]");
+    }
+
+    // After its first line, AWS quotes the signed request with its session token.
+    Some(format!("{:.300}", text.lines().next()?))
+}
+
 /// Converts the error of a provider, which has this body.
 pub fn convert_provider_error(response: &mut Response, body: &[u8], client: ApiFormat) {
     let error = Json::parse(body).unwrap_or_default();

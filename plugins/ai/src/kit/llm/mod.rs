@@ -138,7 +138,14 @@ fn is_ambiguous(request: &Map<String, Value>) -> bool {
         "suffix",
         "system",
     ];
-    let options = ["background", "model", "stream", "stream_options"];
+    let options = [
+        "background",
+        "fallbacks",
+        "model",
+        "models",
+        "stream",
+        "stream_options",
+    ];
     let names = [
         &prompts[..],
         &options,

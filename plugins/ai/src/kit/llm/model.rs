@@ -159,6 +159,18 @@ impl LlmModel {
         })
     }
 
+    /// Whether any kind of token costs something.
+    pub(super) fn has_prices(&self) -> bool {
+        let options = &self.options;
+        let prices = [
+            options.input_cost,
+            options.output_cost,
+            options.cache_read_cost,
+            options.cache_write_cost,
+        ];
+        prices.into_iter().flatten().any(|price| price > 0.0)
+    }
+
     pub(super) fn cost_of(&self, tokens: Tokens) -> f64 {
         let options = &self.options;
         let parts = [

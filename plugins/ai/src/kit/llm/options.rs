@@ -101,6 +101,22 @@ impl LlmModel {
         }
     }
 
+    /// Claude rejects a request with both `temperature` and `top_p`, which clients of other APIs
+    /// often send. A configured `top_p` stays.
+    pub(super) fn omit_competing_top_p(
+        &self,
+        request: &mut JsonFields<'_>,
+        omitted: &mut OmittedFields,
+    ) {
+        let has_both = ["temperature", "top_p"]
+            .into_iter()
+            .all(|name| request.get(name).is_some_and(|value| value != "null"));
+        if has_both && self.options.top_p.is_none() && self.may_be_claude(request) {
+            request.remove("top_p");
+            omitted.add("top_p");
+        }
+    }
+
     fn may_be_claude(&self, request: &JsonFields<'_>) -> bool {
         let model = request.get("model").unwrap_or_default();
         self.provider == "anthropic" || (self.provider == "bedrock" && model.contains("anthropic"))

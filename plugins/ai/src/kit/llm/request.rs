@@ -27,6 +27,13 @@ const NESTED_LENGTHS: [&str; 3] = [
 ];
 /// The fields that ask for several answers.
 pub const CHOICE_FIELDS: [&str; 3] = ["n", "best_of", "n_cmpl"];
+/// The fields with which Anthropic, OpenRouter and LiteLLM let clients name more models.
+const MODEL_LISTS: [&str; 4] = [
+    "fallbacks",
+    "models",
+    "context_window_fallbacks",
+    "content_policy_fallbacks",
+];
 
 #[derive(Default)]
 pub struct ModelRequest {
@@ -35,6 +42,8 @@ pub struct ModelRequest {
     /// `None` if it wasn't read.
     pub body: Option<Bytes>,
     pub model: Option<String>,
+    /// The path of a field besides `model` that names a model, if there is one.
+    pub other_model: Option<String>,
     pub streams: bool,
     /// Whether it has `stream_options.include_usage`.
     pub wants_usage: bool,
@@ -49,7 +58,7 @@ pub struct ModelRequest {
     pub more_prompts: u64,
     /// Whether other targets may have written its history.
     pub is_balanced: bool,
-    /// Whether a budget applies to it. This is only set with `preserve`.
+    /// Whether a budget applies to it.
     pub has_budget: bool,
 }
 
@@ -78,6 +87,7 @@ impl ModelRequest {
         Self {
             body: Some(body),
             model: fields["model"].as_str().map(str::to_owned),
+            other_model: other_model(&fields),
             streams: fields["stream"] == true,
             wants_usage: fields["stream_options"]["include_usage"] == true,
             estimated_prompt: size.div_ceil(TOKEN_BYTES),
@@ -124,6 +134,40 @@ impl ModelRequest {
                 "must be an object with names in lower case",
             )),
         }
+    }
+}
+
+/// The path of the first field that makes the provider run another model than the one in `model`.
+fn other_model(request: &Value) -> Option<String> {
+    let is_set = |name: &&str| match &request[*name] {
+        Value::Array(models) => !models.is_empty(),
+        other => !other.is_null(),
+    };
+    if let Some(name) = MODEL_LISTS.into_iter().find(is_set) {
+        return Some(name.to_owned());
+    }
+
+    let mut tools = request["tools"].as_array().into_iter().flatten();
+    match tools.position(|tool| tool["model"].is_string()) {
+        Some(at) => Some(format!("tools[{at}].model")),
+        None => model_of_inline_tool(&request["messages"]).map(|path| format!("messages{path}")),
+    }
+}
+
+/// Anthropic's clients can also define a tool within a message.
+fn model_of_inline_tool(value: &Value) -> Option<String> {
+    match value {
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
+            .find_map(|(at, item)| Some(format!("[{at}]{}", model_of_inline_tool(item)?))),
+        _ if value["type"] == "tool_definition" => value["definition"]["model"]
+            .is_string()
+            .then(|| ".definition.model".to_owned()),
+        Value::Object(fields) => fields
+            .iter()
+            .find_map(|(name, field)| Some(format!(".{name}{}", model_of_inline_tool(field)?))),
+        _ => None,
     }
 }
 

@@ -25,6 +25,20 @@ use super::tokens::{MAX_TOKENS, TokenMeter, Tokens};
 
 /// Maximum length of a model's name, in bytes. Bedrock's ARNs can be this long.
 const MAX_NAME: usize = 2048;
+/// The ends of the paths at which providers accept batches, whose models run after the response.
+const BATCH_PATHS: [&str; 7] = [
+    // OpenAI and Anthropic
+    "/batches",
+    // Mistral
+    "/batch/jobs",
+    // Gemini and Vertex AI
+    ":batchGenerateContent",
+    ":asyncBatchEmbedContent",
+    "/batchPredictionJobs",
+    // Bedrock
+    "/model-invocation-job",
+    "/async-invoke",
+];
 
 pub struct ModelTarget {
     /// ID of the plugin row.
@@ -130,6 +144,10 @@ impl ModelTarget {
     ) -> Result<ProviderRequest, Reply> {
         let name = self.model_name(request)?;
         let target = self.path_and_query(name, request, client_target);
+        if request.has_budget {
+            require_usage_in_response(request, &target)?;
+        }
+
         let runs_model = !only_counts_tokens(&target);
         let headers = self.model.headers().into_iter();
         let mut prepared = ProviderRequest {
@@ -280,6 +298,14 @@ impl ModelTarget {
                 "must be 1, as the gateway limits the tokens",
             ));
         }
+        let has_fixed_model = self.model.name.is_some() || options.azure_deployment_id.is_some();
+        if let Some(field) = request.other_model.as_ref().filter(|_| has_fixed_model) {
+            return Err(errors::invalid_field(
+                field,
+                "is not allowed, as the gateway chooses the model",
+            ));
+        }
+
         let mut body = edit(request.body.as_deref().unwrap_or_default())?;
         if options.vertex().is_some() && !name.contains('/') {
             body.set_text("model", &format!("google/{name}"));
@@ -337,6 +363,7 @@ impl ModelTarget {
         let omitted = &mut prepared.omitted;
         let mut body = self.configured(request, name, omitted)?;
         if self.converts(request) {
+            self.model.omit_competing_top_p(&mut body, omitted);
             converted = self.convert(request.endpoint.format, &body.edited(), omitted)?;
             body = edit(converted.as_bytes())?;
             let length = self.model.length_field(self.provider, &body);
@@ -402,7 +429,29 @@ impl ModelTarget {
     }
 }
 
-fn path_of(target: &str) -> &str {
+/// Rejects a request whose model only runs after the provider has responded, as no budget could
+/// count its tokens. `target` is the provider's path and query.
+fn require_usage_in_response(request: &ModelRequest, target: &str) -> Result<(), Reply> {
+    if request.is_background {
+        return Err(errors::invalid_field(
+            "background",
+            "must be false, as a budget can't count the tokens of such a response",
+        ));
+    }
+
+    // Requests that list batches have the same paths, but no body.
+    let has_body = request.body.as_ref().is_some_and(|body| !body.is_empty());
+    let path = query::decode(path_of(target).trim_end_matches('/'));
+    if has_body && BATCH_PATHS.iter().any(|end| path.ends_with(end)) {
+        return Err(super::rejection(
+            400,
+            "batches are not allowed, as a budget can't count their tokens",
+        ));
+    }
+    Ok(())
+}
+
+pub fn path_of(target: &str) -> &str {
     target.split_once('?').map_or(target, |(path, _)| path)
 }
 

@@ -27,6 +27,9 @@ const USAGE_PATHS: [&str; 10] = [
     "x_groq.usage",
 ];
 
+/// The counts by which a usage of zero differs from one in an unknown format.
+const PROMPT_COUNTS: [&str; 3] = ["prompt_tokens", "input_tokens", "inputTokens"];
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tokens {
     /// Includes those that were read from the provider's cache, or written to it.
@@ -151,6 +154,8 @@ impl Tokens {
 pub struct TokenMeter {
     /// Counts that weren't reported are 0.
     pub reported: Tokens,
+    /// Whether the provider has reported the usage, even if that is zero.
+    pub has_usage: bool,
     pub estimated_prompt: u64,
     /// The size of the generated text so far.
     pub generated_bytes: u64,
@@ -191,6 +196,7 @@ impl TokenMeter {
         // its count of the answer is a placeholder
         if response["type"].text() == "message_start" {
             self.reported.completion = 0;
+            self.has_usage = false;
         }
     }
 
@@ -215,11 +221,8 @@ impl TokenMeter {
             .merged(message, u64::max)
             .plus(others);
         self.reported = self.reported.merged(tokens, u64::max);
-    }
-
-    /// Whether the provider has reported any tokens.
-    pub fn has_usage(&self) -> bool {
-        self.reported.total() > 0
+        self.has_usage |=
+            tokens.total() > 0 || PROMPT_COUNTS.iter().any(|name| usage[*name].is(0_u64));
     }
 
     /// The reported counts, with estimates for the missing ones.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use troop_http::Body;
 use troop_kit::form;
 use troop_kit::llm_usage::add_log_field;
 use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
@@ -15,9 +16,11 @@ use super::call::{self, CallPlan, CallResponse, ModelCall, ProxyState};
 use super::headers::{self, ProviderHeaders};
 use super::{ModelProxy, response};
 use crate::kit::llm::budgets::ReservedTokens;
-use crate::kit::llm::errors;
+use crate::kit::llm::convert::ApiFormat;
+use crate::kit::llm::endpoint::{ModelOperation, OnlyEmbeddings, is_for_embeddings};
 use crate::kit::llm::request::ModelRequest;
-use crate::kit::llm::target::{ModelTarget, ProviderRequest};
+use crate::kit::llm::target::{ModelTarget, ProviderRequest, path_of};
+use crate::kit::llm::{errors, rejection};
 
 pub struct ModelAttempts {
     proxy: Arc<ModelProxy>,
@@ -55,7 +58,7 @@ impl ModelAttempts {
             retries: balancer.map_or(0, |balancer| balancer.config.retries),
             client_target: (*x.upstream.target).to_owned(),
             targets: targets.into_iter(),
-            headers: ProviderHeaders::new(&mut x.request.headers),
+            headers: ProviderHeaders::new(x),
             owner,
             proxy,
             request,
@@ -90,7 +93,17 @@ impl ModelAttempts {
         let request = target
             .prepare(&self.request, &self.client_target, needs_usage)
             .await?;
-        let reserved = match needs_usage {
+
+        let embeds = match target.preserves {
+            true => is_for_embeddings(path_of(&request.target)),
+            false => target.provider == ApiFormat::Embeddings,
+        };
+        if !embeds && x.find_shared::<OnlyEmbeddings>().is_some() {
+            return Err(rejection(404, "no model of this route serves embeddings"));
+        }
+
+        let is_free = self.request.endpoint.operation == ModelOperation::CountTokens;
+        let reserved = match needs_usage && !is_free {
             true => ReservedTokens::reserve(x, &target.model, &request).await?,
             false => ReservedTokens::default(),
         };
@@ -119,7 +132,6 @@ impl ModelAttempts {
             needs_usage,
             sends_usage: request.sends_usage,
             streams: self.request.streams,
-            is_background: self.request.is_background,
         });
         if needs_usage || !target.preserves {
             x.request.headers.remove("accept-encoding");
@@ -232,12 +244,17 @@ impl ModelAttempts {
     fn hide_credentials_error(&self, x: &mut Exchange, plan: &CallPlan) {
         let status = x.response.status;
         if matches!(status, 401 | 403) && !self.headers.uses_own_key {
-            let provider = self.proxy.target(plan.target).model.provider;
-            let request_id = x.request_id.as_str();
+            let model = &self.proxy.target(plan.target).model;
+            let (provider, request_id) = (model.provider, x.request_id.as_str());
+            let reason = match &x.response.body {
+                Body::Bytes(body) => errors::loggable_message(body, &model.auth.keys()),
+                _ => None,
+            };
             tracing::warn!(
                 request_id,
                 provider,
                 status,
+                reason,
                 "the provider has rejected the gateway's credentials"
             );
             errors::hide_credentials_error(&mut x.response, plan.client);

@@ -148,6 +148,12 @@ impl ModelBalancer {
         matches!(&*self.config.algorithm, "lowest-usage" | "lowest-latency")
     }
 
+    /// Whether all requests with these headers go to the same target.
+    pub fn hashes(&self, headers: &Headers) -> bool {
+        self.config.algorithm == "consistent-hashing"
+            && headers.get(&self.config.hash_on_header).is_some()
+    }
+
     pub fn fails_over(&self, failure: &str, was_sent: bool) -> bool {
         self.config.lists(failure) && (!was_sent || self.config.lists("non_idempotent"))
     }

@@ -1,9 +1,10 @@
 //! Logs and settles the use of a model, however the call ends.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use troop_kit::llm_usage::{EmbeddingsRequest, LlmUsage, add_log_field};
@@ -12,12 +13,16 @@ use troop_plugin::Exchange;
 use super::ModelProxy;
 use super::balancer::{ActiveRequest, CallResult};
 use super::observed::ObservedBody;
-use super::response;
+use super::response::{self, ProviderStream};
 use crate::kit::llm::budgets::ReservedTokens;
 use crate::kit::llm::conversation::StateSealer;
 use crate::kit::llm::convert::ApiFormat;
-use crate::kit::llm::stream::relay::{StreamRelay, StreamState};
+use crate::kit::llm::stream::relay::StreamState;
 use crate::kit::llm::tokens::{TokenMeter, Tokens};
+
+/// How long a stream is still read for its usage after the client has left. The model works on
+/// meanwhile, so this is short.
+const USAGE_WAIT: Duration = Duration::from_secs(3);
 
 /// In `x.shared`, once a request has a target.
 #[derive(Default)]
@@ -55,7 +60,6 @@ pub struct CallPlan {
     pub needs_usage: bool,
     pub sends_usage: bool,
     pub streams: bool,
-    pub is_background: bool,
 }
 
 pub enum CallResponse {
@@ -66,13 +70,16 @@ pub enum CallResponse {
     /// With its text, if that is logged.
     Whole(TokenMeter, Option<String>),
     Observed(Rc<RefCell<ObservedBody>>),
-    Stream(Rc<RefCell<StreamRelay>>),
+    Stream(Rc<RefCell<ProviderStream>>),
 }
 
 impl ProxyState {
     pub fn has_stream_ended(&self) -> bool {
         let response = self.call.as_ref().map(|call| &call.response);
-        matches!(response, Some(CallResponse::Stream(relay)) if !relay.borrow().progress.is_open())
+        let Some(CallResponse::Stream(stream)) = response else {
+            return false;
+        };
+        !stream.borrow().relay.progress.is_open()
     }
 }
 
@@ -84,6 +91,20 @@ impl CallPlan {
             estimated_prompt: self.estimate.prompt.max(self.runs_model.into()),
             ..TokenMeter::default()
         }
+    }
+
+    /// Settles the budgets. Unless the provider has reported the usage or has failed, at least the
+    /// reservation counts: reasoning is often hidden, so the text says little about the cost.
+    fn settle(&self, reserved: ReservedTokens, mut tokens: Tokens, keeps_reservation: bool) {
+        if keeps_reservation {
+            tokens.completion = tokens.completion.max(self.estimate.completion);
+            tracing::debug!(
+                tokens = tokens.total(),
+                "the usage is unknown, so the reservation counts"
+            );
+        }
+        let model = &self.proxy.target(self.target).model;
+        reserved.settle(tokens, model.cost_of(tokens));
     }
 
     pub fn sealer(&self) -> Option<StateSealer> {
@@ -99,43 +120,67 @@ struct CallOutcome {
     /// The text of the response, if it is logged.
     payload: Option<String>,
     state: StreamState,
-    /// Whether the model may have generated much more than the gateway has seen. Reasoning is often
-    /// hidden, so a client could otherwise get it for free by leaving just before the usage.
-    may_hide_tokens: bool,
+    /// Whether the usage of the whole response was read.
+    has_usage: bool,
 }
 
 impl CallResponse {
-    fn outcome(self, plan: &CallPlan) -> CallOutcome {
-        let is_unreadable = |meter: &TokenMeter| !meter.has_usage() && meter.generated_bytes == 0;
-        let (meter, payload, state, may_hide_tokens) = match self {
-            Self::Missing => (plan.meter(), None, StreamState::Open, true),
-            Self::Free => (TokenMeter::default(), None, StreamState::Ended, false),
-            Self::Whole(meter, payload) => {
-                let is_hidden = is_unreadable(&meter) || (plan.is_background && !meter.has_usage());
-                (meter, payload, StreamState::Ended, is_hidden)
-            }
+    fn outcome(&self, plan: &CallPlan) -> CallOutcome {
+        let (meter, payload, state, has_usage) = match self {
+            Self::Missing => (plan.meter(), None, StreamState::Open, false),
+            Self::Free => (TokenMeter::default(), None, StreamState::Ended, true),
+            Self::Whole(meter, payload) => (
+                meter.clone(),
+                payload.clone(),
+                StreamState::Ended,
+                meter.has_usage,
+            ),
             Self::Observed(body) => {
                 let (meter, has_ended) = (body.borrow().meter(), body.borrow().has_ended);
-                let is_hidden =
-                    is_unreadable(&meter) || (!has_ended && meter.reported.completion == 0);
-                (meter, None, StreamState::Ended, is_hidden)
+                let has_usage = meter.has_usage && (has_ended || meter.reported.completion > 0);
+                (meter, None, StreamState::Ended, has_usage)
             }
-            Self::Stream(relay) => {
-                let progress = &mut relay.borrow_mut().progress;
-                let is_cut =
-                    (progress.is_open() || plan.is_background) && !progress.has_final_usage();
-                let is_hidden = is_cut || is_unreadable(&progress.meter);
+            Self::Stream(stream) => {
+                let progress = &mut stream.borrow_mut().relay.progress;
                 let payload = progress.text.take().map(chat_payload);
-                (progress.meter.clone(), payload, progress.state, is_hidden)
+                let has_usage = progress.has_final_usage();
+                (progress.meter.clone(), payload, progress.state, has_usage)
             }
         };
         CallOutcome {
             meter,
             payload,
             state,
-            may_hide_tokens,
+            has_usage,
         }
     }
+}
+
+/// Reads on in a stream whose client has left, and then settles its budgets. The estimate knows
+/// nothing of stored context and little of files, so a client could otherwise get these almost for
+/// free by leaving between the end of the text and the usage.
+async fn settle_abandoned(
+    stream: Rc<RefCell<ProviderStream>>,
+    plan: Rc<CallPlan>,
+    reserved: ReservedTokens,
+) {
+    let read_to_end = async {
+        while stream.borrow().relay.progress.is_open() {
+            let Some(Ok(_)) = poll_fn(|cx| stream.borrow_mut().poll_chunk(cx)).await else {
+                break;
+            };
+        }
+    };
+    if tokio::time::timeout(USAGE_WAIT, read_to_end).await.is_err() {
+        tracing::debug!("canceling the stream of a client that has left");
+    }
+
+    let progress = &stream.borrow().relay.progress;
+    plan.settle(
+        reserved,
+        progress.meter.tokens(),
+        !progress.has_final_usage(),
+    );
 }
 
 /// Ends the call whose response the client gets.
@@ -157,7 +202,7 @@ pub fn end(x: &mut Exchange) -> bool {
         meter,
         payload,
         state,
-        may_hide_tokens,
+        has_usage,
     } = call.response.outcome(plan);
     let is_estimated = meter.tokens() != meter.reported;
     if let (StreamState::Failed(status), None) = (state, &call.failure) {
@@ -172,16 +217,17 @@ pub fn end(x: &mut Exchange) -> bool {
     let (tokens, mut usage) = (meter.tokens(), target.usage(&plan.model, &meter));
     usage.latency = started.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
 
-    // A client doesn't pay for the longest possible answer if the provider has failed.
-    let mut charged = tokens;
-    if may_hide_tokens && call.failure.is_none() {
-        charged.completion = charged.completion.max(plan.estimate.completion);
-        tracing::debug!(
-            tokens = charged.total(),
-            "the usage is unknown, so the reservation counts"
-        );
+    match call.response {
+        CallResponse::Stream(stream)
+            if state == StreamState::Open && !has_usage && !call.reserved.is_empty() =>
+        {
+            // The reservation also counts if the node stops before the task has ended.
+            call.reserved.is_sent = true;
+            let plan = Rc::clone(&call.plan);
+            tokio::task::spawn_local(settle_abandoned(stream, plan, call.reserved));
+        }
+        _ => plan.settle(call.reserved, tokens, !has_usage && call.failure.is_none()),
     }
-    call.reserved.settle(charged, target.model.cost_of(charged));
 
     if let Some(active) = call.active {
         let is_whole = state == StreamState::Ended && call.failure.is_none();

@@ -5,6 +5,7 @@ use troop_http::Headers;
 use troop_kit::auth;
 use troop_kit::transform::headers::remove_other_spellings;
 use troop_plugin::Exchange;
+use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::forwarded::is_forwarded;
 
 use crate::kit::llm::config::LlmAuthConfig;
@@ -67,7 +68,7 @@ struct AllHeaders(Headers);
 
 /// The credentials in the headers of a request, which differ for each target.
 pub struct ProviderHeaders {
-    /// The headers before any target had set its own.
+    /// The headers before any target had set its own, without the credentials for the gateway.
     original: Headers,
     /// The names that the current target has set.
     added: Vec<String>,
@@ -77,9 +78,22 @@ pub struct ProviderHeaders {
 
 impl ProviderHeaders {
     /// Removes what identifies the client to the gateway.
-    pub fn new(headers: &mut Headers) -> Self {
-        let original = headers.clone();
-        headers.retain(|name, _| {
+    pub fn new(x: &mut Exchange) -> Self {
+        // What a plugin has accepted is no key for a provider. Headers that were set later can be.
+        let mut original = x.request.headers.clone();
+        for accepted in &x.authenticated.accepted {
+            for location in accepted.locations.iter().filter(|at| at.is_used(x)) {
+                if let CredentialLocation::Header(name) | CredentialLocation::Scheme(name, _) =
+                    location
+                {
+                    original.retain_older(accepted.headers_size, |found| {
+                        !found.eq_ignore_ascii_case(name.as_bytes())
+                    });
+                }
+            }
+        }
+
+        x.request.headers.retain(|name, _| {
             !auth::is_identity(name) && !is_in(KEYS, name) && !is_in(GATEWAY_CREDENTIALS, name)
         });
         Self {

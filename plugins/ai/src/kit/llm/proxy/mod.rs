@@ -120,6 +120,9 @@ impl ModelProxy {
         if !preserves && let Some(lookup) = ModelLookup::of(x) {
             return Err(self.list_models(lookup, self.client_format(x)));
         }
+        if preserves {
+            conversation::restore_path(x);
+        }
 
         let mut read = match preserves {
             true => ReadRequest {
@@ -128,6 +131,7 @@ impl ModelProxy {
             },
             false => self.read(x).await?,
         };
+        read.request.has_budget = x.find_shared::<RequestBudgets>().is_some();
         let mut targets = self.candidates(&read.request)?;
         read.request.is_balanced = targets.len() > 1;
         if read.has_thread && !self.keeps_threads(&targets) {
@@ -235,7 +239,7 @@ impl ModelProxy {
     }
 
     /// Leaves the targets whose account has the state that a request needs, and opens its seals.
-    /// If several accounts have the model, returns for whom the response must be sealed.
+    /// If the next request could go to another account, returns for whom to seal the response.
     fn continue_conversation(
         &self,
         x: &Exchange,
@@ -252,7 +256,10 @@ impl ModelProxy {
             .map(|at| self.target(*at).account())
             .collect();
 
-        if let Some(state) = &read.state {
+        // Hashing keeps a client with its account, unless a seal ties it to another one.
+        let is_hashed = !read.state.as_deref().is_some_and(conversation::is_sealed)
+            && (self.balancer.as_ref()).is_some_and(|balancer| balancer.hashes(&x.request.headers));
+        if let Some(state) = read.state.as_ref().filter(|_| !is_hashed) {
             let account = conversations.account_of(state, &owner, &offered)?;
             targets.retain(|at| self.target(*at).account() == account);
             tracing::debug!(
@@ -263,10 +270,8 @@ impl ModelProxy {
 
         let body = read.request.body.take();
         read.request.body = body.map(|body| conversations.restore(body, &owner));
-        Ok(offered
-            .iter()
-            .any(|account| *account != offered[0])
-            .then_some(owner))
+        let has_several = offered.iter().any(|account| *account != offered[0]);
+        Ok((has_several && !is_hashed).then_some(owner))
     }
 
     /// Only a provider with the client's format can count its tokens. If the first target has
@@ -301,10 +306,7 @@ impl ModelProxy {
         }
         let (_, fields) = super::read_with_bytes(x, max_size, NOT_JSON).await?;
         ModelRequest::check_options(&fields)?;
-        Ok(ModelRequest {
-            has_budget: true,
-            ..ModelRequest::new(body, fields.tree)
-        })
+        Ok(ModelRequest::new(body, fields.tree))
     }
 
     /// Reads the body if it is counted or may be sent twice. Only budgets require valid JSON.

@@ -175,16 +175,18 @@ async fn relay(
     });
     relay.sealer = plan.sealer();
     relay.progress.text = (target.logging.log_payloads && !target.preserves).then(String::new);
-    let relay = Rc::new(RefCell::new(relay));
-    let mut body = RelayedBody {
+    let stream = Rc::new(RefCell::new(ProviderStream {
         source: Some(std::mem::take(&mut response.body)),
-        relay: Rc::clone(&relay),
+        relay,
+    }));
+    let mut body = RelayedBody {
+        stream: Rc::clone(&stream),
         first: None,
     };
     if awaits_event {
         let first = poll_fn(|cx| body.poll_chunk(cx)).await;
         body.first = first;
-        let state = relay.borrow().progress.state;
+        let state = stream.borrow().relay.progress.state;
         if let StreamState::Failed(status) = state {
             return Err(Reply::error(
                 status,
@@ -197,24 +199,20 @@ async fn relay(
     if plan.client != target.provider {
         response.headers.set("Content-Type", "text/event-stream");
     }
-    Ok(CallResponse::Stream(relay))
+    Ok(CallResponse::Stream(stream))
 }
 
-/// The stream for the client.
-struct RelayedBody {
+/// A provider's stream. Its call shares it with the client's body, and can outlast that.
+pub struct ProviderStream {
     /// `None` after its end.
     source: Option<Body>,
-    relay: Rc<RefCell<StreamRelay>>,
-    /// A chunk that was read in advance.
-    first: Option<Result<Bytes, BodyError>>,
+    pub relay: StreamRelay,
 }
 
-impl BodySource for RelayedBody {
-    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
-        if self.first.is_some() {
-            return Poll::Ready(self.first.take());
-        }
-        let mut relay = self.relay.borrow_mut();
+impl ProviderStream {
+    /// The next chunk for the client.
+    pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        let relay = &mut self.relay;
         while let Some(source) = &mut self.source {
             let chunk = match ready!(source.poll_chunk(cx)) {
                 Some(Ok(chunk)) => relay.push(chunk),
@@ -237,9 +235,25 @@ impl BodySource for RelayedBody {
         }
         Poll::Ready(None)
     }
+}
+
+/// The stream for the client.
+struct RelayedBody {
+    stream: Rc<RefCell<ProviderStream>>,
+    /// A chunk that was read in advance.
+    first: Option<Result<Bytes, BodyError>>,
+}
+
+impl BodySource for RelayedBody {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        if self.first.is_some() {
+            return Poll::Ready(self.first.take());
+        }
+        self.stream.borrow_mut().poll_chunk(cx)
+    }
 
     fn read_ahead(&mut self, cx: &mut Context<'_>) {
-        if let Some(Body::Stream(source)) = &mut self.source {
+        if let Some(Body::Stream(source)) = &mut self.stream.borrow_mut().source {
             source.read_ahead(cx);
         }
     }

@@ -133,11 +133,16 @@ impl StreamRelay {
     fn pass(&mut self, mut chunk: Bytes) -> Bytes {
         let mut copy = (!self.events.unfinished().is_empty()).then(Vec::<u8>::new);
         let (mut input, mut unchanged) = (&chunk[..], 0);
-        while let Some(part) = self.events.decode(&mut input) {
+        while let (is_continued, Some(part)) =
+            (self.is_within_event(), self.events.decode(&mut input))
+        {
             let fate = self.progress.inspect(part);
             let sealed = match (&mut self.sealer, part) {
                 (Some(sealer), StreamPart::Event(event)) => sealer.seal_event(event.raw()),
-                _ => None,
+                (Some(sealer), StreamPart::Oversized(bytes)) => {
+                    sealer.seal_large_event(bytes, is_continued)
+                }
+                (None, _) => None,
             };
             if fate == EventFate::Sent && sealed.is_none() && copy.is_none() && self.held.is_empty()
             {
@@ -211,7 +216,11 @@ impl StreamProgress {
 
     /// Whether the provider has reported the tokens of the whole answer.
     pub fn has_final_usage(&self) -> bool {
-        (self.finish.is_some() || !self.is_open()) && self.meter.reported.completion > 0
+        match self.state {
+            // Some servers put a usage of zero into each event before the real one.
+            StreamState::Open => self.finish.is_some() && self.meter.reported.completion > 0,
+            _ => self.meter.has_usage && !self.is_unread,
+        }
     }
 
     fn converts(&self) -> bool {
