@@ -164,10 +164,10 @@ settings! {
     /// call the Admin API from these and from pages on this machine, except pages that the gateway
     /// itself serves. Their host names are allowed like `admin_allowed_hosts`.
     admin_gui_url: Vec<String> = "";
-    /// Addresses and ports of the console, or `off`. Without users, it only works on this machine,
-    /// and for clients that can also reach `admin_listen`.
-    /// Flags are the same as for `admin_listen`. By default, there is no console if `admin_listen`
-    /// is `off` or always requires a client certificate, or if the ports are in use.
+    /// Addresses and ports of the console, or `off`. While the Admin API has no users, the console
+    /// only serves browsers on this machine, and those that could also reach `admin_listen`. Flags
+    /// are the same as for `admin_listen`. By default, there is no console if `admin_listen` is
+    /// `off` or always requires a client certificate, or if the ports are in use.
     admin_gui_listen: Listeners = "127.0.0.1:8002, 127.0.0.1:8445 ssl";
     /// Path of the console, such as `/manager`.
     admin_gui_path: String = "/";
@@ -278,11 +278,12 @@ settings! {
 
     // Paths.
     /// What to do with paths that an upstream could interpret differently. `reject_traversal`
-    /// returns 400 if a path contains `..` or `.` segments after decoding, as in
-    /// `/public/..%2fadmin`, if it would match another route without path parameters, as in
-    /// `/public;x/admin`, or if a missing slash bypasses a route's plugins, as in `/publicadmin`.
-    /// `reject_separators` also rejects all other paths with an encoded slash, a backslash or a
-    /// semicolon. `allow` accepts all paths, as Kong does.
+    /// returns 400 in three cases. The path contains `..` or `.` segments after decoding, as in
+    /// `/public/..%2fadmin`. Or it would match another route without its parameters, as in
+    /// `/public;x/admin`. Or it lacks a slash: a route for `/api` with `strip_path` would send
+    /// `/apiadmin` to the upstream as `/admin`, and so bypass the plugins of a route for
+    /// `/api/admin`. `reject_separators` also rejects all other paths with an encoded slash, a
+    /// backslash or a semicolon. `allow` accepts all paths, as Kong does.
     ambiguous_paths: AmbiguousPaths = "reject_traversal" [live];
 
     // Errors.
@@ -440,7 +441,8 @@ settings! {
     encryption_keys: Vec<String> = "" [secret];
     /// How routes are matched. `expressions` lets routes use expressions, such as
     /// `http.path ^= "/api"`. With `traditional`, regular expressions can have PCRE's look-around,
-    /// backreferences and literal braces. A path that takes over 20,000 steps to match gets 404.
+    /// backreferences and literal braces. A path gets 404 if such an expression has to backtrack
+    /// more than 20,000 times for it.
     router_flavor: RouterFlavor = "traditional_compatible";
     /// How long past changes of the configuration are kept, for `troop changes` and `troop revert`.
     /// 0: not at all. If `audit_log` is on, they are kept for at least an hour.

@@ -44,8 +44,8 @@
 //! proportion of the limit. Set `fault_tolerant` to `false` to return 500 instead.
 //!
 //! # Scope
-//! Global, service, route, consumer or consumer group. Instances on the same route and service
-//! share counters.
+//! Global, service, route, consumer or consumer group. Two instances share counters if their
+//! `route` and `service` fields are equal, such as a global one and one for a consumer.
 //!
 //! # Responses
 //! | Status | Reason |
@@ -110,7 +110,8 @@ pub struct Config {
     /// Where counters are kept.
     #[field(default = "local", one_of(&["local", "cluster", "redis"]))]
     policy: Option<String>,
-    /// Lets requests pass when counters are unavailable.
+    /// What happens when counters are unavailable. If true, requests pass while Redis fails, and a
+    /// node of a cluster allows its share of the limit. If false, they get 500.
     #[field(default = true)]
     fault_tolerant: bool,
     redis: RedisConfig,

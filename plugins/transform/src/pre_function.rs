@@ -47,7 +47,9 @@
 //! | `kong.cache` | `get`, `probe`, `renew`, `invalidate` |
 //! | `kong.vault` | `get`, `is_reference` |
 //! | `kong.router`, `kong.ctx`, `kong.log`, `kong.ip` | All |
-//! | `kong.node`, `kong.plugin`, `kong.table` | Most |
+//! | `kong.node` | `get_id`, `get_hostname`, `get_memory_stats` |
+//! | `kong.plugin` | `get_id` |
+//! | `kong.table` | `new`, `clear`, `merge` |
 //! | `kong.tracing` | [Spans for `opentelemetry`](../lua-plugins.md#add-to-traces) |
 //! | `ngx` | `var`, `ctx`, `header`, `status`, `arg`, `req`, `resp`, `re`, `exit`, `say`, `sleep` |
 //! | `ngx` | Functions for logs, times, encodings and digests |

@@ -39,7 +39,11 @@ pub struct Config {
     /// What the route does: see [modes](#modes).
     #[field(one_of(MODES))]
     pub mode: ProxyMode,
-    /// REST operations to offer as tools, or options for the tools of servers.
+    /// REST operations to offer as tools, or options for the tools of servers. Each has a `name`,
+    /// and can have `acl`, `digest`, `exposed_name`, `exposed_description`, `annotations`,
+    /// `input_schema` and `output_schema`. A [REST tool](#rest-tools) also has `description`,
+    /// `method`, `scheme`, `host`, `path`, `excluded_paths`, `headers` and `query`, and OpenAPI's
+    /// `parameters`, `request_body` and `responses`.
     pub tools: Option<Vec<ToolConfig>>,
     /// Rights for single prompts of servers.
     #[field(extension, len_max(1000))]
@@ -47,7 +51,8 @@ pub struct Config {
     /// Rights for single [resources](#resources) of servers, or for those of a template.
     #[field(extension, len_max(1000))]
     pub resources: Option<Vec<ResourceConfig>>,
-    /// Who can use tools, prompts and resources. Without an entry for them, everyone can.
+    /// Who can use tools, prompts and resources. Each entry has one of these three as its `scope`,
+    /// and the lists `allow` and `deny`. Without an entry for a scope, everyone has access.
     pub default_acl: Option<Vec<DefaultAcl>>,
     /// Whether ACLs name consumers, or values of a claim of the access token.
     #[field(optional, default = "consumer", one_of(&["consumer", "oauth_access_token"]))]
@@ -193,7 +198,9 @@ pub struct DefaultAcl {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct LimitsConfig {
-    /// A request must be within all limits that apply to it.
+    /// A request must be within all limits that apply to it. Each has a `limit` and a `window_size`
+    /// in seconds. It can be narrowed to a `tool` or a `consumer_group`, and can count another
+    /// `method` than `tools/call`. Without an `identifier`, all callers share it.
     #[field(len_max(1000))]
     pub limits: Option<Vec<LimitConfig>>,
 }
@@ -222,8 +229,9 @@ pub struct ServerConfig {
     /// A `listener` serves the plugins that have this tag.
     #[field(reaches_all_services)]
     pub tag: Option<String>,
-    /// How long to wait for a session, a list or a REST tool, in milliseconds. Any value but the
-    /// default also limits how long a listener waits for the next message of a server's call.
+    /// How long to wait for a session, a list or a REST tool, in milliseconds. With the default, a
+    /// server can be silent during a call for its service's `read_timeout`. If you set any other
+    /// value, a listener also applies it to that silence.
     #[field(optional, default = DEFAULT_TIMEOUT, between(1, 86_400_000))]
     pub timeout: f64,
     /// Whether a listener passes on the client's headers, apart from credentials that it accepts.

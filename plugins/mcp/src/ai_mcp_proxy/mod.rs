@@ -37,16 +37,19 @@
 //! # Sessions and streams
 //! The session ID that a client gets contains its replica, encrypted, so every node can serve it.
 //! Only the same consumer, or else credential, can use it. A target with weight 0 keeps its
-//! sessions. A `requestState` or `taskId` returns to its replica too, or to any other if that is
-//! gone. So does a session if the service's host is a DNS name.
+//! sessions. If its target is gone, the client gets 404. But if the service's host is a DNS name
+//! instead of an upstream, another address of that name is tried first. A `requestState` or
+//! `taskId` also returns to its replica, or to any other if that is gone.
 //!
 //! Without a session, a `requestState` or `taskId` only works for the caller that has received it,
-//! and `tasks/list` is rejected. If a session passes through, its server keeps tasks apart.
+//! and `tasks/list` is rejected. With a session on a `passthrough-listener`, Troop leaves it to the
+//! server to keep the tasks of different sessions apart.
 //!
 //! Silent streams get a comment every 15 s. Those of GET and `subscriptions/listen` have no
-//! `read_timeout`, and end when their token expires or the node stops. They also end before their
-//! next event or comment if the caller's consumer, stored credential or groups change, or this
-//! plugin, or one that decides who can call the route or one of its servers.
+//! `read_timeout`, and end when their token expires or the node stops. They also end, before their
+//! next event or comment, if the caller's rights may have changed. That is the case after a change
+//! of the caller's consumer, stored credential or groups, of this plugin, or of a plugin that
+//! controls access to the route or to one of its servers.
 //!
 //! # Rights
 //! Lists only contain what the caller may use. The ACLs for `prompts` and `resources` also cover
@@ -58,9 +61,11 @@
 //!
 //! A `deny` list also denies callers that it can't be compared with: those with neither a consumer
 //! nor a group, or whose token lacks the claim. It denies groups without `include_consumer_groups`
-//! too. If the ACL of a tool or prompt matches nothing because it lacks or repeats a listener's
-//! prefix, or because the source has renamed the tool, it applies to the one that was meant, in
-//! addition to that one's other ACLs.
+//! too.
+//!
+//! An ACL may match nothing because it has the name that a tool or prompt has elsewhere: `search`
+//! instead of `notes_search` on a listener, the reverse on a source, or the name from before the
+//! source renamed it. It then still applies to that tool or prompt, in addition to the other ACLs.
 //!
 //! `troop config lint` and the alert `mcp_unmatched_rule` name rules for an unknown tool, prompt,
 //! resource, consumer or group. Only the alert knows what servers list, once a node has seen that.
@@ -76,7 +81,7 @@
 //! | The requested URI | Must pass |
 //! |---|---|
 //! | Matches an entry as it is written | That entry's ACL, and the default if that has no `allow` |
-//! | Differs in case, percent-encoding, slashes, or by a user or port | That and the default |
+//! | Differs in case, percent-encoding, slashes, user or port | That entry's ACL and the default |
 //! | Has `.` or `..` segments or control characters, or exceeds 8 KiB | All ACLs for resources |
 //!
 //! Troop can't know of other names that a server has for a resource, such as symbolic links, or
@@ -97,10 +102,12 @@
 //! | Errors, `rpc` in logs, metrics and traces | The name that the client has called |
 //!
 //! # Limits
-//! All nodes count together, in fixed windows. A group's limit replaces the general one with the
-//! same tool and window; of several groups, the highest applies. Without a consumer, callers are
-//! counted by credential, then by IP address. Rejected calls don't count, but repeats with a
-//! `requestState` do. If a counter can't be reached, a call waits up to 15 s, then is rejected.
+//! Limits have fixed windows. The nodes of a cluster count together, and so do nodes that share
+//! PostgreSQL. With `database = off`, each node counts by itself. A group's limit replaces the
+//! general one with the same tool and window; of several groups, the highest applies. Without a
+//! consumer, callers are counted by credential, then by IP address. Rejected calls don't count, but
+//! repeats with a `requestState` do. If the node that owns a counter doesn't respond, a call waits
+//! up to 15 s for another node to take over, and is then rejected.
 //!
 //! # Pinning
 //! A tool's digest is the SHA-256 of its definition as canonical JSON (RFC 8785).
@@ -125,14 +132,15 @@
 //! Lua code that authenticates clients must remove their credentials itself.
 //!
 //! Modern clients have no session. So if a server needs one, or is unreachable and not known to be
-//! modern, `server/discover` tells clients to use the legacy era. A client that has no session
-//! nevertheless gets a new one with such a server for each call, which keeps no state or task.
+//! modern, `server/discover` tells clients to use the legacy era. If a client calls such a server
+//! without a session anyway, Troop opens a new session for each call. No state or task then lasts
+//! from one call to the next.
 //!
 //! Once one source has responded to a handshake or list, the others get a fifth of
-//! `server.timeout`, or more if they have recently succeeded slowly. The client then gets its
-//! response without them, or with their last list. Until such a server responds again, that caller
-//! only waits 50 ms for it. If it has missed `initialize`, each node opens its own session with it
-//! for that client.
+//! `server.timeout`. After that, the client gets its response without them, or with their last
+//! list. A server that has succeeded more slowly within the last hour gets that time in addition.
+//! Until a late server responds again, that caller only waits 50 ms for it. If it has missed
+//! `initialize`, each node opens its own session with it for that client.
 //!
 //! A call can be silent for its service's `read_timeout`. After that, or if the client leaves, a
 //! legacy server gets `notifications/cancelled`. A client that has a session and the ID of an event
@@ -158,12 +166,13 @@
 //! | Log messages | Modern clients only get those of the level that their request asks for. |
 //! | Equal names or URIs | The first service by name wins, and an alert opens. |
 //! | ACLs, pins, limits | The listener's and the source's both apply, each with its own names. |
-//! | Timeout, what ACLs name | As the source says, or as the listener does if that is the default |
+//! | `server.timeout` | The source's applies. If it has the default, the listener's does. |
+//! | Whether ACLs name consumers or claims | The same: the source decides, or else the listener. |
 //! | A failing server | Only its calls fail. Cached lists stay for five minutes. An alert opens. |
 //! | Cached lists | For each caller and session, unless `public`. At most 64 MiB on a node. |
 //! | Legacy clients | Their ID holds their sessions with all servers, up to 4 kB. |
 //! | A server loses such a session | Nodes open a new one. A call that causes this gets 404. |
-//! | Sessions for lists | Each node keeps 10,000, by caller, or else by IP address. |
+//! | Sessions that Troop opens to fetch lists | A node keeps 10,000, by caller or IP address. |
 //! | Questions, tasks, cancellation | Passed on if client and server are of the same era |
 //!
 //! # REST tools
@@ -197,7 +206,8 @@
 //! | 400 | Invalid or ambiguous JSON, over 128 levels, a batch, or headers unlike the body |
 //! | 403 | An ACL, or an `Origin` that isn't loopback, in the route's `hosts`, or in its `cors` |
 //! | 404 | The session is another caller's, has ended, or its target is gone |
-//! | 413 | The body exceeds `max_request_body_size`, or what all servers get exceeds 64 KiB |
+//! | 413 | The body exceeds `max_request_body_size` |
+//! | 413 | A part of the message that a listener copies to all its servers exceeds 64 KiB |
 //! | 415 | The body is compressed, or isn't `application/json` in UTF-8 |
 //! | 502 | A list can't be read, or exceeds 8 MiB, 100 pages or 10,000 entries |
 //!

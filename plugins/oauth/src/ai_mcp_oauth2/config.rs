@@ -166,7 +166,8 @@ pub struct CallerOptions {
     /// Claims to send to the server. Lists are separated by commas, and objects are JSON in Base64.
     #[field(len_min(1))]
     claim_to_header: Option<Vec<ClaimHeader>>,
-    /// Like `claim_to_header`, for nested claims.
+    /// Like `claim_to_header`, for nested claims. Each entry has a `header`, and the claim's `path`
+    /// as a list of names.
     upstream_headers: Option<Vec<NestedClaimHeader>>,
     /// Sends the caller's token to the server.
     #[field(optional, default = false)]

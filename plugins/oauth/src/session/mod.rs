@@ -62,8 +62,8 @@
 //! - With `storage = cookie`, this deletes the cookie in the browser. A copy of the cookie stays
 //!   valid until it expires, and a request that another node is still handling can set it again.
 //! - With `storage = kong`, all cookies from that login become invalid, including copies and the
-//!   persistent cookie of `remember`. Users can log out even if somebody else has made their cookie
-//!   invalid by renewing a copy of it.
+//!   persistent cookie of `remember`. If a thief renews a copy of a cookie, the user's own cookie
+//!   becomes invalid. The user can still log out with it, which ends the thief's session.
 //!
 //! Deleting a credential doesn't end the sessions that it has started. To end them at once, delete
 //! the consumer. If you create the consumer again, give it another `id`, or its sessions work

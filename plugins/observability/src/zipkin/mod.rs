@@ -120,7 +120,7 @@ pub struct Config {
     /// Header with which clients can add tags.
     #[field(default = "Zipkin-Tags")]
     tags_header: String,
-    /// Tags for all requests.
+    /// Tags for all requests, each with a `name` and a `value`.
     #[field(check("unique names", unique_names))]
     static_tags: Option<Vec<StaticTag>>,
     /// Name of the request's span: its method, or its method and path.

@@ -39,7 +39,8 @@
 //!
 //! # Renewals and failures
 //! A certificate is renewed `renew_threshold_days` before it expires, or earlier if the server
-//! suggests it (ARI), as it does after a revocation.
+//! suggests it (ARI), as it does after a revocation. New connections get the new certificate
+//! without a reload or restart.
 //!
 //! After a failed order, Troop waits for `fail_backoff_minutes` before it orders for that name
 //! again, or for the server's `Retry-After` if that is longer. Each further failure doubles the

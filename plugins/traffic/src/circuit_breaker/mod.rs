@@ -24,19 +24,19 @@
 //!       half_open_requests: 3
 //! ```
 //!
-//! Without a percentage, a single failure in the trial opens the circuit again. If the trial's
-//! requests take long, others join it every 10 seconds, one for each missing result. After 5
-//! minutes without a request, for example because the service has another host now, the trial ends
-//! and the circuit closes.
+//! Without a percentage, a single failure in the trial opens the circuit again. If some of the
+//! trial's requests have no result after 10 seconds, as many further requests are let through in
+//! their place. After 5 minutes without a request, for example because the service has another host
+//! now, the trial ends and the circuit closes.
 //!
 //! A request fails if the upstream responds with a status of 500 or higher, too late or not at all.
-//! It also fails if the upstream aborts its response. An abort doesn't count in a trial, which only
-//! waits for the headers, or after a slow client has kept the upstream waiting for a second.
-//! A body with a `Content-Length` that stalls for longer than `read_timeout` counts as aborted.
-//! A stream without one that is idle for that long hasn't failed.
-//! The statuses 501 and 505 don't count, as clients can cause them with unusual requests. Nor do
-//! WebSocket handshakes that the upstream receives but ignores, or aborted 4xx responses.
-//! Responses of the gateway itself, such as those of `rate-limiting`, don't count.
+//! It also fails if the upstream aborts its response. There are two exceptions. In a trial, only
+//! the response's headers count. And an abort doesn't count if a slow client has kept the upstream
+//! waiting for a second, because the client may have caused it. A body with a `Content-Length` that
+//! stalls for longer than `read_timeout` counts as aborted. A stream without one that is idle for
+//! that long hasn't failed. The statuses 501 and 505 don't count, as clients can cause them with
+//! unusual requests. Nor do WebSocket handshakes that the upstream receives but ignores, or aborted
+//! 4xx responses. Responses of the gateway itself, such as those of `rate-limiting`, don't count.
 //! The plugin has no effect with `aws-lambda` and `azure-functions`, which don't use the service.
 //!
 //! A request is neither a success nor a failure if the client disconnects or sends a broken body

@@ -78,8 +78,8 @@
 //! to more than twice the time that your upstream needs.
 //!
 //! - If the response can't be cached, the waiting requests all go to the upstream at once. Further
-//!   requests for it don't wait for the next 10 seconds, unless one of them is cached. After a
-//!   response such as 206 or 304, that only applies to requests with a range or a condition.
+//!   requests for it don't wait for the next 10 seconds, unless one of them is cached. If the
+//!   response was one such as 206 or 304, only requests with a range or a condition skip the wait.
 //! - If the fetching client disconnects, one of the waiting requests takes over. That also happens
 //!   if the body is still being sent after half of `lock_timeout`, for example to a slow client.
 //!

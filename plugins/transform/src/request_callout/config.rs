@@ -22,7 +22,9 @@ const MAX_CALLOUTS: usize = 50;
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(check(Check::custom(&["callouts"], check_names)))]
 pub struct Config {
-    /// The requests to other services.
+    /// The requests to other services. Each has a `name` and a `request`, and can have
+    /// `depends_on`, `response` and `cache`. A `request` has a `url`, and can have `method`,
+    /// `query`, `headers`, `body`, `http_opts`, `error` and `by_lua`.
     pub callouts: Vec<CalloutConfig>,
     /// Where responses are cached.
     pub cache: CalloutCacheConfig,

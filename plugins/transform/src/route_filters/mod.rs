@@ -62,7 +62,8 @@ pub struct RouteFilters(Vec<RouteFilter>);
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
-    /// The filters, in the order in which they run.
+    /// The filters, in the order in which they run. Each has exactly one of `request_headers`,
+    /// `response_headers`, `rewrite` and `redirect`.
     #[field(len_min(1), len_max(64))]
     filters: Vec<RouteFilter>,
 }

@@ -105,8 +105,8 @@
 //! schema has `patternProperties`. A string with `format: regex` can have 4 KiB.
 //!
 //! A schema can have 4,000 different references, or 400 if it has `unevaluatedProperties` or
-//! `unevaluatedItems`. A reference counts once more for each `allOf`, `anyOf` or similar keyword
-//! around it.
+//! `unevaluatedItems`. References inside `allOf`, `anyOf` and similar keywords count several times:
+//! one that is inside two of them counts as three.
 //!
 //! # Scope
 //! Global, service, route or consumer.
