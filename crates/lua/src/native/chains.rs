@@ -130,7 +130,7 @@ fn is_self_signed(certificate: &X509Certificate) -> bool {
     is_self_issued(certificate) && keys.is_none_or(|(own, signing)| own == signing)
 }
 
-/// Applies the rules that `webpki` leaves out. The chain starts with the leaf and ends with the root.
+/// Applies the rules that `webpki` leaves out. The chain goes from the leaf to the root.
 fn check_rules(chain: &[&[u8]]) -> Result<(), Rejection> {
     let mut below: Vec<X509Certificate> = Vec::new();
     for der in chain {
