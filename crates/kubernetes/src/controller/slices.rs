@@ -243,7 +243,11 @@ impl SliceIndex {
             IpAddr::V4(ip) => ip.is_link_local(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
-        let is_own_port = self.options.protected_ports.contains(&address.port())
+        // The Services of Gateways, which lead to listeners, are in Troop's namespace.
+        let mut listener_ports = self.options.listener_ports.iter();
+        let is_listener = namespace != self.options.own_namespace
+            && listener_ports.any(|range| range.contains(&address.port()));
+        let is_own_port = (is_listener || self.options.protected_ports.contains(&address.port()))
             && self.own_pods(state).any(|pod| pod == ip);
 
         (ip.is_loopback() || ip.is_unspecified() || is_link_local || is_own_port)
@@ -437,6 +441,20 @@ mod tests {
 
         index.apply("", WatchEvent::Listed(&HashSet::new()));
         assert!(addresses(&index, "web").is_empty());
+    }
+
+    #[test]
+    fn the_ports_of_listeners_are_only_forbidden_on_troops_pods() {
+        for (address, forbidden) in [("192.0.2.9", 1), ("192.0.2.1", 0)] {
+            let mut foreign = slice("c", "db", address, 27_017);
+            foreign["metadata"]["namespace"] = "bank".into();
+            let index = index(&[
+                slice("a", "proxy", "192.0.2.9", 8000),
+                slice("b", "gateway", "192.0.2.9", 27_017),
+                foreign,
+            ]);
+            assert_eq!(index.forbidden_services().len(), forbidden, "{address}");
+        }
     }
 
     #[test]

@@ -5,11 +5,13 @@
 //! | [`gateway`] | the fields of the kinds of Gateway API |
 //! | [`http_rules`] | the rules of HTTPRoutes and GRPCRoutes |
 //! | [`kind`] | the kinds, and where the API server has them |
+//! | [`prefixes`] | which ingress controller an annotation is meant for |
 //! | [`spec`] | the fields of each kind |
 
 pub(crate) mod gateway;
 pub(crate) mod http_rules;
 mod kind;
+pub(crate) mod prefixes;
 pub(crate) mod spec;
 
 use std::collections::BTreeMap;
@@ -167,17 +169,15 @@ fn relevant_entries(
     field: &str,
     fault: &mut Option<Fault>,
 ) -> BTreeMap<String, String> {
-    const PARTS: [&str; 5] = [
-        "konghq.com",
-        "ingress.kubernetes.io/",
-        "ingressclass.kubernetes.io/",
-        "kubernetes.io/ingress.",
-        "nginx.org/",
-    ];
+    const CLASS_PARTS: [&str; 2] = ["ingressclass.kubernetes.io/", "kubernetes.io/ingress."];
 
     let mut entries = BTreeMap::new();
     for (name, value) in metadata[field].as_object().into_iter().flatten() {
-        if name != "global" && !PARTS.iter().any(|part| name.contains(part)) {
+        let is_relevant = name == "global"
+            || CLASS_PARTS.iter().any(|part| name.contains(part))
+            || prefixes::of_other_controller(name).is_some()
+            || prefixes::is_for_kong(name);
+        if !is_relevant {
             continue;
         }
         let text = match value {

@@ -3,6 +3,7 @@
 use schema::{Value, closest, json};
 use troop_snapshot::weighted_routes::{SPLIT_TAG, WEIGHT_TAG};
 
+use crate::objects::prefixes;
 use crate::problem::Fault;
 use crate::{ENDPOINTS_TAG, Kind, OWNER_TAG, Object, Reason};
 
@@ -22,6 +23,8 @@ pub const TAGS: &str = "konghq.com/tags";
 const HEADERS: &str = "konghq.com/headers.";
 const HEADERS_SEPARATOR: &str = "konghq.com/headers-separator";
 const FORCE_SSL_REDIRECT: &str = "ingress.kubernetes.io/force-ssl-redirect";
+/// Tells Kong's operator not to deploy pods for a Gateway, which Troop never does anyway.
+const UNMANAGED: &str = "konghq.com/gatewayclass-unmanaged";
 
 /// How the text of an annotation becomes a value.
 #[derive(Clone, Copy)]
@@ -70,20 +73,45 @@ const SERVICE_FIELDS: &[(&str, Format)] = &[
     ("konghq.com/write-timeout", Format::Number),
 ];
 
-/// The starts of nginx's annotations that restrict access, without their prefix.
-const NGINX_RESTRICTIONS: &[&str] = &[
-    "allowlist-",
-    "auth-",
-    "basic-auth-",
-    "denylist-",
-    "enable-global-auth",
-    "enable-modsecurity",
-    "enable-owasp-",
-    "global-rate-limit",
+/// Parts of the names of other controllers' annotations that may restrict access.
+const RESTRICTIONS: &[&str] = &[
+    // These ask who the client is.
+    "auth",
+    "client-ca",
+    "jwt",
+    "oidc",
+    // These limit where requests come from, or what they look like.
+    "allow-list",
+    "allow-methods",
+    "allowed",
+    "allowlist",
+    "blacklist",
+    "block-methods",
+    "blocklist",
+    "cidr",
+    "conditions.",
+    "csrf",
+    "deny",
+    "prefix-list",
+    "security-group",
+    "whitelist",
+    // These are rate limits and firewalls.
+    "app-protect",
     "limit-connections",
     "limit-r",
-    "modsecurity-",
-    "whitelist-",
+    "modsecurity",
+    "owasp",
+    "rate-limit",
+    "ratelimit",
+    "waf",
+    // These contain or name more configuration, which could be anything, such as `deny all`.
+    "config-backend",
+    "middleware",
+    "plugin-config",
+    "policies",
+    "skipper-",
+    "snippet",
+    "tls.options",
 ];
 
 /// The annotations that objects of a kind can have, except for `konghq.com/headers.*`.
@@ -114,6 +142,7 @@ fn supported(kind: Kind) -> impl Iterator<Item = &'static str> {
         Kind::HttpRoute | Kind::GrpcRoute => (&[], OF_REQUEST_ROUTES),
         Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute => (&[], &[PLUGINS]),
         Kind::KongConsumer | Kind::KongConsumerGroup => (&[], &[PLUGINS]),
+        Kind::GatewayClass | Kind::Gateway => (&[], &[UNMANAGED]),
         _ => (&[], &[]),
     };
     let fields = fields.iter().map(|(name, _)| *name);
@@ -176,7 +205,7 @@ pub fn faults_in_names(object: &Object) -> Vec<Fault> {
         if is_header || supported(kind).any(|known| known == name) {
             continue;
         }
-        let found = if name.contains("konghq.com") {
+        let found = if prefixes::is_for_kong(name) {
             Some(unknown_kong_annotation(kind, name))
         } else if kind == Kind::Ingress {
             foreign_annotation(name, value)
@@ -199,14 +228,19 @@ fn unknown_kong_annotation(kind: Kind, name: &str) -> (Reason, String) {
     let is_for = |kind| supported(kind).any(|known| known == name);
     let short_name = name.rsplit('/').next().unwrap_or(name);
     let short_names = supported(kind).filter_map(|known| known.strip_prefix(PREFIX));
-    let similar = match name {
-        "plugins.konghq.com" => Some("plugins"),
-        _ => closest(short_name, short_names),
-    };
+    let similar = closest(short_name, short_names);
 
-    if similar == Some("plugins") {
+    // Without a slash, the word can be anywhere, as in `plugins.konghq.com`.
+    let mut words = short_name.split('.');
+    let means_plugins =
+        !name.starts_with(HEADERS) && words.any(|word| closest(word, ["plugins"]).is_some());
+    if means_plugins && supported(kind).any(|known| known == PLUGINS) {
         let message = format!("unknown annotation; did you mean '{PLUGINS}'?");
         return (Reason::Invalid, message);
+    }
+    if means_plugins && matches!(kind, Kind::GatewayClass | Kind::Gateway | Kind::ListenerSet) {
+        let message = "not supported here; put it on the routes, or use a global plugin".to_owned();
+        return (Reason::Unsupported, message);
     }
     let is_condition = name.starts_with(HEADERS) || matches!(short_name, "methods" | "snis");
     if kind.is_route() && is_condition {
@@ -233,18 +267,13 @@ fn unknown_kong_annotation(kind: Kind, name: &str) -> (Reason, String) {
 
 /// Judges an Ingress's annotation that is meant for another controller.
 fn foreign_annotation(name: &str, value: &str) -> Option<(Reason, String)> {
-    let (prefix, short_name) = name.split_once('/')?;
-    if !prefix.ends_with("ingress.kubernetes.io") && prefix != "nginx.org" {
-        return None;
-    }
-
-    let mut restrictions = NGINX_RESTRICTIONS.iter();
-    let restricts = restrictions.any(|start| short_name.starts_with(start))
-        // A snippet can contain anything, such as `deny all`.
-        || short_name.contains("-snippet")
+    let short_name = prefixes::of_other_controller(name)?;
+    let restricts = RESTRICTIONS.iter().any(|part| short_name.contains(part))
+        // Pomerium has all its rules in this one.
+        || short_name == "policy"
         // Without its conditions, a canary would get all requests.
         || name == NGINX_CANARY;
-    Some(if restricts && !matches!(value, "" | "false") {
+    Some(if restricts && !matches!(value, "" | "false" | "none") {
         let message = "may restrict access, but is meant for another controller; replace it with \
                        a KongPlugin";
         (Reason::Unsupported, message.to_owned())

@@ -2,7 +2,7 @@
 
 use schema::references::contains_reference;
 use schema::{Value, json};
-use uuid::Uuid;
+use uuid::{Builder, Uuid, Version};
 
 use super::annotations::{self, CA_CERTIFICATES, CLIENT_CERTIFICATE};
 use super::rows::{Rejection, row_id};
@@ -10,7 +10,7 @@ use super::{Pass, Secret};
 use crate::objects::spec::IngressSpec;
 use crate::objects::{Body, CA_KEY};
 use crate::problem::{Checked, Fault};
-use crate::{Kind, Object, Reason};
+use crate::{Kind, Object, ObjectRef, Reason, owner_of};
 
 const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
 
@@ -140,8 +140,8 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// The IDs of the CA certificates in a Secret or ConfigMap. Each can only exist once, so it
-    /// is shared.
+    /// The IDs of the CA certificates in a Secret or ConfigMap. Each can only exist once, so a
+    /// row with an equal certificate is shared.
     pub(super) fn authorities_in(&mut self, secret: Secret, field: &str) -> Checked<Vec<Uuid>> {
         let owner = &secret.object.id;
         let bundle = authority_text(secret, field)?.trim_end();
@@ -152,11 +152,14 @@ impl<'a> Pass<'a> {
 
         let mut ids = Vec::new();
         for (index, pem) in bundle.split_inclusive(END_OF_CERTIFICATE).enumerate() {
-            let id = row_id(owner, &format!("authority/{index}"));
+            let id = derived_authority_id(owner, index);
             let authority = json!({"cert": pem.trim_start()});
             match self.rows.add(owner, "ca_certificates", id, authority) {
                 Ok(_) => ids.push(id),
-                Err(Rejection::Taken { holder, .. }) => ids.push(holder.id),
+                Err(Rejection::Taken {
+                    field: "cert_digest",
+                    holder,
+                }) => ids.push(holder.id),
                 Err(rejection) => {
                     let faults = rejection.faults(|_| String::new());
                     return Err(Fault::depends_on(field, owner, &faults).into());
@@ -168,10 +171,16 @@ impl<'a> Pass<'a> {
 
     /// Adds the CA certificates that plugins refer to, by the `id` in their Secret.
     pub(super) fn add_labelled_authorities(&mut self) {
-        for object in self.of_our_class(Kind::Secret) {
-            if !object.is_ca_certificate() {
-                continue;
-            }
+        let mut secrets = self.of_our_class(Kind::Secret);
+        secrets.retain(|object| object.is_ca_certificate());
+
+        // Age alone must not decide who gets an ID, as an old Secret can be given any ID later.
+        secrets.sort_by_cached_key(|object| {
+            let is_trusted = self.options.trusts(&object.id.namespace);
+            (!is_trusted, !self.holds_its_id(object))
+        });
+
+        for object in secrets {
             self.result.secrets.insert(object.id.clone());
             let added = match (&object.body, &object.fault) {
                 (Body::Secret(data), None) => self.add_authority(Secret { object, data }),
@@ -181,9 +190,18 @@ impl<'a> Pass<'a> {
         }
     }
 
+    /// Whether the ID in a labelled Secret is that of a row which the Secret owns already.
+    fn holds_its_id(&self, object: &Object) -> bool {
+        let Body::Secret(data) = &object.body else {
+            return false;
+        };
+        let id = chosen_authority_id(Secret { object, data }).ok();
+        let row = id.and_then(|id| self.rows.present.get("ca_certificates", &id));
+        row.is_some_and(|row| owner_of(row).as_ref() == Some(&object.id))
+    }
+
     fn add_authority(&mut self, secret: Secret) -> Checked<()> {
-        let id = Uuid::try_parse(secret.text("id", "data")?.trim())
-            .map_err(|_| Fault::invalid("data.id", "expected a UUID"))?;
+        let id = chosen_authority_id(secret)?;
         let authority = json!({"cert": authority_text(secret, "data")?});
 
         let owner = &secret.object.id;
@@ -191,6 +209,23 @@ impl<'a> Pass<'a> {
         added.map_err(|rejection| rejection.faults(|_| "data".to_owned()))?;
         Ok(())
     }
+}
+
+/// The ID of a CA certificate that an object names. It has version 8, which no Secret can choose.
+fn derived_authority_id(owner: &ObjectRef, index: usize) -> Uuid {
+    let id = row_id(owner, &format!("authority/{index}"));
+    Builder::from_custom_bytes(id.into_bytes()).into_uuid()
+}
+
+/// The ID that a labelled Secret asks for.
+fn chosen_authority_id(secret: Secret) -> Result<Uuid, Fault> {
+    let id = Uuid::try_parse(secret.text("id", "data")?.trim())
+        .map_err(|_| Fault::invalid("data.id", "expected a UUID"))?;
+    if id.get_version() == Some(Version::Custom) {
+        let message = "UUIDs of version 8 are reserved for the IDs that Troop derives";
+        return Err(Fault::new("data.id", Reason::NotAllowed, message));
+    }
+    Ok(id)
 }
 
 fn authority_text<'s>(secret: Secret<'s>, field: &str) -> Result<&'s str, Fault> {

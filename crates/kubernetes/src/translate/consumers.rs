@@ -8,6 +8,7 @@ use schema::{Value, json};
 use troop_plugin::entities::entity;
 use uuid::Uuid;
 
+use super::isolation::not_trusted;
 use super::rows::row_id;
 use super::{Pass, Secret, annotations, redact};
 use crate::objects::Body;
@@ -261,6 +262,13 @@ impl<'a> Pass<'a> {
                     if self.rows.get("ca_certificates", id).is_none() {
                         let message = format!("the ca_certificate of {secret_id} doesn't exist");
                         return Err(Fault::new(field, Reason::NotFound, message));
+                    }
+                    let namespace = &secret_id.namespace;
+                    if !self.options.trusts(namespace)
+                        && !self.may_name(namespace, "ca_certificates", text.trim())
+                    {
+                        let objection = format!("{secret_id} names a CA of another namespace");
+                        return Err(not_trusted(field, &objection, namespace));
                     }
                     json!({"id": id})
                 }

@@ -29,6 +29,8 @@ const CHALLENGE_SERVICE: &str = "cm-acme-http-solver-";
 pub struct RouteState<'a> {
     /// The Ingress that gets the requests with these conditions.
     holders: AHashMap<PathConditions<'a>, &'a ObjectRef>,
+    /// The oldest Ingress with each host and path, whatever its other conditions are.
+    first_users: AHashMap<HostAndPath, &'a ObjectRef>,
     /// The Ingresses of which at least one path is served.
     served: AHashSet<&'a ObjectRef>,
     /// The refused paths whose conditions are unusable: Ingress, host and a plain path.
@@ -38,6 +40,18 @@ pub struct RouteState<'a> {
 impl RouteState<'_> {
     pub fn serves(&self, ingress: &ObjectRef) -> bool {
         self.served.contains(ingress)
+    }
+}
+
+/// A host and a route's path, without the differences that leave the same requests matching.
+#[derive(PartialEq, Eq, Hash)]
+struct HostAndPath(String, String);
+
+impl HostAndPath {
+    fn new(host: &str, path: &str) -> Self {
+        let name = host.split(':').next().unwrap_or_default();
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        Self(name, path.trim_end_matches('/').to_owned())
     }
 }
 
@@ -283,8 +297,27 @@ impl<'a> Pass<'a> {
             }
         }
 
+        let mut hosts = source.aliases.clone();
+        if !host.is_empty() || hosts.is_empty() {
+            hosts.push(host);
+        }
+        let is_trusted = self.options.trusts(&ingress.id.namespace);
+
         let mut older = None;
         path.route_paths.retain(|route_path| {
+            // With one more condition, a rule would take the requests of another namespace's rule.
+            let places = || hosts.iter().map(|host| HostAndPath::new(host, route_path));
+            let rival = places()
+                .filter_map(|place| self.routes.first_users.get(&place).copied())
+                .find(|user| !is_trusted && user.namespace != ingress.id.namespace);
+            if rival.is_some() {
+                older = rival;
+                return false;
+            }
+            for place in places() {
+                self.routes.first_users.entry(place).or_insert(&ingress.id);
+            }
+
             let conditions = PathConditions {
                 host,
                 path: route_path.clone(),

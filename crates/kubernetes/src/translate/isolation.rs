@@ -1,7 +1,7 @@
 //! Keeps objects within their namespace, and away from the gateway's own ports.
 //!
-//! Addresses are judged as they are written. Where a name in public DNS or the IP address of a pod
-//! leads is unknown here, which is why protected ports are refused on all hosts.
+//! Addresses are judged without resolving them. Where a name in public DNS or the IP address of a
+//! pod leads is unknown here, which is why protected ports are refused on all hosts.
 
 use std::net::IpAddr;
 
@@ -50,6 +50,8 @@ enum Location<'h> {
     /// The gateway's own pod, or the link of its node, where clouds have their metadata service.
     Local,
     Namespace(&'h str),
+    /// Neither a name nor a valid IP address, such as `127.1`. Some resolvers read it as an address.
+    Ambiguous,
     Unknown,
 }
 
@@ -71,6 +73,9 @@ impl Pass<'_> {
                 "may result in a port of the gateway's own APIs".to_owned()
             }
             (Some(Location::Local), _) => "is a loopback or link-local address".to_owned(),
+            (Some(Location::Ambiguous), _) => {
+                "ends with a number, but is not an IP address in its usual form".to_owned()
+            }
             (Some(Location::Namespace(other)), _) if other != namespace => {
                 "is an address in another namespace".to_owned()
             }
@@ -99,7 +104,7 @@ impl Pass<'_> {
 
     fn locate<'h>(&'h self, host: &'h str) -> Location<'h> {
         let host = host.trim_end_matches('.');
-        if let Ok(ip) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        if let Some(ip) = ip_address(host) {
             let is_local = match ip.to_canonical() {
                 IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local() || ip.octets()[0] == 0,
                 IpAddr::V6(ip) => {
@@ -113,6 +118,9 @@ impl Pass<'_> {
         }
 
         let labels = Vec::from_iter(host.split('.'));
+        if labels.last().copied().is_some_and(is_number) {
+            return Location::Ambiguous;
+        }
         if let Some(at) = labels
             .iter()
             .rposition(|label| matches!(*label, "svc" | "pod"))
@@ -181,8 +189,8 @@ impl Pass<'_> {
         Err(not_trusted(&found.field, objection, namespace))
     }
 
-    /// Whether a plugin of a namespace may refer to an entity by this name or ID.
-    fn may_name(&self, namespace: &str, entity: &'static str, name: &str) -> bool {
+    /// Whether an object of an untrusted namespace may refer to an entity by this name or ID.
+    pub(super) fn may_name(&self, namespace: &str, entity: &'static str, name: &str) -> bool {
         let id = Uuid::try_parse(name).ok();
         match entity {
             // Anybody may trust an authority, but no other tenant may supply it.
@@ -205,6 +213,19 @@ impl Pass<'_> {
             _ => false,
         }
     }
+}
+
+/// Reads an IP address with the parser of targets and services, which allows leading zeros.
+fn ip_address(host: &str) -> Option<IpAddr> {
+    HostPort::parse(host).ok()?.host.parse().ok()
+}
+
+/// Whether a label in lower case is a decimal or hexadecimal number.
+fn is_number(label: &str) -> bool {
+    let (digits, radix) = label
+        .strip_prefix("0x")
+        .map_or((label, 10), |hex| (hex, 16));
+    !label.is_empty() && digits.chars().all(|digit| digit.is_digit(radix))
 }
 
 pub fn not_trusted(field: &str, objection: &str, namespace: &str) -> Fault {
@@ -264,8 +285,6 @@ fn host_and_port_of_url(text: &str) -> (Option<String>, Option<Port>) {
     let Some(host) = url.host.filter(|_| url.scheme.is_some()) else {
         return (None, None);
     };
-    // Parsing removes the leading zeros of an IPv4 address.
-    let host = HostPort::parse(host).map_or_else(|_| host.to_owned(), |parsed| parsed.host);
     let port = url.port.and_then(|port| port.parse().ok());
-    (Some(host), port.map(Port::Number))
+    (Some(host.to_owned()), port.map(Port::Number))
 }

@@ -9,11 +9,14 @@ use std::rc::Rc;
 
 use ahash::AHashMap;
 use schema::json;
+use troop_model::PluginRow;
 use troop_plugin::listing::Listing;
 use troop_plugin::registry;
+use troop_snapshot::streams::PluginTraffic;
 use uuid::Uuid;
 
 use super::annotations::{self, PLUGINS};
+use super::isolation::not_trusted;
 use super::plugin_config::PluginConfig;
 use super::rows::{Rejection, describe_owner, row_id};
 use super::{CLASS_ANNOTATION, Pass};
@@ -179,6 +182,78 @@ impl<'a> Pass<'a> {
                     }
                 }
                 None => faults.extend(self.attach(plugin, &[scope]).err()),
+            }
+        }
+        require_none(faults)
+    }
+
+    /// Fails if a route would replace a plugin of another namespace's Service. Of two plugins with
+    /// the same name only one runs, and that of a route or consumer comes before a service's.
+    pub(super) fn require_no_override(
+        &self,
+        route: &Object,
+        plugins: &[Rc<PluginConfig<'a>>],
+        field: &str,
+        service: &Object,
+    ) -> Result<(), Fault> {
+        let namespace = route.id.namespace.as_str();
+        if namespace == service.id.namespace || self.options.trusts(namespace) {
+            return Ok(());
+        }
+
+        // The route can identify any consumer of its namespace, so their plugins count too.
+        let of_clients = self.plugins.combinations.keys();
+        let of_clients = of_clients.filter(|(home, _)| *home == namespace);
+        let mut rivals = Vec::from_iter(of_clients.filter_map(|(_, id)| self.objects.get(id)));
+        rivals.extend(plugins.iter().map(|plugin| plugin.object));
+        rivals.sort_by(|one, other| one.id.cmp(&other.id));
+
+        for name in annotations::list(service, PLUGINS) {
+            // A plugin that is missing makes the Service itself fail.
+            let Ok(guard) = self.find_plugin(&service.id.namespace, name) else {
+                continue;
+            };
+            let Some(kind) = enabled_plugin_name(guard) else {
+                continue;
+            };
+            let mut others = rivals.iter().filter(|rival| rival.id != guard.id);
+            if let Some(rival) = others.find(|rival| enabled_plugin_name(rival) == Some(kind)) {
+                let objection = format!("{} would replace the {kind} of {}", rival.id, service.id);
+                return Err(not_trusted(field, &objection, namespace));
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies plugins to the route or service of a stream. Fails for those that would close all
+    /// its connections, and warns about those that don't run there.
+    pub(super) fn attach_to_stream(
+        &mut self,
+        user: &'a Object,
+        plugins: &[Rc<PluginConfig<'a>>],
+        scope: Scope,
+    ) -> Checked<()> {
+        self.attach_to_traffic(user, plugins, scope)?;
+
+        let field = annotations::field(PLUGINS);
+        let mut faults = Vec::new();
+        for plugin in plugins.iter().filter(|plugin| !plugin.spec.disabled) {
+            let (id, name) = (&plugin.object.id, &plugin.spec.plugin);
+            let row = self.rows.get("plugins", plugin_id(id, &[scope]));
+            let row = row.and_then(|row| row.typed::<PluginRow>());
+            let Some(applies) = row.map(|row| PluginTraffic::of(&row).streams) else {
+                continue;
+            };
+
+            if !applies {
+                self.warn(
+                    user,
+                    &field,
+                    format!("{id} doesn't run for TLS, TCP and UDP"),
+                );
+            } else if registry::plugin(name).is_none_or(|kind| !kind.handles_streams) {
+                let message = format!("{id} can't check TLS, TCP or UDP, so all connections close");
+                faults.push(Fault::new(field.as_str(), Reason::Unsupported, message));
             }
         }
         require_none(faults)
@@ -369,6 +444,14 @@ impl<'a> Pass<'a> {
 fn plugin_id(plugin: &ObjectRef, scopes: &[Scope]) -> Uuid {
     let parents = scopes.iter().map(|(field, id)| format!("/{field}/{id}"));
     row_id(plugin, &format!("plugin{}", String::from_iter(parents)))
+}
+
+/// The name, such as `key-auth`, of the plugin that an object configures, unless it is disabled.
+fn enabled_plugin_name(plugin: &Object) -> Option<&str> {
+    match &plugin.body {
+        Body::Plugin(spec) if !spec.disabled => Some(&spec.plugin),
+        _ => None,
+    }
 }
 
 fn is_labelled_global(plugin: &Object) -> bool {

@@ -1,5 +1,5 @@
 //! BackendTLSPolicies. A policy is only read, and only gets a status, if one of our routes uses a
-//! port that it targets.
+//! port that it targets, or a Service in which it targets a port that doesn't exist.
 
 use std::sync::Arc;
 
@@ -19,19 +19,40 @@ impl<'a> Pass<'a> {
         let policies = objects.in_namespace(Kind::BackendTlsPolicy, &service.id.namespace);
         let policies = oldest_first(policies);
 
-        for section in [Some(port.name.as_str()), None] {
-            let mut targeting = policies.iter().filter_map(|&policy| {
-                let Body::BackendTlsPolicy(spec) = &policy.body else {
-                    return None;
-                };
-                let has_target = spec.target_refs.iter().any(|target| {
-                    target.group.is_empty()
-                        && target.kind == Kind::Service.name()
-                        && target.name == service.id.name
-                        && target.section_name.as_deref() == section
-                });
-                has_target.then_some((policy, &**spec))
+        let sections_of = |spec: &'a BackendTlsPolicySpec| {
+            let targets = spec.target_refs.iter().filter(|target| {
+                target.group.is_empty()
+                    && target.kind == Kind::Service.name()
+                    && target.name == service.id.name
             });
+            Vec::from_iter(targets.map(|target| target.section_name.as_deref()))
+        };
+        let policies = policies
+            .into_iter()
+            .filter_map(|policy| match &policy.body {
+                Body::BackendTlsPolicy(spec) => Some((policy, &**spec, sections_of(spec))),
+                _ => None,
+            });
+        let policies = Vec::from_iter(policies);
+
+        // A policy for a port that doesn't exist may be meant for this one.
+        let mut without_policy = BackendTls::None;
+        for (policy, _, sections) in &policies {
+            let mut names = sections.iter().flatten();
+            if let Some(name) = names.find(|name| !has_port(service, name)) {
+                let message = format!("{} has no port named '{name}'", service.id);
+                let fault = Fault::new("spec.targetRefs", Reason::NotFound, message);
+                let objection = Objection::new("TargetNotFound", fault);
+                self.note_policy(policy, Some(objection.clone()), vec![objection]);
+                without_policy = BackendTls::Invalid;
+            }
+        }
+
+        for section in [Some(port.name.as_str()), None] {
+            let mut targeting = policies
+                .iter()
+                .filter(|(.., sections)| sections.contains(&section))
+                .map(|(policy, spec, _)| (*policy, *spec));
             let Some((winner, spec)) = targeting.next() else {
                 continue;
             };
@@ -43,7 +64,7 @@ impl<'a> Pass<'a> {
             }
             return self.read_policy(winner, spec);
         }
-        BackendTls::None
+        without_policy
     }
 
     fn read_policy(&mut self, policy: &Object, spec: &'a BackendTlsPolicySpec) -> BackendTls<'a> {
@@ -139,5 +160,12 @@ impl<'a> Pass<'a> {
             let status = WantedStatus::Parents(entries.collect());
             self.result.statuses.insert(policy, Arc::new(status));
         }
+    }
+}
+
+fn has_port(service: &Object, name: &str) -> bool {
+    match &service.body {
+        Body::Service(spec) => spec.ports.iter().any(|port| port.name == name),
+        _ => false,
     }
 }

@@ -72,7 +72,7 @@ impl<'a> Pass<'a> {
         let mut plugin_faults = Vec::new();
         let plugins = self.plugins_of(route.object, &mut plugin_faults);
         plugin_faults.extend(self.plugins.global_fault.clone());
-        let is_open = !route.is_refused && plugin_faults.is_empty();
+        let mut is_open = !route.is_refused && plugin_faults.is_empty();
         let mut faults = Vec::from_iter(plugin_faults.into_iter().map(unusable));
 
         // All backends are checked, also those that get no connections.
@@ -80,14 +80,24 @@ impl<'a> Pass<'a> {
         for (rule_index, rule) in rules.iter().enumerate() {
             for (index, backend) in rule.backend_refs.iter().enumerate() {
                 let field = format!("spec.rules[{rule_index}].backendRefs[{index}]");
-                faults.extend(
-                    self.resolve_plain_backend(route.object, &field, backend)
-                        .err(),
-                );
-                if is_open && backend.weight != Some(0) {
+                match self.resolve_plain_backend(route.object, &field, backend) {
+                    Ok(ResolvedBackend { service, .. }) => {
+                        let kept =
+                            self.require_no_override(route.object, &plugins, &field, service);
+                        if let Err(fault) = kept {
+                            faults.push(RouteReason::RefNotPermitted.with(fault));
+                            is_open = false;
+                        }
+                    }
+                    Err(fault) => faults.push(fault),
+                }
+                if backend.weight != Some(0) {
                     backends.push((field, backend));
                 }
             }
+        }
+        if !is_open {
+            backends.clear();
         }
 
         for (traffic, listeners) in self.claim_traffic(route, route_hostnames) {
@@ -194,7 +204,7 @@ impl<'a> Pass<'a> {
 
             let added = self.rows.add(owner, "routes", id, route);
             added.map_err(|rejection| rejection.faults(|_| "spec".to_owned()))?;
-            self.attach_to_traffic(object, plugins, ("route", id))?;
+            self.attach_to_stream(object, plugins, ("route", id))?;
         }
         Ok(())
     }
@@ -278,7 +288,7 @@ impl<'a> Pass<'a> {
         let id = row_id(&service.id, &format!("service/{port}/stream-{variant}"));
         let added = self.rows.add(&service.id, "services", id, fields);
         added.map_err(|rejection| rejection.faults(annotations::field_for))?;
-        self.attach_to_traffic(service, &plugins, ("service", id))?;
+        self.attach_to_stream(service, &plugins, ("service", id))?;
         Ok(id)
     }
 }

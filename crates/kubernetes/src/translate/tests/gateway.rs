@@ -26,7 +26,7 @@ pub fn gateway(name: &str, listeners: &[&str]) -> Manifest {
     Manifest::new(Kind::Gateway, name, json!({"spec": spec}))
 }
 
-fn listener_set(name: &str, listeners: &[&str]) -> Manifest {
+pub fn listener_set(name: &str, listeners: &[&str]) -> Manifest {
     let listeners = Value::from_iter(listeners.iter().map(|text| listener(text)));
     let spec = json!({"parentRef": {"name": "edge"}, "listeners": listeners});
     Manifest::new(Kind::ListenerSet, name, json!({"spec": spec}))
@@ -43,7 +43,7 @@ pub fn http_route(name: &str, service: &str) -> Manifest {
     route(Kind::HttpRoute, name, service)
 }
 
-fn grant(from: Kind, to: Kind) -> Manifest {
+pub fn grant(from: Kind, to: Kind) -> Manifest {
     let from = json!([{"group": from.group(), "kind": from.name(), "namespace": "shop"}]);
     let spec = json!({"from": from, "to": [{"group": "", "kind": to.name()}]});
     Manifest::new(Kind::ReferenceGrant, "grant", json!({"spec": spec})).namespace("depot")
@@ -129,7 +129,7 @@ impl Cluster {
     }
 
     /// The name of the Service of each stream route, or `closed`, with the route's weight.
-    fn stream_backends(&self) -> Vec<String> {
+    pub(super) fn stream_backends(&self) -> Vec<String> {
         let backends = self.rows("routes").into_iter().map(|route| {
             let services = self.rows("services");
             let service = services

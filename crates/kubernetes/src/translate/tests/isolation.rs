@@ -17,7 +17,12 @@ fn an_external_name_stays_out_of_other_namespaces_and_the_gateway() {
     for (host, port) in [
         ("localhost", 80),
         ("127.0.0.1", 80),
+        ("127.0.0.01", 80),
+        ("127.000.000.001", 80),
+        ("0x7f.0.0.1", 80),
+        ("127.0.0.0x1", 80),
         ("169.254.0.1", 80),
+        ("169.254.000.001", 80),
         ("db.bank.svc.cluster.local", 80),
         ("DB.bank.svc.cluster.local.", 80),
         ("0.db.bank.svc", 80),

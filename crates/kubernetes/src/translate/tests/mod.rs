@@ -8,6 +8,7 @@ mod isolation;
 mod plugins;
 mod properties;
 mod routes;
+mod tenants;
 
 use std::sync::Arc;
 

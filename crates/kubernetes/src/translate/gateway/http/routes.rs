@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::filters::Filters;
 use super::matches::Conditions;
 use super::{RuleDraft, RuleSource, unresolved};
+use crate::Object;
 use crate::problem::{Checked, Fault};
 use crate::translate::gateway::attached::{ClientCertificate, RouteFault, RouteReason};
 use crate::translate::plugins::duplicate_or;
@@ -22,6 +23,8 @@ struct Destination<'d, 'a> {
     weight: Option<u32>,
     /// `None` if the rule has no backend, or if this one is invalid.
     service: Option<Uuid>,
+    /// The Service that the backend names, if it was found.
+    backend: Option<&'a Object>,
     /// Those of the rule, and then those of the backend.
     filters: Vec<&'d Filters<'a>>,
     /// The `mirrors` of `request-mirror`.
@@ -118,6 +121,7 @@ impl<'a> Pass<'a> {
                 index: 0,
                 weight: None,
                 service: None,
+                backend: None,
                 filters: vec![&rule.filters],
                 mirrors: Vec::new(),
             }];
@@ -144,6 +148,7 @@ impl<'a> Pass<'a> {
                 index: backend.index,
                 weight: (rule.backends.len() > 1).then_some(backend.weight),
                 service: resolved.and_then(|resolved| service_of(&field, resolved)),
+                backend: resolved.map(|resolved| resolved.service),
                 filters,
                 mirrors,
             });
@@ -190,6 +195,11 @@ impl<'a> Pass<'a> {
         }
         plugins.sort_by(|one, other| one.object.id.cmp(&other.object.id));
         plugins.dedup_by(|one, other| one.object.id == other.object.id);
+        if let Some(service) = destination.backend {
+            let field = format!("spec.rules[{}].backendRefs[{}]", rule.index, place.backend);
+            let kept = self.require_no_override(source.object, &plugins, &field, service);
+            kept.map_err(|fault| vec![RouteReason::RefNotPermitted.with(fault)])?;
+        }
         let attached = self.attach_to_traffic(source.object, &plugins, ("route", id));
         attached.map_err(|faults| Vec::from_iter(faults.into_iter().map(unresolved)))?;
 
