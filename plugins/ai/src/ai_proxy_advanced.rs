@@ -108,7 +108,7 @@
 //! |---|---|
 //! | 400 | The account of the conversation doesn't have the requested model |
 //! | 404 | The previous response was sealed for another consumer, or its account was removed |
-//! | 429 | All targets are paused, and the next to return has responded with 429 |
+//! | 429 | All targets are paused, and the one whose pause ends first had responded with 429 |
 //! | 500 | `ai-proxy` applies to the request too |
 //! | 503 | All targets are paused after other failures. `Retry-After` says for how long. |
 

@@ -98,10 +98,13 @@
 //! - A `temperature` above 1 becomes 1 for Anthropic and Bedrock.
 //! - Claude rejects `top_p` together with `temperature`, so `top_p` is then left out like a hint.
 //! - If a request allows no tools, Bedrock gets earlier calls and their results as text.
-//! - After a conversion or with several targets, Gemini gets its placeholder for signatures.
+//! - Gemini requires its own signature on earlier tool calls. After a conversion or with several
+//!   targets, calls that lack one get the placeholder that Gemini accepts instead.
 //!
-//! Anthropic's `thread` needs a single possible target in that format, and `anthropic-beta` in
-//! `allowed_client_headers`. Otherwise it gets a 400, after which the SDK sends whole histories.
+//! A request with Anthropic's field `thread` refers to a history that the provider keeps. It only
+//! works if the request can go to just one target, which has Anthropic's format, and if
+//! `allowed_client_headers` has `anthropic-beta`. Otherwise it gets a 400, after which the SDK
+//! sends whole histories.
 //!
 //! # Models
 //! With `model.name`, clients can only use this model. Fields that name more models get a 400:

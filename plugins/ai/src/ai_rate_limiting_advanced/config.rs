@@ -23,7 +23,9 @@ const YEAR: i64 = 365 * 24 * 3600;
 #[expect(dead_code, reason = "some options have no effect")]
 #[record(important(&["policies", "strategy", "sync_rate"]))]
 pub struct Config {
-    /// The budgets, and the requests that they apply to.
+    /// The budgets, and the requests that they apply to. Each has `limits`, and can have the
+    /// conditions in `match`, a `window_type` and an `id`. A limit has a `limit`, a `window_size`
+    /// in seconds, and optionally a `tokens_count_strategy`.
     #[field(len_max(1000))]
     pub policies: Option<Vec<PolicyConfig>>,
     /// Where counters are kept. `cluster` shares them between nodes without Redis.

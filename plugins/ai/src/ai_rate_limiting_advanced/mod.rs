@@ -64,10 +64,15 @@
 //! All policies whose conditions match apply. Their requests share a budget, unless conditions have
 //! `partition_by`. For a higher budget, add another plugin to a consumer or a consumer group.
 //!
+//! To give each team its own budget, put its consumers in a group, and use the condition
+//! `{type: consumer_group, partition_by: true}`. Windows are sliding, so a `window_size` of 86400
+//! covers the last 24 hours. With `window_type: fixed` in the policy, the budget instead starts
+//! again with each window, here at midnight UTC.
+//!
 //! | `type` | `values` |
 //! |---|---|
 //! | `consumer` | IDs or usernames. With `key`, only `id`, `username` or `custom_id`. |
-//! | `consumer_group` | IDs or names. The first matching group by name counts. |
+//! | `consumer_group` | IDs or names. If several match, the first in the alphabet counts. |
 //! | `header` | Those of the header in `key`. Clients can choose them. |
 //! | `ip` | Addresses or ranges |
 //! | `path` | Prefixes |

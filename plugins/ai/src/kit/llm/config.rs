@@ -102,7 +102,7 @@ pub struct LlmAuthConfig {
     /// Secret of the access key.
     #[field(referenceable, encrypted)]
     pub(super) aws_secret_access_key: Option<String>,
-    /// Clients can use their own API key instead.
+    /// Clients can use their own API key instead. The AI transformers don't support this.
     #[field(optional, default = false)]
     pub allow_override: bool,
 }
