@@ -170,7 +170,7 @@ def test_unusual_responses_leave_the_upstream_connection_open(gateway: Gateway, 
 
 def test_a_large_token_reaches_node(gateway: Gateway) -> None:
     with same_upstream_connection(gateway):
-        assert gateway.request("POST", "/node/echo", b"a body", headers={"Authorization": "a" * 14_000}).body == b"a body"
+        assert curl("--http2-prior-knowledge", "-H", f"Authorization: {'a' * 14_000}", f"{gateway.url}/node/target") == b"/target"
 
 
 def test_a_large_trailer_fails_only_its_response(gateway: Gateway) -> None:

@@ -42,7 +42,7 @@ def to_nginx(shared_lab: Lab, urls: dict[str, str], certificate: Path) -> Gatewa
         service("brief", f"http://127.0.0.1:{brief}", **HTTP2),
         service("mistaken", urls["django"], **HTTP2),
     ]
-    return shared_lab.gateway({"services": services})
+    return shared_lab.gateway({"services": services}, more_listen=" http2")
 
 
 @pytest.mark.parametrize(("name", "protocol"), [("clear", "2.0"), ("tls", "2.0"), ("old", "1.1"), ("untagged", "1.1")])
@@ -75,9 +75,10 @@ def test_large_headers_end_no_other_download(to_nginx: Gateway, sizes: list[int]
     shared = to_nginx.request("GET", "/clear/").body
 
     # nginx announces no limit. It closes the connection if one field exceeds 8 KiB, and accepts these smaller ones.
-    response = to_nginx.request("GET", "/clear/", headers={f"X-{n}": "~" * size for n, size in enumerate(sizes)})
-    assert response.status == (502 if max(sizes) > 8192 else 200)
-    assert response.body != shared
+    headers = [f"-HX-{n}: {'~' * size}" for n, size in enumerate(sizes)]
+    response = curl("--http2-prior-knowledge", "--include", *headers, f"{to_nginx.url}/clear/")
+    assert response.startswith(b"HTTP/2 502" if max(sizes) > 8192 else b"HTTP/2 200")
+    assert not response.endswith(shared)
     assert to_nginx.request("GET", "/clear/").body == shared
     assert digest(paused.read()) == digest(DATA[: 12 * MB])
 
