@@ -17,7 +17,7 @@ const RESOLVER: &str = "Troop has its own DNS client";
 const INTERNAL: &str = "specific to how Kong works internally";
 const DEBUG: &str = "request debugging is not supported";
 const TLS: &str = "the TLS library determines this";
-const NO_FORWARD_PROXY: &str = "forward proxies are not supported";
+const NO_FORWARD_PROXY: &str = "use the plugin forward-proxy instead";
 
 const fn ignored(
     name: &'static str,

@@ -54,7 +54,7 @@ pub use value::{Database, SettingKind, Size, TimeSpan, TrustedIps, WorkerCount};
 /// Why an unknown name has no effect. It is probably misspelled.
 pub const UNKNOWN: &str = "unknown setting";
 /// Why a known setting has no effect.
-pub const UNUSED: &str = "not used yet";
+pub const UNUSED: &str = "not used";
 /// Maximum time to finish requests when the node stops, if the settings have no limit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 pub const NOT_DECLARED: &str =
