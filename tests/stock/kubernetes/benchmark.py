@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from api_server import path_of
 from gateways import HTTP, LISTENER_PORTS, Door, GatewayTeam
-from harness import Process, free_port, request, wait_for
+from harness import Process, free_port, wait_for
 from team import POD_PORT, Backend, get, leader_of, wait_for_status
 
 pytestmark = pytest.mark.timeout(0)
@@ -154,7 +154,8 @@ def test_troop(gateway_team: GatewayTeam) -> None:
     follower = max(megabytes(node) for node in doors if node is not leader)
     say(f"Memory with {created:,} routes", f"{megabytes(leader):.0f} MB for the leader, {follower:.0f} MB for another node")
 
-    document = request(leader.admin_port, "GET", "/config").json()["config"]
-    from_file = team.lab.gateway(document, listener_ports=LISTENER_PORTS, listener_addresses="127.0.0.9")
+    exported = leader.run("config", "db_export", "-")
+    assert exported.returncode == 0, exported.stderr
+    from_file = team.lab.gateway(exported.stdout, listener_ports=LISTENER_PORTS, listener_addresses="127.0.0.9")
     time.sleep(IDLE_SECONDS)
     say("Memory with the same routes from a file", f"{megabytes(from_file):.0f} MB")
