@@ -123,6 +123,7 @@ def check_messages(request: dict) -> None:
     if thinking.get("type") in ("enabled", "adaptive"):
         assert request.get("temperature", 1) == 1 and "top_k" not in request, "no sampling options with thinking"
     assert request.get("temperature", 1) <= 1, "the temperature is too high"
+    assert not {"temperature", "top_p"} <= request.keys(), "temperature and top_p cannot both be specified"
 
     for message in request["messages"]:
         assert message["content"], "messages must have content"
@@ -134,7 +135,7 @@ def check_messages(request: dict) -> None:
 
 def messages(request: dict, answer: Answer, is_beta: bool = False) -> Output:
     # The SDK no longer has these options, which older models still accept.
-    typed = {name: value for name, value in request.items() if name not in ("temperature", "top_k")}
+    typed = {name: value for name, value in request.items() if name not in ("temperature", "top_k", "top_p")}
     validate(BetaMessageParams if is_beta else MessageCreateParams, typed)
     check_messages(request)
 
