@@ -154,8 +154,8 @@ def test_claude_never_gets_top_p_with_a_temperature(new_route: NewRoute, new_pro
 
 def test_the_decorator_leaves_only_real_embeddings_alone(new_route: NewRoute, new_provider: NewProvider) -> None:
     provider, decorator = (new_provider("openai"), {"ai-prompt-decorator": {"prompts": {"prepend": [{"content": "Be brief"}]}}})
-    route = new_route({"ai-proxy": provider.target("embeddings")} | decorator)
-    route.openai.embeddings.create(model="m", input="Hello", dimensions=3, encoding_format="float")
+    route = new_route({"ai-proxy": provider.target("embeddings")} | decorator, strict=False)
+    route.openai.embeddings.create(model="m", input="Hello", dimensions=3)
 
     # These routes would send the request to the Responses API, without the added message.
     for route_type in ["llm/v1/responses", "preserve"]:
