@@ -1,6 +1,6 @@
 #!/bin/bash
 # The entry point of the image. The image `kong` has it as /docker-entrypoint.sh and `kong/kong` as /entrypoint.sh, so it is in both places.
-# Unlike Kong's, it doesn't read variables such as KONG_PG_PASSWORD_FILE, because Troop does that itself.
+# Unlike Kong's, it doesn't read the variables that end in _FILE, because Troop does that itself.
 set -eu
 
 # `kong start` stays in the foreground. As in Kong's image, it doesn't in a script that runs instead of this one.

@@ -166,7 +166,7 @@ fn invalid_requests_are_logged_and_counted() {
         read(&path).lines().count() == 4
     });
     for part in [
-        "\"GET /a?pass=REDACTED\" 400 ",
+        "\"GET /a?pass=REDACTED HTTP/1.1\" 400 ",
         "\"GET /xxxx",
         " 414 ",
         "\"GET /slow HTTP/1.1\" 408 ",

@@ -50,7 +50,7 @@ enum Location<'h> {
     /// The gateway's own pod, or the link of its node, where clouds have their metadata service.
     Local,
     Namespace(&'h str),
-    /// Neither a name nor a valid IP address, such as `127.1`. Some resolvers read it as an address.
+    /// Neither a name nor a valid IP address, such as `127.1`, which some resolvers accept.
     Ambiguous,
     Unknown,
 }
