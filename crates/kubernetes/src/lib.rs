@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`check`](mod@check) | says what manifests would serve, without a cluster |
 //! | [`controller`] | watches the API server, and writes the configuration and the status |
+//! | [`interner`] | keeps one copy of equal values |
 //! | [`objects`] | the kinds and fields that are read |
 //! | [`owner`] | tags that connect rows with objects |
 //! | [`problem`] | what is wrong with an object |
@@ -14,6 +15,7 @@
 
 mod check;
 mod controller;
+mod interner;
 mod objects;
 mod owner;
 mod problem;

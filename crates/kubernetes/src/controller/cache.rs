@@ -7,12 +7,14 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use serde_json::Value;
 
 use super::api::metadata;
 use super::barrier::Confirmation;
 use super::watch::{ObjectName, WatchEvent, covers};
+use crate::interner::Interner;
 use crate::translate::gateway::status::WantedStatuses;
 use crate::translate::gateway::wanted::{ServiceState, WantedPort, WantedService};
 use crate::{Kind, Object, ObjectRef, Objects, Problem};
@@ -49,14 +51,16 @@ pub struct ObjectCache {
     /// The ports that the existing Services of Gateways have, also those that are being deleted.
     pub service_ports: Vec<(ObjectRef, WantedPort)>,
     secrets: BTreeMap<ObjectRef, NamedSecret>,
+    /// Routes of a Gateway that got their status in the same second usually have the same text.
+    status_texts: Interner<str>,
 }
 
 /// The status of an object, as the API server has it.
 pub struct ObservedStatus {
     /// JSON, which takes a tenth of the memory as text.
-    pub text: Box<str>,
-    pub uid: String,
-    pub resource_version: String,
+    pub text: Arc<str>,
+    pub uid: Box<str>,
+    pub resource_version: Box<str>,
     pub generation: Option<u64>,
     /// The [`ObjectCache::revision`] that has the object's last change.
     pub revision: u64,
@@ -75,6 +79,7 @@ pub struct AppliedObjects {
     /// The [`ObjectCache::revision`] that was translated.
     pub revision: u64,
     pub problems: Vec<Problem>,
+    /// This and `ours` lack the routes of Gateways, for which `statuses` says it all.
     pub accepted: BTreeSet<ObjectRef>,
     pub ours: BTreeSet<ObjectRef>,
     pub services: Vec<WantedService>,
@@ -128,10 +133,11 @@ impl ObjectCache {
 
         let id = id_of(kind, object);
         let known = self.statuses.get(&id).filter(|_| !has_changed);
+        let text = object["status"].to_string();
         let status = ObservedStatus {
-            text: object["status"].to_string().into(),
-            uid: metadata(object, "uid").to_owned(),
-            resource_version: metadata(object, "resourceVersion").to_owned(),
+            text: self.status_texts.intern(text.into()),
+            uid: metadata(object, "uid").into(),
+            resource_version: metadata(object, "resourceVersion").into(),
             generation: object["metadata"]["generation"].as_u64(),
             revision: known.map_or(self.revision, |known| known.revision),
             agrees_with: Cell::default(),

@@ -304,6 +304,7 @@ impl ConfigWriter<'_> {
         let context = self.term.context;
         let mut translator = self.translator.take().unwrap_or_else(|| {
             Translator::new(context.options.clone(), context.node.admin.schemas.clone())
+                .without_listing_routes()
         });
         translator.service_ports = self.term.cache.borrow().service_ports.clone();
 
@@ -385,10 +386,11 @@ impl ConfigWriter<'_> {
             secrets,
             services,
             statuses,
+            translated_routes,
             ..
         } = translation;
         tracing::debug!(
-            objects = ours.len(),
+            translated_routes,
             problems = problems.len(),
             "configuration is up to date"
         );

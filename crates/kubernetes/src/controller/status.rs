@@ -111,13 +111,13 @@ struct StatusWriter {
     /// The Ingresses that show Troop's address. It is removed if they move to another class.
     published: BTreeSet<ObjectRef>,
     /// The hash of what was last sent for the object with this UID, and when it may be sent again.
-    sent: BTreeMap<String, (u64, Instant)>,
+    sent: BTreeMap<Box<str>, (u64, Instant)>,
     hasher: RandomState,
 }
 
 struct StatusUpdate {
     id: ObjectRef,
-    uid: String,
+    uid: Box<str>,
     /// The hash of our part of the status, without its times.
     wanted: u64,
     patch: Value,

@@ -118,6 +118,8 @@ pub struct Translation {
     pub(crate) services: Vec<WantedService>,
     /// What the status of our objects of Gateway API should say.
     pub(crate) statuses: WantedStatuses,
+    /// How many routes of Gateways couldn't be skipped.
+    pub(crate) translated_routes: usize,
 }
 
 impl Translation {
@@ -149,6 +151,7 @@ pub struct Translator {
     schemas: Schemas,
     assumes_secrets: bool,
     assumes_gateways: bool,
+    lists_routes: bool,
     cache: RowCache,
     memos: RouteMemos,
     /// The ports that the existing Services of Gateways have.
@@ -162,6 +165,7 @@ impl Translator {
             schemas,
             assumes_secrets: false,
             assumes_gateways: false,
+            lists_routes: true,
             cache: RowCache::default(),
             memos: RouteMemos::default(),
             service_ports: Vec::new(),
@@ -182,6 +186,13 @@ impl Translator {
         self
     }
 
+    /// Leaves the routes of Gateways out of [`Translation::ours`] and [`Translation::accepted`].
+    /// The controller only needs their status, and listing thousands in each translation is costly.
+    pub(crate) fn without_listing_routes(mut self) -> Self {
+        self.lists_routes = false;
+        self
+    }
+
     /// Translates all objects. `present` is the configuration that the rows will become part of.
     pub fn translate(&mut self, objects: &Objects, present: &Catalog) -> Translation {
         let objects = &TrackedObjects::new(objects.clone());
@@ -190,6 +201,7 @@ impl Translator {
             objects,
             assumes_secrets: self.assumes_secrets,
             assumes_gateways: self.assumes_gateways,
+            lists_routes: self.lists_routes,
             is_default_class: false,
             rows: Rows::new(&self.schemas, present, &mut self.cache),
             result: Translation::default(),
@@ -219,6 +231,7 @@ struct Pass<'a> {
     objects: &'a TrackedObjects,
     assumes_secrets: bool,
     assumes_gateways: bool,
+    lists_routes: bool,
     /// Whether objects without a class are ours.
     is_default_class: bool,
     rows: Rows<'a>,
@@ -304,7 +317,9 @@ impl<'a> Pass<'a> {
 
     /// Begins to translate an object. Returns the faults that objects of all kinds can have.
     fn begin(&mut self, object: &Object) -> Vec<Fault> {
-        self.result.ours.insert(object.id.clone());
+        if self.lists_routes || !object.id.kind.is_route() {
+            self.result.ours.insert(object.id.clone());
+        }
 
         let all = object.fault.iter().cloned();
         let all = all.chain(annotations::faults_in_names(object));

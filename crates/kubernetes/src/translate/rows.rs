@@ -50,7 +50,7 @@ pub struct ValidRow {
     pub reaching: Vec<ReachingValue>,
     /// For a plugin, the options of Kong Enterprise that were given but have no effect.
     pub ignored: Vec<&'static str>,
-    unique_values: Vec<UniqueValue>,
+    unique_values: Box<[UniqueValue]>,
     input_hash: u64,
 }
 

@@ -6,10 +6,13 @@
 //! no memo if it depends on anything else, such as a conflict with another route's row.
 
 use std::mem;
+use std::sync::Arc;
 
 use ahash::{AHashMap, AHashSet, RandomState};
 
 use super::routes::RouteVerdict;
+use super::status::WantedStatus;
+use crate::interner::Interner;
 use crate::translate::lookups::Lookup;
 use crate::translate::rows::RowReceipt;
 use crate::translate::{Pass, oldest_first};
@@ -25,6 +28,8 @@ pub struct RouteMemos {
     /// The hash of the state that the plugins of all routes depend on.
     plugins_hash: u64,
     hasher: RandomState,
+    /// Most routes of a Gateway have the same status.
+    statuses: Interner<WantedStatus>,
 }
 
 struct RouteMemo {
@@ -51,7 +56,7 @@ impl<'a> Pass<'a> {
                 }
                 memos.by_route.remove(&route.id);
             }
-            if let Some(memo) = self.translate_route(route) {
+            if let Some(memo) = self.translate_route(route, &mut memos.statuses) {
                 memos.by_route.insert(route.id.clone(), memo);
             }
         }
@@ -87,7 +92,13 @@ impl<'a> Pass<'a> {
     }
 
     /// Translates a route, and returns its memo if it can have one.
-    fn translate_route(&mut self, route: &'a Object) -> Option<RouteMemo> {
+    fn translate_route(
+        &mut self,
+        route: &'a Object,
+        statuses: &mut Interner<WantedStatus>,
+    ) -> Option<RouteMemo> {
+        self.result.translated_routes += 1;
+
         // The sets start empty, so that the memo also has the entries that others have added too.
         let all_ours = mem::take(&mut self.result.ours);
         let all_secrets = mem::take(&mut self.result.secrets);
@@ -95,8 +106,11 @@ impl<'a> Pass<'a> {
         let earlier_problems = self.result.problems.len();
 
         self.objects.start_noting();
-        let verdict = self.add_gateway_route(route);
+        let mut verdict = self.add_gateway_route(route);
         let lookups = self.objects.stop_noting();
+        if let Some(verdict) = &mut verdict {
+            verdict.status = statuses.intern(Arc::clone(&verdict.status));
+        }
 
         let ours = Box::from_iter(mem::replace(&mut self.result.ours, all_ours));
         let secrets = Box::from_iter(mem::replace(&mut self.result.secrets, all_secrets));

@@ -19,7 +19,7 @@ use crate::{Kind, Object, ObjectRef, Reason};
 
 /// What a route means for the status of itself and of other objects.
 pub struct RouteVerdict {
-    status: Arc<WantedStatus>,
+    pub status: Arc<WantedStatus>,
     /// The IDs of the listeners that count it as attached.
     listeners: Box<[Uuid]>,
     /// The BackendTLSPolicies of its backends, each with a Gateway and its conditions there.

@@ -9,7 +9,7 @@ use crate::objects::gateway::ParentRef;
 use crate::problem::Fault;
 use crate::{Kind, ObjectRef};
 
-/// The status of a route is the same `Arc` for as long as the route isn't translated again.
+/// Routes with the same status share one `Arc`.
 pub type WantedStatuses = AHashMap<ObjectRef, Arc<WantedStatus>>;
 
 #[derive(Debug, PartialEq, Eq, Hash)]

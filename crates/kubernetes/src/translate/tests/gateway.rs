@@ -245,12 +245,16 @@ fn a_route_is_only_translated_again_if_its_inputs_change() {
     let mut cluster = Cluster::new();
     cluster.apply([gateway("edge", &["web HTTP 80"]), http_route("first", "a")]);
     cluster.apply([http_route("second", "a").set("spec.hostnames", json!(["second.test"]))]);
-    let before = Arc::clone(cluster.status("second"));
+    assert!(Arc::ptr_eq(
+        cluster.status("first"),
+        cluster.status("second")
+    ));
 
     // The first route has added the service that both use.
     cluster.apply([service("e"), http_route("third", "e")]);
+    assert_eq!(cluster.translation.translated_routes, 1);
     cluster.delete(Kind::HttpRoute, "first");
-    assert!(Arc::ptr_eq(&before, cluster.status("second")));
+    assert_eq!(cluster.translation.translated_routes, 0);
     assert_eq!(cluster.get_at("edge", "second.test/"), "a");
 
     cluster.delete(Kind::Service, "a");

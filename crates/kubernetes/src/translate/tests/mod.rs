@@ -104,7 +104,7 @@ impl Cluster {
                 assert!(self.catalog.get(entity, &id).is_some(), "{}", row.text());
             }
         }
-        let mut fresh = Translator::new(self.options.clone(), schemas());
+        let mut fresh = Translator::new(self.options.clone(), schemas()).without_listing_routes();
         for translator in [&mut self.translator, &mut fresh] {
             let again = translator.translate(&self.objects, &self.catalog);
             let edits = again.edits(&self.catalog);
