@@ -256,7 +256,7 @@ test("a file for decK keeps the fields of a parent, and the scopes of a selectio
   await page.goto(`${node.console}/services?q=picked`);
   await page.getByRole("checkbox", { name: "Select picked" }).check();
   await page.getByRole("link", { name: "Add plugin" }).click();
-  await page.getByRole("link", { name: /^cors/ }).click();
+  await page.getByRole("link", { name: /^cors / }).click();
   assert.deepEqual((await copiedForDeck(page)).plugins, [{ name: "cors", route: "picked" }]);
   await close(page);
 });
