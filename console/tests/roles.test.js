@@ -128,7 +128,7 @@ test("a team is asked for a plugin's scope, sees it, and is told that it can't u
   assert.equal(await page.getByText("Global: all").count(), 0);
   await page.goto(`${node.console}/routes/cart`);
   await page.getByRole("link", { name: "Add plugin" }).click();
-  await page.getByRole("link", { name: /^cors/ }).click();
+  await page.getByRole("link", { name: /^cors / }).click();
   await page.getByRole("button", { name: "Add plugin" }).click();
   await page.getByRole("row", { name: /cors.*This route/ }).waitFor();
   await page.keyboard.press("z");
