@@ -18,8 +18,8 @@ pub struct LoadtestArgs {
     /// Names of the scenarios to run. Default: all.
     #[arg(long, value_delimiter = ',')]
     pub scenario: Vec<String>,
-    /// Number of rounds. Each round measures all gateways. Default: 15 if the scenario has a bar,
-    /// 45 if a few percent decide it, else 3.
+    /// Number of rounds. Each round measures all gateways. Default: 15 if the scenario is in the
+    /// report's summary, 45 if differences of a few percent matter in it, else 3.
     #[arg(long)]
     pub rounds: Option<usize>,
     /// Duration of a measurement in seconds.
@@ -28,7 +28,7 @@ pub struct LoadtestArgs {
     /// Runs two short rounds to check that everything works. The results are not accurate.
     #[arg(long)]
     pub quick: bool,
-    /// Lists the scenarios and their bars.
+    /// Lists the scenarios and their figures in the report's summary.
     #[arg(long)]
     pub list: bool,
     /// Sends load directly to nginx, to measure the load generator itself.

@@ -4,9 +4,9 @@
 //! | module | what it holds |
 //! |---|---|
 //! | [`args`] | the command line |
-//! | [`scenarios`] | the table of scenarios and their bars |
+//! | [`scenarios`] | the table of scenarios and their main figures |
 //! | [`documents`] | from a row of the table to configurations and requests |
-//! | [`measure`] | figures, ratios, bars |
+//! | [`measure`] | metrics, ratios, confidence intervals |
 //! | [`bench`](mod@bench) | runs scenarios |
 //! | [`load`] | the generator |
 //! | [`live`] | the upstream of WebSockets, events, gRPC and MCP |
@@ -197,8 +197,8 @@ fn list() -> Result<()> {
     let mut out = String::new();
     for scenario in SCENARIOS {
         let _ = writeln!(out, "{:<24} {}", scenario.name, scenario.title);
-        for bar in scenario.bars {
-            let _ = writeln!(out, "{:<24}   {} {}", "", bar.what, bar.limit);
+        for figure in scenario.figures {
+            let _ = writeln!(out, "{:<24}   {}", "", figure.what);
         }
     }
     let _ = writeln!(

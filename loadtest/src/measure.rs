@@ -1,4 +1,4 @@
-//! Metrics, and the bars that they must reach.
+//! Metrics, and their medians, confidence intervals and ratios over the rounds of a scenario.
 
 use std::collections::BTreeMap;
 
@@ -127,42 +127,15 @@ pub type Sample = BTreeMap<Metric, f64>;
 /// The samples of a round, by subject.
 pub type Round = BTreeMap<&'static str, Sample>;
 
-/// The allowed range of a metric.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum ExpectedRange {
-    AtMost(f64),
-    AtLeast(f64),
-    Between(f64, f64),
-}
-
-impl ExpectedRange {
-    fn holds(self, value: f64) -> bool {
-        match self {
-            Self::AtMost(limit) => value <= limit,
-            Self::AtLeast(limit) => value >= limit,
-            Self::Between(low, high) => (low..=high).contains(&value),
-        }
-    }
-}
-
-impl std::fmt::Display for ExpectedRange {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::AtMost(limit) => write!(f, "≤ {limit}"),
-            Self::AtLeast(limit) => write!(f, "≥ {limit}"),
-            Self::Between(low, high) => write!(f, "{low} to {high}"),
-        }
-    }
-}
-
-/// The allowed range of a metric, or of its ratio to that of another subject in the same round.
+/// A row of the report's summary. It shows a metric of one subject, or the ratio of that metric to
+/// the one that another subject had in the same round.
 #[derive(Clone, Copy, Debug)]
-pub struct Expectation {
+pub struct MainFigure {
     pub what: &'static str,
     pub metric: Metric,
     pub subject: &'static str,
+    /// The subject whose metric is the divisor, if the figure is a ratio.
     pub over: Option<&'static str>,
-    pub limit: ExpectedRange,
 }
 
 /// The median and maximum of some values.
@@ -237,20 +210,13 @@ pub fn ratio(rounds: &[Round], metric: Metric, subject: &str, over: &str) -> Opt
     Spread::of(ratios)
 }
 
-impl Expectation {
+impl MainFigure {
     /// The measured values of all rounds.
     pub fn measured(&self, rounds: &[Round]) -> Option<Spread> {
         match self.over {
             None => spread(rounds, self.metric, self.subject),
             Some(over) => ratio(rounds, self.metric, self.subject, over),
         }
-    }
-
-    /// Whether the median is in the range. If the limit is 0, every round must be.
-    pub fn reached(&self, measured: Spread) -> bool {
-        let never = self.limit == ExpectedRange::AtMost(0.0);
-        self.limit
-            .holds(if never { measured.max } else { measured.median })
     }
 }
 
@@ -269,18 +235,17 @@ mod tests {
         rounds
     }
 
-    const BAR: Expectation = Expectation {
+    const CPU_OF_NGINX: MainFigure = MainFigure {
         what: "x",
         metric: Metric::CpuUs,
         subject: "troop",
         over: Some("nginx"),
-        limit: ExpectedRange::AtMost(0.95),
     };
 
     #[test]
     fn ratios_compare_subjects_in_the_same_round() {
         let rounds = rounds(&[(10.0, 9.0), (20.0, 16.0), (10.0, 30.0)]);
-        let measured = BAR.measured(&rounds).expect("both are there");
+        let measured = CPU_OF_NGINX.measured(&rounds).expect("both are there");
         assert_eq!(
             measured,
             Spread {
@@ -289,41 +254,14 @@ mod tests {
                 max: 3.0
             }
         );
-        assert!(BAR.reached(measured));
-        assert!(
-            !Expectation {
-                limit: ExpectedRange::AtMost(0.85),
-                ..BAR
-            }
-            .reached(measured)
-        );
         assert_eq!(
-            Expectation {
+            MainFigure {
                 over: Some("haproxy"),
-                ..BAR
+                ..CPU_OF_NGINX
             }
             .measured(&rounds),
             None
         );
-    }
-
-    #[test]
-    fn a_limit_of_0_applies_to_every_round() {
-        let never = Expectation {
-            over: None,
-            limit: ExpectedRange::AtMost(0.0),
-            ..BAR
-        };
-        assert!(!never.reached(Spread {
-            median: 0.0,
-            interval: (0.0, 0.0),
-            max: 1.0
-        }));
-        assert!(never.reached(Spread {
-            median: 0.0,
-            interval: (0.0, 0.0),
-            max: 0.0
-        }));
     }
 
     #[test]
@@ -340,10 +278,6 @@ mod tests {
         assert_eq!(
             Spread::of([4.0, 1.0, 3.0, 2.0]).map(|s| s.median),
             Some(2.5)
-        );
-        assert!(
-            ExpectedRange::Between(0.95, 1.05).holds(1.0)
-                && !ExpectedRange::Between(0.95, 1.05).holds(1.06)
         );
     }
 }

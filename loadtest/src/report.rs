@@ -1,4 +1,4 @@
-//! The report in Markdown: a table of bars, a table for each scenario, and charts.
+//! The report in Markdown: a summary, charts, and a table for each scenario.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use anyhow::Result;
 
 use crate::bench::{Finding, FindingState};
 use crate::chart::{Chart, ChartBar};
-use crate::measure::{Expectation, Metric, Spread, ratio, spread};
+use crate::measure::{MainFigure, Metric, Spread, ratio, spread};
 use crate::scenarios::{CHANGING, NGINX, QUIET, ScenarioKind, TROOP, packaged};
 
 /// The scenarios in the chart of CPU time.
@@ -52,15 +52,15 @@ fn render(preface: &ReportHeader, findings: &[Finding], pictures: &[(String, Str
     out.push_str(
         "CPU is that of all threads of a gateway (`/proc/PID/task/*/schedstat`) for each request. \
          Ratios are those of one round; shown are the median of the rounds and, in parentheses, \
-         its 95% confidence interval, or the range of up to eight rounds. Columns of faults have \
-         the worst round. `generator µs` is the CPU of the load generator for each \
+         its 95% confidence interval, or the range of up to eight rounds. Counts of faults are \
+         those of the worst round. `generator µs` is the CPU of the load generator for each \
          request: where `CPU in use` is near 100 %, the gateway was the bottleneck and not the \
          generator.\n\n\
          Memory is that of all processes of a gateway. Resident memory includes the mapped pages \
          of the program, and counts a page once for each process. Anonymous memory is what no \
          file on a disk backs, including shared memory.\n\n",
     );
-    bars(&mut out, findings);
+    summary(&mut out, findings);
     for (title, file) in pictures {
         let _ = write!(out, "![{title}]({file})\n\n");
     }
@@ -70,36 +70,47 @@ fn render(preface: &ReportHeader, findings: &[Finding], pictures: &[(String, Str
     out
 }
 
-/// The table of bars.
-fn bars(out: &mut String, findings: &[Finding]) {
-    out.push_str("## Bars\n\n| scenario | figure | bar | measured | | package |\n");
-    out.push_str("|---|---|---|---|---|---|\n");
+/// The first table, which has the main figures of all scenarios.
+fn summary(out: &mut String, findings: &[Finding]) {
+    out.push_str("## Summary\n\n| scenario | figure | measured | package |\n|---|---|---|---|\n");
+
     for finding in findings {
-        for bar in finding.scenario.bars {
-            let digits = bar.over.map_or(bar.metric.digits(), |_| 2);
-            let measured = bar.measured(&finding.rounds);
-            let verdict = match (&finding.state, measured) {
-                (FindingState::NotAvailable(_), _) => "not available",
-                (FindingState::Failed(_), _) => "**failed**",
-                (FindingState::Measured, None) => "not measured",
-                (FindingState::Measured, Some(measured)) if bar.reached(measured) => "reached",
-                (FindingState::Measured, Some(_)) => "**not reached**",
+        for figure in finding.scenario.figures {
+            let measured = match &finding.state {
+                FindingState::NotAvailable(_) => "not available".to_owned(),
+                FindingState::Failed(_) => "**failed**".to_owned(),
+                FindingState::Measured => summary_cell(figure, finding),
             };
-            let package = Expectation {
-                subject: packaged(bar.subject),
-                over: bar.over.map(packaged),
-                ..*bar
+            let of_package = MainFigure {
+                subject: packaged(figure.subject),
+                over: figure.over.map(packaged),
+                ..*figure
             };
-            let [measured, package] = [measured, package.measured(&finding.rounds)]
-                .map(|spread| spread.map_or("-".to_owned(), |spread| shown(spread, digits)));
+            let package = summary_cell(&of_package, finding);
+
             let _ = writeln!(
                 out,
-                "| {} | {} | {} | {measured} | {verdict} | {package} |",
-                finding.scenario.name, bar.what, bar.limit
+                "| {} | {} | {measured} | {package} |",
+                finding.scenario.name, figure.what
             );
         }
     }
     out.push('\n');
+}
+
+/// The value of a figure in the summary, or a dash if it wasn't measured.
+fn summary_cell(figure: &MainFigure, finding: &Finding) -> String {
+    let Some(measured) = figure.measured(&finding.rounds) else {
+        return "-".to_owned();
+    };
+    let digits = figure.over.map_or(figure.metric.digits(), |_| 2);
+
+    // The median would hide a fault that happens in only a few rounds.
+    if figure.metric.only_when_wrong() {
+        format!("{:.digits$}", measured.max)
+    } else {
+        shown(measured, digits)
+    }
 }
 
 fn shown(spread: Spread, digits: usize) -> String {
@@ -346,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_has_a_table_of_bars_and_one_for_each_scenario() {
+    fn a_report_has_a_summary_and_a_table_for_each_scenario() {
         let preface = ReportHeader {
             date: "2026-01-31".to_owned(),
             facts: vec!["CPU: x".to_owned()],
@@ -368,10 +379,10 @@ mod tests {
         );
         for line in [
             "- CPU: x",
-            "| plain | CPU, of nginx's | ≤ 0.85 | 0.90 (0.80 to 0.99) | **not reached** | - |",
-            "| plain | anonymous memory, MB | ≤ 8 | - | not measured |",
-            "| tls | CPU, of nginx's TLS | ≤ 0.8 | - | not available |",
-            "| sse | anonymous memory of a stream, KB | ≤ 8 | - | not measured |",
+            "| plain | CPU, of nginx's | 0.90 (0.80 to 0.99) | - |",
+            "| plain | anonymous memory, MB | - | - |",
+            "| tls | CPU, of nginx's TLS | not available | - |",
+            "| sse | anonymous memory of a stream, KB | - | - |",
             "| | CPU / nginx | CPU µs | requests/s |",
             "| nginx | 1.00 | 10.0 | 100 |",
             "| troop | 0.90 (0.80 to 0.99) | 9.0 | 125 |",
@@ -380,6 +391,19 @@ mod tests {
         ] {
             assert!(page.contains(line), "{line}\n{page}");
         }
+    }
+
+    #[test]
+    fn the_summary_shows_a_fault_that_happened_in_only_one_round() {
+        let rounds = [0.0, 3.0, 0.0]
+            .map(|broken| Round::from([("troop", Sample::from([(Metric::Failed, broken)]))]));
+        let findings = [finding("sse", FindingState::Measured, rounds.to_vec())];
+
+        let mut table = String::new();
+        summary(&mut table, &findings);
+
+        let row = "| sse | streams that broke | 3 | - |";
+        assert!(table.contains(row), "{table}");
     }
 
     #[test]

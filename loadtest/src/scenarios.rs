@@ -1,8 +1,7 @@
-//! The scenarios and their bars.
+//! The scenarios, and the figures that each of them has in the report's summary.
 
 use crate::load::Protocol;
-use crate::measure::ExpectedRange::{AtLeast, AtMost, Between};
-use crate::measure::{Expectation, Metric};
+use crate::measure::{MainFigure, Metric};
 
 /// How a scenario is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,9 +129,10 @@ pub struct Scenario {
     pub asks: RequestProfile,
     pub beside: PeerLoad,
     pub reference: Option<ReferenceRun>,
-    pub bars: &'static [Expectation],
-    /// Whether a few percent decide if its bars are reached.
-    pub is_close: bool,
+    /// The scenario's rows in the report's summary.
+    pub figures: &'static [MainFigure],
+    /// Whether differences of a few percent matter, so that the scenario needs more rounds.
+    pub needs_many_rounds: bool,
 }
 
 pub const TROOP: &str = "troop";
@@ -182,7 +182,7 @@ const KEY: RequestProfile = RequestProfile {
     ..PLAIN
 };
 const ONE_KEY: GatewaySetup = with(1, &["key-auth"]);
-/// The configuration for the memory bars.
+/// The configuration of the scenarios that measure a large gateway.
 const LARGE: GatewaySetup = GatewaySetup {
     routes: 10_000,
     consumers: 1_000,
@@ -212,8 +212,8 @@ const SCENARIO: Scenario = Scenario {
     asks: PLAIN,
     beside: PeerLoad::Same,
     reference: None,
-    bars: &[],
-    is_close: false,
+    figures: &[],
+    needs_many_rounds: false,
 };
 /// With plugins, compared with nginx as a plain proxy.
 const PLUGIN: Scenario = Scenario {
@@ -234,7 +234,7 @@ const WORKERS: Scenario = Scenario {
     kind: ScenarioKind::Workers,
     asks: KEY,
     beside: PeerLoad::Nothing,
-    bars: &[over(TWO_PROCESSES, cpu("CPU, of two processes", 1.05))],
+    figures: &[over(TWO_PROCESSES, cpu("CPU, of two processes"))],
     ..SCENARIO
 };
 const ANY_ROUTE: RequestProfile = RequestProfile {
@@ -257,15 +257,14 @@ const GRPC: RequestProfile = RequestProfile {
     connections: 4,
     ..PLAIN
 };
-const BEST_PEER: &[Expectation] = &[
-    cpu("CPU, of nginx's", 1.0),
-    over(HAPROXY, cpu("CPU, of HAProxy's", 1.0)),
-    over(ENVOY, cpu("CPU, of Envoy's", 1.0)),
+const BEST_PEER: &[MainFigure] = &[
+    cpu("CPU, of nginx's"),
+    over(HAPROXY, cpu("CPU, of HAProxy's")),
+    over(ENVOY, cpu("CPU, of Envoy's")),
 ];
-const MEMORY_RETURNS: Expectation = bar(
+const MEMORY_RETURNS: MainFigure = figure(
     "anonymous memory after, of that before",
     Metric::MemoryRatio,
-    Between(0.95, 1.05),
 );
 
 const fn serving(service: SpecialService) -> GatewaySetup {
@@ -297,37 +296,29 @@ const fn routes(routes: usize) -> GatewaySetup {
     }
 }
 
-const fn bar(
-    what: &'static str,
-    metric: Metric,
-    limit: crate::measure::ExpectedRange,
-) -> Expectation {
-    Expectation {
+const fn figure(what: &'static str, metric: Metric) -> MainFigure {
+    MainFigure {
         what,
         metric,
         subject: TROOP,
         over: None,
-        limit,
     }
 }
 
 /// The CPU time per request, relative to nginx in the same round.
-const fn cpu(what: &'static str, limit: f64) -> Expectation {
-    Expectation {
-        over: Some(NGINX),
-        ..bar(what, Metric::CpuUs, AtMost(limit))
-    }
+const fn cpu(what: &'static str) -> MainFigure {
+    over(NGINX, figure(what, Metric::CpuUs))
 }
 
-/// Memory bars are on anonymous memory, as resident memory depends on how the program was linked.
-const fn memory(what: &'static str, limit_mb: f64) -> Expectation {
-    bar(what, Metric::Anonymous, AtMost(limit_mb))
+/// The summary shows anonymous memory, as resident memory depends on how the program was linked.
+const fn memory(what: &'static str) -> MainFigure {
+    figure(what, Metric::Anonymous)
 }
 
-const fn over(subject: &'static str, bar: Expectation) -> Expectation {
-    Expectation {
+const fn over(subject: &'static str, dividend: MainFigure) -> MainFigure {
+    MainFigure {
         over: Some(subject),
-        ..bar
+        ..dividend
     }
 }
 
@@ -335,15 +326,15 @@ const fn over(subject: &'static str, bar: Expectation) -> Expectation {
 #[rustfmt::skip] // a paragraph each
 pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "plain", title: "A plain request: GET, 120 bytes of answer, 64 connections",
-        bars: &[cpu("CPU, of nginx's", 0.85),
-            memory("anonymous memory, MB", 8.0)], is_close: true, ..SCENARIO },
+        figures: &[cpu("CPU, of nginx's"),
+            memory("anonymous memory, MB")], needs_many_rounds: true, ..SCENARIO },
     Scenario { name: "body-10k", title: "10 KB of answer",
         asks: RequestProfile { path: RequestPath::File("/files/10k", 10_000), ..PLAIN },
         ..SCENARIO },
     Scenario { name: "body-1m", title: "1 MB of answer",
         asks: RequestProfile { path: RequestPath::File("/files/1m", 1_000_000), connections: 16,
             ..PLAIN },
-        bars: &[cpu("CPU, of nginx's", 1.0)], ..SCENARIO },
+        figures: &[cpu("CPU, of nginx's")], ..SCENARIO },
     Scenario { name: "headers", title: "22 header fields in the request",
         asks: RequestProfile { fields: 22, ..PLAIN }, ..SCENARIO },
     Scenario { name: "post-1k", title: "POST of 1 KB",
@@ -352,14 +343,14 @@ pub static SCENARIOS: &[Scenario] = &[
         asks: RequestProfile { connections: 256, ..PLAIN }, ..SCENARIO },
     Scenario { name: "tls", title: "TLS, connections kept",
         asks: RequestProfile { protocol: Protocol::Tls, ..PLAIN },
-        bars: &[cpu("CPU, of nginx's TLS", 0.8)], ..SCENARIO },
+        figures: &[cpu("CPU, of nginx's TLS")], ..SCENARIO },
     Scenario { name: "tls-handshakes", title: "TLS, a full handshake for every request",
         asks: RequestProfile { protocol: Protocol::TlsHandshake, connections: 16, ..PLAIN },
         ..SCENARIO },
     Scenario { name: "http2",
         title: "HTTP/2 in clear: 4 connections, 16 requests at a time on each",
         asks: RequestProfile { protocol: Protocol::Http2(16), connections: 4, ..PLAIN },
-        bars: BEST_PEER, is_close: true, ..SCENARIO },
+        figures: BEST_PEER, needs_many_rounds: true, ..SCENARIO },
     Scenario { name: "http2-tls", title: "HTTP/2 over TLS: 4 connections, 16 requests at a time on \
         each",
         asks: RequestProfile { protocol: Protocol::Http2Tls(16), connections: 4, ..PLAIN },
@@ -371,67 +362,67 @@ pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "sse", title: "2,000 open streams of server-sent events, an event a second on \
         each", kind: ScenarioKind::Events,
         asks: RequestProfile { path: RequestPath::Events, connections: 2_000, ..PLAIN },
-        bars: &[
-            bar("first byte added, ms", Metric::FirstByteAdded, AtMost(1.0)),
-            bar("chunks joined or split", Metric::Joined, AtMost(0.0)),
-            bar("events held back for over 100 ms", Metric::Delayed, AtMost(0.0)),
-            bar("streams that broke", Metric::Failed, AtMost(0.0)),
-            bar("anonymous memory of a stream, KB", Metric::StreamKb, AtMost(8.0)),
+        figures: &[
+            figure("first byte added, ms", Metric::FirstByteAdded),
+            figure("chunks joined or split", Metric::Joined),
+            figure("events held back for over 100 ms", Metric::Delayed),
+            figure("streams that broke", Metric::Failed),
+            figure("anonymous memory of a stream, KB", Metric::StreamKb),
         ], ..SCENARIO },
     Scenario { name: "grpc", title: "Unary gRPC calls of 120 bytes: 4 connections with 16 each",
-        setup: serving(SpecialService::Grpc), asks: GRPC, bars: BEST_PEER, ..SCENARIO },
+        setup: serving(SpecialService::Grpc), asks: GRPC, figures: BEST_PEER, ..SCENARIO },
     Scenario { name: "grpc-stream", title: "Messages of 120 bytes and their echoes, in 64 streams",
         setup: serving(SpecialService::Grpc),
-        asks: RequestProfile { protocol: Protocol::GrpcStream(16), ..GRPC }, bars: BEST_PEER,
+        asks: RequestProfile { protocol: Protocol::GrpcStream(16), ..GRPC }, figures: BEST_PEER,
         ..SCENARIO },
     Scenario { name: "tcp-1m", title: "1 MB through a TCP route",
         setup: serving(SpecialService::Tcp),
         asks: RequestProfile { protocol: Protocol::Tcp, connections: 16,
             path: RequestPath::File("/files/1m", 1_000_000), ..PLAIN },
-        bars: BEST_PEER, ..SCENARIO },
+        figures: BEST_PEER, ..SCENARIO },
     Scenario { name: "mcp", title: "An MCP call and result of 1 kB each, in a session",
         setup: serving(SpecialService::Mcp),
-        bars: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying", 1.15))], ..beside_unread(CALL) },
+        figures: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying"))], ..beside_unread(CALL) },
     Scenario { name: "mcp-guarded", title: "An MCP call with key, session, rights and limit",
         setup: GatewaySetup { service: Some(SpecialService::GuardedMcp), ..ONE_KEY },
-        bars: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying", 1.35))], ..beside_unread(CALL) },
+        figures: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying"))], ..beside_unread(CALL) },
     Scenario { name: "mcp-listener", title: "An MCP call through a listener, 8 connections",
         setup: serving(SpecialService::McpListener), beside: PeerLoad::Only(CONTEXT_FORGE),
-        bars: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying", 2.5))],
+        figures: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying"))],
         ..beside_unread(RequestProfile { connections: 8, ..CALL }) },
     // what Troop accepts with 20,000 file descriptors
     Scenario { name: "mcp-streams", title: "7,500 open MCP streams", kind: ScenarioKind::Events,
         setup: serving(SpecialService::McpStreams), beside: PeerLoad::Nothing,
         asks: RequestProfile { path: RequestPath::Events, connections: 7_500, ..PLAIN },
-        bars: &[memory("anonymous memory, MB", 135.0)], ..SCENARIO },
+        figures: &[memory("anonymous memory, MB")], ..SCENARIO },
     Scenario { name: "llm-stream", title: "50 chats through ai-proxy, 10 events a second on each",
         kind: ScenarioKind::Events, setup: serving(SpecialService::Chat),
         beside: PeerLoad::Only(LITELLM),
-        bars: &[
-            over(TROOP_PLAIN, cpu("CPU of an event, of plain proxying", 1.5)),
-            bar("events held back for over 100 ms", Metric::Delayed, AtMost(0.0)),
+        figures: &[
+            over(TROOP_PLAIN, cpu("CPU of an event, of plain proxying")),
+            figure("events held back for over 100 ms", Metric::Delayed),
         ], ..beside_unread(CHAT) },
     Scenario { name: "key-auth", title: "key-auth",
         setup: ONE_KEY, asks: KEY, ..PLUGIN },
     Scenario { name: "jwt", title: "jwt, HS256",
         setup: with(1, &["jwt"]), asks: RequestProfile { credential: CredentialKind::Jwt, ..PLAIN },
-        bars: &[cpu("CPU, of nginx's plain", 1.25)], ..PLUGIN },
+        figures: &[cpu("CPU, of nginx's plain")], ..PLUGIN },
     Scenario { name: "basic-auth", title: "basic-auth",
         setup: with(1, &["basic-auth"]),
         asks: RequestProfile { credential: CredentialKind::Basic, ..PLAIN },
-        bars: &[cpu("CPU, of nginx's plain", 1.15)], ..PLUGIN },
+        figures: &[cpu("CPU, of nginx's plain")], ..PLUGIN },
     Scenario { name: "rate-limiting", title: "rate-limiting, policy local",
         setup: with(0, &["rate-limiting"]), ..PLUGIN },
     Scenario { name: "key-auth-rate-limiting", title: "key-auth and rate-limiting, policy local",
         setup: with(1, &["key-auth", "rate-limiting"]), asks: KEY, reference: BESIDE_PLAIN,
-        bars: &[
-            cpu("CPU, of nginx's plain", 0.92),
-            over(TROOP_PLAIN, bar("throughput, of Troop's plain", Metric::Rate, AtLeast(0.85))),
-            over(TROOP_PLAIN, bar("the same for each CPU second", Metric::Capacity, AtLeast(0.85))),
-        ], is_close: true, ..PLUGIN },
+        figures: &[
+            cpu("CPU, of nginx's plain"),
+            over(TROOP_PLAIN, figure("throughput, of Troop's plain", Metric::Rate)),
+            over(TROOP_PLAIN, figure("the same for each CPU second", Metric::Capacity)),
+        ], needs_many_rounds: true, ..PLUGIN },
     Scenario { name: "proxy-cache", title: "proxy-cache, a hit",
         setup: with(0, &["proxy-cache"]),
-        bars: &[cpu("CPU, of nginx's plain proxying", 0.5)], ..PLUGIN },
+        figures: &[cpu("CPU, of nginx's plain proxying")], ..PLUGIN },
     Scenario { name: "request-transformer", title: "request-transformer: a field and an argument \
         added, a field removed",
         setup: with(0, &["request-transformer"]), ..PLUGIN },
@@ -439,7 +430,7 @@ pub static SCENARIOS: &[Scenario] = &[
         http-log, udp-log, statsd",
         setup: GatewaySetup { lenient: true, ..with(0,
             &["prometheus", "file-log", "http-log", "udp-log", "statsd"]) },
-        bars: &[cpu("CPU, of nginx's plain", 1.6)], is_close: true, ..PLUGIN },
+        figures: &[cpu("CPU, of nginx's plain")], needs_many_rounds: true, ..PLUGIN },
     Scenario { name: "workers-limit", title: "Two workers on two CPUs, with one key, one limit and \
         prometheus", setup: with(1, &["key-auth", "rate-limiting", "prometheus"]), ..WORKERS },
     Scenario { name: "workers-cache", title: "Two workers on two CPUs, with one cached response",
@@ -456,72 +447,70 @@ pub static SCENARIOS: &[Scenario] = &[
         ..ROUTES },
     Scenario { name: "routes-10000-random", title: "10,000 routes, at random, and 1,000 consumers",
         setup: LARGE, asks: ANY_ROUTE,
-        bars: &[
-            over(TROOP_PLAIN, bar("throughput, of that with one route", Metric::Rate,
-                AtLeast(0.97))),
-            over(TROOP_PLAIN, bar("the same for each CPU second", Metric::Capacity, AtLeast(0.97))),
-            memory("anonymous memory, MB", 55.0),
-        ], is_close: true, ..ROUTES },
+        figures: &[
+            over(TROOP_PLAIN, figure("throughput, of that with one route", Metric::Rate)),
+            over(TROOP_PLAIN, figure("the same for each CPU second", Metric::Capacity)),
+            memory("anonymous memory, MB"),
+        ], needs_many_rounds: true, ..ROUTES },
     Scenario { name: "changes", kind: ScenarioKind::Changing, beside: PeerLoad::Nothing,
         setup: LARGE,
         asks: ANY_ROUTE,
         title: "100 changes a second at 10,000 routes, requests to random routes at half of the \
             greatest rate",
-        bars: &[
-            Expectation { subject: CHANGING, ..over(QUIET,
-                bar("p99, of the quiet one", Metric::P99, AtMost(1.3))) },
-            Expectation { subject: CHANGING,
-                ..bar("answers other than 2xx", Metric::Not2xx, AtMost(0.0)) },
-            Expectation { subject: CHANGING, ..bar("requests without an answer", Metric::Failed,
-                AtMost(0.0)) },
-            Expectation { subject: CHANGING,
-                ..bar("changes a second", Metric::ChangeRate, AtLeast(95.0)) },
+        figures: &[
+            MainFigure { subject: CHANGING, ..over(QUIET,
+                figure("p99, of the quiet one", Metric::P99)) },
+            MainFigure { subject: CHANGING,
+                ..figure("responses other than 2xx", Metric::Not2xx) },
+            MainFigure { subject: CHANGING,
+                ..figure("requests without a response", Metric::Failed) },
+            MainFigure { subject: CHANGING,
+                ..figure("changes a second", Metric::ChangeRate) },
         ], ..SCENARIO },
     Scenario { name: "consumers-100000", title: "100,000 consumers with keys, at random",
         setup: with(100_000, &["key-auth"]),
         asks: RequestProfile { credential: CredentialKind::AnyKey, ..PLAIN },
         beside: PeerLoad::Nothing,
         reference: Some(ReferenceRun { name: TROOP_ONE, setup: ONE_KEY, asks: KEY }),
-        bars: &[
-            memory("anonymous memory, MB", 105.0),
+        figures: &[
+            memory("anonymous memory, MB"),
             // the lookup takes the same time, but there are more cache misses
-            over(TROOP_ONE, bar("CPU, of that with one consumer", Metric::CpuUs, AtMost(1.1))),
+            over(TROOP_ONE, figure("CPU, of that with one consumer", Metric::CpuUs)),
         ], ..SCENARIO },
     Scenario { name: "consumers-stored", title: "100,000 consumers with keys, 10 to 20 s after \
         loading with /batch: a single node, and the highest figures of three cluster nodes",
         kind: ScenarioKind::Stored, setup: with(100_000, &[]), beside: PeerLoad::Nothing,
-        bars: &[
-            memory("anonymous memory of a single node, MB", 105.0),
-            Expectation { subject: IN_CLUSTER,
-                ..memory("anonymous memory of a cluster node, MB", 185.0) },
-            Expectation { subject: IN_CLUSTER,
-                ..bar("an idle cluster node, % of a core", Metric::IdleCpu, AtMost(1.0)) },
+        figures: &[
+            memory("anonymous memory of a single node, MB"),
+            MainFigure { subject: IN_CLUSTER,
+                ..memory("anonymous memory of a cluster node, MB") },
+            MainFigure { subject: IN_CLUSTER,
+                ..figure("an idle cluster node, % of a core", Metric::IdleCpu) },
         ], ..SCENARIO },
     Scenario { name: "consumers-listed", title: "Pages and searches of 100,000 consumers with tags",
         kind: ScenarioKind::Listed, setup: with(100_000, &[]), beside: PeerLoad::Nothing,
-        bars: &[
-            bar("a page of 1,000 with the slowest filter, ms", Metric::PageMs, AtMost(20.0)),
-            bar("a search, ms", Metric::SearchMs, AtMost(100.0)),
+        figures: &[
+            figure("a page of 1,000 with the slowest filter, ms", Metric::PageMs),
+            figure("a search, ms", Metric::SearchMs),
         ], ..SCENARIO },
     Scenario { name: "cluster-writes", title: "New consumers on three cluster nodes, in turn",
         kind: ScenarioKind::Replicated, beside: PeerLoad::Nothing,
-        bars: &[Expectation { subject: IN_CLUSTER,
-            ..bar("p50 until all nodes serve a write, ms", Metric::ChangeP50, AtMost(50.0)) }],
+        figures: &[MainFigure { subject: IN_CLUSTER,
+            ..figure("p50 until all nodes serve a write, ms", Metric::ChangeP50) }],
         ..SCENARIO },
     Scenario { name: "reconfigurations", title: "1,000 changes through the Admin API at 10,000 \
         routes and 1,000 consumers",
         kind: ScenarioKind::Reconfigured, setup: LARGE, beside: PeerLoad::Nothing,
-        bars: &[
-            bar("anonymous memory before, MB", Metric::MemoryBefore, AtMost(55.0)),
+        figures: &[
+            figure("anonymous memory before, MB", Metric::MemoryBefore),
             MEMORY_RETURNS,
-            bar("CPU of a change, Admin API and store included, ms", Metric::ChangeCpu,
-                AtMost(5.0)),
-            bar("p99 until a change is in effect, ms", Metric::ChangeP99, AtMost(20.0)),
+            figure("CPU of a change, Admin API and store included, ms", Metric::ChangeCpu),
+            figure("p99 until a change is in effect, ms", Metric::ChangeP99),
         ], ..SCENARIO },
     Scenario { name: "reloads", title: "1,000 documents with 100 routes through POST /config",
         kind: ScenarioKind::Reloaded, setup: GatewaySetup { routes: 100, ..ONE_KEY },
         beside: PeerLoad::Nothing,
-        bars: &[MEMORY_RETURNS], ..SCENARIO },
+        figures: &[MEMORY_RETURNS], ..SCENARIO },
     Scenario { name: "idle", title: "A gateway that does nothing, and the binary",
         kind: ScenarioKind::Idle,
         ..SCENARIO },
@@ -613,15 +602,15 @@ mod tests {
     }
 
     #[test]
-    fn bars_compare_what_is_measured() {
+    fn main_figures_compare_what_is_measured() {
         for scenario in SCENARIOS {
-            for bar in scenario.bars {
-                let there = match bar.over {
+            for row in scenario.figures {
+                let there = match row.over {
                     None | Some(QUIET | TWO_PROCESSES) => true,
                     Some(NGINX | HAPROXY | ENVOY) => scenario.beside != PeerLoad::Nothing,
                     Some(other) => scenario.reference.is_some_and(|r| r.name == other),
                 };
-                assert!(there, "{}: {}", scenario.name, bar.what);
+                assert!(there, "{}: {}", scenario.name, row.what);
             }
         }
     }

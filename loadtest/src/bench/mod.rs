@@ -47,11 +47,11 @@ pub struct Effort {
 }
 
 impl Effort {
-    /// Judging a bar takes more rounds than getting an impression.
+    /// A figure in the summary needs a confidence interval, which takes more rounds than the rest.
     fn rounds_of(&self, scenario: &Scenario) -> usize {
-        let usual = match scenario.bars {
+        let usual = match scenario.figures {
             [] => 3,
-            _ if scenario.is_close => 45,
+            _ if scenario.needs_many_rounds => 45,
             _ => 15,
         };
         self.rounds.unwrap_or(usual).max(1)
