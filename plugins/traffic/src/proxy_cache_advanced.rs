@@ -42,8 +42,9 @@
 //!
 //! # Purging
 //! To clear the cache, send `DELETE /proxy-cache-advanced` to the Admin API. To remove one
-//! response, use `DELETE /proxy-cache-advanced/KEY` with the value of `X-Cache-Key`. This applies
-//! to all nodes, even if the one that you ask doesn't have the response and returns 404.
+//! response, use `DELETE /proxy-cache-advanced/KEY` with the value of `X-Cache-Key`. Both apply to
+//! all nodes. Removing one response returns 404 if no node had it, and 204 if one had it or can't
+//! be asked.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -62,14 +62,17 @@
 //!
 //! With `redis`, each request takes one round trip. If you set `sync_rate`, nodes count locally and
 //! sync at that interval. Between syncs, a node can exceed the limit by one request, plus whatever
-//! other nodes let through. A client's first request in a window waits for Redis, and so does the
-//! first one after a pause, for at most 100 ms.
+//! other nodes let through. A client's first request in a window still waits for Redis. Its first
+//! request after a pause waits too, but for at most 100 ms.
 //!
 //! With `redis`, if Redis rejects the password or doesn't respond within `redis.timeout`, requests
 //! pass without a limit. With `sync_rate`, each node instead continues from the last counts that it
-//! knows. With `cluster`, if the node that owns the counter doesn't respond within 500 ms, each
-//! node counts by itself and allows its proportion of the limit. Set `fault_tolerant` to `false` to
-//! return 500 instead.
+//! knows. Only the first requests of an outage wait for the timeout. Once the node has found that
+//! Redis is silent, it reconnects in the background, and requests don't wait for that.
+//!
+//! With `cluster`, if the node that owns the counter doesn't respond within 500 ms, each node
+//! counts by itself and allows its proportion of the limit. With either policy, set
+//! `fault_tolerant` to `false` to return 500 instead.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group. Two instances share counters if their

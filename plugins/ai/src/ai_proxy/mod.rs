@@ -44,6 +44,7 @@
 //! | `llm/v1/completions` | OpenAI's completions | All |
 //! | `llm/v1/responses` | OpenAI's Responses API | Those that serve it |
 //! | `llm/v1/embeddings` | OpenAI's embeddings | Those that serve it |
+//! | `llm/v1/embeddings` | OpenAI's embeddings | Those that serve them |
 //! | `preserve` | Anything, in the provider's own format | All |
 //!
 //! A chat is in Anthropic's format if its path ends with `/messages` and it has the header
@@ -116,9 +117,9 @@
 //! Configured options such as `temperature` replace those of clients, except while a model of
 //! Anthropic thinks, as it would reject them.
 //!
-//! `max_tokens` is a limit: clients can ask for less, but not for several answers. If it lowers a
-//! client's value, a thinking budget is lowered to half of it, but not below 1,024. If even that
-//! doesn't fit, the model doesn't think.
+//! `max_tokens` is a limit: clients can ask for fewer tokens, and can't multiply it by asking for
+//! several answers with `n`. If the limit lowers a client's value, a thinking budget is lowered to
+//! half of the limit, but not below 1,024. If even that doesn't fit, the model doesn't think.
 //!
 //! The limit is sent as `max_completion_tokens` to OpenAI, to Azure's API since 2024-09, and for
 //! models named like `o3` or `gpt-5`. Anthropic gets 4,096 if nobody sets it. Newer models of
@@ -163,12 +164,13 @@
 //! # Responses
 //! | Status | Reason |
 //! |---|---|
-//! | 400 | The request is invalid, can't be converted, or asks for another model or a stream |
+//! | 400 | The request is invalid, or can't be converted to the provider's format |
+//! | 400 | The request asks for a model other than `model.name`, or for a stream that you deny |
 //! | 401 | An `OPTIONS` request without credentials |
 //! | 404 | No model of the route serves the endpoint |
 //! | 413 | The body is larger than `max_request_body_size` |
 //! | 415 | The body is compressed, or in a charset such as UTF-7 or UTF-16 |
-//! | 426 | A WebSocket, which needs `preserve` and no budget |
+//! | 426 | The request opens a WebSocket, and the route has a budget or doesn't use `preserve` |
 //! | 502, 504 | The provider's response is missing, incomplete or late |
 
 #[cfg(test)]

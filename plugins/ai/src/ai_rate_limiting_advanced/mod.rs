@@ -35,7 +35,7 @@
 //! A request reserves its estimate before it is sent: a token for four bytes, at most 1,500 for an
 //! image or a file, and `max_tokens`. If that much isn't left, it is rejected and doesn't count. So
 //! parallel requests exceed a budget by at most the error of their estimates. Set `max_tokens` for
-//! the model, or a client can leave its answer out of the estimate.
+//! the model: if neither you nor the client sets it, the estimate may only cover the prompt.
 //!
 //! | Afterwards, a request with | Counts as |
 //! |---|---|
@@ -50,8 +50,9 @@
 //! stored, nor the real size of files, so such a request can count for less than it costs. Log
 //! records have the estimate at the time when the client left.
 //!
-//! A used-up budget of cost still allows models without prices. Except with `preserve`, any budget
-//! allows requests that only count tokens.
+//! Models without prices don't count against a budget of cost, so they still work when it is used
+//! up. Requests to `/messages/count_tokens` and `/responses/input_tokens` run no model, so no
+//! budget rejects them, except with `route_type: preserve`.
 //!
 //! Requests count in the window in which they start. Costs are rounded up to millionths. Calls of
 //! the AI transformers count too. See
@@ -78,9 +79,13 @@
 //! | `path` | Prefixes |
 //! | `provider`, `model` | Those of the target that is called, also after a failover |
 //!
-//! `consumer` without `values` counts other clients by their credential or IP address. Names of
-//! models ignore case and `:latest`. Providers have more aliases, so set `model.name` or add a
-//! policy for all models.
+//! A `consumer` condition without `values` also applies to clients that have no consumer, and
+//! counts them by their credential or IP address.
+//!
+//! Names of models are compared without regard to case and to the suffix `:latest`. But a provider
+//! may accept further names for the same model, such as one with a date, and a client could use
+//! them to avoid that model's budget. To prevent this, set `model.name` in the proxy plugin, or add
+//! a policy for all models.
 //!
 //! With `route_type: preserve`, bodies must be JSON or multipart forms, and fit into
 //! `max_request_body_size`. The model in a form isn't read. Streams of OpenAI's chats are asked for

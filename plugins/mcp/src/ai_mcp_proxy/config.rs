@@ -57,7 +57,8 @@ pub struct Config {
     /// Whether ACLs name consumers, or values of a claim of the access token.
     #[field(optional, default = "consumer", one_of(&["consumer", "oauth_access_token"]))]
     pub acl_attribute_type: AclAttribute,
-    /// That claim, or a path such as `.user.email`. Unset: the token's scopes.
+    /// The claim that ACLs name with `oauth_access_token`, or its path, such as `.user.email`.
+    /// Unset: the token's scopes.
     #[field(check("claim", check_claim))]
     pub access_token_claim_field: Option<String>,
     /// How ACLs name consumers.
@@ -270,7 +271,8 @@ pub struct CacheHint {
     /// How long the result is fresh, in milliseconds. Unset: 0.
     #[field(between(0, 31_536_000_000))]
     pub ttl_ms: Option<u64>,
-    /// Unset: `private`, which a list always is if it can differ between callers.
+    /// Whether callers may share the result (`public`) or not (`private`, the default). A list that
+    /// can differ between callers is always `private`.
     #[field(one_of(&["public", "private"]))]
     pub cache_scope: Option<String>,
 }
@@ -298,7 +300,8 @@ pub struct ListAuthConfig {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct SessionConfig {
-    /// Whether a listener gives clients a session. Servers can't ask them questions otherwise.
+    /// Whether a listener gives legacy clients a session. Without one, servers can't ask them for
+    /// input during a call.
     #[field(optional, default = true)]
     pub managed: bool,
     /// How long a listener's session lasts, in seconds.
@@ -315,7 +318,8 @@ pub struct SessionConfig {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct SessionSecrets {
-    /// The first one encrypts, and all decrypt. Unset: the plugin's ID.
+    /// Secrets that encrypt session IDs. The first one encrypts, and all decrypt. If there is none,
+    /// the plugin's ID is used.
     #[field(len_min(1), len_max(8), encrypted)]
     #[field(elements(|secret| secret.len_min(8).referenceable()))]
     pub secrets: Option<Vec<String>>,

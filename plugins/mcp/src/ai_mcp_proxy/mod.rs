@@ -35,11 +35,14 @@
 //! | `conversion-listener` | Is such a source, and serves its tools at its own path |
 //!
 //! # Sessions and streams
-//! The session ID that a client gets contains its replica, encrypted, so every node can serve it.
-//! Only the same consumer, or else credential, can use it. A target with weight 0 keeps its
-//! sessions. If its target is gone, the client gets 404. But if the service's host is a DNS name
-//! instead of an upstream, another address of that name is tried first. A `requestState` or
-//! `taskId` also returns to its replica, or to any other if that is gone.
+//! The session ID that a client gets contains the address of its replica, encrypted, so every node
+//! can serve the session. Only the consumer that has started a session can use it. For callers
+//! without a consumer, the session belongs to their credential.
+//!
+//! A target with weight 0 keeps its sessions. If a session's target is gone, the client gets 404.
+//! But if the service's host is a DNS name instead of an upstream, another address of that name is
+//! tried first. A request with a `requestState` or `taskId` also goes to the replica that has
+//! issued it, or to any other if that is gone.
 //!
 //! Without a session, a `requestState` or `taskId` only works for the caller that has received it,
 //! and `tasks/list` is rejected. With a session on a `passthrough-listener`, Troop leaves it to the
@@ -53,24 +56,29 @@
 //!
 //! # Rights
 //! Lists only contain what the caller may use. The ACLs for `prompts` and `resources` also cover
-//! completions, subscriptions and notifications. A caller who lacks a scope gets
-//! `insufficient_scope`. A `subscriptions/listen` can name 1,000 resources, or 100 on a listener.
+//! completions, subscriptions and notifications. If ACLs name the scopes of a token, a caller who
+//! lacks one gets the error `insufficient_scope`. A `subscriptions/listen` can name 1,000
+//! resources, or 100 on a listener.
 //!
 //! A tool's `acl` replaces `default_acl`, so with only `deny` it lets in all other callers. That of
 //! a prompt or resource only replaces the default if it has `allow`. Otherwise both apply.
 //!
 //! A `deny` list also denies callers that it can't be compared with: those with neither a consumer
-//! nor a group, or whose token lacks the claim. It denies groups without `include_consumer_groups`
-//! too.
+//! nor a group, or whose token lacks the claim. If a `deny` list names a group, the members of that
+//! group are denied even without `include_consumer_groups`. In an `allow` list, a group only counts
+//! with that option.
 //!
-//! An ACL may match nothing because it has the name that a tool or prompt has elsewhere: `search`
-//! instead of `notes_search` on a listener, the reverse on a source, or the name from before the
-//! source renamed it. It then still applies to that tool or prompt, in addition to the other ACLs.
+//! A tool or prompt can have one name on its source and another on the listener, so it is easy to
+//! use the wrong one in an ACL: `search` instead of `notes_search` on a listener, the reverse on a
+//! source, or the name from before the source renamed it. If nothing else has that name, Troop
+//! applies the ACL to the tool or prompt that you meant, in addition to its other ACLs, so that the
+//! mistake doesn't leave it open.
 //!
 //! `troop config lint` and the alert `mcp_unmatched_rule` name rules for an unknown tool, prompt,
-//! resource, consumer or group. Only the alert knows what servers list, once a node has seen that.
-//! So it also names the rule for a resource that exists but isn't listed. On a
-//! `passthrough-listener`, clients must first have listed both resources and templates.
+//! resource, consumer or group. `lint` only sees the configuration. The alert also compares the
+//! rules with the lists that a node has got from the servers, so it also names a rule for a
+//! resource that exists but isn't listed. On a `passthrough-listener`, it only checks the rules for
+//! resources after clients have listed both resources and templates.
 //!
 //! # Resources
 //! An entry of `resources` has a URI, or a template in which `{name}` stands for a segment and
@@ -94,20 +102,20 @@
 //! server has another tool with that name, that one is hidden. On a source, the listener's prefix
 //! comes before the new name.
 //!
-//! | What | Uses |
-//! |---|---|
-//! | A plugin's ACLs, limits and pins, and their audit log | That plugin's `tools[].name` |
-//! | A listener's `tools[].name` | The source's prefix and `exposed_name` |
-//! | A digest | The server's definition, with its own name and description |
-//! | Errors, `rpc` in logs, metrics and traces | The name that the client has called |
+//! A plugin's ACLs, limits and pins, and their audit log, use the name in that plugin's
+//! `tools[].name`. On a listener, write that name as the source offers it: with the prefix, and
+//! with the source's `exposed_name` if it has one. A digest is always that of the server's
+//! definition, with the server's own name and description. Errors, metrics, traces and the field
+//! `rpc` of logs have the name that the client has called.
 //!
 //! # Limits
 //! Limits have fixed windows. The nodes of a cluster count together, and so do nodes that share
 //! PostgreSQL. With `database = off`, each node counts by itself. A group's limit replaces the
 //! general one with the same tool and window; of several groups, the highest applies. Without a
-//! consumer, callers are counted by credential, then by IP address. Rejected calls don't count, but
-//! repeats with a `requestState` do. If the node that owns a counter doesn't respond, a call waits
-//! up to 15 s for another node to take over, and is then rejected.
+//! consumer, callers are counted by credential, then by IP address. Rejected calls don't count. A
+//! call that a client sends again with a `requestState`, to give the server the input that it has
+//! asked for, counts again. If the node that owns a counter doesn't respond, a call waits up to 15
+//! seconds for another node to take over, and is then rejected.
 //!
 //! # Pinning
 //! A tool's digest is the SHA-256 of its definition as canonical JSON (RFC 8785).
@@ -131,16 +139,10 @@
 //! accepts it too. This covers headers and cookies. For a key in the body, set `hide_credentials`.
 //! Lua code that authenticates clients must remove their credentials itself.
 //!
-//! Modern clients have no session. So if a server needs one, or is unreachable and not known to be
-//! modern, `server/discover` tells clients to use the legacy era. If a client calls such a server
-//! without a session anyway, Troop opens a new session for each call. No state or task then lasts
-//! from one call to the next.
-//!
 //! Once one source has responded to a handshake or list, the others get a fifth of
 //! `server.timeout`. After that, the client gets its response without them, or with their last
 //! list. A server that has succeeded more slowly within the last hour gets that time in addition.
-//! Until a late server responds again, that caller only waits 50 ms for it. If it has missed
-//! `initialize`, each node opens its own session with it for that client.
+//! Until a late server responds again, that caller only waits 50 ms for it.
 //!
 //! A call can be silent for its service's `read_timeout`. After that, or if the client leaves, a
 //! legacy server gets `notifications/cancelled`. A client that has a session and the ID of an event
@@ -157,30 +159,56 @@
 //! source must have an ACL for that tool or prompt.
 //!
 //! Clients get the first 16 KiB of each server's `instructions`, except with `pinning: enforce`, or
-//! if the default ACL for tools denies them.
+//! if the default ACL for tools denies the caller. Modern clients only get log messages of the
+//! level that their request asks for.
 //!
-//! | Subject | Rule |
-//! |---|---|
-//! | Names | `<service>_<name>` for a server's tools and prompts. Resources keep their URIs. |
-//! | MCP Apps | Can call a tool without the prefix, if only one server with an app has that name |
-//! | Log messages | Modern clients only get those of the level that their request asks for. |
-//! | Equal names or URIs | The first service by name wins, and an alert opens. |
-//! | ACLs, pins, limits | The listener's and the source's both apply, each with its own names. |
-//! | `server.timeout` | The source's applies. If it has the default, the listener's does. |
-//! | Whether ACLs name consumers or claims | The same: the source decides, or else the listener. |
-//! | A failing server | Only its calls fail. Cached lists stay for five minutes. An alert opens. |
-//! | Cached lists | For each caller and session, unless `public`. At most 64 MiB on a node. |
-//! | Legacy clients | Their ID holds their sessions with all servers, up to 4 kB. |
-//! | A server loses such a session | Nodes open a new one. A call that causes this gets 404. |
-//! | Sessions that Troop opens to fetch lists | A node keeps 10,000, by caller or IP address. |
-//! | Questions, tasks, cancellation | Passed on if client and server are of the same era |
+//! If a server fails, only the calls to that server fail, and an alert opens. The listener keeps
+//! offering the server's cached lists for five minutes. Lists are cached separately for each caller
+//! and session, unless the server marks them as `public`, and take at most 64 MiB on a node.
+//!
+//! # Names and options behind a listener
+//! A listener offers a server's tools and prompts as `<service>_<name>`. Resources keep their URIs.
+//! An MCP App can call a tool without the prefix, if only one server with an app has a tool of that
+//! name. If two sources offer the same name or URI, the service whose name comes first gets it, and
+//! an alert opens.
+//!
+//! The ACLs, pins and limits of the listener and those of the source both apply. A source uses its
+//! own `server.timeout`, unless that has the default: then it uses the listener's.
+//!
+//! The options `acl_attribute_type`, `access_token_claim_field`, `consumer_identifier` and
+//! `include_consumer_groups` say what the entries of ACLs name. If a source leaves all of them at
+//! their defaults, its ACLs are read with the listener's options. Otherwise, they are read with its
+//! own.
+//!
+//! # Sessions behind a listener
+//! A legacy client's session ID holds its sessions with all servers, in up to 4 kB. If a session
+//! doesn't fit, or a server has missed the client's `initialize`, each node opens its own session
+//! with that server for the client. A node also opens sessions to fetch lists, one for each caller
+//! or IP address. It keeps 10,000 of the sessions that it has opened.
+//!
+//! If a server has lost a client's session, for example in a restart, the node opens a new one. The
+//! call that discovers the loss gets 404, which tells the client that its state is gone and that it
+//! should start a new session. If the client keeps using its ID instead, its later calls use the
+//! session that the node has opened.
+//!
+//! Modern clients have no session. So if a server needs one, or is unreachable and not known to be
+//! modern, `server/discover` tells clients to use the legacy era. If a client calls such a server
+//! without a session anyway, Troop opens a new session for each call. No state or task then lasts
+//! from one call to the next.
+//!
+//! During a call, a server can ask the client for input, as with elicitation and sampling. A
+//! listener only passes such questions on if the client and the server are of the same era, and a
+//! legacy client also needs a session. Otherwise, the server isn't told that the client can answer,
+//! and the call fails if the server asks anyway. Tasks and a client's cancellations are also only
+//! passed on within one era.
 //!
 //! # REST tools
 //! Arguments are named `path_id`, `query_q`, `header_x`, `cookie_x` and `body`, and must match
 //! their schemas. They can't replace configured values, credentials or the client's own headers.
 //! Those in the path can't contain slashes, or lead to the path of another tool or route, or to one
-//! of the tool's `excluded_paths`. A status from 400 gives `isError` with the body. So do redirects
-//! other than 303, which aren't followed.
+//! of the tool's `excluded_paths`. If the service responds with a status of 400 or higher, the
+//! tool's result has `isError` and the response's body. Redirects aren't followed, and those other
+//! than 303 are errors too.
 //!
 //! Models' APIs only accept 64 letters, digits, `_` and `-` as a name. So `include[]` is listed as
 //! `query_include` and `date<` as `query_date_lt`. Calls can also use the unchanged name.
@@ -197,19 +225,25 @@
 //! Global, service or route.
 //!
 //! # Responses
-//! All errors of the gateway on the route are JSON-RPC errors. Their code is the status, unless the
-//! specification has one.
+//! All errors of the gateway on the route are JSON-RPC errors. Their `code` is the HTTP status,
+//! unless the specification of MCP has a code for that error.
 //!
 //! | Status | Reason |
 //! |---|---|
-//! | 200 | With `isError` or an error: a limit (with `Retry-After`), a pin, or a failing source |
-//! | 400 | Invalid or ambiguous JSON, over 128 levels, a batch, or headers unlike the body |
-//! | 403 | An ACL, or an `Origin` that isn't loopback, in the route's `hosts`, or in its `cors` |
+//! | 200 | A limit is reached, a tool doesn't match its pin, or a source fails |
+//! | 400 | The body is invalid or ambiguous JSON, has over 128 levels, or is a batch |
+//! | 400 | `MCP-Protocol-Version`, `Mcp-Method` or `Mcp-Name` says something else than the body |
+//! | 400 | A modern request lacks one of these headers |
+//! | 403 | An ACL denies the caller |
+//! | 403 | `Origin` is neither loopback, nor one of the route's `hosts`, nor allowed by `cors` |
 //! | 404 | The session is another caller's, has ended, or its target is gone |
 //! | 413 | The body exceeds `max_request_body_size` |
 //! | 413 | A part of the message that a listener copies to all its servers exceeds 64 KiB |
 //! | 415 | The body is compressed, or isn't `application/json` in UTF-8 |
 //! | 502 | A list can't be read, or exceeds 8 MiB, 100 pages or 10,000 entries |
+//!
+//! With status 200, the body is an error or a result with `isError`. If a limit is reached, the
+//! response also has `Retry-After`.
 //!
 //! A response that has already begun ends with the error as an event, or else is aborted.
 

@@ -221,10 +221,11 @@ pub struct ConnectionOptions {
     /// Timeout for each request to the authorization server, in milliseconds.
     #[field(optional, default = 10000, between(1, 3_600_000))]
     pub timeout: f64,
-    /// Verifies its certificate with the authorities in `lua_ssl_trusted_certificate`.
+    /// Verifies the authorization server's certificate with the authorities in
+    /// `lua_ssl_trusted_certificate`.
     #[field(optional, default = true)]
     pub ssl_verify: bool,
-    /// Keeps connections to it open.
+    /// Keeps connections to the authorization server open.
     #[field(optional, default = true)]
     pub keepalive: bool,
     /// Can't be changed.
@@ -236,13 +237,14 @@ pub struct ConnectionOptions {
     )]
     #[expect(dead_code, reason = "it has only one value")]
     http_version: f64,
-    /// URL of an HTTP proxy for its `http` URLs, such as `http://proxy.test:3128`.
+    /// URL of an HTTP proxy for the authorization server's `http` URLs, such as
+    /// `http://proxy.test:3128`.
     #[field(starts_with("http://"))]
     http_proxy: Option<HttpUrl>,
     /// The `Proxy-Authorization` header for this proxy.
     #[field(referenceable, encrypted)]
     http_proxy_authorization: Option<String>,
-    /// URL of an HTTP proxy for its `https` URLs.
+    /// URL of an HTTP proxy for the authorization server's `https` URLs.
     #[field(starts_with("http://"))]
     https_proxy: Option<HttpUrl>,
     /// The `Proxy-Authorization` header for this proxy.

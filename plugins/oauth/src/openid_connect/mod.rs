@@ -31,10 +31,13 @@
 //! ```
 //!
 //! # Sessions
-//! A login counts for all services whose plugin has the same `issuer`, `client_id` and
-//! `session_secret`. Set `session_secret` in declarative files. Otherwise, the plugin generates
-//! one, and users must log in again when the file is loaded again or another node handles their
-//! request.
+//! A login counts for all services whose plugin has the same `issuer`, `client_id`,
+//! `session_secret`, `session_audience` and `session_cookie_name`.
+//!
+//! If you don't set `session_secret`, Troop generates one and stores it with the plugin, so it
+//! survives reloads and restarts. With `database = off`, each node generates its own, and so does a
+//! container that starts with an empty data directory. Users must then log in again whenever they
+//! reach another node, so set the secret in declarative files.
 //!
 //! After a login, users return to the URL that they had requested. A URL of more than 1,000 bytes
 //! is kept in the cookie `session2` meanwhile. It is lost if it has more than 2,200 bytes when

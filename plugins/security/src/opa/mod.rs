@@ -35,9 +35,9 @@
 //! }
 //! ```
 //!
-//! `path` is the path that was used for routing: without `..` and without escaped letters. Names of
-//! headers are in lower case. Headers and parameters that occur more than once have a list of
-//! values.
+//! `path` is the path that was used for routing, in which dot segments are resolved and escaped
+//! letters are decoded: a request for `/a/../%62` has the path `/b`. Names of headers are in lower
+//! case. Headers and parameters that occur more than once have a list of values.
 //!
 //! `host` is the name that was used for routing: in lower case, unescaped, and without a port or a
 //! trailing dot. Use it instead of `headers.host`, which clients can spell in many ways.

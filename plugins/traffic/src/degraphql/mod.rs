@@ -28,11 +28,13 @@
 //! ```
 //!
 //! # Variables
-//! The variables that a query declares have the values in the path, the query string, or the body,
-//! which can be JSON or a form. `Int`, `Float`, `Boolean` and lists are converted.
+//! Each variable that a query declares gets the value of the same name from the path, the query
+//! string, or the body, which can be JSON or a form. Troop converts the value if the variable is an
+//! `Int`, a `Float`, a `Boolean` or a list.
 //!
-//! `uri` doesn't contain the path that the gateway's route removes. If several match, the one with
-//! the fewest variables is used.
+//! Troop compares `uri` with the request's path after the gateway's route has removed its own part
+//! (`strip_path`). If several DeGraphQL routes match, the one with the fewest variables in its
+//! `uri` is used.
 //!
 //! # Scope
 //! Global, service or route.

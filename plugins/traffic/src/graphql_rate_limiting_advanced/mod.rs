@@ -47,11 +47,14 @@
 //! Arguments can be variables. Lists count with their length. Without the argument, its default
 //! value in the schema counts, so clients can't save anything by omitting it. If there is no
 //! default, make the argument mandatory in the schema, because the field isn't multiplied.
-//! A negative argument has the highest possible cost, as many services read it as "no limit".
-//! So has a string that only some languages read as a number, such as `"1_000"`, and
-//! `null` if the argument has a default, because the service then doesn't get the default.
-//! It doesn't count if there is no default, or if another of these arguments has a number, as in
-//! `first: null, last: 10`.
+//!
+//! Some values give a query the highest possible cost, because the service may read them as "no
+//! limit" or as a large number. These are negative numbers, and strings that only some languages
+//! read as a number, such as `"1_000"`.
+//!
+//! `null` also has the highest cost if the argument has a default, because the service then doesn't
+//! get that default. Troop ignores `null` if the argument has no default, or if another argument in
+//! the same list of the decoration has a number. So `first: null, last: 10` multiplies by 10.
 //!
 //! A body without a `Content-Type` is read and proxied as `application/json`.
 //!

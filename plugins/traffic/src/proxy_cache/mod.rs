@@ -59,9 +59,9 @@
 //!
 //! # With plugins that change responses
 //! As in Kong, responses are cached as the client gets them, and `response-transformer` and
-//! `response-transformer-advanced` also change cached ones. So use only changes that can be made
-//! twice, unlike `append` and most functions. `jq` runs once, before a response is cached: clear
-//! the cache after changing its program.
+//! `response-transformer-advanced` also change cached ones. These changes are then made twice, so
+//! only use those for which that does no harm. `append`, for example, would add its value a second
+//! time. `jq` runs once, before a response is cached: clear the cache after changing its program.
 //!
 //! # Cache-Control
 //! By default, responses are cached for `cache_ttl` seconds. With `cache_control`, upstreams decide
@@ -74,8 +74,8 @@
 //!
 //! # Concurrent misses
 //! If several requests to a node need the same response, one of them fetches it, and the others
-//! wait for at most `lock_timeout`. After that, each of them goes to the upstream. Set the timeout
-//! to more than twice the time that your upstream needs.
+//! wait for at most `lock_timeout` in all. After that, each of them goes to the upstream. Set the
+//! timeout to more than twice the time that your upstream needs.
 //!
 //! - If the response can't be cached, the waiting requests all go to the upstream at once. Further
 //!   requests for it don't wait for the next 10 seconds, unless one of them is cached. If the
@@ -119,8 +119,9 @@
 //! # Memory
 //! All plugins share `mem_cache_size`. When it is full, the least recently used responses are
 //! removed. To clear the cache, send `DELETE /proxy-cache` to the Admin API. To remove one
-//! response, use `DELETE /proxy-cache/KEY` with the value of `X-Cache-Key`. This applies to all
-//! nodes. It returns 404 if none had the response, and 204 if one had it or can't be asked.
+//! response, use `DELETE /proxy-cache/KEY` with the value of `X-Cache-Key`. Both apply to all
+//! nodes. Removing one response returns 404 if no node had it, and 204 if one had it or can't be
+//! asked.
 //!
 //! # Redis
 //! With `strategy: redis`, responses are in Redis instead, and all nodes share them:

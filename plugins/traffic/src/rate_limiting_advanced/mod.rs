@@ -51,8 +51,12 @@
 //! cluster doesn't respond, the node also counts by itself, and allows its proportion of the limit.
 //!
 //! With a `sync_rate` above 0, a client's first request in a window waits for Redis, for up to
-//! twice its timeout. The first one after a pause waits for at most 100 ms. Without Redis, the node
-//! continues from the last counts that it knows. With 0, it knows none and starts again.
+//! twice its timeout. Its first request after a pause waits for at most 100 ms. Once the node has
+//! found that Redis is silent, it reconnects in the background, and requests don't wait for that.
+//!
+//! While Redis is down, a node with a `sync_rate` above 0 continues from the last counts that it
+//! knows. With a `sync_rate` of 0, the node keeps no counts of its own, so it starts counting at
+//! zero.
 //!
 //! With `cluster` and sliding windows, a client's first request in a window waits until the node
 //! knows how many it sent in the previous one. Close to the limit, further requests wait for a

@@ -119,7 +119,7 @@ impl fmt::Debug for CalloutProxyConfig {
 /// Query parameters or headers of a callout.
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct FieldsConfig {
-    /// Sends those of the client's request.
+    /// Forwards the query parameters or headers that the client has sent.
     #[field(optional, default = false)]
     pub forward: bool,
     /// Names and values to set. Values can be templates. Empty ones remove a name.
@@ -232,7 +232,7 @@ pub struct UpstreamConfig {
 /// Query parameters or headers for the upstream.
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct UpstreamFieldsConfig {
-    /// Sends those of the client's request.
+    /// Forwards the query parameters or headers that the client has sent.
     #[field(optional, default = true)]
     pub forward: bool,
     /// Names and values to set. Values can be templates. Empty ones remove a name.

@@ -136,7 +136,7 @@ pub struct LlmModelConfig {
     /// Provider of the model.
     #[field(one_of(&PROVIDERS), reach_by_value(reach_of_provider))]
     pub provider: String,
-    /// Name of the model. Unset: clients choose one.
+    /// Name of the model. If it is unset, clients of `ai-proxy` and `ai-proxy-advanced` choose one.
     pub name: Option<String>,
     /// Options of the model and its provider.
     pub options: Option<LlmOptions>,
@@ -144,7 +144,8 @@ pub struct LlmModelConfig {
 
 #[derive(Clone, Debug, Default, Deserialize, Record)]
 pub struct LlmOptions {
-    /// Maximum number of tokens in a response. Clients can ask for fewer.
+    /// Maximum number of tokens in a response. Clients of `ai-proxy` and `ai-proxy-advanced` can
+    /// ask for fewer.
     pub max_tokens: Option<i64>,
     /// Cost of a million tokens in requests, for statistics and budgets.
     #[field(gt(0.0))]

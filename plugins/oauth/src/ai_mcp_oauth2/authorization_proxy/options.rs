@@ -27,8 +27,8 @@ const OWN_PARAMETERS: [&str; 9] = [
 
 #[derive(Clone, Deserialize, Record)]
 pub struct AuthorizationProxyOptions {
-    /// Secrets of at least 32 characters for what clients and browsers get. The first one encrypts,
-    /// and all decrypt.
+    /// Secrets of at least 32 characters, which encrypt the client IDs, cookies, codes and tokens
+    /// that the gateway hands out. The first one encrypts, and all decrypt.
     #[field(len_min(1), len_max(8), encrypted)]
     #[field(elements(|secret| secret.len_min(32).referenceable()))]
     pub secrets: Vec<String>,
