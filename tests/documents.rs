@@ -274,6 +274,8 @@ const SECTIONS: &[(&str, &str)] = &[
     ("headers", "Headers"),
     ("ambiguous_paths", "Paths"),
     ("error_default_type", "Error responses"),
+    ("nginx_proxy_gzip", "Compression, added headers and retries"),
+    ("nginx_proxy_client_body_temp_path", "Temporary files"),
     ("nginx_worker_processes", "Connections and limits"),
     ("database", "Configuration"),
     ("cluster", "Cluster"),
@@ -436,8 +438,11 @@ const WITHOUT_EFFECT: &str = "
 
 Troop accepts these Kong settings but doesn't use them. The same applies to nginx directives
 (`nginx_http_*`, `nginx_proxy_*` and the like) that aren't listed above. If you set one, Troop logs
-it at startup. Some invalid values are still errors, such as `vaults = conjur`. Settings and
-directives that restrict access, such as `admin_gui_auth` and `nginx_admin_deny`, prevent a start.
+it at startup. Some invalid values are still errors, such as `vaults = conjur`.
+
+Troop refuses to start with a setting or directive for a protection that it can't enforce, such as
+`nginx_admin_deny`. That includes `admin_gui_auth`, unless it is `basic-auth` and `enforce_rbac` is
+`on` or `both`. The console then requires a sign-in with a user's token.
 
 | Reason | Settings |
 |---|---|
