@@ -26,7 +26,7 @@ export function summaryOf(plugin?: Summarized | null): string {
   return summary && per_node && mayHavePeers() ? `${summary}, per node` : (summary ?? "");
 }
 
-/** The limits of a route. Null if it has none. */
+/** The limits of a route, also those that only some requests have. Null if it has none. */
 export function limitsOf(
   route?: { rate_limits?: Summarized[]; rate_limit?: string | null } | null,
 ): string | null {

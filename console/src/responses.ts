@@ -582,6 +582,8 @@ export type RouteAccess = {
 export type RateLimit = {
   summary: string | null;
   per_node: boolean;
+  /** Only some clients, tools or models have this limit */
+  partial?: boolean;
 };
 
 export type RouteDetails = {

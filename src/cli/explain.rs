@@ -162,7 +162,9 @@ fn text(explanation: &Value) -> String {
     let disabled = list(&explanation["disabled_plugins"])
         .map(|plugin| vec![text_of(&plugin["name"]).to_owned(), scope(plugin)]);
     section(&mut out, "Disabled plugins", disabled.collect());
-    let limit = explanation["rate_limit"].as_str().unwrap_or("none");
+    let limits = list(&explanation["rate_limits"]).map(|limit| text_of(&limit["summary"]));
+    let limits = Vec::from_iter(limits).join("; ");
+    let limit = if limits.is_empty() { "none" } else { &limits };
     let mut facts = Vec::new();
     if !route.is_null() {
         let access = text_of(&explanation["access"]["summary"]);

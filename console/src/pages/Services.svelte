@@ -248,7 +248,7 @@
   );
 
   const limitClass = $derived(
-    routes.some((route) => route.details?.rate_limit)
+    routes.some((route) => limitsOf(route.details))
       ? mayHavePeers()
         ? "limit per-node"
         : "limit"
@@ -489,7 +489,7 @@
             </td>
             <td class={["above-900", { warn: isOpen }]} title={limitsOf(details)}>
               {#if !details}<span class="dim">{unknown}</span>
-              {:else if details.rate_limit}{limitsOf(details)}
+              {:else if limitsOf(details)}{limitsOf(details)}
               {:else}<span class={{ dim: !isOpen }}>None</span>{/if}
             </td>
             <td class="num above-900">

@@ -19,12 +19,15 @@ pub fn is_per_node(name: &str, config: &Value) -> bool {
     }
 }
 
-/// The rate limits among these plugins.
+/// The rate limits among these plugins. Those that only some requests have are `partial`.
 pub fn listed(plugins: &EffectivePlugins) -> Value {
-    plugins
-        .limits()
-        .map(|(row, summary)| {
-            json!({"summary": summary, "per_node": is_per_node(&row.name, &row.config)})
-        })
-        .collect()
+    let shown = plugins.limits().into_iter().map(|limit| {
+        let per_node = is_per_node(&limit.plugin.name, &limit.plugin.config);
+        let mut shown = json!({"summary": limit.summary, "per_node": per_node});
+        if limit.is_partial {
+            shown["partial"] = true.into();
+        }
+        shown
+    });
+    shown.collect()
 }

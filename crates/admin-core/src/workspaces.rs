@@ -38,7 +38,12 @@ pub fn missing_workspace(table: &EndpointTable, path: &str) -> Option<AdminRespo
         return None;
     }
     let message = format!("Workspace '{name}' not found");
-    Some(AdminResponse::message(404, message).hint(ONLY_ONE))
+
+    // A path of a route, such as `/demo/status`, also gets here if it is sent to the wrong port.
+    let hint = format!(
+        "{ONLY_ONE}. This is the Admin API: to call a route, use the proxy's port (8000 by default)"
+    );
+    Some(AdminResponse::message(404, message).hint(&hint))
 }
 
 fn workspace() -> Value {

@@ -1,10 +1,53 @@
 //! Budgets for language models that don't hold.
 
+use std::collections::HashSet;
+
 use schema::Value;
 
 use super::{FindingLevel, Linter};
 
+const BUDGET: &str = "ai-rate-limiting-advanced";
+/// The plugins whose calls of a model count in budgets.
+const MODEL_CALLERS: [&str; 4] = [
+    "ai-proxy",
+    "ai-proxy-advanced",
+    "ai-request-transformer",
+    "ai-response-transformer",
+];
+
 impl Linter<'_> {
+    /// Reports the budgets that run on routes, of which none calls a model.
+    pub(super) fn budgets_without_model(&mut self) {
+        let (mut running, mut counting) = (HashSet::new(), HashSet::new());
+        for group in &self.groups {
+            let planned = group.plugins.plugins.iter();
+            let rows = planned.flat_map(|each| each.running.iter().chain(&each.exceptions));
+            let calls_model = rows.clone().any(|row| MODEL_CALLERS.contains(&&*row.name));
+            for budget in rows.filter(|row| row.name == BUDGET) {
+                running.insert(budget.id);
+                if calls_model {
+                    counting.insert(budget.id);
+                }
+            }
+        }
+
+        // Only some configurations for consumers and groups are listed, so they aren't judged.
+        for (row, plugin) in self.enabled_plugins() {
+            let is_for_all = plugin.consumer.is_none() && plugin.consumer_group.is_none();
+            if is_for_all && running.contains(&row.id) && !counting.contains(&row.id) {
+                self.add(
+                    (FindingLevel::Warning, "budget-without-model"),
+                    row,
+                    [
+                        "limits nothing",
+                        "it counts the tokens of models, but no plugin on its routes calls one",
+                        "add ai-proxy or ai-proxy-advanced, or use rate-limiting to count requests",
+                    ],
+                );
+            }
+        }
+    }
+
     pub(super) fn loose_budgets(&mut self) {
         self.models_where(
             lacks_prices,
@@ -40,7 +83,7 @@ impl Linter<'_> {
             let (mut budget, mut targets) = (None, Vec::new());
             for (row, plugin) in effective.descriptors() {
                 match plugin.name {
-                    "ai-rate-limiting-advanced" => budget = Some(&row.config),
+                    BUDGET => budget = Some(&row.config),
                     "ai-proxy" => targets.push(&row.config),
                     "ai-proxy-advanced" => targets.extend(items(&row.config["targets"])),
                     _ => {}

@@ -143,6 +143,7 @@ pub fn lint(
     }
     if coverage.has_all_routes && coverage.has_all_entities {
         linter.run(Linter::mistakes_across_routes);
+        linter.run(Linter::budgets_without_model);
     }
     let mut of_plugins = linter.findings_of_plugins();
     sort(&mut of_plugins);

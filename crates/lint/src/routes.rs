@@ -11,6 +11,7 @@ use troop_model::{PluginRow, Route};
 use troop_plugin::listing::Listing;
 use troop_plugin::registry::shared_route;
 use troop_plugin::{Descriptor, Exchange, Phases};
+use troop_snapshot::analysis::protection::address_condition;
 use troop_snapshot::analysis::sample_requests::{COMMON_METHODS, SampleRequest, probes};
 use troop_snapshot::shared_route::CONDITIONS;
 use troop_snapshot::weighted_routes::has_weight;
@@ -269,9 +270,7 @@ impl Linter<'_> {
                 && snapshot.access(Some(entry), plugins).is_public
                 && plugins.rate_limit().is_none()
                 && !is_terminated
-                && !plugins
-                    .descriptors()
-                    .any(|(row, plugin)| (plugin.has_allow_list)(&row.config))
+                && !plugins.has_allow_list()
         });
         let problem = match self.coverage.has_all_entities {
             true => "is open to everybody, without a limit",
@@ -282,18 +281,33 @@ impl Linter<'_> {
         let with_code = self.routes_where(|_, plugins| plugins.deciding_code().next().is_some());
         let with_code: BTreeSet<Uuid> = with_code.into_iter().map(|row| row.id).collect();
 
+        // Partial limits, and rules such as those of MCP sources, may stop some of the requests.
+        let with_rules = self.routes_where(|_, plugins| {
+            !plugins.limits().is_empty() || plugins.declared_restrictions().next().is_some()
+        });
+        let with_rules: BTreeSet<Uuid> = with_rules.into_iter().map(|row| row.id).collect();
+
+        let fix = "add an authentication plugin such as key-auth, or rate-limiting";
         for row in open {
-            let texts = match with_code.contains(&row.id) {
-                true => [
+            let addresses = row.typed::<Route>();
+            let addresses = addresses.and_then(|route| address_condition(&route));
+            let has_rules = with_rules.contains(&row.id) || addresses.is_some();
+
+            let texts = if with_code.contains(&row.id) {
+                [
                     "leaves it up to Lua code who can call it, and how often",
                     "unless that code stops it, a single client can use up the service's capacity",
                     "check the code, or add a plugin such as key-auth or rate-limiting",
-                ],
-                false => [
-                    problem,
-                    "a single client can use up the capacity of its service",
-                    "add an authentication plugin such as key-auth, or rate-limiting",
-                ],
+                ]
+            } else if has_rules && self.coverage.has_all_entities {
+                [
+                    "doesn't itself require credentials, and no limit covers all its requests",
+                    "requests that its other rules don't stop can use up the service's capacity",
+                    fix,
+                ]
+            } else {
+                let reason = "a single client can use up the capacity of its service";
+                [problem, reason, fix]
             };
             self.add((FindingLevel::Warning, "open-route"), row, texts);
         }

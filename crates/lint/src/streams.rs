@@ -7,6 +7,7 @@ use troop_catalog::Row;
 use troop_model::listen::Transport;
 use troop_snapshot::RouteEntry;
 use troop_snapshot::analysis::effective::ClientScope;
+use troop_snapshot::analysis::protection::address_condition;
 use troop_snapshot::streams::PluginsForAnyone;
 use troop_snapshot::weighted_routes::has_weight;
 
@@ -111,19 +112,8 @@ impl Linter<'_> {
         let plugins = self
             .snapshot
             .effective_plugins(Some(entry), ClientScope::default());
-        let has_allow_list = plugins
-            .descriptors()
-            .any(|(row, plugin)| (plugin.has_allow_list)(&row.config));
-        let sources = route.sources.as_deref().map_or(&[][..], Vec::as_slice);
-        let mut networks = sources.iter().map(|source| source.ip.as_ref());
-        let names_clients = match &route.expression {
-            Some(expression) => expression.contains("net.src.ip"),
-            None => {
-                !sources.is_empty() && networks.all(|ip| ip.is_some_and(|ip| !ip.ends_with("/0")))
-            }
-        };
         let is_public = self.snapshot.access(Some(entry), &plugins).is_public;
-        if !is_public || has_allow_list || names_clients {
+        if !is_public || plugins.has_allow_list() || address_condition(route).is_some() {
             return;
         }
         let mut reason = "only its service decides who gets in".to_owned();

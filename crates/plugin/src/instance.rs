@@ -28,8 +28,8 @@ use crate::panics::{guard, guard_now, guard_sync};
 use crate::timed::PluginRuns;
 use crate::unusable::UnusablePlugin;
 use crate::{
-    AccessPreview, AccessTermsOf, AdmissionCheck, Env, Exchange, PhaseResult, Phases, Plugin,
-    PluginEndpoints, Purpose, Scopes, Services,
+    AccessPreview, AccessTermsOf, AdmissionCheck, ClientTermsOf, Env, Exchange, PhaseResult,
+    Phases, Plugin, PluginEndpoints, Purpose, Scopes, Services,
 };
 
 /// Describes a plugin without a configuration.
@@ -45,6 +45,8 @@ pub struct Descriptor {
     pub listing: Listing,
     /// See [`Plugin::ACCESS_TERMS`].
     pub access_terms: Option<AccessTermsOf>,
+    /// See [`Plugin::CLIENT_TERMS`].
+    pub client_terms: Option<ClientTermsOf>,
     /// See [`Plugin::LIMITS`].
     pub limits: Option<fn(&Object) -> RequestLimits>,
     /// See [`Plugin::ADMISSION`].
@@ -124,6 +126,7 @@ impl Descriptor {
             purpose: P::PURPOSE,
             listing: P::LISTING,
             access_terms: P::ACCESS_TERMS,
+            client_terms: P::CLIENT_TERMS,
             limits: P::LIMITS,
             admission: P::ADMISSION,
             may_identify: P::MAY_IDENTIFY,

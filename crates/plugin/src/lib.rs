@@ -109,6 +109,9 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     /// For a plugin that closes, restricts or limits its routes in a way that
     /// [`Plugin::PURPOSE`] doesn't express, for example only with some configurations.
     const ACCESS_TERMS: Option<AccessTermsOf> = None;
+    /// For a plugin whose limits or restrictions depend on the client, or on other plugins. With
+    /// this, [`Purpose::RateLimit`] alone no longer makes a route count as limited.
+    const CLIENT_TERMS: Option<ClientTermsOf> = None;
     /// For a plugin that limits the number of requests: the limits of a valid configuration, for
     /// `POST /plugins/dry-run`.
     const LIMITS: Option<fn(&Object) -> RequestLimits> = None;
@@ -406,14 +409,33 @@ pub struct AccessTerms {
     pub closed: Option<&'static str>,
     /// What keeps some clients or requests out: `no known bots`.
     pub restriction: Option<String>,
-    /// How often clients can call: `5/h for search`.
+    /// How often clients can call, if none of them can avoid this limit: `5/h for all tools`.
     pub limit: Option<String>,
+    /// The limits that only some clients, tools or models have, in words that say so:
+    /// `5/h for search`. They are shown, but the route doesn't count as limited.
+    pub partial_limits: Vec<String>,
     /// Whether the plugin responds in place of the service if [`Plugin::preview`] can't run it.
     pub responds: bool,
 }
 
 /// Takes a plugin's valid configuration and the gateway's.
 pub type AccessTermsOf = fn(&Value, &(dyn ConfigView + 'static)) -> AccessTerms;
+
+/// The client that a summary of a route speaks of.
+pub struct RouteClient<'a> {
+    pub configuration: &'a (dyn ConfigView + 'static),
+    pub consumer: Option<Uuid>,
+    /// The consumer groups of that consumer.
+    pub groups: &'a [Uuid],
+    /// Whether the summary is for all clients of a route that identifies them, so that some of
+    /// them may be any consumer, or in any group.
+    pub may_be_anyone: bool,
+    /// The plugins that run on the route for this client.
+    pub plugins: &'a [Arc<PluginRow>],
+}
+
+/// Takes a plugin's valid configuration. Only the limits and the restriction of the result count.
+pub type ClientTermsOf = fn(&Value, &RouteClient<'_>) -> AccessTerms;
 
 /// Whether a consumer gets past a plugin. The most restrictive comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,7 +1,9 @@
 """Lists, `/access`, explanations and `lint` say about a route what real requests to it get."""
 
+import contextlib
 import json
 import socket
+import uuid
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -21,7 +23,8 @@ ONCE = {"limit": [1], "window_size": [YEAR], "window_type": "fixed"}
 CHAT = {"messages": [{"role": "user", "content": "a secret"}]}
 CALL = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "search"}}
 MCP_HEADERS = {"Accept": "application/json, text/event-stream"}
-MCP_LIMIT = {"rate_limiting": {"limits": [{"tool": "search", "limit": 1, "window_size": YEAR, "identifier": "consumer"}]}}
+ONE_CALL = {"limit": 1, "window_size": YEAR, "identifier": "consumer"}
+MCP_LIMIT = {"rate_limiting": {"limits": [ONE_CALL]}}
 SEARCH = {"tools": [{"name": "search", "description": "Finds notes", "method": "GET", "path": "/source/search"}]}
 
 
@@ -115,8 +118,7 @@ class Site:
         config = case.config | ({"opa_port": self.server.port} if case.plugin == "opa" else {})
         plugins = [{"name": case.plugin, "config": config}, *more]
         if case.calls_model:
-            model = {"provider": "openai", "name": "small", "options": {"upstream_url": self.server.url, "max_tokens": 10}}
-            plugins.append({"name": "ai-proxy", "config": {"route_type": "llm/v1/chat", "auth": {}, "model": model}})
+            plugins.append(self.model())
 
         # The name is new each time, and with it the counters of limits.
         self.route = f"{case}-{len(self.server.received)}"
@@ -126,10 +128,31 @@ class Site:
             source = {"name": "ai-mcp-proxy", "tags": ["notes"], "config": {"mode": "conversion-only", **case.source}}
             routes.append({"name": f"source-{len(self.server.received)}", "paths": ["/source"], "plugins": [source]})
 
+        consumers = [{"username": "anna"}, {"username": self.route, "keyauth_credentials": [{"key": self.route}]}]
+        self.load(consumers, routes, of_service)
+
+    def serve_plugins(self, plugins: list[Config], *sources: list[Config]) -> None:
+        """One route with these plugins, and one for each MCP source. The keys of alice and bob are their names."""
+        self.route = f"route-{uuid.uuid4()}"
+        routes = [{"name": self.route, "paths": ["/api"], "plugins": plugins}]
+        routes += [{"name": f"source-{uuid.uuid4()}", "paths": [f"/source{at}"], "plugins": own} for at, own in enumerate(sources)]
+        consumers = [
+            {"username": "alice", "keyauth_credentials": [{"key": "alice"}], "groups": [{"name": "gold"}]},
+            {"username": "bob", "keyauth_credentials": [{"key": "bob"}]},
+            {"username": "guest", "groups": [{"name": "guests"}]},
+        ]
+        self.load(consumers, routes, [])
+
+    def model(self) -> Config:
+        model = {"provider": "openai", "name": "small", "options": {"upstream_url": self.server.url, "max_tokens": 10}}
+        return {"name": "ai-proxy", "config": {"route_type": "llm/v1/chat", "auth": {}, "model": model}}
+
+    def load(self, consumers: list, routes: list, of_service: list) -> None:
         document = {
             "_format_version": "3.0",
             "ca_certificates": [AUTHORITY],
-            "consumers": [{"username": "anna"}, {"username": self.route, "keyauth_credentials": [{"key": self.route}]}],
+            "consumer_groups": [{"name": "gold"}, {"name": "guests"}],
+            "consumers": consumers,
             "services": [{"name": "api", "url": self.server.url, "routes": routes, "plugins": of_service}],
         }
         self.file.write_text(json.dumps(document))
@@ -145,12 +168,25 @@ class Site:
         sent = {"url": f"{self.gateway.url}/api", "method": "POST" if case.body else "GET", "headers": case.headers}
         return self.gateway.admin("POST", "/explain", sent)
 
+    def access_of(self, consumer: str) -> dict:
+        routes = self.gateway.admin("GET", f"/consumers/{consumer}/access")["data"]
+        return next(entry for entry in routes if entry["route"]["name"] == self.route)
+
     def result_for_anna(self) -> str:
-        routes = self.gateway.admin("GET", "/consumers/anna/access")["data"]
-        return next(entry["result"] for entry in routes if entry["route"]["name"] == self.route)
+        return self.access_of("anna")["result"]
+
+    def is_limited(self, case: Case, **headers: str) -> bool:
+        """Whether the second request is rejected. The first one must get through."""
+        first, second = self.send(case, **headers), self.send(case, **headers)
+        assert first.status == 200 and not is_rejected(first), first.body
+        return is_rejected(second)
+
+    def open_route_finding(self) -> str:
+        lines = lint(self.gateway, self.file).splitlines()
+        return next((line for line in lines if self.route in line and line.endswith("[open-route]")), "")
 
     def is_open_for_lint(self) -> bool:
-        return any(self.route in line and "is open to everybody" in line for line in lint(self.gateway, self.file).splitlines())
+        return bool(self.open_route_finding())
 
 
 def lint(gateway: Gateway, file: Path | None = None) -> str:
@@ -241,6 +277,208 @@ def test_a_consumer_that_has_used_up_a_limit_is_near_it(site: Site, case: Case) 
 
     (near,) = wait_for("the consumer is listed", lambda: site.gateway.admin("GET", "/near-limit")["data"], 30)
     assert (near["consumer"]["name"], near["percent"]) == (site.route, 100)
+
+
+KEYS = {"name": "key-auth"}
+OPTIONAL_KEYS = {"name": "key-auth", "config": {"anonymous": "guest"}}
+PLAIN, PROMPT, TOOL_CALL = Case("plain"), Case("prompt", body=CHAT), Case("call", body=CALL, headers=MCP_HEADERS)
+LISTENER = {"name": "ai-mcp-proxy", "config": {"mode": "listener", "server": {"tag": "notes"}}}
+HUNDRED_TOKENS = "100 tokens/year"
+
+
+def budget(*conditions: Config, unit: str = "total_tokens") -> Config:
+    """A budget that one request uses up."""
+    policy = {"match": list(conditions), "limits": [{"limit": 100, "window_size": YEAR, "tokens_count_strategy": unit}]}
+    return {"name": "ai-rate-limiting-advanced", "config": {"policies": [policy]}}
+
+
+def mcp_limit(**fields: str) -> Config:
+    return {"name": "ai-mcp-proxy", "config": {"mode": "passthrough-listener", "rate_limiting": {"limits": [ONE_CALL | fields]}}}
+
+
+def rest_source(at: int, tool: str, **config: object) -> Config:
+    tools = [{"name": tool, "description": "Finds notes", "method": "GET", "path": f"/source{at}/{tool}"}]
+    return {"name": "ai-mcp-proxy", "tags": ["notes"], "config": {"mode": "conversion-only", "tools": tools, **config}}
+
+
+def per_year(count: int, **scope: str) -> Config:
+    return {"name": "rate-limiting", "config": {"year": count, "policy": "local"}, **scope}
+
+
+def allow(network: str, **scope: str) -> Config:
+    return {"name": "ip-restriction", "config": {"allow": [network]}, **scope}
+
+
+def partial_limits(details: dict) -> list[str]:
+    return [limit["summary"] for limit in details["rate_limits"] if limit.get("partial")]
+
+
+@pytest.mark.parametrize(
+    ("plugin", "case"),
+    [
+        (budget({"type": "consumer", "values": ["alice"]}), PROMPT),
+        (budget({"type": "consumer_group", "partition_by": True}), PROMPT),
+        (mcp_limit(consumer_group="gold"), TOOL_CALL),
+    ],
+)
+def test_a_limit_is_only_shown_for_the_consumers_that_have_it(site: Site, plugin: Config, case: Case) -> None:
+    site.serve_plugins([KEYS, plugin, *([site.model()] if case is PROMPT else [])])
+    assert [site.is_limited(case, apikey=name) for name in ("bob", "alice")] == [False, True]
+
+    for name, has_limit in (("bob", False), ("alice", True)):
+        explained = site.gateway.admin("POST", "/explain", {"url": f"{site.gateway.url}/api", "consumer": name})
+        for shown in (explained, site.access_of(name)):
+            assert (bool(shown["rate_limit"]), bool(shown["rate_limits"])) == (has_limit, has_limit), name
+
+    assert site.details()["rate_limit"] is None
+    assert len(partial_limits(site.details())) == 1
+
+
+@pytest.mark.parametrize(
+    ("plugin", "case", "partial"),
+    [
+        (budget({"type": "consumer", "values": ["alice"]}), PROMPT, []),
+        (budget({"type": "provider", "values": ["anthropic"]}), PROMPT, []),
+        (budget({"type": "model", "values": ["large"]}), PROMPT, []),
+        (budget(unit="cost"), PROMPT, []),
+        (budget({"type": "header", "key": "Team", "values": ["red"]}), PROMPT, [f"{HUNDRED_TOKENS} for some requests"]),
+        (budget(), PLAIN, []),
+        (mcp_limit(consumer_group="gold"), TOOL_CALL, []),
+        (mcp_limit(tool="erase"), TOOL_CALL, ["1/year for erase"]),
+    ],
+)
+def test_a_limit_that_a_client_can_avoid_does_not_count(site: Site, plugin: Config, case: Case, partial: list[str]) -> None:
+    site.serve_plugins([plugin, *([site.model()] if case is PROMPT else [])])
+    assert not site.is_limited(case)
+
+    for shown in (site.details(), site.explain(case)):
+        assert (shown["rate_limit"], partial_limits(shown)) == (None, partial)
+    assert site.gateway.admin("GET", "/access")["public_without_rate_limit"] == 1
+    assert site.is_open_for_lint()
+    assert ("[budget-without-model]" in lint(site.gateway, site.file)) == (case is PLAIN)
+
+
+@pytest.mark.parametrize("condition", [{"type": "provider", "values": ["openai"]}, {"type": "model", "values": ["Small"]}])
+def test_a_budget_for_the_only_model_counts(site: Site, condition: Config) -> None:
+    site.serve_plugins([budget(condition), site.model()])
+
+    assert site.is_limited(PROMPT)
+    assert site.details()["rate_limit"] == HUNDRED_TOKENS
+
+
+def test_a_limit_for_tools_does_not_cover_rest_requests(site: Site) -> None:
+    site.serve_plugins([{"name": "ai-mcp-proxy", "config": {"mode": "conversion-listener", **SEARCH, **MCP_LIMIT}}])
+
+    assert [site.gateway.request("GET", "/api/notes").status for _ in range(2)] == [200, 200]
+    assert (site.details()["rate_limit"], partial_limits(site.details())) == (None, ["1/year for all tools, but not for REST requests"])
+    assert site.is_open_for_lint()
+
+
+def test_a_listener_is_not_limited_by_one_of_two_sources(site: Site) -> None:
+    site.serve_plugins([LISTENER], [rest_source(0, "search")], [rest_source(1, "erase", **MCP_LIMIT)])
+
+    assert not site.is_limited(TOOL_CALL)
+    assert (site.details()["rate_limit"], partial_limits(site.details())) == (None, ["1/year for all tools, on some sources only"])
+    assert site.is_open_for_lint()
+
+
+def test_a_listener_names_the_authentication_of_a_source(site: Site) -> None:
+    site.serve_plugins([LISTENER], [rest_source(0, "search"), KEYS])
+    received = len(site.server.received)
+    site.send(TOOL_CALL)
+
+    assert len(site.server.received) == received
+    assert site.details()["access"]["summary"] == "public; a source decides who can use its tools"
+    assert site.access_of("bob")["result"] == "conditional"
+    assert "doesn't itself require credentials" in site.open_route_finding()
+
+
+def test_a_listener_names_the_limit_on_the_route_of_a_source(site: Site) -> None:
+    site.serve_plugins([LISTENER], [rest_source(0, "search"), per_year(1)])
+    received = len(site.server.received)
+    for _ in range(2):
+        site.send(TOOL_CALL)
+
+    assert len(site.server.received) == received + 1
+    (limit,) = partial_limits(site.details())
+    assert limit.startswith("1/year") and limit.endswith("on the route of a source")
+    assert "no limit covers all its requests" in site.open_route_finding()
+
+
+@pytest.mark.parametrize("scope", [{"consumer": "guest"}, {"consumer_group": "guests"}], ids=str)
+def test_a_limit_of_the_anonymous_consumer_limits_a_public_route(site: Site, scope: dict[str, str]) -> None:
+    site.serve_plugins([OPTIONAL_KEYS, per_year(1, **scope)])
+    assert [site.is_limited(PLAIN), site.is_limited(PLAIN, apikey="bob")] == [True, False]
+
+    assert site.details()["rate_limit"] == "1/year per consumer for anonymous clients"
+    assert site.access_of("bob")["rate_limit"] is None
+    assert site.gateway.admin("GET", "/access") == {"routes": 1, "public": 1, "public_without_rate_limit": 0}
+    assert not site.is_open_for_lint()
+
+
+def test_a_higher_limit_of_the_anonymous_consumer_replaces_that_of_the_route(site: Site) -> None:
+    site.serve_plugins([OPTIONAL_KEYS, per_year(1), per_year(900, consumer="guest")])
+    assert [site.is_limited(PLAIN), site.is_limited(PLAIN, apikey="bob")] == [False, True]
+
+    assert site.details()["rate_limit"] == "900/year per consumer for anonymous clients"
+    assert partial_limits(site.details()) == ["1/year per consumer for other clients"]
+
+
+@pytest.mark.parametrize(
+    ("plugins", "status", "restrictions"),
+    [
+        ([allow("10.0.0.0/8")], 403, "allow: 10.0.0.0/8"),
+        ([allow("10.0.0.0/8", consumer="guest")], 403, "allow: 10.0.0.0/8 for anonymous clients"),
+        (
+            [allow("10.0.0.0/8"), allow("0.0.0.0/0", consumer="guest")],
+            200,
+            "allow: 0.0.0.0/0 for anonymous clients; allow: 10.0.0.0/8 for other clients",
+        ),
+    ],
+)
+def test_the_addresses_of_the_anonymous_consumer_count(site: Site, plugins: list[Config], status: int, restrictions: str) -> None:
+    site.serve_plugins([OPTIONAL_KEYS, *plugins])
+
+    assert site.send(PLAIN).status == status
+    assert site.details()["access"]["summary"] == f"public, API key optional; {restrictions}"
+    assert site.is_open_for_lint() == (status == 200)
+
+
+def test_a_route_under_maintenance_is_not_public(site: Site) -> None:
+    site.serve_plugins([{"name": "request-termination"}])
+
+    assert site.send(PLAIN).status == 503
+    assert site.details()["access"] == {"public": False, "summary": "blocked (503)"}
+
+
+@pytest.mark.parametrize(
+    ("network", "is_expression", "summary"),
+    [
+        ("10.0.0.0/8", False, "public; allow: 10.0.0.0/8"),
+        ("0.0.0.0/0", False, "public"),
+        ("10.0.0.0/8", True, "public; its expression checks the client's address"),
+    ],
+)
+def test_the_sources_of_a_stream_route_restrict_it(lab: Lab, network: str, is_expression: bool, summary: str) -> None:
+    port, server = free_port(), MockServer(lab, respond)
+    conditions = {"expression": f"net.src.ip in {network}"} if is_expression else {"sources": [{"ip": network}]}
+    service = {"name": "db", "url": f"tcp://127.0.0.1:{server.port}", "routes": [{"name": "db", "protocols": ["tcp"], **conditions}]}
+    document = {"consumers": [{"username": "bob"}], "services": [service]}
+    gateway = lab.gateway(document, stream_listen=f"127.0.0.1:{port}", router_flavor="expressions")
+
+    is_open = summary == "public"
+    with contextlib.suppress(ConnectionError):
+        request(port, "GET", "/")
+    assert bool(server.received) == is_open
+
+    (shown,) = gateway.admin("GET", "/consumers/bob/access")["data"]
+    assert (shown["access"]["summary"], shown["result"]) == (summary, "allowed" if is_open else "conditional")
+    assert ("[open-stream]" in lint(gateway)) == is_open
+
+
+def test_a_path_of_a_route_on_the_admin_port_gets_a_hint(site: Site) -> None:
+    error = request(site.gateway.admin_port, "GET", "/demo/status").json()
+    assert error["message"] == "Workspace 'demo' not found" and "the proxy's port" in error["hint"]
 
 
 def test_an_mcp_listener_responds_itself(site: Site) -> None:

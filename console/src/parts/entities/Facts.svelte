@@ -1,7 +1,6 @@
 <script lang="ts">
   import { tick } from "svelte";
   import { count, date } from "../../format";
-  import { NO_SERVICE } from "../../hints";
   import { asList, idOf } from "../../json";
   import { kindOf } from "../../kinds";
   import { pending } from "../../pending.svelte";
@@ -35,6 +34,8 @@
     "read_timeout",
     "retries",
   ];
+  /** A route without a service can be correct, as that of an MCP listener is. */
+  const ANSWERED = "only plugins answer its requests";
   const BESIDE = ["name", "username", "tags", "enabled"];
 
   let fields: Field[] = $state.raw([]);
@@ -136,7 +137,7 @@
     {#if edited === field.name}{@render form(field.title)}{:else}
       <dt>{field.title}</dt>
       <dd>
-        {#if value === null && isRouteService(field)}<span class="dim">None: {NO_SERVICE}</span>
+        {#if value === null && isRouteService(field)}<span class="dim">None: {ANSWERED}</span>
         {:else if value === null}<span class="dim">None</span>
         {:else if field.type === "foreign"}
           {const kind = $derived(kindOf(field.reference!))}

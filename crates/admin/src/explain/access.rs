@@ -12,6 +12,7 @@ use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_model::Consumer;
 use troop_plugin::{ConfigView, ConsumerAdmission, Purpose};
 use troop_snapshot::analysis::effective::ClientScope;
+use troop_snapshot::analysis::protection::address_condition;
 use troop_snapshot::{RouteEntry, Snapshot};
 
 use super::identity::RouteIdentity;
@@ -76,6 +77,9 @@ fn of_route(
     let mut reason = (admission == ConsumerAdmission::Denied).then(|| "no credential".to_owned());
     if let Some(closure) = snapshot.closure(entry, &plugins) {
         (admission, reason) = (ConsumerAdmission::Denied, Some(closure));
+    }
+    if address_condition(&entry.route).is_some() {
+        admission = admission.min(ConsumerAdmission::Conditional);
     }
 
     let mut restrict = |plugin: &str, own: ConsumerAdmission| {

@@ -4,16 +4,16 @@
 
 use std::sync::Arc;
 
-use schema::{Object, Value};
+use schema::Value;
 use troop_catalog::Catalog;
 use troop_model::listen::Transport;
 use troop_model::{Listener, PluginRow, Route};
-use troop_plugin::limits::LimitedClient;
 use troop_plugin::listing::Listing;
 use troop_plugin::registry::plugin;
-use troop_plugin::{AccessTerms, ConfigView, ConsumerAdmission, Descriptor, Purpose, summary};
+use troop_plugin::{AccessTerms, ConfigView, ConsumerAdmission, Descriptor, Purpose, RouteClient};
 use uuid::Uuid;
 
+use crate::analysis::protection::address_condition;
 use crate::authentication::{anonymous_consumer, checks_preflights, may_satisfy_acl};
 use crate::{PluginPlan, RouteEntry, Snapshot};
 
@@ -25,10 +25,13 @@ pub struct EffectivePlugins {
     pub plugins: Vec<EffectivePlugin>,
     route: Option<Uuid>,
     service: Option<Uuid>,
-    consumer: Option<Uuid>,
+    pub(super) consumer: Option<Uuid>,
     groups: Vec<Uuid>,
-    /// What the running plugins declare with `Plugin::ACCESS_TERMS`.
-    terms: Vec<(Arc<PluginRow>, AccessTerms)>,
+    /// What the running plugins declare with `Plugin::ACCESS_TERMS` and `Plugin::CLIENT_TERMS`.
+    pub(super) terms: Vec<(Arc<PluginRow>, AccessTerms)>,
+    /// The plugins of the anonymous consumer, if no consumer was asked for and the route lets
+    /// clients without credentials in as that one.
+    pub(super) anonymous: Option<Box<Self>>,
 }
 
 /// A plugin that applies to a route.
@@ -47,7 +50,7 @@ pub struct RouteAccess {
     /// Whether all requests are rejected, because `acl` gets neither a consumer nor groups.
     pub is_closed: bool,
     /// Whether no client gets through, whatever its credentials. For example, a plugin answers all
-    /// requests with 4xx.
+    /// requests with an error.
     pub is_blocked: bool,
     /// `API key`, `public`
     pub summary: String,
@@ -101,20 +104,73 @@ impl Snapshot {
             });
         }
 
-        let running = plugins.iter().filter_map(|each| each.running.as_ref());
-        let terms = running.filter_map(|row| {
-            let terms_of = plugin(&row.name)?.access_terms?;
-            Some((Arc::clone(row), terms_of(&row.config, configuration)))
-        });
-        let terms = terms.collect();
-        EffectivePlugins {
+        let mut effective = EffectivePlugins {
             plugins,
-            terms,
             route: entry.map(|entry| entry.route.id),
             service: entry.and_then(|entry| Some(entry.service.as_ref()?.service.id)),
             consumer: client.consumer,
             groups: client.groups.to_vec(),
+            terms: Vec::new(),
+            anonymous: None,
+        };
+        effective.terms = self.terms_of(&effective);
+
+        if client.consumer.is_none()
+            && let Some(consumer) = self.admitted_anonymous(entry, &effective)
+        {
+            let groups = configuration.groups_of(consumer);
+            let anonymous = ClientScope {
+                consumer: Some(consumer),
+                groups: &groups,
+            };
+            effective.anonymous = Some(Box::new(self.effective_plugins(entry, anonymous)));
         }
+        effective
+    }
+
+    /// What the running plugins declare about access, for the client that they were picked for.
+    fn terms_of(&self, effective: &EffectivePlugins) -> Vec<(Arc<PluginRow>, AccessTerms)> {
+        let picked = effective.plugins.iter();
+        let running: Vec<_> = picked.filter_map(|each| each.running.clone()).collect();
+        let client = RouteClient {
+            configuration: self,
+            consumer: effective.consumer,
+            groups: &effective.groups,
+            may_be_anyone: effective.consumer.is_none() && effective.may_identify(),
+            plugins: &running,
+        };
+
+        let mut terms = Vec::new();
+        for row in &running {
+            let Some(descriptor) = plugin(&row.name) else {
+                continue;
+            };
+            if let Some(terms_of) = descriptor.access_terms {
+                terms.push((Arc::clone(row), terms_of(&row.config, client.configuration)));
+            }
+            if let Some(terms_of) = descriptor.client_terms {
+                terms.push((Arc::clone(row), terms_of(&row.config, &client)));
+            }
+        }
+        terms
+    }
+
+    /// The consumer that clients without credentials become, unless a plugin stops them.
+    fn admitted_anonymous(
+        &self,
+        entry: Option<&RouteEntry>,
+        plugins: &EffectivePlugins,
+    ) -> Option<Uuid> {
+        // Each plugin must have an anonymous consumer, and replaces that of the one before.
+        let mut name = None;
+        for row in plugins.authenticating() {
+            name = Some(anonymous_consumer(row)?);
+        }
+
+        let configuration: &dyn ConfigView = self;
+        let consumer = configuration.consumer(name?)?.id;
+        let is_stopped = self.plan_of(entry).stops(Some(consumer), &self.catalog);
+        (!is_stopped).then_some(consumer)
     }
 
     /// Who can call a route with these plugins.
@@ -145,10 +201,8 @@ impl Snapshot {
             access.summary = format!("blocked ({status})");
         }
 
-        let declared = plugins
-            .declared_restrictions()
-            .map(|(_, text)| text.to_owned());
-        for restriction in plugins.restrictions().chain(declared) {
+        let addresses = route.and_then(address_condition);
+        for restriction in addresses.into_iter().chain(plugins.restrictions()) {
             access.summary.push_str(&format!("; {restriction}"));
         }
         access
@@ -370,35 +424,13 @@ impl EffectivePlugins {
             .collect()
     }
 
-    /// The 4xx status of a fixed response. A route that returns 503 is only closed for a while.
+    /// The status of a fixed response, if it is an error.
     fn blocking_status(&self) -> Option<u64> {
         let (row, _) = self
             .descriptors()
             .find(|(_, plugin)| plugin.serves_requests && plugin.admission.is_some())?;
         let status = row.config["status_code"].as_u64();
-        status.filter(|status| (400..500).contains(status))
-    }
-
-    /// What limits the number of requests; `None` if nothing does.
-    pub fn rate_limit(&self) -> Option<String> {
-        let limits: Vec<_> = self.limits().map(|(_, summary)| summary).collect();
-        (!limits.is_empty()).then(|| limits.join("; "))
-    }
-
-    /// The plugins that limit requests, tokens, costs or calls, each with its limits in words.
-    pub fn limits(&self) -> impl Iterator<Item = (&PluginRow, String)> {
-        let by_purpose = self
-            .descriptors()
-            .filter(|(_, descriptor)| descriptor.purpose == Purpose::RateLimit)
-            .filter_map(|(row, descriptor)| Some((row, self.summary_of(row, descriptor)?)));
-        let terms = self.terms.iter();
-        by_purpose.chain(terms.filter_map(|(row, terms)| Some((&**row, terms.limit.clone()?))))
-    }
-
-    /// The plugins that keep some clients out although that isn't their `Purpose`, and how.
-    pub fn declared_restrictions(&self) -> impl Iterator<Item = (&PluginRow, &str)> {
-        let terms = self.terms.iter();
-        terms.filter_map(|(row, terms)| Some((&**row, terms.restriction.as_deref()?)))
+        status.filter(|status| *status >= 400)
     }
 
     /// The plugins that run, except for those that this node doesn't have.
@@ -429,55 +461,9 @@ impl EffectivePlugins {
             .map(|(row, _)| row)
     }
 
-    /// What one of these plugins does here. Without a consumer, limits count by IP address.
-    pub fn summary_of(&self, row: &PluginRow, descriptor: &Descriptor) -> Option<String> {
-        let mut config = row.config.as_object()?.clone();
-        if descriptor.purpose == Purpose::RateLimit && !self.may_identify() {
-            count_by_address(descriptor, &mut config);
-        }
-        Some(summary::of(descriptor, &config))
-    }
-
     /// Whether requests can have a consumer or a credential.
-    fn may_identify(&self) -> bool {
+    pub(super) fn may_identify(&self) -> bool {
         self.authenticating().next().is_some()
             || self.descriptors().any(|(_, plugin)| plugin.may_identify)
-    }
-
-    fn restrictions(&self) -> impl Iterator<Item = String> {
-        self.descriptors()
-            .filter(|(_, descriptor)| descriptor.purpose == Purpose::Restriction)
-            .filter_map(|(row, descriptor)| {
-                let mut text = self.summary_of(row, descriptor)?;
-                if self.has_exceptions(row) {
-                    text.push_str(" (differs for some consumers)");
-                }
-                Some(text)
-            })
-    }
-
-    /// Whether the client may be a consumer for which another configuration replaces this one.
-    fn has_exceptions(&self, row: &PluginRow) -> bool {
-        let mut exceptions = self.plugins.iter().flat_map(|each| &each.exceptions);
-        self.consumer.is_none() && exceptions.any(|other| other.name == row.name)
-    }
-}
-
-/// Changes a limit per consumer or credential to what it is for clients that have neither.
-fn count_by_address(descriptor: &Descriptor, config: &mut Object) {
-    // These are Kong's options for what a limit counts by.
-    const OPTIONS: [&str; 2] = ["limit_by", "identifier"];
-
-    let per = match descriptor.limits {
-        Some(limits) => limits(config).per,
-        None => LimitedClient::named(OPTIONS.iter().find_map(|name| config.get(*name)?.as_str())),
-    };
-    if matches!(per, LimitedClient::Consumer | LimitedClient::Credential) {
-        for name in OPTIONS {
-            if let Some(value) = config.get_mut(name) {
-                *value = "ip".into();
-            }
-        }
-        config.remove("compound_identifier");
     }
 }

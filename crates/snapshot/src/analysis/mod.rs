@@ -6,4 +6,5 @@ pub mod effective;
 pub mod explain;
 mod plugin_routes;
 pub mod plugin_scope;
+pub mod protection;
 pub mod sample_requests;

@@ -110,6 +110,7 @@
 mod admin;
 mod config;
 mod policy;
+mod terms;
 #[cfg(test)]
 mod tests;
 
@@ -121,12 +122,13 @@ use schema::{Check, Object, RecordType, Value, Violations};
 use troop_kit::limits;
 use troop_kit::limits::budget::{Budget, BudgetOptions};
 use troop_kit::limits::store::CounterStore;
-use troop_model::{ConsumerGroup, grouped};
+use troop_model::ConsumerGroup;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::limit_peaks::PeakReporter;
 use troop_plugin::listing::Listing;
 use troop_plugin::{
-    ConfigView, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Purpose, Reply,
+    ClientTermsOf, ConfigView, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints,
+    Purpose, Reply,
 };
 use troop_runtime::services::counters::Period;
 use uuid::Uuid;
@@ -156,6 +158,7 @@ impl Plugin for AiRateLimitingAdvanced {
     const PRIORITY: i32 = 905;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const PURPOSE: Purpose = Purpose::RateLimit;
+    const CLIENT_TERMS: Option<ClientTermsOf> = Some(terms::of);
     const ENTERPRISE: EnterpriseOptions = EnterpriseOptions {
         features: &[(
             "config",
@@ -185,20 +188,7 @@ impl Plugin for AiRateLimitingAdvanced {
     fn summary(config: &Object) -> Option<String> {
         let config: Config = schema::read(Config::record(), Value::Object(config.clone())).ok()?;
         let policies = policies(&config).ok()?;
-        let mut limits = policies.iter().flat_map(|policy| &policy.limits);
-        let first = limits.next()?;
-        let amount = match first.strategy().trim_start_matches("total_") {
-            "cost" => format!("cost {}", grouped(first.limit)),
-            unit => format!("{} {}", grouped(first.limit), unit.replace('_', " ")),
-        };
-        let text = match period_of(first) {
-            Some(period) => format!("{amount}/{}", period.unit()),
-            None => format!("{amount} in {} s", grouped(first.window_size)),
-        };
-        Some(match limits.count() {
-            0 => text,
-            more => format!("{text} and {more} more"),
-        })
+        terms::describe(policies.iter().flat_map(|policy| &policy.limits))
     }
 
     fn endpoints(endpoints: &mut PluginEndpoints) {

@@ -52,6 +52,14 @@ pub struct BudgetClient<'a> {
     pub request: Option<&'a Exchange>,
 }
 
+/// How many of the requests that a summary speaks of meet a condition. The fewest come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Coverage {
+    Never,
+    Sometimes,
+    Always,
+}
+
 /// The policies of a configuration, or what is wrong with them.
 pub fn policies(config: &Config) -> Result<Vec<Policy>, String> {
     let mut all = Vec::new();
@@ -126,6 +134,38 @@ impl Policy {
             }
         }
         Some(counter)
+    }
+
+    /// Whether the policy applies to a client's requests to a model. `may_be_anyone` is true if the
+    /// client stands for all consumers, and `model` is `None` if clients choose it.
+    pub fn coverage(
+        &self,
+        client: &BudgetClient<'_>,
+        may_be_anyone: bool,
+        provider: &str,
+        model: Option<&str>,
+    ) -> Coverage {
+        let always_if = |matches: bool| match matches {
+            true => Coverage::Always,
+            false => Coverage::Never,
+        };
+        let of_conditions = self.conditions.iter().map(|condition| {
+            match (&condition.subject, model) {
+                // Without values, all clients match, except that a group needs a member.
+                (subject, _) if condition.values.is_empty() && *subject != MatchSubject::Group => {
+                    Coverage::Always
+                }
+                (MatchSubject::Consumer | MatchSubject::Group, _) if !may_be_anyone => {
+                    always_if(condition.client_value(client).is_some())
+                }
+                (MatchSubject::Provider, _) => always_if(condition.accept(provider).is_some()),
+                (MatchSubject::Model, Some(name)) => {
+                    always_if(condition.accept(&model_name(name)).is_some())
+                }
+                _ => Coverage::Sometimes,
+            }
+        });
+        of_conditions.min().unwrap_or(Coverage::Always)
     }
 
     pub fn condition(&self, subject: &MatchSubject) -> Option<&PolicyCondition> {

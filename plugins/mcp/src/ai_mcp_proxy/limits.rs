@@ -40,8 +40,24 @@ pub fn applying<'a>(
             && membership.is_none_or(|(group, caller)| caller.is_in(group))
     });
     let others = candidates.clone();
-    candidates
-        .filter(move |limit| caller.is_none() || !others.clone().any(|other| other.replaces(limit)))
+    candidates.filter(move |limit| {
+        caller.is_none()
+            || !others
+                .clone()
+                .any(|other| other.config.replaces(&limit.config))
+    })
+}
+
+impl LimitConfig {
+    /// For the members of a group, its limit replaces the general one, and a lower one of another
+    /// group.
+    pub fn replaces(&self, other: &Self) -> bool {
+        self.consumer_group.is_some()
+            && self.counted_method() == other.counted_method()
+            && (&self.tool, self.window_size) == (&other.tool, other.window_size)
+            && (other.consumer_group.is_none()
+                || self.identifier == other.identifier && self.limit > other.limit)
+    }
 }
 
 impl CallLimit {
@@ -60,15 +76,6 @@ impl CallLimit {
             budget: Budget::new(options, &env.services),
             peaks: PeakReporter::new(env),
         }
-    }
-
-    /// A group's limit replaces the general one, and a lower one of another group.
-    fn replaces(&self, other: &Self) -> bool {
-        let (own, other) = (&self.config, &other.config);
-        own.consumer_group.is_some()
-            && (&own.tool, own.window_size) == (&other.tool, other.window_size)
-            && (other.consumer_group.is_none()
-                || own.identifier == other.identifier && own.limit > other.limit)
     }
 
     /// `called_tool` is the name for the error, if the limit is for one tool.

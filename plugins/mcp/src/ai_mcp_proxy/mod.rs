@@ -289,8 +289,8 @@ use troop_plugin::inspection::{LintRoutes, RouteInspection};
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
 use troop_plugin::{
-    AccessPreview, AccessTermsOf, Env, Exchange, Instance, PhaseResult, Phases, Plugin, Reply,
-    Scopes,
+    AccessPreview, AccessTermsOf, ClientTermsOf, Env, Exchange, Instance, PhaseResult, Phases,
+    Plugin, Reply, Scopes,
 };
 
 use crate::kit::VERSION_HEADER;
@@ -328,6 +328,7 @@ impl Plugin for AiMcpProxy {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const SERVES_REQUESTS: bool = true;
     const ACCESS_TERMS: Option<AccessTermsOf> = Some(terms::of);
+    const CLIENT_TERMS: Option<ClientTermsOf> = Some(terms::for_client);
     const INSPECTION: Option<RouteInspection> = Some(inspection::INSPECTION);
     const LINT_ROUTES: Option<LintRoutes> = Some(unmatched::mistakes);
     const ENTERPRISE: EnterpriseOptions = EnterpriseOptions {

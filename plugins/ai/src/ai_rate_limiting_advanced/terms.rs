@@ -1,0 +1,123 @@
+//! Which budgets the clients of a route have, for lists and explanations.
+
+use schema::{RecordType, Value};
+use troop_model::{Consumer, ConsumerGroup, PluginRow, grouped};
+use troop_plugin::{AccessTerms, RouteClient};
+
+use super::config::{Config, PolicyLimit};
+use super::period_of;
+use super::policy::{BudgetClient, Coverage, Policy, policies};
+
+/// The options of a model that make it count in a budget of cost.
+const PRICES: [&str; 4] = [
+    "input_cost",
+    "output_cost",
+    "cache_read_cost",
+    "cache_write_cost",
+];
+
+pub fn of(config: &Value, client: &RouteClient<'_>) -> AccessTerms {
+    let mut terms = AccessTerms::default();
+    let config: Option<Config> = schema::read(Config::record(), config.clone()).ok();
+    let policies = config.and_then(|config| policies(&config).ok());
+    let policies = policies.unwrap_or_default();
+
+    // Without a model, nothing is counted.
+    let rows = client.plugins.iter();
+    let targets: Vec<&Value> = rows.flat_map(|row| targets_of(row)).collect();
+    if targets.is_empty() {
+        return terms;
+    }
+
+    let configuration = client.configuration;
+    let consumer = client
+        .consumer
+        .and_then(|id| configuration.get::<Consumer>(id));
+    let groups = client.groups.iter();
+    let groups = groups.filter_map(|id| configuration.get::<ConsumerGroup>(*id));
+    let caller = BudgetClient {
+        consumer: consumer.as_deref(),
+        groups: groups.collect(),
+        request: None,
+    };
+
+    let (mut for_all, mut for_some) = (Vec::new(), Vec::new());
+    let mut has_budget = vec![false; targets.len()];
+    for policy in &policies {
+        for limit in &policy.limits {
+            let (mut least, mut most) = (Coverage::Always, Coverage::Never);
+            for (target, has_budget) in targets.iter().zip(&mut has_budget) {
+                let found = coverage(policy, limit, target, &caller, client.may_be_anyone);
+                *has_budget |= found == Coverage::Always;
+                (least, most) = (least.min(found), most.max(found));
+            }
+
+            if least == Coverage::Always {
+                for_all.push(limit);
+            } else if most != Coverage::Never {
+                for_some.push(limit);
+            }
+        }
+    }
+
+    terms.limit = describe(for_all.into_iter());
+    if let Some(text) = describe(for_some.into_iter()) {
+        // Budgets for single models or providers can together cover all requests.
+        if terms.limit.is_none() && !has_budget.contains(&false) {
+            terms.limit = Some(format!("{text}, depending on the model"));
+        } else {
+            terms.partial_limits = vec![format!("{text} for some requests")];
+        }
+    }
+    terms
+}
+
+/// The models that a plugin calls. Each has a `route_type` and a `model`.
+fn targets_of(row: &PluginRow) -> Vec<&Value> {
+    match &*row.name {
+        "ai-proxy" => vec![&row.config],
+        "ai-proxy-advanced" => {
+            Vec::from_iter(row.config["targets"].as_array().into_iter().flatten())
+        }
+        "ai-request-transformer" | "ai-response-transformer" => vec![&row.config["llm"]],
+        _ => Vec::new(),
+    }
+}
+
+/// Whether one limit of a policy counts a client's requests to a target.
+fn coverage(
+    policy: &Policy,
+    limit: &PolicyLimit,
+    target: &Value,
+    client: &BudgetClient<'_>,
+    may_be_anyone: bool,
+) -> Coverage {
+    let model = &target["model"];
+    let mut prices = PRICES.iter().map(|name| model["options"][*name].as_f64());
+    if limit.strategy() == "cost" && !prices.any(|price| price.is_some_and(|price| price > 0.0)) {
+        return Coverage::Never;
+    }
+
+    // With `preserve`, the client's choice of a model replaces the configured one.
+    let is_fixed = target["route_type"] != "preserve";
+    let name = model["name"].as_str().filter(|_| is_fixed);
+    let provider = model["provider"].as_str().unwrap_or_default();
+    policy.coverage(client, may_be_anyone, provider, name)
+}
+
+/// `100 tokens/h and 2 more`. `None` if there are no limits.
+pub fn describe<'a>(mut limits: impl Iterator<Item = &'a PolicyLimit>) -> Option<String> {
+    let first = limits.next()?;
+    let amount = match first.strategy().trim_start_matches("total_") {
+        "cost" => format!("cost {}", grouped(first.limit)),
+        unit => format!("{} {}", grouped(first.limit), unit.replace('_', " ")),
+    };
+    let text = match period_of(first) {
+        Some(period) => format!("{amount}/{}", period.unit()),
+        None => format!("{amount} in {} s", grouped(first.window_size)),
+    };
+    Some(match limits.count() {
+        0 => text,
+        more => format!("{text} and {more} more"),
+    })
+}
