@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use schema::Value;
 use troop_catalog::Catalog;
+use troop_http::grpc::GrpcStatus;
 use troop_model::listen::Transport;
 use troop_model::{Listener, PluginRow, Route};
 use troop_plugin::listing::Listing;
@@ -198,7 +199,11 @@ impl Snapshot {
             && let Some(status) = plugins.blocking_status()
         {
             (access.is_public, access.is_blocked) = (false, true);
-            access.summary = format!("blocked ({status})");
+            let is_grpc = entry.is_some_and(|entry| entry.protocols.grpc || entry.protocols.grpcs);
+            access.summary = match is_grpc {
+                true => format!("blocked ({})", GrpcStatus::from_http(status as u16).name()),
+                false => format!("blocked ({status})"),
+            };
         }
 
         let addresses = route.and_then(address_condition);
