@@ -194,6 +194,8 @@ export type RecentRequest = {
   at: string;
   outcome: "ok" | "failed" | "rejected" | "canceled";
   status: number;
+  /** What a gRPC client has received */
+  grpc_status?: string;
   reason: string | null;
   /** The plugin that has responded */
   plugin: string | null;
@@ -750,6 +752,8 @@ export type Explanation = {
   /** What the gateway responds itself */
   response: {
     status: number | null;
+    /** What a gRPC client gets */
+    grpc_status?: string;
     reason: string | null;
     plugin?: string;
     unless?: string;

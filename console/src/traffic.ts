@@ -103,9 +103,9 @@ export function reasonOf(request?: RecentRequest): string {
   return request?.unreachable ? "can't connect to the upstream" : (request?.reason ?? "");
 }
 
-/** The status of a request. Connections and sessions have none, so they get a word. */
-export function resultOf({ scheme, status, outcome }: RecentRequest): string {
-  if (!isStream([scheme])) return String(status);
+/** The status that the client has received. Connections and sessions have none, so they get a word. */
+export function resultOf({ scheme, status, grpc_status, outcome }: RecentRequest): string {
+  if (!isStream([scheme])) return grpc_status ?? String(status);
   return outcome === "ok" ? "Forwarded" : capitalized(outcome);
 }
 

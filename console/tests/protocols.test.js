@@ -151,6 +151,34 @@ test("a new gRPC service gets a gRPC route", async () => {
   await close(page);
 });
 
+test("a failed call is shown and explained with its gRPC status", async () => {
+  await node.add("/services", { name: "orders", url: `grpc://127.0.0.1:${await freePort()}` });
+  await node.add("/services/orders/routes", {
+    name: "orders",
+    protocols: ["http"],
+    paths: ["/shop.Orders/"],
+  });
+  const response = await fetch(`${node.proxy}/shop.Orders/List`, {
+    method: "POST",
+    headers: { "Content-Type": "application/grpc" },
+  });
+  assert.equal(response.headers.get("grpc-status"), "14");
+
+  const page = await open(browser, node, "/routes/orders");
+  const row = page.getByRole("row", { name: "UNAVAILABLE Can't connect to the upstream" });
+  await row.getByRole("link").click();
+  await page.getByRole("heading", { name: "Call", exact: true }).waitFor();
+
+  await node.add("/routes/orders/plugins", { name: "key-auth" });
+  await page.getByRole("link", { name: "Explain", exact: true }).click();
+  await page.getByRole("row", { name: /key-auth.*UNAUTHENTICATED/ }).waitFor();
+
+  // This node also has a port for streams.
+  await page.locator(".side").getByRole("link", { name: "Overview" }).click();
+  await page.locator(".lane .number", { hasText: "All traffic" }).waitFor();
+  await close(page);
+});
+
 test("a route of a TCP service is created, listed in one row with it, and explained", async (t) => {
   const server = await upstream();
   t.after(() => server.close());

@@ -230,7 +230,7 @@
   /** The plugin that responds instead of the service. */
   const responder = $derived(found?.response?.plugin);
   /** The status of a function isn't known. */
-  const status = $derived(found?.response?.status);
+  const status = $derived(found?.response?.grpc_status ?? found?.response?.status);
   const fails = $derived(
     !!found && (!!status || !!found.service?.problem || running.some((p) => p.problem)),
   );

@@ -31,7 +31,11 @@
     );
   });
 
-  const words = $derived(trafficWords([request?.scheme]));
+  /** The scheme of the request's URL, which is `grpc` or `grpcs` for a call. */
+  const scheme = $derived(
+    (request?.grpc_status ? request.scheme?.replace("http", "grpc") : request?.scheme) ?? "http",
+  );
+  const words = $derived(trafficWords([scheme]));
   const title = $derived(
     request?.method
       ? `${request.method} ${words.isStream ? words.one : (request.path ?? "")}`
@@ -40,13 +44,19 @@
   const explained = $derived(
     request
       ? `${to("explain")}?${new URLSearchParams({
-          url: `${request.scheme ?? "http"}://${request.host}${request.path}`,
+          url: `${scheme}://${request.host}${request.path}`,
           method: request.method ?? "GET",
           ...(request.client_ip && { client_ip: request.client_ip }),
           ...(request.consumer?.name && { consumer: request.consumer.id }),
         })}`
       : "",
   );
+
+  /** A gRPC server responds with 200 even if the call fails, so that status says nothing. */
+  function resultOfAttempt(status: number | null): string | number | null {
+    if (words.isStream) return "connected";
+    return request?.grpc_status && status === 200 ? "responded" : status;
+  }
 </script>
 
 <Top {title} path={[["Services & routes", to("services")]]} />
@@ -96,7 +106,7 @@
                 <tr>
                   <td><code>{attempt.target}</code></td>
                   <td class={["flex", { bad: attempt.error }]}>
-                    <code>{attempt.error ?? (words.isStream ? "connected" : attempt.status)}</code>
+                    <code>{attempt.error ?? resultOfAttempt(attempt.status)}</code>
                   </td>
                   <td class="num">{duration(attempt.latency)}</td>
                 </tr>

@@ -5,7 +5,7 @@ import json
 from pathlib import Path
 
 import pytest
-from harness import Gateway, wait_for
+from harness import Gateway, free_port, wait_for
 from routes import NewRoute, limit, only_for
 from sdks import Connect, Ports
 from wire import MODERN, ScriptedServer, WireClient, tool
@@ -133,3 +133,17 @@ def test_a_pin_is_found_on_any_page_and_its_list_can_be_reused(route: NewRoute, 
     notes = route([scripted.port]).mcp(pinning="enforce", tools=[pinned(tool("search"))], tools_cache_ttl_seconds=600)
     assert all(WireClient(notes.url, MODERN).succeeds("search") for _ in range(3))
     assert len(scripted.calls("tools/list")) == 2
+
+
+def test_an_alert_names_no_status_that_clients_do_not_get(gateway: Gateway, route: NewRoute) -> None:
+    dead = route([free_port()]).mcp()
+    client = WireClient(dead.url, MODERN)
+    for _ in range(12):
+        client.call("search")
+
+    def messages() -> list[str]:
+        alerts = gateway.admin("GET", "/alerts")["data"]
+        return [alert["message"] for alert in alerts if alert["rule"] == "failures" and alert["entity"]["name"] == dead.name]
+
+    (message,) = wait_for("an alert", messages)
+    assert message.endswith("failing for 100% of requests")

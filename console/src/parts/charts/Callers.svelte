@@ -5,7 +5,7 @@
   import type { RecentRequest, Reference, RequestList } from "../../responses";
   import { to } from "../../router.svelte";
   import { keepFresh } from "../../state.svelte";
-  import { reasonOf } from "../../traffic";
+  import { reasonOf, resultOf } from "../../traffic";
   import Empty from "../lists/Empty.svelte";
   import Time from "../common/Time.svelte";
 
@@ -61,7 +61,7 @@
             <td class="flex">
               {#if wrong}
                 <a href={to("requests", wrong.id)}>
-                  <b class={wrong.outcome === "failed" ? "bad" : "warn"}>{wrong.status}</b>
+                  <b class={wrong.outcome === "failed" ? "bad" : "warn"}>{resultOf(wrong)}</b>
                   {capitalized(reasonOf(wrong))}
                 </a>
               {:else}<span class="dim">None</span>{/if}

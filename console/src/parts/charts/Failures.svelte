@@ -27,7 +27,8 @@
     isHidden = !pages[0];
     const found = pages.flatMap((page) => page ?? []);
     // reasons contain durations and addresses
-    const varied = interleave(found, (each) => `${each.status} ${each.reason?.replace(/\d/g, "")}`);
+    const kindOf = (each: RecentRequest) => `${resultOf(each)} ${each.reason?.replace(/\d/g, "")}`;
+    const varied = interleave(found, kindOf);
     requests = interleave(varied, (each) => each.outcome)
       .slice(0, isNarrow ? SIZE / 2 : SIZE)
       .sort((a, b) => Date.parse(b.at) - Date.parse(a.at));

@@ -3,6 +3,7 @@
   import { elapsed, number, percent, rate } from "../../format";
   import { health } from "../../live.svelte";
   import { rangeCaption, rangeName, timeRange } from "../../range";
+  import { node } from "../../state.svelte";
   import { hasJustBegun, recordedTime, ends, latest, rates, split, withCause } from "../../traffic";
   import type { Mark, Points, Traffic } from "../../traffic";
   import Chart from "./Chart.svelte";
@@ -34,6 +35,11 @@
   /** While something is wrong, only the change of the first problem is named. */
   const marked = $derived(
     health.problems.length ? withCause(marks, health.problems[0].change) : { marks },
+  );
+
+  /** On a node with ports for streams, the total also includes connections and sessions. */
+  const title = $derived(
+    node.info?.configuration.stream_listeners?.length ? "All traffic" : "Requests",
   );
 
   function percentages(measure: Counted): Points {
@@ -83,8 +89,8 @@
       {
         value: rate(counted("requests") / covered),
         unit: "/s",
-        text: `Requests · ${number(all.total.requests ?? 0)} in ${rangeName() || "all"}`,
-        drawing: drawing([area("Requests", requests)], "/s"),
+        text: `${title} · ${number(all.total.requests ?? 0)} in ${rangeName() || "all"}`,
+        drawing: drawing([area(title, requests)], "/s"),
       },
       {
         value: share("failed"),

@@ -27,8 +27,9 @@ use troop_admin_core::request::{AdminRequest, may_explain};
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_catalog::WriteError;
-use troop_http::Body;
+use troop_http::grpc::{self, GrpcStatus};
 use troop_http::path::{Ambiguity, normalize};
+use troop_http::{Body, Headers};
 use troop_kit::auth::WrongCredential;
 use troop_model::{Consumer, Route};
 use troop_plugin::exchange::{Credential, EntityRef, RequestId};
@@ -242,6 +243,11 @@ fn explanation(
         Some(reply) => Some(shown::reply(reply)),
         None => authorized_response.clone(),
     });
+    if is_call(&received) {
+        for response in response.iter_mut().chain(&mut authorized_response) {
+            shown::add_grpc_status(response);
+        }
+    }
     request["consumer"] = shown::consumer(x);
     let client = ClientScope {
         consumer: x.authenticated.consumer.as_ref().map(|c| c.id),
@@ -283,6 +289,12 @@ fn explanation(
     }
     explanation["summary"] = shown::summary(&explanation, false).into();
     explanation
+}
+
+/// Whether a request is from a client of gRPC or gRPC-Web, which gets errors as a gRPC status.
+fn is_call(headers: &Headers) -> bool {
+    let content_type = headers.get_str("content-type").unwrap_or_default();
+    content_type.starts_with("application/grpc")
 }
 
 /// The plugins that may change the headers in ways that aren't known.
@@ -359,20 +371,23 @@ fn early_response(
         let is_plain = !uses_tls(x);
         let status = entry.route.https_redirect_status_code;
         if protocols.grpc || protocols.grpcs {
-            let content_type = x
-                .request
-                .headers
-                .get_str("content-type")
-                .unwrap_or_default();
-            let is_grpc = content_type.starts_with("application/grpc");
-            (!is_grpc).then_some((415, "the route only accepts gRPC"))
+            let is_call = is_call(&x.request.headers);
+            if is_call && is_plain && !protocols.grpc {
+                let reason = "the route only accepts gRPC with TLS";
+                return Some(shown::grpc_response(200, GrpcStatus::Cancelled, reason));
+            }
+            (!is_call).then_some((415, "the route only accepts gRPC"))
         } else if is_plain && protocols.https && !protocols.http {
             Some((status, "the route only accepts HTTPS"))
         } else {
             None
         }
     } else {
-        Some((404, "no route matches"))
+        let reason = "no route matches";
+        if snapshot.listener_of(x).is_some() && grpc::is_grpc(&x.request.headers) {
+            return Some(shown::grpc_response(404, GrpcStatus::Unimplemented, reason));
+        }
+        Some((404, reason))
     };
     response.map(|(status, reason)| json!({"status": status, "reason": reason}))
 }

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use troop_admin_core::body::DecodedBody;
 use troop_catalog::WriteError;
-use troop_http::{Body, Method, Request};
+use troop_http::{Body, Method, Request, Version};
 use troop_model::listen::Transport;
 use troop_plugin::exchange::{ClientInfo, ClientTls};
 
@@ -26,6 +26,7 @@ const MAX_HEADERS: usize = 1_000;
 #[record(check(Check::only_one_of(&["url", "curl"])))]
 pub struct ExplainedRequest {
     /// The URL, such as `https://shop.example.com/checkout`, or `tcp://10.0.0.1:5432` for a stream.
+    /// With `grpc://` or `grpcs://`, the request is a gRPC call.
     #[field(len_max(65_536))]
     url: Option<String>,
     /// The request method.
@@ -102,13 +103,14 @@ impl ExplainedRequest {
             .as_deref()
             .map_or(Ok(Ipv4Addr::LOCALHOST.into()), str::parse)
             .map_err(|_| violation("client_ip", "expected an IP address"))?;
-        if let Some(transport) = Transport::of(&parsed.scheme.unwrap_or_default().to_lowercase()) {
+        let url_scheme = parsed.scheme.unwrap_or_default().to_lowercase();
+        if let Some(transport) = Transport::of(&url_scheme) {
             if self.consumer.is_some() || !request.headers.is_empty() {
                 return Err(violation("url", "streams have no consumer and no headers"));
             }
             return session(transport, &parsed, ip);
         }
-        let (scheme, default_port) = match &*parsed.scheme.unwrap_or_default().to_lowercase() {
+        let (scheme, default_port) = match url_scheme.as_str() {
             "http" | "ws" | "grpc" => ("http", 80),
             "https" | "wss" | "grpcs" => ("https", 443),
             _ => {
@@ -146,6 +148,9 @@ impl ExplainedRequest {
             );
         }
         request.method = Method::parse(method.as_deref().unwrap_or("GET"));
+        if url_scheme.starts_with("grpc") {
+            make_call(&mut request);
+        }
         request.target = parsed.path.unwrap_or("/").to_owned();
         if let Some(query) = parsed.query {
             request.target.push_str(&format!("?{query}"));
@@ -167,6 +172,18 @@ impl ExplainedRequest {
             ..ClientInfo::default()
         };
         Ok((request, client))
+    }
+}
+
+/// Adds what all gRPC clients send.
+fn make_call(request: &mut Request) {
+    request.version = Version::Http2;
+    // GET is only the default, as no call can have it.
+    if request.method == Method::Get {
+        request.method = Method::Post;
+    }
+    if !request.headers.contains("content-type") {
+        request.headers.append("Content-Type", "application/grpc");
     }
 }
 

@@ -6,6 +6,7 @@ use schema::{Object, RecordSchema};
 use serde_json::{Value, json};
 use troop_admin_core::rate_limits;
 use troop_authority::owners::owner_name;
+use troop_http::grpc::GrpcStatus;
 use troop_model::{AddressAndPort, PluginRow, Route};
 use troop_plugin::registry::plugin;
 use troop_plugin::reply::ReplyBody;
@@ -55,6 +56,21 @@ pub fn reply(found: &PluginReply) -> Value {
         shown["unless"] = plugin.into();
     }
     shown
+}
+
+/// A response of the gateway whose gRPC status isn't the usual one for its HTTP status.
+pub fn grpc_response(status: u16, grpc_status: GrpcStatus, reason: &str) -> Value {
+    json!({"status": status, "grpc_status": grpc_status.name(), "reason": reason})
+}
+
+/// Adds the status that a gRPC client gets instead of the response's HTTP status.
+pub fn add_grpc_status(response: &mut Value) {
+    let status = response["status"].as_u64();
+    if let Some(status) = status.and_then(|status| u16::try_from(status).ok())
+        && response["grpc_status"].is_null()
+    {
+        response["grpc_status"] = GrpcStatus::from_http(status).name().into();
+    }
 }
 
 /// An entity with its ID and name.
@@ -351,9 +367,14 @@ fn closes(response: &Value) -> String {
 
 /// Who responds, and how.
 fn responds(response: &Value) -> String {
-    let status = &response["status"];
+    let status = match response["grpc_status"].as_str() {
+        Some(name) => name.to_owned(),
+        None => response["status"].to_string(),
+    };
     let mut text = match response["plugin"].as_str() {
-        Some(plugin) if status.is_null() => format!("The plugin {plugin} responds itself"),
+        Some(plugin) if response["status"].is_null() => {
+            format!("The plugin {plugin} responds itself")
+        }
         Some(plugin) => format!("The plugin {plugin} responds with {status}"),
         None => format!("The response is {status}"),
     };

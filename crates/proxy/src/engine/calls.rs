@@ -21,6 +21,10 @@ use crate::engine::ProxyEngine;
 
 /// Size of the flag and the length before each message, in bytes.
 const PREFIX: usize = 5;
+/// Healthy servers often miss shorter deadlines, so these calls don't count as failures.
+const MIN_DEADLINE: Duration = Duration::from_millis(50);
+/// Minimum time before its deadline from which a canceled call counts as having reached it.
+const MIN_DEADLINE_MARGIN: Duration = Duration::from_millis(10);
 
 /// The counter of each status. Finding one by its label takes a lock that all workers share.
 pub(super) type CallCounters = [OnceCell<IntCounter>; GrpcStatus::Unauthenticated as usize + 1];
@@ -39,7 +43,47 @@ struct CallResponse {
     selected: SelectedAddress,
     /// Time until the headers.
     latency: Duration,
-    end: Rc<Cell<CallEnd>>,
+    progress: Rc<CallProgress>,
+}
+
+/// What the response's body has found out so far.
+struct CallProgress {
+    end: Cell<CallEnd>,
+    received: Cell<ResponsePart>,
+}
+
+/// The last part of its response that the upstream has sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ResponsePart {
+    Nothing,
+    Headers,
+    Message,
+}
+
+/// What it means that a client has ended its call, by canceling it or with its deadline. The gRPC
+/// status doesn't tell. Kept in [`Exchange::shared`] once the call is finished.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum EndedByClient {
+    /// The upstream was responding. This is how watches and subscriptions normally end.
+    #[default]
+    WhileServed,
+    /// The upstream has sent no message in time.
+    Deadline,
+    /// The same, but the deadline was shorter than [`MIN_DEADLINE`].
+    ShortDeadline,
+}
+
+impl EndedByClient {
+    /// `None` for other requests, and for calls that were canceled before their response.
+    #[inline]
+    pub fn of(x: &Exchange) -> Option<Self> {
+        match x.grpc_status? {
+            GrpcStatus::Cancelled | GrpcStatus::DeadlineExceeded => {
+                x.find_shared::<Self>().copied()
+            }
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -114,9 +158,12 @@ pub(super) fn follow(
     selected: SelectedAddress,
     requested: Instant,
 ) {
-    let end = Rc::new(Cell::new(CallEnd::Stopped(GrpcStatus::Cancelled)));
+    let progress = Rc::new(CallProgress {
+        end: Cell::new(CallEnd::Stopped(GrpcStatus::Cancelled)),
+        received: Cell::new(ResponsePart::Headers),
+    });
     if x.response.body.is_empty() {
-        end.set(sent_in(Some(&x.response.headers)));
+        progress.end.set(sent_in(Some(&x.response.headers)));
     } else {
         x.response.body = Body::Stream(Box::new(CallBody {
             source: std::mem::take(&mut x.response.body),
@@ -124,14 +171,14 @@ pub(super) fn follow(
             deadline: deadline(x),
             trailers: None,
             has_ended: false,
-            end: Rc::clone(&end),
+            progress: Rc::clone(&progress),
         }));
     }
     x.shared::<GrpcCall>().response = Some(CallResponse {
         selection,
         selected,
         latency: clock::now() - requested,
-        end,
+        progress,
     });
 }
 
@@ -148,8 +195,14 @@ impl ProxyEngine {
     #[inline(never)]
     pub(super) fn finish_call(&self, x: &mut Exchange) {
         let is_overdue = is_overdue(x);
-        if let Some(mut response) = x.take_shared::<GrpcCall>().and_then(|call| call.response) {
-            let end = response.end.get();
+        let call = x.take_shared::<GrpcCall>().map(|call| *call);
+        let GrpcCall { timeout, response } = call.unwrap_or_default();
+
+        let (mut received, mut has_upstream_status) = (ResponsePart::Nothing, false);
+        if let Some(mut response) = response {
+            let end = response.progress.end.get();
+            received = response.progress.received.get();
+            has_upstream_status = matches!(end, CallEnd::Status(_));
             if x.error.is_none() {
                 x.grpc_status = Some(end.status());
             }
@@ -162,12 +215,58 @@ impl ProxyEngine {
                 response.selection.report(&response.selected, health, began);
             }
         }
+
+        match x.grpc_status {
+            // Some servers also end a call with this status when its deadline passes.
+            Some(GrpcStatus::Cancelled) if !has_upstream_status || is_overdue => {
+                note_cancellation(x, timeout, received);
+            }
+            Some(GrpcStatus::DeadlineExceeded) if is_overdue => {
+                note_deadline(x, timeout.unwrap_or_default(), received);
+            }
+            _ => {}
+        }
+
         if let Some(status) = x.grpc_status {
             self.call_counters[status as usize]
                 .get_or_init(|| self.options.grpc_calls.with_label_values(&[status.name()]))
                 .inc();
         }
     }
+}
+
+/// Notes what it means that the client has canceled its call.
+///
+/// A client also cancels when its deadline passes, and that races with the timers of the gateway
+/// and the upstream. Its timer often wins, because clients round `grpc-timeout` up by as much as a
+/// few percent. So a cancellation in the last tenth of the time counts as the deadline.
+#[cold]
+fn note_cancellation(x: &mut Exchange, timeout: Option<Duration>, received: ResponsePart) {
+    let finished = x.timing.finished.unwrap_or_else(clock::now);
+    let waited = finished.saturating_duration_since(x.timing.started);
+    let is_reached = |timeout: &Duration| {
+        let margin = (*timeout / 10).max(MIN_DEADLINE_MARGIN);
+        waited + margin >= *timeout
+    };
+
+    if let Some(timeout) = timeout.filter(is_reached) {
+        x.grpc_status = Some(GrpcStatus::DeadlineExceeded);
+        // Circuit breakers would take this status for a failure of the upstream.
+        x.upstream.inconclusive = true;
+        note_deadline(x, timeout, received);
+    } else if received != ResponsePart::Nothing {
+        *x.shared::<EndedByClient>() = EndedByClient::WhileServed;
+    }
+}
+
+/// Notes what it means that the call has reached the client's deadline.
+#[cold]
+fn note_deadline(x: &mut Exchange, timeout: Duration, received: ResponsePart) {
+    *x.shared::<EndedByClient>() = match received {
+        ResponsePart::Message => EndedByClient::WhileServed,
+        _ if timeout < MIN_DEADLINE => EndedByClient::ShortDeadline,
+        _ => EndedByClient::Deadline,
+    };
 }
 
 /// The messages of a response. If it fails between two of them, it ends with a status that says
@@ -178,7 +277,7 @@ struct CallBody {
     deadline: Option<Instant>,
     trailers: Option<Headers>,
     has_ended: bool,
-    end: Rc<Cell<CallEnd>>,
+    progress: Rc<CallProgress>,
 }
 
 impl CallBody {
@@ -195,7 +294,7 @@ impl CallBody {
             // the client's request has failed
             _ => (CallEnd::Stopped(GrpcStatus::Cancelled), ""),
         };
-        self.end.set(end);
+        self.progress.end.set(end);
         if !self.messages.is_between() {
             return Some(Err(error));
         }
@@ -216,11 +315,14 @@ impl BodySource for CallBody {
             Err(error) => return Poll::Ready(self.fail(error)),
         };
         match &chunk {
-            Some(chunk) if self.source.length() != Some(0) => self.messages.pass(chunk),
+            Some(chunk) if self.source.length() != Some(0) => {
+                self.messages.pass(chunk);
+                self.progress.received.set(ResponsePart::Message);
+            }
             _ => {
                 self.has_ended = true;
                 self.trailers = self.source.trailers();
-                self.end.set(sent_in(self.trailers.as_ref()));
+                self.progress.end.set(sent_in(self.trailers.as_ref()));
             }
         }
         Poll::Ready(chunk.map(Ok))
@@ -274,7 +376,49 @@ impl MessageBoundaries {
 
 #[cfg(test)]
 mod tests {
-    use super::MessageBoundaries;
+    use troop_plugin::testing::exchange;
+
+    use super::*;
+
+    /// A call that its client has canceled. The times are in milliseconds.
+    fn canceled(waited: u64, timeout: Option<u64>, received: ResponsePart) -> Exchange {
+        let mut x = exchange("POST", "/demo.Echo/Say", &[]);
+        x.grpc_status = Some(GrpcStatus::Cancelled);
+        x.timing.finished = Some(x.timing.started + Duration::from_millis(waited));
+        note_cancellation(&mut x, timeout.map(Duration::from_millis), received);
+        x
+    }
+
+    #[test]
+    fn the_meaning_of_a_cancellation_depends_on_the_deadline_and_the_response() {
+        use EndedByClient::{Deadline, ShortDeadline, WhileServed};
+        use ResponsePart::{Headers, Message, Nothing};
+
+        for (waited, timeout, received, expected) in [
+            (5, None, Nothing, None),
+            (5, None, Headers, Some(WhileServed)),
+            (5, None, Message, Some(WhileServed)),
+            (899, Some(1000), Nothing, None),
+            (900, Some(1000), Nothing, Some(Deadline)),
+            (1005, Some(1000), Headers, Some(Deadline)),
+            (995, Some(1000), Message, Some(WhileServed)),
+            (41, Some(50), Nothing, Some(Deadline)),
+            (0, Some(1), Nothing, Some(ShortDeadline)),
+        ] {
+            let ended = EndedByClient::of(&canceled(waited, timeout, received));
+            assert_eq!(ended, expected, "{waited} {timeout:?} {received:?}");
+        }
+    }
+
+    #[test]
+    fn a_cancellation_at_the_deadline_has_its_status_but_says_nothing_about_the_target() {
+        let x = canceled(995, Some(1000), ResponsePart::Nothing);
+        assert_eq!(x.grpc_status, Some(GrpcStatus::DeadlineExceeded));
+        assert!(x.upstream.inconclusive);
+
+        let x = canceled(500, Some(1000), ResponsePart::Message);
+        assert_eq!(x.grpc_status, Some(GrpcStatus::Cancelled));
+    }
 
     #[test]
     fn the_ends_of_messages_are_found_in_chunks_of_any_size() {

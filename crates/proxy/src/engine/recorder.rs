@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use troop_base::clock;
+use troop_http::grpc::GrpcStatus;
 use troop_plugin::Exchange;
 use troop_plugin::exchange::{RequestId, ResponseSource};
 use troop_plugin::reply::{ReplyBody, default_message};
@@ -21,9 +22,11 @@ use troop_runtime::services::recent_requests::{
 use troop_runtime::services::redact::Redactor;
 use troop_runtime::services::traffic::counts::has_failed;
 
+use super::calls::EndedByClient;
 use super::error_body::json_message;
 use super::failures::LastAttemptFailure;
 use super::traffic::{counted_status, is_unanswered, route_id};
+use crate::client::UpstreamError;
 use crate::handler::{ExchangeEnd, RejectedRequest};
 
 /// Number of limits. Several routes may share one.
@@ -139,6 +142,7 @@ impl RequestRecorder {
             at: clock::unix_millis(SystemTime::now()),
             outcome,
             status: rejected.rejection.status,
+            grpc_status: None,
             reason: Some(rejected.rejection.reason.to_owned()),
             failure: None,
             plugin: None,
@@ -176,6 +180,7 @@ impl RequestRecorder {
             at: clock::unix_millis(x.timing.started_at),
             outcome,
             status: counted_status(x),
+            grpc_status: client_grpc_status(x).map(GrpcStatus::name),
             failure: reason.as_deref().and_then(|reason| failure_kind(x, reason)),
             reason,
             plugin: x.error.as_ref().and_then(|error| error.plugin),
@@ -193,6 +198,16 @@ impl RequestRecorder {
     }
 }
 
+/// The status that a client of gRPC or gRPC-Web has received. `None` for other clients, also if a
+/// plugin has turned their request into a call.
+fn client_grpc_status(x: &Exchange) -> Option<GrpcStatus> {
+    let status = x.grpc_status?;
+    let content_type = x.response.headers.get("content-type").unwrap_or_default();
+    let is_grpc = x.response.status == 200 && content_type.starts_with(b"application/grpc");
+    let has_no_response = x.response.status == 499;
+    (is_grpc || has_no_response).then_some(status)
+}
+
 fn outcome(x: &Exchange, end: ExchangeEnd) -> RequestOutcome {
     let status = counted_status(x);
     // truncated responses are listed, but not counted for alerts, as clients can cause them
@@ -200,8 +215,15 @@ fn outcome(x: &Exchange, end: ExchangeEnd) -> RequestOutcome {
     match end {
         _ if has_failed(status, is_incomplete) => RequestOutcome::Failed,
         ExchangeEnd::Truncated if x.failed_body_filter.is_some() => RequestOutcome::Failed,
-        ExchangeEnd::ClientGone if status != 101 => RequestOutcome::Canceled,
-        ExchangeEnd::Complete if status >= 400 && x.error.is_some() => RequestOutcome::Rejected,
+        // WebSockets and gRPC streams normally end when their client leaves.
+        ExchangeEnd::ClientGone if status == 101 => RequestOutcome::Ok,
+        ExchangeEnd::ClientGone => match EndedByClient::of(x) {
+            Some(EndedByClient::WhileServed) => RequestOutcome::Ok,
+            _ => RequestOutcome::Canceled,
+        },
+        _ if status < 400 => RequestOutcome::Ok,
+        _ if EndedByClient::of(x) == Some(EndedByClient::ShortDeadline) => RequestOutcome::Canceled,
+        ExchangeEnd::Complete if x.error.is_some() => RequestOutcome::Rejected,
         _ => RequestOutcome::Ok,
     }
 }
@@ -211,6 +233,9 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
     let status = counted_status(x);
     if let Some(plugin) = x.failed_body_filter {
         return Some(format!("{plugin} could not modify the response body"));
+    }
+    if let Some(EndedByClient::Deadline | EndedByClient::ShortDeadline) = EndedByClient::of(x) {
+        return Some(UpstreamError::DeadlineExceeded.to_string());
     }
     if let Some(error) = &x.error {
         // more precise than "The upstream server is timing out"
@@ -230,7 +255,10 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
         };
         return Some(message.unwrap_or_else(|| match error.plugin {
             // the default messages of these are about the upstream
-            Some(plugin) if status >= 502 => format!("the plugin {plugin} responded with {status}"),
+            Some(plugin) if status >= 502 => match client_grpc_status(x) {
+                Some(status) => format!("the plugin {plugin} responded with {}", status.name()),
+                None => format!("the plugin {plugin} responded with {status}"),
+            },
             _ => default_message(status),
         }));
     }
@@ -404,6 +432,23 @@ mod tests {
         let recorded = recorded(&recorder);
         assert_eq!(recorded[0].outcome, RequestOutcome::Rejected);
         assert_eq!(recorded[0].status, 401);
+    }
+
+    #[test]
+    fn only_clients_of_grpc_have_a_grpc_status() {
+        for (status, content_type, expected) in [
+            (200, "application/grpc", Some("UNAUTHENTICATED")),
+            (200, "application/grpc-web+proto", Some("UNAUTHENTICATED")),
+            (401, "application/json", None),
+        ] {
+            let mut x = rejected_by("key-auth", ReplyBody::Default);
+            x.grpc_status = Some(GrpcStatus::Unauthenticated);
+            x.response.status = status;
+            x.response.headers.append("Content-Type", content_type);
+
+            let summary = recorder().summary(&x, ExchangeEnd::Complete, RequestOutcome::Rejected);
+            assert_eq!((summary.status, summary.grpc_status), (401, expected));
+        }
     }
 
     #[test]

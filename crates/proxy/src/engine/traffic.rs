@@ -19,6 +19,8 @@ use troop_runtime::services::traffic::{RequestGroup, TrafficHistory, TrafficKey,
 use troop_snapshot::RouteEntry;
 use uuid::Uuid;
 
+use super::calls::EndedByClient;
+
 /// Maximum number of combinations. When there are more, they are sent early. They fit into a
 /// table of 16,384 entries, or 2 MB.
 const MAX_CELLS: usize = 14_000;
@@ -186,9 +188,18 @@ pub(super) fn route_id(x: &Exchange) -> Option<Uuid> {
 }
 
 /// The status that a request counts as. An error of the gateway stays one if the client gets a
-/// milder status, as with gRPC or `exit-transformer`. A gRPC status counts as its equivalent.
+/// milder status, as with gRPC or `exit-transformer`. A gRPC status counts as its equivalent,
+/// unless the client has ended the call.
 #[inline]
 pub(super) fn counted_status(x: &Exchange) -> u16 {
+    if let Some(ended) = EndedByClient::of(x) {
+        return match ended {
+            EndedByClient::WhileServed => x.response.status,
+            EndedByClient::Deadline => 504,
+            EndedByClient::ShortDeadline => 499,
+        };
+    }
+
     match (&x.error, x.grpc_status) {
         (Some(error), _) if error.status / 100 > x.response.status / 100 => error.status,
         // The client has asked for a method that the server doesn't have. Clients do that on

@@ -91,7 +91,11 @@ pub struct RecentRequest {
     /// When it began, in milliseconds since the Unix epoch.
     pub at: u64,
     pub outcome: RequestOutcome,
+    /// The HTTP status that the request counts as.
     pub status: u16,
+    /// What a gRPC client has received instead of `status`, such as `UNAVAILABLE`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grpc_status: Option<&'static str>,
     pub reason: Option<String>,
     /// The kind of the reason, for alerts.
     #[serde(skip)]
@@ -323,6 +327,7 @@ mod tests {
             at: number,
             outcome,
             status: 504,
+            grpc_status: None,
             reason: None,
             failure: None,
             plugin: None,

@@ -12,6 +12,7 @@ use troop_runtime::services::traffic::counts::TrafficCounts;
 use super::AlertRule;
 use super::lost_requests::{MIN_REQUESTS, MIN_SECONDS, STEP_SECONDS, first_step, seconds, step};
 use super::requests::percent;
+use super::traffic_unit::TrafficUnit;
 use crate::alerts::alert::{Alert, AlertEntity, AlertSeverity};
 use crate::alerts::cause::{EarlierChange, ranking};
 use crate::alerts::collect::report::WINDOW;
@@ -87,7 +88,8 @@ pub fn alert(
     };
     let first = first_step(alert.since, WINDOW, now);
     let counts = ResponseCounts::of(steps(series, first..));
-    continues(series, first, usual).then(|| describe(alert, &counts, usual))
+    let is_ongoing = continues(series, first, usual);
+    is_ongoing.then(|| describe(alert, &counts, usual, TrafficUnit::of(route, catalog)))
 }
 
 /// Whether the last requests of a route are a reason to look at its whole series.
@@ -157,18 +159,24 @@ fn continues(series: &FoundSeries, first: u32, usual: f64) -> bool {
     last.share() > usual + END_MARGIN
 }
 
-fn describe(mut alert: Alert, counts: &ResponseCounts, usual: f64) -> Alert {
+fn describe(mut alert: Alert, counts: &ResponseCounts, usual: f64, unit: TrafficUnit) -> Alert {
+    let noun = unit.noun();
+    let errors = match unit {
+        TrafficUnit::HttpRequest => "4xx",
+        _ => "client errors",
+    };
+
     let responses = counts.errors - counts.canceled;
     let count = responses.max(counts.canceled);
     let percent = percent(count / counts.total().max(1.0));
     let outcome = if counts.canceled > responses {
-        let rest = format!("too slow: clients cancel {percent}% of requests");
+        let rest = format!("too slow: clients cancel {percent}% of {noun}s");
         alert.set_message("is", "was", &rest);
-        "were canceled before the response"
+        "were canceled before the response".to_owned()
     } else {
-        let rest = format!("returning 4xx for {percent}% of requests");
+        let rest = format!("returning {errors} for {percent}% of {noun}s");
         alert.set_message("is", "was", &rest);
-        "to the upstream got 4xx"
+        format!("to the upstream got {errors}")
     };
     alert.severity = AlertSeverity::Failing;
     let (count, requests) = (count as u64, counts.total() as u64);
@@ -178,7 +186,7 @@ fn describe(mut alert: Alert, counts: &ResponseCounts, usual: f64) -> Alert {
     alert.extent.usual_percent = Some(self::percent(usual));
     let [count, requests] = [count, requests].map(grouped);
     alert.detail = Some(format!(
-        "{count} of the last {requests} requests {outcome}; most succeeded before"
+        "{count} of the last {requests} {noun}s {outcome}; most succeeded before"
     ));
     alert
 }
@@ -256,9 +264,25 @@ mod tests {
     }
 
     #[test]
+    fn the_message_has_the_words_of_the_protocol() {
+        let counts = ResponseCounts {
+            errors: 20.0,
+            ..ResponseCounts::default()
+        };
+        for (unit, expected) in [
+            (TrafficUnit::HttpRequest, "4xx for 100% of requests"),
+            (TrafficUnit::GrpcCall, "client errors for 100% of calls"),
+        ] {
+            let alert = describe(route_alert(AlertRule::ClientErrors), &counts, 0.0, unit);
+            assert!(alert.message.ends_with(expected), "{}", alert.message);
+        }
+    }
+
+    #[test]
     fn the_past_tense_of_older_nodes_is_the_same() {
         let counts = ResponseCounts::default();
-        let alert = describe(route_alert(AlertRule::ClientErrors), &counts, 0.0);
+        let alert = route_alert(AlertRule::ClientErrors);
+        let alert = describe(alert, &counts, 0.0, TrafficUnit::HttpRequest);
         let past = older_nodes::past_message(&alert).expect("a known verb");
         assert_eq!(alert.past_message, Some(past));
     }

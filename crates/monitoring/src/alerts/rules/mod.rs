@@ -18,6 +18,7 @@
 //! | [`requests`] | routes with too many failed, unanswered or rejected requests |
 //! | [`store`] | nodes that can't store changes |
 //! | [`targets`] | upstreams with unhealthy targets |
+//! | [`traffic_unit`] | what a route's traffic consists of, for the words of its alerts |
 //! | [`undecodable`] | nodes whose messages can't be decoded |
 //! | [`vault`] | vaults that don't return secrets |
 
@@ -37,6 +38,7 @@ pub mod reload;
 pub mod requests;
 pub mod store;
 pub mod targets;
+pub mod traffic_unit;
 pub mod undecodable;
 pub mod vault;
 

@@ -13,6 +13,7 @@ use troop_runtime::services::traffic::counts::{FAILURES, TrafficCounts};
 use troop_runtime::services::traffic::series::{RESOLUTIONS, RequestTotals};
 
 use super::AlertRule;
+use super::traffic_unit::TrafficUnit;
 use crate::alerts::alert::{Alert, AlertEntity, AlertSeverity, alert_id};
 use crate::alerts::collect::report::{self, MIN_USUAL, RouteTraffic};
 use crate::alerts::state::{AlertRound, MAX_ALERTS};
@@ -268,7 +269,8 @@ pub fn alerts(
             client_errors: route.traffic.window.rejected + route.traffic.window.unanswered,
             ..TrafficCounts::default()
         });
-        let mut alert = describe(route, &counts);
+        let unit = TrafficUnit::of(route.row, &round.catalog);
+        let mut alert = describe(route, &counts, unit);
         if let Some(detail) = &mut alert.detail
             && alert.since / 1000 < counted_since
         {
@@ -394,47 +396,9 @@ fn since_start(rule: AlertRule, series: &FoundSeries, part: f64) -> TrafficCount
     }
 }
 
-/// What a route's traffic consists of.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TrafficUnit {
-    HttpRequest,
-    GrpcCall,
-    Connection,
-    UdpSession,
-}
-
-impl TrafficUnit {
-    fn of(row: &Row) -> Self {
-        let Some(route) = row.typed::<Route>() else {
-            return Self::HttpRequest;
-        };
-
-        let has = |name: &str| route.protocols.iter().any(|own| own == name);
-        if has("http") || has("https") {
-            Self::HttpRequest
-        } else if route.is_http() {
-            Self::GrpcCall
-        } else if has("udp") {
-            Self::UdpSession
-        } else {
-            Self::Connection
-        }
-    }
-
-    fn noun(self) -> &'static str {
-        match self {
-            Self::HttpRequest => "request",
-            Self::GrpcCall => "call",
-            Self::Connection => "connection",
-            Self::UdpSession => "session",
-        }
-    }
-}
-
-fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts) -> Alert {
+fn describe(route: UnusualRoute<'_>, counts: &TrafficCounts, unit: TrafficUnit) -> Alert {
     // an alert outlasts its problem, so that it doesn't come and go
     let state = route.state();
-    let unit = TrafficUnit::of(route.row);
     let noun = unit.noun();
     let UnusualRoute {
         rule,

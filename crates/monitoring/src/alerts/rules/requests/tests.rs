@@ -213,7 +213,7 @@ fn messages_say_what_fails_how_and_whether_it_still_does() {
             failures,
             ..TrafficCounts::default()
         };
-        let alert = describe(route, &counts);
+        let alert = describe(route, &counts, TrafficUnit::HttpRequest);
         let (message, detail) = (alert.message, alert.detail.expect("a detail"));
         assert!(detail.starts_with("100 of 200 requests failed (usually 0%)"));
         assert_eq!(message, format!("/pay {expected} for 50% of requests"));
@@ -250,7 +250,10 @@ fn rejecting_nearly_all_requests_since_a_change_is_failing() {
             rejected,
             ..TrafficCounts::default()
         };
-        assert_eq!(describe(route, &counts).severity, expected);
+        assert_eq!(
+            describe(route, &counts, TrafficUnit::HttpRequest).severity,
+            expected
+        );
     }
 }
 
@@ -265,7 +268,7 @@ fn an_alert_tells_accepted_requests_from_all() {
         failed: 17,
         ..TrafficCounts::default()
     };
-    let alert = describe(route, &counts);
+    let alert = describe(route, &counts, TrafficUnit::HttpRequest);
     assert!(alert.message.ends_with("23.6% of requests"));
     assert_eq!(alert.extent.percent, Some(100.0));
     let detail = alert.detail.expect("a detail");
@@ -322,7 +325,7 @@ fn the_past_tense_of_older_nodes_is_the_same() {
             let mut route = new_problem(&row, rule);
             route.traffic.tail = totals(rule, (10, 5));
             route.traffic.last_two_steps = totals(rule, last);
-            let alert = describe(route, &TrafficCounts::default());
+            let alert = describe(route, &TrafficCounts::default(), TrafficUnit::HttpRequest);
             let past = older_nodes::past_message(&alert).expect("a known verb");
             assert_eq!(alert.past_message, Some(past));
         }
