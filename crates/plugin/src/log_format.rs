@@ -168,14 +168,14 @@ fn hidden<'a>(
     match variable {
         Variable::RequestHeader(name) if name == "cookie" => hide_cookies(value, false).into(),
         _ if is_secret => REDACTED.into(),
-        _ => match value.rsplit_once(" HTTP/") {
-            // The version that ends a request's line isn't part of the query's last argument.
-            Some((start, version)) if version.len() == 3 => match redactor.hide(start) {
-                Cow::Borrowed(_) => value.into(),
-                Cow::Owned(start) => format!("{start} HTTP/{version}").into(),
-            },
+        // The version that ends the line isn't part of the query's last argument.
+        Variable::RequestLine => match value.rsplit_once(" HTTP/") {
+            Some((start, version)) if version.len() == 3 => {
+                format!("{} HTTP/{version}", redactor.hide(start)).into()
+            }
             _ => redactor.hide(value),
         },
+        _ => redactor.hide(value),
     }
 }
 
@@ -199,7 +199,7 @@ static IS_PLAIN: [bool; 256] = {
 /// Whether the whole value is a credential.
 fn is_secret(variable: &Variable, source: &VariableSource<'_>, redactor: &Redactor) -> bool {
     match variable {
-        Variable::Plain(_) | Variable::ForwardedHeader(_) => false,
+        Variable::Plain(_) | Variable::RequestLine | Variable::ForwardedHeader(_) => false,
         Variable::Cookie(_) => true,
         // Some clients send a key as the name. One that a plugin has verified has a password too.
         Variable::RemoteUser => {

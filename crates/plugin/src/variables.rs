@@ -7,7 +7,8 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use base64::alphabet::STANDARD;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use troop_http::query::raw_arguments;
 use troop_http::{Headers, Version, cookie, host, path, percent};
 use troop_model::{WORKSPACE, WORKSPACE_ID};
@@ -16,6 +17,12 @@ use troop_runtime::services::files::{iso_time, nginx_time};
 use crate::Exchange;
 use crate::exchange::host_with_port;
 use crate::forwarded::{forwarded_headers, write_address};
+
+/// The standard alphabet, with or without padding.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &STANDARD,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
 
 static HOSTNAME: LazyLock<String> = LazyLock::new(troop_runtime::services::hostname);
 
@@ -53,6 +60,7 @@ type WriteValue = fn(&VariableSource<'_>, &mut Vec<u8>) -> Option<()>;
 #[derive(Clone, Debug)]
 pub enum Variable {
     Plain(WriteValue),
+    RequestLine,
     RemoteUser,
     RequestHeader(String),
     ResponseHeader(String),
@@ -67,8 +75,10 @@ pub enum Variable {
 impl Variable {
     /// The variable with this name, which is in lower case and has no `$`.
     pub fn named(name: &str) -> Option<Self> {
-        if name == "remote_user" {
-            return Some(Self::RemoteUser);
+        match name {
+            "request" => return Some(Self::RequestLine),
+            "remote_user" => return Some(Self::RemoteUser),
+            _ => {}
         }
         let families = [of_request, of_connection, of_response, of_upstream];
         if let Some(write) = families.iter().find_map(|family| family(name)) {
@@ -92,6 +102,7 @@ impl Variable {
         let x = source.x;
         match self {
             Self::Plain(write) => write(source, out),
+            Self::RequestLine => request_line(source, out),
             Self::RemoteUser => remote_user(source, out),
             Self::RequestHeader(name) => header(out, &x.request.headers, name),
             Self::ResponseHeader(name) => header(out, &x.response.headers, name),
@@ -129,7 +140,6 @@ fn of_request(name: &str) -> Option<WriteValue> {
         },
         "http2" => |s, out| flag(out, s.x.request.version == Version::Http2, "h2"),
         "is_args" => |s, out| flag(out, !s.x.query().is_empty(), "?"),
-        "request" => request_line,
         "request_id" | "kong_request_id" => |s, out| text(out, s.x.request_id.0),
         "request_length" | "bytes_received" => |s, out| number(out, s.x.size.request),
         "request_method" => |s, out| text(out, s.parsed()?.request.method.as_str()),
@@ -265,9 +275,16 @@ fn remote_user(source: &VariableSource<'_>, out: &mut Vec<u8>) -> Option<()> {
     let (scheme, encoded) = authorization.split_once([' ', '\t'])?;
     let encoded = scheme.eq_ignore_ascii_case("basic").then_some(encoded)?;
 
-    let decoded = String::from_utf8(BASE64.decode(encoded.trim()).ok()?).ok()?;
-    let (user, _) = decoded.split_once(':')?;
-    text(out, Some(user).filter(|user| !user.is_empty())?)
+    let (user, _) = decode_user_and_password(encoded.trim())?;
+    text(out, user)
+}
+
+/// Decodes `username:password` from Base64.
+pub fn decode_user_and_password(text: &str) -> Option<(String, String)> {
+    let decoded = BASE64.decode(text).ok()?;
+    let text = String::from_utf8(decoded).ok()?;
+    let (user, password) = text.split_once(':')?;
+    (!user.is_empty()).then(|| (user.to_owned(), password.to_owned()))
 }
 
 fn client_verification(source: &VariableSource<'_>, out: &mut Vec<u8>) -> Option<()> {

@@ -1,14 +1,6 @@
 //! Credentials in `Authorization` and `Proxy-Authorization`, such as `Basic dXNlcjpwYXNz`.
 
-use base64::Engine;
-use base64::alphabet::STANDARD;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-
-/// The standard alphabet, with or without padding.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
+pub use troop_plugin::variables::decode_user_and_password;
 
 /// The headers, in the order in which they are checked.
 pub const HEADERS: [&str; 2] = ["Proxy-Authorization", "Authorization"];
@@ -29,14 +21,6 @@ pub fn after_scheme<'a>(value: &'a [u8], scheme: &str) -> Option<&'a str> {
 /// The username and password in a header.
 pub fn user_and_password(value: &[u8], scheme: &str) -> Option<(String, String)> {
     decode_user_and_password(after_scheme(value, scheme)?)
-}
-
-/// Decodes `username:password` from Base64.
-pub fn decode_user_and_password(text: &str) -> Option<(String, String)> {
-    let decoded = BASE64.decode(text).ok()?;
-    let text = String::from_utf8(decoded).ok()?;
-    let (user, password) = text.split_once(':')?;
-    (!user.is_empty()).then(|| (user.to_owned(), password.to_owned()))
 }
 
 #[cfg(test)]
