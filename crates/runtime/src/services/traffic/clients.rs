@@ -103,7 +103,7 @@ impl ClientTraffic {
             let requests = minutes.iter().map(|each| u64::from(each.requests));
             by_requests.push((requests.sum::<u64>(), *client));
         }
-        by_requests.sort_unstable();
+        by_requests.sort_unstable_by_key(|(requests, _)| *requests);
         for (_, client) in by_requests {
             // some more, so that this isn't needed again soon
             if used <= limit / 10 * 9 {

@@ -334,7 +334,9 @@ impl AllSeries {
             })
             .filter(|(.., key)| *key != TrafficKey::Node)
             .collect();
-        by_requests.sort_unstable();
+        // Most series have the same few counts, so leaving the keys out makes sorting much cheaper.
+        by_requests
+            .sort_unstable_by_key(|(is_kept_longer, requests, _)| (*is_kept_longer, *requests));
         for (.., key) in by_requests {
             // some more, so that this isn't needed again soon
             if size <= limit / 10 * 9 {
