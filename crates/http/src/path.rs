@@ -114,7 +114,7 @@ fn decode(path: &str) -> Vec<u8> {
 }
 
 /// Reserved characters (RFC 3986, section 2.2) and the percent sign.
-fn is_reserved(byte: u8) -> bool {
+const fn is_reserved(byte: u8) -> bool {
     matches!(
         byte,
         b':' | b'/'
@@ -139,8 +139,21 @@ fn is_reserved(byte: u8) -> bool {
 }
 
 fn may_stand(byte: u8) -> bool {
-    is_reserved(byte) || byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
+    MAY_STAND[usize::from(byte)]
 }
+
+/// The bytes that need no percent-encoding in a path.
+const MAY_STAND: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte = 0_u8;
+    while byte.is_ascii() {
+        let is_unreserved =
+            byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
+        table[byte as usize] = is_unreserved || is_reserved(byte);
+        byte += 1;
+    }
+    table
+};
 
 #[cfg(test)]
 mod tests {
