@@ -6,7 +6,8 @@ use bytes::{Bytes, BytesMut};
 use troop_http::{Framing, Headers, Request, request_head, syntax};
 use troop_proxy::http2::fields::FieldSection;
 use troop_proxy::http2::frame::{HEAD, Http2Frame, PREFACE};
-use troop_proxy::http2::session::{Http2Request, Http2Session};
+use troop_proxy::http2::hpack::{Http2Request, RequestFields};
+use troop_proxy::http2::session::Http2Session;
 use troop_proxy::server::ClientLimits;
 use troop_proxy::server::http2::request::read_head;
 
@@ -81,7 +82,7 @@ fn call(bytes: &[u8], piece: usize) -> Vec<(u16, Vec<u8>)> {
             is_tls: false,
             authority: "a.test",
             target: "/",
-            fields: &[],
+            fields: RequestFields::default(),
         };
         let id = session.open(&request, method == "POST");
         streams.push((id.expect("a new connection has room"), method));

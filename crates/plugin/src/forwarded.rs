@@ -8,6 +8,37 @@ use troop_http::syntax::same_variable;
 
 use crate::Exchange;
 
+/// Writes headers in the form of one version of HTTP. Names and values must be valid.
+pub trait FieldWriter {
+    /// Writes a field whose value is what `write_value` appends.
+    fn field_with(&mut self, name: &[u8], write_value: impl FnOnce(&mut Vec<u8>));
+
+    #[inline(always)]
+    fn field(&mut self, name: &[u8], value: &[u8]) {
+        debug_assert!(!would_end_field(value));
+        self.field_with(name, |out| out.extend_from_slice(value));
+    }
+}
+
+/// Writes the lines of HTTP/1.
+impl FieldWriter for Vec<u8> {
+    #[inline(always)]
+    fn field_with(&mut self, name: &[u8], write_value: impl FnOnce(&mut Vec<u8>)) {
+        self.extend_from_slice(name);
+        self.extend_from_slice(b": ");
+        write_value(self);
+        self.extend_from_slice(b"\r\n");
+    }
+}
+
+impl FieldWriter for Headers {
+    fn field_with(&mut self, name: &[u8], write_value: impl FnOnce(&mut Vec<u8>)) {
+        let mut value = Vec::new();
+        write_value(&mut value);
+        self.append_checked(name, &value);
+    }
+}
+
 /// Whether a service may take this header for one that [`write_forwarded`] writes.
 #[inline]
 pub fn is_forwarded(name: &[u8]) -> bool {
@@ -47,81 +78,67 @@ pub fn uses_tls(x: &Exchange) -> bool {
 
 /// The headers that [`write_forwarded`] writes.
 pub fn forwarded_headers(x: &Exchange) -> Headers {
-    let (mut headers, mut lines) = (Headers::new(), Vec::new());
-    write_forwarded(x, &mut lines);
-    for line in lines.split_inclusive(|byte| *byte == b'\n') {
-        if let Some(name) = line.iter().position(|byte| *byte == b':') {
-            headers.append_line(line, name);
-        }
-    }
+    let mut headers = Headers::new();
+    write_forwarded(x, &mut headers);
     headers
 }
 
 /// `X-Real-IP` and `X-Forwarded-*`. Values from trusted clients are kept.
-pub fn write_forwarded(x: &Exchange, out: &mut Vec<u8>) {
-    let begin = out.len();
-    let headers = &x.request.headers;
-    out.extend_from_slice(b"X-Real-IP: ");
-    let start = out.len();
-    write_address(x.client.ip, out);
-    let address = start..out.len();
-    out.extend_from_slice(b"\r\nX-Forwarded-For: ");
-    let mut chain = false;
-    for value in headers.get_all("x-forwarded-for") {
-        out.extend_from_slice(value);
-        out.extend_from_slice(b", ");
-        chain = true;
-    }
-    if chain {
-        write_address(x.client.peer.ip(), out)
-    } else {
-        out.extend_from_within(address)
-    }
-    field(
-        out,
-        b"\r\nX-Forwarded-Proto: ",
-        sent(x, "x-forwarded-proto").unwrap_or(x.client.scheme.as_bytes()),
-    );
-    let host = headers.get("host").unwrap_or_default();
-    field(
-        out,
-        b"X-Forwarded-Host: ",
-        sent(x, "x-forwarded-host").unwrap_or_else(|| without_port(host)),
-    );
-    let mut port = itoa::Buffer::new();
-    field(
-        out,
-        b"X-Forwarded-Port: ",
-        sent(x, "x-forwarded-port").unwrap_or_else(|| port.format(x.client.port).as_bytes()),
-    );
-    field(
-        out,
-        b"X-Forwarded-Path: ",
-        sent(x, "x-forwarded-path").unwrap_or_else(|| x.request.raw_path().as_bytes()),
-    );
-    if let Some(prefix) =
-        sent(x, "x-forwarded-prefix").or(x.upstream.prefix.as_deref().map(str::as_bytes))
-    {
-        field(out, b"X-Forwarded-Prefix: ", prefix);
-    }
-    if let Some(options) = &x.upstream.options
-        && !options.forwarded.is_empty()
-    {
-        replace_written(begin, &options.forwarded, out);
+pub fn write_forwarded(x: &Exchange, out: &mut impl FieldWriter) {
+    match &x.upstream.options {
+        Some(options) if !options.forwarded.is_empty() => {
+            write_replaced(x, &options.forwarded, out);
+        }
+        _ => write_usual(x, out),
     }
 }
 
-/// Replaces lines since `begin` by headers that a plugin has set. Those without a value aren't
-/// sent.
+/// Writes the headers that a plugin has set in place of the usual ones. Those without a value
+/// aren't sent.
 #[cold]
-fn replace_written(begin: usize, set: &Headers, out: &mut Vec<u8>) {
-    for line in out.split_off(begin).split_inclusive(|byte| *byte == b'\n') {
-        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
-        if !set.iter().any(|(own, _)| own.eq_ignore_ascii_case(name)) {
-            out.extend_from_slice(line);
-        }
+fn write_replaced(x: &Exchange, set: &Headers, out: &mut impl FieldWriter) {
+    let mut usual = Headers::new();
+    write_usual(x, &mut usual);
+    usual.retain(|name, _| !set.iter().any(|(own, _)| own.eq_ignore_ascii_case(name)));
+
+    let replacements = set.iter().filter(|(_, value)| !value.is_empty());
+    for (name, value) in usual.iter().chain(replacements) {
+        out.field(name, value);
     }
-    set.write(out, |_, value| !value.is_empty());
+}
+
+fn write_usual(x: &Exchange, out: &mut impl FieldWriter) {
+    let headers = &x.request.headers;
+    out.field_with(b"X-Real-IP", |value| write_address(x.client.ip, value));
+    out.field_with(b"X-Forwarded-For", |value| {
+        let mut last = x.client.ip;
+        for earlier in headers.get_all("x-forwarded-for") {
+            value.extend_from_slice(earlier);
+            value.extend_from_slice(b", ");
+            last = x.client.peer.ip();
+        }
+        write_address(last, value);
+    });
+
+    let scheme = sent(x, "x-forwarded-proto").unwrap_or(x.client.scheme.as_bytes());
+    out.field(b"X-Forwarded-Proto", scheme);
+
+    let own_host = || without_port(headers.get("host").unwrap_or_default());
+    let host = sent(x, "x-forwarded-host").unwrap_or_else(own_host);
+    out.field(b"X-Forwarded-Host", host);
+
+    let mut digits = itoa::Buffer::new();
+    let port = sent(x, "x-forwarded-port");
+    let port = port.unwrap_or_else(|| digits.format(x.client.port).as_bytes());
+    out.field(b"X-Forwarded-Port", port);
+
+    let path = sent(x, "x-forwarded-path").unwrap_or_else(|| x.request.raw_path().as_bytes());
+    out.field(b"X-Forwarded-Path", path);
+
+    let own_prefix = x.upstream.prefix.as_deref().map(str::as_bytes);
+    if let Some(prefix) = sent(x, "x-forwarded-prefix").or(own_prefix) {
+        out.field(b"X-Forwarded-Prefix", prefix);
+    }
 }
 
 /// The value that a trusted client sent.
@@ -137,13 +154,14 @@ fn sent<'a>(x: &'a Exchange, name: &'static str) -> Option<&'a [u8]> {
 /// Writes a field. `name` includes `: `.
 #[inline]
 pub fn field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
-    debug_assert!(
-        !value.iter().any(|byte| matches!(byte, b'\r' | b'\n' | 0)),
-        "the value would end the field"
-    );
+    debug_assert!(!would_end_field(value));
     out.extend_from_slice(name);
     out.extend_from_slice(value);
     out.extend_from_slice(b"\r\n");
+}
+
+fn would_end_field(value: &[u8]) -> bool {
+    value.iter().any(|byte| matches!(byte, b'\r' | b'\n' | 0))
 }
 
 /// Writes an IP address. Avoids the formatting machinery for IPv4.

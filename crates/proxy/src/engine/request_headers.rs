@@ -1,16 +1,14 @@
 //! The headers of the request to the upstream.
 
 use troop_http::hop_by_hop::{connection_options, named_by_connection};
-use troop_http::syntax::{same, same_variable, trim};
+use troop_http::syntax::{same, same_variable};
 use troop_http::{Body, Framing, Headers, HopByHop, Request};
 use troop_plugin::Exchange;
 use troop_plugin::exchange::ForwardedHeaders;
-use troop_plugin::forwarded::{field, is_forwarded, write_forwarded};
+use troop_plugin::forwarded::{FieldWriter, field, is_forwarded, write_forwarded};
 
 use crate::client::ProxyHop;
-
-/// A little more than the number of headers that the gateway usually adds.
-const USUALLY_ADDED: usize = 12;
+use crate::http2::hpack::RequestFields;
 
 /// Options for the forwarded headers.
 pub struct ForwardOptions<'a> {
@@ -88,30 +86,16 @@ fn write_fields(x: &Exchange, forward: &ForwardOptions<'_>, out: &mut Vec<u8>) {
     write_added(x, forward, te_trailers, out);
 }
 
-/// The same fields as names and values, for HTTP/2. Those of the request are borrowed from it, and
-/// those that the gateway adds from `added`.
-pub(super) fn list_fields<'a>(
-    x: &'a Exchange,
-    forward: &ForwardOptions<'_>,
-    added: &'a mut Vec<u8>,
-) -> Vec<(&'a [u8], &'a [u8])> {
-    let mut fields = Vec::with_capacity(x.request.headers.len() + USUALLY_ADDED);
+/// The same fields for HTTP/2.
+pub(super) fn encode_fields(x: &Exchange, forward: &ForwardOptions<'_>) -> RequestFields {
+    let mut fields = RequestFields::default();
     let mut te_trailers = false;
     for (name, value) in x.request.headers.iter() {
         if is_passed_on(name, value, forward, &mut te_trailers) {
-            fields.push((name, trim(value)));
+            fields.field(name, value);
         }
     }
-
-    write_added(x, forward, te_trailers, added);
-    let mut rest = added.as_slice();
-    while let Some(end) = memchr::memchr(b'\r', rest) {
-        let line = &rest[..end];
-        if let Some(colon) = memchr::memchr(b':', line) {
-            fields.push((&line[..colon], trim(&line[colon + 1..])));
-        }
-        rest = &rest[end + 2..];
-    }
+    write_added(x, forward, te_trailers, &mut fields);
     fields
 }
 
@@ -137,37 +121,44 @@ fn is_passed_on(
 
 /// Writes the headers that the gateway adds.
 #[inline(always)]
-fn write_added(x: &Exchange, forward: &ForwardOptions<'_>, te_trailers: bool, out: &mut Vec<u8>) {
+fn write_added(
+    x: &Exchange,
+    forward: &ForwardOptions<'_>,
+    te_trailers: bool,
+    out: &mut impl FieldWriter,
+) {
     let request = &x.request;
     let (reader, forwarded_headers) = (forward.reader(), forward.forwarded_headers());
     if te_trailers {
-        out.extend_from_slice(b"TE: trailers\r\n");
+        out.field(b"TE", b"trailers");
     }
     if let Some(credentials) = reader.and_then(|hop| hop.proxy.server.authorization.as_ref()) {
-        field(out, b"Proxy-Authorization: ", credentials.as_bytes());
+        out.field(b"Proxy-Authorization", credentials.as_bytes());
     }
+
     if forwarded_headers == ForwardedHeaders::Append {
         write_forwarded(x, out);
-        out.extend_from_slice(b"Via: ");
-        for via in request.headers.get_all("via") {
-            out.extend_from_slice(via);
-            out.extend_from_slice(b", ");
-        }
-        out.extend_from_slice(request.version.number().as_bytes());
-        field(out, b" ", forward.via.as_bytes());
+        out.field_with(b"Via", |value| {
+            for via in request.headers.get_all("via") {
+                value.extend_from_slice(via);
+                value.extend_from_slice(b", ");
+            }
+            value.extend_from_slice(request.version.number().as_bytes());
+            value.push(b' ');
+            value.extend_from_slice(forward.via.as_bytes());
+        });
         if forward.request_id {
-            field(out, b"X-Kong-Request-Id: ", &x.request_id.0);
+            out.field(b"X-Kong-Request-Id", &x.request_id.0);
         }
     }
+
     match forward.body {
         // requests don't end with the connection
         Framing::None | Framing::UntilClose => {}
-        Framing::Length(n) => field(
-            out,
-            b"Content-Length: ",
-            itoa::Buffer::new().format(n).as_bytes(),
-        ),
-        Framing::Chunked => out.extend_from_slice(b"Transfer-Encoding: chunked\r\n"),
+        Framing::Length(n) => {
+            out.field(b"Content-Length", itoa::Buffer::new().format(n).as_bytes());
+        }
+        Framing::Chunked => out.field(b"Transfer-Encoding", b"chunked"),
     }
 }
 

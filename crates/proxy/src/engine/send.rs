@@ -12,16 +12,15 @@ use troop_plugin::Exchange;
 use troop_plugin::forwarded::without_port;
 use troop_snapshot::{SelectedAddress, ServiceEntry, Timeouts, UpstreamTls};
 
-use crate::buffers;
 use crate::client::http1::PooledConnection;
 use crate::client::http2::connection::{Http2Connection, StreamHandle};
 use crate::client::{
     Origin, ProxyHop, ResendableBody, SendOptions, TlsOrigin, UpstreamClient, UpstreamError, http2,
 };
-use crate::engine::request_headers::{ForwardOptions, list_fields, write_head};
+use crate::engine::request_headers::{ForwardOptions, encode_fields, write_head};
 use crate::engine::{ProxyEngine, calls};
 use crate::future::out_of_line;
-use crate::http2::session::Http2Request;
+use crate::http2::hpack::Http2Request;
 
 /// How often a refused HTTP/2 stream is sent to the same address again within one attempt. Healthy
 /// servers refuse streams when they replace a connection.
@@ -212,22 +211,18 @@ impl ProxyEngine {
             forward.body = Framing::None;
         }
 
-        let mut added = buffers::for_writing();
         let request = Http2Request {
             method: x.request.method.as_str(),
             is_tls: options.origin.tls.is_some(),
             authority: &host,
             target: &x.upstream.target,
-            fields: &list_fields(x, &forward, &mut added),
+            fields: encode_fields(x, &forward),
         };
-        let stream = if is_shared && connection.is_endangered_by(&request) {
-            Ok(None)
-        } else {
-            let has_body = !outgoing.body.is_empty();
-            connection.open_stream(&request, has_body).map(Some)
-        };
-        buffers::release_sent(&mut added);
-        Ok(stream?)
+        if is_shared && connection.is_endangered_by(&request) {
+            return Ok(None);
+        }
+        let has_body = !outgoing.body.is_empty();
+        Ok(Some(connection.open_stream(&request, has_body)?))
     }
 
     #[inline]

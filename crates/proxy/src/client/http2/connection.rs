@@ -13,7 +13,8 @@ use crate::client::connection_limit::ConnectionPermit;
 use crate::client::http2::task::ConnectionTask;
 use crate::client::{PoolLimits, SendOptions, UpstreamError};
 use crate::http2::frame::ErrorCode;
-use crate::http2::session::{Http2Request, Http2Session, StreamCapacity, StreamFailure};
+use crate::http2::hpack::Http2Request;
+use crate::http2::session::{Http2Session, StreamCapacity, StreamFailure};
 
 /// The pool and the open streams own a connection. When the last of them drops it, it is closed.
 pub struct Http2Connection {

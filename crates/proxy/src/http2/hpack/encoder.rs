@@ -1,12 +1,9 @@
-//! Encodes field blocks.
+//! Encodes the field blocks of responses.
 
 use troop_http::syntax::{is_token, is_value, same};
 
 use super::table::{FIRST_DYNAMIC, HpackTable, STATIC};
-use super::{
-    FIELD_OVERHEAD, HUFFMAN_STRING, INDEXED, NEVER_INDEXED, RAW_STRING, SIZE_UPDATE, WITH_INDEXING,
-    WITHOUT_INDEXING, huffman,
-};
+use super::{FIELD_OVERHEAD, INDEXED, SIZE_UPDATE, WITH_INDEXING, WITHOUT_INDEXING, write_string};
 
 /// Fields that stay out of the table. The size of a message must not confirm the guess of a secret
 /// (RFC 7541, section 7.1), and values that rarely repeat would only push out others.
@@ -23,57 +20,35 @@ const UNINDEXED: [&[u8]; 10] = [
     b"proxy-authorization",
 ];
 
-/// Shorter strings of requests are sent without the Huffman code, which would cost more than it
-/// saves.
-const MIN_CODED_IN_REQUESTS: usize = 128;
+/// The statuses of the static table, and the index of the first (appendix A).
+const STATIC_STATUSES: [u16; 7] = [200, 204, 206, 304, 400, 404, 500];
+const FIRST_STATUS: usize = 8;
 
-/// Entries are found by searching for a hash of one byte, which takes a few vector instructions.
+/// Entries are found by searching for a hash of one byte.
 pub struct HpackEncoder {
     table: HpackTable,
-    /// The hash of each entry of both tables, in the order of their indexes.
+    /// The hash of each dynamic entry, in the order of their indexes. Apart from statuses, the
+    /// static table has no value that responses use.
     field_hashes: Vec<u8>,
-    /// The same for names alone.
+    /// The hash of the name of each entry of both tables.
     name_hashes: Vec<u8>,
     /// Whether the peer has yet to be told the table's capacity.
     has_shrunk: bool,
-    /// Shorter strings are sent without the Huffman code.
-    min_coded: usize,
-    /// Whether fields may enter the dynamic table.
-    is_indexing: bool,
 }
 
 impl Default for HpackEncoder {
     fn default() -> Self {
-        let (field_hashes, name_hashes) = STATIC
-            .iter()
-            .map(|(name, value)| (name.as_bytes(), value.as_bytes()))
-            .map(|(name, value)| (hash(name, value), hash(name, b"")))
-            .unzip();
+        let names = STATIC.iter().map(|(name, _)| name.as_bytes());
         Self {
             table: HpackTable::default(),
-            field_hashes,
-            name_hashes,
+            field_hashes: Vec::new(),
+            name_hashes: names.map(|name| hash(name, b"")).collect(),
             has_shrunk: false,
-            min_coded: 1,
-            is_indexing: true,
         }
     }
 }
 
 impl HpackEncoder {
-    /// An encoder for a connection to an upstream, which carries the requests of many users.
-    ///
-    /// Any field may hold a secret, and one user must not be able to confirm a guess of another's
-    /// (RFC 7541, section 7.1). So no field enters the table, and all are marked as never indexed.
-    /// That also keeps the mark on those that had it when they arrived (section 7.1.3).
-    pub(crate) fn for_requests() -> Self {
-        Self {
-            min_coded: MIN_CODED_IN_REQUESTS,
-            is_indexing: false,
-            ..Self::default()
-        }
-    }
-
     /// Follows the peer's SETTINGS_HEADER_TABLE_SIZE. The table never grows again.
     pub fn limit_table(&mut self, capacity: usize) {
         if capacity < self.table.capacity() {
@@ -87,15 +62,15 @@ impl HpackEncoder {
         if std::mem::take(&mut self.has_shrunk) {
             SIZE_UPDATE.write(out, self.table.capacity());
         }
-        if let Some(status) = status {
-            let mut digits = itoa::Buffer::new();
-            self.pseudo_field(out, b":status", digits.format(status).as_bytes());
+        let Some(status) = status else {
+            return;
+        };
+        if let Some(at) = STATIC_STATUSES.iter().position(|known| *known == status) {
+            return INDEXED.write(out, FIRST_STATUS + at);
         }
-    }
 
-    /// Appends a pseudo-header field, which must be valid.
-    #[inline]
-    pub(crate) fn pseudo_field(&mut self, out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+        let mut digits = itoa::Buffer::new();
+        let (name, value) = (b":status", digits.format(status).as_bytes());
         match self.find_field(name, value) {
             Some(index) => INDEXED.write(out, index),
             None => self.literal(out, name, value),
@@ -112,78 +87,53 @@ impl HpackEncoder {
     }
 
     fn literal(&mut self, out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
-        let index = self.find(&self.name_hashes, hash(name, b""), |found, _| {
-            same(found, name)
-        });
+        let index = self.find_name(name);
         // A new name is always worth an entry. Those of secrets are in the static table.
-        let is_added = self.is_indexing
-            && name.len() + value.len() + FIELD_OVERHEAD <= self.table.capacity() / 4 * 3
+        let is_added = name.len() + value.len() + FIELD_OVERHEAD <= self.table.capacity() / 4 * 3
             && (index.is_none() || !UNINDEXED.iter().any(|other| same(name, other)));
-        let prefix = if is_added {
-            WITH_INDEXING
-        } else if self.is_indexing {
-            WITHOUT_INDEXING
-        } else {
-            NEVER_INDEXED
-        };
-        prefix.write(out, index.unwrap_or(0));
-        if index.is_none() {
-            self.write_name(out, name);
+
+        match is_added {
+            true => WITH_INDEXING.write(out, index.unwrap_or(0)),
+            false => WITHOUT_INDEXING.write(out, index.unwrap_or(0)),
         }
-        self.write_string(out, value);
+        if index.is_none() {
+            write_string(out, &name.to_ascii_lowercase());
+        }
+        write_string(out, value);
+
         if is_added {
             self.table.insert(name, value, true);
-            self.field_hashes
-                .insert(FIRST_DYNAMIC - 1, hash(name, value));
-            self.name_hashes.insert(FIRST_DYNAMIC - 1, hash(name, b""));
-            let entries = STATIC.len() + self.table.dynamic_entries();
+            let entries = self.table.dynamic_entries();
+            self.field_hashes.insert(0, hash(name, value));
             self.field_hashes.truncate(entries);
-            self.name_hashes.truncate(entries);
+            self.name_hashes.insert(STATIC.len(), hash(name, b""));
+            self.name_hashes.truncate(STATIC.len() + entries);
         }
     }
 
-    /// Writes a name in lower case. Requests repeat their names, so those need no allocation.
-    fn write_name(&self, out: &mut Vec<u8>, name: &[u8]) {
-        if name.len() >= self.min_coded {
-            return self.write_string(out, &name.to_ascii_lowercase());
-        }
-        RAW_STRING.write(out, name.len());
-        out.extend(name.iter().map(u8::to_ascii_lowercase));
-    }
-
-    fn write_string(&self, out: &mut Vec<u8>, text: &[u8]) {
-        if text.len() >= self.min_coded {
-            let length = huffman::encoded_length(text);
-            if length <= text.len() {
-                HUFFMAN_STRING.write(out, length);
-                return huffman::encode(text, out);
-            }
-        }
-        RAW_STRING.write(out, text.len());
-        out.extend_from_slice(text);
-    }
-
-    #[inline]
+    /// The index of the dynamic entry with this name and value.
+    ///
+    /// Most fields are among the first few entries, where a loop is faster than `memchr`.
     fn find_field(&self, name: &[u8], value: &[u8]) -> Option<usize> {
-        self.find(&self.field_hashes, hash(name, value), |found, its_value| {
-            its_value == value && same(found, name)
-        })
+        let wanted = hash(name, value);
+        let mut from = 0;
+        loop {
+            let later = &self.field_hashes[from..];
+            let at = from + later.iter().position(|other| *other == wanted)?;
+            let (its_name, its_value) = self.table.get(FIRST_DYNAMIC + at)?;
+            if its_value == value && same(its_name, name) {
+                return Some(FIRST_DYNAMIC + at);
+            }
+            from = at + 1;
+        }
     }
 
-    /// The lowest index with this hash whose name and value are wanted.
-    #[inline]
-    fn find(
-        &self,
-        hashes: &[u8],
-        hash: u8,
-        is_wanted: impl Fn(&[u8], &[u8]) -> bool,
-    ) -> Option<usize> {
-        memchr::memchr_iter(hash, hashes)
+    /// The lowest index of an entry with this name.
+    fn find_name(&self, name: &[u8]) -> Option<usize> {
+        let is_same = |(its_name, _)| same(its_name, name);
+        memchr::memchr_iter(hash(name, b""), &self.name_hashes)
             .map(|at| at + 1)
-            .find(|index| {
-                let entry = self.table.get(*index);
-                entry.is_some_and(|(name, value)| is_wanted(name, value))
-            })
+            .find(|index| self.table.get(*index).is_some_and(is_same))
     }
 }
 

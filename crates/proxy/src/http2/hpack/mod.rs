@@ -3,10 +3,12 @@
 mod decoder;
 mod encoder;
 mod huffman;
+mod requests;
 mod table;
 
 pub use decoder::HpackDecoder;
 pub use encoder::HpackEncoder;
+pub use requests::{Http2Request, RequestFields};
 
 /// What a field counts besides its name and value, in tables and size limits (section 4.1).
 pub const FIELD_OVERHEAD: usize = 32;
@@ -68,6 +70,25 @@ impl IntegerPrefix {
         }
         out.push(rest as u8);
     }
+}
+
+/// Whether the length of a string fits into one byte.
+fn is_short(text: &[u8]) -> bool {
+    text.len() < usize::from(RAW_STRING.mask)
+}
+
+/// Appends a name or a value. For a short one, the Huffman code would cost more time than its few
+/// saved bytes are worth.
+fn write_string(out: &mut Vec<u8>, text: &[u8]) {
+    if !is_short(text) {
+        let length = huffman::encoded_length(text);
+        if length <= text.len() {
+            HUFFMAN_STRING.write(out, length);
+            return huffman::encode(text, out);
+        }
+    }
+    RAW_STRING.write(out, text.len());
+    out.extend_from_slice(text);
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use troop_plugin::forwarded::FieldWriter;
 
 use super::*;
 
@@ -103,10 +104,57 @@ fn the_tables_stay_in_step_while_they_shrink() {
 #[test]
 fn repeated_fields_take_one_byte_unless_they_are_secret_or_invalid() {
     let mut encoder = HpackEncoder::default();
-    for (name, length) in [("Server", 1), ("X-A", 1), ("Set-Cookie", 5), ("x a", 0)] {
+    for (name, length) in [("Server", 1), ("X-A", 1), ("Set-Cookie", 6), ("x a", 0)] {
         let mut block = Vec::new();
         encoder.field(&mut Vec::new(), name.as_bytes(), b"a=1");
         encoder.field(&mut block, name.as_bytes(), b"a=1");
         assert_eq!(block.len(), length, "{name}");
+    }
+}
+
+#[test]
+fn every_status_arrives_as_it_was_sent() {
+    let (mut encoder, mut decoder) = (HpackEncoder::default(), HpackDecoder::default());
+    for status in (100..1000).flat_map(|status| [status, status]) {
+        let mut block = Vec::new();
+        encoder.begin(&mut block, Some(status));
+        let sent = format!(":status={status};");
+        assert_eq!(decode(&mut decoder, &block), Some(sent));
+    }
+}
+
+#[test]
+fn requests_arrive_in_lower_case_and_trimmed_and_have_the_size_that_they_state() {
+    let mut rng = SmallRng::seed_from_u64(3);
+    for length in 0..400 {
+        // The Huffman code shortens the first of these letters, and lengthens the second.
+        let value = ["a", "~"][rng.random_range(0..2usize)].repeat(length);
+        let [before, after] = [(); 2].map(|()| ["", "", " ", "\t "][rng.random_range(0..4usize)]);
+        let name = format!("X-{}", "N".repeat(length));
+        let mut fields = RequestFields::default();
+        fields.field(name.as_bytes(), [before, &value, after].concat().as_bytes());
+        fields.field(b"TE", b"trailers");
+
+        let (method, target) = (["GET", "POST", "PUT"][length % 3], format!("/{value}"));
+        let request = Http2Request {
+            method,
+            is_tls: length % 2 == 1,
+            authority: "a.test",
+            target: &target,
+            fields,
+        };
+        let mut block = Vec::new();
+        request.encode(&mut block);
+
+        let (scheme, name) = (["http", "https"][length % 2], name.to_lowercase());
+        let sent = format!(
+            ":method={method};:scheme={scheme};:authority=a.test;:path={target};\
+                {name}={value};te=trailers;"
+        );
+        assert_eq!(
+            request.size(),
+            sent.len() + 6 * (FIELD_OVERHEAD - "=;".len())
+        );
+        assert_eq!(decode(&mut HpackDecoder::default(), &block), Some(sent));
     }
 }

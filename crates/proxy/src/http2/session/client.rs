@@ -8,10 +8,10 @@ use troop_http::syntax::is_token;
 
 use super::headers::BlockStart;
 use super::receive::ExpectedInput;
-use super::send::{CONGESTED_OUTPUT, section_size, with_memory};
+use super::send::{CONGESTED_OUTPUT, with_memory};
 use super::{CloseStage, Http2Session, ReceiveWindow, SessionRole, StreamState, known};
 use crate::http2::frame::{self, ErrorCode, MAX_U31, PREFACE, PeerErrorCode, kind, setting};
-use crate::http2::hpack::HpackEncoder;
+use crate::http2::hpack::Http2Request;
 
 /// Maximum number of concurrent streams, if the server allows as many.
 const MAX_STREAMS: usize = 128;
@@ -30,29 +30,6 @@ const MAX_RESETS: u64 = 150;
 /// of them, and closes the connection if a field is larger.
 const SAFE_SECTION: usize = 8 * 1024;
 const TOO_LARGE: &str = "headers or trailers too large (nginx_proxy_proxy_buffer_size)";
-
-/// The headers of a request.
-pub struct Http2Request<'a> {
-    pub method: &'a str,
-    pub is_tls: bool,
-    pub authority: &'a str,
-    /// The path and the query.
-    pub target: &'a str,
-    /// Names and values, without `Host` and the fields that are specific to a connection.
-    pub fields: &'a [(&'a [u8], &'a [u8])],
-}
-
-impl Http2Request<'_> {
-    fn pseudo_fields(&self) -> [(&[u8], &[u8]); 4] {
-        let scheme = if self.is_tls { "https" } else { "http" };
-        [
-            (b":method", self.method.as_bytes()),
-            (b":scheme", scheme.as_bytes()),
-            (b":authority", self.authority.as_bytes()),
-            (b":path", self.target.as_bytes()),
-        ]
-    }
-}
 
 /// Why a request has no complete response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -95,7 +72,6 @@ impl Http2Session {
         session.max_block = max_head.saturating_add(BLOCK_SLACK);
         session.max_decoded = session.max_block;
         session.expected = ExpectedInput::Settings;
-        session.encoder = HpackEncoder::for_requests();
 
         session.output.extend_from_slice(PREFACE);
         let settings = [
@@ -133,11 +109,7 @@ impl Http2Session {
     /// Whether the server might close the connection because of the size of a request's headers.
     /// That can't happen if it has announced its limit, which [`Self::open`] enforces.
     pub(crate) fn is_endangered_by(&self, request: &Http2Request<'_>) -> bool {
-        if self.peer_max_section.is_some() {
-            return false;
-        }
-        let pseudo = request.pseudo_fields();
-        section_size(pseudo.iter().chain(request.fields).copied()) > SAFE_SECTION
+        self.peer_max_section.is_none() && request.size() > SAFE_SECTION
     }
 
     /// Sends the headers of a request, and returns the ID of its stream. If there is no
@@ -159,8 +131,9 @@ impl Http2Session {
             return Err(StreamFailure::Unsendable);
         }
 
-        let pseudo = request.pseudo_fields();
-        if let Some(limit) = self.exceeded_limit(pseudo.iter().chain(request.fields).copied()) {
+        if let Some(limit) = self.peer_max_section
+            && request.size() > limit
+        {
             return Err(StreamFailure::HeadersTooLarge(limit));
         }
 
@@ -168,12 +141,7 @@ impl Http2Session {
         let id = (self.last_seen + 1) | 1;
         frame::write_block(with_memory(&mut self.output), id, !has_body, |out| {
             self.encoder.begin(out, None);
-            for (name, value) in pseudo {
-                self.encoder.pseudo_field(out, name, value);
-            }
-            for (name, value) in request.fields {
-                self.encoder.field(out, name, value);
-            }
+            request.encode(out);
         });
         self.writer.wake();
 

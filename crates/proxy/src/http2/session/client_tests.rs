@@ -1,17 +1,23 @@
 use bytes::BytesMut;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use troop_plugin::forwarded::FieldWriter;
 
 use super::tests::{feed, read, sent};
 use super::*;
 use crate::http2::frame::{MAX_PAYLOAD, PREFACE, PeerErrorCode, flag};
+use crate::http2::hpack::{Http2Request, RequestFields};
 use crate::server::ClientLimits;
 
 const WHOLE: u8 = flag::END_HEADERS | flag::END_STREAM;
 /// `:status: 200`
 pub(super) const OK: &[u8] = &[0x88];
 
-fn request<'a>(method: &'a str, fields: &'a [(&'a [u8], &'a [u8])]) -> Http2Request<'a> {
+fn request<'a>(method: &'a str, headers: &[(&[u8], &[u8])]) -> Http2Request<'a> {
+    let mut fields = RequestFields::default();
+    for (name, value) in headers {
+        fields.field(name, value);
+    }
     Http2Request {
         method,
         is_tls: false,

@@ -29,7 +29,7 @@ use crate::http2::fields::FieldSection;
 use crate::http2::frame::{self, ErrorCode, kind};
 use crate::http2::hpack::{HpackDecoder, HpackEncoder};
 use crate::http2::memory::MemoryLoan;
-pub use client::{Http2Request, StreamCapacity, StreamFailure};
+pub use client::{StreamCapacity, StreamFailure};
 use data::ReceiveWindow;
 use headers::PartialBlock;
 use receive::ExpectedInput;

@@ -42,12 +42,6 @@ impl StreamState {
     }
 }
 
-/// The size of these fields in bytes, as SETTINGS_MAX_HEADER_LIST_SIZE counts it.
-pub(super) fn section_size<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> usize {
-    let sizes = fields.map(|(name, value)| name.len() + value.len() + FIELD_OVERHEAD);
-    sizes.sum()
-}
-
 impl Http2Session {
     /// The peer's limit for a field section, if these fields exceed it. They must not be sent then,
     /// as some peers would close the connection (RFC 9113, section 6.5.2).
@@ -56,7 +50,8 @@ impl Http2Session {
         fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) -> Option<usize> {
         let limit = self.peer_max_section?;
-        (section_size(fields) > limit).then_some(limit)
+        let sizes = fields.map(|(name, value)| name.len() + value.len() + FIELD_OVERHEAD);
+        (sizes.sum::<usize>() > limit).then_some(limit)
     }
 
     /// Sends headers, or without a status, trailers. Fails if the stream was reset.
