@@ -99,7 +99,7 @@ async fn both_sides_of_a_partition_accept_writes_and_converge() {
     }
     assert!(!cloud.nodes[0].storage.serves("things", "7 of 1"));
     cloud.heal();
-    cloud.until_equal().await;
+    cloud.until_serving_the_same().await;
     for node in &cloud.nodes {
         assert_eq!(node.storage.served(), 100);
     }
@@ -129,7 +129,7 @@ async fn a_restarted_node_keeps_its_records() {
         "a restarted node serves at once"
     );
     assert!(cloud.nodes[2].storage.serves("things", "before"));
-    cloud.until_equal().await;
+    cloud.until_serving_the_same().await;
     assert!(cloud.nodes[2].storage.serves("things", "meanwhile"));
     cloud.until_live(0, 2).await;
     assert!(
@@ -262,7 +262,7 @@ async fn writes_fail_if_the_disk_is_full() {
         .expect("a write");
     assert_eq!((written.applied, written.members), (1, 2));
     cloud.nodes[0].storage.fail_commits(false);
-    cloud.until_equal().await;
+    cloud.until_serving_the_same().await;
     assert!(
         cloud.nodes[0].storage.serves("things", "2")
             && !cloud.nodes[1].storage.serves("things", "1")
@@ -289,7 +289,7 @@ async fn changes_dropped_because_of_a_full_queue_are_synchronized_later() {
     );
     let problem = &overview.problems[&cloud.nodes[1].node];
     assert!(problem.contains("too many pending messages"), "{problem}");
-    cloud.until_equal().await;
+    cloud.until_serving_the_same().await;
     assert_eq!(cloud.nodes[1].storage.served(), 40);
 }
 

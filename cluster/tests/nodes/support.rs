@@ -389,4 +389,18 @@ impl TestCluster {
         })
         .await;
     }
+
+    /// A node stores records before it puts them into effect, so this waits a step longer.
+    pub async fn until_serving_the_same(&self) {
+        self.until_equal().await;
+        let served_by = |node: &TestNode| {
+            let serves = node.storage.serves.lock().expect("a lock");
+            Vec::from_iter(serves.keys().cloned())
+        };
+        until("all nodes serve the same records", async || {
+            let first = served_by(&self.nodes[0]);
+            self.nodes.iter().all(|node| served_by(node) == first)
+        })
+        .await;
+    }
 }
