@@ -59,25 +59,8 @@ impl Frame {
         match self.payload.as_slice() {
             [0x88, ..] => "200".to_owned(),
             [0x8c, ..] => "400".to_owned(),
-            // a new entry under the name at index 8, in Huffman's code
-            [0x48, length, code @ ..] => {
-                let bytes = usize::from(length & 0x7f);
-                let bits = code[..bytes]
-                    .iter()
-                    .fold(0, |bits, byte| bits << 8 | u32::from(*byte));
-                let (mut at, mut digits) = (8 * bytes, String::new());
-                while digits.len() < 3 {
-                    let five = bits >> (at - 5) & 31;
-                    let (digit, width) = if five < 3 {
-                        (five, 5)
-                    } else {
-                        ((bits >> (at - 6) & 63) - 25 + 3, 6)
-                    };
-                    digits.push(char::from_digit(digit, 10).unwrap());
-                    at -= width;
-                }
-                digits
-            }
+            // a new entry under the name at index 8
+            [0x48, 3, digits @ ..] => String::from_utf8(digits[..3].to_vec()).unwrap(),
             other => panic!("{other:x?}"),
         }
     }

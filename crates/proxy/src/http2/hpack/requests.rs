@@ -2,8 +2,8 @@
 //!
 //! A connection to an upstream carries the requests of many users. Any field may hold a secret, and
 //! one user must not be able to confirm a guess of another's (RFC 7541, section 7.1). So no field
-//! enters the table, and all are marked as never indexed. That also keeps the mark on those that had
-//! it when they arrived (section 7.1.3).
+//! enters the table, and all are marked as never indexed. That also keeps the mark on those that
+//! had it when they arrived (section 7.1.3).
 //!
 //! Without a table, the result is the same for every connection, and nothing has to be looked up.
 
