@@ -424,10 +424,10 @@ pub mod running_node {
 }
 
 pub mod server {
-    pub use crate::node::endpoints::{admin_table, status_table};
     pub use troop_admin::server::{
         AdminListener, AdminServer, RunningServer, admin, console, status,
     };
+    pub use troop_node::endpoints::{admin_table, status_table};
 }
 
 pub mod table {

@@ -1,6 +1,8 @@
 //! What plugins share, for authors of plugins. These paths stay when code moves between crates.
 
 pub use troop_auth::kit::ldap;
+pub use troop_cache as cache;
+pub use troop_json as json;
 pub use troop_kit::cloud_functions as functions;
 pub use troop_kit::*;
 pub use troop_oauth::kit::{old_options, session};
@@ -34,4 +36,16 @@ pub mod logs {
 pub mod tracing {
     pub use troop_kit::tracing::*;
     pub use troop_observability::kit::{attempts, collector};
+}
+
+pub mod json_fields {
+    pub use troop_json::{JsonFields, quoted as text};
+}
+
+pub mod json_tree {
+    pub use troop_json::{JsonTree, PathStep, TreeFields};
+}
+
+pub mod unique_json {
+    pub use troop_json::{has_other_case, uncounted as parse, uncounted_object as parse_object};
 }

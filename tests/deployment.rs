@@ -303,7 +303,7 @@ fn exposed_ports_match_the_default_settings() {
 
 #[test]
 fn metrics_in_dashboards_and_alerts_exist() {
-    let source = text("src/node/metrics.rs");
+    let source = text("crates/node/src/metrics.rs");
     let cluster = words(&source, &["troop_cluster_"]);
     assert!(!cluster.is_empty(), "the cluster's metrics have moved");
     let mut known: BTreeSet<String> =

@@ -11,7 +11,7 @@ use schema::{ValidationContext, Value, json, json_value};
 use serde_json::value::RawValue;
 use troop_bundled as _;
 use troop_http::{Body, Headers, Method, Request};
-use troop_kit::json::{JsonFields, JsonTree, PathStep};
+use troop_json::{JsonFields, JsonTree, PathStep};
 use troop_kit::transform::json::{self as json_fields, FalseField, JsonPath};
 use troop_kit::transform::{FieldChange, FieldValue};
 use troop_plugin::exchange::{ClientInfo, RequestId};

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
+use troop_cache::cache_control::Directives;
 use troop_http::multipart::parameter;
 use troop_http::path::{escape, normalize};
 use troop_http::request_head::{self, HeadLimits};
@@ -16,7 +17,6 @@ use troop_http::syntax::{self, FieldLine};
 use troop_http::{ChunkedDecoder, Framing, Headers, Request, Response, query, response_head};
 use troop_kit::auth::header_credentials;
 use troop_kit::auth::token::JsonWebToken;
-use troop_kit::cache::cache_control::Directives;
 use troop_kit::form::{Form, FormBody, FormKind};
 use troop_kit::media_type::MediaType;
 use troop_kit::tracing::extract::extract;

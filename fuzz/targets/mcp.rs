@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use troop_kit::json::{self, JsonError, ValueEditor, canonical, is_alike};
+use troop_json::{self as json, JsonError, ValueEditor, canonical, is_alike};
 use troop_mcp::ai_mcp_proxy::openapi::{ConversionOptions, convert};
 use troop_mcp::kit::events::{BodyFormat, BodyScanner};
 use troop_mcp::kit::list::{ListEntry, ListKind};

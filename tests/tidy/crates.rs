@@ -140,7 +140,9 @@ fn plugins_that_are_not_leaves(files: &Files) -> Vec<String> {
     let graph = Graph::from_iter(all.iter().map(|each| (each.name, each.uses.clone())));
     let is_plugin = |name: &str| plugins.iter().any(|each| each.name == name);
     let mut problems = Vec::new();
-    for manifest in all.iter().filter(|each| each.name != "bundled") {
+    // Only the program uses these two crates. The command `openapi2mcp` needs the MCP plugins.
+    let at_the_top = ["bundled", "cli"];
+    for manifest in all.iter().filter(|each| !at_the_top.contains(&each.name)) {
         for used in reachable(&graph, manifest.name) {
             if is_plugin(used) || (is_plugin(manifest.name) && used == "catalog") {
                 problems.push(format!("{}: must not depend on {used}", manifest.path));

@@ -8,6 +8,8 @@ const INPUT_AND_OUTPUT: &str =
 
 /// The code that workers run for requests.
 const REQUEST_PATH: &[&str] = &[
+    "crates/cache/",
+    "crates/json/",
     "crates/kit/",
     "crates/lua/",
     "crates/plugin/",
@@ -153,25 +155,6 @@ fn queues_are_bounded() {
         &[
             ("crates/store/src/new.rs", "use std::sync::mpsc;"),
             ("plugins/ai/src/new.rs", "mpsc::unbounded_channel()"),
-        ],
-    );
-}
-
-/// Commands start a node, which starts actors and servers.
-fn upward_uses_in_the_program(files: &Files) -> Vec<String> {
-    let above_actors = r"crate::(\{[^}]*)?(cli|node)\b|troop_(admin|monitoring|proxy)::";
-    let mut problems = uses(files, &["src/actors/"], above_actors);
-    problems.extend(uses(files, &["src/node/"], r"crate::(\{[^}]*)?cli\b"));
-    problems
-}
-
-#[test]
-fn modules_of_the_program_use_only_those_below() {
-    check(
-        upward_uses_in_the_program,
-        &[
-            ("src/actors/new.rs", "use crate::{kit, node};"),
-            ("src/node/new.rs", "use crate::cli::run;"),
         ],
     );
 }

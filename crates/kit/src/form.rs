@@ -18,8 +18,8 @@ use troop_runtime::services::tasks::run_limited;
 
 use crate::form_part::has_other_encoding;
 use crate::gzip::BodyCoding;
-use crate::json::{JsonFields, JsonTree, PARSING_MEMORY, ParsingMemory, nested_tree_size};
 use crate::media_type::{all_charsets, extends_ascii, is_json_type, keeps_ascii};
+use troop_json::{JsonFields, JsonTree, PARSING_MEMORY, ParsingMemory, nested_tree_size};
 
 /// Maximum size of bodies whose fields are read.
 pub const MAX_BODY: usize = 1024 * 1024;

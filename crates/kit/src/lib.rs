@@ -3,12 +3,10 @@
 //! | module | contents |
 //! |---|---|
 //! | [`auth`] | authentication plugins: consumers, identity headers, credentials, tokens |
-//! | [`cache`] | caching plugins: cached responses and their keys |
 //! | [`durations`] | durations in configurations |
 //! | [`form`] | request bodies with named fields |
 //! | [`form_part`] | how upstreams read a part of a multipart form |
 //! | [`gzip`] | compressed bodies |
-//! | [`json`] | reads and changes JSON, within the memory for parsing |
 //! | [`json_value`] | JSON in which a repeated name gets its last value |
 //! | [`limits`] | rate-limiting plugins: identifiers of clients, keys of counters, shared limits |
 //! | [`logs`] | log plugins: the log record of a request |
@@ -26,13 +24,11 @@
 //! | [`llm_usage`] | what a request has cost |
 
 pub mod auth;
-pub mod cache;
 pub mod cloud_functions;
 pub mod durations;
 pub mod form;
 pub mod form_part;
 pub mod gzip;
-pub mod json;
 pub mod limits;
 pub mod llm_usage;
 pub mod logs;
@@ -49,17 +45,7 @@ pub mod worker_cache;
 
 pub use schema::json_value;
 
-/// Released paths of what is in [`json`].
-pub mod json_fields {
-    pub use crate::json::{JsonFields, quoted as text};
-}
-
-/// Released paths of what is in [`json`].
-pub mod json_tree {
-    pub use crate::json::{JsonTree, PathStep, TreeFields};
-}
-
-/// Released paths of what is in [`json`].
-pub mod unique_json {
-    pub use crate::json::{has_other_case, uncounted as parse, uncounted_object as parse_object};
-}
+/// A request has this in [`Exchange::shared`](troop_plugin::Exchange::shared) if its response is
+/// from a cache.
+#[derive(Default)]
+pub struct CacheHit;

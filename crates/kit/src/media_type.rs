@@ -168,7 +168,7 @@ pub fn has_other_charset(headers: &Headers) -> bool {
 }
 
 /// Whether each charset in `Content-Type` is a safe one.
-pub(super) fn all_charsets(headers: &Headers, is_safe: fn(&str) -> bool) -> bool {
+pub fn all_charsets(headers: &Headers, is_safe: fn(&str) -> bool) -> bool {
     let mut types = headers.get_all("content-type").map(String::from_utf8_lossy);
     types.all(|text| charsets(&text.to_ascii_lowercase()).all(is_safe))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use schema::Violations;
 use serde_json::Value;
-use troop_kit::json_tree::PathStep;
+use troop_json::PathStep;
 use troop_kit::json_value;
 use troop_plugin::{Env, Exchange};
 

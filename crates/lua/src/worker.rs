@@ -14,7 +14,7 @@ use mlua::thread::ThreadStatus;
 use mlua::{
     Function, LightUserData, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Thread, Value,
 };
-use troop_kit::json_tree::PathStep;
+use troop_json::PathStep;
 use troop_plugin::reply::{ReplyBody, default_message};
 use troop_plugin::{Exchange, Reply};
 use troop_runtime::services::LuaPermissions;

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 /// The name that `serde_json` treats specially. Rows can't have it, as `serde_json` parses them.
 pub(crate) const RESERVED_NAME: &str = "$serde_json::private::RawValue";
 
-/// A repeated name gets its last value. To check a request, use `kit::unique_json` instead.
+/// A repeated name gets its last value. To check a request, use `kit::json` instead.
 pub fn parse(text: impl AsRef<[u8]>) -> Result<Value, serde_json::Error> {
     serde_json::from_slice::<ParsedJson<false>>(text.as_ref()).map(|json| json.0)
 }

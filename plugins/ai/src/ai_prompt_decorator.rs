@@ -45,8 +45,8 @@
 
 use schema::{Check, Record, Violations, json};
 use serde::{Deserialize, Serialize};
+use troop_json::JsonFields;
 use troop_kit::form;
-use troop_kit::json::JsonFields;
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 

@@ -61,16 +61,16 @@ use apollo_parser::cst::Definition;
 use bytes::Bytes;
 use schema::{Check, Record, Value, Violations};
 use serde::Deserialize;
+use troop_cache::admin::{CachePaths, add_endpoints};
+use troop_cache::caching::{CacheHeaders, CachePolicy, IgnoredHeaders};
+use troop_cache::config::{CacheConfig, MemoryConfig};
+use troop_cache::key::KeyOptions;
+use troop_cache::{self as cache, CacheStorage, ResponseCaching};
 use troop_http::{Headers, Method, Need, query};
-use troop_kit::cache::admin::{CachePaths, add_endpoints};
-use troop_kit::cache::caching::{CacheHeaders, CachePolicy, IgnoredHeaders};
-use troop_kit::cache::config::{CacheConfig, MemoryConfig};
-use troop_kit::cache::key::KeyOptions;
-use troop_kit::cache::{self, CacheStorage, ResponseCaching};
+use troop_kit::form;
 use troop_kit::gzip::{self, BodyCoding};
 use troop_kit::media_type::MediaType;
 use troop_kit::redis_options::RedisOptions;
-use troop_kit::{form, unique_json};
 use troop_plugin::listing::Listing;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Reply, Scopes, Services,
@@ -214,7 +214,7 @@ async fn has_only_queries(x: &mut Exchange) -> Result<bool, Reply> {
         return Ok(false);
     }
     let body = form::bytes(x, MAX_REQUEST, Need::Optional).await?;
-    Ok(match body.map(|body| unique_json::parse(&body)) {
+    Ok(match body.map(|body| troop_json::uncounted(&body)) {
         Some(Ok(Value::Array(batch))) => !batch.is_empty() && batch.iter().all(is_query),
         Some(Ok(request)) => is_query(&request),
         _ => false,

@@ -61,9 +61,9 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use schema::{Check, FieldType, RecordSchema, RecordType, Violations, json};
 use serde::Deserialize;
-use troop_kit::cache::admin::{CachePaths, add_endpoints};
-use troop_kit::cache::config::CacheConfig;
-use troop_kit::cache::{self, ResponseCaching};
+use troop_cache::admin::{CachePaths, add_endpoints};
+use troop_cache::config::CacheConfig;
+use troop_cache::{self as cache, ResponseCaching};
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Services};
 

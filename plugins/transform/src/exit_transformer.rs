@@ -59,7 +59,7 @@
 
 use schema::{Field, Record, Violations};
 use serde::Deserialize;
-use troop_kit::cache::caching::CacheHit;
+use troop_kit::CacheHit;
 use troop_lua::exit_functions::ExitFunctions;
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::listing::Listing;

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use troop_admin_core::all_nodes::{self, NodeQuery};
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::table::EndpointTable;
-use troop_kit::cache::CacheKey;
-use troop_kit::cache::admin::{OtherCaches, is_in_memory};
+use troop_cache::CacheKey;
+use troop_cache::admin::{OtherCaches, is_in_memory};
 
 /// Asks whether a node has the response with this key in its memory.
 #[derive(Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde_json::{Map, Value};
 
-use crate::json::uncounted_object;
+use troop_json::uncounted_object;
 
 /// Maximum length of a token, in bytes.
 const MAX_TOKEN: usize = 64 * 1024;

@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 use troop_plugin::Exchange;
 use uuid::Uuid;
 
-use crate::cache::caching::CacheHit;
+use crate::CacheHit;
 
 /// A format of tracing headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

@@ -7,7 +7,7 @@ use schema::{Object, RecordSchema, Value, Violations, check};
 use troop_plugin::lint::Mistake;
 
 use super::{FieldChange, FieldValue, split_pair};
-use crate::json::{JsonTree, PathStep, TreeFields};
+use troop_json::{JsonTree, PathStep, TreeFields};
 
 /// A field in a configuration.
 #[derive(Clone, Debug, PartialEq)]

@@ -20,7 +20,7 @@ use schema::Field;
 use schema::references::needs_resolving;
 use serde_json::{Number, Value};
 
-use crate::json::quoted;
+use troop_json::quoted;
 
 /// A change to a header, a parameter or a field. `N` is its name or path.
 #[derive(Clone, Debug, PartialEq)]

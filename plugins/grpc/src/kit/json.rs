@@ -30,7 +30,7 @@ pub enum ConversionError {
 /// Estimates the bytes that it takes to convert a request. Besides the tree of the JSON, there is
 /// that of the message, in which a `google.protobuf.Struct` has several nodes for each value.
 pub fn conversion_memory(text: &[u8]) -> usize {
-    5 * troop_kit::json::tree_size(text)
+    5 * troop_json::tree_size(text)
 }
 
 /// Finds a field by its name in the `.proto` file or in JSON.

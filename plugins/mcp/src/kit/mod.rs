@@ -24,7 +24,7 @@ pub mod replica;
 pub mod scan;
 pub mod uri;
 
-pub use troop_kit::json;
+pub use troop_json as json;
 
 pub const MODERN: &str = "2026-07-28";
 pub const NEWEST_LEGACY: &str = "2025-11-25";

@@ -8,7 +8,6 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 use troop_kit::auth::grant;
-use troop_kit::unique_json;
 
 use published::TokenKey;
 
@@ -71,7 +70,7 @@ impl<'t> SignedToken<'t> {
 
     /// The claims. `None` if the payload isn't an object, or has a name twice.
     pub fn claims(&self) -> Option<Map<String, Value>> {
-        unique_json::parse_object(&BASE64_URL_SAFE_NO_PAD.decode(self.payload).ok()?)
+        troop_json::uncounted_object(&BASE64_URL_SAFE_NO_PAD.decode(self.payload).ok()?)
     }
 
     /// Whether the token is signed with a shared secret.

@@ -65,7 +65,6 @@ use troop_http::query::{self, QueryValue};
 use troop_http::syntax::is_token;
 use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_kit::durations::not_negative;
-use troop_kit::unique_json;
 use troop_model::Consumer;
 use troop_plugin::exchange::{Credential, CredentialLocation};
 use troop_plugin::listing::Listing;
@@ -397,7 +396,8 @@ fn bearer_token(header: &[u8]) -> Option<String> {
 
 /// The claims, if the token is active.
 fn active_claims(response: &[u8]) -> Result<Option<Map<String, Value>>, String> {
-    let claims = unique_json::parse_object(response).ok_or("the response is not a JSON object")?;
+    let claims =
+        troop_json::uncounted_object(response).ok_or("the response is not a JSON object")?;
     match claims.get("active") {
         Some(Value::Bool(true)) => Ok(Some(claims)),
         Some(Value::Bool(false)) => Ok(None),

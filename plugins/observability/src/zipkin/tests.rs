@@ -1,6 +1,6 @@
 use schema::{Value, json};
 use troop_base::clock;
-use troop_kit::cache::caching::CacheHit;
+use troop_kit::CacheHit;
 use troop_model::{Route, Service};
 use troop_plugin::exchange::{Attempt, Credential, EntityRef};
 use troop_plugin::testing::{self, exchange, plugin, rejected_config, run, via};

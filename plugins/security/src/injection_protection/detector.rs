@@ -10,7 +10,6 @@ use troop_http::multipart::{self, Multipart};
 use troop_http::query;
 use troop_kit::form_part::{disposition, has_other_encoding, is_file};
 use troop_kit::media_type::{extends_ascii, keeps_ascii};
-use troop_kit::unique_json;
 use troop_model::pcre;
 
 use super::{decode, patterns};
@@ -176,7 +175,7 @@ impl InjectionDetector {
 
     fn find_in_utf8(&self, body: &[u8]) -> Option<Arc<str>> {
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-        if let Ok(json) = unique_json::parse(body) {
+        if let Ok(json) = troop_json::uncounted(body) {
             return self.find_in_json(&json);
         }
         if decode::has_encoded_part(body) {

@@ -103,7 +103,7 @@ use serde_json::{Map, Value, json};
 use troop_http::{Headers, Need};
 use troop_kit::form::{self, FormBody, FormKind};
 use troop_kit::transform::headers::remove_other_spellings;
-use troop_kit::{json_value, request_json, unique_json};
+use troop_kit::{json_value, request_json};
 use troop_plugin::exchange::Captures;
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes};
@@ -216,7 +216,7 @@ impl Opa {
             if !form.is_some_and(|form| form.kind == FormKind::Json) {
                 return Err(Reply::error(415, "Content-Type must be application/json"));
             }
-            let parsed = unique_json::parse(&bytes)
+            let parsed = troop_json::uncounted(&bytes)
                 .map_err(|_| Reply::error(400, "Request body is not valid JSON"))?;
             body.parsed_body = Some(parsed);
         }

@@ -5,8 +5,8 @@
 
 use serde_json::{Map, Value, json};
 use troop_http::{Headers, Need, query};
+use troop_kit::form;
 use troop_kit::media_type::MediaType;
-use troop_kit::{form, unique_json};
 use troop_plugin::{Exchange, Reply};
 
 use super::persisted::PersistedDocuments;
@@ -123,7 +123,7 @@ async fn body(x: &mut Exchange) -> Result<(Vec<Map<String, Value>>, bool), Reply
         return Ok((vec![fields], false));
     }
     form::declare_json(x);
-    match unique_json::parse(&bytes) {
+    match troop_json::uncounted(&bytes) {
         Ok(Value::Object(fields)) => Ok((vec![fields], false)),
         Ok(Value::Array(batch)) if batch.len() <= MAX_BATCH => {
             let mut requests = Vec::with_capacity(batch.len());
@@ -206,7 +206,7 @@ fn object(value: Option<Value>) -> Result<Map<String, Value>, Reply> {
     let value = match value {
         Some(Value::String(json)) if json.trim().is_empty() => Value::Null,
         Some(Value::String(json)) => {
-            unique_json::parse(json.as_bytes()).map_err(|_| wrong(MALFORMED))?
+            troop_json::uncounted(json.as_bytes()).map_err(|_| wrong(MALFORMED))?
         }
         value => value.unwrap_or_default(),
     };

@@ -156,9 +156,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use schema::{Check, Violations};
-use troop_kit::cache::admin::{CachePaths, add_endpoints};
-use troop_kit::cache::config::CacheConfig;
-use troop_kit::cache::{self, ResponseCaching};
+use troop_cache::admin::{CachePaths, add_endpoints};
+use troop_cache::config::CacheConfig;
+use troop_cache::{self as cache, ResponseCaching};
 use troop_plugin::listing::Listing;
 use troop_plugin::{
     ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Services,

@@ -184,7 +184,7 @@ fn the_second_request_is_answered_from_the_cache() {
     );
 }
 
-fn plugin_cache(plugin: &ProxyCache) -> &troop_kit::cache::Cache {
+fn plugin_cache(plugin: &ProxyCache) -> &troop_cache::Cache {
     plugin.0.cache()
 }
 

@@ -1,8 +1,8 @@
 //! Changes responses, for `response-transformer` and `response-transformer-advanced`.
 
 use bytes::Bytes;
+use troop_json::JsonTree;
 use troop_kit::gzip;
-use troop_kit::json_tree::JsonTree;
 use troop_kit::transform::headers::{self, FRAMING};
 use troop_kit::transform::json::{self, FalseField, JsonPath};
 use troop_kit::transform::json_response::{JsonResponses, json_coding};

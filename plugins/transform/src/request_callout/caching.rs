@@ -3,9 +3,9 @@
 use aws_lc_rs::digest;
 use schema::Violations;
 use serde_json::Value;
+use troop_cache::response::CacheStatus;
+use troop_cache::{CacheKey, CacheStorage, CachedResponse};
 use troop_http::Headers;
-use troop_kit::cache::response::CacheStatus;
-use troop_kit::cache::{CacheKey, CacheStorage, CachedResponse};
 use troop_kit::json_value;
 use troop_plugin::{Env, Exchange};
 use troop_runtime::services::counters::Moment;

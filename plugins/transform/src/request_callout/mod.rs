@@ -114,7 +114,8 @@ mod values;
 use std::sync::Arc;
 
 use schema::{Value, Violations};
-use troop_kit::{cache, cloud_functions};
+use troop_cache as cache;
+use troop_kit::cloud_functions;
 use troop_lua::LuaOwner;
 use troop_plugin::enterprise::{CLOUD_AUTHENTICATION, EnterpriseOptions};
 use troop_plugin::lint::Templates;

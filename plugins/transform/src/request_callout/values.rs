@@ -5,7 +5,6 @@ use serde_json::{Map, Value};
 use troop_http::{Body, Need, query};
 use troop_kit::form::{self, FormBody, FormKind};
 use troop_kit::transform::arguments::may_mean;
-use troop_kit::unique_json;
 use troop_lua::LuaOwner;
 use troop_lua::template::Template;
 use troop_plugin::{Env, Exchange, Reply};
@@ -106,7 +105,7 @@ pub async fn client_fields(x: &mut Exchange) -> Result<Map<String, Value>, Reply
         Body::Bytes(bytes) if !bytes.is_empty() => bytes,
         _ => return Ok(Map::new()),
     };
-    unique_json::parse_object(bytes)
+    troop_json::uncounted_object(bytes)
         .ok_or_else(|| Reply::error(400, "Request body must be a JSON object"))
 }
 

@@ -130,7 +130,7 @@ use serde_json::{Map, Value, json};
 use troop_http::{Body, Headers, Need, percent, query};
 use troop_kit::gzip::{self, BodyCoding};
 use troop_kit::media_type::MediaType;
-use troop_kit::{form, json_value, unique_json};
+use troop_kit::{form, json_value};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
 use troop_plugin::reply::ReplyBody;
@@ -452,7 +452,7 @@ impl OasValidation {
                 form::declare_json(x);
                 let schema = Arc::clone(schema);
                 let result = form::check_body(bytes, LARGE, move |body| {
-                    let value = unique_json::parse(body);
+                    let value = troop_json::uncounted(body);
                     let value = value.map_err(|error| {
                         JsonSchemaError::Invalid(format!("not valid JSON: {error}"))
                     })?;

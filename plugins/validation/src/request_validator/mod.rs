@@ -133,7 +133,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use troop_http::{Headers, Need};
 use troop_kit::media_type::{self, MediaType};
-use troop_kit::{form, json_value, unique_json};
+use troop_kit::{form, json_value};
 use troop_model::PluginRow;
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
@@ -382,7 +382,7 @@ impl BodySchema {
         let body = if body.trim_ascii().is_empty() {
             Value::Object(Map::new())
         } else {
-            unique_json::parse(body)
+            troop_json::uncounted(body)
                 .map_err(|error| format!("request body is not valid JSON: {error}"))
                 .map_err(|reason| RejectedBody::Invalid(reason.into()))?
         };

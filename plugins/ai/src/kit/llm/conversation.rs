@@ -15,7 +15,7 @@ use memchr::memchr;
 use memchr::memmem::{self, Finder};
 use serde_json::{Map, Value};
 use troop_http::{Response, query};
-use troop_kit::json::{
+use troop_json::{
     EditedChunk, JsonPlace, JsonScanner, ScanFailure, ScannedPlace, ValueEditor, quoted, unquoted,
 };
 use troop_kit::seal::{MAX_SEALED, SealKeys, SealKind};

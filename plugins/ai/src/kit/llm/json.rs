@@ -9,7 +9,7 @@ use std::ops::Index;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Serialize, Serializer};
 use serde_json::{Number, Value};
-use troop_kit::json::{Parsed, parse_as};
+use troop_json::{Parsed, parse_as};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Json {

@@ -54,10 +54,8 @@ use bytes::Bytes;
 use schema::Value;
 use serde_json::{Map, json};
 use troop_http::Need;
+use troop_json::{MemoryError, Parsed, ParsingMemory, has_other_case, tree_size, uncounted_object};
 use troop_kit::form::{self, FormKind};
-use troop_kit::json::{
-    MemoryError, Parsed, ParsingMemory, has_other_case, tree_size, uncounted_object,
-};
 use troop_plugin::{Exchange, Reply};
 
 /// Kong's message for bodies that aren't JSON.

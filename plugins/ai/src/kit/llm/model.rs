@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use schema::url::Url;
 use serde_json::{Map, Value};
-use troop_kit::json::{JsonFields, uncounted_object};
+use troop_json::{JsonFields, uncounted_object};
 use troop_runtime::aws;
 
 use super::config::{LlmAuthConfig, LlmModelConfig, LlmOptions, PROVIDERS};

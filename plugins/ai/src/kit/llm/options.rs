@@ -1,7 +1,7 @@
 //! Sets the configured options in a request, so that its provider still accepts it.
 
 use serde_json::Value;
-use troop_kit::json::JsonFields;
+use troop_json::JsonFields;
 
 use super::convert::ApiFormat;
 use super::format::LlmFormat;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
-use troop_kit::json::has_other_case;
+use troop_json::has_other_case;
 use troop_plugin::Reply;
 
 use super::convert::ApiFormat;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use troop_http::query;
-use troop_kit::json::{JsonFields, ParsingMemory, nested_tree_size};
+use troop_json::{JsonFields, ParsingMemory, nested_tree_size};
 use troop_kit::llm_usage::{LlmTask, LlmUsage};
 use troop_plugin::exchange::host_with_port;
 use troop_plugin::{Env, Reply};

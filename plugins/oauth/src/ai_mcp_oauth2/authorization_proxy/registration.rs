@@ -1,7 +1,6 @@
 //! Registers clients (RFC 7591). A client's ID contains its registration.
 
 use schema::{Value, json};
-use troop_kit::unique_json;
 use troop_plugin::{Exchange, Reply};
 
 use super::AuthorizationProxy;
@@ -19,7 +18,7 @@ impl AuthorizationProxy {
     /// has asked for, and unknown fields are ignored (sections 2 and 3.2.1).
     pub(super) async fn register(&self, x: &mut Exchange) -> Result<Reply, LoginError> {
         let body = read_body(x).await?;
-        let metadata = unique_json::parse_object(&body).map(Value::Object);
+        let metadata = troop_json::uncounted_object(&body).map(Value::Object);
         let metadata = metadata
             .ok_or_else(|| invalid_metadata("the body must be a JSON object with unique names"))?;
 

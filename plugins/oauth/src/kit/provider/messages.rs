@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use schema::{Object, Value};
 use troop_http::query;
-use troop_kit::{json_value, unique_json};
+use troop_kit::json_value;
 use troop_runtime::services::http::HttpResponse;
 
 use super::OidcFailure;
@@ -71,7 +71,7 @@ pub fn object(response: &HttpResponse) -> Result<Object, ProviderError> {
         let (status, code) = (response.status, error_code(response));
         return Err(ProviderError::Failed(format!("status {status} {code}")));
     }
-    unique_json::parse_object(&response.body)
+    troop_json::uncounted_object(&response.body)
         .ok_or_else(|| ProviderError::Failed("not a JSON object".to_owned()))
 }
 

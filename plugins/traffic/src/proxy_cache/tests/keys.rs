@@ -78,7 +78,7 @@ fn a_response_is_given_to_requests_with_the_same_values_in_the_headers_of_vary()
         keys.dedup();
         assert_eq!(keys.len(), 3, "each can be purged by its key");
         // the first response is gone, and those that come now depend on something else
-        let first = troop_kit::cache::CacheKey::parse(
+        let first = troop_cache::CacheKey::parse(
             get_varying(&plugin, &english, "", "")
                 .2
                 .as_deref()

@@ -7,7 +7,6 @@ use serde_json::{Map, Value};
 use troop_http::query::{self, Argument};
 use troop_http::syntax::{same, same_variable};
 use troop_http::{cookie, percent};
-use troop_kit::unique_json;
 use troop_plugin::Exchange;
 
 use super::shape::{self, DeepObject, MISSPELLED, REPEATED, ScalarTypes, ValueShape};
@@ -417,7 +416,7 @@ impl ParameterValue {
         let prefix = match self.style {
             ParameterStyle::Json => {
                 let text = decoded(text, is_encoded);
-                return unique_json::parse(text.as_bytes()).map_err(|_| "is not valid JSON");
+                return troop_json::uncounted(text.as_bytes()).map_err(|_| "is not valid JSON");
             }
             ParameterStyle::Label => ".",
             ParameterStyle::Matrix => ";",

@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use troop_http::{Body, BodyError, BodySource, Need, Response};
+use troop_json::{JsonFields, ParsingMemory, nested_tree_size};
 use troop_kit::gzip::BodyCoding;
-use troop_kit::json::{JsonFields, ParsingMemory, nested_tree_size};
 use troop_kit::transform::json_response::json_coding;
 use troop_plugin::Reply;
 

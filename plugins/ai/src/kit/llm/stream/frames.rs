@@ -4,7 +4,7 @@
 use bytes::BytesMut;
 use flate2::Crc;
 use memchr::memchr;
-use troop_kit::json::Parsed;
+use troop_json::Parsed;
 
 use crate::kit::llm::json::{Json, object};
 

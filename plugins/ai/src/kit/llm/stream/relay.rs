@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use troop_http::BodyError;
 use troop_http::sse::{EventDecoder, StreamPart};
-use troop_kit::json::Parsed;
+use troop_json::Parsed;
 
 use super::frames::{FrameDecoder, InvalidFrame};
 use super::scan::scan;

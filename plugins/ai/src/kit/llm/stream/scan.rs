@@ -1,7 +1,7 @@
 //! Looks at the names of fields in an event without parsing it. Most events only add some text.
 //!
 //! This runs for every event, so it only jumps from colon to colon, which takes far less time than
-//! following the structure with [`JsonScanner`](troop_kit::json::JsonScanner). That is enough here:
+//! following the structure with [`JsonScanner`](troop_json::JsonScanner). That is enough here:
 //! providers don't escape the names of their fields, and generated text can't pass for a field,
 //! because its quotes are escaped.
 

@@ -1,0 +1,454 @@
+//! The command line. If the program is called `kong`, it uses this name in its output.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`admin`] | users of the Admin API |
+//! | [`advice`] | suggestions for invalid command lines |
+//! | [`args`] | commands and their options |
+//! | [`background`] | runs the gateway in the background, as `kong start` does |
+//! | [`process`] | start, stop, quit, reload, restart, health, drain |
+//! | [`migrate_from_kong`] | copies the configuration of a Kong database |
+//! | [`migrations`] | Kong's commands for database migrations |
+//! | [`connection`] | connects to the Admin API of a node |
+//! | [`explain`] | explains what would happen to a request |
+//! | [`config`] | declarative configuration: init, parse, import, export |
+//! | [`missing_plugins`] | options for files with plugins that Troop doesn't have |
+//! | [`changes`] | the history of changes |
+//! | [`cluster`] | certificates and state of a cluster |
+//! | [`hybrid`] | certificates for Kong's hybrid mode |
+//! | [`kubernetes`] | checks manifests for the ingress controller |
+//! | [`environment`] | lets a restart keep the environment of the running gateway |
+//! | [`reference`](mod@reference) | completion scripts for shells, and man pages |
+//! | [`output`] | prints text, with control characters escaped |
+//! | [`privileges`] | lets root create files for the owner of a directory |
+//! | [`running_rows`] | reads the configuration of a running node |
+//! | [`sync`] | compares the configuration of a node with files, and changes it |
+//! | [`lint`] | finds mistakes in a configuration |
+//! | [`openapi2mcp`] | writes MCP tools for an OpenAPI description |
+//! | [`vault`] | reads secrets from vaults |
+//! | [`api`] | calls the Admin API of a running node |
+//! | [`api_text`] | reads what errors of the Admin API only say in their text |
+
+mod admin;
+mod advice;
+mod api;
+mod api_text;
+mod args;
+mod background;
+mod changes;
+mod cluster;
+mod config;
+mod connection;
+mod environment;
+mod explain;
+mod hybrid;
+mod kubernetes;
+mod lint;
+mod migrate_from_kong;
+mod migrations;
+mod missing_plugins;
+mod openapi2mcp;
+mod output;
+mod privileges;
+mod process;
+mod reference;
+mod running_rows;
+mod sync;
+mod vault;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::anyhow;
+use clap::Parser;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use nix::sys::stat::{Mode, umask};
+#[cfg(test)]
+use troop_bundled as _;
+use troop_settings::{Overrides, Settings, SettingsError, Sources};
+
+use args::{Args, Command, NginxOptions, NodeLocation, Verbosity};
+use output::{print_error, print_exact, print_line, print_lines};
+use troop_node as node;
+
+/// The compatible Kong version.
+const KONG_VERSION: &str = "3.10.0";
+
+/// Precedes the error with which a command ends.
+const ERROR_PREFIX: &str = "Error: ";
+
+/// The result of a command: an exit code or an error message.
+type CommandResult = anyhow::Result<ExitCode>;
+
+/// The program's name in messages, and its command in hints.
+#[derive(Clone, Copy, Debug)]
+struct Program {
+    title: &'static str,
+    command: &'static str,
+}
+
+impl Program {
+    fn of(program: Option<&OsString>) -> Self {
+        match program.and_then(|p| Path::new(p).file_name()) {
+            Some(name) if name == "kong" => Self {
+                title: "Kong",
+                command: "kong",
+            },
+            _ => Self {
+                title: "Troop",
+                command: "troop",
+            },
+        }
+    }
+}
+
+const NOT_WRITABLE: Mode = Mode::S_IWGRP.union(Mode::S_IWOTH);
+
+/// Runs the command line of this process.
+pub fn run() -> ExitCode {
+    // files and directories are never writable for other users, even if the umask would allow it
+    let present = umask(NOT_WRITABLE);
+    umask(present | NOT_WRITABLE);
+    let arguments = explain::with_curl_options(std::env::args_os().collect());
+    let arguments = args::with_kong_syntax(arguments);
+    let arguments = advice::with_help_option(arguments);
+    let name = Program::of(arguments.first());
+    let args = match Args::try_parse_from(&arguments) {
+        Ok(args) => args,
+        Err(e) => return usage_error(e, &arguments, name),
+    };
+    match execute(args.command, name) {
+        Ok(code) => code,
+        Err(e) => {
+            print_error(&format!("{ERROR_PREFIX}{e}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn execute(command: Command, name: Program) -> CommandResult {
+    match command {
+        Command::Start(start) => {
+            without_nginx(&start.nginx);
+            process::start(&start, name)
+        }
+        Command::DockerStart(start) => {
+            without_nginx(&start.nginx);
+            process::run(&start, name)
+        }
+        Command::Stop { location } => process::stop(&running_settings(&location)?, name),
+        Command::Quit {
+            location,
+            timeout,
+            wait,
+        } => process::quit(&running_settings(&location)?, timeout, wait, name),
+        Command::Reload { location, nginx } => {
+            without_nginx(&nginx);
+            process::reload(&location, name)
+        }
+        Command::Restart(start) => {
+            without_nginx(&start.nginx);
+            process::restart(&start, name)
+        }
+        Command::Health { location } => process::health(&running_settings(&location)?, name),
+        Command::Drain { location, undo } => {
+            process::drain(&running_settings(&location)?, undo, name)
+        }
+        Command::Prepare { location, nginx } => {
+            without_nginx(&nginx);
+            process::prepare(&settings(&location)?, name)
+        }
+        Command::Check {
+            conf,
+            file,
+            prefix,
+            verbosity,
+        } => check(&NodeLocation {
+            conf: conf.or(file),
+            prefix,
+            verbosity,
+        }),
+        Command::Version { all, .. } => {
+            print_version(all, name);
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Completion { shell } => reference::completion(shell, name),
+        Command::ManPages { folder } => reference::man_pages(&folder),
+        Command::Migrations { command } => migrations::run(&command, name),
+        Command::MigrateFromKong(options) => migrate_from_kong::run(&options, name),
+        Command::Config { command } => config::run(&command, name),
+        Command::Explain(options) => explain::run(&options, name),
+        Command::Hybrid { command } => hybrid::run(&command),
+        Command::Kubernetes { command } => kubernetes::run(&command),
+        Command::Changes { command, options } => changes::run(command.as_ref(), &options, name),
+        Command::Revert { id, only, options } => changes::revert(&id, only, &options, name),
+        Command::Undo { options } => changes::undo(&options, name),
+        Command::Cluster { command } => cluster::run(&command, name),
+        Command::Admin { command } => admin::run(&command, name),
+        Command::Vault { command } => vault::run(&command),
+    }
+}
+
+/// Warns that an nginx template is not used.
+fn without_nginx(options: &NginxOptions) {
+    if options.nginx_conf.is_some() {
+        print_error("--nginx-conf has no effect: Troop does not use nginx");
+    }
+}
+
+fn check(location: &NodeLocation) -> CommandResult {
+    let (settings, mut errors) = settings_with_errors(location)?;
+    errors.add(settings.overridden_errors());
+    // whether an address is currently in use does not depend on the configuration
+    let keys = process::keys_in_use(&settings);
+    errors.add(node::check::problems(&settings, |_| true, keys));
+    let mut warnings = settings.warnings();
+    if errors.0.is_empty() {
+        let found = node::check::configuration::problems(&settings, || {
+            let node = connection::NodeConnection::Local(Box::new(settings.clone()));
+            let rows = running_rows::exported(&node, false, &|_| ());
+            let (rows, _) =
+                rows.map_err(|error| format!("cannot read the configuration: {error}"))?;
+            Ok(rows)
+        });
+        errors.0.extend(found.errors);
+        warnings.extend(found.warnings);
+    }
+    let missing = node::check::missing_secrets(&settings).into_iter();
+    warnings.extend(missing.map(|secret| secret.message));
+    for warning in &warnings {
+        let setting = warning.split([' ', ':']).next();
+        if !errors
+            .0
+            .iter()
+            .any(|error| error.split([' ', ':']).next() == setting)
+        {
+            print_error(warning);
+        }
+    }
+    if !errors.0.is_empty() {
+        return Err(errors.into());
+    }
+    let valid = match settings.file() {
+        Some(file) => format!("configuration at {} is valid", file.display()),
+        None => {
+            "no configuration file found; the defaults and environment variables are valid".into()
+        }
+    };
+    print_line(&match warnings.len() {
+        0 => valid,
+        1 => format!("{valid}, with 1 warning"),
+        count => format!("{valid}, with {count} warnings"),
+    });
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Scripts take all of standard output for the version, so it only has the commit with `--all`.
+fn print_version(all: bool, name: Program) {
+    print_lines(&version(all, name));
+
+    let commit = format!("Commit: {}", node::commit::get().unwrap_or("unknown"));
+    if all {
+        print_line(&commit);
+    } else if name.command != "kong" {
+        // `kong version` prints Kong's version, to which the commit doesn't belong.
+        print_error(&commit);
+    }
+}
+
+fn version(all: bool, name: Program) -> String {
+    let own = env!("CARGO_PKG_VERSION");
+    match (all, name.command) {
+        (false, "kong") => KONG_VERSION.to_owned(),
+        (false, _) => own.to_owned(),
+        (true, "kong") => format!("Kong: {KONG_VERSION}\nTroop: {own}"),
+        (true, _) => format!("Troop: {own}\nKong: {KONG_VERSION}"),
+    }
+}
+
+/// The settings of a command, which must be valid. Prints their source with `--v`, and the settings
+/// without secrets with `--vv`.
+fn settings(location: &NodeLocation) -> anyhow::Result<Settings> {
+    valid_settings(location, &sources(location))
+}
+
+/// The same without asking vaults on other servers.
+fn settings_without_secrets(location: &NodeLocation) -> anyhow::Result<Settings> {
+    let mut sources = sources(location);
+    sources.fetch_secrets = None;
+    valid_settings(location, &sources)
+}
+
+fn valid_settings(location: &NodeLocation, sources: &Sources) -> anyhow::Result<Settings> {
+    print_settings_file(location, sources);
+    let settings =
+        Settings::load(sources).map_err(|errors| explain_settings_error(location, errors))?;
+    reject_declarative_file(location, &settings)?;
+    print_settings(location, &settings);
+    Ok(settings)
+}
+
+/// The settings with everything that is wrong with them.
+fn settings_with_errors(location: &NodeLocation) -> anyhow::Result<(Settings, SettingsError)> {
+    let sources = sources(location);
+    print_settings_file(location, &sources);
+    let (settings, errors) = Settings::read_with_errors(&sources)?;
+    if !errors.0.is_empty() && declarative_advice(location).is_some() {
+        return Err(explain_settings_error(location, errors));
+    }
+    reject_declarative_file(location, &settings)?;
+    print_settings(location, &settings);
+    Ok((settings, errors))
+}
+
+/// Fails if a declarative configuration is given as the settings file, as the node would run
+/// without it. If the environment names one too, the mistake is harmless, and Kong starts with it.
+fn reject_declarative_file(location: &NodeLocation, settings: &Settings) -> anyhow::Result<()> {
+    if settings.declarative_config.is_some() || !settings.has_skipped_lines() {
+        return Ok(());
+    }
+    declarative_advice(location).map_or(Ok(()), |advice| Err(anyhow!(advice)))
+}
+
+/// Errors in settings, unless the file is a declarative configuration.
+fn explain_settings_error(location: &NodeLocation, errors: SettingsError) -> anyhow::Error {
+    declarative_advice(location).map_or_else(|| errors.into(), |advice| anyhow!(advice))
+}
+
+fn declarative_advice(location: &NodeLocation) -> Option<String> {
+    advice::on_declarative(
+        location.conf.as_deref()?,
+        Program::of(std::env::args_os().next().as_ref()),
+    )
+}
+
+/// The settings for a command about a running node. Only the prefix must be valid, so that `stop`
+/// always works.
+fn running_settings(location: &NodeLocation) -> anyhow::Result<Settings> {
+    let sources = sources(location);
+    print_settings_file(location, &sources);
+    let (settings, errors) = Settings::of_running_node(&sources)?;
+    if location.verbosity.verbose || location.verbosity.debug {
+        errors
+            .iter()
+            .for_each(|error| print_error(&format!("not needed by this command: {error}")));
+    }
+    print_settings(location, &settings);
+    Ok(settings)
+}
+
+fn sources(location: &NodeLocation) -> Sources {
+    let mut overrides = Overrides::new();
+    if let Some(prefix) = &location.prefix {
+        overrides.insert("prefix".into(), prefix.display().to_string());
+    }
+    Sources {
+        fetch_secrets: Some(node::fetch_secrets),
+        ..Sources::of_process(location.conf.clone(), overrides)
+    }
+}
+
+fn print_settings_file(location: &NodeLocation, sources: &Sources) {
+    let Verbosity { verbose, debug } = location.verbosity;
+    if verbose || debug {
+        match sources.chosen_file() {
+            Some(file) => print_error(&format!(
+                "reading the configuration file {}",
+                file.display()
+            )),
+            None => print_error(&format!(
+                "there is no configuration file: {}",
+                listed(&sources.default_files)
+            )),
+        }
+    }
+}
+
+fn print_settings(location: &NodeLocation, settings: &Settings) {
+    let Verbosity { verbose, debug } = location.verbosity;
+    if verbose || debug {
+        print_error(&format!("the prefix is {}", settings.prefix.display()));
+    }
+    if debug {
+        settings
+            .as_json()
+            .iter()
+            .for_each(|(name, value)| print_error(&format!("{name} = {value}")));
+    }
+}
+
+fn listed(files: &[PathBuf]) -> String {
+    files
+        .iter()
+        .map(|file| file.display().to_string())
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// Explains an invalid command line.
+fn usage_error(mut error: clap::Error, arguments: &[OsString], name: Program) -> ExitCode {
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
+            print_lines(error.to_string().trim_end());
+            ExitCode::SUCCESS
+        }
+        ErrorKind::InvalidSubcommand => {
+            let unknown = match error.get(ContextKind::InvalidSubcommand) {
+                Some(ContextValue::String(text)) => text.clone(),
+                _ => String::new(),
+            };
+            let parents = advice::commands(&arguments[1..]);
+            match parents.last() {
+                Some(parent) => print_error(&format!("No such command for {parent}: {unknown}")),
+                None => print_error(&format!("No such command: {unknown}")),
+            }
+            print_error(&advice::on_command(&unknown, &parents, name));
+            ExitCode::FAILURE
+        }
+        _ => {
+            let advice = match error.get(ContextKind::InvalidArg) {
+                Some(ContextValue::String(argument))
+                    if error.kind() == ErrorKind::UnknownArgument =>
+                {
+                    advice::on_argument(
+                        argument,
+                        &advice::commands(&arguments[1..]),
+                        error.get(ContextKind::SuggestedArg).is_some(),
+                        name,
+                    )
+                }
+                _ => None,
+            };
+            if advice.is_some() {
+                // one next step, not two
+                error.remove(ContextKind::SuggestedArg);
+                error.remove(ContextKind::Suggested);
+            }
+            print_error(error.to_string().trim_end());
+            if let Some(advice) = advice {
+                print_error(&format!("\n{advice}"));
+            }
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Reads the answer to a question that ends with `[y/N]`.
+fn is_confirmed() -> anyhow::Result<bool> {
+    let mut response = String::new();
+    std::io::stdin().read_line(&mut response)?;
+    let confirmed = matches!(response.trim(), "y" | "Y" | "yes");
+    if !confirmed {
+        print_line("cancelled");
+    }
+    Ok(confirmed)
+}
+
+/// Returns an error with this message.
+fn fail<T>(text: impl std::fmt::Display) -> anyhow::Result<T> {
+    Err(anyhow!("{text}"))
+}
+
+#[cfg(test)]
+mod tests;

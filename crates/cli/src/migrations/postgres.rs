@@ -1,0 +1,291 @@
+//! Migrations of a PostgreSQL database, with Kong's messages and exit codes.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use serde_json::json;
+use troop_settings::Settings;
+use troop_settings::value::Database;
+use troop_store::Store;
+use troop_store::postgres::{MigrationState, PostgresError, PostgresStore};
+
+use crate::args::{MigrationOptions, MigrationsCommand, StartOptions};
+use crate::privileges::as_owner;
+use crate::{CommandResult, Program, fail, print_error, print_lines};
+use troop_node as node;
+
+/// Kong's default for `--lock-timeout`, in seconds.
+const LOCK_TIMEOUT: u64 = 60;
+
+/// A database, and what to print.
+struct Migrator {
+    store: PostgresStore,
+    database: String,
+    name: Program,
+    lock_timeout: Duration,
+    quiet: bool,
+}
+
+/// Runs a command. `confirmed` asks before the configuration is deleted.
+pub fn run(
+    command: &MigrationsCommand,
+    settings: Settings,
+    name: Program,
+    confirmed: impl FnOnce() -> anyhow::Result<bool>,
+) -> CommandResult {
+    let options = command.options();
+    let migrator = Migrator::new(settings, name, options)?;
+    let state = migrator.store.migrations()?;
+    match command {
+        MigrationsCommand::Bootstrap(options) => {
+            if options.force && !state.needs_bootstrap() {
+                migrator.reset()?;
+                migrator.bootstrap()?;
+            } else if state.needs_bootstrap() {
+                migrator.bootstrap()?;
+            } else {
+                migrator.print("Database already bootstrapped");
+            }
+            warn_if_not_copied(&migrator.store.migrations()?, name);
+            Ok(ExitCode::SUCCESS)
+        }
+        MigrationsCommand::Up(_) => migrator.up(&state),
+        MigrationsCommand::Finish(_) => {
+            if state.needs_bootstrap() {
+                return fail(format!(
+                    "Cannot run migrations: {}",
+                    bootstrap(&state, name)
+                ));
+            }
+            migrator.print(if state.new.is_empty() {
+                "No pending migrations to finish".to_owned()
+            } else {
+                format!("\n{}", new_migrations(name))
+            });
+            Ok(ExitCode::SUCCESS)
+        }
+        MigrationsCommand::List(_) => Ok(migrator.list(&state)),
+        MigrationsCommand::Status(_) => {
+            print_lines(&status(&state));
+            Ok(ExitCode::SUCCESS)
+        }
+        MigrationsCommand::Reset(_) => {
+            if state.needs_bootstrap() {
+                migrator.print("Database not bootstrapped, nothing to reset");
+                return Ok(ExitCode::FAILURE);
+            }
+            if confirmed()? {
+                migrator.reset()?;
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+/// Checks before a restart that the next node will have a configuration.
+pub fn check_restart(
+    settings: &Settings,
+    start: &StartOptions,
+    name: Program,
+) -> anyhow::Result<()> {
+    if settings.database != Database::Postgres {
+        return Ok(());
+    }
+    let responds = checked_state(settings, start, name)?.is_some();
+    if !responds && as_owner(&settings.prefix, || Ok(node::has_copy(settings)?))? {
+        return Ok(());
+    }
+    // also fails if a key is missing
+    node::connect(settings, None)?.load()?;
+    Ok(())
+}
+
+/// Checks the database of a node before it starts, and migrates it with `--run-migrations`.
+pub fn prepare(settings: &Settings, start: &StartOptions, name: Program) -> anyhow::Result<()> {
+    if settings.database == Database::Postgres
+        && let Some(state) = checked_state(settings, start, name)?
+    {
+        warn_if_not_copied(&state, name);
+    }
+    Ok(())
+}
+
+/// Checks and migrates the database, and returns the state that it had. `None` if it doesn't
+/// respond, as nodes can start without it if they have a copy.
+fn checked_state(
+    settings: &Settings,
+    start: &StartOptions,
+    name: Program,
+) -> anyhow::Result<Option<MigrationState>> {
+    let options = MigrationOptions {
+        db_timeout: start.db_timeout,
+        lock_timeout: start.lock_timeout,
+        ..MigrationOptions::default()
+    };
+    let migrator = Migrator::new(settings.clone(), name, &options)?;
+    let state = match migrator.store.migrations() {
+        Ok(state) => state,
+        Err(error) if error.is_outage() => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    if start.run_migrations && !state.new.is_empty() {
+        migrator.up(&state)?;
+        return Ok(Some(state));
+    }
+    match state.check() {
+        Err(PostgresError::NeedsBootstrap) => fail(bootstrap(&state, name)),
+        Err(PostgresError::NeedsMigrations) => fail(new_migrations(name)),
+        checked => Ok(checked.map(|()| Some(state))?),
+    }
+}
+
+/// Warns users who expect the gateway to read Kong's tables.
+fn warn_if_not_copied(state: &MigrationState, name: Program) {
+    if state.has_only_kong {
+        print_error(&format!(
+            "warning: the gateway has no services or routes. The database contains Kong's tables, \
+                but the gateway uses its own. Copy Kong's configuration with \
+                '{} migrate-from-kong'",
+            name.command
+        ));
+    }
+}
+
+impl Migrator {
+    fn new(
+        mut settings: Settings,
+        name: Program,
+        options: &MigrationOptions,
+    ) -> anyhow::Result<Self> {
+        if let Some(seconds) = options.db_timeout {
+            let millis = seconds.saturating_mul(1000).clamp(1, u32::MAX.into());
+            settings.pg_timeout = u32::try_from(millis).unwrap_or(u32::MAX);
+        }
+        Ok(Self {
+            store: node::connect(&settings, None)?,
+            database: settings.pg_database,
+            name,
+            lock_timeout: Duration::from_secs(options.lock_timeout.unwrap_or(LOCK_TIMEOUT)),
+            quiet: options.quiet,
+        })
+    }
+
+    fn print(&self, text: impl AsRef<str>) {
+        if !self.quiet {
+            print_lines(text.as_ref());
+        }
+    }
+
+    fn bootstrap(&self) -> anyhow::Result<()> {
+        self.print("Bootstrapping database...");
+        self.migrate()?;
+        self.print("Database is up-to-date");
+        Ok(())
+    }
+
+    fn up(&self, state: &MigrationState) -> CommandResult {
+        if state.needs_bootstrap() {
+            let reason = bootstrap(state, self.name);
+            return fail(format!("Cannot run migrations: {reason}"));
+        }
+        if let Err(newer @ PostgresError::Newer { .. }) = state.check() {
+            return Err(newer.into());
+        }
+        if state.new.is_empty() {
+            self.print("Database is already up-to-date");
+        } else {
+            self.migrate()?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Executes new migrations, or waits for another node that does.
+    fn migrate(&self) -> anyhow::Result<()> {
+        let done = match self.store.migrate(self.lock_timeout) {
+            Err(PostgresError::Locked) => {
+                return fail("aborted: another node is performing database changes");
+            }
+            Err(error) if error.to_string().contains("permission denied for schema") => {
+                return fail(format!(
+                    "{error}; make pg_user the owner of the database, or run \
+                        GRANT CREATE ON SCHEMA <schema> TO <user> as its owner"
+                ));
+            }
+            migrated => migrated?,
+        };
+        if done.is_empty() {
+            return Ok(());
+        }
+        self.print(format!("migrating core on database '{}'...", self.database));
+        for migration in &done {
+            self.print(format!("core migrated up to: {migration} (executed)"));
+        }
+        let count = done.len();
+        let plural = if count == 1 { "" } else { "s" };
+        self.print(format!(
+            "{count} migration{plural} processed\n{count} executed"
+        ));
+        Ok(())
+    }
+
+    fn reset(&self) -> anyhow::Result<()> {
+        self.print("Resetting database...");
+        self.store.reset()?;
+        self.print("Database successfully reset");
+        Ok(())
+    }
+
+    fn list(&self, state: &MigrationState) -> ExitCode {
+        if state.needs_bootstrap() {
+            self.print(bootstrap(state, self.name));
+            return ExitCode::from(3);
+        }
+        let executed = state.executed.join(", ");
+        self.print(format!("Executed migrations:\ncore: {executed}"));
+        if state.new.is_empty() {
+            return ExitCode::SUCCESS;
+        }
+        let (new, command) = (state.new.join(", "), self.name.command);
+        self.print(format!(
+            "\nNew migrations available:\ncore: {new}\n\nRun '{command} migrations up' to proceed"
+        ));
+        ExitCode::from(5)
+    }
+}
+
+/// Kong's message for a database without tables.
+fn bootstrap(state: &MigrationState, name: Program) -> String {
+    let command = name.command;
+    let mut text = format!(
+        "Database needs bootstrapping or is older than Kong 1.0.\n\nTo start a new installation \
+            from scratch, run '{command} migrations bootstrap'."
+    );
+    if state.has_only_kong {
+        text.push_str(&format!(
+            "\n\nThe database contains Kong's tables, which Troop doesn't change. After \
+                bootstrapping, copy their configuration with '{command} migrate-from-kong'."
+        ));
+    }
+    text
+}
+
+fn new_migrations(name: Program) -> String {
+    format!(
+        "New migrations available; run '{} migrations up' to proceed",
+        name.command
+    )
+}
+
+fn status(state: &MigrationState) -> String {
+    let mut status = json!({"needs_bootstrap": state.needs_bootstrap()});
+    let executed: Vec<&str> = state.executed.iter().map(String::as_str).collect();
+    for (field, migrations) in [
+        ("executed_migrations", &executed),
+        ("new_migrations", &state.new),
+    ] {
+        if !migrations.is_empty() {
+            status[field] = json!([{"subsystem": "core", "migrations": migrations}]);
+        }
+    }
+    format!("{status:#}")
+}

@@ -1,0 +1,97 @@
+//! Warns about effects of a sync that its differences don't show.
+
+use std::sync::Arc;
+
+use schema::{EntitySchema, Value};
+use troop_admin::dry_run::access_effects;
+use troop_admin::dry_run::lost_names::LostNames;
+use troop_catalog::history::ChangedRow;
+use troop_catalog::{Catalog, Edit, Row};
+use troop_declarative::diff::RowDifference;
+use troop_declarative::match_existing::label;
+use troop_plugin::entities::ENTITIES;
+use troop_routing::router::RouterFlavor;
+use troop_runtime::services::printable::one_line;
+use troop_snapshot::references::references;
+
+use super::{ConfiguredNode, labels};
+use crate::changes::print_warnings_of;
+use crate::print_error;
+
+/// Warns about routes that lose their protection, and uses of deleted or renamed entities. This
+/// doesn't ask the node for a dry run, which needs permission to write and isn't possible with Kong
+/// or between two files.
+pub fn print_effects(before: &Catalog, after: &Catalog, flavor: RouterFlavor) {
+    let rows = ChangedRow::between(before, after);
+    let mut effects = access_effects(before, after, &rows, flavor, None);
+    let lost = LostNames {
+        before,
+        after,
+        user: None,
+    };
+    effects.extend(lost.uses());
+    print_warnings_of(&Value::Object(effects));
+}
+
+/// Warns about new and changed plugins that name an entity which neither the node nor the file has.
+pub fn print_unknown_names(found: &[RowDifference], before: &Catalog, after: &Catalog) {
+    let plugins = found
+        .iter()
+        .filter_map(|each| after.get("plugins", &each.row().id));
+    for plugin in plugins.filter(|plugin| !plugin.is_disabled()) {
+        let missing = references(plugin).filter(|name| name.is_missing_in(after));
+        for name in missing.filter(|name| name.is_missing_in(before)) {
+            let (plugin, problem) = (label(plugin, after), name.problem());
+            print_error(&one_line(&format!("warning: {plugin} {problem}")));
+        }
+    }
+}
+
+/// The configuration after a sync.
+pub fn applied(found: &[RowDifference], before: &Catalog) -> Catalog {
+    let edits = found.iter().map(|difference| match difference {
+        RowDifference::Deleted(row) => Edit::Remove(row.schema, row.id),
+        other => Edit::Put(Arc::clone(other.row())),
+    });
+    before.edited(&edits.collect::<Vec<_>>())
+}
+
+/// Warns about tokens that are deleted with their client or service. Files don't contain them.
+pub fn print_deleted_tokens(found: &[RowDifference], state: &ConfiguredNode) {
+    let issued = ENTITIES.iter().filter(|entity| entity.issued);
+    for entity in issued.filter(|entity| entity.admin_api) {
+        let mut parents = deleted_parents(found, entity);
+        if parents.is_empty() || !has_rows(state, entity.path()) {
+            continue;
+        }
+        parents.retain(|row| {
+            let path = format!("{}/{}/{}", row.schema.path(), row.id, entity.nested_path());
+            has_rows(state, &path)
+        });
+        if !parents.is_empty() {
+            let (kind, names) = (entity.singular(), labels(&parents, &state.catalog));
+            print_error(&format!(
+                "warning: this also deletes each {kind} of {names}"
+            ));
+        }
+    }
+}
+
+/// The deleted rows that rows of `entity` can belong to.
+fn deleted_parents<'a>(found: &'a [RowDifference], entity: &EntitySchema) -> Vec<&'a Arc<Row>> {
+    let kinds = Vec::from_iter(entity.record.foreign_keys().map(|(_, to)| to));
+    let parents = found.iter().filter_map(|difference| match difference {
+        RowDifference::Deleted(row) if kinds.contains(&row.schema.name) => Some(row),
+        _ => None,
+    });
+    parents.collect()
+}
+
+/// Whether a list of the Admin API can be read and isn't empty.
+fn has_rows(state: &ConfiguredNode, path: &str) -> bool {
+    let response = state.connection.call("GET", &format!("/{path}?size=1"), "");
+    response.is_ok_and(|response| {
+        let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
+        body["data"][0].is_object()
+    })
+}

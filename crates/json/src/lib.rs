@@ -1,0 +1,44 @@
+//! Reads and changes the JSON of clients and servers.
+//!
+//! A tree can take over 100 times the memory of its text, so prefer what builds none:
+//!
+//! - [`JsonOutline`] checks a text strictly, and finds the values that a decision depends on.
+//! - [`JsonFields`] and [`JsonTree`] change some values, and leave the others as they are written.
+//! - [`JsonScanner`] reads and changes a text while its chunks pass.
+//! - [`parse`] builds a tree, which counts against the node's [memory for parsing](ParsingMemory).
+//!
+//! Parsers disagree about a key that is repeated, or written in another case (RFC 8259, section 4).
+//! So that nobody reads a value that the gateway has missed, a check rejects such a key, and a
+//! change applies to each of its occurrences. Escapes in keys are always decoded first.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`reader`] | the syntax of JSON |
+//! | [`keys`] | which keys are the same, and where they lead |
+//! | [`outline`] | checks a text, and finds its known values |
+//! | [`fields`](mod@fields) | changes the fields of an object |
+//! | [`paths`] | changes values at any depth |
+//! | [`scanner`] | reads and changes a text in chunks |
+//! | [`tree`] | parses a whole text |
+//! | [`memory`] | the node's memory for parsing |
+//! | [`canonical`](mod@canonical) | the canonical form of a text |
+
+mod canonical;
+mod fields;
+mod keys;
+mod memory;
+mod outline;
+mod paths;
+mod reader;
+mod scanner;
+mod tree;
+
+pub use canonical::canonical;
+pub use fields::{JsonFields, field, fields};
+pub use keys::{JsonPlace, has_other_case, is_alike};
+pub use memory::{MemoryError, PARSING_MEMORY, ParsingMemory, nested_tree_size, tree_size};
+pub use outline::JsonOutline;
+pub use paths::{JsonTree, PathStep, TreeFields};
+pub use reader::{JsonError, elements, quoted, unquoted};
+pub use scanner::{EditedChunk, JsonScanner, ScanFailure, ScannedPlace, ValueEditor};
+pub use tree::{Parsed, TreeError, parse, parse_as, uncounted, uncounted_object};

@@ -1,0 +1,200 @@
+//! A node: starts everything from the settings, and stops it.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`allocator`] | allocates memory, and returns it to the system |
+//! | [`commit`] | the commit that the program was built from |
+//! | [`control`] | the socket for commands |
+//! | [`database`] | the PostgreSQL database that nodes share |
+//! | [`declared`] | the configuration of a node without a database |
+//! | [`descriptors`] | distributes file descriptors |
+//! | [`encrypt_again`] | encrypts the configuration with new keys |
+//! | [`expiry`] | deletes expired changes and audit log entries |
+//! | [`first_user`] | creates the first user of the Admin API |
+//! | [`history_gaps`] | fills gaps in the history of changes from another node |
+//! | [`options`] | converts settings to the options of each module |
+//! | [`start`] | starts a node |
+//! | [`serve`] | runs a node until it is told to stop, and shuts it down |
+//! | [`listeners`] | sockets and their TLS configuration |
+//! | [`check`] | finds errors that would prevent a start |
+//! | [`certificates`] | the node's certificates |
+//! | [`client_verifier`] | verifies the certificates of the Admin API's clients |
+//! | [`cluster`] | cluster options |
+//! | [`proxy`] | the proxy's workers, and their replacement during reloads |
+//! | [`log`] | the node's log |
+//! | [`metrics`] | metrics about the node |
+//! | [`local_node`] | information about the running node for the Admin API |
+//! | [`signals`] | signals: stop, quit, reload |
+//! | [`reload`] | reloads settings, certificates and declarative configuration |
+//! | [`saved_limits`] | keeps a single node's rate limits across restarts |
+//! | [`saved_usage`] | keeps when credentials were last used |
+//! | [`setting_secrets`] | fetches the secrets that settings refer to |
+//! | [`pid_file`] | the file with the process ID |
+//! | [`crash`] | detects whether the program crashed |
+//! | [`endpoints`] | all endpoints of the Admin API and the status API |
+
+pub mod allocator;
+mod certificates;
+pub mod check;
+mod client_verifier;
+mod cluster;
+pub mod commit;
+pub mod control;
+mod crash;
+mod database;
+mod declared;
+mod descriptors;
+mod encrypt_again;
+pub mod endpoints;
+mod expiry;
+mod first_user;
+mod history_gaps;
+mod listeners;
+mod local_node;
+pub mod log;
+mod metrics;
+mod options;
+pub mod pid_file;
+mod proxy;
+mod reload;
+mod saved_limits;
+mod saved_usage;
+mod serve;
+mod setting_secrets;
+mod signals;
+mod start;
+
+#[cfg(test)]
+mod documents_tests;
+
+#[cfg(test)]
+use troop_bundled as _;
+use troop_settings::Settings;
+
+pub use database::{connect, has_copy};
+pub use options::{encryption, history_limits};
+pub use setting_secrets::fetch_secrets;
+pub use start::{enabled_plugins, schemas};
+
+/// Where a prefix can contain a node's store, depending on `database`.
+pub const STORES: [&str; 3] = ["data", declared::DIRECTORY, database::DIRECTORY];
+
+/// Why a node cannot start. The message says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("{0}")]
+    Settings(String),
+    #[error(
+        "cannot use the prefix {prefix}: {error}. Choose another directory with `prefix` or -p, or \
+            allow writing to it"
+    )]
+    Prefix {
+        prefix: String,
+        error: std::io::Error,
+    },
+    #[error(
+        "cannot listen on {address} ({setting}): {error}. {}",
+        advice(error, setting)
+    )]
+    Listen {
+        setting: &'static str,
+        address: std::net::SocketAddr,
+        error: std::io::Error,
+    },
+    #[error(transparent)]
+    Store(#[from] troop_store::StoreError),
+    #[error("error parsing declarative config file {path}:\n{errors}")]
+    Declarative { path: String, errors: String },
+    #[error("{0}")]
+    Cluster(String),
+    #[error("{what}: {error}")]
+    Io {
+        what: &'static str,
+        error: std::io::Error,
+    },
+}
+
+impl StartError {
+    pub fn prefix(settings: &Settings, error: std::io::Error) -> Self {
+        Self::Prefix {
+            prefix: settings.prefix.display().to_string(),
+            error,
+        }
+    }
+}
+
+/// What to do about an unavailable address.
+fn advice(error: &std::io::Error, setting: &str) -> String {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => {
+            format!(
+                "Ports below 1024 require the capability CAP_NET_BIND_SERVICE: grant it, or change \
+                    {setting}"
+            )
+        }
+        std::io::ErrorKind::AddrNotAvailable => {
+            format!("This machine does not have this address: change {setting}")
+        }
+        _ => format!("Stop the program that uses it, or change {setting}"),
+    }
+}
+
+/// Runs a node until it is stopped. `started` is called when it is ready for requests.
+pub fn run(settings: Settings, started: impl FnOnce() + 'static) -> Result<(), StartError> {
+    let _log = log::LogGuard::install();
+    let runtime = actix::System::with_tokio_rt(allocator::runtime_with_shrinking_pool);
+    let ended = runtime.block_on(async move {
+        let listening = [
+            ("proxy_listen", settings.proxy_listen.clone()),
+            ("stream_listen", settings.stream_listen.clone()),
+            ("admin_listen", settings.admin_listen.clone()),
+            ("status_listen", settings.status_listen.clone()),
+        ];
+        let node = start::Node::start(settings).await?;
+        for (setting, listeners) in listening {
+            listeners.iter().for_each(|listen| {
+                tracing::info!(setting, address = %listen.address,
+                ssl = listen.ssl, "listening")
+            });
+        }
+        let ready = node.ready();
+        actix_rt::spawn(async move {
+            if ready.await {
+                started();
+            }
+        });
+        Ok(node.serve().await)
+    });
+    if matches!(ended, Ok(false)) {
+        // dropping it would wait for blocking work, however long that takes; it ends with the
+        // process
+        std::mem::forget(runtime);
+    }
+    ended.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Error, ErrorKind};
+
+    use super::StartError;
+
+    fn listen_error(kind: ErrorKind) -> String {
+        StartError::Listen {
+            setting: "proxy_listen",
+            address: "127.0.0.1:80".parse().expect("an address"),
+            error: Error::from(kind),
+        }
+        .to_string()
+    }
+
+    #[test]
+    fn advice_is_about_what_went_wrong() {
+        assert!(
+            listen_error(ErrorKind::AddrInUse)
+                .ends_with("Stop the program that uses it, or change proxy_listen")
+        );
+        assert!(listen_error(ErrorKind::PermissionDenied).contains("CAP_NET_BIND_SERVICE"));
+        assert!(listen_error(ErrorKind::AddrNotAvailable).contains("does not have this address"));
+    }
+}

@@ -1,0 +1,201 @@
+//! Information about the running node for the Admin API.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use cluster::engine::Unready;
+use tokio::time::MissedTickBehavior;
+use troop_admin_core::running_node::{ConnectionCounts, Readiness, RunningNode};
+use troop_authority::replication::Replication;
+use troop_catalog::Catalog;
+use troop_http::Headers;
+use troop_plugin::Exchange;
+use troop_plugin::unusable::{PluginProblem, PluginProblems};
+use troop_proxy::engine::request_headers;
+use troop_proxy::server::ConnectionCounters;
+use troop_runtime::metrics::Metrics;
+use troop_snapshot::Snapshot;
+use troop_snapshot::certificates::CertificateProblem;
+use troop_store::StoreHealth;
+use troop_store::postgres::PostgresHealth;
+
+use crate::first_user::FirstUser;
+use crate::history_gaps::FirstCopy;
+use crate::options::PRODUCT;
+
+/// How often to check whether the store's file still exists.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Implements the Admin API's access to the running node.
+pub struct LocalNode {
+    pub counters: Arc<ConnectionCounters>,
+    pub catalog: Arc<ArcSwap<Catalog>>,
+    /// Whether the node has no database, so that it is only ready when it has a configuration.
+    pub dbless: bool,
+    /// `None` if the node is not in a cluster.
+    pub replication: Option<Arc<Replication>>,
+    /// Whether the node was told not to accept new traffic.
+    pub draining: AtomicBool,
+    /// Whether the ingress controller is about to write the node's first routes.
+    pub awaits_routes: Arc<AtomicBool>,
+    pub first_user: FirstUser,
+    pub first_copy: FirstCopy,
+    pub store: Arc<StoreHealth>,
+    /// `None` if the node doesn't share a database with others.
+    pub postgres: Option<Arc<PostgresHealth>>,
+    pub snapshot: Arc<ArcSwap<Snapshot>>,
+    /// `None` if the prometheus plugin is not available.
+    pub metrics: Option<Arc<Metrics>>,
+}
+
+impl LocalNode {
+    /// Why the node's configuration is incomplete, if it is.
+    fn incomplete(&self) -> Option<Readiness> {
+        if self.catalog.load().unsupported().is_some() {
+            return Some(Readiness::Unsupported);
+        }
+        self.out_of_sync().or_else(|| {
+            let is_pending = self.first_user.is_pending(&self.catalog.load());
+            is_pending.then_some(Readiness::NoFirstUser)
+        })
+    }
+
+    /// Why the node isn't synchronized with the other nodes, unless it is or there are none.
+    fn out_of_sync(&self) -> Option<Readiness> {
+        if let Some(postgres) = &self.postgres {
+            return postgres.behind().map(|_| Readiness::NotFollowing);
+        }
+        let replication = self.replication.as_ref();
+        let replication = replication.filter(|replication| !replication.is_ready())?;
+        let overview = replication.overview();
+        Some(
+            match overview.and_then(|overview| overview.status.unready) {
+                Some(Unready::Removed) => Readiness::Removed,
+                Some(Unready::Closed(_)) => Readiness::CutOff,
+                Some(Unready::NotStored) => Readiness::NotStored,
+                Some(Unready::Undecodable) => Readiness::NotDecoded,
+                _ => Readiness::Joining,
+            },
+        )
+    }
+}
+
+impl RunningNode for LocalNode {
+    fn remove_hop_by_hop(&self, headers: &mut Headers) {
+        request_headers::remove_named(headers);
+    }
+
+    fn upstream_head(&self, x: &Exchange, host: &str, with_request_id: bool) -> Vec<u8> {
+        request_headers::preview_head(x, host, PRODUCT, with_request_id)
+    }
+
+    fn connections(&self) -> ConnectionCounts {
+        let totals = self.counters.totals();
+        ConnectionCounts {
+            accepted: totals.accepted,
+            handled: totals.accepted,
+            active: totals.active,
+            reading: totals.reading,
+            writing: totals.writing,
+            waiting: totals.waiting,
+            requests: totals.requests,
+        }
+    }
+
+    fn readiness(&self) -> Readiness {
+        if self.draining.load(Ordering::Relaxed) {
+            Readiness::Draining
+        } else if self.postgres.is_none() && !self.store.file_exists() {
+            Readiness::NoStore
+        } else if self.dbless && !self.catalog.load().is_configured() {
+            Readiness::NoConfiguration
+        } else if let Some(readiness) = self.incomplete() {
+            readiness
+        } else if !self.first_copy.is_done() {
+            Readiness::Joining
+        } else if self.awaits_routes.load(Ordering::Relaxed) {
+            Readiness::NoConfiguration
+        } else if self
+            .plugin_problems()
+            .values()
+            .any(PluginProblem::rejects_all)
+        {
+            Readiness::RejectsAll
+        } else {
+            Readiness::Ready
+        }
+    }
+
+    fn outdated(&self) -> Option<String> {
+        if let Some(postgres) = &self.postgres {
+            // A refused node stays ready: with a new password, all nodes are refused at once.
+            if let Some(error) = postgres.outdated() {
+                return Some(error.to_string());
+            }
+            if !postgres.has_caught_up() {
+                let reason = "it could not read PostgreSQL since its start; the log has the reason";
+                return Some(reason.to_owned());
+            }
+        }
+        Some(self.incomplete()?.message().to_owned())
+    }
+
+    fn drain(&self, draining: bool) {
+        match (self.draining.swap(draining, Ordering::Relaxed), draining) {
+            (false, true) => tracing::info!("draining started"),
+            (true, false) => tracing::info!("draining ended"),
+            _ => {}
+        }
+    }
+
+    fn store_reachable(&self) -> bool {
+        match &self.postgres {
+            Some(postgres) => postgres.is_reachable(),
+            None => self.store.file_exists(),
+        }
+    }
+
+    fn store_problem(&self) -> Option<String> {
+        match &self.postgres {
+            Some(postgres) => match postgres.outdated().or(postgres.problem()) {
+                Some(error) => Some(error.to_string()),
+                None => self.history_problem().map(str::to_owned),
+            },
+            None if !self.store.file_exists() => Some(Readiness::NoStore.message().to_owned()),
+            None => (!self.store.is_writable())
+                .then(|| "the last write to the store failed; the log has the reason".to_owned()),
+        }
+    }
+
+    fn history_problem(&self) -> Option<&'static str> {
+        self.postgres.as_ref()?.is_copy_behind().then_some(
+            "changes reach PostgreSQL, but not this node's copy and history; check its disk",
+        )
+    }
+
+    fn plugin_problems(&self) -> Arc<PluginProblems> {
+        Arc::clone(self.snapshot.load().plugin_problems())
+    }
+
+    fn certificate_problems(&self) -> Vec<CertificateProblem> {
+        self.snapshot.load().certificates().problems().to_vec()
+    }
+
+    fn metrics(&self) -> Option<String> {
+        Some(self.metrics.as_ref()?.text())
+    }
+}
+
+/// Monitors the store's file, so that its loss is detected before the next change.
+pub async fn watch(store: Arc<StoreHealth>) {
+    let mut interval = tokio::time::interval(CHECK_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        interval.tick().await;
+        let store = Arc::clone(&store);
+        // the result is logged and stored
+        let _ = tokio::task::spawn_blocking(move || store.check_file()).await;
+    }
+}

@@ -1,0 +1,115 @@
+//! Chooses who accepts changes and counts shared rate limits: a cluster, PostgreSQL or this node.
+
+use std::sync::Arc;
+
+use troop_admin_core::context::TROOP_VERSION;
+use troop_authority::entity_writer::PluginChanges;
+use troop_authority::replication::{Commands, Replication};
+use troop_authority::{Authority, Dbless};
+use troop_settings::Settings;
+
+use crate::StartError;
+use crate::saved_limits::SavedLimits;
+use crate::start::actors::Actors;
+use crate::start::storage::Storage;
+use troop_actors::database_limits::DatabaseLimits;
+use troop_actors::rate_limits::{ClusterCounters, RateLimits};
+use troop_actors::vaults::SecretAuthority;
+
+pub struct ChosenAuthority {
+    /// For changes through the Admin API.
+    pub authority: Arc<dyn Authority>,
+    pub replication: Option<Arc<Replication>>,
+    pub saved_limits: Option<Arc<SavedLimits>>,
+}
+
+pub async fn choose(
+    settings: &Settings,
+    storage: &Storage,
+    actors: &Actors,
+) -> Result<ChosenAuthority, StartError> {
+    let (services, configuration) = (&actors.services, &actors.configuration);
+    if let Some(postgres) = &storage.postgres {
+        configuration.follow(postgres);
+        let limits = DatabaseLimits::start(postgres);
+        let _ = services.quota.set(limits);
+    }
+    let replication = match &storage.membership {
+        None => None,
+        Some(membership) => {
+            let config = membership
+                .config(settings, &services.node.hostname, TROOP_VERSION)
+                .await;
+            let upstreams = Arc::clone(&actors.upstreams);
+            let commands = Commands::new(
+                Arc::clone(services),
+                // there is nothing to set without health checks
+                Box::new(move |selector, healthy| {
+                    upstreams.set_health(selector, healthy).unwrap_or(true)
+                }),
+            );
+            let replication = Replication::start(
+                config,
+                Arc::clone(&storage.store),
+                Arc::new(configuration.clone()),
+                commands,
+                storage.crashed,
+            )
+            .await;
+            let replication = replication.map_err(|error| StartError::Cluster(reasons(&error)))?;
+            let _ = services
+                .quota
+                .set(Arc::clone(replication.limits()) as Arc<_>);
+            Some(replication)
+        }
+    };
+    start_rate_limits(actors, replication.as_deref());
+    let saved_limits = match services.quota.get() {
+        None if !storage.dbless => Some(SavedLimits::start(services).await),
+        _ => None,
+    };
+    let authority: Arc<dyn Authority> = match &replication {
+        Some(replication) => Arc::clone(replication) as Arc<_>,
+        None if storage.dbless => Arc::new(Dbless {
+            authority: Arc::new(configuration.clone()),
+            catalog: configuration.current(),
+            schemas: actors.schemas.clone(),
+        }),
+        None => Arc::new(configuration.clone()),
+    };
+    let plugin_changes = PluginChanges(Arc::clone(&authority));
+    services.entities.set(Arc::new(plugin_changes));
+    let authority = Arc::new(SecretAuthority {
+        authority,
+        configuration: configuration.clone(),
+    });
+    Ok(ChosenAuthority {
+        authority,
+        replication,
+        saved_limits,
+    })
+}
+
+fn start_rate_limits(actors: &Actors, replication: Option<&Replication>) {
+    let cluster = replication.map(|replication| ClusterCounters {
+        leases: replication.lease_keeper(),
+        allowances: Arc::clone(replication.limits()),
+    });
+    let thread = actors.limits_thread.as_ref().unwrap_or(&actors.thread);
+    RateLimits::start_with(
+        Arc::clone(&actors.services.counters),
+        cluster,
+        &thread.handle(),
+    );
+}
+
+/// An error and its causes.
+fn reasons(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut next = error.source();
+    while let Some(error) = next {
+        text.push_str(&format!(": {error}"));
+        next = error.source();
+    }
+    text
+}

@@ -1,0 +1,338 @@
+//! Starts the Admin API, the console, the status API, the proxy and the control socket.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use arc_swap::ArcSwap;
+use troop_admin::entities::usage;
+use troop_admin::server;
+use troop_admin_core::access_log::AccessLog;
+use troop_admin_core::audit::AuditLog;
+use troop_admin_core::audit::options::AuditOptions;
+use troop_admin_core::context::{AdminContext, AdminOptions};
+use troop_admin_core::peers::database::DatabasePeers;
+use troop_admin_core::peers::replicated::ClusterPeers;
+use troop_admin_core::peers::{NoPeers, Peers};
+use troop_admin_core::table::EndpointTable;
+use troop_kubernetes::{ControllerNode, IngressController};
+use troop_monitoring::{alerts, events};
+use troop_plugin::Descriptor;
+use troop_proxy::client::connection_limit::ConnectionLimit;
+use troop_proxy::server::{BoundListener, ConnectionCounters};
+use troop_settings::Settings;
+use troop_settings::value::LogTarget;
+use troop_snapshot::listeners::PortNumber;
+
+use crate::certificates::ListenerKind;
+use crate::encrypt_again::encrypt_again;
+use crate::endpoints::{admin_table, status_table};
+use crate::first_user::FirstUser;
+use crate::history_gaps::{self, FirstCopy};
+use crate::listeners::ApiListeners;
+use crate::local_node::{LocalNode, watch};
+use crate::metrics::NodeMetrics;
+use crate::pid_file::PidFile;
+use crate::proxy::Proxy;
+use crate::signals::Signals;
+use crate::start::Node;
+use crate::start::actors::Actors;
+use crate::start::authority::ChosenAuthority;
+use crate::start::storage::Storage;
+use crate::{StartError, control, descriptors, expiry, listeners, log, options};
+
+/// The sockets for clients. They are bound first, so that a port in use stops the start early.
+pub struct BoundSockets {
+    proxy: Vec<BoundListener>,
+    admin: ApiListeners,
+    console: ApiListeners,
+    status: ApiListeners,
+}
+
+impl BoundSockets {
+    pub fn bind(settings: &Settings) -> Result<Self, StartError> {
+        Ok(Self {
+            proxy: listeners::proxy(settings, Vec::new())?,
+            admin: listeners::api(settings, ListenerKind::Admin)?,
+            console: listeners::api(settings, ListenerKind::Console)?,
+            status: listeners::api(settings, ListenerKind::Status)?,
+        })
+    }
+}
+
+/// A node that has its configuration, but serves no requests yet.
+pub struct StartingNode {
+    pub settings: Settings,
+    pub plugins: Vec<&'static Descriptor>,
+    /// The hash of the first configuration.
+    pub hash: String,
+    pub first_user: FirstUser,
+    pub first_copy: FirstCopy,
+    pub chosen: ChosenAuthority,
+    pub actors: Actors,
+    pub storage: Storage,
+    pub signals: Signals,
+    pub log: Arc<log::Log>,
+}
+
+impl StartingNode {
+    pub async fn listen(self, mut sockets: BoundSockets) -> Result<Node, StartError> {
+        let shares = descriptors::share();
+        let counters = Arc::new(ConnectionCounters::new(shares.clients));
+        let running = self.report_status(&counters);
+        let awaits_routes = Arc::clone(&running.awaits_routes);
+        let context = Arc::new(self.admin_context(running, shares.api as usize)?);
+        let table = Arc::new(admin_table(&context));
+        context.peers.serve(&context, &table.queries);
+        self.start_background_work(&context).await;
+        let upstreams = Arc::clone(&self.actors.upstreams);
+        let listener_sockets = self.actors.listener_sockets.clone();
+        let node = ControllerNode {
+            admin: Arc::clone(&context),
+            balancers: Box::new(move || upstreams.balancers()),
+            port_failure: Box::new(move |port, is_udp| {
+                listener_sockets
+                    .as_ref()?
+                    .failure(PortNumber { port, is_udp })
+            }),
+            awaits_routes,
+        };
+        let controller = IngressController::start(&self.settings, node).await;
+        let controller = controller.map_err(StartError::Settings)?;
+        let apis = api_servers(&self.settings, &context, table, &mut sockets)?;
+
+        let Self {
+            settings,
+            chosen,
+            actors,
+            storage,
+            ..
+        } = self;
+        let replication = chosen.replication;
+        let proxy = Proxy::start(
+            &settings,
+            (sockets.proxy, actors.listener_sockets),
+            actors.snapshot,
+            counters,
+            ConnectionLimit::new(shares.upstreams),
+            Arc::clone(&actors.services),
+            replication
+                .as_ref()
+                .map(|cluster| cluster.handle().serving()),
+        )?;
+        let pid = PidFile::write(&settings)?;
+        // the socket must not keep the store open when the node stops
+        let store = Arc::downgrade(&storage.store);
+        let control = control::serve(&settings, Arc::clone(&context), actors.secrets, store);
+        let (control, orders) = match control {
+            Ok((control, server, orders)) => (Some((control, server)), Some(orders)),
+            Err(error) => {
+                let path = settings.control_socket();
+                tracing::warn!(%error, path = %path.display(), "cannot open the control socket; \
+                    some commands will not work");
+                (None, None)
+            }
+        };
+        Ok(Node {
+            started: settings.clone(),
+            settings,
+            proxy,
+            certificates: [
+                (ListenerKind::Admin, sockets.admin.certificate),
+                (ListenerKind::Console, sockets.console.certificate),
+                (ListenerKind::Status, sockets.status.certificate),
+            ],
+            tls: storage.membership.and_then(|membership| membership.tls),
+            apis,
+            signals: self.signals,
+            log: self.log,
+            services: actors.services,
+            save_usage: actors.save_usage,
+            saved_limits: chosen.saved_limits,
+            store: storage.store,
+            redis: actors.redis,
+            replication,
+            controller,
+            first_user: self.first_user,
+            first_copy: self.first_copy,
+            _crash: storage.crash,
+            actors: actors.thread,
+            limits_thread: actors.limits_thread,
+            admin: context,
+            configuration: actors.configuration,
+            upstreams: actors.upstreams,
+            defaults: actors.defaults,
+            orders,
+            control,
+            _pid: pid,
+        })
+    }
+
+    /// Makes the node's state available to the APIs and in metrics.
+    fn report_status(&self, counters: &Arc<ConnectionCounters>) -> Arc<LocalNode> {
+        let (storage, actors, services) = (&self.storage, &self.actors, &self.actors.services);
+        let writing = storage.store.health();
+        let running = Arc::new(LocalNode {
+            counters: Arc::clone(counters),
+            catalog: actors.configuration.current(),
+            dbless: storage.dbless,
+            replication: self.chosen.replication.clone(),
+            draining: AtomicBool::new(false),
+            awaits_routes: Arc::default(),
+            first_user: self.first_user.clone(),
+            first_copy: self.first_copy.clone(),
+            store: Arc::clone(&writing),
+            postgres: storage.postgres.as_ref().map(|postgres| postgres.health()),
+            snapshot: Arc::clone(&actors.snapshot),
+            metrics: self
+                .plugins
+                .iter()
+                .any(|plugin| plugin.name == "prometheus")
+                .then(|| Arc::clone(&services.metrics)),
+        });
+        actix_rt::spawn(watch(Arc::clone(&writing)));
+        services.metrics.register(Box::new(NodeMetrics {
+            id: services.node.id.to_string(),
+            log: Arc::clone(&self.log),
+            connections: Arc::clone(counters),
+            rate_limits: Arc::clone(&services.counters),
+            metrics: Arc::downgrade(&services.metrics),
+            redis: Arc::new(actors.redis.clone()),
+            cluster: self.chosen.replication.clone(),
+            certificate: storage
+                .membership
+                .as_ref()
+                .and_then(|membership| membership.tls.clone())
+                // others are renewed every day
+                .filter(|_| self.settings.cluster_secret.is_empty()),
+            store: writing,
+            disk_cache: services.disk_cache.clone(),
+            running: Arc::downgrade(&running),
+        }));
+        running
+    }
+
+    fn peers(&self) -> Arc<dyn Peers> {
+        if let Some(replication) = &self.chosen.replication {
+            return Arc::new(ClusterPeers(Arc::clone(replication)));
+        }
+        let postgres = self.storage.postgres.as_ref();
+        match postgres.and_then(|store| store.command_table()) {
+            Some(table) => Arc::new(DatabasePeers(table)),
+            None => Arc::new(NoPeers),
+        }
+    }
+
+    /// Starts the audit log, and collects what endpoints use.
+    fn admin_context(
+        &self,
+        running: Arc<LocalNode>,
+        connections: usize,
+    ) -> Result<AdminContext, StartError> {
+        let (settings, actors, store) = (&self.settings, &self.actors, &self.storage.store);
+        let audit = match AuditOptions::of(settings).map_err(StartError::Settings)? {
+            Some(options) => AuditLog::start(
+                options,
+                Arc::clone(store) as Arc<_>,
+                Arc::clone(store) as Arc<_>,
+                actors.schemas.clone(),
+                actors.services.metrics.log_records_dropped(),
+            ),
+            None => AuditLog::default(),
+        };
+        let has_file =
+            settings.declarative_config.is_some() || settings.declarative_config_string.is_some();
+        Ok(AdminContext {
+            node: actors.identity.clone(),
+            options: AdminOptions {
+                connections,
+                ..AdminOptions::of(settings)
+            },
+            plugins: self.plugins.clone(),
+            schemas: actors.schemas.clone(),
+            catalog: actors.configuration.current(),
+            authority: Arc::clone(&self.chosen.authority),
+            history: Arc::clone(store) as Arc<_>,
+            groups: Arc::default(),
+            audit: Arc::new(audit),
+            peers: self.peers(),
+            file_hash: has_file.then(|| Arc::new(self.hash.clone())).into(),
+            configuration_hash: ArcSwap::from_pointee(self.hash.clone()),
+            loading: tokio::sync::Mutex::default(),
+            services: Arc::clone(&actors.services),
+            health: Arc::clone(&actors.upstreams) as Arc<_>,
+            log_levels: Arc::clone(&self.log) as Arc<_>,
+            running,
+        })
+    }
+
+    async fn start_background_work(&self, context: &Arc<AdminContext>) {
+        let (settings, storage) = (&self.settings, &self.storage);
+        alerts::start(context, storage.encryption.clone()).await;
+        events::start(context);
+        troop_admin::node::cached_responses::start(context);
+        if let Some(vault) = settings.vault_with_token() {
+            let http = context.services.http.clone();
+            let renew = move || troop_vaults::keep_token(vault.clone(), http.clone());
+            context.services.tasks.start("secrets", renew);
+        }
+        history_gaps::start(context, &storage.store, self.first_copy.clone());
+        expiry::start(&storage.store, storage.postgres.as_deref(), settings);
+        usage::start(context, Arc::clone(&self.actors.save_usage));
+        if !settings.encryption_keys.is_empty() {
+            let keys = storage.encryption.describe();
+            // while the node handles requests
+            let again = encrypt_again(Arc::clone(&storage.store), storage.postgres.clone(), keys);
+            actix_rt::spawn(again);
+        }
+        self.first_user.start(context, settings).await;
+        if let Some(warning) = context.options.access.warning(&context.catalog.load()) {
+            tracing::warn!("{warning}");
+        }
+    }
+}
+
+/// Takes the listeners of the APIs, and creates a server for each API that has some.
+fn api_servers(
+    settings: &Settings,
+    context: &Arc<AdminContext>,
+    table: Arc<EndpointTable>,
+    sockets: &mut BoundSockets,
+) -> Result<Vec<server::AdminServer>, StartError> {
+    let [admin, console, status] = [
+        &mut sockets.admin,
+        &mut sockets.console,
+        &mut sockets.status,
+    ]
+    .map(|api| std::mem::take(&mut api.listeners));
+    let access_log = |name: &'static str, target: &LogTarget| {
+        let file = options::access_log(settings, name, target, &context.services);
+        let (format, redactor) = (settings.log_format(name), &context.services.redactor);
+        file.map(|file| file.map(|file| AccessLog::with_format(file, format, redactor.clone())))
+    };
+    let mut apis = Vec::new();
+    if !admin.is_empty() {
+        let log = access_log("admin_access_log", &settings.admin_access_log)?;
+        let server = server::admin(Arc::clone(context), Arc::clone(&table), admin, log);
+        apis.push(server.map_err(api_error)?);
+    }
+    if !console.is_empty() {
+        let log = access_log("admin_gui_access_log", &settings.admin_gui_access_log)?;
+        let path = &settings.admin_gui_path;
+        let server = server::console(Arc::clone(context), table, console, log, path);
+        apis.push(server.map_err(api_error)?);
+    }
+    if !status.is_empty() {
+        let log = access_log("status_access_log", &settings.status_access_log)?;
+        let table = status_table(context).into();
+        let server = server::status(Arc::clone(context), table, status, log);
+        apis.push(server.map_err(api_error)?);
+    }
+    Ok(apis)
+}
+
+fn api_error(error: std::io::Error) -> StartError {
+    StartError::Io {
+        what: "cannot serve the Admin API or the status API",
+        error,
+    }
+}

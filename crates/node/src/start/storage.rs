@@ -1,0 +1,101 @@
+//! Opens the store and loads the configuration.
+
+use std::sync::Arc;
+
+use troop_authority::replication;
+use troop_catalog::{Catalog, Schemas};
+use troop_declarative::EMPTY_HASH;
+use troop_settings::Settings;
+use troop_settings::value::Database;
+use troop_store::postgres::PostgresStore;
+use troop_store::{EmbeddedStore, Encryption, Store, load};
+
+use crate::check::store_directory;
+use crate::cluster::ClusterIdentity;
+use crate::crash::Crash;
+use crate::declared::{DeclaredConfig, store_declared};
+use crate::{StartError, database, options};
+
+/// Where a node keeps its data.
+pub struct Storage {
+    pub store: Arc<EmbeddedStore>,
+    pub postgres: Option<Arc<PostgresStore>>,
+    /// `None` if the node is not in a cluster.
+    pub membership: Option<ClusterIdentity>,
+    pub dbless: bool,
+    pub encryption: Encryption,
+    pub crash: Crash,
+    /// Whether the node's previous run has crashed.
+    pub crashed: bool,
+}
+
+impl Storage {
+    pub fn open(settings: &Settings) -> Result<Self, StartError> {
+        let dbless = settings.database == Database::Off;
+        let membership = ClusterIdentity::of(settings)?;
+        let encryption = options::encryption(settings)?;
+        let mut store =
+            EmbeddedStore::open(&store_directory(settings))?.encrypted_with(encryption.clone());
+        store.limit_history(options::history_limits(settings));
+        if membership.is_none() {
+            store = store.not_clustered()?;
+        }
+        let crash = Crash::watch(&store.path().with_file_name("crashed"));
+        let (crash, crashed) = crash.map_err(|error| StartError::Io {
+            what: "cannot open the file that records crashes",
+            error,
+        })?;
+        let store = Arc::new(store);
+        let postgres = match settings.database {
+            Database::Postgres => {
+                let copy = Some(Arc::clone(&store));
+                Some(Arc::new(database::connect(settings, copy)?))
+            }
+            _ => None,
+        };
+        Ok(Self {
+            store,
+            postgres,
+            membership,
+            dbless,
+            encryption,
+            crash,
+            crashed,
+        })
+    }
+
+    /// The configuration to start with, and its hash.
+    pub async fn first_catalog(
+        &self,
+        settings: &Settings,
+        schemas: &Schemas,
+    ) -> Result<(Catalog, String), StartError> {
+        let catalog = if let Some(postgres) = &self.postgres {
+            load_shared(postgres).await?
+        } else if self.dbless {
+            let DeclaredConfig { catalog, hash } = store_declared(settings, schemas, &*self.store)?;
+            return Ok((catalog, hash));
+        } else if self.membership.is_some() {
+            replication::first(&self.store)?
+        } else {
+            load(&*self.store)?
+        };
+        Ok((catalog, EMPTY_HASH.to_owned()))
+    }
+
+    /// Where the catalog's actor writes changes. `None` in a cluster, which stores them itself.
+    pub fn catalog_store(&self) -> Option<Arc<dyn Store>> {
+        match &self.postgres {
+            Some(postgres) => Some(Arc::clone(postgres) as Arc<dyn Store>),
+            None if self.membership.is_none() => Some(Arc::clone(&self.store) as Arc<dyn Store>),
+            None => None,
+        }
+    }
+}
+
+/// Loads the configuration from a database, without blocking the node's thread.
+async fn load_shared(postgres: &Arc<PostgresStore>) -> Result<Catalog, StartError> {
+    let postgres = Arc::clone(postgres);
+    let loaded = tokio::task::spawn_blocking(move || load(&*postgres)).await;
+    Ok(loaded.map_err(|error| StartError::Settings(error.to_string()))??)
+}
