@@ -6,7 +6,6 @@ mod lease_keeper;
 mod leases;
 mod queries;
 mod quota_log;
-mod replacements;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

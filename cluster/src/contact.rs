@@ -26,6 +26,15 @@ pub struct Refusal {
     pub group: u64,
 }
 
+/// What shows that a peer is no longer at the address where it used to respond.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Vacancy {
+    /// Another node of the cluster responds there.
+    Taken,
+    /// The host says that nothing listens on the port.
+    PortClosed,
+}
+
 /// Why no peer was found at an address of the seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeedFailure {

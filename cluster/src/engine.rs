@@ -13,6 +13,7 @@ mod peers;
 mod quarantine;
 mod readiness;
 mod record_status;
+mod removal;
 mod sync;
 mod types;
 mod undecodable;
@@ -32,7 +33,7 @@ pub use types::*;
 pub use writes::MAX_DRAFTS;
 
 use crate::clock::{Clock, ClockMonitor};
-use crate::contact::{Refusal, SeedSurvey};
+use crate::contact::{Refusal, SeedSurvey, Vacancy};
 use crate::effective::UniqueValue;
 use crate::id::{NodeId, RecordKey};
 use crate::record::{BUCKETS, RecordVersion};
@@ -46,6 +47,7 @@ use claims::{ClaimRound, ValueReservation};
 use closing::Closing;
 use peers::{PeerInfo, is_recent};
 use quarantine::Suspects;
+use removal::Removal;
 use sync::BarrierWait;
 use undecodable::DecodeState;
 use writes::{UnackedPushes, UnacknowledgedWrite};
@@ -119,13 +121,9 @@ pub struct Engine {
     scrubbed_at: u64,
     horizon_checked_at: u64,
     member_asked_at: Option<u64>,
-    /// Members that are unreachable, and since when.
-    absent: BTreeMap<NodeId, u64>,
+    removal: Removal,
     /// Members that have stopped normally.
     stopped: BTreeSet<NodeId>,
-    /// Nodes whose address another node has taken.
-    replaced: BTreeSet<NodeId>,
-    members_checked_at: u64,
     /// The node has left the cluster.
     left: bool,
     /// Another node removed this one from the cluster.
@@ -196,10 +194,8 @@ impl Engine {
             scrubbed_at: 0,
             horizon_checked_at: 0,
             member_asked_at: None,
-            absent: BTreeMap::new(),
+            removal: Removal::default(),
             stopped: BTreeSet::new(),
-            replaced: BTreeSet::new(),
-            members_checked_at: 0,
             left: false,
             removed: false,
             merging: config.has_configuration,
@@ -213,6 +209,7 @@ impl Engine {
         };
         engine.pass_horizon();
         engine.count_others();
+        engine.removal.newcomers.clear();
         engine
     }
 
@@ -248,7 +245,7 @@ impl Engine {
             Event::PeerUp(node) => self.peer_up(node),
             Event::PeerDown(node) => self.peer_down(node, now),
             Event::Stopping(node) => self.note_stopping(node),
-            Event::Replaced(nodes) => self.replaced = nodes,
+            Event::Vacancies(vacancies) => self.removal.vacancies = vacancies,
             Event::PeerState { node, state } => self.peer_state(node, state, now),
             Event::ClockOffset { node, millis } => self.set_clock_offset(node, millis, now),
             Event::Barrier { ticket, timeout } => self.barrier(ticket, None, timeout, now),
@@ -304,7 +301,7 @@ impl Engine {
                 round,
                 digest,
                 seen,
-            } => self.handle_progress(from, round, digest, &seen),
+            } => self.handle_progress(from, round, digest, &seen, now),
             response => self.handle_session_response(from, response, now),
         }
     }

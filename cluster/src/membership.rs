@@ -2,6 +2,7 @@
 //! that only nodes with a valid certificate take part. Instead of network addresses, it uses node
 //! IDs in the format of addresses. See docs/adr/cluster-membership.md.
 
+mod admission;
 mod packet;
 
 use std::collections::BTreeMap;
@@ -12,22 +13,24 @@ use std::time::Duration;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{
-    ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, FailureDetectorConfig,
+    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, FailureDetectorConfig,
     Serializable, spawn_chitchat,
 };
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, SetOnce, mpsc};
 
 use crate::engine::NodeState;
 use crate::id::NodeId;
 use crate::mesh;
+use admission::Admission;
 pub use packet::decode;
 
 /// Maximum number of pending gossip messages. Others are dropped, as the next round repeats them.
 const MAX_WAITING: usize = 256;
 /// The assumed interval of heartbeats before enough of them were measured.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
-/// How long gossip remembers a dead node.
-const REMEMBER_DEAD_FOR: Duration = Duration::from_secs(24 * 3_600);
+/// How long gossip remembers a dead node. It lists the node in its messages for half of that time.
+/// A node that returns later is found again when it connects.
+const REMEMBER_DEAD_FOR: Duration = Duration::from_secs(20);
 
 /// What a node publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,41 +95,59 @@ fn node_at(address: SocketAddr) -> Option<NodeId> {
     }
 }
 
+#[derive(Clone)]
 struct MeshTransport {
     gossip_receiver: GossipReceiver,
     mesh: mesh::MeshSender,
+    /// The state of chitchat, which only exists once it has opened this transport.
+    chitchat: Arc<SetOnce<Arc<Mutex<Chitchat>>>>,
 }
 
 #[async_trait]
 impl Transport for MeshTransport {
     async fn open(&self, _address: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        Ok(Box::new(Self {
-            gossip_receiver: self.gossip_receiver.clone(),
-            mesh: self.mesh.clone(),
+        Ok(Box::new(MeshSocket {
+            transport: self.clone(),
+            admission: Admission::default(),
         }))
     }
 }
 
+struct MeshSocket {
+    transport: MeshTransport,
+    admission: Admission,
+}
+
 #[async_trait]
-impl Socket for MeshTransport {
+impl Socket for MeshSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         if let Some(node) = node_at(to) {
-            self.mesh.gossip(node, message.serialize_to_vec());
+            self.transport.mesh.gossip(node, message.serialize_to_vec());
         }
         Ok(())
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
+        let transport = &self.transport;
+        let chitchat = transport.chitchat.wait().await;
         loop {
-            let Some((from, bytes)) = self.gossip_receiver.0.lock().await.recv().await else {
+            let Some((from, bytes)) = transport.gossip_receiver.0.lock().await.recv().await else {
                 anyhow::bail!("the connections to other nodes are closed");
             };
-            match decode(&bytes) {
-                Ok(message) => return Ok((address_of(from), message)),
+
+            let chitchat = chitchat.lock().await;
+            let (sender, known) = (address_of(from), chitchat.node_states());
+            let decoded = packet::decode_filtered(&bytes, |starts| {
+                let is_known = |id: &ChitchatId| known.contains_key(id);
+                self.admission.filter(sender, starts, known.len(), is_known);
+            });
+
+            match decoded {
+                Ok(message) => return Ok((sender, message)),
                 // the peer is authenticated, so it probably has another version
                 Err(error) => {
                     tracing::debug!(%from, %error, "cannot decode gossip message");
-                    self.mesh.undecodable(from);
+                    transport.mesh.undecodable(from);
                 }
             }
         }
@@ -167,22 +188,21 @@ impl Membership {
         if let Some(commit) = &own.commit {
             keys.push(("commit".to_owned(), commit.clone()));
         }
-        let handle = spawn_chitchat(
-            config,
-            keys,
-            &MeshTransport {
-                gossip_receiver,
-                mesh,
-            },
-        )
-        .await
-        .map_err(|error| MembershipError(error.to_string()))?;
+
+        let transport = MeshTransport {
+            gossip_receiver,
+            mesh,
+            chitchat: Arc::default(),
+        };
+        let spawned = spawn_chitchat(config, keys, &transport).await;
+        let handle = spawned.map_err(|error| MembershipError(error.to_string()))?;
+        let _ = transport.chitchat.set(handle.chitchat());
         Ok(Self { handle, node })
     }
 
-    /// Sends the first message to a newly connected node, as gossip has no seeds.
+    /// Sends a message to a connected node that gossip may not know, as it has no seeds.
     pub fn greet(&self, node: NodeId) {
-        // fails if gossip has stopped; its restart does this for all nodes
+        // This fails while gossip is stopped, and the caller repeats it.
         let _ = self.handle.gossip(address_of(node));
     }
 
@@ -215,23 +235,6 @@ impl Membership {
                     }
                 }
                 alive
-            })
-            .await
-    }
-
-    /// The last advertised addresses of all nodes, including this one and dead ones. Gossip also
-    /// tells new nodes about those that died before they joined.
-    pub async fn addresses(&self) -> BTreeMap<NodeId, String> {
-        self.handle
-            .with_chitchat(|chitchat| {
-                let mut states: Vec<_> = chitchat.node_states().iter().collect();
-                // later starts replace earlier ones
-                states.sort_by_key(|(id, _)| id.generation_id);
-                let addresses = states.into_iter().filter_map(|(id, state)| {
-                    let node = node_at(id.gossip_advertise_addr)?;
-                    Some((node, text_of(state, "advertise")))
-                });
-                addresses.collect()
             })
             .await
     }

@@ -506,6 +506,25 @@ mod tests {
         );
     }
 
+    #[tokio::test]
+    async fn unreachable_peers_do_not_keep_a_new_one_out() {
+        let (target, _heard) = mesh(Vec::new()).await;
+        let (mesh, mut events) = mesh(Vec::new()).await;
+        let closed = tokio::net::TcpSocket::new_v4().expect("a socket");
+        closed.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+        let nowhere = closed.local_addr().expect("an address").to_string();
+        for _ in 0..2 * crate::MAX_MEMBERS {
+            mesh.learn(NodeId::random(), &nowhere);
+        }
+
+        mesh.learn(target.shared.config.node, target.advertise());
+        let connected = async { while !matches!(events.recv().await, Some(MeshEvent::Up(_))) {} };
+        let waited = tokio::time::timeout(Duration::from_secs(50), connected).await;
+        waited.expect("the new peer is connected");
+        assert!(lock(&mesh.shared.peers).len() < crate::MAX_MEMBERS);
+        assert!(mesh.vacancies().is_empty(), "nobody has ever been there");
+    }
+
     /// The number of dropped messages, and the reported problem with this peer.
     fn dropped(mesh: &Mesh, peer: NodeId) -> (u64, String) {
         let count = mesh.counters().dropped.load(Ordering::Relaxed);

@@ -6,6 +6,7 @@
 )]
 
 mod authority;
+mod autoscaling;
 mod changes;
 mod chaos;
 mod closed;

@@ -11,12 +11,11 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 
 use super::conflict_log::ConflictLogWriter;
-use super::replacements::Replacements;
 use super::{
     Call, ClusterConfig, ClusterStartError, LeaseHandle, NetworkStats, Overview, QueryHandle,
     Storage,
 };
-use crate::contact::Refusal;
+use crate::contact::{Refusal, Vacancy};
 use crate::engine::{
     Action, Engine, EngineResponse, Event, FORGOTTEN, MAX_SHOWN, MEMBER, NodeState, Now,
     StoredState, Unready,
@@ -34,7 +33,7 @@ pub(super) use reports::ReadinessSenders;
 const TICK: Duration = Duration::from_millis(20);
 /// Replaces the frequent timers while nothing happens, as wake-ups are most of an idle node's cost.
 const TICK_AT_REST: Duration = Duration::from_millis(250);
-/// How often to drop nodes that are neither reachable nor members, and to look for replaced ones.
+/// How often to drop nodes that are neither reachable nor members.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
 /// How often to log that changes cannot be stored.
 const LOG_EVERY: Duration = Duration::from_secs(10);
@@ -74,7 +73,10 @@ pub(super) struct Driver {
     connected: BTreeMap<NodeId, Instant>,
     alive: BTreeMap<NodeId, Member>,
     live: BTreeSet<NodeId>,
-    replacements: Replacements,
+    /// When the connected nodes that gossip doesn't know were last greeted.
+    greeted_at: Instant,
+    /// The addresses that members have left, as the engine knows them.
+    vacancies: BTreeMap<NodeId, Vacancy>,
     /// The nodes that don't accept this one, as the engine knows them.
     refusals: BTreeMap<NodeId, Refusal>,
     /// Nodes considered live for rate limits.
@@ -158,7 +160,8 @@ impl Driver {
             connected: BTreeMap::new(),
             alive: BTreeMap::new(),
             live: BTreeSet::new(),
-            replacements: Replacements::default(),
+            greeted_at: Instant::now(),
+            vacancies: BTreeMap::new(),
             refusals: BTreeMap::new(),
             quota_nodes: BTreeSet::new(),
             published: None,
@@ -223,10 +226,7 @@ impl Driver {
                     self.update_alive().await;
                     self.tick().await;
                 }
-                _ = dropping.tick() => {
-                    self.disconnect_removed();
-                    self.find_replaced().await;
-                }
+                _ = dropping.tick() => self.disconnect_removed(),
                 reason = gossip_ended(&self.membership,
                     self.no_gossip_until) => self.restart_gossip(&reason).await,
             }
@@ -557,6 +557,8 @@ impl Driver {
             self.handle_event(Event::Removed(removed)).await;
         }
         self.update_refusals().await;
+        self.update_vacancies().await;
+        self.greet_unknown();
         self.report_undecodable();
         self.report_unready();
         let alive = self.membership.alive().await;
@@ -626,12 +628,27 @@ impl Driver {
         });
     }
 
-    /// Tells the engine which nodes were replaced by others at the same address.
-    async fn find_replaced(&mut self) {
-        let addresses = self.membership.addresses().await;
-        let is_live = |node: &NodeId| *node == self.config.mesh.node || self.live.contains(node);
-        let replaced = self.replacements.find(&addresses, is_live);
-        self.handle_event(Event::Replaced(replaced)).await;
+    async fn update_vacancies(&mut self) {
+        let vacancies = self.mesh.vacancies();
+        if vacancies != self.vacancies {
+            self.vacancies.clone_from(&vacancies);
+            self.handle_event(Event::Vacancies(vacancies)).await;
+        }
+    }
+
+    /// Keeps greeting connected nodes until gossip sees them. A greeting can be lost, and gossip
+    /// forgets nodes when they are silent or when it restarts.
+    fn greet_unknown(&mut self) {
+        if self.greeted_at.elapsed() < Duration::from_millis(self.config.engine.gossip_interval) {
+            return;
+        }
+
+        self.greeted_at = Instant::now();
+        for node in self.connected.keys() {
+            if !self.alive.contains_key(node) {
+                self.membership.greet(*node);
+            }
+        }
     }
 
     /// Restarts gossip. If this fails, it is tried again later, as nothing else depends on it.
@@ -659,9 +676,6 @@ impl Driver {
                 if let Some(state) = self.published {
                     self.membership.publish(state).await;
                 }
-                self.connected
-                    .keys()
-                    .for_each(|node| self.membership.greet(*node));
             }
             Err(error) => tracing::error!(%error, "cannot restart gossip"),
         }

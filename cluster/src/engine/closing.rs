@@ -157,9 +157,14 @@ impl Engine {
         }
     }
 
-    /// Opens a closed node with the records that it has, because the operator says so.
+    /// Opens a node that is closed or waits for seeds, because the operator says so. It serves the
+    /// records that it has.
     pub(super) fn resume(&mut self, ticket: u64, now: Now) {
-        if !matches!(self.unready(now), Some(Unready::Closed(_))) {
+        let waits_for_others = matches!(
+            self.unready(now),
+            Some(Unready::Closed(_) | Unready::SeedsMissing | Unready::Unreachable)
+        );
+        if !waits_for_others {
             return self.respond(ticket, EngineResponse::Rejected(Rejection::NotClosed));
         }
 

@@ -16,13 +16,6 @@ const HORIZON_STEPS: u64 = 24;
 const HORIZON_EVERY: u64 = 60_000;
 /// Pause before writing again that this node is a member, in milliseconds.
 const REJOIN_INTERVAL: u64 = 5_000;
-/// How often to look for members that are unreachable, in milliseconds.
-const MEMBERS_EVERY: u64 = 5_000;
-/// How long a member whose address another node has taken can be unreachable, in milliseconds. It
-/// may be restarting with another address.
-const REMOVE_REPLACED_AFTER: u64 = 30_000;
-/// The same for a member that complete seeds don't lead to.
-const REMOVE_UNLISTED_AFTER: u64 = 5_000;
 /// How long to wait until other nodes know that a node was removed, in milliseconds.
 const REMOVAL_KNOWN_AFTER: u64 = 500;
 
@@ -136,57 +129,6 @@ impl Engine {
         }
     }
 
-    /// Drops the state of former members, and removes members that have been unreachable for too
-    /// long. Their certificates stay valid, so that they can return.
-    fn check_members(&mut self, now: Now) {
-        if self.members_checked_at + MEMBERS_EVERY > now.mono {
-            return;
-        }
-        self.members_checked_at = now.mono;
-        let members = self.members();
-        self.give_up_undecoded(&members);
-        if self.peers.len() > crate::MAX_MEMBERS {
-            self.peers
-                .retain(|node, peer| peer.live || members.contains(node));
-        }
-        let Some(limit) = self.config.remove_absent_after else {
-            return;
-        };
-        let absent = members
-            .iter()
-            .filter(|member| **member != self.config.node && !self.is_live(**member));
-        self.absent = absent
-            .map(|member| (*member, *self.absent.get(member).unwrap_or(&now.mono)))
-            .collect();
-        self.stopped.retain(|node| members.contains(node));
-        let may_run =
-            |node: &&NodeId| !self.stopped.contains(node) && !self.replaced.contains(node);
-        let running = members.iter().filter(may_run).count();
-        let lost = self.absent.keys().filter(may_run);
-        // without a majority, this node may be the one that is cut off
-        let majority = lost.count() * 2 < running;
-        let first = self.live().all(|peer| peer > self.config.node);
-        // this node reaches all that are running, so nobody is cut off
-        let sees_all = self.config.seeds_complete && self.live_seeds().is_some();
-        if !(majority || sees_all) || !first || self.rejection().is_some() {
-            return;
-        }
-        let limit_of = |member: &NodeId| match () {
-            () if sees_all => limit.min(REMOVE_UNLISTED_AFTER),
-            () if self.replaced.contains(member) => limit.min(REMOVE_REPLACED_AFTER),
-            () => limit,
-        };
-        let gone: Vec<Draft> = self
-            .absent
-            .iter()
-            .filter(|(member, since)| **since + limit_of(member) <= now.mono)
-            .map(|(member, _)| Draft::deletion(RecordKey::new(MEMBER, member.to_string())))
-            .collect();
-        if !gone.is_empty() {
-            self.prepare(0, gone, None, Acks::None, now.mono, now);
-        }
-    }
-
     pub(super) fn forget(&mut self, ticket: u64, node: NodeId, force: bool, now: Now) {
         let live = self.is_live(node);
         if node == self.config.node || (live && !force) {
@@ -217,10 +159,14 @@ impl Engine {
     /// Removes this node, so that others do not wait for it or keep anything for it.
     pub(super) fn leave(&mut self, ticket: u64, now: Now) {
         self.left = true;
-        let key = RecordKey::new(MEMBER, self.config.node.to_string());
+        let mut deletions = vec![removal::membership_deletion(self.config.node)];
+        if self.rejection().is_none() {
+            deletions.extend(self.due_for_removal(now, true));
+        }
+
         self.prepare(
             ticket,
-            vec![Draft::deletion(key)],
+            deletions,
             None,
             Acks::All,
             now.mono + REMOVAL_KNOWN_AFTER,

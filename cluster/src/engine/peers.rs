@@ -72,7 +72,6 @@ impl Engine {
         if self.has_room_for(node) {
             self.peers.entry(node).or_default().live = true;
             self.stopped.remove(&node);
-            self.replaced.remove(&node);
         }
     }
 
@@ -84,6 +83,7 @@ impl Engine {
             peer.differs_since = None;
             peer.reported = None;
             peer.decoding.failed_at = None;
+            self.removal.peer_down(node, now);
         }
         if self
             .session

@@ -100,17 +100,11 @@ impl Engine {
         self.live_seeds().is_some_and(|seeds| !seeds.is_empty())
     }
 
-    /// Whether a new node can be part of a new cluster. If it can't reach any seed, there may be a
-    /// cluster with a configuration, and an empty node must not serve or accept anything.
+    /// Whether a new node can be part of a new cluster. A seed that doesn't respond may belong to a
+    /// cluster with a configuration, and an empty node must not serve or accept anything then.
     fn may_start_cluster(&self) -> bool {
-        if self.config.seeds_complete {
-            return self.live_seeds().is_some();
-        }
-        let only_seed = self.live_seeds().is_some_and(|seeds| seeds.is_empty());
-        !self.config.has_seeds
-            || self.config.has_configuration
-            || only_seed
-            || self.live().next().is_some()
+        let is_independent = !self.config.has_seeds || self.config.has_configuration;
+        self.live_seeds().is_some() || (is_independent && !self.config.seeds_complete)
     }
 
     /// Why the node isn't ready, unless it is.
@@ -140,7 +134,8 @@ impl Engine {
                 && !self.may_start_cluster()
                 && up_for >= self.config.alone_after =>
             {
-                Some(match self.config.seeds_complete {
+                let has_peers = self.live().next().is_some();
+                Some(match self.config.seeds_complete || has_peers {
                     true => Unready::SeedsMissing,
                     false => Unready::Unreachable,
                 })
@@ -161,6 +156,8 @@ impl Engine {
     pub(super) fn count_others(&mut self) {
         let mut members = self.members();
         self.is_member = members.remove(&self.config.node);
+        let joined = members.difference(&self.other_members);
+        self.removal.newcomers.extend(joined);
         self.other_members = members;
     }
 

@@ -301,6 +301,16 @@ impl Engine {
         }
     }
 
+    /// Notes a peer's version vector, if it has writes that this node lacks.
+    fn note_writes_of(&mut self, node: NodeId, seen: Vec<Stamp>, now: Now) {
+        if let Some(peer) = self.peers.get_mut(&node)
+            && !self.seen.covers(&seen)
+        {
+            let since = peer.reported.as_ref().map_or(now.mono, |(since, _)| *since);
+            peer.reported = Some((since, seen));
+        }
+    }
+
     /// A peer reports its version vector and asks what is in effect here.
     pub(super) fn handle_get_progress(
         &mut self,
@@ -309,14 +319,7 @@ impl Engine {
         seen: Vec<Stamp>,
         now: Now,
     ) {
-        if let Some(peer) = self
-            .peers
-            .get_mut(&from)
-            .filter(|_| !self.seen.covers(&seen))
-        {
-            let since = peer.reported.as_ref().map_or(now.mono, |(since, _)| *since);
-            peer.reported = Some((since, seen));
-        }
+        self.note_writes_of(from, seen, now);
         // the peer will ask again
         if !self.is_applying() {
             self.send(
@@ -336,6 +339,7 @@ impl Engine {
         round: u64,
         digest: Digest,
         seen: &[Stamp],
+        now: Now,
     ) {
         // writes that wait for the disk are not part of the digest yet
         let same =
@@ -351,6 +355,9 @@ impl Engine {
             };
             if same || complete {
                 barrier.missing.remove(&from);
+            } else if barrier.to_catch_up.is_some() {
+                // A caller waits, so fetch these writes without waiting for gossip.
+                self.note_writes_of(from, seen.to_vec(), now);
             }
         }
         if let Some(peer) = self.peers.get_mut(&from)
@@ -358,5 +365,8 @@ impl Engine {
         {
             state.digest = digest;
         }
+
+        // The caller of a barrier that is complete needn't wait for the next tick.
+        self.ask_barriers(now);
     }
 }

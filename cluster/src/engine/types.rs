@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 
-use crate::contact::{Refusal, RefusalCause, SeedSurvey};
+use crate::contact::{Refusal, RefusalCause, SeedSurvey, Vacancy};
 use crate::id::{NodeId, RecordKey};
 use crate::record::{Record, RecordBody, RecordVersion};
 use crate::replica::{Digest, RecordChange};
@@ -26,9 +26,11 @@ pub struct EngineConfig {
     pub name: String,
     /// Whether there are other nodes to look for.
     pub has_seeds: bool,
-    /// Whether the seeds lead to every running node. A new cluster then needs all of them, and
-    /// members that aren't among them are gone.
+    /// Whether the seeds lead to every running node, so that members that aren't among them are
+    /// gone.
     pub seeds_complete: bool,
+    /// Whether the nodes are disposable, so that a member whose port has closed is gone.
+    pub ephemeral: bool,
     /// Whether the node has a configuration of its own, which it will merge into the cluster's.
     pub has_configuration: bool,
     pub gossip_interval: u64,
@@ -85,6 +87,7 @@ impl EngineConfig {
             name: name.into(),
             has_seeds: true,
             seeds_complete: false,
+            ephemeral: false,
             has_configuration: false,
             gossip_interval: 500,
             claim_timeout: 250,
@@ -320,7 +323,7 @@ pub enum Event {
     Seeds(SeedSurvey),
     /// All nodes that currently don't accept this one.
     Refusals(BTreeMap<NodeId, Refusal>),
-    /// Opens a closed node with the records that it has.
+    /// Opens a node that is closed or waits for seeds, with the records that it has.
     Resume {
         ticket: u64,
     },
@@ -331,8 +334,8 @@ pub enum Event {
     PeerDown(NodeId),
     /// A node is about to stop normally.
     Stopping(NodeId),
-    /// All nodes that aren't live and whose address a live node has.
-    Replaced(BTreeSet<NodeId>),
+    /// All peers that have left the address where they used to respond.
+    Vacancies(BTreeMap<NodeId, Vacancy>),
     PeerState {
         node: NodeId,
         state: NodeState,
@@ -505,7 +508,7 @@ pub enum Unready {
     Unreachable,
     #[error(
         "the node has no configuration yet, and only starts a new cluster when all cluster_seeds \
-            respond"
+            respond; to start an empty one without them, run `troop cluster resume`"
     )]
     SeedsMissing,
     #[error("changes of another node cannot be decoded; run the same version on all nodes")]

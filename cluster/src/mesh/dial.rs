@@ -1,5 +1,6 @@
 //! Opens a connection to an address, and finds out who is there and whether it accepts this node.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -10,7 +11,7 @@ use super::frame::{self, Frame, Greeting, Hello};
 use super::names::Encounter;
 use super::tls::{CertifiedNode, ClaimedNode, MeshStream, TlsError};
 use super::{CONNECT, MeshState, Security, lock, refusals};
-use crate::contact::{Refusal, RefusalCause};
+use crate::contact::{Refusal, RefusalCause, Vacancy};
 use crate::id::NodeId;
 
 impl MeshState {
@@ -35,7 +36,7 @@ impl MeshState {
                 return Ok(stream);
             }
         }
-        Err(DialError::Rejected("another node responds at its address"))
+        Err(DialError::OtherNode)
     }
 
     /// Connects to an address, and notes whether the node there accepts this one.
@@ -156,6 +157,8 @@ pub(super) enum DialError {
     Frame(#[from] frame::FrameError),
     #[error("connection closed by the other node; see its log")]
     Closed,
+    #[error("another node responds at its address")]
+    OtherNode,
     #[error("{0}")]
     Rejected(&'static str),
     #[error("connection timed out")]
@@ -163,6 +166,17 @@ pub(super) enum DialError {
 }
 
 impl DialError {
+    /// What shows that the expected node isn't at the address, if that is what the error means.
+    pub(super) fn vacancy(&self) -> Option<Vacancy> {
+        match self {
+            Self::OtherNode => Some(Vacancy::Taken),
+            Self::Tls(TlsError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+                Some(Vacancy::PortClosed)
+            }
+            _ => None,
+        }
+    }
+
     /// Why the other node doesn't accept this one, if that is what the error means.
     pub(super) fn refusal_cause(&self) -> Option<RefusalCause> {
         match self {

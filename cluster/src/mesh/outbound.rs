@@ -11,7 +11,7 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
 use super::frame::{self, Frame, FrameError};
 use super::inbound::{process_frame, source_of};
@@ -135,6 +135,7 @@ fn own_link<'a>(
 fn set_connected(shared: &MeshState, node: NodeId, pending_bytes: &Arc<AtomicUsize>, up: bool) {
     if let Some(peer) = own_link(&mut lock(&shared.peers), node, pending_bytes) {
         peer.up = up;
+        peer.changed_at = Instant::now();
     }
 }
 
@@ -145,11 +146,11 @@ async fn dial(shared: &MeshState, node: NodeId) -> Result<Box<dyn MeshStream>, S
         .get(&node)
         .map(|peer| (peer.advertise.clone(), peer.found));
     let (advertise, found) = known.ok_or("it was removed from the cluster")?;
-    let error = match timeout(HANDSHAKE, dial_advertised(shared, node, &advertise))
-        .await
-        .map_err(DialError::from)
-        .flatten()
-    {
+    let dialed = timeout(HANDSHAKE, dial_advertised(shared, node, &advertise)).await;
+    let dialed = dialed.map_err(DialError::from).flatten();
+    peers::note_vacancy(shared, node, &advertise, dialed.as_ref().err());
+
+    let error = match dialed {
         Ok(stream) => {
             peers::note_reachability(shared, node, None);
             return Ok(stream);

@@ -1,6 +1,6 @@
 //! The state of each peer: its addresses, pending messages and errors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use super::{MAX_PENDING, MAX_PENDING_BYTES, Mesh, MeshState, frame, lock, outbound};
+use super::{DialError, MAX_PENDING, MAX_PENDING_BYTES, Mesh, MeshState, frame, lock, outbound};
 use crate::MAX_MEMBERS;
+use crate::contact::Vacancy;
 use crate::id::NodeId;
 
 /// Maximum number of pending frames for a connection opened by the peer.
@@ -28,6 +29,12 @@ pub(super) struct PeerLink {
     pub queue: mpsc::Sender<Vec<u8>>,
     pub pending_bytes: Arc<AtomicUsize>,
     pub up: bool,
+    /// When the peer was added, connected or disconnected.
+    pub changed_at: Instant,
+    /// The advertised address at which it last responded.
+    reached_at: Option<String>,
+    /// What shows that it has left that address.
+    vacancy: Option<Vacancy>,
     /// How long the last ping took.
     pub round_trip: Option<Duration>,
     /// Notified to connect immediately, when something was heard from the peer.
@@ -103,6 +110,15 @@ impl Mesh {
             .collect()
     }
 
+    /// The disconnected peers that have left the address where they used to respond.
+    pub fn vacancies(&self) -> BTreeMap<NodeId, Vacancy> {
+        let peers = lock(&self.shared.peers);
+        let disconnected = peers.iter().filter(|(_, peer)| !peer.up);
+        disconnected
+            .filter_map(|(node, peer)| Some((*node, peer.vacancy?)))
+            .collect()
+    }
+
     /// The peer that was last known to have this address.
     pub fn peer_at(&self, address: SocketAddr) -> Option<NodeId> {
         let peers = lock(&self.shared.peers);
@@ -149,7 +165,7 @@ pub(super) fn learn(shared: &Arc<MeshState>, node: NodeId, advertise: &str) {
         }
         return;
     }
-    if peers.len() >= MAX_MEMBERS - 1 {
+    if peers.len() >= MAX_MEMBERS - 1 && !make_room(&mut peers) {
         drop(peers);
         shared.reject(
             &node.to_string(),
@@ -167,6 +183,9 @@ pub(super) fn learn(shared: &Arc<MeshState>, node: NodeId, advertise: &str) {
         queue,
         pending_bytes: pending_bytes.clone(),
         up: false,
+        changed_at: Instant::now(),
+        reached_at: None,
+        vacancy: None,
         wake: wake.clone(),
         unreachable: None,
         uses_our_connection: false,
@@ -186,6 +205,37 @@ pub(super) fn learn(shared: &Arc<MeshState>, node: NodeId, advertise: &str) {
         pending_bytes,
         wake,
     ));
+}
+
+/// Drops the peer that has been disconnected the longest. If it returns, it connects by itself.
+/// Returns false if all peers are connected.
+fn make_room(peers: &mut HashMap<NodeId, PeerLink>) -> bool {
+    let disconnected = peers.iter().filter(|(_, peer)| !peer.up);
+    let Some((&node, _)) = disconnected.min_by_key(|(_, peer)| peer.changed_at) else {
+        return false;
+    };
+
+    tracing::debug!(%node, "an unreachable peer gives its place to another node");
+    peers.remove(&node);
+    true
+}
+
+/// Records the result of connecting to a peer's advertised address. An address at which the peer
+/// has never responded may be wrong, so an error there says nothing about the peer.
+pub(super) fn note_vacancy(
+    shared: &MeshState,
+    node: NodeId,
+    address: &str,
+    error: Option<&DialError>,
+) {
+    if let Some(peer) = lock(&shared.peers).get_mut(&node) {
+        if error.is_none() {
+            peer.reached_at = Some(address.to_owned());
+        }
+
+        let was_there = peer.reached_at.as_deref() == Some(address);
+        peer.vacancy = error.filter(|_| was_there).and_then(DialError::vacancy);
+    }
 }
 
 /// Adds a peer that has just been contacted, at this address if it was found as a seed.

@@ -2,7 +2,6 @@
 //! as peers. Peers also learn about each other through gossip.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,9 +12,8 @@ use tokio::time::timeout;
 
 use super::inbound::source_of;
 use super::peers::learn_contacted;
-use super::tls::TlsError;
 use super::{DialError, DialPurpose, HANDSHAKE, MeshEvent, MeshState, lock};
-use crate::contact::{SeedFailure, SeedSurvey};
+use crate::contact::{SeedFailure, SeedSurvey, Vacancy};
 use crate::id::NodeId;
 
 /// How often to contact seeds: without connected peers, while a seed or peer is missing, and else.
@@ -132,10 +130,8 @@ async fn contact_seeds(
 }
 
 fn failure_of(error: &DialError) -> SeedFailure {
-    match error {
-        DialError::Tls(TlsError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-            SeedFailure::PortClosed
-        }
+    match error.vacancy() {
+        Some(Vacancy::PortClosed) => SeedFailure::PortClosed,
         _ => error
             .refusal_cause()
             .map_or(SeedFailure::Silent, SeedFailure::Refused),

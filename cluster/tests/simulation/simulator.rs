@@ -11,6 +11,7 @@ mod scenes;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
+use cluster::contact::SeedSurvey;
 use cluster::effective::specification;
 use cluster::engine::{
     Acks, Action, Commit, Draft, Engine, EngineConfig, EngineResponse, Event, FORGOTTEN, MEMBER,
@@ -245,6 +246,15 @@ impl Simulation {
         node.engine = Some(engine);
         let life = node.life;
         self.look_for_open_doors(number);
+
+        // The seeds are the nodes with which the cluster began.
+        let seeds = SeedSurvey {
+            found: (0..self.options.nodes).map(node_id).collect(),
+            all_resolved: true,
+            ..SeedSurvey::default()
+        };
+        self.give(number, Event::Seeds(seeds));
+
         let wait = self.rng.random_range(0..TICK);
         self.plan(wait, SimulatedEvent::Tick { node: number, life });
     }

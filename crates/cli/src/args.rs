@@ -700,7 +700,8 @@ pub enum ClusterCommand {
         location: NodeLocation,
     },
     /// Make a node that is cut off from its cluster serve the configuration that it has, which may
-    /// be outdated. Use this if the other nodes are gone for good.
+    /// be outdated. Use this if the other nodes are gone for good. On a new node, this starts a
+    /// cluster without the seeds that don't respond.
     Resume {
         #[command(flatten)]
         location: NodeLocation,

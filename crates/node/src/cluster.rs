@@ -104,6 +104,7 @@ impl ClusterIdentity {
             config.engine.gossip_interval = SLOW_GOSSIP_INTERVAL;
         }
         config.engine.seeds_complete = settings.cluster_seeds_complete;
+        config.engine.ephemeral = settings.cluster_ephemeral;
         let forget_after = settings.cluster_forget_after.0.as_millis() as u64;
         config.engine.remove_absent_after = (forget_after > 0).then_some(forget_after);
         let max_isolation = settings.cluster_max_isolation.0.as_millis() as u64;

@@ -527,13 +527,13 @@ settings! {
     /// reaches the others.
     cluster_advertise: Option<String> = "";
     /// Addresses of all nodes, such as `node-a:8005, node-b:8005`, or a DNS name that resolves to
-    /// them. Use the same value on all nodes. Without it, a new node starts its own cluster unless
-    /// another node connects within 2 seconds.
+    /// them. Use the same value on all nodes. Nodes without data only start a new cluster when all
+    /// seeds respond. Without seeds, a new node starts its own cluster unless another node connects
+    /// within 2 seconds.
     cluster_seeds: Vec<String> = "";
     /// Whether `cluster_seeds` lead to every running node, as a headless service of Kubernetes
-    /// does. A node without data then only starts a new cluster when all seeds respond. While they
-    /// do, members that aren't among them are removed within 15 seconds, unless
-    /// `cluster_forget_after` is 0.
+    /// does. While all seeds respond, members that aren't among them are then removed within 15
+    /// seconds, unless `cluster_forget_after` is 0.
     cluster_seeds_complete: bool = "off";
     /// A secret that all nodes share, instead of certificates: at least 32 random characters, or
     /// the path of a file that contains them. Anyone who has it can join the cluster. To replace
@@ -549,8 +549,8 @@ settings! {
     /// Turns off TLS between nodes, for testing on one machine. Only allowed on loopback addresses.
     cluster_insecure: bool = "off";
     /// Removes nodes from the cluster that have been unreachable for this long. They join again
-    /// when they return. Requires that a majority of the nodes is connected. Nodes whose address
-    /// another one has taken are removed within a minute. 0: never.
+    /// when they return. Requires that a majority of the nodes has outlasted them. They are removed
+    /// within a minute if another node replaces them, or leaves the cluster. 0: never.
     cluster_forget_after: TimeSpan = "1h";
     /// The longest time that the node serves without contact with a majority of the nodes, in
     /// seconds or with a unit. After that, it isn't ready and rejects requests and changes until it

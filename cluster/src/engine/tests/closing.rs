@@ -1,5 +1,7 @@
 //! When a node closes because its cluster may have gone on without it, and when it opens again.
 
+mod removal;
+
 use super::*;
 use crate::clock::Stamp;
 use crate::contact::{RefusalCause, SeedFailure};

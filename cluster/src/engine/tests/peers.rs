@@ -78,8 +78,7 @@ fn a_node_has_caught_up_when_it_has_all_writes_of_its_peers() {
     // the write arrives; what the peer writes afterwards doesn't matter
     let pushed = engine.handle(push(1, "1"), now(30));
     settle(&mut engine, pushed, now(30));
-    engine.handle(progress(1_900_000_000_000), now(40));
-    let done = engine.handle(Event::Tick, now(50));
+    let done = engine.handle(progress(1_900_000_000_000), now(40));
     assert_eq!(
         responses(&done),
         [(7, EngineResponse::Barrier { missing: vec![] })]

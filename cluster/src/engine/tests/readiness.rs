@@ -54,10 +54,13 @@ fn a_new_node_that_cannot_reach_its_seeds_is_not_ready_and_says_why() {
         response,
         [(1, EngineResponse::Rejected(Rejection::NotReady))]
     );
-    // a peer that is new, too
+    // A peer that is new too says nothing about the silent seeds.
     node.handle(Event::PeerUp(PEER), now(10_000_002));
     node.handle(state_of(&node, false, false), now(10_000_003));
     tick(&mut node, 10_000_004);
+    assert_eq!(node.unready(now(10_000_004)), Some(Unready::SeedsMissing));
+
+    node.handle(Event::Resume { ticket: 2 }, now(10_000_005));
     assert!(node.is_ready());
 }
 

@@ -1,6 +1,8 @@
 //! Saves the records of a cluster node in their wire format. They also contain deletions and
 //! entities that are not in effect.
 
+use std::time::UNIX_EPOCH;
+
 use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError};
 use troop_catalog::history::AppliedChange;
 
@@ -20,7 +22,7 @@ pub(super) const MEMORY: TableDefinition<&str, &[u8]> = TableDefinition::new("me
 const META: &str = "meta";
 /// Metadata: 1 if the file's former rows were converted to records.
 pub(super) const CLUSTERED: &str = "clustered";
-/// Metadata: the number of starts.
+/// Metadata: the number that identifies the last start.
 const GENERATION: &str = "generation";
 
 /// The key of a record: kind and ID.
@@ -132,9 +134,11 @@ impl EmbeddedStore {
         })
     }
 
-    /// A number that is greater than all previous ones.
+    /// A number that is greater than all previous ones. It follows the clock, so that a disk that
+    /// is restored from a snapshot doesn't repeat the numbers that were used after the snapshot.
     pub fn next_generation(&self) -> Result<u64, StoreError> {
-        let next = self.fact(GENERATION)? + 1;
+        let millis = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let next = millis.max(self.fact(GENERATION)? + 1);
         self.write(|database| {
             let write = begin_write(database)?;
             write.open_table(METADATA)?.insert(GENERATION, next)?;
@@ -280,12 +284,12 @@ mod tests {
                 &RecordHistory::default(),
             )
             .expect("a commit");
-        assert_eq!(store.next_generation().expect("a number"), 1);
+        let first = store.next_generation().expect("a number");
         store.become_clustered().expect("a commit");
         drop(store);
         let store = EmbeddedStore::open(directory.path()).expect("the store");
         assert_eq!(loaded(&store), (vec![b"b".to_vec()], vec![8]));
-        assert_eq!(store.next_generation().expect("a number"), 2);
+        assert!(store.next_generation().expect("a number") > first);
         assert!(matches!(
             store.not_clustered(),
             Err(StoreError::OfACluster { .. })
