@@ -137,6 +137,20 @@ impl LinkedCluster {
         }
     }
 
+    /// Disconnects two nodes from each other, and waits until both have noticed. Each still reaches
+    /// all others.
+    pub fn separate(&self, first: usize, second: usize) {
+        let Cluster { listens, nodes, .. } = &self.cluster;
+        self.links[first].block(listens[second].ip());
+        self.links[second].block(listens[first].ip());
+
+        for number in [first, second] {
+            wait_for("the other node counts as unreachable", || {
+                alive(&nodes[number]) == nodes.len() - 1
+            });
+        }
+    }
+
     /// Waits until both sides have noticed that a node is disconnected.
     pub fn until_noticed(&self, alone: usize) {
         let nodes = self.cluster.nodes.len();

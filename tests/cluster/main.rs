@@ -21,6 +21,7 @@ mod limits;
 mod link;
 mod members;
 mod names;
+mod one_server;
 mod plugin_entities;
 mod plugin_protection;
 mod postgres;

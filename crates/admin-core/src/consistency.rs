@@ -20,18 +20,18 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the change that a client wants to read.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Parses the client's headers, and waits until the node has the change that the client wants to
-/// read.
+/// Parses the client's headers, and waits until the node has the change that the request depends
+/// on. That is the same for all methods.
 pub async fn before(
     cluster: &Replication,
-    method: &Method,
+    _method: &Method,
     headers: &HeaderMap,
 ) -> Result<WriteConcern, AdminResponse> {
     let [min_stamp, wait] = ["x-config-min-stamp", "x-cluster-wait"].map(|name| {
         let value = headers.get(name);
         value.map(|value| value.to_str().unwrap_or_default().trim())
     });
-    if let Some(stamp) = min_stamp.filter(|_| matches!(*method, Method::GET | Method::HEAD)) {
+    if let Some(stamp) = min_stamp {
         let token: ConsistencyToken = stamp
             .parse()
             .map_err(|_| AdminResponse::message(400, "X-Config-Min-Stamp: not a valid stamp"))?;

@@ -10,9 +10,11 @@ use futures_util::FutureExt;
 use troop_admin_core::access::AdminUser;
 use troop_admin_core::access::admission::Admission;
 use troop_admin_core::audit::AuditedRequest;
+use troop_admin_core::body::DecodedBody;
 use troop_admin_core::changes::groups::COMMAND_HEADER;
 use troop_admin_core::client::{connection, header_text, is_local_request};
 use troop_admin_core::connections::AdminConnection;
+use troop_admin_core::query::QueryParams;
 use troop_admin_core::request::{AdminRequest, WriteOptions};
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{Endpoint, PathParams};
@@ -40,7 +42,6 @@ pub async fn api_response(
     let bytes = decode::read(request, payload, &context.options).await?;
     let _busy = connection(request).map(AdminConnection::busy);
     let body = decode::body(&admitted, &bytes).await?;
-    let is_json_as_form = decode::is_json_as_form(&body, &bytes);
     let audit_id = audited.map(|audited| {
         let (endpoint, table) = (admitted.endpoint, &service.table);
         (context.audit).add_body(audited, &body, bytes.len(), endpoint, table);
@@ -48,15 +49,68 @@ pub async fn api_response(
     });
 
     let concern = wait_for_peers(&admitted).await?;
+    let before = context.catalog.load_full();
+    let decoded = DecodedRequest {
+        admitted: &admitted,
+        bytes: &bytes,
+        audit_id,
+        concern,
+    };
+    let outcome = respond(&decoded, query, body, sender).await;
+    if !may_exist_on_peers(&admitted, &outcome) {
+        return outcome;
+    }
+
+    context.peers.catch_up().await?;
+    if Arc::ptr_eq(&before, &context.catalog.load()) {
+        return outcome;
+    }
+
+    tracing::debug!(path = %admitted.endpoint.pattern,
+        "repeating an Admin API request after catching up with the cluster");
+    let query = decode::query(&admitted)?;
+    let body = decode::body(&admitted, &bytes).await?;
+    respond(&decoded, query, body, sender).await
+}
+
+/// Whether the path names something that this node of a cluster hasn't found. Another node may have
+/// created it a moment ago. A request that ends like this has changed nothing.
+fn may_exist_on_peers(admitted: &AdmittedRequest<'_>, outcome: &AdminResult) -> bool {
+    let (Ok(response) | Err(response)) = outcome;
+    let peers = &admitted.service.context.peers;
+    response.status == 404
+        && !admitted.service.is_status_api
+        && peers.cluster().is_some_and(|cluster| cluster.is_ready())
+}
+
+/// The parts of a request that its handler doesn't consume.
+struct DecodedRequest<'a> {
+    admitted: &'a AdmittedRequest<'a>,
+    bytes: &'a web::Bytes,
+    audit_id: Option<Arc<str>>,
+    concern: WriteConcern,
+}
+
+/// Handles a request with the users and the configuration that the node has now.
+async fn respond(
+    decoded: &DecodedRequest<'_>,
+    query: QueryParams,
+    body: DecodedBody,
+    sender: &mut Option<Arc<AdminUser>>,
+) -> AdminResult {
+    let (admitted, bytes) = (decoded.admitted, decoded.bytes);
+    let (request, context) = (admitted.request, &admitted.service.context);
+    let is_json_as_form = decode::is_json_as_form(&body, bytes);
+
     let admission = Arc::new(admitted.admit_again(sender).await?);
     let catalog = match &admission.user {
         Some(user) => user.visible(&admission.catalog).await?,
         None => Arc::clone(&admission.catalog),
     };
 
-    decode::reject_misplaced_dry_run(&admitted, &body, &bytes)?;
-    let (is_dry_run, precondition) = decode::conditions(&admitted, &query)?;
-    let writing = Arc::new(write_options(&admitted, &admission, concern));
+    decode::reject_misplaced_dry_run(admitted, &body, bytes)?;
+    let (is_dry_run, precondition) = decode::conditions(admitted, &query)?;
+    let writing = Arc::new(write_options(admitted, &admission, decoded.concern));
     let call = AdminRequest {
         context: Arc::clone(context),
         catalog: catalog.clone(),
@@ -72,14 +126,14 @@ pub async fn api_response(
         query,
         body,
         precondition,
-        audit_id,
+        audit_id: decoded.audit_id.clone(),
         write_options: Arc::clone(&writing),
         headers: request.headers().clone(),
     };
 
-    let outcome = handle(&admitted, call, is_dry_run).await;
-    let outcome = outcome.map_err(|error| add_hint(&admitted, error, &catalog, is_json_as_form));
-    finish(&admitted, outcome, &admission.catalog, &writing)
+    let outcome = handle(admitted, call, is_dry_run).await;
+    let outcome = outcome.map_err(|error| add_hint(admitted, error, &catalog, is_json_as_form));
+    finish(admitted, outcome, &admission.catalog, &writing)
 }
 
 /// Waits for the changes of other nodes that the request depends on.

@@ -2,7 +2,7 @@
 //!
 //! A change is planned against the configuration in effect on this node and validated like in Kong.
 //! The cluster only accepts it if none of the affected records have changed since; otherwise it is
-//! planned again. For conditional changes, the live nodes must confirm this too.
+//! planned again. For edits and conditional changes, the live nodes must confirm this too.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,9 +28,9 @@ const MAX_ATTEMPTS: u32 = 20;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
-/// The pauses of conditional changes double up to this, so that they outlast the write of another
-/// node that has claimed the same version, or its claim if that node has crashed.
-const MAX_CONDITIONAL_DELAY: Duration = Duration::from_millis(500);
+/// The pauses double up to this, so that they outlast the write of another node that has claimed
+/// the same version, or its claim if that node has crashed.
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a plan cannot be written.
 pub(super) enum AttemptError {
@@ -73,10 +73,12 @@ impl Authority for Replication {
         let (mut caught_up, mut delay) = (false, RETRY_DELAY);
         for _ in 0..MAX_ATTEMPTS {
             let attempt = self.attempt(change.clone(), &origin, concern).await;
-            // the entity may exist, but not have arrived on this node yet
+            // Another node may have created the entity, or freed its name, a moment ago.
             let missing = match &attempt {
                 Ok((_, receipt)) => deletes && receipt.is_none(),
-                Err(AttemptError::Rejected(error)) => error.may_be_outdated(),
+                Err(AttemptError::Rejected(error)) => {
+                    error.may_be_outdated() || error.is_unique_violation()
+                }
                 Err(AttemptError::Conflict) => false,
             };
             if missing && !std::mem::replace(&mut caught_up, true) {
@@ -95,8 +97,8 @@ impl Authority for Replication {
                 Err(AttemptError::Rejected(error)) => return Err(error),
                 Err(AttemptError::Conflict) => tokio::time::sleep(delay).await,
             }
-            if change.conditional_entity().is_some() {
-                delay = MAX_CONDITIONAL_DELAY.min(delay * 2);
+            if claimed_entity(&change).is_some() {
+                delay = MAX_RETRY_DELAY.min(delay * 2);
             }
         }
         Err(WriteError::unavailable(
@@ -124,8 +126,7 @@ impl Replication {
         match behind.map_err(WriteError::unavailable)?.as_slice() {
             [] => Ok(()),
             nodes => Err(WriteError::unavailable(format!(
-                "cannot find the entity on this node, and {} other nodes may have changes that \
-                 have not arrived here yet; try again later",
+                "{} other nodes may have changes that have not arrived here yet; try again later",
                 nodes.len()
             ))),
         }
@@ -242,7 +243,7 @@ impl Replication {
     ) -> Result<(Written, Option<WriteReceipt>), AttemptError> {
         let catalog = self.configuration.catalog();
         let schemas = self.configuration.schemas().clone();
-        let conditional = change.conditional_entity();
+        let claimed = claimed_entity(&change);
         let planned = validate(
             Arc::clone(&catalog),
             self.configuration.schemas(),
@@ -261,8 +262,7 @@ impl Replication {
         Self::check_size(drafts.len()).map_err(AttemptError::Rejected)?;
         for draft in &mut drafts {
             draft.is_default = origin.is_default;
-            draft.claims_version =
-                conditional.is_some_and(|entity| *draft.key.kind == *entity.name);
+            draft.claims_version = claimed.is_some_and(|entity| *draft.key.kind == *entity.name);
         }
         let failed = |error| AttemptError::of(error, &plan.edits);
         self.delete_duplicates(&drafts).await.map_err(failed)?;
@@ -381,6 +381,22 @@ impl Replication {
             _ => {}
         }
         Ok(record.map_or(RecordVersion::NONE, |record| record.version))
+    }
+}
+
+/// The kind of row whose current version the live nodes must confirm. A record replaces the whole
+/// row, so an edit that started from an older version would undo the edits since. Clients' requests
+/// write sessions and tokens, and don't wait for this.
+fn claimed_entity(change: &Change) -> Option<&'static EntitySchema> {
+    match change {
+        Change::Update { entity, .. } | Change::Upsert { entity, .. } => {
+            entity.is_configuration().then_some(*entity)
+        }
+        Change::All(changes) => {
+            let edited = || changes.iter().find_map(claimed_entity);
+            change.conditional_entity().or_else(edited)
+        }
+        _ => change.conditional_entity(),
     }
 }
 

@@ -1,0 +1,115 @@
+//! Among connected nodes, the Admin API behaves like one server, without special headers.
+
+use std::sync::Barrier;
+
+use serde_json::json;
+use support::{Client, JSON, Response};
+
+use super::Cluster;
+use super::link::LinkedCluster;
+
+/// Starts three nodes. Returns the Admin APIs of two that only reach each other through the third,
+/// so that each is behind after a change on the other.
+fn separated() -> (LinkedCluster, Client, Client) {
+    let linked = LinkedCluster::start(3);
+    linked.separate(1, 2);
+    let [ahead, behind] = [1, 2].map(|number| linked.cluster.nodes[number].admin);
+    (linked, ahead, behind)
+}
+
+/// On a busy machine, a node may not respond in time, which the response then says.
+fn is_confirmed(response: &Response) -> bool {
+    let doubts = ["X-Cluster-Unconfirmed", "X-Cluster-Pending"];
+    doubts.iter().all(|name| response.header(name).is_none())
+}
+
+/// Runs numbered rounds until this many have returned true, because all nodes responded in time.
+fn confirmed_rounds(count: usize, round: impl Fn(usize) -> bool) {
+    let confirmed = (1..=10 * count).filter(|number| round(*number));
+    assert_eq!(confirmed.take(count).count(), count);
+}
+
+#[test]
+fn a_node_that_is_behind_finds_what_another_has_just_created() {
+    let (_linked, ahead, behind) = separated();
+    confirmed_rounds(4, |round| {
+        let name = format!("anna-{round}");
+        if !is_confirmed(&ahead.post("/consumers", json!({"username": name}))) {
+            return false;
+        }
+
+        if round % 2 == 0 {
+            behind.get(&format!("/consumers/{name}")).expect(200);
+        } else {
+            behind.add(&format!("/consumers/{name}/key-auth"), json!({}));
+        }
+        true
+    });
+    behind.get("/consumers/nobody").expect(404);
+}
+
+#[test]
+fn a_node_that_is_behind_does_not_undo_an_edit_of_another_field() {
+    let (linked, ahead, behind) = separated();
+    let plugin = json!({"name": "ip-restriction", "instance_name": "bans",
+        "config": {"deny": ["192.0.2.0"]}});
+    linked.cluster.nodes[0].admin.add("/plugins", plugin);
+
+    confirmed_rounds(3, |round| {
+        let deny = json!([format!("192.0.2.{round}")]);
+        let banned = ahead.patch("/plugins/bans", json!({"config": {"deny": deny}}));
+        let tagged = behind.patch("/plugins/bans", json!({"tags": [round.to_string()]}));
+        if !is_confirmed(&banned) || !is_confirmed(&tagged) {
+            return false;
+        }
+
+        assert_eq!(tagged.expect(200)["config"]["deny"], deny);
+        true
+    });
+}
+
+#[test]
+fn simultaneous_edits_of_different_fields_all_count() {
+    let cluster = Cluster::start(3);
+    let first = &cluster.nodes[0].admin;
+    first.add("/services", json!({"name": "s", "host": "h"}));
+    let fields = ["retries", "port", "read_timeout"];
+
+    confirmed_rounds(10, |round| {
+        let start = Barrier::new(fields.len());
+        let responses = std::thread::scope(|threads| {
+            let sending = [0, 1, 2].map(|number| {
+                let (admin, start) = (cluster.nodes[number].admin, &start);
+                threads.spawn(move || {
+                    start.wait();
+                    admin.patch("/services/s", json!({fields[number]: round}))
+                })
+            });
+            sending.map(|thread| thread.join().expect("a response"))
+        });
+        if !responses.iter().all(is_confirmed) {
+            return false;
+        }
+
+        let service = first.get("/services/s").expect(200);
+        for field in fields {
+            assert_eq!(service[field], round, "{service}");
+        }
+        true
+    });
+}
+
+#[test]
+fn a_change_waits_for_the_stamp_that_it_names() {
+    let linked = LinkedCluster::start(2);
+    linked.isolate(1);
+    let [first, second] = [0, 1].map(|number| linked.cluster.nodes[number].admin);
+    let written = first.post("/consumers", json!({"username": "anna"}));
+    let stamp = written.header("X-Config-Stamp").expect("a stamp");
+
+    let headers = [JSON[0], ("X-Config-Min-Stamp", stamp)];
+    let put = || second.send("PUT", "/consumers/ben", &headers, "{}");
+    put().expect(503);
+    linked.mend();
+    put().expect(200);
+}
