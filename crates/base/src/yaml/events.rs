@@ -2,13 +2,13 @@
 
 use saphyr_parser::{Event, Parser, StrInput};
 
+use super::Place;
 use super::libyaml::LibyamlParser;
-use super::{INVALID_CHARACTER, Place, UNKNOWN_ANCHOR};
 
 /// Why a parser rejects a text.
 #[derive(Debug)]
 pub struct SyntaxError {
-    /// In the words of libyaml, which Kong uses.
+    /// In the words of that parser.
     pub problem: String,
     /// The last valid element, if the parser has read further than the events that it returned.
     pub understood: Option<Place>,
@@ -56,16 +56,12 @@ impl<'a> Iterator for Events<'a> {
             AnyParser::Standard(parser) => match parser.next()? {
                 Ok((event, span)) => Ok((event, (span.start.line(), span.start.col() + 1))),
                 Err(error) => Err(SyntaxError {
-                    problem: libyaml_message(error.info()),
+                    problem: error.info().to_owned(),
                     understood: Some(last_understood(self.text, error.marker().index())),
                     stopped: Some((error.marker().line(), error.marker().col() + 1)),
                 }),
             },
-            AnyParser::Libyaml(parser) => parser.next_event().map_err(|problem| SyntaxError {
-                problem: problem.to_owned(),
-                understood: None,
-                stopped: None,
-            }),
+            AnyParser::Libyaml(parser) => parser.next_event(),
         };
 
         if matches!(next, Err(_) | Ok((Event::StreamEnd, _))) {
@@ -92,26 +88,4 @@ fn last_understood(text: &str, characters: usize) -> Place {
         }
     }
     place
-}
-
-/// The error message of libyaml, which Kong uses.
-fn libyaml_message(info: &str) -> String {
-    let bare = match info.split_once(", ") {
-        Some((context, problem)) if context.starts_with("while ") => problem,
-        _ => info,
-    };
-    match bare {
-        "expected ',' or ']'" => "did not find expected ',' or ']'",
-        "found unknown anchor" => UNKNOWN_ANCHOR,
-        "simple key expected" | "simple key expect ':'" => "could not find expected ':'",
-        other
-            if other.starts_with("tab")
-                || other.starts_with("unexpected character")
-                || other == "found a tab" =>
-        {
-            INVALID_CHARACTER
-        }
-        other => other,
-    }
-    .to_owned()
 }

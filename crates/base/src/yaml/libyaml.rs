@@ -9,10 +9,10 @@ use std::collections::HashMap;
 use std::io::Cursor;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use libyaml_safer::{Encoding, EventData, Parser, ScalarStyle as Style};
+use libyaml_safer::{Encoding, EventData, Mark, Parser, ScalarStyle as Style};
 use saphyr_parser::{Event, ScalarStyle, Tag};
 
-use super::{MAX_DEPTH, Place, TOO_DEEP, UNKNOWN_ANCHOR};
+use super::{MAX_DEPTH, Place, SyntaxError, TOO_DEEP, UNKNOWN_ANCHOR};
 
 /// What `!!` stands for in a tag such as `!!str`.
 const STANDARD_TAGS: &str = "tag:yaml.org,2002:";
@@ -47,15 +47,17 @@ impl LibyamlParser {
 
     /// Returns the next event, or libyaml's description of the problem. Don't call it again after
     /// an error.
-    pub fn next_event(&mut self) -> Result<(Event<'static>, Place), &'static str> {
+    pub fn next_event(&mut self) -> Result<(Event<'static>, Place), SyntaxError> {
         // The port also panics at a tag that a comma follows, as in `[!a, b]`.
         let parsed = catch_unwind(AssertUnwindSafe(|| self.parser.parse()))
-            .map_err(|_| "did not find expected whitespace or line break")?;
-        let parsed = parsed.map_err(|error| error.problem())?;
+            .map_err(|_| syntax_error("did not find expected whitespace or line break", None))?;
+        let parsed = parsed.map_err(|error| syntax_error(error.problem(), error.problem_mark()))?;
 
         let start = parsed.start_mark;
-        let place = (start.line as usize + 1, start.column as usize + 1);
-        Ok((self.convert(parsed.data)?, place))
+        match self.convert(parsed.data) {
+            Ok(event) => Ok((event, place_of(start))),
+            Err(problem) => Err(syntax_error(problem, Some(start))),
+        }
     }
 
     fn convert(&mut self, data: EventData) -> Result<Event<'static>, &'static str> {
@@ -111,6 +113,18 @@ impl LibyamlParser {
         let unused = self.anchors.len() + 1;
         anchor.map_or(0, |name| *self.anchors.entry(name).or_insert(unused))
     }
+}
+
+fn syntax_error(problem: &str, stopped: Option<Mark>) -> SyntaxError {
+    SyntaxError {
+        problem: problem.to_owned(),
+        understood: None,
+        stopped: stopped.map(place_of),
+    }
+}
+
+fn place_of(mark: Mark) -> Place {
+    (mark.line as usize + 1, mark.column as usize + 1)
 }
 
 fn scalar_style(style: Style) -> ScalarStyle {

@@ -7,6 +7,7 @@ mod events;
 mod libyaml;
 pub mod scalar;
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use saphyr_parser::{Event, ScalarStyle, Tag};
@@ -25,11 +26,8 @@ const MAX_COPIED: usize = 32 << 20;
 const MAX_WARNINGS: usize = 100;
 const SECOND_DOCUMENT: &str =
     "a second YAML document starts here and is not read; merge it into the first one";
-const INVALID_CHARACTER: &str = "found character that cannot start any token";
 const TOO_DEEP: &str = "the document is nested too deeply";
 const UNKNOWN_ANCHOR: &str = "invalid reference";
-/// Written by the parser, whose errors have no kinds.
-const MISPLACED_VALUE: &str = "mapping values are not allowed in this context";
 
 /// The parsed document and its warnings.
 pub struct LoadedYaml {
@@ -56,16 +54,7 @@ pub struct YamlError {
 impl YamlError {
     /// How to correct a common mistake.
     pub fn hint(&self) -> Option<&'static str> {
-        if self.cause.is_some() {
-            return self.cause;
-        }
-        Some(match self.problem.as_str() {
-            INVALID_CHARACTER => {
-                "indent with spaces, not tabs, and quote texts that begin with @ or `"
-            }
-            MISPLACED_VALUE => "check the indentation, and quote strings that contain ': '",
-            _ => return None,
-        })
+        self.cause
     }
 }
 
@@ -103,18 +92,31 @@ pub fn parse_with(
 
     // Only a mistake in the syntax is a reason to ask libyaml. The limits are the same for both.
     let (standard, stopped) = read(Events::standard(text));
-    let Some(stopped) = stopped else {
+    let Some((standard_line, _)) = stopped else {
         return standard;
     };
     let Some(events) = Events::libyaml(text) else {
         return standard;
     };
 
-    // If both reject the text, libyaml's error is the one to correct only if it has read further.
-    match read(events).0 {
-        Err(error) if (error.line, error.column) <= stopped => standard,
-        by_libyaml => by_libyaml,
-    }
+    let (by_libyaml, libyaml_stopped) = read(events);
+    let (standard, by_libyaml) = match (standard, by_libyaml) {
+        (Err(standard), Err(by_libyaml)) => (standard, by_libyaml),
+        (_, loaded) => return loaded,
+    };
+
+    // Both reject the text. A parser that stops earlier has met something that the other accepts.
+    let libyaml_line = libyaml_stopped.map_or(by_libyaml.line, |(line, _)| line);
+    Err(match libyaml_line.cmp(&standard_line) {
+        Ordering::Less => standard,
+        Ordering::Greater => by_libyaml,
+        // The message is libyaml's, as in Kong. The other parser knows better where a mistake such
+        // as an unclosed quote begins.
+        Ordering::Equal => YamlError {
+            found: standard.found,
+            ..by_libyaml
+        },
+    })
 }
 
 struct Reader<'a> {
@@ -123,7 +125,7 @@ struct Reader<'a> {
     plain: PlainScalars,
     /// The place of the last event.
     place: Place,
-    /// Where the parser for standard YAML has found a mistake in the syntax.
+    /// Where the parser has found a mistake in the syntax.
     stopped: Option<Place>,
     anchors: HashMap<usize, Value>,
     /// Memory added by aliases so far, in bytes.
@@ -178,7 +180,7 @@ impl<'a> Reader<'a> {
 
         YamlError {
             found: found.unwrap_or(first_line),
-            cause,
+            cause: cause.or_else(|| misplaced_character(self.text, error.stopped?)),
             ..self.error(error.problem)
         }
     }
@@ -407,6 +409,20 @@ fn pasted_mistake(text: &str, from: usize, to: usize) -> Option<(usize, &'static
     })
 }
 
+/// How to correct the character at which a parser has stopped, if it is a common mistake.
+fn misplaced_character(text: &str, (line, column): Place) -> Option<&'static str> {
+    let is_json = text.trim_start().starts_with('{');
+    let line = text.lines().nth(line.checked_sub(1)?)?;
+
+    match line.chars().nth(column.checked_sub(1)?)? {
+        '\t' | '@' | '`' => {
+            Some("indent with spaces, not tabs, and quote texts that begin with @ or `")
+        }
+        ':' if !is_json => Some("check the indentation, and quote strings that contain ': '"),
+        _ => None,
+    }
+}
+
 /// The line that is indented with a tab: the last one that was understood, or the next one with
 /// content.
 fn indented_with_tab(text: &str, understood: usize) -> Option<usize> {
@@ -484,6 +500,46 @@ mod tests {
             assert_eq!(value(text), paths, "{text:?}");
         }
         assert_eq!(value("a: \"one\ntwo\"\n"), json!({"a": "one two"}));
+    }
+
+    #[test]
+    fn what_only_the_standard_accepts_is_read() {
+        for (text, expected) in [
+            ("a: 1\n\t\nb: 2\n", json!({"a": 1, "b": 2})),
+            ("code: |\n  \treturn\n", json!({"code": "\treturn\n"})),
+            ("-\tGET\n", json!(["GET"])),
+            ("allow: [::1]\n", json!({"allow": ["::1"]})),
+            ("config: {limit:}\n", json!({"config": {"limit": null}})),
+        ] {
+            assert_eq!(value(text), expected, "{text:?}");
+
+            let mut by_libyaml = Events::libyaml(text).expect("it declares no tags");
+            assert!(by_libyaml.any(|event| event.is_err()), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_after_what_only_the_standard_accepts_is_the_one_reported() {
+        let error = parse("allow: [::1]\nb: 1\nc: @d\n", 10, 10)
+            .err()
+            .expect("an error");
+        assert_eq!(error.found, 3);
+        assert!(
+            error
+                .hint()
+                .is_some_and(|hint| hint.contains("begin with @"))
+        );
+    }
+
+    #[test]
+    fn an_unclosed_quote_is_found_on_its_line() {
+        let error = parse("a: 1\nb: \"one\n  two\n  c: \"three\"\n", 10, 10)
+            .err()
+            .expect("an error");
+        assert_eq!(
+            (error.found, &*error.problem),
+            (2, "did not find expected key")
+        );
     }
 
     /// Only libyaml accepts this line, so it reads all of a text that starts with it.
