@@ -38,8 +38,11 @@ const MAX_GOSSIP: usize = 64 * 1024;
 const BACKLOG: u32 = 1_024;
 
 /// Opens the listener. An unspecified address stands for IPv4 and IPv6, as far as they exist.
-pub(super) async fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+/// `[::ffff:0.0.0.0]` stands for all IPv4 addresses alone, as it does in Linux.
+pub(super) async fn bind(mut address: SocketAddr) -> std::io::Result<TcpListener> {
     if !address.ip().is_unspecified() {
+        // An IPv4-mapped address gets an IPv4 socket, so that it also works without IPv6.
+        address.set_ip(address.ip().to_canonical());
         return TcpListener::bind(address).await;
     }
 

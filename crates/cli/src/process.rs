@@ -9,9 +9,9 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use troop_admin_core::running_node::Readiness;
 use troop_model::listen::Listen;
-use troop_settings::Settings;
 use troop_settings::files::create_directory;
-use troop_settings::value::Database;
+use troop_settings::value::{Database, SettingValue};
+use troop_settings::{Listeners, Settings};
 
 use super::args::{NodeLocation, StartOptions};
 use super::privileges::as_owner;
@@ -200,7 +200,8 @@ fn listeners(configuration: &Value) -> Vec<Listen> {
                     .into_iter()
                     .flatten()
                     .filter_map(Value::as_str)
-                    .filter_map(Listen::parse),
+                    .filter_map(|entry| Listeners::read(name, entry).ok())
+                    .flat_map(|listeners| listeners.0),
             );
         }
     }

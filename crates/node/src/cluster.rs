@@ -1,6 +1,6 @@
 //! Cluster options from the settings.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ use crate::StartError;
 
 /// What all nodes send in handshakes and gossip, beside `cluster_name`. Version 0.1.0 requires it.
 const NAME: &str = "troop";
+/// The address with which the mesh listens on IPv4 alone. It takes `0.0.0.0` for both families.
+const ALL_IPV4_ADDRESSES: Ipv6Addr = Ipv4Addr::UNSPECIFIED.to_ipv6_mapped();
 /// In clusters with more nodes, each one gossips less often.
 const SMALL_CLUSTER: u32 = 16;
 /// Gossip interval in large clusters, in milliseconds.
@@ -75,13 +77,20 @@ impl ClusterIdentity {
             .first()
             .expect("the settings were checked: with cluster = on there is one")
             .address;
+        let is_ipv4_only = settings.cluster_listen.has_ipv4_only_flag();
+
         let advertise = match &settings.cluster_advertise {
             Some(address) => with_brackets(address),
             None if !listen.ip().is_unspecified() => listen.to_string(),
-            None => match own_address(&settings.cluster_seeds).await {
+            None => match own_address(&settings.cluster_seeds, is_ipv4_only).await {
                 Some(address) => SocketAddr::new(address, listen.port()).to_string(),
                 None => format!("{hostname}:{}", listen.port()),
             },
+        };
+
+        let listen = match is_ipv4_only && listen.ip().is_unspecified() {
+            true => SocketAddr::new(ALL_IPV4_ADDRESSES.into(), listen.port()),
+            false => listen,
         };
         let mesh = mesh::MeshConfig {
             node: NodeId(self.node.as_u128()),
@@ -121,13 +130,13 @@ fn with_brackets(address: &str) -> String {
     }
 }
 
-/// The address from which this node reaches the others.
-async fn own_address(seeds: &[String]) -> Option<IpAddr> {
+/// The address from which this node reaches the others, in a family on which it listens.
+async fn own_address(seeds: &[String], is_ipv4_only: bool) -> Option<IpAddr> {
     let seeds = seeds.iter().map(String::as_str).chain(ANYWHERE);
     // together, so that a node without DNS only waits once
     let lookups = join_all(seeds.map(|seed| timeout(LOOKUP_TIMEOUT, lookup_host(seed)))).await;
     let addresses = lookups.into_iter().flatten().flatten().flatten();
-    for address in addresses {
+    for address in addresses.filter(|address| address.is_ipv4() || !is_ipv4_only) {
         match source_address(address).await {
             // the seed is this node
             Ok(own) if own.is_loopback() => {}

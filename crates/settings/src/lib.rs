@@ -357,7 +357,7 @@ impl Settings {
             all.extend(console.map(|listen| ("admin_gui_listen", listen)));
         }
         if self.cluster {
-            // has no options; an IPv6 address also accepts IPv4 connections
+            // The cluster's `[::]` always accepts IPv4 connections too.
             all.extend(self.cluster_listen.iter().map(|listen| {
                 (
                     "cluster_listen",

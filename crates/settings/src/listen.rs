@@ -7,9 +7,20 @@ use troop_model::listen::{Listen, PortRange, address};
 
 use crate::value::{SettingKind, SettingValue, list};
 
+/// The flag that keeps `cluster_listen = 0.0.0.0:PORT` from also listening on IPv6. The other
+/// listeners don't need it, as `0.0.0.0` only stands for IPv4 there.
+const IPV4_ONLY: &str = "ipv4only";
+
 /// The addresses of a listener; empty if it is `off`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listeners(pub Vec<Listen>);
+
+impl Listeners {
+    /// Whether the entry of `cluster_listen` has the flag `ipv4only`.
+    pub fn has_ipv4_only_flag(&self) -> bool {
+        self.iter().any(|listen| has_ipv4_only_flag(&listen.text))
+    }
+}
 
 impl Deref for Listeners {
     type Target = Vec<Listen>;
@@ -59,7 +70,37 @@ impl SettingValue for Vec<IpAddr> {
     }
 }
 
+fn has_ipv4_only_flag(entry: &str) -> bool {
+    let mut flags = entry.split_whitespace().skip(1);
+    flags.any(|flag| flag == IPV4_ONLY)
+}
+
+/// Parses an entry that has the flag `ipv4only`. The flag is kept in the listener's text.
+fn ipv4_only_entry(name: &str, entry: &str) -> Result<Listen, String> {
+    if name != "cluster_listen" {
+        return Err(format!(
+            "{name}: invalid entry '{entry}'; remove {IPV4_ONLY}, because an IPv4 address in this \
+             setting never listens on IPv6"
+        ));
+    }
+
+    let other_words = Vec::from_iter(entry.split_whitespace().filter(|word| *word != IPV4_ONLY));
+    let mut listen = entry_of(name, &other_words.join(" "))?;
+    if listen.address.is_ipv6() {
+        return Err(format!(
+            "{name}: invalid entry '{entry}'; {IPV4_ONLY} needs an IPv4 address, such as 0.0.0.0"
+        ));
+    }
+
+    listen.text = format!("{} {IPV4_ONLY}", listen.text);
+    Ok(listen)
+}
+
 fn entry_of(name: &str, entry: &str) -> Result<Listen, String> {
+    if has_ipv4_only_flag(entry) {
+        return ipv4_only_entry(name, entry);
+    }
+
     let is_stream = name == "stream_listen";
     let listen = Listen::parse(entry)
         .or_else(|| with_host_name(entry))
@@ -111,6 +152,7 @@ fn form(name: &str, entry: &str) -> String {
         {
             "separate addresses with commas".to_owned()
         }
+        _ if name == "cluster_listen" => format!("the option after the address is {IPV4_ONLY}"),
         _ => format!(
             "the options after the address are ssl, {}, proxy_protocol, deferred, bind, \
              reuseport, backlog=N, ipv6only=on|off and so_keepalive=on|off",

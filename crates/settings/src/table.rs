@@ -520,7 +520,7 @@ settings! {
     /// A running cluster can get its first name one node at a time.
     cluster_name: Option<String> = "";
     /// Address and port for connections from other nodes. Both `0.0.0.0` and `[::]` stand for all
-    /// IPv4 and IPv6 addresses of the host.
+    /// IPv4 and IPv6 addresses of the host. For IPv4 alone, write `0.0.0.0:8005 ipv4only`.
     cluster_listen: Listeners = "0.0.0.0:8005";
     /// Address at which other nodes can reach this one, such as `node-a:8005`. Unset:
     /// `cluster_listen`, or if that is `0.0.0.0` or `[::]`, the address from which this node
