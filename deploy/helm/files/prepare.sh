@@ -84,6 +84,11 @@ hand_over_to_autoscaler() {
     deployment=$(request GET "$workloads/deployments/$deployment_name")
     ready=$(field "$deployment" status readyReplicas)
     replicas=$(field "$stateful_set" spec replicas)
+    if [ -n "$ready" ]; then
+        echo "WARNING: autoscaling.minReplicas and autoscaling.maxReplicas now count all pods, including the $replicas with a volume." \
+            "If they only counted the Deployment's pods, raise both by $replicas to keep your capacity."
+    fi
+
     replicas=$((replicas + ${ready:-0}))
     replicas=$((replicas < maximum ? replicas : maximum))
     echo "{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: '$name'}, spec: {replicas: $replicas}}" |

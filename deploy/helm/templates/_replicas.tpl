@@ -58,6 +58,20 @@ that has had it gets its current number, plus the pods of the Deployment that it
 {{- end -}}
 
 {{/*
+The total numbers of pods between which the release has scaled so far, as YAML with `min` and `max`. It is empty unless the autoscaler
+still scales the Deployment, in which case its limits don't include the pods of the StatefulSet.
+*/}}
+{{- define "kong.previousCapacity" -}}
+{{- $namespace := include "kong.namespace" . -}}
+{{- $autoscaler := lookup "autoscaling/v2" "HorizontalPodAutoscaler" $namespace (include "kong.fullname" .) -}}
+{{- if eq (dig "spec" "scaleTargetRef" "kind" "" $autoscaler) "Deployment" -}}
+{{- $withVolume := lookup "apps/v1" "StatefulSet" $namespace .Release.Name | dig "spec" "replicas" 0 -}}
+min: {{ add $withVolume $autoscaler.spec.minReplicas }}
+max: {{ add $withVolume $autoscaler.spec.maxReplicas }}
+{{- end -}}
+{{- end -}}
+
+{{/*
 The service leads to all pods that have an address. A pod that waits for its volume has none, so the names of pods keep an empty one
 from starting a second cluster meanwhile. At most three, so that scaling above that restarts nothing.
 */}}
