@@ -19,6 +19,7 @@ routes:
       mode: listener
       server:
         tag: tools
+        read_unlisted_resources: false
         # The bridge starts a program for each session, which can take several seconds.
         timeout: 60000
         session: {client: {secrets: ["{vault://env/mcp-secret}"]}}

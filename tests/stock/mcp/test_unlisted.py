@@ -5,6 +5,7 @@ import json
 import pytest
 from harness import wait_for
 from routes import NewRoute, only_for
+from sdks import CallFailed, Connect
 from wire import LEGACY, MODERN, ScriptedServer, WireClient, answer, tool
 
 LINK = "report://7"
@@ -95,3 +96,62 @@ def test_a_name_that_two_apps_have_reaches_neither(route: NewRoute, scripted: Sc
     for _ in range(2):
         route([scripted.port]).behind(listener)
     assert answer(WireClient(listener.url).initialize().call("search"))["error"]["message"] == "Unknown tool: search"
+
+
+def test_a_listener_can_keep_to_lists_and_templates(route: NewRoute, scripted: ScriptedServer, connect: Connect, sdk: str) -> None:
+    scripted.results["resources/list"] = lambda _: {"resources": [{"name": "first", "uri": "report://1"}]}
+    scripted.results["resources/templates/list"] = lambda _: {"resourceTemplates": [{"name": "user", "uriTemplate": "users://{id}"}]}
+    scripted.results["resources/read"] = lambda params: {"contents": [{"uri": params["uri"], "text": "a"}]}
+    listener = route().listener({"read_unlisted_resources": False})
+    route([scripted.port]).behind(listener)
+    client = connect(sdk, listener.url)
+
+    with pytest.raises(CallFailed, match="Resource not found"):
+        client.send("read_resource", uri=LINK)
+    assert scripted.calls("resources/read") == []
+    for uri in ("report://1", "users://2"):
+        assert client.send("read_resource", uri=uri)["contents"][0]["uri"] == uri
+
+    listener.change(server={"read_unlisted_resources": True})
+    assert client.send("read_resource", uri=LINK)["contents"][0]["uri"] == LINK
+
+
+def test_a_template_opens_no_unlisted_resource_of_another_server(route: NewRoute, scripted: ScriptedServer, second: ScriptedServer) -> None:
+    listener = route().listener({"timeout": 60_000, "read_unlisted_resources": False})
+    for server in (scripted, second):
+        route([server.port]).behind(listener)
+    scripted.results["resources/templates/list"] = lambda _: {"resourceTemplates": [{"name": "a", "uriTemplate": "report://{id}"}]}
+    scripted.results["resources/read"] = lambda _: NOT_FOUND
+    serve_link(second)
+
+    WireClient(listener.url).initialize().send("resources/read", uri=LINK)
+    assert (len(scripted.calls("resources/read")), second.calls("resources/read")) == (1, [])
+
+
+@pytest.mark.parametrize("contents", [[], "no {such} report", {}])
+def test_a_result_without_contents_is_not_the_resource(route: NewRoute, scripted: ScriptedServer, contents: object) -> None:
+    listener = route().listener()
+    route([scripted.port]).behind(listener)
+    scripted.results["resources/list"] = lambda _: {"resources": []}
+    scripted.results["resources/templates/list"] = lambda _: {"resourceTemplates": []}
+    scripted.results["resources/read"] = lambda _: {"contents": contents}
+
+    response = answer(WireClient(listener.url).initialize().send("resources/read", uri=LINK))
+    assert response["error"]["message"] == "Resource not found"
+
+
+@pytest.mark.parametrize(
+    ("meta", "is_app"),
+    [
+        ({"ui/resourceUri": "ui://notes/app.html"}, True),
+        ({"openai/outputTemplate": "ui://notes/app.html"}, True),
+        ({"ui:order": ["text"]}, False),
+        ({"scopes": ["ui:read"]}, False),
+    ],
+)
+def test_only_a_page_makes_a_tool_an_app(route: NewRoute, scripted: ScriptedServer, meta: dict, is_app: bool) -> None:
+    scripted.tools.append(tool("show", _meta=meta))
+    listener = route().listener()
+    route([scripted.port]).behind(listener)
+
+    assert ("result" in answer(WireClient(listener.url).initialize().call("search"))) == is_app

@@ -241,6 +241,10 @@ pub struct ServerConfig {
     /// Leaves out the service's name before those of tools and prompts.
     #[field(optional, default = false)]
     pub preserve_upstream_tool_names: bool,
+    /// Whether a `listener` asks its servers for resources that match none of their lists or
+    /// templates, as links from tools and the pages of MCP Apps may need. Unset: it does.
+    #[field(extension)]
+    pub read_unlisted_resources: Option<bool>,
     /// The versions of the protocol that clients can use. Unset: all.
     #[field(len_min(1), elements(|version| version.one_of(VERSIONS)))]
     pub allowed_versions: Option<Vec<String>>,

@@ -141,6 +141,11 @@ pub fn unused_options(config: &Config) -> impl Iterator<Item = &'static str> {
             mode == ProxyMode::Listener,
         ),
         (
+            "server.read_unlisted_resources",
+            server.read_unlisted_resources.is_some(),
+            mode == ProxyMode::Listener,
+        ),
+        (
             "server.timeout",
             server.timeout != f64::from(DEFAULT_TIMEOUT),
             !is_passthrough || fetches_for_pins,

@@ -152,7 +152,8 @@
 //! turn, so several may see its URI. It only asks those whose ACLs allow the URI and that have a
 //! tool for the caller, first those that list the URI's scheme. Such a resource can have 8 MiB.
 //! It does the same if a URI only matches a template, and that server begins its response by saying
-//! that it has no such resource.
+//! that it has no such resource. The listener can't tell whether a tool has really linked to a URI.
+//! With `server.read_unlisted_resources: false`, it only reads what a list or a template covers.
 //!
 //! While a server fails, its names don't pass to another server that has them too: requests for
 //! them fail. For that, the node must have seen the name or template in the server's list, or the

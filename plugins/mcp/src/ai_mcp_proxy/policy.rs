@@ -157,6 +157,12 @@ impl Policy {
         !self.resources.is_empty() || self.default_acls[Primitive::Resources as usize].is_some()
     }
 
+    /// Whether an ACL restricts the resources that no rule names.
+    pub fn guards_unnamed_resources(&self) -> bool {
+        let default = self.default_acls[Primitive::Resources as usize].as_ref();
+        default.is_some_and(|acl| *acl != AccessList::default())
+    }
+
     /// The rules for a tool or prompt, if an ACL has its name.
     pub fn rules_with_own_acl(&self, primitive: Primitive, name: &str) -> Option<Rules<'_>> {
         let name = match primitive {

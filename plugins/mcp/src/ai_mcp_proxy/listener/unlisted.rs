@@ -26,7 +26,7 @@ use crate::ai_mcp_proxy::handles::Handles;
 use crate::ai_mcp_proxy::rights::Caller;
 use crate::kit::error::{INVALID_PARAMS, RESOURCE_NOT_FOUND, RpcResult};
 use crate::kit::events::BodyFormat;
-use crate::kit::json::{field, quoted};
+use crate::kit::json::{elements, field, unquoted};
 use crate::kit::list::{ListEntry, ListKind, Primitive};
 use crate::kit::message::ClientMessage;
 
@@ -110,6 +110,11 @@ impl<'a> Visit<'a> {
         caller: &Caller,
         state: &mut CallState,
     ) -> RpcResult<Option<ListenerAnswer>> {
+        if self.policy.config.server.read_unlisted_resources == Some(false) {
+            tracing::debug!("not asking MCP servers for a URI, as read_unlisted_resources is off");
+            return Ok(None);
+        }
+
         let mut last_failure = None;
         for source in self.possible_origins(uri, caller).await {
             let mut handles = Handles::new(self.x);
@@ -164,7 +169,7 @@ impl<'a> Visit<'a> {
     /// rarely see the URI: one whose tool names it as its app, then those that list its scheme.
     async fn possible_origins(&self, uri: &str, caller: &Caller) -> Vec<&'a Arc<Source>> {
         let tool_lists = self.all_lists(ListKind::Tools, Freshness::ForNames).await;
-        let (quoted_uri, scheme) = (quoted(uri), uri.split(':').next());
+        let scheme = uri.split(':').next();
 
         let mut origins = Vec::new();
         for (source, list) in self.sources.iter().zip(&tool_lists) {
@@ -179,7 +184,7 @@ impl<'a> Visit<'a> {
 
             let names_uri = tools
                 .clone()
-                .any(|(tool, _)| tool.text.contains(&quoted_uri));
+                .any(|(tool, _)| app_pages(tool).iter().any(|page| page == uri));
             let lists_scheme = [ListKind::Resources, ListKind::Templates]
                 .into_iter()
                 .filter_map(|kind| self.last_list(source, kind))
@@ -214,8 +219,7 @@ impl<'a> Visit<'a> {
         self.finish_read(source, state).await;
 
         let (result, editor) = read?;
-        let asks_for_input = field(&result, "resultType") == r#""input_required""#;
-        if !field(&result, "contents").contains('{') && !asks_for_input {
+        if !has_resource(&result) {
             return Ok(None);
         }
 
@@ -235,7 +239,30 @@ impl<'a> Visit<'a> {
     }
 }
 
-/// Whether a tool names a page that shows its results. Such pages have the scheme `ui`.
+/// Whether the result of a read shows that the server has the resource: it has contents, or asks
+/// the client for input first.
+fn has_resource(result: &str) -> bool {
+    let (contents, result_type) = (field(result, "contents"), field(result, "resultType"));
+    let has_contents = elements(&contents, 1).is_ok_and(|first| !first.is_empty());
+    has_contents || unquoted(&result_type).as_deref() == Some("input_required")
+}
+
+/// The URIs of the pages that show a tool's results. They can be in the field of MCP Apps, in its
+/// earlier form, and in the field of OpenAI's Apps SDK.
+fn app_pages(tool: &ListEntry) -> Vec<String> {
+    let meta = field(&tool.text, "_meta");
+    let ui = field(&meta, "ui");
+    let pages = [
+        field(&ui, "resourceUri"),
+        field(&meta, "ui/resourceUri"),
+        field(&meta, "openai/outputTemplate"),
+    ];
+
+    let uris = pages.iter().filter_map(|page| unquoted(page));
+    uris.map(String::from).collect()
+}
+
+/// Whether a tool has an app. The pages of apps have the scheme `ui`.
 fn has_app(tool: &ListEntry) -> bool {
-    field(&tool.text, "_meta").contains("\"ui:")
+    app_pages(tool).iter().any(|page| page.starts_with("ui:"))
 }
