@@ -114,6 +114,10 @@
 //! configured prices. To forbid them, remove them with
 //! [request-transformer](request-transformer.md).
 //!
+//! `allow_other_models: true` passes on the fields that name more models, if the provider has the
+//! client's format. Clients can then use any model of your account in them, and `max_tokens`
+//! doesn't limit what they set there. Budgets count these tokens for `model.name`, at its prices.
+//!
 //! Configured options such as `temperature` replace those of clients, except while a model of
 //! Anthropic thinks, as it would reject them.
 //!
@@ -170,7 +174,7 @@
 //! | 404 | No model of the route serves the endpoint |
 //! | 413 | The body is larger than `max_request_body_size` |
 //! | 415 | The body is compressed, or in a charset such as UTF-7 or UTF-16 |
-//! | 426 | The request opens a WebSocket, and the route has a budget or doesn't use `preserve` |
+//! | 426 | The request opens a WebSocket without `preserve`, or a budget doesn't allow it |
 //! | 502, 504 | The provider's response is missing, incomplete or late |
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use troop_kit::limits::needs;
 use troop_kit::redis_options::RedisOptions;
 
 use super::policy::{Policy, policies};
+use crate::kit::llm::budgets::UncountedWork;
 use crate::kit::llm::config::PROVIDERS;
 use crate::kit::llm::tokens::UsageUnit;
 use crate::kit::llm::{FORMATS, check_client_format};
@@ -54,6 +55,10 @@ pub struct Config {
     /// What the limits in `llm_providers` count.
     #[field(default = "total_tokens", one_of(STRATEGIES))]
     pub tokens_count_strategy: String,
+    /// The [kinds of requests](#requests-that-cannot-be-counted) to allow although their tokens
+    /// can't be counted. Unset: all of them are rejected.
+    #[field(extension)]
+    pub allow_uncounted: Option<Vec<UncountedWork>>,
     /// Omits the headers with the limit and what is left of it.
     #[field(optional, default = false)]
     pub hide_client_headers: bool,

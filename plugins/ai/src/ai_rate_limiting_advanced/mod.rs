@@ -58,8 +58,20 @@
 //! the AI transformers count too. See
 //! [what happens if nodes fail](../cluster.md#rate-limits-across-nodes).
 //!
-//! WebSockets, batches and `background: true` can't be counted, and are rejected. With `preserve`,
-//! other work that goes on after the response, such as fine-tuning, only counts as its reservation.
+//! # Requests that cannot be counted
+//! With batches, `background: true` and WebSockets, the model runs after the provider has
+//! responded, so Troop doesn't see the usage. Such requests are rejected, unless `allow_uncounted`
+//! has `batches`, `background` or `websockets`. Batches and WebSockets also need the `route_type`
+//! `preserve`.
+//!
+//! An allowed batch or background request counts like any other, which usually means its
+//! reservation. A WebSocket counts nothing, and its model isn't read. A budget that is used up
+//! rejects all three, but doesn't end what has started. So these clients can spend far more than
+//! their budget, and summaries of access list it as partial. To allow this only for clients that
+//! you trust, set the option in a plugin for their consumer or consumer group.
+//!
+//! With `preserve`, other work that goes on after the response, such as fine-tuning, is always
+//! allowed, and only counts as its reservation.
 //!
 //! # Policies
 //! All policies whose conditions match apply. Their requests share a budget, unless conditions have
@@ -100,7 +112,7 @@
 //!
 //! | Status | Reason |
 //! |---|---|
-//! | 400 | The request starts a batch, or has `background: true` |
+//! | 400 | The request starts a batch, or has `background: true`, and that isn't allowed |
 //! | 429 | A budget has too little left. `Retry-After` says when to try again. |
 //!
 //! If that is more than a minute away, the message says so too, and `X-Should-Retry: false` makes
@@ -133,7 +145,9 @@ use troop_plugin::{
 use troop_runtime::services::counters::Period;
 use uuid::Uuid;
 
-use crate::kit::llm::budgets::{ClientBudgets, ExceededLimit, RequestBudgets, TokenLimit};
+use crate::kit::llm::budgets::{
+    ClientBudgets, ExceededLimit, RequestBudgets, TokenLimit, UncountedWork,
+};
 use crate::kit::llm::errors;
 use crate::kit::llm::tokens::UsageUnit;
 use config::{Config, PolicyLimit};
@@ -328,6 +342,10 @@ impl ClientBudgets for MatchedPolicies {
             }
         }
         found
+    }
+
+    fn allowed_uncounted(&self) -> &[UncountedWork] {
+        self.0.config.allow_uncounted.as_deref().unwrap_or_default()
     }
 
     fn reject(&self, exceeded: ExceededLimit<'_>) -> Reply {

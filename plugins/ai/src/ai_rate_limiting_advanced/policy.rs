@@ -21,6 +21,8 @@ pub struct Policy {
     pub conditions: Vec<PolicyCondition>,
     pub limits: Vec<PolicyLimit>,
     pub is_sliding: bool,
+    /// Whether clients may send requests whose tokens can't be counted, and so avoid the limits.
+    allows_uncounted: bool,
 }
 
 pub struct PolicyCondition {
@@ -62,6 +64,11 @@ pub enum Coverage {
 
 /// The policies of a configuration, or what is wrong with them.
 pub fn policies(config: &Config) -> Result<Vec<Policy>, String> {
+    let allows_uncounted = config
+        .allow_uncounted
+        .as_ref()
+        .is_some_and(|kinds| !kinds.is_empty());
+
     let mut all = Vec::new();
     for (at, policy) in config.policies.iter().flatten().enumerate() {
         let conditions = policy.conditions.as_deref().unwrap_or_default();
@@ -78,6 +85,7 @@ pub fn policies(config: &Config) -> Result<Vec<Policy>, String> {
                 .collect::<Result<_, _>>()?,
             limits: policy.limits.clone(),
             is_sliding: policy.window_type.as_deref() != Some("fixed"),
+            allows_uncounted,
         });
     }
     for provider in config.llm_providers.iter().flatten() {
@@ -103,6 +111,7 @@ pub fn policies(config: &Config) -> Result<Vec<Policy>, String> {
             conditions: vec![named, PolicyCondition::of_identifier(config)],
             limits: limits.collect(),
             is_sliding: config.window_type.as_deref() != Some("fixed"),
+            allows_uncounted,
         });
     }
     Ok(all)
@@ -165,7 +174,12 @@ impl Policy {
                 _ => Coverage::Sometimes,
             }
         });
-        of_conditions.min().unwrap_or(Coverage::Always)
+
+        let at_best = match self.allows_uncounted {
+            true => Coverage::Sometimes,
+            false => Coverage::Always,
+        };
+        of_conditions.fold(at_best, Coverage::min)
     }
 
     pub fn condition(&self, subject: &MatchSubject) -> Option<&PolicyCondition> {

@@ -4,6 +4,8 @@
 use std::rc::Rc;
 use std::time::SystemTime;
 
+use schema::{Field, FieldType};
+use serde::Deserialize;
 use troop_http::Headers;
 use troop_kit::limits::budget::{Budget, BudgetBalance, ReservedCost};
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
@@ -96,12 +98,31 @@ pub struct ExceededLimit<'a> {
     pub provider: &'a str,
 }
 
+/// A kind of request whose tokens no budget can count, because the model runs after the provider
+/// has responded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UncountedWork {
+    Batches,
+    Background,
+    Websockets,
+}
+
+impl FieldType for UncountedWork {
+    fn field() -> Field {
+        String::field().one_of(&["batches", "background", "websockets"])
+    }
+}
+
 /// The limits of one client.
 pub trait ClientBudgets {
     /// Those that apply to a model, each with the name of its counter.
     fn limits(&self, provider: &str, model: &str) -> Vec<(&TokenLimit, String)>;
 
     fn reject(&self, exceeded: ExceededLimit<'_>) -> Reply;
+
+    /// The kinds of requests that the client may send although their tokens can't be counted.
+    fn allowed_uncounted(&self) -> &[UncountedWork];
 }
 
 /// In `x.shared`, if the request has budgets.
@@ -110,6 +131,24 @@ pub struct RequestBudgets {
     pub client: Option<Rc<dyn ClientBudgets>>,
     /// What was left after the last reservation.
     pub headers: Headers,
+}
+
+impl RequestBudgets {
+    /// Whether the budgets of a request reject this kind of work.
+    pub fn forbid(x: &Exchange, work: UncountedWork) -> bool {
+        let budgets = x.find_shared::<Self>();
+        let Some(client) = budgets.and_then(|budgets| budgets.client.as_ref()) else {
+            return false;
+        };
+
+        let is_allowed = client.allowed_uncounted().contains(&work);
+        tracing::debug!(
+            ?work,
+            is_allowed,
+            "the budget can't count the tokens of this request"
+        );
+        !is_allowed
+    }
 }
 
 /// What a call has reserved. Dropping it returns all of it, unless the request was sent: then the

@@ -54,6 +54,8 @@ pub struct ModelRequest {
     pub several_answers: Option<&'static str>,
     /// Whether the provider responds before the model has run, and so without the usage.
     pub is_background: bool,
+    /// Whether it is the handshake of a WebSocket, whose messages aren't read.
+    pub opens_websocket: bool,
     /// The number of prompts after the first one. Each gets its own answers.
     pub more_prompts: u64,
     /// Whether other targets may have written its history.

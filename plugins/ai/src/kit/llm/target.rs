@@ -5,12 +5,13 @@ use troop_http::query;
 use troop_json::{JsonFields, ParsingMemory, nested_tree_size};
 use troop_kit::llm_usage::{LlmTask, LlmUsage};
 use troop_plugin::exchange::host_with_port;
-use troop_plugin::{Env, Reply};
+use troop_plugin::{Env, Exchange, Reply};
 use troop_runtime::aws::signature;
 use troop_runtime::services::http::HttpClient;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::budgets::{RequestBudgets, UncountedWork};
 use super::config::LlmLoggingConfig;
 use super::conversation::AccountHash;
 use super::convert::ApiFormat;
@@ -144,9 +145,6 @@ impl ModelTarget {
     ) -> Result<ProviderRequest, Reply> {
         let name = self.model_name(request)?;
         let target = self.path_and_query(name, request, client_target);
-        if request.has_budget {
-            require_usage_in_response(request, &target)?;
-        }
 
         let runs_model = !only_counts_tokens(&target);
         let headers = self.model.headers().into_iter();
@@ -430,9 +428,13 @@ impl ModelTarget {
 }
 
 /// Rejects a request whose model only runs after the provider has responded, as no budget could
-/// count its tokens. `target` is the provider's path and query.
-fn require_usage_in_response(request: &ModelRequest, target: &str) -> Result<(), Reply> {
-    if request.is_background {
+/// count its tokens, unless the budgets allow that. `target` is the provider's path and query.
+pub fn require_usage_in_response(
+    x: &Exchange,
+    request: &ModelRequest,
+    target: &str,
+) -> Result<(), Reply> {
+    if request.is_background && RequestBudgets::forbid(x, UncountedWork::Background) {
         return Err(errors::invalid_field(
             "background",
             "must be false, as a budget can't count the tokens of such a response",
@@ -442,7 +444,8 @@ fn require_usage_in_response(request: &ModelRequest, target: &str) -> Result<(),
     // Requests that list batches have the same paths, but no body.
     let has_body = request.body.as_ref().is_some_and(|body| !body.is_empty());
     let path = query::decode(path_of(target).trim_end_matches('/'));
-    if has_body && BATCH_PATHS.iter().any(|end| path.ends_with(end)) {
+    let starts_batch = has_body && BATCH_PATHS.iter().any(|end| path.ends_with(end));
+    if starts_batch && RequestBudgets::forbid(x, UncountedWork::Batches) {
         return Err(super::rejection(
             400,
             "batches are not allowed, as a budget can't count their tokens",

@@ -19,7 +19,7 @@ use crate::kit::llm::budgets::ReservedTokens;
 use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::endpoint::{ModelOperation, OnlyEmbeddings, is_for_embeddings};
 use crate::kit::llm::request::ModelRequest;
-use crate::kit::llm::target::{ModelTarget, ProviderRequest, path_of};
+use crate::kit::llm::target::{ModelTarget, ProviderRequest, path_of, require_usage_in_response};
 use crate::kit::llm::{errors, rejection};
 
 pub struct ModelAttempts {
@@ -93,6 +93,9 @@ impl ModelAttempts {
         let request = target
             .prepare(&self.request, &self.client_target, needs_usage)
             .await?;
+        if self.request.has_budget {
+            require_usage_in_response(x, &self.request, &request.target)?;
+        }
 
         let embeds = match target.preserves {
             true => is_for_embeddings(path_of(&request.target)),
@@ -103,7 +106,7 @@ impl ModelAttempts {
         }
 
         let is_free = self.request.endpoint.operation == ModelOperation::CountTokens;
-        let reserved = match needs_usage && !is_free {
+        let reserved = match (needs_usage && !is_free) || self.request.opens_websocket {
             true => ReservedTokens::reserve(x, &target.model, &request).await?,
             false => ReservedTokens::default(),
         };

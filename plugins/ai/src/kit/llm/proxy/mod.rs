@@ -29,7 +29,7 @@ use troop_kit::cloud_functions;
 use troop_kit::form::{self, FormKind};
 use troop_plugin::{Exchange, PhaseResult, Phases, Reply};
 
-use super::budgets::RequestBudgets;
+use super::budgets::{RequestBudgets, UncountedWork};
 use super::conversation::{self, AccountHash, Conversations};
 use super::convert::ApiFormat;
 use super::endpoint::{ModelLookup, ModelOperation, is_from_anthropic_client};
@@ -71,6 +71,10 @@ pub struct ClientOptions {
     /// More headers of clients that providers get, such as `anthropic-beta`.
     #[field(extension, comma_separated)]
     allowed_client_headers: Option<Vec<HeaderName>>,
+    /// Lets clients name more models than `model.name`, in fields such as `fallbacks`. Unset: such
+    /// requests are rejected.
+    #[field(extension)]
+    allow_other_models: Option<bool>,
 }
 
 pub struct ModelProxy {
@@ -113,7 +117,7 @@ impl ModelProxy {
             .headers
             .get_str("upgrade")
             .is_some_and(|to| to.eq_ignore_ascii_case("websocket"));
-        if is_upgrade && (!preserves || x.find_shared::<RequestBudgets>().is_some()) {
+        if is_upgrade && (!preserves || RequestBudgets::forbid(x, UncountedWork::Websockets)) {
             // The tokens in a WebSocket can't be counted. After this status, Codex uses HTTP.
             return Err(rejection(426, "this route doesn't support WebSockets"));
         }
@@ -132,6 +136,12 @@ impl ModelProxy {
             false => self.read(x).await?,
         };
         read.request.has_budget = x.find_shared::<RequestBudgets>().is_some();
+        if is_upgrade {
+            // The handshake reserves a token, so that a budget that is used up rejects it.
+            read.request.opens_websocket = true;
+            read.request.estimated_prompt = read.request.estimated_prompt.max(1);
+        }
+
         let mut targets = self.candidates(&read.request)?;
         read.request.is_balanced = targets.len() > 1;
         if read.has_thread && !self.keeps_threads(&targets) {
@@ -213,6 +223,11 @@ impl ModelProxy {
         };
         let mut request = ModelRequest::new(body, fields.tree);
         request.endpoint = endpoint;
+        if self.options.allow_other_models == Some(true)
+            && let Some(path) = request.other_model.take()
+        {
+            tracing::debug!(path, "allowing a field that names another model");
+        }
 
         let can_stream =
             endpoint.operation == ModelOperation::Generate && format != ApiFormat::Embeddings;
