@@ -42,6 +42,7 @@ fn nodes_that_listen_on_all_addresses_find_each_other_over_ipv6() {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn nodes_can_listen_and_find_each_other_on_ipv4_alone() {
     run_in_namespaces(|| {
         let prepared =
