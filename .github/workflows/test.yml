@@ -5,12 +5,19 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+  # A scheduled run has the long trials instead of the other tests.
+  schedule:
+    - cron: "17 3 * * *"
 
 permissions:
   contents: read
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        arguments: ${{ fromJSON(github.event_name == 'schedule' && '["long"]' || '["only rust", "only stock", "only browser"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
@@ -27,4 +34,4 @@ jobs:
       - run: rustup component add clippy rustfmt
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.arguments }}

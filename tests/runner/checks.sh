@@ -19,15 +19,18 @@ check_shell() {
     bash -n release
     # Scripts that are older than this check and don't pass it are left out.
     files run test .ci/run '*.sh' ':!deploy/aws/node.sh' ':!tests/compose/run.sh' ':!tests/guide/guide.sh' | xargs shellcheck
-    actionlint
 }
+
+check_workflows() { actionlint; }
 
 check_python() {
     ruff check --quiet --no-cache --config .config/ruff.toml
-    mypy --strict --cache-dir /dev/null loadtest/growth.py tests/runner/report.py tests/conformance/recordings.py \
-        tests/upgrade/record/rust_paths.py
-    python3 -m unittest discover --quiet --start-directory tests/runner
+    mypy --strict --cache-dir /dev/null loadtest/growth.py tests/conformance/recordings.py \
+        tests/runner/{report,rust_tests,test_runners}.py
+    python3 -m unittest --quiet tests/runner/test_report.py
 }
+
+check_runners() { python3 -m unittest --quiet tests/runner/test_runners.py; }
 
 check_go() {
     local folder
@@ -49,6 +52,7 @@ check_lua() {
 
 check_scripts() {
     check_shell
+    check_workflows
     check_python
     check_go
     check_lua

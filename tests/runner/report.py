@@ -3,11 +3,13 @@
 Usage: report.py FOLDER SECONDS
 
 The folder has the file `steps` of steps.sh, and a JUnit file for each suite. SUITE.retry.xml holds a
-second attempt. `ignored` lists Rust tests that weren't run.
+second attempt. Each line of `left-out` has a remedy, a tab, and what couldn't run without it.
 """
 
 import os
+import re
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
@@ -15,9 +17,19 @@ from xml.etree import ElementTree
 
 # The exit status of a step that can't run on this machine.
 CANNOT_RUN: int = 77
-# The only steps that CI may skip. Any other step or test that is skipped there fails the run.
-OPTIONAL_IN_CI: frozenset[str] = frozenset({"Docker engine", "advisory database"})
+# The only steps that CI may skip, with their remedies. Any other step or test that is skipped there fails the run.
+OPTIONAL_IN_CI: dict[str, str] = {
+    "Docker engine": "start a Docker engine with Compose",
+    "advisory database": "allow access to RustSec's database",
+}
 SLOWEST_SHOWN: int = 20
+# How many names are listed for one remedy.
+LEFT_OUT_SHOWN: int = 15
+
+# Runners copy the output of tests into their files, and not all of them escape what XML 1.0 forbids. Node.js keeps
+# control characters, such as the colors in Playwright's errors, and text that looks like a reference to one.
+FORBIDDEN_CHARACTER: re.Pattern[str] = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+CHARACTER_REFERENCE: re.Pattern[str] = re.compile("&#(?:x([0-9a-fA-F]+)|([0-9]+));")
 
 
 class Outcome(Enum):
@@ -33,6 +45,16 @@ class Result:
     outcome: Outcome
     seconds: float = 0
     cpu_seconds: float = 0
+    # For what was skipped, this says what the user has to do to run it.
+    remedy: str | None = None
+
+
+def read_or_fail(read: Callable[[Path], list[Result]], file: Path) -> list[Result]:
+    """Returns the results in a file. A file that can't be read may hide failures, so it counts as one."""
+    try:
+        return read(file)
+    except (OSError, ValueError, ElementTree.ParseError) as error:
+        return [Result(f"{file.name} can't be read: {error}", Outcome.FAILED)]
 
 
 def read_steps(file: Path) -> list[Result]:
@@ -40,13 +62,29 @@ def read_steps(file: Path) -> list[Result]:
     for line in file.read_text().splitlines():
         status, wall, user, system, name = line.split(maxsplit=4)
         outcome = {0: Outcome.PASSED, CANNOT_RUN: Outcome.SKIPPED}.get(int(status), Outcome.FAILED)
-        steps.append(Result(name, outcome, float(wall), float(user) + float(system)))
+        steps.append(Result(name, outcome, float(wall), float(user) + float(system), OPTIONAL_IN_CI.get(name)))
     return steps
 
 
-def read_junit(file: Path, suite: str) -> list[Result]:
+def read_left_out(file: Path) -> list[Result]:
+    lines = [line.split("\t") for line in file.read_text().splitlines()] if file.exists() else []
+    return [Result(name, Outcome.SKIPPED, remedy=remedy) for remedy, name in lines]
+
+
+def replace_forbidden_reference(reference: re.Match[str]) -> str:
+    code = int(reference[1], 16) if reference[1] else int(reference[2])
+    return "?" if code > sys.maxunicode or FORBIDDEN_CHARACTER.match(chr(code)) else reference[0]
+
+
+def read_junit(file: Path) -> list[Result]:
+    suite = file.stem.removesuffix(".retry")
+    text = FORBIDDEN_CHARACTER.sub("?", file.read_text(encoding="utf-8", errors="replace"))
+    text = CHARACTER_REFERENCE.sub(replace_forbidden_reference, text)
+    # Node.js doesn't escape the end of a CDATA section either. None of the runners writes such sections.
+    text = text.replace("]]>", "]]&gt;")
+
     tests = []
-    for test in ElementTree.parse(file).iter("testcase"):
+    for test in ElementTree.fromstring(text).iter("testcase"):
         tags = {child.tag for child in test}
         if tags & {"failure", "error"}:
             outcome = Outcome.FAILED
@@ -62,29 +100,40 @@ def read_junit(file: Path, suite: str) -> list[Result]:
 
 def read_suite(file: Path) -> list[Result]:
     """Returns the tests of a suite. A test that has failed counts with the result of its second attempt."""
-    tests = read_junit(file, file.stem)
+    tests = read_junit(file)
     retry = file.with_suffix(".retry.xml")
     if not retry.exists():
         return tests
 
     # A failed set-up has another name than the tests that it has kept from running, so names may be missing.
-    # If the second attempt as a whole has failed, so has its step.
-    second = {test.name: test for test in read_junit(retry, file.stem)}
+    # Those only count as passed if the second attempt as a whole has passed.
+    second = {test.name: test for test in read_or_fail(read_junit, retry)}
+    has_passed = bool(second) and all(test.outcome is not Outcome.FAILED for test in second.values())
     for test in tests:
         again = second.pop(test.name, None)
-        if test.outcome is Outcome.FAILED:
+        if test.outcome is Outcome.FAILED and (again or has_passed):
             test.outcome = Outcome.RETRIED if again is None or again.outcome is Outcome.PASSED else again.outcome
     return tests + list(second.values())
 
 
 def read_tests(folder: Path) -> list[Result]:
     suites = [file for file in sorted(folder.glob("*.xml")) if not file.name.endswith(".retry.xml")]
-    tests = [test for file in suites for test in read_suite(file)]
+    return [test for file in suites for test in read_or_fail(read_suite, file)]
 
-    ignored = folder / "ignored"
-    if ignored.exists():
-        tests += [Result(f"rust: {name} (needs root)", Outcome.SKIPPED) for name in ignored.read_text().splitlines()]
-    return tests
+
+def print_left_out(results: list[Result]) -> None:
+    names_by_remedy: dict[str, list[str]] = {}
+    for result in results:
+        if result.outcome is Outcome.SKIPPED and result.remedy:
+            names_by_remedy.setdefault(result.remedy, []).append(result.name)
+
+    for remedy, names in names_by_remedy.items():
+        print(f"!! LEFT OUT. To run these, {remedy}:")
+        # Whole steps and suites come before single tests.
+        for name in sorted(names, key=lambda name: name.startswith("rust: "))[:LEFT_OUT_SHOWN]:
+            print(f"     {name}")
+        if len(names) > LEFT_OUT_SHOWN:
+            print(f"     and {len(names) - LEFT_OUT_SHOWN} more")
 
 
 def print_times(steps: list[Result], tests: list[Result], seconds: int) -> None:
@@ -101,12 +150,14 @@ def print_times(steps: list[Result], tests: list[Result], seconds: int) -> None:
 
 def main() -> int:
     folder, seconds = Path(sys.argv[1]), int(sys.argv[2])
-    steps, tests = read_steps(folder / "steps"), read_tests(folder)
+    steps, tests = read_or_fail(read_steps, folder / "steps"), read_tests(folder)
     print_times(steps, tests, seconds)
 
-    results = steps + tests
+    results = steps + tests + read_or_fail(read_left_out, folder / "left-out")
+    print_left_out(results)
     for result in results:
-        if result.outcome is not Outcome.PASSED:
+        is_left_out = result.outcome is Outcome.SKIPPED and result.remedy
+        if result.outcome is not Outcome.PASSED and not is_left_out:
             print(f"!! {result.outcome.value}: {result.name}")
 
     skipped = [result.name for result in results if result.outcome is Outcome.SKIPPED]

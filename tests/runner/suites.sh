@@ -7,6 +7,8 @@ shopt -s inherit_errexit
 self=$(realpath "$0")
 cd "$(dirname "$self")/../.."
 : "${RESULTS:?is set by ./test}"
+. tests/runner/left-out.sh
+. tests/tools/lists.sh
 
 # Runs a command of Cargo that only prints warnings and errors, and fails if it prints anything.
 # Cargo repeats the warnings of crates that it doesn't compile again.
@@ -26,6 +28,7 @@ build_program() {
 build_tests() {
     local program
     without_warnings test --no-run "$@"
+    ! is_left_out "lints of Rust" clippy || return 0
 
     cargo test --no-run --quiet --message-format json "$@" | jq -r 'select(.profile.test).executable' | while read -r program; do
         [[ -e $program.linted && ! $program -nt $program.linted ]] || rm "$program"
@@ -33,25 +36,11 @@ build_tests() {
     without_warnings test --no-run "$@"
 }
 
-# rust NAME SELECTION...
+# rust NAME OPTION...: the options are those of rust_tests.py.
 rust() {
-    local status=0 junit=target/nextest/default/junit.xml ignored=all
-
-    # Nodes inside the process of a test get the same authorities as those of tests/support/command.rs.
-    # Cargo can't download anything with them.
+    # Nextest reads the manifests of all dependencies, and can't download them with the authorities of the tests.
     cargo fetch --locked --quiet --target host-tuple
-    export SSL_CERT_FILE=$PWD/tests/support/ssl/system-authority.crt SSL_CERT_DIR=
-
-    # A test may only be ignored because it needs root.
-    if [ "$(id -u)" != 0 ]; then
-        ignored=default
-        cargo nextest list --cargo-quiet --run-ignored only --message-format oneline "${@:2}" >> "$RESULTS/ignored"
-    fi
-
-    rm -f "$junit"
-    cargo nextest run --cargo-quiet --run-ignored "$ignored" "${@:2}" || status=$?
-    cp "$junit" "$RESULTS/$1.xml"
-    return "$status"
+    python3 tests/runner/rust_tests.py "$RESULTS/$1.xml" "${@:2}"
 }
 
 # twice_at_most SUITE FUNCTION ARGUMENT
@@ -59,6 +48,9 @@ rust() {
 # a test that only passes without its neighbours has not passed.
 twice_at_most() {
     local output
+    # If the runner writes no results, the report names this empty file.
+    touch "$RESULTS/$1.xml"
+
     if output=$("${@:2}" "$RESULTS/$1.xml" 2>&1); then
         echo "$1 passed"
     else
@@ -69,7 +61,7 @@ twice_at_most() {
 }
 
 run_stock_area() { tests/stock/run.sh "$1" --junit-xml "$2"; }
-stock_area() { twice_at_most "stock-$1" run_stock_area "$1"; }
+stock_area() { is_left_out "tests/stock/$1" "$(stock_needs "$1")" || twice_at_most "stock-$1" run_stock_area "$1"; }
 
 # The largest areas start first, so that none of them runs alone at the end.
 stock() {

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Says what the tests need from the system, and fails if any of it is missing. Changes nothing.
+# Says what the tests use of the system, and fails if they can't run on it at all. Changes nothing.
 set -euo pipefail
 missing=0
 
-# need WHAT HOW_TO_GET_IT COMMAND...: the command succeeds if the system has it.
-need() {
+# require WHAT HOW_TO_GET_IT COMMAND...: the command succeeds if the system has it.
+require() {
     if "${@:3}" > /dev/null 2>&1; then
         echo "  found    $1"
     else
@@ -13,19 +13,35 @@ need() {
     fi
 }
 
-has_rust() { cargo --version && cargo fmt --version && clippy-driver --version && rustdoc --version; }
+# optional WHAT NEED...
+optional() {
+    local remedy
+    remedy=$(tests/tools/needs.sh "${@:2}")
+    if [ -z "$remedy" ]; then
+        echo "  found    $1"
+    else
+        echo "  lacking  $1, so some tests are left out: $remedy"
+    fi
+}
+
+has_compiler() { type make && cc -E - <<< '#include <stdio.h>'; }
 has_plain_path() { [[ $PWD${CARGO_TARGET_DIR-} != *[[:space:]]* ]]; }
 has_debian() { type apt-get dpkg-deb && [ -f /usr/share/keyrings/debian-archive-keyring.gpg ]; }
 
-echo "The tests need this from the system. They install the rest under ${CARGO_TARGET_DIR:-target}/tools, without root."
-need "Rust with clippy and rustfmt" "see https://rustup.rs" has_rust
-need "a C compiler and Debian's build tools" "apt-get install build-essential" type cc make strip dpkg-shlibdeps
-need "Git and the usual commands" "apt-get install git hostname mount procps util-linux" \
-    type git hostname mount pgrep flock nsenter setpriv setsid unshare
-need "apt with Debian's keys" "use Debian, or on Ubuntu apt-get install debian-archive-keyring and set DEBIAN_MIRROR" has_debian
-need "a clone whose path has no spaces" "move it, as the installed scripts contain their paths" has_plain_path
-need "micromamba" "see https://mamba.readthedocs.io" type micromamba
-need "user namespaces" "on Ubuntu, sysctl kernel.apparmor_restrict_unprivileged_userns=0; for a container, --privileged" \
-    unshare --map-root-user --net --pid --fork --mount-proc true
+echo "The tests use this from the system. They install the rest under ${CARGO_TARGET_DIR:-target}/tools, without root."
+require Rust "see https://rustup.rs" cargo --version
+require "a C compiler and make" "apt-get install gcc libc6-dev make" has_compiler
+require "apt with Debian's keys" "use Debian, or on Ubuntu apt-get install debian-archive-keyring and set DEBIAN_MIRROR" has_debian
+require "a clone whose path has no spaces" "move it, as the installed scripts contain their paths" has_plain_path
 
-[ "$missing" = 0 ]
+if [ "$missing" != 0 ]; then
+    echo "./test can't run here. On any Linux with Rust and a C compiler, ./run works, and so does"
+    echo "'cargo test --workspace', which runs the tests that need no other program."
+    exit 1
+fi
+
+optional "clippy and rustfmt" clippy rustfmt
+optional Git git
+optional "Debian's tools for packages" dpkg-dev
+optional "conda-forge's programs, through micromamba" all-tools
+optional "user namespaces" namespaces

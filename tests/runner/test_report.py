@@ -37,11 +37,11 @@ class Report(unittest.TestCase):
         self.expect(report({"rust.xml": junit(a="", b="failure", c="error")}), 1, "2 passed, 2 failed, 0 skipped")
 
     def test_what_cannot_run_is_counted_as_skipped(self):
-        files = {"steps": "77 1 1 0 packages\n", "stock.xml": junit(a="skipped"), "ignored": "owners\n"}
+        files = {"steps": "77 1 1 0 packages\n", "stock.xml": junit(a="skipped"), "left-out": "be root\towners\n"}
         self.expect(report(files), 0, "!! SKIPPED: packages", "!! SKIPPED: stock: c a", "0 passed, 0 failed, 3 skipped")
 
     def test_ci_fails_for_each_kind_of_skip(self):
-        for files in {"steps": "77 1 1 0 packages\n"}, {"stock.xml": junit(a="skipped")}, {"ignored": "owners\n"}:
+        for files in {"steps": "77 1 1 0 packages\n"}, {"stock.xml": junit(a="skipped")}, {"left-out": "be root\towners\n"}:
             self.expect(report(files, ci="true"), 1)
 
     def test_ci_may_skip_the_listed_steps_but_not_fail_them(self):
@@ -57,3 +57,18 @@ class Report(unittest.TestCase):
     def test_a_retry_that_fails_or_is_skipped_is_no_pass(self):
         self.expect(report({"stock.xml": junit(a="failure"), "stock.retry.xml": junit(a="failure")}), 1)
         self.expect(report({"stock.xml": junit(a="failure"), "stock.retry.xml": junit(a="skipped")}, ci="true"), 1)
+
+    def test_what_is_left_out_is_listed_under_its_remedy(self) -> None:
+        files = {"left-out": "be root\trust: owners\n" * 20 + "be root\tpackages\n"}
+        self.expect(report(files), 0, "!! LEFT OUT. To run these, be root:", "     packages", "     and 6 more")
+
+    def test_an_unreadable_file_is_a_named_failure(self) -> None:
+        readable = {"stock.xml": junit(a="failure"), "stock.retry.xml": junit(a="")}
+        for name, text in ("steps", "0 1"), ("left-out", "be ro"), ("stock.xml", ""), ("stock.retry.xml", "<testsuite><test"):
+            status, output = report(readable | {name: text})
+            self.assertEqual(status, 1)
+            self.assertIn(f"!! FAILED: {name} can't be read", output)
+
+    def test_a_retry_without_results_is_no_pass(self) -> None:
+        for retry in "", junit():
+            self.expect(report({"stock.xml": junit(a="failure"), "stock.retry.xml": retry}), 1, "!! FAILED: stock: c a")

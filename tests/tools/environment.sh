@@ -6,7 +6,7 @@ export TOOLS=$target/tools
 export TROOP=${TROOP:-$target/debug/troop}
 
 # rustup only changes the PATH of new shells.
-PATH=$TOOLS/bin:$TOOLS/python/bin:$TOOLS/conda/bin:$PATH:${CARGO_HOME:-${HOME-}/.cargo}/bin
+PATH=$TOOLS/bin:$TOOLS/python/bin:$TOOLS/conda/bin:$TOOLS/substitutes:$PATH:${CARGO_HOME:-${HOME-}/.cargo}/bin
 export CHROMIUM=${CHROMIUM:-$TOOLS/bin/chromium-headless-shell}
 
 # The files of Debian's packages, as they would be below /.

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # Installs the tools, servers and clients of the tests into target/tools, as any user. Starts nothing.
 # What is already installed from the same list or lock file stays as it is.
-#   tests/tools/install.sh [conda | debian | python | npm | model | gateway_api | h2spec]...
+#   tests/tools/install.sh           installs all that can be installed on this machine
+#   tests/tools/install.sh NEED...   only installs what meets these needs, which needs.sh lists
+#   tests/tools/install.sh conda     only installs the programs of conda.txt
 set -euo pipefail
 shopt -s inherit_errexit nullglob
 cd "$(dirname "$0")/../.."
@@ -31,6 +33,8 @@ require_lock() { is_locked "$@" || fail "$1 is missing or outdated: run tests/to
 
 create_conda_environment() {
     local channel settings explicit=$TOOLS/downloads/explicit.txt
+    type micromamba > /dev/null 2>&1 || fail "the programs from conda-forge need micromamba: install it, or run ./test without them"
+
     # The lock file has no address in it, so that a mirror in micromamba's settings is used.
     channel=$(CONDA_CHANNELS=conda-forge micromamba info --json | sed -n 's|^ *"\(.*/conda-forge\)/noarch",\?$|\1|p' | head -n 1)
     [ -n "$channel" ] || fail "micromamba doesn't know the address of conda-forge"
@@ -43,35 +47,55 @@ create_conda_environment() {
     HOME=$TOOLS/downloads micromamba create --yes --no-pyc --prefix "$TOOLS/conda" --file "$explicit" > /dev/null
 }
 
-# wrap PROGRAM WRAPPER: puts a script on PATH under the name of the program, which starts it through the wrapper.
-wrap() {
-    rm -f "$TOOLS/bin/${1##*/}"
-    printf '#!/bin/sh\nexec %s "$@"\n' "${2@Q} ${1@Q}" > "$TOOLS/bin/${1##*/}"
-    chmod +x "$TOOLS/bin/${1##*/}"
+# put_on_path FOLDER PROGRAM: links the program into the folder, or writes a script there that starts it through its wrapper.
+put_on_path() {
+    local wrapper entry=$1/${2##*/}
+    case ${2##*/} in
+        initdb | pgbouncer | postgres) wrapper=$PWD/tests/tools/without-root.sh ;;
+        chromium-headless-shell | openssl | rpmbuild) wrapper=$PWD/tests/tools/with-own-files.sh ;;
+        *) ln -sf "$2" "$entry"; return ;;
+    esac
+
+    rm -f "$entry"
+    printf '#!/bin/sh\nexec %s "$@"\n' "${wrapper@Q} ${2@Q}" > "$entry"
+    chmod +x "$entry"
 }
 
 install_conda() {
-    local program
     require_lock "$conda_lock" tests/tools/conda.txt
     once "$TOOLS/conda" "$conda_lock" -- create_conda_environment
-    for program in initdb postgres; do
-        wrap "$TOOLS/conda/bin/$program" "$PWD/tests/tools/without-root.sh"
-    done
+    put_on_path "$TOOLS/bin" "$TOOLS/conda/bin/initdb"
+    put_on_path "$TOOLS/bin" "$TOOLS/conda/bin/postgres"
 }
 
-install_debian() {
-    local release programs program
-    once "$TOOLS/debian" tests/tools/debian.{txt,sh} -- tests/tools/debian.sh "$TOOLS/debian" "$TOOLS/downloads/debian"
-
-    while read -r release _ programs; do
-        for program in $programs; do
-            ln -sf "$TOOLS/debian/$release/$program" "$TOOLS/bin"
+# link_debian LIST FOLDER: puts the unpacked programs of a list into a folder that is on PATH.
+link_debian() {
+    local line pattern program
+    while read -r -a line; do
+        grep --quiet --line-regexp "${line[0]}" "$TOOLS/debian/names" || continue
+        for pattern in "${line[@]:3}"; do
+            for program in "$TOOLS/debian/${line[1]}"/$pattern; do
+                put_on_path "$2" "$program"
+            done
         done
-    done < <(grep -v '^#' tests/tools/debian.txt)
-    wrap "$(readlink "$TOOLS/bin/pgbouncer")" "$PWD/tests/tools/without-root.sh"
-    for program in chromium-headless-shell rpmbuild; do
-        wrap "$(readlink "$TOOLS/bin/$program")" "$PWD/tests/tools/with-own-files.sh"
-    done
+    done < <(grep -v '^#' "$1")
+}
+
+# install_debian NEED...: unpacks the packages for those of the needs that Debian has to meet.
+install_debian() {
+    local names lists=(tests/tools/debian.txt)
+    if ! has_conda; then
+        lists+=(tests/tools/substitutes.txt)
+        # These may be left from an installation of conda-forge's PostgreSQL.
+        rm -f "$TOOLS"/bin/{initdb,postgres}
+    fi
+    mapfile -t names < <(names_in "${lists[@]}" | grep --line-regexp --fixed-strings "${@/#/--regexp=}")
+    [ ${#names[@]} != 0 ] || return 0
+
+    once "$TOOLS/debian" tests/tools/{debian.sh,debian.txt,substitutes.txt} -- mkdir "$TOOLS/debian"
+    tests/tools/debian.sh "$TOOLS/debian" "$TOOLS/downloads/debian" "${names[@]}"
+    link_debian tests/tools/debian.txt "$TOOLS/bin"
+    link_debian tests/tools/substitutes.txt "$TOOLS/substitutes"
 }
 
 create_python_environment() {
@@ -79,12 +103,25 @@ create_python_environment() {
     uv pip sync --quiet --require-hashes --python "$1/bin/python" "$2"
 }
 
+create_python_environment_without_conda() {
+    local wheels=("$DEBIAN"/usr/share/python-wheels/pip-*.whl)
+    "$DEBIAN/usr/bin/python3" -m venv --without-pip "$1"
+    "$1/bin/python" "${wheels[0]}/pip" install --quiet --no-cache-dir --no-compile --no-deps --require-hashes --requirement "$2"
+}
+
+# install_python [PREFIX]: installs the Python environments whose folders start with the prefix.
 install_python() {
     local folder lock lists
     while read -r folder lock lists; do
+        [[ $folder == "${1-}"* ]] || continue
         # shellcheck disable=SC2086 # a list of paths without spaces
         require_lock "$lock" $lists
-        once "$TOOLS/$folder" "$lock" "$conda_lock" -- create_python_environment "$TOOLS/$folder" "$lock"
+
+        if has_conda; then
+            once "$TOOLS/$folder" "$lock" "$conda_lock" -- create_python_environment "$TOOLS/$folder" "$lock"
+        else
+            once "$TOOLS/$folder" "$lock" -- create_python_environment_without_conda "$TOOLS/$folder" "$lock"
+        fi
     done < <(python_environments)
 }
 
@@ -138,13 +175,61 @@ install_h2spec() {
     ln -sf "$TOOLS/h2spec/h2spec" "$TOOLS/bin"
 }
 
-[ $# != 0 ] || set -- conda debian python npm model gateway_api h2spec
-mkdir -p "$TOOLS/bin"
+install_all_tools() {
+    local names
+    mapfile -t names < <(names_in tests/tools/debian.txt)
+
+    install_conda
+    install_debian "${names[@]}"
+    install_python
+    install_npm
+    install_model
+    install_gateway_api
+    install_h2spec
+}
+
+install_all_without_conda() {
+    local names area
+    # Only tests that also need conda-forge use these three.
+    mapfile -t names < <(names_in tests/tools/{debian,substitutes}.txt | grep -Evx 'chromium|nghttp|pgbouncer')
+
+    install_debian "${names[@]}"
+    install_python python
+    for area in tests/stock/[a-z]*/; do
+        [[ $(stock_needs "$(basename "$area")") == *all-tools* ]] || install_python "${area#tests/}"
+    done
+}
+
+install_needs() {
+    local need
+    # This comes first, because it decides whether Debian's substitutes are needed.
+    for need in "$@"; do
+        if has_conda || is_from_conda "$need" || [ "$need" = conda ]; then
+            install_conda
+            break
+        fi
+    done
+
+    install_debian runner "$@"
+    for need in "$@"; do
+        case $need in
+            all-tools) install_all_tools ;;
+            node) install_npm ;;
+            python) install_python python ;;
+        esac
+    done
+}
+
+mkdir -p "$TOOLS"/{bin,substitutes}
 exec 9> "$TOOLS/lock"
 flock 9
 
 mkdir -p "$TOOLS/downloads"
-for part in "$@"; do
-    "install_$part"
-done
+if [ $# != 0 ]; then
+    install_needs "$@"
+elif [ -z "$(tests/tools/needs.sh all-tools)" ]; then
+    install_all_tools
+else
+    install_all_without_conda
+fi
 rm -rf "$TOOLS/downloads"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Says which lock files exist and whether they fit their lists. install.sh and lock.sh read this file.
+# Says what the lists of tools contain, and whether the lock files fit them. The other scripts read this file.
 
 # shellcheck disable=SC2034 # for the scripts that read this file
 conda_lock=tests/tools/conda-$(uname -m).lock
@@ -25,3 +25,22 @@ lock_header() {
 
 # is_locked LOCK_FILE LIST...
 is_locked() { [ -f "$1" ] && [ "$(head -n 1 "$1")" = "$(lock_header "${@:2}")" ]; }
+
+# names_in LIST...: prints the names under which tests need the Debian packages of these lists.
+names_in() { grep --no-filename --only-matching '^[^# ]*' "$@" | sort -u; }
+
+has_conda() { [ -f "$TOOLS/conda/.installed" ]; }
+
+# Whether only conda-forge can meet this need. `all-tools` stands for all that install.sh installs.
+is_from_conda() { [[ $1 =~ ^(all-tools|helm|node|prometheus|valgrind)$ ]]; }
+
+# Prints what an area of tests/stock needs beside its Python packages.
+stock_needs() {
+    case $1 in
+        dns) echo dnsmasq ;;
+        lua) echo namespaces nginx openssl penlight redis tinyproxy ;;
+        openid) echo redis ;;
+        streams) echo curl dnsmasq haproxy openssl postgres redis ;;
+        *) echo all-tools namespaces ;;
+    esac
+}

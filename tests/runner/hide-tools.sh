@@ -1,0 +1,11 @@
+#!/bin/sh
+# Starts a Rust test for rust_tests.py. A test that isn't marked as ignored only finds the programs that every Linux
+# with Rust has. So if it lacks its mark, it fails here as it would under a plain `cargo test` on another machine.
+case " $* " in
+    *" --ignored "*) ;;
+    *)
+        PATH=$BASIC_PROGRAMS
+        unset CHROMIUM DEBIAN LDAP_MODULES LDAP_SCHEMAS LIBFAKETIME TOOLS
+        ;;
+esac
+exec "$@"
