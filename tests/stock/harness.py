@@ -103,6 +103,10 @@ class Process:
     def log(self):
         return (self.folder / "output").read_text(errors="replace")
 
+    def wait_for_log(self, text: str) -> None:
+        """A gateway writes its log in the background, so a line may appear after the response that it is about."""
+        wait_for(f"the log has {text!r}", lambda: text in self.log())
+
     def kill(self):
         if self.child.returncode is None:
             os.killpg(self.child.pid, signal.SIGKILL)

@@ -113,7 +113,7 @@ def test_a_gateway_that_is_cut_off_keeps_its_routes_and_catches_up(team):
         wait_for("the Lease is lost", lambda: metric(gateway, "leader") == 0)
         assert metric(gateway, "watches_failing") > 0
         assert metric(gateway, 'api_requests_total{result="failed"}') > 0
-        assert "cannot watch Kubernetes objects" in gateway.log()
+        gateway.wait_for_log("cannot watch Kubernetes objects")
         assert get(gateway, "/old").status == 200
 
         link.mend()

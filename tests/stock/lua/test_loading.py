@@ -78,7 +78,7 @@ def test_a_schema_can_have_what_kongs_metaschema_allows(node: Gateway) -> None:
     stored = node.admin("POST", "/plugins", {"name": "lenient", "enabled": False, "config": config})["config"]
     assert (stored["server"], stored["lists"], stored["extra"]) == ({"host": "a.test", "port": 80}, {"allow": []}, {"a": [1]})
     assert "address" not in stored
-    assert "'tags' at the top of its schema.lua has no effect" in node.log()
+    node.wait_for_log("'tags' at the top of its schema.lua has no effect")
 
 
 def test_the_rules_of_such_a_schema_apply(node: Gateway) -> None:

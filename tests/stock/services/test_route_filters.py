@@ -80,6 +80,10 @@ def test_a_deadline_ends_a_request_without_a_retry(lab: Lab, timeout: str) -> No
     server = hanging(lab)
     gateway = with_plugins(lab, server.url, {"request-deadline": {timeout: 500}})
     assert gateway.request("GET", "/").status == 504
+
+    # The log is written in the background, and is only known to be complete when the gateway has stopped.
+    gateway.child.terminate()
+    assert gateway.child.wait(60) == 0
     assert gateway.log().count("took longer than its deadline of 500 ms") == 1
 
 

@@ -296,5 +296,5 @@ def test_a_listener_that_cannot_be_served_fails_alone(lab: Lab) -> None:
         assert site.node.is_ready()
     wait_for("the port is opened", lambda: site.failures() == "1", 30)
     assert outcome(connect(port)) == "busy"
-    assert "cannot open the port of a listener" in site.node.log()
-    assert "its port is outside of the setting listener_ports" in site.node.log()
+    site.node.wait_for_log("cannot open the port of a listener")
+    site.node.wait_for_log("its port is outside of the setting listener_ports")

@@ -114,7 +114,8 @@ def test_protocols_tell_requests_from_streams(streams: StreamGateway, declared: 
 def test_a_guard_that_cannot_run_closes_its_route(streams: StreamGateway, declared: Gateway, ports: dict[str, int]) -> None:
     assert [read_all(streams.connect("127.0.0.1", ports[name], "127.0.0.2")) for name in ("keys", "lua")] == [b"", b""]
     assert declared.admin("GET", "/routes/keys/effective")["access"]["summary"] == "closed, key-auth can't run on streams"
-    assert "a plugin can't run on streams" in declared.log() and "a plugin doesn't protect a stream route" in declared.log()
+    declared.wait_for_log("a plugin can't run on streams")
+    declared.wait_for_log("a plugin doesn't protect a stream route")
 
 
 def test_explain(declared: Gateway, ports: dict[str, int]) -> None:
