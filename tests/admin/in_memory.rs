@@ -40,7 +40,7 @@ pub struct InMemoryNode {
     pub admin: Client,
     pub status: Client,
     pub catalog: Arc<ArcSwap<Catalog>>,
-    stop: Option<Box<dyn FnOnce() + Send>>,
+    stop: Option<Box<dyn FnOnce(Duration) + Send>>,
 }
 
 impl InMemoryNode {
@@ -69,7 +69,7 @@ impl InMemoryNode {
             status.local_addr().expect("bound"),
         );
         let (started, wait) = std::sync::mpsc::channel();
-        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        let (stop, stopped) = tokio::sync::oneshot::channel::<Duration>();
         let thread = std::thread::spawn(move || {
             actix_web::rt::System::new().block_on(async move {
                 let admin = server::admin(
@@ -94,9 +94,9 @@ impl InMemoryNode {
                 .expect("a bound socket");
                 let apis = [admin.start(), status.start()];
                 started.send(()).expect("the test waits");
-                let _ = stopped.await;
+                let limit = stopped.await.unwrap_or_default();
                 for api in apis {
-                    api.stop(Duration::ZERO).await;
+                    api.stop(limit).await;
                 }
             });
         });
@@ -105,11 +105,17 @@ impl InMemoryNode {
             admin: Client::to(addresses.0),
             status: Client::to(addresses.1),
             catalog,
-            stop: Some(Box::new(move || {
-                let _ = stop.send(());
+            stop: Some(Box::new(move |limit| {
+                let _ = stop.send(limit);
                 let _ = thread.join();
             })),
         }
+    }
+
+    /// Stops both APIs, each of which waits this long at most for requests in progress.
+    pub fn stop(mut self, limit: Duration) {
+        let stop = self.stop.take().expect("the node is running");
+        stop(limit);
     }
 
     /// Adds a service named `svc`.
@@ -122,7 +128,7 @@ impl InMemoryNode {
 impl Drop for InMemoryNode {
     fn drop(&mut self) {
         if let Some(stop) = self.stop.take() {
-            stop();
+            stop(Duration::ZERO);
         }
     }
 }

@@ -4,9 +4,8 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal;
 use socket2::{Domain, Socket, Type};
-use support::{Client, Connection, Node, curl};
+use support::{Client, Connection, curl, wait_for};
 use troop_admin_core::context::AdminOptions;
 
 use super::timeouts;
@@ -98,6 +97,7 @@ fn clients_that_do_not_read_responses_do_not_delay_others() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn unfinished_tls_handshakes_do_not_delay_other_clients() {
     let node = InMemoryNode::launch(options(), Some(timeouts::tls()));
     let url = format!("https://{}/status", node.status);
@@ -113,20 +113,17 @@ fn unfinished_tls_handshakes_do_not_delay_other_clients() {
 
 #[test]
 fn an_incomplete_request_body_does_not_delay_the_shutdown() {
-    let mut node = Node::start(&[]);
+    let node = InMemoryNode::with(options());
     let _stuck = stuck(
         1,
         node.status,
         b"GET /status HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n{}",
     );
     assert_eq!(node.status.get("/status").status, 200);
-    let started = Instant::now();
-    node.signal(Signal::SIGTERM);
-    assert_eq!(node.exit_code(), Some(0));
 
-    // A node that waited for the body would only give up after 10 seconds.
-    let took = started.elapsed();
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    // A node that waited for the body would only give up after an hour.
+    let stopping = std::thread::spawn(move || node.stop(Duration::from_secs(3_600)));
+    wait_for("the node stops", || stopping.is_finished());
 }
 
 #[test]

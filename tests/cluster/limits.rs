@@ -76,14 +76,24 @@ fn allowed(responses: &BTreeMap<u16, u64>) -> u64 {
 
 /// Like [`burst`], but sends another request for each one that the owner of the limit has not
 /// decided in time, as happens on a busy machine. Returns the number of requests that were allowed.
+/// Fails if more than a few requests were undecided.
 fn decided_burst(nodes: &[&Node], path: &str, requests: u64) -> u64 {
-    let (mut undecided, mut all) = (requests, 0);
-    wait_for("the owner of the limit has decided all requests", || {
+    // A pause of the owner costs one request on each of the three connections to a node. This
+    // allows two pauses, and one more for every 5,000 requests.
+    let max_resent = 3 * nodes.len() as u64 * (2 + requests / 5_000);
+
+    let (mut undecided, mut resent, mut all) = (requests, 0, 0);
+    while undecided > 0 {
         let responses = burst(nodes, path, undecided);
         all += allowed(&responses);
+
         undecided = responses.get(&500).copied().unwrap_or(0);
-        undecided == 0
-    });
+        resent += undecided;
+        assert!(
+            resent <= max_resent,
+            "the owner failed to decide {resent} times for {requests} requests to {path}"
+        );
+    }
     all
 }
 
