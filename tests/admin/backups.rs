@@ -67,6 +67,7 @@ fn content(folder: &Folder, file: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs python"]
 fn every_export_can_be_imported() {
     let folder = Folder::create();
     let (backup, prefix) = (folder.path("backup.yml"), folder.path("prefix"));

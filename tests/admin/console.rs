@@ -76,6 +76,7 @@ fn without_users_only_this_machine_can_use_the_console() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn without_users_the_console_is_as_open_as_the_admin_api() {
     let [admin] = free_ports();
     let public = format!("ADMIN, 0.0.0.0:{}", admin.port());

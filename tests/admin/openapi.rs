@@ -171,6 +171,7 @@ fn query_of(path: &str) -> &'static str {
 
 /// Sends valid and invalid requests to all endpoints, and compares the responses.
 #[test]
+#[ignore = "needs python"]
 fn the_admin_api_does_what_its_description_says() {
     let node = Node::start(&[]);
     let mut command = Command::new("schemathesis");

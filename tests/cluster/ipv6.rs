@@ -8,6 +8,7 @@ use super::replicas::SECRET;
 use super::{agree, nodes};
 
 #[test]
+#[ignore = "needs namespaces"]
 fn nodes_that_listen_on_all_addresses_find_each_other_over_ipv6() {
     run_in_namespaces(|| {
         let folder = Folder::create();

@@ -115,6 +115,7 @@ fn a_session_that_two_nodes_renew_is_no_conflict() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn one_node_orders_a_certificate_for_all() {
     let server = AcmeServer::start();
     let cluster = Cluster::start(2);

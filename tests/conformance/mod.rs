@@ -58,6 +58,7 @@ fn check(folder: &str, settings: &[(&str, &str)], options: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs python"]
 fn recordings_are_unedited_and_differences_are_documented() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance");
     let mut python = Command::new("python3");
@@ -70,17 +71,20 @@ fn recordings_are_unedited_and_differences_are_documented() {
 }
 
 #[test]
+#[ignore = "needs python"]
 fn core() {
     check("core", &[], &[]);
 }
 
 #[test]
+#[ignore = "needs openssl, python, slapd"]
 fn auth() {
     check("auth", &[], &["--only", "^(?!.*redis|pdk)"]);
 }
 
 /// With one worker, as each has its own Lua variables.
 #[test]
+#[ignore = "needs python"]
 fn lua() {
     let settings = [("nginx_worker_processes", "1")];
     check("auth", &settings, &["--only", "^pdk"]);
@@ -88,22 +92,26 @@ fn lua() {
 
 /// Behind a proxy that terminates TLS.
 #[test]
+#[ignore = "needs python"]
 fn trusted() {
     check("trusted", &[("trusted_ips", "127.0.0.1")], &[]);
 }
 
 /// In a separate test, since they wait for the next minute.
 #[test]
+#[ignore = "needs python, redis"]
 fn limits_in_redis() {
     check("auth", &[], &["--only", "redis"]);
 }
 
 #[test]
+#[ignore = "needs curl, python"]
 fn wire() {
     check("wire", &[], &["--tls"]);
 }
 
 #[test]
+#[ignore = "needs python"]
 fn expressions() {
     check(
         "expressions",
@@ -113,6 +121,7 @@ fn expressions() {
 }
 
 #[test]
+#[ignore = "needs python"]
 fn dbless() {
     check("dbless", &[("database", "off")], &["--dbless"]);
 }
@@ -126,6 +135,7 @@ const OBSERVE: &[(&str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "needs python"]
 fn observe() {
     check("observe", OBSERVE, &["--only", "^(?!syslog)"]);
 }
@@ -133,6 +143,7 @@ fn observe() {
 /// The scenario creates the socket `/dev/log`. The machine's own belongs to root and is usually in
 /// use, so this test gets its own `/dev`.
 #[test]
+#[ignore = "needs namespaces, python"]
 fn syslog() {
     run_in_namespaces(|| {
         let replaced = shell(

@@ -8,6 +8,7 @@ use support::{Folder, Node, in_namespaces, output, program, troop};
 use troop::plugins::PLUGINS;
 
 #[test]
+#[ignore = "needs curl, namespaces, openssl, postgres, prometheus, python, redis"]
 fn the_commands_of_the_guide_work() {
     let directory = tempfile::tempdir().expect("a directory");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/guide/guide.sh");
@@ -36,6 +37,7 @@ fn block(text: &str) -> Option<(&str, &str)> {
 
 /// Three nodes with TLS between them and a protected Admin API, and a first request.
 #[test]
+#[ignore = "needs curl, namespaces"]
 fn the_cluster_commands_of_the_readme_work() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let readme = std::fs::read_to_string(root.join("README.md")).expect("a file");
@@ -63,6 +65,7 @@ fn the_cluster_commands_of_the_readme_work() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_examples_of_each_plugin_work_after_the_quick_start() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let readme = std::fs::read_to_string(root.join("README.md")).expect("a file");

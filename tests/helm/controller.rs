@@ -33,6 +33,7 @@ fn definitions(options: &[&str]) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn without_the_controller_everything_is_in_the_namespace() {
     let objects = render(&["--include-crds"]).expect("the default values");
     for object in &objects {
@@ -44,6 +45,7 @@ fn without_the_controller_everything_is_in_the_namespace() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn without_a_store_there_is_no_controller() {
     for values in ["env.database=off", "dblessConfig.configMap=routes"] {
         let expected = with_values(&[values]).expect("good values");
@@ -52,6 +54,7 @@ fn without_a_store_there_is_no_controller() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_guides_values_give_the_controller_a_class_and_an_address() {
     let objects = with_values(&GUIDE).expect("the guide's values");
     let class = find(&objects, "IngressClass", "kong");
@@ -68,6 +71,7 @@ fn the_guides_values_give_the_controller_a_class_and_an_address() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn only_the_gateways_container_gets_the_token() {
     let objects = with_values(&GUIDE).expect("the guide's values");
     let pod = &find(&objects, "Deployment", "kong-kong")["spec"]["template"]["spec"];
@@ -78,6 +82,7 @@ fn only_the_gateways_container_gets_the_token() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn releases_of_the_same_name_share_no_role_and_no_controller() {
     let [first, second] = ["namespace=a", "namespace=b"]
         .map(|namespace| with_values(&[ENABLED, namespace]).expect("good values"));
@@ -93,6 +98,7 @@ fn releases_of_the_same_name_share_no_role_and_no_controller() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn secrets_can_only_be_read_and_only_in_the_watched_namespaces() {
     let reading = ["get", "list", "watch"];
     let objects = with_values(&[ENABLED]).expect("good values");
@@ -115,6 +121,7 @@ fn secrets_can_only_be_read_and_only_in_the_watched_namespaces() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_class_and_the_rights_can_be_left_to_an_administrator() {
     let values = "ingressController.createIngressClass=false,ingressController.rbac.create=false";
     let objects = with_values(&[ENABLED, values, NO_DEFINITIONS]).expect("good values");
@@ -124,6 +131,7 @@ fn the_class_and_the_rights_can_be_left_to_an_administrator() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_controller_can_do_without_a_cluster_role() {
     let values =
         "ingressController.rbac.enableClusterRoles=false,ingressController.watchNamespaces={a}";
@@ -136,6 +144,7 @@ fn the_controller_can_do_without_a_cluster_role() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn a_gateway_class_is_only_created_where_gateway_api_is_installed() {
     let objects = with_values(&[ENABLED]).expect("good values");
     assert!(of_kind(&objects, "GatewayClass").is_empty());
@@ -156,6 +165,7 @@ fn a_gateway_class_is_only_created_where_gateway_api_is_installed() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_services_of_gateways_select_the_pods_and_belong_to_the_release() {
     let annotation = "ingressController.gateways.service.annotations.internal=true";
     let objects = with_values(&[ENABLED, annotation]).expect("good values");
@@ -172,6 +182,7 @@ fn the_services_of_gateways_select_the_pods_and_belong_to_the_release() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn services_can_only_be_written_in_the_own_namespace() {
     let objects = with_values(&[ENABLED]).expect("good values");
     let everywhere = find(&objects, "ClusterRole", CLUSTER_ROLE);
@@ -182,6 +193,7 @@ fn services_can_only_be_written_in_the_own_namespace() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn definitions_keep_unknown_fields() {
     let all = definitions(&["--set", ENABLED]);
     assert_eq!(all.len(), 5);
@@ -197,6 +209,7 @@ fn definitions_keep_unknown_fields() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn only_missing_definitions_are_added() {
     let present = "--api-versions=configuration.konghq.com/v1/KongPlugin";
     let added = definitions(&["--include-crds", present, "--set", ENABLED]);
@@ -213,6 +226,7 @@ fn only_missing_definitions_are_added() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn values_that_the_controller_cannot_honor_are_named() {
     for value in [
         "deployment.serviceAccount.create=false",

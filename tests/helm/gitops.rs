@@ -10,6 +10,7 @@ fn job(values: &str) -> Option<Value> {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn rendering_twice_gives_the_same_objects_and_no_generated_secret() {
     for values in ["", "postgresql.enabled=true", "autoscaling.enabled=true"] {
         let [first, second] = [[values]; 2].map(|all| with_values(&all).expect("good values"));
@@ -19,6 +20,7 @@ fn rendering_twice_gives_the_same_objects_and_no_generated_secret() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_job_may_only_touch_the_secret_that_pods_wait_for() {
     for (values, name) in [
         ("", "KONG_CLUSTER_SECRET"),
@@ -39,6 +41,7 @@ fn the_job_may_only_touch_the_secret_that_pods_wait_for() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn there_is_no_job_if_nothing_is_generated() {
     for values in [
         "env.cluster_secret=given",
@@ -53,6 +56,7 @@ fn there_is_no_job_if_nothing_is_generated() {
 
 /// Kubernetes would reject a change to the pod of the existing Job.
 #[test]
+#[ignore = "needs helm, python"]
 fn a_job_with_another_image_has_another_name() {
     let [old, new] = ["image.tag=1", "image.tag=2"].map(|tag| job(tag).expect("a Job"));
     assert_eq!(container(&new)["image"], "troop:2");
@@ -60,6 +64,7 @@ fn a_job_with_another_image_has_another_name() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn given_secrets_stay_out_of_the_secret_of_the_job() {
     for (values, name) in [
         ("env.password=a", "kong-kong-env"),

@@ -110,6 +110,7 @@ fn start(container: &Value, probe: &str, status: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs curl, helm, namespaces, python"]
 fn a_single_pod_becomes_ready() {
     let objects = with_values(&["replicaCount=1"]).expect("good values");
     let container = container(find(&objects, "StatefulSet", "kong"));
@@ -122,6 +123,7 @@ fn a_single_pod_becomes_ready() {
 }
 
 #[test]
+#[ignore = "needs curl, helm, namespaces, python"]
 fn a_pod_without_a_volume_waits_for_the_configuration() {
     let objects = render(&[]).expect("the default values");
     let container = container(find(&objects, "Deployment", "kong-kong"));
@@ -130,6 +132,7 @@ fn a_pod_without_a_volume_waits_for_the_configuration() {
 }
 
 #[test]
+#[ignore = "needs curl, helm, namespaces, python"]
 fn a_pod_without_a_database_starts_with_its_declarative_configuration() {
     let objects =
         with_values(&["dblessConfig.config=_format_version: '3.0'"]).expect("good values");
@@ -140,6 +143,7 @@ fn a_pod_without_a_database_starts_with_its_declarative_configuration() {
 }
 
 #[test]
+#[ignore = "needs curl, namespaces, python"]
 fn the_pod_of_kongs_own_chart_starts() {
     let path = root().join("tests/helm/kongs-deployment.yaml");
     let text = std::fs::read_to_string(path).expect("a text");
@@ -150,6 +154,7 @@ fn the_pod_of_kongs_own_chart_starts() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_values_and_names_of_the_guide_work() {
     let objects = with_values(&GUIDE).expect("the guide's values");
     let deployment = find(&objects, "Deployment", "kong-kong");
@@ -176,6 +181,7 @@ fn the_values_and_names_of_the_guide_work() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn a_host_for_postgres_selects_it_as_the_database() {
     let objects = with_values(&["env.pg_host=db.internal"]).expect("valid values");
     let container = container(find(&objects, "Deployment", "kong-kong"));
@@ -183,6 +189,7 @@ fn a_host_for_postgres_selects_it_as_the_database() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_autoscaler_alone_sets_the_number_of_pods_without_a_volume() {
     let values = [
         "autoscaling.enabled=true",
@@ -212,6 +219,7 @@ fn the_autoscaler_alone_sets_the_number_of_pods_without_a_volume() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_admin_api_is_only_public_if_that_is_enabled() {
     let objects = render(&[]).expect("the default values");
     let deployment = container(find(&objects, "Deployment", "kong-kong"));
@@ -225,6 +233,7 @@ fn the_admin_api_is_only_public_if_that_is_enabled() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_console_is_as_closed_as_the_admin_api() {
     let certificates = ["admin.enabled=true", "admin.tls.client.secretName=ca"];
     let manager = "manager.enabled=true,manager.http.containerPort=1";
@@ -247,6 +256,7 @@ fn the_console_is_as_closed_as_the_admin_api() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn pods_with_a_volume_use_no_ports_of_the_host() {
     let values = [
         "deployment.daemonset=true",
@@ -262,6 +272,7 @@ fn pods_with_a_volume_use_no_ports_of_the_host() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn pods_start_without_the_primary_if_there_is_a_read_only_server() {
     let objects = with_values(&["env.pg_host=db.internal"]).expect("good values");
     let pod = &find(&objects, "Deployment", "kong-kong")["spec"]["template"]["spec"];
@@ -276,6 +287,7 @@ fn pods_start_without_the_primary_if_there_is_a_read_only_server() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn secrets_are_not_in_the_environment_of_pods() {
     let secrets: Vec<String> = troop_settings::secret_settings()
         .map(|name| format!("env.{name}=a-secret-of-at-least-32-characters"))
@@ -292,6 +304,7 @@ fn secrets_are_not_in_the_environment_of_pods() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn lists_in_env_are_separated_by_commas() {
     let objects = with_values(&["env.trusted_ips={10.0.0.0/8,::1}"]).expect("good values");
     let container = container(find(&objects, "Deployment", "kong-kong"));
@@ -299,6 +312,7 @@ fn lists_in_env_are_separated_by_commas() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn only_settings_turn_booleans_into_on_and_off() {
     let values = r#"customEnv={"a":true,"b":false,"c":1000000,"d":"valueFrom","e":["x","y"]}"#;
     let objects = render(&["--set-json", values, "--set", "env.a=true"]).expect("good values");
@@ -311,6 +325,7 @@ fn only_settings_turn_booleans_into_on_and_off() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn a_reference_can_be_written_as_a_string() {
     let object = json!({"valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}});
     let text = json!("valueFrom:\n  secretKeyRef: {name: a, key: b}\n");
@@ -342,6 +357,7 @@ fn a_reference_can_be_written_as_a_string() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_target_for_the_cpu_replaces_only_that_metric() {
     let metric = |name: &str, percent: u32| {
         let target = json!({"type": "Utilization", "averageUtilization": percent});
@@ -357,6 +373,7 @@ fn the_target_for_the_cpu_replaces_only_that_metric() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn pods_restart_only_if_a_given_secret_changes() {
     let pods = |value: &str| {
         let objects = with_values(&[value]).expect("good values");
@@ -371,6 +388,7 @@ fn pods_restart_only_if_a_given_secret_changes() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn all_values_of_kongs_chart_are_accepted() {
     let objects = render(&["--values", "tests/helm/kongs-values.yaml"]).expect("Kong's values");
     let container = container(find(&objects, "Deployment", "kong-kong"));
@@ -378,6 +396,7 @@ fn all_values_of_kongs_chart_are_accepted() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn unknown_and_unusable_values_are_named() {
     let error = with_values(&["proxy.htp.enabled=true"]).expect_err("a typo");
     assert!(error.contains("proxy") && error.contains("htp"), "{error}");
@@ -395,6 +414,7 @@ fn unknown_and_unusable_values_are_named() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn ports_for_streams_get_listeners_and_services() {
     let objects = with_values(&[
         "env.database=off",
@@ -417,6 +437,7 @@ fn ports_for_streams_get_listeners_and_services() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn common_mistakes_name_the_right_spelling() {
     for (value, meant) in [
         ("replicas=3", "replicaCount"),
@@ -428,6 +449,7 @@ fn common_mistakes_name_the_right_spelling() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_database_can_be_configured_with_variables() {
     for (values, expected) in [
         ("env.declarative_config=/a.yml", "off"),
@@ -446,6 +468,7 @@ fn the_database_can_be_configured_with_variables() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn exposing_the_admin_api_requires_enabling_it() {
     for value in ["admin.ingress.enabled=true", "admin.type=LoadBalancer"] {
         let error = with_values(&[value]).expect_err("it listens on loopback");
@@ -455,6 +478,7 @@ fn exposing_the_admin_api_requires_enabling_it() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_registry_and_the_app_label_can_be_set() {
     let values = ["image.registry=a.example", "image.tag=1", "podLabels.app=b"];
     let objects = with_values(&values).expect("good values");
@@ -465,6 +489,7 @@ fn the_registry_and_the_app_label_can_be_set() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn pods_ask_for_no_ids_where_the_platform_assigns_them() {
     let openshift = "--api-versions=security.openshift.io/v1";
     let all = ["runAsUser", "runAsGroup", "fsGroup"];

@@ -22,6 +22,7 @@ fn notes(values: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn pods_are_divided_as_the_readme_says() {
     for (values, expected) in [
         ("", [3, 0]),
@@ -51,6 +52,7 @@ fn pods_are_divided_as_the_readme_says() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn all_pods_have_the_service_and_the_pods_with_a_volume_as_seeds() {
     let objects = with_values(&["persistence.replicaCount=2"]).expect("good values");
     for (kind, name) in [("StatefulSet", "kong"), ("Deployment", "kong-kong")] {
@@ -64,6 +66,7 @@ fn all_pods_have_the_service_and_the_pods_with_a_volume_as_seeds() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn other_seeds_are_not_assumed_to_be_complete() {
     for values in [
         "env.cluster_seeds=a:1",
@@ -79,6 +82,7 @@ fn other_seeds_are_not_assumed_to_be_complete() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn scaling_above_three_restarts_no_pod() {
     let [three, five] = ["replicaCount=3", "replicaCount=5"].map(stateful_set);
     assert_eq!(three["spec"]["template"], five["spec"]["template"]);
@@ -86,6 +90,7 @@ fn scaling_above_three_restarts_no_pod() {
 
 /// Kubernetes would reject the upgrade of a release.
 #[test]
+#[ignore = "needs helm, python"]
 fn immutable_fields_of_the_stateful_set_stay_as_released() {
     let mut spec = stateful_set("deployment.revisionHistoryLimit=2")["spec"].take();
     for mutable in ["replicas", "template"] {
@@ -109,6 +114,7 @@ fn immutable_fields_of_the_stateful_set_stay_as_released() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn equal_pods_get_the_values_of_the_deployment() {
     let workload = stateful_set(
         "replicaCount=3,deployment.hostNetwork=true,proxy.http.hostPort=8000,\
@@ -122,6 +128,7 @@ fn equal_pods_get_the_values_of_the_deployment() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn probes_of_the_admin_api_go_to_the_status_api() {
     let objects = render(&["--values", "tests/helm/high-availability.yaml"]).expect("good values");
     let container = container(find(&objects, "StatefulSet", "kong"));
@@ -138,6 +145,7 @@ fn probes_of_the_admin_api_go_to_the_status_api() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_notes_say_what_values_do_not_provide() {
     let defaults = notes("");
     for (values, text) in [
@@ -160,6 +168,7 @@ fn the_notes_say_what_values_do_not_provide() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn without_complete_seeds_pods_without_a_volume_do_not_find_each_other() {
     let values = ["persistence.replicaCount=1,env.cluster_seeds_complete=off"];
     let objects = with_values(&values).expect("good values");
@@ -171,6 +180,7 @@ fn without_complete_seeds_pods_without_a_volume_do_not_find_each_other() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_autoscaler_scales_the_equal_pods() {
     for (values, minimum) in [
         ("", 3),
@@ -196,6 +206,7 @@ fn the_autoscaler_scales_the_equal_pods() {
 }
 
 #[test]
+#[ignore = "needs helm, python"]
 fn the_cluster_is_named_after_the_namespace_and_the_release() {
     for (values, expected) in [
         ("", "kong/kong"),

@@ -5,6 +5,7 @@ use std::process::Command;
 use support::{output, program, root};
 
 #[test]
+#[ignore = "needs all-tools, namespaces"]
 fn the_commands_of_each_how_to_print_what_it_shows() {
     let mut command = Command::new("python3");
     command.arg(root().join("tests/how_to/run.py"));

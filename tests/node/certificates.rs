@@ -136,6 +136,7 @@ fn status(node: &Node, name: &str, upstream: &OpensslServer, terms: serde_json::
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn without_tls_verify_upstreams_can_have_any_certificate() {
     let node = Node::start(&[]);
     let tls12 = ["-tls1_2", "-cipher", "DEFAULT@SECLEVEL=0"];
@@ -189,6 +190,7 @@ fn without_tls_verify_upstreams_can_have_any_certificate() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn the_log_explains_why_tls_to_an_upstream_fails() {
     let pair = KeyPair::rsa("2048");
     let node = Node::start(&[]);
@@ -213,6 +215,7 @@ fn the_log_explains_why_tls_to_an_upstream_fails() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_self_signed_certificate_of_an_upstream_can_be_trusted() {
     let pair = KeyPair::rsa("2048");
     let args = [
@@ -263,6 +266,7 @@ fn a_self_signed_certificate_of_an_upstream_can_be_trusted() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn x509_version_1_certificates_work_for_clients_and_upstreams() {
     let (own, configured) = (KeyPair::rsa("2048"), KeyPair::ec("P-384"));
     let (cert, key) = (own.path("cert.pem"), own.path("key.pem"));
@@ -291,6 +295,7 @@ fn x509_version_1_certificates_work_for_clients_and_upstreams() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn unusable_certificates_are_rejected_by_the_admin_api() {
     let node = Node::start(&[]);
     let (good, other) = (KeyPair::rsa("2048"), KeyPair::rsa("2048"));

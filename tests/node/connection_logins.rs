@@ -50,6 +50,7 @@ fn browse(node: &Node) {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_next_client_is_not_logged_in() {
     let node = Node::with_route_to(&intranet(), &[ONE_WORKER]);
     browse(&node);
@@ -57,6 +58,7 @@ fn the_next_client_is_not_logged_in() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_login_stays_with_its_target_even_without_keep_alive() {
     let node = Node::with_route_to(&intranet(), &[("upstream_keepalive_pool_size", "0")]);
     node.admin.add("/upstreams", json!({"name": "pool"}));
@@ -71,6 +73,7 @@ fn a_login_stays_with_its_target_even_without_keep_alive() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn responses_after_a_login_are_not_cached() {
     let node = Node::with_route_to(&intranet(), &[]);
     node.add_plugin("proxy-cache", json!({"strategy": "memory"}));

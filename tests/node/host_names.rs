@@ -48,6 +48,7 @@ fn services_and_targets_can_have_underscores() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn servers_of_plugins_can_have_underscores() {
     let (logs, redis) = (Upstream::start(""), RedisServer::start());
     let node = node(&Upstream::start("hello"));

@@ -152,6 +152,7 @@ fn negotiated(address: std::net::SocketAddr) -> String {
 }
 
 #[test]
+#[ignore = "needs curl, openssl"]
 fn the_admin_and_status_api_do_not_support_http2() {
     let [plain, tls] = free_ports();
     let node = Node::start(&[("status_listen", &format!("{plain}, {tls} http2 ssl"))]);

@@ -229,6 +229,7 @@ fn filters_of_changes_say_what_they_expect() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn postgres_errors_name_the_setting_to_check() {
     let (server, folder) = (PostgresServer::start(), Folder::create());
     let (correct, prefix) = (server.settings(), folder.path("prefix"));

@@ -1,5 +1,7 @@
 //! Commands that root runs for a node of another user, as with the systemd unit, and nodes
 //! whose files belong to another user.
+//!
+//! These tests need root, because the user namespace of an ordinary user has only one user.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
@@ -25,7 +27,7 @@ fn foreign(folder: &Path) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs root, because the user namespace of an ordinary user has only one user"]
+#[ignore = "needs root"]
 fn files_of_commands_belong_to_the_owner_of_the_prefix() {
     let folder = Folder::create();
     std::fs::set_permissions(&folder, PermissionsExt::from_mode(0o755)).expect("its own folder");
@@ -75,7 +77,7 @@ fn files_of_commands_belong_to_the_owner_of_the_prefix() {
 }
 
 #[test]
-#[ignore = "needs root, because the user namespace of an ordinary user has only one user"]
+#[ignore = "needs root"]
 fn a_node_starts_on_a_volume_that_it_can_only_write_through_the_group() {
     let mut node = Node::start(&[]);
     node.admin

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use support::{Client, Folder, Node, PostgresServer, Upstream, troop, wait_for};
+use support::{Client, Folder, Node, PostgresServer, Upstream, shell, troop, wait_for};
 
 /// The settings of a node, for commands.
 fn settings<'a>(owned: &'a [(&'static str, String)]) -> Vec<(&'static str, &'a str)> {
@@ -16,6 +16,7 @@ fn settings<'a>(owned: &'a [(&'static str, String)]) -> Vec<(&'static str, &'a s
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn changes_reach_all_nodes_and_can_be_read_with_sql() {
     let server = PostgresServer::start();
     let upstream = Upstream::start("hello");
@@ -51,6 +52,7 @@ fn wait_for_reporting_nodes(server: &PostgresServer, count: usize) {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_change_is_in_effect_on_the_other_nodes_when_the_call_returns() {
     let server = PostgresServer::start();
     let (mut other, one) = (server.node(&[]), server.node(&[]));
@@ -72,6 +74,7 @@ fn a_change_is_in_effect_on_the_other_nodes_when_the_call_returns() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn nodes_share_rate_limits_and_count_for_themselves_without_the_database() {
     let mut server = PostgresServer::start();
     let upstream = Upstream::start("hello");
@@ -103,6 +106,7 @@ fn nodes_share_rate_limits_and_count_for_themselves_without_the_database() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_node_starts_without_the_database_and_catches_up() {
     let mut server = PostgresServer::start();
     let upstream = Upstream::start("hello");
@@ -138,6 +142,7 @@ fn a_node_starts_without_the_database_and_catches_up() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_new_node_starts_with_the_configuration_of_the_replica() {
     let mut primary = PostgresServer::start();
     let node = primary.node(&[]);
@@ -153,6 +158,7 @@ fn a_new_node_starts_with_the_configuration_of_the_replica() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_database_that_hangs_delays_changes_and_nothing_else() {
     let server = PostgresServer::start();
     let upstream = Upstream::start("hello");
@@ -167,10 +173,8 @@ fn a_database_that_hangs_delays_changes_and_nothing_else() {
          WHERE application_name = 'troop' AND pid <> pg_backend_pid()",
     );
     let send = |signal: &str| {
-        let pids: Vec<&str> = backends.lines().collect();
-        let arguments = [&[signal][..], &pids].concat();
-        let sent = std::process::Command::new("kill").args(arguments).status();
-        assert!(sent.expect("kill runs").success());
+        let sent = shell(&format!("kill {signal} {}", backends.replace('\n', " ")));
+        assert!(sent.success, "{}", sent.stderr);
     };
     server.process.signal(Signal::SIGSTOP);
     send("-STOP");
@@ -200,6 +204,7 @@ fn a_database_that_hangs_delays_changes_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_node_keeps_its_configuration_when_the_database_loses_changes() {
     let server = PostgresServer::start();
     let node = server.node(&[]);
@@ -242,6 +247,7 @@ fn a_node_keeps_its_configuration_when_the_database_loses_changes() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn values_that_jsonb_cannot_have_are_stored() {
     let server = PostgresServer::start();
     let node = server.node(&[]);
@@ -254,6 +260,7 @@ fn values_that_jsonb_cannot_have_are_stored() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn migrations_have_kongs_messages_and_exit_codes() {
     let mut server = PostgresServer::start();
     let owned = server.settings();
@@ -315,6 +322,7 @@ fn migrations_have_kongs_messages_and_exit_codes() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn files_are_imported_and_exported() {
     let server = PostgresServer::start();
     let node = server.node(&[]);
@@ -340,6 +348,7 @@ fn files_are_imported_and_exported() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn certificates_are_verified() {
     let (server, authority) = PostgresServer::with_tls();
     let authority = authority.to_str().expect("a readable path");
@@ -371,15 +380,25 @@ fn load(proxy: &Client, stop: &AtomicBool) -> (usize, usize) {
     (sent, failed)
 }
 
-/// Replaces the database by its standby while two nodes make changes and proxy requests.
-/// `POSTGRES_WRITES` and `POSTGRES_SECONDS` make it run longer.
 #[test]
+#[ignore = "needs postgres"]
 fn no_change_is_lost_when_a_standby_takes_over() {
-    let number = |name: &str, default: usize| {
-        let value = std::env::var(name).ok();
-        value.map_or(default, |value| value.parse().expect("a number"))
-    };
-    let (writes, seconds) = (number("POSTGRES_WRITES", 80), number("POSTGRES_SECONDS", 3));
+    fail_over(80, Duration::from_secs(3));
+}
+
+mod long {
+    use super::{Duration, fail_over};
+
+    #[test]
+    #[ignore = "takes minutes, needs postgres"]
+    fn none_of_a_thousand_changes_is_lost_when_a_standby_takes_over() {
+        fail_over(1_000, Duration::from_secs(60));
+    }
+}
+
+/// Replaces the database by its standby while two nodes make this number of changes, and proxy
+/// requests for at least this time.
+fn fail_over(writes: usize, duration: Duration) {
     let mut primary = PostgresServer::start();
     let upstream = Upstream::start("hello");
     let nodes: [Node; 2] = std::array::from_fn(|_| primary.node(&[]));
@@ -438,7 +457,7 @@ fn no_change_is_lost_when_a_standby_takes_over() {
             accepted.extend(own);
             refused.extend(rejected);
         }
-        std::thread::sleep(Duration::from_secs(seconds as u64).saturating_sub(started.elapsed()));
+        std::thread::sleep(duration.saturating_sub(started.elapsed()));
         stop.store(true, Ordering::Relaxed);
         let (mut sent, mut failed) = (0, 0);
         for load in loads {
@@ -473,6 +492,7 @@ fn no_change_is_lost_when_a_standby_takes_over() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_node_notices_without_a_write_that_the_database_is_no_longer_read_only() {
     let server = PostgresServer::start();
     let node = server.node(&[]);

@@ -9,6 +9,7 @@ fn is_cached(node: &Node) -> bool {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_purge_reaches_a_node_that_was_disconnected() {
     let mut server = PostgresServer::start();
     let (one, other) = (server.node(&[]), server.node(&[]));
@@ -37,6 +38,7 @@ fn a_purge_reaches_a_node_that_was_disconnected() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn health_and_log_level_are_set_on_all_nodes() {
     let server = PostgresServer::start();
     let (one, other) = (server.node(&[]), server.node(&[]));
@@ -65,6 +67,7 @@ fn health_and_log_level_are_set_on_all_nodes() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn the_last_health_mark_wins_also_for_a_new_target() {
     let server = PostgresServer::start();
     let (one, other) = (server.node(&[]), server.node(&[]));

@@ -19,6 +19,7 @@ fn revert_last(node: &Node) {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_new_node_has_the_history_of_the_database() {
     let server = PostgresServer::start();
     let first = server.node(&[]);
@@ -43,6 +44,7 @@ fn a_new_node_has_the_history_of_the_database() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn all_nodes_can_revert_a_change_that_is_too_large_for_the_log() {
     let server = PostgresServer::start();
     let (one, other) = (server.node(&[]), server.node(&[]));
@@ -68,6 +70,7 @@ fn all_nodes_can_revert_a_change_that_is_too_large_for_the_log() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn the_history_is_restored_with_the_database() {
     let server = PostgresServer::start();
     let (one, other) = (server.node(&[]), server.node(&[]));
@@ -93,6 +96,7 @@ fn the_history_is_restored_with_the_database() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn the_history_in_the_database_is_limited() {
     let server = PostgresServer::start();
     let node = server.node(&[("change_history_size", "2k")]);
@@ -107,6 +111,7 @@ fn the_history_in_the_database_is_limited() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn the_history_expires_without_further_changes() {
     let server = PostgresServer::start();
     // after a timeout, the next attempt would be too late for this test
@@ -142,6 +147,7 @@ fn undo_is_refused(node: &Node) {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn undo_refuses_a_change_from_the_future_unless_it_is_the_last() {
     let server = PostgresServer::start();
     let node = node_after_wrong_clock(&server, 2);
@@ -152,6 +158,7 @@ fn undo_refuses_a_change_from_the_future_unless_it_is_the_last() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn undo_refuses_if_the_last_change_is_from_the_past() {
     let server = PostgresServer::start();
     let first = server.node(&[]);
@@ -160,6 +167,7 @@ fn undo_refuses_if_the_last_change_is_from_the_past() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_change_from_the_future_expires_by_the_clock_of_the_database() {
     let server = PostgresServer::start();
     // puts the node's clock years ahead of the database's
@@ -175,6 +183,7 @@ fn a_change_from_the_future_expires_by_the_clock_of_the_database() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_change_from_the_past_does_not_make_earlier_ones_expire() {
     let server = PostgresServer::start();
     let node = server.node(&[]);
@@ -186,6 +195,7 @@ fn a_change_from_the_past_does_not_make_earlier_ones_expire() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn commands_do_not_trust_an_outdated_copy() {
     let (mut server, folder) = (PostgresServer::start(), Folder::create());
     let (mut node, other) = (server.node(&[]), server.node(&[]));
@@ -220,6 +230,7 @@ fn commands_do_not_trust_an_outdated_copy() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn nodes_keep_working_after_an_additive_migration_of_a_later_version() {
     let server = PostgresServer::start();
     let running = server.node(&[]);

@@ -5,6 +5,7 @@ use serde_json::json;
 use support::{Client, Folder, PostgresServer, free_ports, troop, wait_for};
 
 #[test]
+#[ignore = "needs postgres"]
 fn commands_know_that_the_store_is_in_the_database() {
     let server = PostgresServer::start();
     let node = server.node(&[]);
@@ -25,6 +26,7 @@ fn commands_know_that_the_store_is_in_the_database() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn check_finds_that_a_new_node_lacks_the_key_of_the_database() {
     let (right, wrong) = ("r".repeat(32), "w".repeat(32));
     let server = PostgresServer::start();
@@ -42,6 +44,7 @@ fn check_finds_that_a_new_node_lacks_the_key_of_the_database() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn the_database_is_encrypted_with_a_key_that_can_be_replaced() {
     let (old, new) = ("o".repeat(32), "n".repeat(32));
     let server = PostgresServer::start();
@@ -102,6 +105,7 @@ fn the_database_is_encrypted_with_a_key_that_can_be_replaced() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn all_nodes_stay_ready_while_a_key_is_replaced_as_documented() {
     let (old, new) = ("o".repeat(32), "n".repeat(32));
     let server = PostgresServer::start();
@@ -137,6 +141,7 @@ const FULL: &str = "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS
     CREATE TRIGGER refuse BEFORE INSERT ON troop_entities EXECUTE FUNCTION refuse()";
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_database_that_refuses_changes_is_the_reason_for_503() {
     let server = PostgresServer::start();
     let node = server.node(&[]);
@@ -175,6 +180,7 @@ fn a_database_that_refuses_changes_is_the_reason_for_503() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn alerts_say_what_a_node_cannot_know() {
     let mut server = PostgresServer::start();
     let node = server.node(&[]);
@@ -188,6 +194,7 @@ fn alerts_say_what_a_node_cannot_know() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn the_admin_api_opens_when_the_database_returns_without_changes() {
     let mut server = PostgresServer::start();
     let node = server.node(&[]);
@@ -199,6 +206,7 @@ fn the_admin_api_opens_when_the_database_returns_without_changes() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_change_is_only_confirmed_when_the_synchronous_standby_has_it() {
     let server = PostgresServer::start();
     let node = server.node(&[]);
@@ -224,6 +232,7 @@ fn a_change_is_only_confirmed_when_the_synchronous_standby_has_it() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_node_that_is_refused_closes_its_admin_api_and_says_why() {
     let server = PostgresServer::start();
     let other = server.node(&[]);
@@ -272,6 +281,7 @@ fn a_node_that_is_refused_closes_its_admin_api_and_says_why() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_node_starts_from_its_copy_while_a_table_is_locked() {
     let server = PostgresServer::start();
     let node = server.node(&[]);

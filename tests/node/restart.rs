@@ -110,6 +110,7 @@ fn a_node_is_not_restarted_without_the_key_of_its_store() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_node_is_only_restarted_if_it_will_have_a_configuration() {
     let mut server = PostgresServer::start();
     let settings = server.settings();

@@ -43,6 +43,7 @@ fn write_pair(folder: &Folder, name: &str) -> [String; 2] {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_tls_listener_supports_both_versions_of_http() {
     let upstream = Upstream::start("hello");
     let node = Node::with_route_to(&upstream, &[]);
@@ -59,6 +60,7 @@ fn the_tls_listener_supports_both_versions_of_http() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn listeners_support_http2_only_with_the_http2_flag() {
     let upstream = Upstream::start("hello");
     let node = Node::with_route_to(&upstream, &[]);
@@ -77,6 +79,7 @@ fn listeners_support_http2_only_with_the_http2_flag() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_modern_cipher_suite_requires_tls_1_3() {
     let upstream = Upstream::start("hello");
     let node = Node::with_route_to(&upstream, &[("ssl_cipher_suite", "modern")]);
@@ -94,6 +97,7 @@ fn status_of(proxy: Client, client: &str) -> u16 {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_proxy_protocol_sets_the_address_of_the_client() {
     let upstream = Upstream::start("hello");
     let settings = [
@@ -127,6 +131,7 @@ fn read(name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn certificates_changed_with_the_admin_api_are_used_immediately() {
     let node = Node::start(&[]);
     let default = subject(node.tls, "a.test");
@@ -144,6 +149,7 @@ fn certificates_changed_with_the_admin_api_are_used_immediately() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_reload_reads_the_certificate_files_again() {
     let folder = Folder::create();
     let [cert, key] = write_pair(&folder, "first.test");

@@ -230,6 +230,7 @@ fn a_role_that_users_have_is_only_reverted_by_force() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn clients_of_the_admin_api_need_a_certificate() {
     let pair = rcgen::generate_simple_self_signed(["client".to_owned()]).expect("a certificate");
     let folder = Folder::create();

@@ -265,6 +265,7 @@ fn a_certificate_in_a_vault_is_an_alert_if_it_expires_or_is_invalid() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn requests_and_health_checks_use_the_last_valid_client_certificate() {
     let [server, old, new] = ["P-256"; 3].map(certificates::KeyPair::ec);
     let trusted = new.path("cert.pem");

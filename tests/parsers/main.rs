@@ -84,7 +84,19 @@ fn seeds_are_accepted_or_rejected_as_their_names_say() {
 
 #[test]
 fn mutated_input_neither_panics_nor_exhausts_memory() {
-    let rounds = std::env::var("PARSER_ROUNDS").map_or(10_000, |rounds| {
+    run_mutations(10_000);
+}
+
+mod long {
+    #[test]
+    #[ignore = "takes minutes"]
+    fn many_more_mutations_neither_panic_nor_exhaust_memory() {
+        super::run_mutations(200_000);
+    }
+}
+
+fn run_mutations(default_rounds: usize) {
+    let rounds = std::env::var("PARSER_ROUNDS").map_or(default_rounds, |rounds| {
         rounds.parse().expect("PARSER_ROUNDS is a number")
     });
     std::thread::scope(|scope| {

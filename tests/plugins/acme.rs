@@ -9,6 +9,7 @@ use support::redis::RedisServer;
 use support::{Folder, Node, shell, wait_for};
 
 #[test]
+#[ignore = "needs openssl"]
 fn certificates_are_ordered_stored_and_renewed() {
     let server = AcmeServer::start();
     let node = Node::start(&[]);
@@ -57,6 +58,7 @@ fn certificates_are_ordered_stored_and_renewed() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn after_a_failure_the_plugin_waits() {
     let server = AcmeServer::start();
     let (node, other) = (Node::start(&[]), Node::start(&[]));
@@ -79,6 +81,7 @@ fn after_a_failure_the_plugin_waits() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn the_plugin_waits_as_long_as_the_server_asks() {
     let (server, node) = (AcmeServer::start(), Node::start(&[]));
     server.state.is_limited.store(true, Ordering::Relaxed);
@@ -92,6 +95,7 @@ fn the_plugin_waits_as_long_as_the_server_asks() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_certificate_is_renewed_early_if_the_server_suggests_it() {
     let (server, node) = (AcmeServer::start(), Node::start(&[]));
     server.verify_with(&node);
@@ -105,6 +109,7 @@ fn a_certificate_is_renewed_early_if_the_server_suggests_it() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn an_account_that_the_server_has_lost_is_replaced() {
     let (server, node) = (AcmeServer::start(), Node::start(&[]));
     server.verify_with(&node);
@@ -126,6 +131,7 @@ fn document(config: &Value) -> String {
 }
 
 #[test]
+#[ignore = "needs openssl, redis"]
 fn nodes_without_a_database_share_certificates_in_redis() {
     let (server, redis) = (AcmeServer::start(), RedisServer::start());
     let mut config = server.config();
@@ -150,6 +156,7 @@ fn nodes_without_a_database_share_certificates_in_redis() {
 }
 
 #[test]
+#[ignore = "needs openssl, redis"]
 fn accounts_keys_and_renewals_as_configured() {
     let (server, redis) = (AcmeServer::start(), RedisServer::start());
     let node = Node::start(&[]);

@@ -53,6 +53,7 @@ fn upstreams_get_what_a_callout_has_returned() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn cached_responses_belong_to_one_client() {
     let server = RedisServer::start();
     for cache in [

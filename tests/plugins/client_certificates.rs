@@ -121,6 +121,7 @@ fn texts(arguments: &[String; 4]) -> [&str; 4] {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn clients_are_authenticated_by_their_certificates() {
     let upstream = Upstream::start("hello");
     let node = Node::with_route_to(&upstream, &[]);
@@ -158,6 +159,7 @@ fn handshake(node: &Node, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs curl, openssl"]
 fn only_clients_of_protected_server_names_are_asked() {
     const ASKED: &str = "Requested Signature Algorithms";
     const NAMES: &str = "Acceptable client certificate CA names";
@@ -252,6 +254,7 @@ fn start_ocsp_server(authority: &Authority, server: SocketAddr) -> Process {
 }
 
 #[test]
+#[ignore = "needs curl, openssl"]
 fn a_longer_chain_or_a_plugin_edit_does_not_hide_that_a_certificate_is_revoked() {
     let (authority, upstream) = (Authority::new(), Upstream::start("hello"));
     let node = Node::with_route_to(&upstream, &[]);
@@ -281,6 +284,7 @@ fn a_longer_chain_or_a_plugin_edit_does_not_hide_that_a_certificate_is_revoked()
 }
 
 #[test]
+#[ignore = "needs curl, openssl"]
 fn ocsp_servers_know_which_certificates_are_revoked() {
     let authority = Authority::new();
     let [server, nobody] = free_ports();
@@ -300,6 +304,7 @@ fn ocsp_servers_know_which_certificates_are_revoked() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn revocation_lists_contain_revoked_certificates() {
     let authority = Authority::new();
     let list = authority.revocation_list();
@@ -330,6 +335,7 @@ fn serve(list: String) -> Upstream {
 }
 
 #[test]
+#[ignore = "needs curl, openssl"]
 fn lists_of_openssl_with_and_without_extensions() {
     let scope = |only| format!("crl_extensions=e\n[e]\nissuingDistributionPoint=critical,{only}");
     let (read, ignored) = ([["200", "200"], ["401", "401"]], [["200", "401"]; 2]);
@@ -362,6 +368,7 @@ fn lists_of_openssl_with_and_without_extensions() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn certificates_of_revoked_authorities_are_rejected() {
     let root = Authority::new();
     let of_root = serve(root.revocation_list());
@@ -384,6 +391,7 @@ fn certificates_of_revoked_authorities_are_rejected() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn accepting_an_unknown_status_is_logged_once() {
     let (authority, upstream) = (Authority::new(), Upstream::start("hello"));
     let node = Node::with_route_to(&upstream, &[]);
@@ -422,6 +430,7 @@ fn remove(node: &Node, plugin: &Value) {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn how_clients_are_identified() {
     let (authority, upstream) = (Authority::new(), Upstream::start("hello"));
     let node = Node::with_route_to(&upstream, &[]);
@@ -452,6 +461,7 @@ fn how_clients_are_identified() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn names_in_certificates_can_be_groups() {
     let (authority, upstream) = (Authority::new(), Upstream::start("hello"));
     let node = Node::with_route_to(&upstream, &[]);
@@ -469,6 +479,7 @@ fn names_in_certificates_can_be_groups() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn chains_without_a_root_and_certificates_that_expire() {
     let upstream = Upstream::start("hello");
     let node = Node::with_route_to(&upstream, &[]);
@@ -492,6 +503,7 @@ fn chains_without_a_root_and_certificates_that_expire() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn how_revocation_lists_are_fetched() {
     let (authority, upstream) = (Authority::new(), Upstream::start("hello"));
     let node = Node::with_route_to(&upstream, &[]);
@@ -544,6 +556,7 @@ fn how_revocation_lists_are_fetched() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn upstreams_can_get_certificates_that_nobody_verifies() {
     let (authority, upstream) = (Authority::new(), Upstream::start("hello"));
     let node = Node::with_route_to(&upstream, &[]);

@@ -15,6 +15,7 @@ fn assert_aborted(node: &Node) {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn an_error_in_lua_code_aborts_the_response() {
     let upstream = Upstream::start("secret");
     let node = Node::with_route_to(&upstream, &[HTTP2]);
@@ -27,6 +28,7 @@ fn an_error_in_lua_code_aborts_the_response() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_failure_before_the_headers_are_sent_is_a_502() {
     let upstream = Upstream::respond(|_| Response {
         status: 204,
@@ -42,6 +44,7 @@ fn a_failure_before_the_headers_are_sent_is_a_502() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn json_that_cannot_be_changed_is_neither_sent_nor_cached() {
     let upstream = Upstream::respond(|request| {
         let response = Response::ok(r#"{"a":NaN}"#).with("Content-Type", "application/json");

@@ -98,6 +98,7 @@ fn costs_are_not_lower_if_the_server_hides_its_types() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn nodes_share_costs_in_redis() {
     let (server, upstream) = (RedisServer::start(), Upstream::respond(respond));
     let has_total = |total: u32| {

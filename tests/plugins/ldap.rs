@@ -105,6 +105,7 @@ fn log_in(node: &Node, credentials: &str) -> u16 {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn only_new_passwords_need_the_server() {
     let certificates = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance/tls");
     let server = OpenLdap::start(&certificates);
@@ -132,6 +133,7 @@ fn only_new_passwords_need_the_server() {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn connections_are_encrypted_and_certificates_verified() {
     let certificates = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance/tls");
     let server = OpenLdap::start(&certificates);
@@ -163,6 +165,7 @@ fn connections_are_encrypted_and_certificates_verified() {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn all_spellings_of_a_name_share_a_rate_limit() {
     let certificates = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance/tls");
     let server = OpenLdap::start(&certificates);

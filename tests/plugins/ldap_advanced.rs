@@ -85,6 +85,7 @@ fn status(node: &Node, user: &str, password: &str) -> u16 {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn users_are_found_by_a_search_and_have_a_consumer() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");
@@ -133,6 +134,7 @@ fn users_are_found_by_a_search_and_have_a_consumer() {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn groups_can_be_required() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");
@@ -155,6 +157,7 @@ fn groups_can_be_required() {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn a_session_does_not_replace_the_required_groups() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");
@@ -212,6 +215,7 @@ fn a_session_does_not_replace_the_required_groups() {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn a_user_without_groups_does_not_get_those_of_a_session() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");
@@ -235,6 +239,7 @@ fn a_user_without_groups_does_not_get_those_of_a_session() {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn without_an_account_users_read_their_own_entry() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");
@@ -252,6 +257,7 @@ fn without_an_account_users_read_their_own_entry() {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn a_wrong_password_of_the_account_is_not_the_users_fault() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");
@@ -266,6 +272,7 @@ fn a_wrong_password_of_the_account_is_not_the_users_fault() {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn names_of_headers_attributes_and_consumers_can_differ() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");
@@ -290,6 +297,7 @@ fn names_of_headers_attributes_and_consumers_can_differ() {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn connections_can_become_encrypted() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");
@@ -324,6 +332,7 @@ fn connections_to(port: u16) -> usize {
 }
 
 #[test]
+#[ignore = "needs slapd"]
 fn passwords_and_connections_are_kept_as_long_as_configured() {
     let server = OpenLdap::with_entries(ENTRIES);
     let upstream = Upstream::start("ok");

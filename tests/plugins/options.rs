@@ -252,6 +252,7 @@ fn degraphql() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn graphql_proxy_cache_advanced() {
     let mut server = RedisServer::start();
     let redis = json!({"host": "127.0.0.1", "port": server.port});

@@ -164,6 +164,7 @@ fn tcp_log_keeps_connections_if_it_may() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn tcp_log_can_use_tls_with_another_server_name() {
     let upstream = Upstream::start("ok");
     let node = Node::with_route_to(&upstream, &[]);
@@ -205,6 +206,7 @@ fn is_hit(response: &Response) -> bool {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn responses_come_from_the_upstream_while_redis_hangs() {
     let server = RedisServer::start();
     let upstream = Upstream::respond(|_| Response::ok("ok").with("Content-Type", "text/plain"));
@@ -227,6 +229,7 @@ fn responses_come_from_the_upstream_while_redis_hangs() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn nodes_count_by_themselves_while_redis_is_down() {
     let (mut server, upstream) = (RedisServer::start(), Upstream::start("ok"));
     let node = Node::with_route_to(&upstream, &[]);
@@ -283,6 +286,7 @@ fn assert_counts_while_redis_hangs(plugin: &str, mut config: Value) {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn synced_counters_continue_from_their_last_values_while_redis_hangs() {
     let year = json!({"limit": [100], "window_size": [31_536_000], "strategy": "redis"});
     std::thread::scope(|scope| {

@@ -547,6 +547,7 @@ fn a_purged_response_does_not_replace_an_error() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn responses_in_redis_are_fetched_once_and_served_stale() {
     let redis = RedisServer::start();
     let cache = CachingNode::without_plugin();

@@ -32,6 +32,7 @@ fn limit(response: &Response) -> (u16, Option<&str>) {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn nodes_share_a_limit() {
     let (server, upstream) = (RedisServer::start(), Upstream::start("hello"));
     let nodes = [
@@ -75,6 +76,7 @@ fn assert_fails(response: &Response) {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
     let (mut server, upstream) = (
         RedisServer::locked("a-good-secret"),
@@ -165,6 +167,7 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn a_missing_secret_rejects_requests_and_names_the_variable() {
     let (server, upstream) = (RedisServer::start(), Upstream::start("hello"));
     let node = Node::with_route_to(&upstream, &[("log_level", "info")]);
@@ -191,6 +194,7 @@ fn a_missing_secret_rejects_requests_and_names_the_variable() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn tls_to_redis_is_verified_with_the_trusted_certificates() {
     let (server, upstream) = (RedisServer::tls(), Upstream::start("hello"));
     let authority = server
@@ -228,6 +232,7 @@ fn counted(server: &RedisServer) -> Option<usize> {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn counters_are_synced_every_sync_rate_and_when_a_node_stops() {
     let (server, upstream) = (RedisServer::start(), Upstream::start("hello"));
     let mut nodes = [
@@ -286,6 +291,7 @@ fn until_videos_are_counted(server: &RedisServer, count: usize) {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn nodes_share_the_costs_that_upstreams_report() {
     let (mut server, upstream) = (
         RedisServer::start(),
@@ -337,6 +343,7 @@ fn count(server: &RedisServer) -> u32 {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn limits_apply_again_after_a_failover() {
     let (mut master, upstream) = (RedisServer::locked("pw"), Upstream::start("hello"));
     let replica = master.replica();
@@ -374,6 +381,7 @@ fn limits_apply_again_after_a_failover() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn a_redis_cluster_shares_cached_responses() {
     let servers = RedisServer::cluster();
     let upstream = Upstream::respond(|request| {

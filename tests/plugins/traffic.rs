@@ -237,6 +237,7 @@ fn a_failing_release_is_rolled_back_until_an_operator_continues_it() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn nodes_share_advanced_limits_in_redis() {
     let upstream = Upstream::start("hello");
     for sync_rate in [json!(0), json!(0.05)] {
@@ -269,6 +270,7 @@ fn nodes_share_advanced_limits_in_redis() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn nodes_share_cached_responses_in_redis() {
     let server = RedisServer::start();
     let upstream = Upstream::respond(|_| Response::ok("cached").with("Content-Type", "text/plain"));

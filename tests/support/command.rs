@@ -10,7 +10,8 @@ pub(crate) const SYSTEM_AUTHORITIES: (&str, &str) = (
     concat!(env!("CARGO_MANIFEST_DIR"), "/ssl/system-authority.crt"),
 );
 
-const NEEDS_TOOLS: &str = "Tests find their tools if you put `./test with` before the command.";
+const NEEDS_TOOLS: &str = "A test that uses a tool needs a mark such as \
+    `#[ignore = \"needs curl\"]`. It then finds the tool under `./test` and `./test with`.";
 
 /// The program under test. Cargo puts it beside the folder that has the binaries of tests.
 pub fn program() -> &'static str {

@@ -38,7 +38,7 @@ pub fn run_in_namespaces(body: impl FnOnce()) {
     let passed = folder.path("passed");
 
     let mut command = in_namespaces(std::env::current_exe().expect("the binary of this test"));
-    command.args(["--exact", test, "--nocapture"]);
+    command.args(["--exact", test, "--include-ignored", "--nocapture"]);
     let status = command.env(PASSED, &passed).status();
 
     // The file shows that the name has matched a test. Running no test would also succeed.

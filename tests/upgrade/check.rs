@@ -23,6 +23,7 @@ fn assert_fails(check: &Output, what: &str) {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn each_store_is_checked_whether_the_node_runs_or_not() {
     let ([listen], server) = (free_ports(), PostgresServer::start());
     let (listen, postgres) = (listen.to_string(), server.settings());

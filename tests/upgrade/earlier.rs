@@ -131,6 +131,7 @@ fn cluster_nodes_open() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn postgres_databases_open_with_and_without_a_copy() {
     for version in RELEASES {
         for has_copy in [true, false] {
@@ -221,6 +222,7 @@ fn declared_rows_get_the_defaults_of_missing_fields() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn rows_in_postgres_get_the_defaults_of_missing_fields() {
     let (upstream, server, folder) = (
         Upstream::start("hello"),

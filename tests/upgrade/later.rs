@@ -109,6 +109,7 @@ fn change(server: &PostgresServer, entity: &str, id: &str, fields: Option<&Value
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_node_is_closed_while_postgres_has_something_unknown() {
     let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
     let node = server.node(&[PATIENT]);

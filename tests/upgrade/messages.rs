@@ -7,6 +7,7 @@ use support::root;
 use super::run;
 
 #[test]
+#[ignore = "needs python"]
 fn json_formats_match_their_versions() {
     let mut command = Command::new("python3");
     command

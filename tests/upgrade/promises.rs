@@ -47,6 +47,7 @@ fn assert_same_store(current: &Folder, store: &str, directory: &str) {
 }
 
 #[test]
+#[ignore = "needs python"]
 fn a_single_node_writes_the_released_store_and_export() {
     let current = record(&["--embedded"]);
     assert_same_store(&current, "embedded", "");
@@ -66,6 +67,7 @@ fn a_single_node_writes_the_released_store_and_export() {
 }
 
 #[test]
+#[ignore = "needs python"]
 fn a_cluster_node_has_all_released_names_and_writes_the_released_store() {
     let current = record(&["--cluster", "--source", "."]);
     let present = decompressed(current.as_ref(), "interface.txt");
@@ -79,6 +81,7 @@ fn a_cluster_node_has_all_released_names_and_writes_the_released_store() {
 }
 
 #[test]
+#[ignore = "needs postgres, python"]
 fn a_node_writes_the_released_rows_to_postgres() {
     let server = restored(&last_release());
     server.query("CREATE DATABASE new");

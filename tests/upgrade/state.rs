@@ -23,6 +23,7 @@ fn check(recorded: &Path, store: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs faketime, python"]
 fn sessions_pins_and_budgets_of_a_single_node_hold() {
     for recorded in recordings() {
         check(&recorded, &["embedded"]);
@@ -30,6 +31,7 @@ fn sessions_pins_and_budgets_of_a_single_node_hold() {
 }
 
 #[test]
+#[ignore = "needs faketime, python"]
 fn sessions_pins_and_budgets_of_a_cluster_node_hold() {
     for recorded in recordings() {
         check(&recorded, &["cluster"]);
@@ -37,6 +39,7 @@ fn sessions_pins_and_budgets_of_a_cluster_node_hold() {
 }
 
 #[test]
+#[ignore = "needs faketime, postgres, python"]
 fn sessions_pins_and_budgets_in_postgres_hold() {
     for recorded in recordings() {
         // Nodes follow the database's clock, so it is set to noon of the recorded budget's day.

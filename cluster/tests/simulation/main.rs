@@ -30,8 +30,20 @@ fn simulate(seeds: impl Iterator<Item = u64>) -> Vec<String> {
 
 #[test]
 fn nodes_converge_and_lose_no_confirmed_write() {
+    check_schedules(100);
+}
+
+mod long {
+    #[test]
+    #[ignore = "takes minutes"]
+    fn nodes_converge_in_many_more_schedules() {
+        super::check_schedules(2_000);
+    }
+}
+
+fn check_schedules(default_schedules: u64) {
     let first = setting("CLUSTER_SEED").unwrap_or(0);
-    let schedules = setting("CLUSTER_SCHEDULES").unwrap_or(100);
+    let schedules = setting("CLUSTER_SCHEDULES").unwrap_or(default_schedules);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let failures: Vec<String> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..threads)

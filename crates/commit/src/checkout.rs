@@ -124,6 +124,7 @@ mod tests {
     const COMMIT: &str = "commit --allow-empty --message=next";
 
     #[test]
+    #[ignore = "needs git"]
     fn commits_and_checkouts_are_noticed() {
         let repository = repository_with(FOLDER);
         assert_noticed(repository.path(), COMMIT);
@@ -132,6 +133,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs git"]
     fn a_commit_on_a_packed_branch_is_noticed() {
         let repository = repository_with(FOLDER);
         run(repository.path(), "checkout -b fixes/first");
@@ -140,6 +142,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs git"]
     fn a_worktree_has_its_own_commit() {
         let repository = repository_with(FOLDER);
         run(repository.path(), "worktree add other");
@@ -149,6 +152,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs git"]
     fn staging_an_edit_changes_no_watched_file() {
         let repository = repository_with(FOLDER);
         let checkout = find(&repository.path().join(FOLDER)).unwrap();
@@ -161,6 +165,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs git"]
     fn a_copy_in_another_repository_has_no_commit() {
         for folder in ["troop/crates/commit", "vendor/troop-commit"] {
             let repository = repository_with(folder);
@@ -169,6 +174,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs git"]
     fn a_source_archive_has_no_commit() {
         let archive = repository_with(FOLDER);
         fs::remove_dir_all(archive.path().join(".git")).unwrap();

@@ -79,7 +79,7 @@ fn run_under_callgrind(test: &str) {
         .arg(format!("--dump-after={module}::counted"))
         .arg(format!("--callgrind-out-file={}", counts.display()))
         .arg(std::env::current_exe().expect("the program of the tests"))
-        .args(["--exact", "--nocapture"])
+        .args(["--exact", "--include-ignored", "--nocapture"])
         .arg(format!("{module_in_crate}::{test}"))
         .env(CALLGRIND_FOLDER, folder.path())
         // A backtrace takes long under callgrind.
@@ -173,6 +173,7 @@ fn service(parts: &str, list: Value) -> Value {
 
 /// One test has all kinds of documents, as callgrind takes several seconds to start.
 #[actix_rt::test]
+#[ignore = "needs valgrind"]
 async fn a_document_takes_instructions_in_proportion_to_its_size() {
     let Some(counter) = InstructionCounter::of_this_process() else {
         run_under_callgrind("a_document_takes_instructions_in_proportion_to_its_size");

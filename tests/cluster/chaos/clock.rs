@@ -77,6 +77,7 @@ fn accepts_writes(node: &Node) -> bool {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn a_node_whose_clock_is_ahead_keeps_valid_credentials() {
     let (mut cluster, _upstream) = start_with_keys(2);
     // the clock is wrong when the node starts, and again while it runs
@@ -128,6 +129,7 @@ fn a_node_whose_clock_is_ahead_keeps_valid_credentials() {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn two_nodes_with_different_clocks_delete_no_credentials() {
     let (mut cluster, _upstream) = start_with_keys(1);
     let clock = add_with_clock(&mut cluster, "+0");
@@ -154,6 +156,7 @@ fn write(node: &Node, name: &str) -> Response {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn a_node_with_a_wrong_clock_rejects_writes_and_keeps_serving() {
     let mut cluster = Cluster::start(2);
     let clock = add_with_clock(&mut cluster, "+0");

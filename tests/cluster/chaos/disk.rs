@@ -56,6 +56,7 @@ fn large_consumer(name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn a_node_with_a_full_disk_rejects_writes_and_keeps_serving() {
     run_in_namespaces(fill_the_disk_of_a_cluster_node);
 }
@@ -179,6 +180,7 @@ fn fill_the_disk_of_a_cluster_node() {
 }
 
 #[test]
+#[ignore = "needs namespaces, postgres"]
 fn the_copy_of_a_database_catches_up_when_the_disk_has_space_again() {
     run_in_namespaces(fill_the_disk_of_a_node_with_postgres);
 }

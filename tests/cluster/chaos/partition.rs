@@ -1,6 +1,6 @@
 //! Partitions of a real network: each node is in a network namespace, and a bridge connects them.
 //! `CLUSTER_PARTITION_SECONDS=300 CLUSTER_PARTITION_WRITES=1000` is what the documentation
-//! promises. Use `cargo test` for it, since nextest stops tests after five minutes.
+//! promises. Use `cargo test -- --ignored` for it, since nextest stops tests after five minutes.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -300,6 +300,7 @@ fn check_partition(
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn both_sides_of_a_partition_accept_writes_and_converge_afterwards() {
     run_in_namespaces(cut_off_one_of_three_nodes);
 }

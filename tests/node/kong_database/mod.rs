@@ -69,6 +69,7 @@ impl UsedByKong {
 }
 
 #[test]
+#[ignore = "needs curl, postgres"]
 fn requests_are_proxied_with_the_copied_configuration() {
     let kong = UsedByKong::create();
     let node = kong.node(&[EXPRESSIONS]);
@@ -93,6 +94,7 @@ fn requests_are_proxied_with_the_copied_configuration() {
 }
 
 #[test]
+#[ignore = "needs curl, postgres"]
 fn copied_credentials_and_tokens_are_accepted() {
     let kong = UsedByKong::create();
     let node = kong.node(&[EXPRESSIONS]);
@@ -131,6 +133,7 @@ fn copied_credentials_and_tokens_are_accepted() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn each_table_is_copied_or_reported() {
     let kong = UsedByKong::create();
     let address = kong.server.address("kong");
@@ -158,6 +161,7 @@ fn each_table_is_copied_or_reported() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn nothing_is_copied_if_a_setting_of_a_plugin_would_be_lost() {
     let kong = UsedByKong::create();
     kong.server
@@ -168,6 +172,7 @@ fn nothing_is_copied_if_a_setting_of_a_plugin_would_be_lost() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn paths_of_kong_2_stay_regular_expressions() {
     let kong = UsedByKong::create();
     kong.server.query(
@@ -181,6 +186,7 @@ fn paths_of_kong_2_stay_regular_expressions() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn members_of_consumer_groups_are_copied() {
     let kong = UsedByKong::create();
     kong.server.query(
@@ -203,6 +209,7 @@ fn members_of_consumer_groups_are_copied() {
 
 /// In Danish, "aa" comes after "z", so IDs sort differently as text.
 #[test]
+#[ignore = "needs postgres"]
 fn no_rows_are_lost_between_pages_with_another_collation() {
     let (server, folder) = (PostgresServer::start(), Folder::create());
     server.query(
@@ -230,6 +237,7 @@ fn no_rows_are_lost_between_pages_with_another_collation() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn bootstrapping_warns_until_the_configuration_is_copied() {
     let kong = UsedByKong::create();
     let (owned, prefix) = (kong.server.settings(), kong.folder.path("prefix"));
@@ -246,6 +254,7 @@ fn bootstrapping_warns_until_the_configuration_is_copied() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_second_copy_counts_what_kong_has_deleted() {
     let kong = UsedByKong::create();
     let address = kong.server.address("kong");
@@ -263,6 +272,7 @@ fn a_second_copy_counts_what_kong_has_deleted() {
 }
 
 #[test]
+#[ignore = "needs postgres"]
 fn a_table_that_the_user_may_not_read_is_an_error() {
     let kong = UsedByKong::create();
     kong.server.query(

@@ -438,6 +438,7 @@ fn a_session_survives_its_refresh_on_two_nodes() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn only_one_node_refreshes_a_stored_session() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();
@@ -469,6 +470,7 @@ fn only_one_node_refreshes_a_stored_session() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn a_refresh_does_not_undo_a_logout() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();
@@ -497,6 +499,7 @@ fn a_refresh_sets_no_cookie_after_a_logout() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn a_client_that_disconnects_during_a_refresh_keeps_its_session() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();
@@ -512,6 +515,7 @@ fn a_client_that_disconnects_during_a_refresh_keeps_its_session() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn a_logout_ends_the_session_everywhere() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();

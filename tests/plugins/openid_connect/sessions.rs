@@ -171,6 +171,7 @@ fn rejected_users_lose_their_session() {
 
 /// The request refreshes the tokens, which extends the session, and is then rejected.
 #[test]
+#[ignore = "needs redis"]
 fn a_session_that_ends_keeps_the_cookie_of_the_next_login() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();
@@ -424,6 +425,7 @@ fn a_rejected_refresh_is_not_repeated() {
 }
 
 #[test]
+#[ignore = "needs redis"]
 fn a_session_survives_temporary_errors_of_the_provider() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let server = RedisServer::start();

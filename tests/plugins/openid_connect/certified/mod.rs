@@ -5,6 +5,7 @@ use std::process::Command;
 use support::{Node, output, root};
 
 #[test]
+#[ignore = "needs node"]
 fn all_flows_work_with_a_certified_provider() {
     let folder = root().join("tests/plugins/openid_connect/certified");
     let node = Node::start(&[]);
