@@ -27,8 +27,10 @@
 //! | [`storage`] | what is stored for a restart of all nodes |
 //! | [`owner`] | grants quota to nodes |
 //! | [`ledger`] | the quota granted for a window |
+//! | [`folding`] | how the use of former members is sent and stored |
 
 mod demand;
+mod folding;
 mod grant;
 mod holder;
 mod leaving;
@@ -260,7 +262,7 @@ pub struct Leases {
     has_met_others: bool,
     /// Set when the node is stopping: numbers of unconfirmed `Leave` messages.
     leaving: Option<HashSet<u64>>,
-    /// Nodes that have stopped normally, and whether they are gone. They have no quota.
+    /// Members that have stopped normally, and whether they are gone. They have no quota.
     departed: BTreeMap<NodeId, bool>,
     /// Long windows with changes that are not stored yet.
     unsaved: HashSet<WindowId>,
@@ -386,8 +388,10 @@ impl Leases {
             *gone |= !here;
             !back
         });
-        members.retain(|node| self.departed.get(node) != Some(&true));
-        let before = std::mem::replace(&mut self.members, members);
+
+        let mut sharing = members.clone();
+        sharing.retain(|node| self.departed.get(node) != Some(&true));
+        let before = std::mem::replace(&mut self.members, sharing);
         // the initial share of a removed member counts as used, unless it was returned
         for gone in before.difference(&self.members) {
             let departed = self.departed.contains_key(gone);
@@ -406,6 +410,14 @@ impl Leases {
                 );
             }
         }
+
+        self.departed.retain(|node, _| members.contains(node));
+        if !before.is_subset(&self.members) {
+            for id in Vec::from_iter(self.ledgers.keys().copied()) {
+                self.fold_former_members(id);
+            }
+        }
+
         if self.members.len() > 1 {
             self.others_known_at.get_or_insert(now);
         }
@@ -490,7 +502,7 @@ impl Leases {
                 self.handle_return(from, id, totals, rows, now)
             }
             LeaseMessage::Overspent { window, totals } => {
-                self.update_totals(window, [(from, totals)], now)
+                self.update_totals(window, vec![(from, totals)], now)
             }
             LeaseMessage::ReplicateTotals {
                 number,

@@ -58,9 +58,8 @@ impl Leases {
     /// Gives up the unused quota of a window, and returns all totals that this node knows.
     fn final_totals(&mut self, id: WindowId) -> Option<WindowTotals> {
         let ledger = self.ledgers.get(&id);
-        let mut rows = ledger.map(|ledger| ledger.rows()).unwrap_or_default();
         let Some(lease) = self.held.get_mut(&id) else {
-            return Some((ledger?.window, rows));
+            return ledger.map(|ledger| (ledger.window, ledger.rows()));
         };
         lease.request = None;
         lease.refund();
@@ -72,8 +71,11 @@ impl Leases {
             lease.totals.granted = lease.totals.granted.saturating_add(unconfirmed);
             lease.totals.returned = lease.totals.returned.saturating_add(unconfirmed);
         }
-        rows.retain(|(node, _)| *node != self.node);
-        rows.push((self.node, lease.totals));
+
+        let rows = match ledger {
+            Some(ledger) => ledger.rows_with(self.node, lease.totals),
+            None => vec![(self.node, lease.totals)],
+        };
         let window = lease.window;
         self.changed(&window);
         Some((window, rows))

@@ -5,11 +5,14 @@ use std::collections::{BTreeSet, VecDeque};
 use bincode::{Decode, Encode};
 
 use super::demand::Demand;
-use super::{QuotaWindow, RECALL_TIMEOUT, WINDOW_GRACE, has_passed};
+use super::{QuotaWindow, RECALL_TIMEOUT, WINDOW_GRACE, folding, has_passed};
 use crate::id::NodeId;
 
-/// Maximum number of nodes: all members, and the same number of removed ones.
-const MAX_ROWS: usize = crate::MAX_MEMBERS * 2;
+/// Maximum number of rows that are sent or stored for a window. Earlier versions keep no more.
+pub(super) const MAX_ROWS: usize = 128;
+/// A ledger with this many rows folds those of former members. It doesn't do so sooner, because
+/// earlier versions count a row twice if they have both the row and the folded amount.
+const FOLD_AT: usize = MAX_ROWS - folding::RESERVED_IDS.len();
 
 /// Two totals that only increase, so that old messages have no effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -19,6 +22,27 @@ pub struct QuotaTotals {
 }
 
 impl QuotaTotals {
+    pub(super) fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    /// By how much each total exceeds that of `other`, if it does.
+    fn beyond(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_sub)
+    }
+
+    /// The higher value of each total.
+    pub(super) fn at_least(self, other: Self) -> Self {
+        self.combine(other, u64::max)
+    }
+
+    fn combine(self, other: Self, operation: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            granted: operation(self.granted, other.granted),
+            returned: operation(self.returned, other.returned),
+        }
+    }
+
     /// Held or used quota. Negative if a service returned more than was used.
     pub(super) fn outstanding(self) -> i64 {
         i64::try_from(self.granted)
@@ -35,7 +59,7 @@ pub(super) struct QuotaRequest {
     pub is_count: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct LedgerRow {
     node: NodeId,
     totals: QuotaTotals,
@@ -60,6 +84,8 @@ struct Recall {
 pub(super) struct Ledger {
     pub window: QuotaWindow,
     rows: Vec<LedgerRow>,
+    /// The sum of the totals of former members that no longer have a row.
+    folded: QuotaTotals,
     pub requests: VecDeque<QuotaRequest>,
     recall: Option<Recall>,
     /// When all live nodes were last asked.
@@ -77,6 +103,7 @@ impl Ledger {
         Self {
             window,
             rows,
+            folded: QuotaTotals::default(),
             requests,
             recall: None,
             checked: None,
@@ -91,21 +118,72 @@ impl Ledger {
         self.used = true;
         if let Some(row) = self.rows.iter_mut().find(|row| row.node == node) {
             let before = row.totals;
-            row.totals.granted = row.totals.granted.max(totals.granted);
-            row.totals.returned = row.totals.returned.max(totals.returned);
+            row.totals = before.at_least(totals);
             return row.totals != before;
         }
-        let room = self.rows.len() < MAX_ROWS;
-        if room {
-            self.rows.push(LedgerRow {
-                node,
-                totals,
-                last: None,
-                recalled: false,
-                demand: None,
-            });
+
+        // A new node asks before it uses anything. So a node that has totals but no row is a
+        // former member, whose totals move out of the folded amount again.
+        self.folded = self.folded.beyond(totals);
+        self.rows.push(LedgerRow {
+            node,
+            totals,
+            last: None,
+            recalled: false,
+            demand: None,
+        });
+        true
+    }
+
+    /// Adds what another copy of this ledger knows. Returns whether anything has changed.
+    pub fn merge(&mut self, mut rows: Vec<(NodeId, QuotaTotals)>, live: &BTreeSet<NodeId>) -> bool {
+        let before = self.sum();
+        let mut own_sum = before;
+        let mut other_sum = folding::take_sum(&mut rows);
+
+        let mut has_changed = false;
+        for (node, totals) in rows {
+            // If both copies have a row for a live node, the difference is missing from one sum.
+            // Any other difference may be part of what that copy has folded.
+            if live.contains(&node)
+                && let Some(known) = self.row(node)
+            {
+                own_sum = own_sum.plus(totals.beyond(known));
+                other_sum = other_sum.plus(known.beyond(totals));
+            }
+            has_changed |= self.update_totals(node, totals);
         }
-        room
+
+        self.folded = own_sum.at_least(other_sum).beyond(self.sum_of_rows());
+        has_changed || self.sum() != before
+    }
+
+    /// Deletes the empty rows of former members. If the ledger is full, it also deletes their other
+    /// rows, and what they have used stays in the count.
+    pub fn fold_former_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        let is_full = self.rows.len() >= FOLD_AT;
+        if is_full {
+            tracing::debug!(window = %self.window.id, "folding the counts of former members");
+        }
+
+        let is_needless = |row: &mut LedgerRow| {
+            (is_full || row.totals == QuotaTotals::default())
+                && !is_member(row.node)
+                && self.requests.iter().all(|request| request.from != row.node)
+        };
+        for row in self.rows.extract_if(.., is_needless) {
+            self.folded = self.folded.plus(row.totals);
+        }
+    }
+
+    /// The totals of all nodes that have ever used the window.
+    fn sum(&self) -> QuotaTotals {
+        self.sum_of_rows().plus(self.folded)
+    }
+
+    fn sum_of_rows(&self) -> QuotaTotals {
+        let totals = self.rows.iter().map(|row| row.totals);
+        totals.fold(QuotaTotals::default(), QuotaTotals::plus)
     }
 
     /// Adds a request, which replaces an older one of the same node.
@@ -134,7 +212,7 @@ impl Ledger {
         possible.max(self.outstanding(members))
     }
 
-    /// The sum of all rows, and this share for each of these nodes that has no row.
+    /// What all nodes hold or have used, and this share for each of these nodes that has no row.
     fn outstanding_with(&self, share: u64, nodes: &BTreeSet<NodeId>) -> i64 {
         let initial = nodes
             .iter()
@@ -145,6 +223,7 @@ impl Ledger {
             .iter()
             .map(|row| row.totals.outstanding())
             .fold(initial, i64::saturating_add)
+            .saturating_add(self.folded.outstanding())
     }
 
     /// Notes that a node asks for quota. Returns how much it should get in advance.
@@ -172,8 +251,22 @@ impl Ledger {
             .map(|row| row.totals)
     }
 
+    /// A copy for other nodes or for the disk, which [`Self::merge`] reads.
     pub fn rows(&self) -> Vec<(NodeId, QuotaTotals)> {
-        self.rows.iter().map(|row| (row.node, row.totals)).collect()
+        let mut rows = self.rows.iter().map(|row| (row.node, row.totals)).collect();
+        folding::add_sum(&mut rows, self.folded);
+        rows
+    }
+
+    /// Like [`Self::rows`], with totals of a node that the ledger may not know yet.
+    pub fn rows_with(&self, node: NodeId, totals: QuotaTotals) -> Vec<(NodeId, QuotaTotals)> {
+        let mut copy = Self {
+            rows: self.rows.clone(),
+            folded: self.folded,
+            ..Self::new(self.window)
+        };
+        copy.update_totals(node, totals);
+        copy.rows()
     }
 
     /// Live nodes that may have unused quota, each only once until it gets more.

@@ -49,25 +49,37 @@ impl Leases {
     pub(super) fn update_totals(
         &mut self,
         window: QuotaWindow,
-        rows: impl IntoIterator<Item = (NodeId, QuotaTotals)>,
+        rows: Vec<(NodeId, QuotaTotals)>,
         now: u64,
     ) {
         if window.is_over(now) {
             return;
         }
-        if let Some(ledger) = self.ledger(window, now) {
-            let changed = rows.into_iter().fold(false, |changed, (node, granted)| {
-                ledger.update_totals(node, granted) | changed
+        self.ledger(window, now);
+        let ledger = self.ledgers.get_mut(&window.id);
+        if !ledger.is_some_and(|ledger| ledger.merge(rows, &self.live)) {
+            return;
+        }
+        self.fold_former_members(window.id);
+        self.changed(&window);
+
+        // The successor must know what was returned or overspent, in case this node dies.
+        if let (Some(owner), Some(_)) = owner_and_successor(window.id, &self.live)
+            && owner == self.node
+        {
+            self.unsent_totals.insert(window.id);
+        }
+    }
+
+    /// Keeps a ledger from growing with the nodes that have come and gone.
+    pub(super) fn fold_former_members(&mut self, id: WindowId) {
+        // Until this node has joined, it doesn't know who the members are.
+        if self.joined.is_some()
+            && let Some(ledger) = self.ledgers.get_mut(&id)
+        {
+            ledger.fold_former_members(|node| {
+                self.members.contains(&node) || self.departed.contains_key(&node)
             });
-            if changed {
-                self.changed(&window);
-                // The successor must know what was returned or overspent, in case this node dies.
-                if let (Some(owner), Some(_)) = owner_and_successor(window.id, &self.live)
-                    && owner == self.node
-                {
-                    self.unsent_totals.insert(window.id);
-                }
-            }
         }
     }
 
@@ -106,6 +118,7 @@ impl Leases {
         };
         ledger.update_totals(request.from, totals);
         ledger.add_request(request);
+        self.fold_former_members(window.id);
         self.grant_requests(window.id, now);
     }
 
@@ -312,11 +325,13 @@ impl Leases {
         let Some(ledger) = self.ledgers.get_mut(&id) else {
             return;
         };
-        for (node, granted) in rows.into_iter().chain([(from, totals)]) {
-            ledger.update_totals(node, granted);
-        }
+        ledger.merge(rows, &self.live);
+        ledger.update_totals(from, totals);
         ledger.remove_missing(from);
-        if ledger.is_recalling() && ledger.is_recall_over(now) {
+        let is_complete = ledger.is_recalling() && ledger.is_recall_over(now);
+        self.fold_former_members(id);
+
+        if is_complete {
             self.recalled.remove(&id);
             self.grant_requests(id, now);
         }

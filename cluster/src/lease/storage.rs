@@ -62,26 +62,16 @@ impl Leases {
     }
 
     fn totals_of(&self, id: WindowId) -> Option<WindowTotals> {
-        let lease = self.held.get(&id);
         let ledger = self.ledgers.get(&id);
-        let window = match (lease, ledger) {
-            (Some(lease), _) => lease.window,
-            (None, ledger) => ledger?.window,
+        let Some(lease) = self.held.get(&id) else {
+            return ledger.map(|ledger| (ledger.window, ledger.rows()));
         };
-        let mut rows = ledger.map_or_else(Vec::new, |ledger| ledger.rows());
-        if let Some(lease) = lease {
-            let more = lease.unreported.unwrap_or_default();
-            let mut own = lease.totals;
-            own.granted = own.granted.saturating_add(more.granted);
-            own.returned = own.returned.saturating_add(more.returned);
-            match rows.iter_mut().find(|(node, _)| *node == self.node) {
-                Some((_, row)) => {
-                    row.granted = row.granted.max(own.granted);
-                    row.returned = row.returned.max(own.returned);
-                }
-                None => rows.push((self.node, own)),
-            }
-        }
-        Some((window, rows))
+
+        let own = lease.totals.plus(lease.unreported.unwrap_or_default());
+        let rows = match ledger {
+            Some(ledger) => ledger.rows_with(self.node, own),
+            None => vec![(self.node, own)],
+        };
+        Some((lease.window, rows))
     }
 }

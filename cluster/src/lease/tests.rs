@@ -1,5 +1,6 @@
 mod demand;
 mod failures;
+mod turnover;
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -179,6 +180,21 @@ impl LeaseSimulation {
             }
         }
         self.act(node, actions);
+    }
+
+    /// Sends requests to a node, each after the previous one is decided. Returns how many of them
+    /// were allowed.
+    fn serve(&mut self, node: usize, window: &QuotaWindow, requests: u64) -> u64 {
+        let before = self.allowed;
+        for _ in 0..requests {
+            let deadline = self.now + 2_000;
+            self.request(node, window);
+            while !self.waiting.is_empty() || !self.future.is_empty() {
+                assert!(self.now < deadline, "the request was not decided");
+                self.pass();
+            }
+        }
+        self.allowed - before
     }
 
     fn charge(&mut self, node: usize, window: &QuotaWindow, cost: i64) {
@@ -484,11 +500,8 @@ fn bulk_totals_fit_into_a_message() {
         start: u64::MAX,
         end: u64::MAX,
     };
-    let mut ledger = Ledger::new(window);
-    for node in 0..u128::from(u16::MAX) {
-        ledger.update_totals(NodeId(u128::MAX - node), most);
-    }
-    let windows = vec![(window, ledger.rows()); MAX_TOTALS];
+    let rows = vec![(NodeId(u128::MAX), most); ledger::MAX_ROWS];
+    let windows = vec![(window, rows); MAX_TOTALS];
     for message in [
         LeaseMessage::BulkTotals(windows.clone()),
         LeaseMessage::Leave {

@@ -6,7 +6,7 @@ use crate::lease::demand::HORIZON;
 const BUDGET: u64 = 1_000_000;
 
 impl LeaseSimulation {
-    fn wait(&mut self, millis: u64) {
+    pub(super) fn wait(&mut self, millis: u64) {
         (0..millis).for_each(|_| self.pass());
     }
 
@@ -29,7 +29,7 @@ impl LeaseSimulation {
     }
 
     /// What counts as used in the whole cluster.
-    fn counted(&mut self, node: usize, window: &QuotaWindow) -> u64 {
+    pub(super) fn counted(&mut self, node: usize, window: &QuotaWindow) -> u64 {
         let leases = self.nodes[node].as_mut().expect("a node");
         let (_, actions) = leases.count(u64::MAX, window, self.now);
         let grant = leases.grant(window, self.now).expect("a grant");
