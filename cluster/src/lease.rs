@@ -11,8 +11,8 @@
 //! Failures: quota granted to a dead node counts as used. The owner sends totals to its successor,
 //! and only uses its own portions when the successor has confirmed them. A new owner asks all live
 //! nodes about their quota before it grants any. So if a single node dies, the limit is not
-//! exceeded. In a network partition, a side with n of N members grants n/N of the limit, but at
-//! least 1. A node that stops normally returns unused quota. A restarted node learns from the owner
+//! exceeded. In a network partition, a side with n of N members grants n/N of what it knows to be
+//! unused. A node that stops normally returns unused quota. A restarted node learns from the owner
 //! what it had before.
 //!
 //! Sliding windows need to know how much was used, not how much was granted. For such a count, the
@@ -422,15 +422,17 @@ impl Leases {
             self.others_known_at.get_or_insert(now);
         }
         self.has_met_others |= live.len() > 1;
+        if live != self.live || before != self.members {
+            for ledger in self.ledgers.values_mut() {
+                ledger.nodes_changed(&live);
+            }
+        }
         if live != self.live {
             self.live = live;
             self.silent_owners.clear();
             self.epoch += 1;
             self.changed_at = now;
             self.unsent_totals = self.ledgers.keys().copied().collect();
-            for ledger in self.ledgers.values_mut() {
-                ledger.retain_nodes(&self.live);
-            }
             self.redirect_requests();
             self.redirect_returns(&staying, now);
         }

@@ -86,6 +86,8 @@ pub(super) struct Ledger {
     rows: Vec<LedgerRow>,
     /// The sum of the totals of former members that no longer have a row.
     folded: QuotaTotals,
+    /// What was used when this node first decided with the members that are missing now.
+    used_before_outage: Option<u64>,
     pub requests: VecDeque<QuotaRequest>,
     recall: Option<Recall>,
     /// When all live nodes were last asked.
@@ -97,6 +99,17 @@ pub(super) struct Ledger {
     used: bool,
 }
 
+/// How much of `rest` belongs to the live members. A majority rounds up. A minority gets at least 1
+/// if anything is left, so that a failed node doesn't block all requests.
+fn share_of_live(rest: u64, live: usize, members: usize) -> u64 {
+    let parts = u128::from(rest) * live as u128;
+    let share = match 2 * live > members {
+        true => parts.div_ceil(members as u128),
+        false => (parts / members as u128).max(1),
+    };
+    share.min(rest.into()) as u64
+}
+
 impl Ledger {
     pub fn new(window: QuotaWindow) -> Self {
         let (rows, requests) = (Vec::new(), VecDeque::new());
@@ -104,6 +117,7 @@ impl Ledger {
             window,
             rows,
             folded: QuotaTotals::default(),
+            used_before_outage: None,
             requests,
             recall: None,
             checked: None,
@@ -203,6 +217,20 @@ impl Ledger {
     /// The quota that nodes hold or have used. Includes the initial share of all members.
     pub fn outstanding(&self, members: &BTreeSet<NodeId>) -> i64 {
         self.outstanding_with(self.window.initial_share(members.len()), members)
+    }
+
+    /// The count up to which the owner may grant quota. Missing members may be serving the client
+    /// too, so their share is held back from what was unused when they went missing.
+    pub fn cap(&mut self, members: &BTreeSet<NodeId>, live: &BTreeSet<NodeId>) -> i64 {
+        let mut cap = self.window.limit;
+
+        if live.len() < members.len() {
+            let outstanding = u64::try_from(self.outstanding(members)).unwrap_or(0);
+            let used = cap.min(*self.used_before_outage.get_or_insert(outstanding));
+            cap = used + share_of_live(cap - used, live.len(), members.len());
+        }
+
+        i64::try_from(cap).unwrap_or(i64::MAX)
     }
 
     /// The quota that can't be granted. A live node that hasn't reported its totals may be of an
@@ -339,8 +367,9 @@ impl Ledger {
         self.requests.retain(|request| request.from != node);
     }
 
-    /// Stops waiting for nodes that are gone.
-    pub fn retain_nodes(&mut self, live: &BTreeSet<NodeId>) {
+    /// Stops waiting for nodes that are gone, and divides the rest of the limit anew.
+    pub fn nodes_changed(&mut self, live: &BTreeSet<NodeId>) {
+        self.used_before_outage = None;
         if let Some(recall) = &mut self.recall {
             recall.missing.retain(|node| live.contains(node));
         }

@@ -10,17 +10,6 @@ use super::{
 };
 use crate::id::NodeId;
 
-/// How much of a limit an owner may grant if it sees this many members. A majority rounds up. It is
-/// at least 1, so that a failed node doesn't block all requests.
-fn cap(limit: u64, live: usize, members: usize) -> i64 {
-    let (parts, members) = (u128::from(limit) * live as u128, members.max(1) as u128);
-    let cap = match 2 * live as u128 > members {
-        true => parts.div_ceil(members),
-        false => (parts / members).max(limit.min(1).into()),
-    };
-    i64::try_from(cap).unwrap_or(i64::MAX)
-}
-
 /// The amount to grant: what the node needs now, and `spare` in advance. As the pool empties, the
 /// node gets less in advance, so that little has to be recalled for others.
 fn portion(pool: u64, need: u64, spare: u64, members: usize) -> u64 {
@@ -145,7 +134,6 @@ impl Leases {
         }
         let (me, members) = (self.node, self.members.len());
         let share = ledger.window.initial_share(members);
-        let cap = cap(ledger.window.limit, self.live.len(), self.members.len());
         let mut messages = Vec::new();
         let (mut collected, mut changed) = (false, false);
         while let Some(request) = ledger.requests.front().copied() {
@@ -172,6 +160,8 @@ impl Leases {
                 self.recalled.insert(id);
                 continue;
             }
+
+            let cap = ledger.cap(&self.members, &self.live);
             let before = ledger.previous_response(&request);
             let amount = match before {
                 Some(amount) => amount,
@@ -220,7 +210,7 @@ impl Leases {
                     };
                     let amount = portion(pool, request.need, spare, members);
                     let to = request.from;
-                    tracing::debug!(window = %id, %to, need, amount, pool, "granted quota");
+                    tracing::debug!(window = %id, %to, need, amount, pool, cap, "granted quota");
                     ledger.record_grant(request.from, request.number, amount);
                     self.stats.granted += u64::from(amount > 0);
                     amount
@@ -301,7 +291,7 @@ impl Leases {
             .is_some()
             && let Some(amount) = ledger.previous_response(&request)
         {
-            let cap = cap(ledger.window.limit, self.live.len(), self.members.len());
+            let cap = ledger.cap(&self.members, &self.live);
             let outstanding = ledger.outstanding(&self.members);
             let response = OwnerResponse {
                 number,

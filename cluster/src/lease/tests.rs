@@ -1,5 +1,6 @@
 mod demand;
 mod failures;
+mod missing;
 mod turnover;
 
 use rand::rngs::SmallRng;

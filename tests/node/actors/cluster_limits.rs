@@ -493,6 +493,27 @@ async fn a_request_does_not_wait_for_a_stuck_actor_beyond_its_timeout() {
     assert_eq!(counter.left(&node.limits).await, QuotaOutcome::Left(1_000));
 }
 
+#[actix_rt::test]
+async fn a_used_up_limit_stays_so_if_no_decision_arrives() {
+    let thread = Arbiter::new();
+    let node = CountingNode::start(unconnected(), &thread.handle());
+    let (used_up, partly_used) = (TestCounter::new(7, 5), TestCounter::new(8, 6));
+    used_up.spend(&node.limits, 5).await;
+    partly_used.spend(&node.limits, 5).await;
+
+    thread.stop();
+    thread.join().expect("the actor's thread ends");
+
+    for (TestCounter { key, window }, expected) in [
+        (used_up, QuotaOutcome::UsedUp(0)),
+        (partly_used, QuotaOutcome::Unknown),
+    ] {
+        let (spend, timeout) = (QuotaAction::Spend(1), Duration::from_millis(10));
+        let outcome = node.limits.request(key, window, spend, timeout).await;
+        assert_eq!(outcome, expected);
+    }
+}
+
 /// Each request reserves 10 and turns out to cost 7, as with a budget.
 #[test]
 fn every_cost_counts_once_while_the_actors_restart_under_load() {

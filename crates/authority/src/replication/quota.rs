@@ -156,6 +156,20 @@ impl SharedLimits {
         }
     }
 
+    /// The outcome of a request that the owner hasn't decided in time. A limit that it had reported
+    /// as used up stays so. Otherwise, the client would get this node's share on top of it.
+    fn without_owner(&self, key: CounterKey, action: QuotaAction) -> QuotaOutcome {
+        let unknown = self.undecided(Decision::Unanswered);
+        if matches!(action, QuotaAction::Count { .. }) {
+            return unknown;
+        }
+
+        match self.left(key) {
+            Some(left) if left < action.needed() => QuotaOutcome::UsedUp(left),
+            _ => unknown,
+        }
+    }
+
     /// Counts and logs a request that was neither allowed nor rejected.
     fn undecided(&self, decision: Decision) -> QuotaOutcome {
         if decision == Decision::Full {
@@ -233,7 +247,7 @@ impl Quota for SharedLimits {
         Box::pin(async move {
             let reply = self.ask(key, quota_window(window), action);
             let Ok(reply) = tokio::time::timeout(timeout, reply).await else {
-                return self.undecided(Decision::Unanswered);
+                return self.without_owner(key, action);
             };
             let (decision, Some(grant)) = reply.accept() else {
                 return self.undecided(Decision::Full);
@@ -251,7 +265,8 @@ impl Quota for SharedLimits {
                     }))
                 }
                 Decision::Rejected => QuotaOutcome::UsedUp(grant.left().min(action.needed() - 1)),
-                Decision::Wait | Decision::Unanswered | Decision::Full => self.undecided(decision),
+                Decision::Wait | Decision::Unanswered => self.without_owner(key, action),
+                Decision::Full => self.undecided(decision),
             }
         })
     }
