@@ -28,6 +28,7 @@
 //! | [`owner`] | grants quota to nodes |
 //! | [`ledger`] | the quota granted for a window |
 //! | [`folding`] | how the use of former members is sent and stored |
+//! | [`overflow`] | makes room when there are too many windows |
 
 mod demand;
 mod folding;
@@ -35,6 +36,7 @@ mod grant;
 mod holder;
 mod leaving;
 mod ledger;
+mod overflow;
 mod owner;
 mod storage;
 #[cfg(test)]
@@ -53,8 +55,8 @@ pub use ledger::QuotaTotals;
 use ledger::{Ledger, QuotaRequest};
 pub use storage::{decode_totals, encode_totals};
 
-/// Maximum number of windows that a node uses, and of those that it owns. Above that, unused ones
-/// are dropped.
+/// Maximum number of windows that a node uses, and of those that it owns. Above that, the limit
+/// with the most windows loses some.
 pub const MAX_WINDOWS: usize = 1 << 17;
 /// A limit is divided between nodes if it is at least this many times their number. Otherwise, the
 /// owner decides each request.
@@ -83,8 +85,6 @@ const ALONE_GRACE: u64 = 400;
 const WINDOW_GRACE: u64 = 1_000;
 /// How often ended windows are deleted, in milliseconds.
 const SWEEP: u64 = 5_000;
-/// Minimum time between deletions of unused windows that have not ended, in milliseconds.
-const EVICT_EVERY: u64 = 1_000;
 /// Number of totals to send per tick after nodes have changed.
 const MAX_TOTALS: usize = 1_000;
 /// Maximum number of requests that wait for owners.
@@ -291,7 +291,8 @@ pub struct Leases {
     silent_owners: BTreeMap<NodeId, SilentOwner>,
     numbers: u64,
     swept_at: u64,
-    eviction_tried_at: u64,
+    /// This is [`MAX_WINDOWS`], except in tests.
+    max_windows: usize,
     actions: Vec<LeaseAction>,
     stats: LeaseCounters,
 }
@@ -366,7 +367,7 @@ impl Leases {
             silent_owners: BTreeMap::new(),
             numbers: seed >> 1,
             swept_at: now,
-            eviction_tried_at: 0,
+            max_windows: MAX_WINDOWS,
             actions: Vec::new(),
             stats: LeaseCounters::default(),
         }
@@ -451,7 +452,6 @@ impl Leases {
             &mut self.changed_at,
             &mut self.evicted_at,
             &mut self.swept_at,
-            &mut self.eviction_tried_at,
         ];
         for time in times.into_iter().chain(&mut self.others_known_at) {
             *time = time.saturating_add_signed(change);
@@ -632,25 +632,6 @@ impl Leases {
         });
         self.ledgers.retain(|_, ledger| !gone(&ledger.window));
         self.requested.retain(|id| self.held.contains_key(id));
-    }
-
-    /// Deletes windows that were not used since the last time, at most once per second.
-    fn evict_unused(&mut self, now: u64) {
-        if !has_passed(self.eviction_tried_at, EVICT_EVERY, now) {
-            return;
-        }
-        self.eviction_tried_at = now;
-        let before = self.held.len() + self.ledgers.len();
-        if self.held.len() >= MAX_WINDOWS {
-            self.held.retain(|_, lease| {
-                lease.request.is_some() || !lease.waiting.is_empty() || lease.grant.was_used()
-            });
-        }
-        if self.ledgers.len() >= MAX_WINDOWS {
-            self.evicted_at = now;
-            self.ledgers.retain(|_, ledger| ledger.was_used());
-        }
-        self.stats.overflow += (before - self.held.len() - self.ledgers.len()) as u64;
     }
 
     /// Number of windows used by this node, and of those owned by it.

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use crate::id::NodeId;
 use crate::lease::{Grant, LeaseCounters, LeaseMessage};
+use crate::mesh::wall_millis;
 
 /// Maximum number of waiting events above which messages of other nodes are dropped. The protocol
 /// makes up for lost messages.
@@ -25,6 +26,7 @@ struct LeaseState {
     stats: Mutex<LeaseStats>,
     nodes: AtomicUsize,
     unanswered: AtomicU64,
+    last_overflow: Mutex<Option<u64>>,
     has_stopped: AtomicBool,
 }
 
@@ -147,12 +149,21 @@ impl LeaseHandle {
         }
     }
 
+    /// When windows were last dropped to make room, in milliseconds since 1970.
+    pub fn last_overflow(&self) -> Option<u64> {
+        *lock(&self.0.last_overflow)
+    }
+
     pub(super) fn take_news(&self) -> LeaseNews {
         std::mem::take(&mut lock(&self.0.news))
     }
 
     pub(super) fn publish(&self, stats: LeaseStats, nodes: usize) {
-        *lock(&self.0.stats) = stats;
+        let before = std::mem::replace(&mut *lock(&self.0.stats), stats);
+        if stats.leases.overflow > before.leases.overflow {
+            *lock(&self.0.last_overflow) = Some(wall_millis());
+        }
+
         self.0.nodes.store(nodes, Ordering::Relaxed);
     }
 

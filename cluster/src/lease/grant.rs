@@ -22,7 +22,6 @@ pub struct Grant {
     is_unsettled: AtomicBool,
     /// When the limit was last known to be used up, in milliseconds since 1970.
     used_up: AtomicU64,
-    used: AtomicBool,
     /// What all nodes had used when that was last counted; negative if it never was.
     count: AtomicI64,
     /// When that was, in milliseconds since 1970.
@@ -45,7 +44,6 @@ impl Grant {
             owed: AtomicI64::new(0),
             is_unsettled: AtomicBool::new(false),
             used_up: AtomicU64::new(0),
-            used: AtomicBool::new(true),
             count: AtomicI64::new(-1),
             counted_at: AtomicU64::new(0),
         }
@@ -62,7 +60,6 @@ impl Grant {
                 (remaining >= cost).then(|| remaining - cost)
             })
             .ok()?;
-        self.used.store(true, Ordering::Relaxed);
         Some(
             before - cost < self.low.load(Ordering::Relaxed)
                 && !self.asked.swap(true, Ordering::Relaxed),
@@ -123,7 +120,6 @@ impl Grant {
                 taken = remaining.clamp(0, signed(cost));
                 Some(remaining - taken)
             });
-        self.used.store(true, Ordering::Relaxed);
         taken as u64
     }
 
@@ -191,10 +187,5 @@ impl Grant {
         self.low.fetch_min(kept / 2, Ordering::Relaxed);
         self.left_at_owner.fetch_add(taken, Ordering::Relaxed);
         taken as u64
-    }
-
-    /// Whether any quota was used since the last call.
-    pub(super) fn was_used(&self) -> bool {
-        self.used.swap(false, Ordering::Relaxed)
     }
 }

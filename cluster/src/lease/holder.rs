@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::ledger::QuotaTotals;
 use super::{
-    Decision, Grant, LeaseAction, LeaseMessage, Leases, MAX_TOTALS, MAX_WAITING, MAX_WINDOWS,
-    PROBE_EVERY, QuotaWindow, RESEND_AFTER, SILENT_AFTER, SilentOwner, WindowId, WindowTotals,
-    has_passed, owner_and_successor, weight,
+    Decision, Grant, LeaseAction, LeaseMessage, Leases, MAX_TOTALS, MAX_WAITING, PROBE_EVERY,
+    QuotaWindow, RESEND_AFTER, SILENT_AFTER, SilentOwner, WindowId, WindowTotals, has_passed,
+    owner_and_successor, weight,
 };
 use crate::id::NodeId;
 
@@ -114,9 +114,9 @@ impl Leases {
             }
             return Some(lease.grant.clone());
         }
-        if self.held.len() >= MAX_WINDOWS {
-            self.evict_unused(now);
-            if self.held.len() >= MAX_WINDOWS {
+        if self.held.len() >= self.max_windows {
+            self.evict_leases(now);
+            if self.held.len() >= self.max_windows {
                 self.stats.overflow += 1;
                 return None;
             }

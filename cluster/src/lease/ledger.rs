@@ -96,7 +96,6 @@ pub(super) struct Ledger {
     pub unconfirmed: Option<(u64, u64)>,
     /// When another node has started to grant quota.
     pub yielded_at: Option<u64>,
-    used: bool,
 }
 
 /// How much of `rest` belongs to the live members. A majority rounds up. A minority gets at least 1
@@ -123,13 +122,11 @@ impl Ledger {
             checked: None,
             unconfirmed: None,
             yielded_at: None,
-            used: true,
         }
     }
 
     /// Updates a node's totals. Returns whether they have changed.
     pub fn update_totals(&mut self, node: NodeId, totals: QuotaTotals) -> bool {
-        self.used = true;
         if let Some(row) = self.rows.iter_mut().find(|row| row.node == node) {
             let before = row.totals;
             row.totals = before.at_least(totals);
@@ -139,6 +136,9 @@ impl Ledger {
         // A new node asks before it uses anything. So a node that has totals but no row is a
         // former member, whose totals move out of the folded amount again.
         self.folded = self.folded.beyond(totals);
+
+        // Many windows only ever get one row, and a vector would make room for four.
+        self.rows.reserve_exact(1);
         self.rows.push(LedgerRow {
             node,
             totals,
@@ -373,10 +373,5 @@ impl Ledger {
         if let Some(recall) = &mut self.recall {
             recall.missing.retain(|node| live.contains(node));
         }
-    }
-
-    /// Whether anything has changed since the last call.
-    pub fn was_used(&mut self) -> bool {
-        std::mem::replace(&mut self.used, false) || !self.requests.is_empty()
     }
 }

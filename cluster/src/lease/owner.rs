@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::holder::OwnerResponse;
 use super::ledger::{Ledger, QuotaRequest, QuotaTotals};
 use super::{
-    ALONE_GRACE, LeaseMessage, Leases, MAX_TOTALS, MAX_WINDOWS, QuotaWindow, RECALL_TIMEOUT,
-    WindowId, WindowTotals, YIELD_FOR, has_passed, others, owner_and_successor,
+    ALONE_GRACE, LeaseMessage, Leases, MAX_TOTALS, QuotaWindow, RECALL_TIMEOUT, WindowId,
+    WindowTotals, YIELD_FOR, has_passed, others, owner_and_successor,
 };
 use crate::id::NodeId;
 
@@ -18,20 +18,18 @@ fn portion(pool: u64, need: u64, spare: u64, members: usize) -> u64 {
 }
 
 impl Leases {
-    fn ledger(&mut self, window: QuotaWindow, now: u64) -> Option<&mut Ledger> {
-        if self.ledgers.len() >= MAX_WINDOWS && !self.ledgers.contains_key(&window.id) {
-            self.evict_unused(now);
-            if self.ledgers.len() >= MAX_WINDOWS {
-                self.stats.overflow += 1;
-                return None;
-            }
+    /// Finds or creates the ledger of a window.
+    fn ledger(&mut self, window: QuotaWindow, now: u64) -> &mut Ledger {
+        if self.ledgers.len() >= self.max_windows && !self.ledgers.contains_key(&window.id) {
+            self.evict_ledgers(now);
         }
+
         let ledger = self
             .ledgers
             .entry(window.id)
             .or_insert_with(|| Ledger::new(window));
         ledger.window.limit = window.limit;
-        Some(ledger)
+        ledger
     }
 
     /// Records totals reported by other nodes.
@@ -102,9 +100,7 @@ impl Leases {
         {
             return;
         }
-        let Some(ledger) = self.ledger(window, now) else {
-            return;
-        };
+        let ledger = self.ledger(window, now);
         ledger.update_totals(request.from, totals);
         ledger.add_request(request);
         self.fold_former_members(window.id);
@@ -254,6 +250,10 @@ impl Leases {
             ));
             changed |= before.is_none() && amount > 0;
         }
+
+        // Most windows are idle most of the time, so they keep no memory for requests.
+        ledger.requests.shrink_to_fit();
+
         let window = ledger.window;
         if let (true, Some(to)) = (changed, successor) {
             messages.push((

@@ -1,6 +1,7 @@
 mod demand;
 mod failures;
 mod missing;
+mod overflow;
 mod turnover;
 
 use rand::rngs::SmallRng;
@@ -444,38 +445,6 @@ fn ended_windows_are_deleted() {
         assert_eq!(node.windows(), (0, 0));
         assert!(node.requested.is_empty() && node.recalled.is_empty());
     }
-}
-
-/// Clients use more windows than a node can have. Those in use are kept.
-#[test]
-fn unused_windows_are_evicted_if_there_are_too_many() {
-    let mut leases = Leases::new(id(0), 7, BEGIN);
-    let mut allowed = 0;
-    let mut now = BEGIN;
-    let (mut tickets, mut full) = (0, 0);
-    for n in 0..MAX_WINDOWS * 3 {
-        let stranger = QuotaWindow {
-            id: WindowId(1 << 100 | n as u128),
-            limit: 5,
-            start: 0,
-            end: 1_000_000_000,
-        };
-        tickets += 1;
-        let (decision, _) = leases.spend(tickets, &stranger, 1, false, now);
-        full += usize::from(decision == Decision::Full);
-        if n % 1_000 == 0 {
-            now += 20;
-            tickets += 1;
-            let (decision, _) = leases.spend(tickets, &window(100), 1, false, now);
-            allowed += usize::from(decision == Decision::Allowed);
-        }
-    }
-    assert_eq!(allowed, 100);
-    assert!(leases.held.len() <= MAX_WINDOWS && leases.ledgers.len() <= MAX_WINDOWS);
-    assert!(
-        full > 0 && full < MAX_WINDOWS * 2,
-        "{full} were not decided"
-    );
 }
 
 #[test]

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use troop_base::eviction::{self, EvictionCandidate};
 use troop_runtime::services::counters::{CounterKey, KeyHasher, Moment};
 use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome};
 use troop_store::postgres::{PostgresStore, SharedWindow};
@@ -20,8 +21,6 @@ use troop_store::postgres::{PostgresStore, SharedWindow};
 const SHARDS: usize = 64;
 /// Maximum number of windows per shard.
 const MAX_WINDOWS: usize = 4096;
-/// How many windows a full shard drops at once, so that it is rarely searched.
-const EVICTED: usize = MAX_WINDOWS / 8;
 
 type WindowShard = HashMap<CounterKey, OpenWindow, BuildHasherDefault<KeyHasher>>;
 
@@ -35,12 +34,12 @@ struct OpenWindow {
 }
 
 impl OpenWindow {
-    /// The count times its share of the limit. Both large quotas and small ones that are used up
-    /// are worth keeping.
-    fn weight(&self) -> f64 {
+    /// The count times its share of the limit, in millionths. Both large quotas and small ones that
+    /// are used up are worth keeping.
+    fn weight(&self) -> i64 {
         let counts = [&self.counts.own, &self.counts.others];
         let [own, others] = counts.map(|count| count.load(Ordering::Relaxed) as f64);
-        (own + others).powi(2) / self.limit.max(1) as f64
+        (1e6 * (own + others).powi(2) / self.limit.max(1) as f64) as i64
     }
 }
 
@@ -50,6 +49,7 @@ pub struct DatabaseLimits {
     /// What a single node had saved before its start. `None` with PostgreSQL.
     restored: Option<HashMap<u128, (u64, i64)>>,
     evictions: AtomicUsize,
+    last_overflow: Mutex<Option<Moment>>,
 }
 
 impl Default for DatabaseLimits {
@@ -58,6 +58,7 @@ impl Default for DatabaseLimits {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
             restored: None,
             evictions: AtomicUsize::new(0),
+            last_overflow: Mutex::new(None),
         }
     }
 }
@@ -106,13 +107,18 @@ impl DatabaseLimits {
         }
     }
 
-    /// Drops the least used windows, so that a flood of new clients mostly evicts itself.
+    /// Drops the least used windows of the plugin that has the most.
     fn evict(&self, shard: &mut WindowShard) {
-        let mut all = Vec::from_iter(shard.iter().map(|(key, window)| (window.weight(), *key)));
-        let (lowest, ..) = all.select_nth_unstable_by(EVICTED, |a, b| a.0.total_cmp(&b.0));
-        for (_, key) in lowest {
-            shard.remove(key);
+        let candidates = shard.iter().map(|(key, window)| EvictionCandidate {
+            key: *key,
+            group: key.group(),
+            weight: window.weight(),
+        });
+        for key in eviction::choose(candidates, eviction::excess(shard.len(), MAX_WINDOWS)) {
+            shard.remove(&key);
         }
+        *self.last_overflow.lock() = Some(SystemTime::now().into());
+
         // all shards fill up at about the same time
         let earlier = self.evictions.fetch_add(1, Ordering::Relaxed);
         if earlier.is_multiple_of(SHARDS) {
@@ -230,6 +236,10 @@ impl Quota for DatabaseLimits {
 
     fn note_local_count(&self) {}
 
+    fn last_overflow(&self) -> Option<Moment> {
+        *self.last_overflow.lock()
+    }
+
     fn is_shared(&self) -> bool {
         self.restored.is_none()
     }
@@ -301,6 +311,23 @@ mod tests {
         }
         assert!(limits.shards[shard].read().len() <= MAX_WINDOWS);
         assert_eq!(spend(&limits, 2), QuotaOutcome::UsedUp(0));
+    }
+
+    #[test]
+    fn a_flood_of_higher_counts_resets_none_of_another_plugin() {
+        let limits = DatabaseLimits::default();
+        spend(&limits, 100);
+        assert_eq!(limits.last_overflow(), None);
+
+        let (salt, shard) = (Salt::new(&[b"flooded"]), key("a").shard_of(SHARDS));
+        let keys = (0..u32::MAX).map(|client| salt.key(&[&client.to_le_bytes()]));
+        let neighbors = keys.filter(|key| key.shard_of(SHARDS) == shard);
+        for key in neighbors.take(MAX_WINDOWS) {
+            run(limits.request(key, window(5), QuotaAction::Spend(5), Duration::ZERO));
+        }
+
+        assert!(limits.last_overflow().is_some());
+        assert_eq!(spend(&limits, 100), QuotaOutcome::Left(98));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! allowances from which the workers spend, and decides each request that doesn't fit.
 //!
 //! A local limit is this node's alone, so workers count it directly. The actor deletes its expired
-//! counters, one part of the table at a time, and frees those that had to make room.
+//! counters, one part of the table at a time.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -162,7 +162,7 @@ impl Handler<AllowanceNeeded> for RateLimits {
 impl Handler<GenerationRetired> for RateLimits {
     type Result = ();
 
-    /// Frees the generation. Its shard gets many new keys, so it is swept ahead of its turn.
+    /// The shard gets many new keys, so it is swept ahead of its turn.
     fn handle(&mut self, retired: GenerationRetired, _: &mut Self::Context) {
         let now = Moment::from(SystemTime::now());
         self.counters.sweep_shard(retired.shard, now);

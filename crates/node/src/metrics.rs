@@ -501,7 +501,7 @@ fn of_limits(stats: &LimitStats) -> Vec<MetricFamily> {
         ),
         total(
             "troop_cluster_limits_overflow_total",
-            "Rate-limit counters not shared because of the maximum number",
+            "Rate-limit counters dropped because of the maximum number",
             events.overflow,
         ),
         total(

@@ -42,7 +42,7 @@ async fn expired_keys_are_deleted() {
 }
 
 #[actix_rt::test]
-async fn a_shard_is_swept_when_it_retires_a_generation() {
+async fn a_shard_is_swept_when_it_is_half_full() {
     let (counters, actor) = start().await;
     for (keys, left) in [(GENERATION, GENERATION), (GENERATION + 1, 0)] {
         add_expired(&counters, LAST_PART, keys);
@@ -56,7 +56,7 @@ async fn a_full_mailbox_loses_nothing() {
     let (counters, actor) = start().await;
     add_expired(&counters, LAST_PART, 2 * MAILBOX * GENERATION);
     assert_eq!(counters.len(), 2 * GENERATION);
-    // retires another generation; a day ahead, so that midnight doesn't matter
+    // The full shard must make room for this key. It is a day ahead, so midnight doesn't matter.
     let tomorrow = Moment::from(SystemTime::now()).end(Period::Day);
     counters.add_to(key_in(LAST_PART), Period::Day, 1, tomorrow);
     caught_up(&actor).await;

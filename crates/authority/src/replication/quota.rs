@@ -293,6 +293,10 @@ impl Quota for SharedLimits {
         self.leases.nodes()
     }
 
+    fn last_overflow(&self) -> Option<Moment> {
+        self.leases.last_overflow().map(Moment)
+    }
+
     fn note_local_count(&self) {
         self.locally_counted.fetch_add(1, Ordering::Relaxed);
     }

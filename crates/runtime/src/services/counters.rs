@@ -3,8 +3,8 @@
 //! Each key has a counter per [`Period`]. A counter is an atomic that contains the number of its
 //! window and the count, so it does not need to be reset for a new window. Workers look up keys in
 //! a sharded table and update the atomics. `actors::rate_limits` deletes expired keys. The number
-//! of keys is bounded: each shard has two generations, and when the younger one is full, the older
-//! one is sent to the actor to be freed, except for keys that were used since.
+//! of keys is bounded: in a full shard, the configuration with the most keys loses those that have
+//! counted the least.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -15,14 +15,17 @@ use actix::Message;
 use parking_lot::RwLock;
 use time::OffsetDateTime;
 use troop_base::clock;
+use troop_base::eviction::{self, EvictionCandidate};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::services::mailbox::Mailbox;
 
 /// Number of shards: enough to avoid contention and to sweep each one quickly.
 const SHARDS: usize = 256;
-/// Number of keys per generation of a shard. There are two generations.
+/// A shard that grows beyond this number of keys is swept ahead of its turn.
 pub const GENERATION: usize = 1024;
+/// Maximum number of keys in a shard.
+const SHARD_KEYS: usize = 2 * GENERATION;
 
 /// A fixed window of the UTC calendar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +136,14 @@ impl Moment {
 pub struct CounterKey(u128);
 
 impl CounterKey {
+    /// These bits come from the salt. They select neither the shard nor the place in it.
+    const GROUP_BITS: u128 = (u32::MAX as u128) << 64;
+
+    /// A number that all keys with the same [`Salt`] have in common.
+    pub fn group(self) -> u32 {
+        (self.0 >> 64) as u32
+    }
+
     /// The key of one of its windows.
     pub fn within(self, period: Period, start: Moment) -> Self {
         Self(self.0 ^ (u128::from(start.0) << 3 | period as u128))
@@ -155,7 +166,9 @@ impl Salt {
 
     /// A key for these parts. Their order and boundaries matter.
     pub fn key(self, parts: &[&[u8]]) -> CounterKey {
-        CounterKey(hashed(parts, |bytes| xxh3_128_with_seed(bytes, self.0)))
+        let hash = hashed(parts, |bytes| xxh3_128_with_seed(bytes, self.0));
+        let group = (u128::from(self.0) << 64) & CounterKey::GROUP_BITS;
+        CounterKey((hash & !CounterKey::GROUP_BITS) | group)
     }
 }
 
@@ -200,28 +213,27 @@ impl Hasher for KeyHasher {
     }
 }
 
-type Generation = HashMap<CounterKey, KeyCounters, BuildHasherDefault<KeyHasher>>;
-
-/// A shard was full and has given up its older generation. Dropping this frees it.
+/// A shard has grown beyond [`GENERATION`] keys, so its expired ones should be deleted soon.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct GenerationRetired {
     pub shard: usize,
-    _keys: Generation,
+    _private: (),
 }
 
 /// The counters.
 pub struct Counters {
     shards: Box<[RwLock<CounterShard>]>,
     pub retirements: Mailbox<GenerationRetired>,
+    /// When keys were last dropped to make room, in milliseconds since the Unix epoch, or 0.
+    last_overflow: AtomicU64,
 }
 
 /// Aligned so that its lock, which readers write too, has a cache line to itself.
 #[derive(Default)]
 #[repr(align(64))]
 struct CounterShard {
-    young: Generation,
-    old: Generation,
+    keys: HashMap<CounterKey, KeyCounters, BuildHasherDefault<KeyHasher>>,
 }
 
 impl Default for Counters {
@@ -229,6 +241,7 @@ impl Default for Counters {
         Self {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
             retirements: Mailbox::default(),
+            last_overflow: AtomicU64::new(0),
         }
     }
 }
@@ -266,7 +279,7 @@ impl Counters {
     /// The current count of each window.
     pub fn read(&self, key: CounterKey, now: Moment) -> Periods<i64> {
         let shard = self.shards[key.shard_of(SHARDS)].read();
-        let windows = shard.young.get(&key).or_else(|| shard.old.get(&key));
+        let windows = shard.keys.get(&key);
         windows.map_or([0; 6], |windows| {
             Period::ALL.map(|period| windows.of(period).read(now.window(period)))
         })
@@ -297,26 +310,24 @@ impl Counters {
 
     /// Deletes expired keys in the shard that [`GenerationRetired`] names.
     pub fn sweep_shard(&self, shard: usize, now: Moment) {
-        let current = Period::ALL.map(|period| now.window(period));
-        let mut shard = self.shards[shard].write();
-        let CounterShard { young, old } = &mut *shard;
-        for generation in [young, old] {
-            generation.retain(|_, windows| windows.clean(&current));
-            if generation.capacity() > 64 && generation.len() * 4 < generation.capacity() {
-                generation.shrink_to_fit();
-            }
-        }
+        self.shards[shard].write().sweep(now);
+    }
+
+    /// When counters were last dropped before their windows had ended, because there were too many.
+    pub fn last_overflow(&self) -> Option<Moment> {
+        let millis = self.last_overflow.load(Ordering::Relaxed);
+        (millis > 0).then_some(Moment(millis))
     }
 
     /// Maximum number of keys. Below it, the approximate size of one, in bytes.
-    pub const MAX_KEYS: usize = 2 * SHARDS * GENERATION;
+    pub const MAX_KEYS: usize = SHARDS * SHARD_KEYS;
     pub const KEY_BYTES: usize = size_of::<(CounterKey, KeyCounters)>();
 
     pub fn len(&self) -> usize {
         self.shards
             .iter()
             .map(|shard| shard.read())
-            .map(|shard| shard.young.len() + shard.old.len())
+            .map(|shard| shard.keys.len())
             .sum()
     }
 
@@ -326,33 +337,61 @@ impl Counters {
 
     fn with<R>(&self, key: CounterKey, act: impl Fn(&KeyCounters) -> R) -> R {
         let shard = &self.shards[key.shard_of(SHARDS)];
-        if let Some(windows) = shard.read().young.get(&key) {
+        if let Some(windows) = shard.read().keys.get(&key) {
             return act(windows);
         }
+
         let mut shard = shard.write();
-        let (windows, retired) = shard.admit(key);
-        let result = act(windows);
+        if shard.keys.len() >= SHARD_KEYS {
+            self.make_room(&mut shard);
+        }
+        let needs_sweep = shard.keys.len() == GENERATION;
+        let result = act(shard.keys.entry(key).or_default());
         drop(shard);
-        if let Some(keys) = retired {
+
+        if needs_sweep {
             self.retirements.notify(GenerationRetired {
                 shard: key.shard_of(SHARDS),
-                _keys: keys,
+                _private: (),
             });
         }
         result
     }
+
+    /// Deletes the expired keys of a full shard, and others if that isn't enough.
+    #[cold]
+    fn make_room(&self, shard: &mut CounterShard) {
+        // The caller's time won't do, as sliding windows are counted at a time in the future.
+        let now = Moment::from(SystemTime::now());
+        shard.sweep(now);
+        let excess = eviction::excess(shard.keys.len(), SHARD_KEYS);
+        if excess == 0 {
+            return;
+        }
+
+        let current = Period::ALL.map(|period| now.window(period));
+        let candidates = shard.keys.iter().map(|(key, windows)| EvictionCandidate {
+            key: *key,
+            group: key.group(),
+            weight: windows.highest_count(&current),
+        });
+        for key in eviction::choose(candidates, excess) {
+            shard.keys.remove(&key);
+        }
+
+        tracing::debug!(dropped = excess, "too many local rate-limit counters");
+        self.last_overflow.store(now.0, Ordering::Relaxed);
+    }
 }
 
 impl CounterShard {
-    /// Moves or adds the key to the younger generation. If that was full, also returns the
-    /// generation that had to make room.
-    fn admit(&mut self, key: CounterKey) -> (&KeyCounters, Option<Generation>) {
-        let Self { young, old } = self;
-        let kept = old.remove(&key);
-        let is_full = young.len() >= GENERATION && !young.contains_key(&key);
-        let retired = is_full.then(|| std::mem::replace(old, std::mem::take(young)));
-        let windows = young.entry(key).or_insert_with(|| kept.unwrap_or_default());
-        (windows, retired)
+    fn sweep(&mut self, now: Moment) {
+        let current = Period::ALL.map(|period| now.window(period));
+        self.keys.retain(|_, windows| windows.clean(&current));
+
+        if self.keys.capacity() > 64 && self.keys.len() * 4 < self.keys.capacity() {
+            self.keys.shrink_to_fit();
+        }
     }
 }
 
@@ -409,6 +448,12 @@ impl KeyCounters {
         {
             self.of(period).add(now.window(period), -cost);
         }
+    }
+
+    fn highest_count(&self, current: &Periods<u64>) -> i64 {
+        let windows = self.0.iter().zip(current);
+        let counts = windows.map(|(counter, window)| counter.read(*window));
+        counts.max().unwrap_or(0)
     }
 
     /// Clears counters of other windows. Returns whether any count remains.
@@ -689,17 +734,39 @@ mod tests {
         assert!(all.iter().all(|parts| keys.contains(&key_of(parts))));
     }
 
+    /// Keys of a plugin that are all in the first shard.
+    fn neighbors(plugin: &str) -> impl Iterator<Item = CounterKey> {
+        let salt = Salt::new(&[plugin.as_bytes()]);
+        (0..u32::MAX).map(move |n| CounterKey(salt.key(&[&n.to_le_bytes()]).0 & (u128::MAX >> 32)))
+    }
+
     #[test]
-    fn the_number_of_keys_is_bounded_and_used_ones_stay() {
+    fn a_flood_only_resets_the_lowest_counts_of_its_own_plugin() {
         let counters = Counters::default();
-        let limits = limits(&[(Period::Day, 1.0)]);
-        counters.take(key("used"), &limits, Moment(0));
-        for n in 0..2 * SHARDS * GENERATION + 50_000 {
-            counters.take(Salt::new(&[]).key(&[&n.to_le_bytes()]), &limits, Moment(0));
-            if n % 20_000 == 0 {
-                assert!(!counters.take(key("used"), &limits, Moment(0)).counted);
-            }
+        let tomorrow = Moment::from(SystemTime::now()).end(Period::Day);
+        let mut flood = neighbors("flooded");
+        let mut kept = Vec::from_iter(neighbors("other").take(20).map(|key| (key, 1)));
+        kept.extend(flood.next().map(|key| (key, 3)));
+        for (key, count) in &kept {
+            counters.add_to(*key, Period::Day, *count, tomorrow);
         }
-        assert!(counters.len() <= 2 * SHARDS * GENERATION);
+
+        for key in flood.take(3 * SHARD_KEYS) {
+            counters.add_to(key, Period::Day, 2, tomorrow);
+        }
+
+        assert!(counters.len() <= SHARD_KEYS && counters.last_overflow().is_some());
+        for (key, count) in kept {
+            assert_eq!(counters.read(key, tomorrow)[Period::Day as usize], count);
+        }
+    }
+
+    #[test]
+    fn expired_keys_make_room_first() {
+        let counters = Counters::default();
+        for key in neighbors("flooded").take(SHARD_KEYS + 1) {
+            counters.add_to(key, Period::Day, 1, LEAP_DAY);
+        }
+        assert_eq!((counters.len(), counters.last_overflow()), (1, None));
     }
 }

@@ -95,6 +95,11 @@ pub trait Quota: Send + Sync {
     /// Notes that a request was only counted on this node, because the owner has not responded.
     fn note_local_count(&self);
 
+    /// When windows were last dropped before their end, because there were too many.
+    fn last_overflow(&self) -> Option<Moment> {
+        None
+    }
+
     /// Whether there can be other nodes.
     fn is_shared(&self) -> bool {
         true

@@ -13,9 +13,11 @@
 //! | [`scan`] | reads the relevant rows of recent changes |
 //! | [`remote`] | the edits that only other nodes know of |
 //! | [`expiry`] | the certificates and credentials in use |
+//! | [`counters`] | whether rate-limit counters were dropped |
 
 pub mod callers;
 pub mod changes;
+pub mod counters;
 pub mod expiry;
 pub mod misrouted;
 pub mod onset;
@@ -28,6 +30,7 @@ pub mod scan;
 
 use std::sync::Arc;
 
+use futures_util::future::join;
 use troop_admin_core::all_nodes::{self, NodeLabel};
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::table::EndpointTable;
@@ -69,6 +72,7 @@ pub fn queries(table: &mut EndpointTable) {
     table.answer::<callers::CallerQuery>();
     table.answer::<remote::EditQuery>();
     table.answer::<misrouted::StrayQuery>();
+    table.answer::<counters::CounterOverflowQuery>();
 }
 
 /// Looks for problems. `known` are the alerts so far.
@@ -77,7 +81,11 @@ pub async fn evaluate(
     known: Arc<AlertList>,
     memory: &mut RuleMemory,
 ) -> AlertList {
-    let all = all_nodes::ask(context, report::ReportQuery).await;
+    let (all, overflows) = join(
+        all_nodes::ask(context, report::ReportQuery),
+        all_nodes::ask(context, counters::CounterOverflowQuery),
+    )
+    .await;
     let round = AlertRound {
         catalog: context.catalog.load_full(),
         reports: all.responses.into(),
@@ -91,6 +99,7 @@ pub async fn evaluate(
 
     let round = at_present(&round);
     alerts.extend(REPORT_RULES.iter().flat_map(|rule| rule(&round)));
+    alerts.extend(rules::counters::alerts(&overflows.responses, &round));
     alerts.extend(memory.lost_logs.alerts(&round));
     alerts.extend(vaults(context, &round).await);
     alerts.extend(lags(context, &mut memory.unreachable, &round).await);

@@ -6,6 +6,7 @@
 //! | [`certificate`] | certificates that nodes can't load |
 //! | [`client_errors`] | routes whose upstream has returned 4xx or is too slow since a change |
 //! | [`conflict`] | entities that were changed on several nodes at the same time |
+//! | [`counters`] | nodes that have no room for all rate-limit counters |
 //! | [`draining`] | nodes that want no requests |
 //! | [`expiry`] | certificates and credentials that expire or are invalid |
 //! | [`lag`] | nodes that are unreachable or behind |
@@ -26,6 +27,7 @@ pub mod canary;
 pub mod certificate;
 pub mod client_errors;
 pub mod conflict;
+pub mod counters;
 pub mod draining;
 pub mod expiry;
 pub mod lag;
@@ -75,7 +77,7 @@ pub enum AlertRule {
     McpUnmatchedRule,
     Certificate,
     Credential,
-    /// A node can't store changes.
+    /// A node can't store changes, or has no room for all rate-limit counters.
     Store,
     /// A node has an outdated configuration or isn't reachable.
     Lag,

@@ -1,0 +1,35 @@
+//! Asks the nodes whether they have had to drop rate-limit counters.
+
+use serde::{Deserialize, Serialize};
+use troop_admin_core::all_nodes::NodeQuery;
+use troop_admin_core::context::AdminContext;
+use troop_catalog::row;
+use troop_runtime::services::counters::Moment;
+
+/// Nodes of version 0.2.0 and earlier decline this query.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct CounterOverflowQuery;
+
+/// How many seconds ago each table of a node last dropped counters, if it ever has.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct CounterOverflows {
+    pub local: Option<u64>,
+    pub cluster: Option<u64>,
+}
+
+impl NodeQuery for CounterOverflowQuery {
+    const NAME: &'static str = "counter_overflows";
+    type Response = CounterOverflows;
+
+    fn respond(self, context: &AdminContext) -> CounterOverflows {
+        let seconds_since = |moment: Moment| row::now().saturating_sub(moment.0) / 1000;
+        let local = context.services.counters.last_overflow();
+        let quota = context.services.quota.get();
+        let cluster = quota.and_then(|quota| quota.last_overflow());
+
+        CounterOverflows {
+            local: local.map(seconds_since),
+            cluster: cluster.map(seconds_since),
+        }
+    }
+}
