@@ -256,7 +256,7 @@ fn a_rate_limit_holds_when_its_owner_is_killed() {
         });
         assert!(total <= limit, "{total} of {limit}");
         gone.kill();
-        // two of three nodes can allow up to two thirds, and remember what is used
+        // two of three nodes can allow up to two thirds of the rest, and remember what is used
         total += exhaust(&rest, "/limit");
         assert!(total <= limit, "{total} of {limit}");
         // once the owner is removed, the two nodes can allow everything except its unused share
@@ -331,9 +331,9 @@ fn a_stopped_node_returns_its_unused_share_of_a_rate_limit() {
     }
 }
 
-/// One of three nodes is disconnected before it knows what the others have used. Each side allows
-/// at most its share. The limit is only exceeded, by the share of the single node, if most of it
-/// was used before.
+/// One of three nodes is disconnected before it knows what the others have used. The two others
+/// allow their share of the rest. The single node allows its share of the whole limit, which is
+/// therefore exceeded.
 #[test]
 fn a_partition_exceeds_a_rate_limit_by_at_most_one_share() {
     let limit = 300;
@@ -342,7 +342,7 @@ fn a_partition_exceeds_a_rate_limit_by_at_most_one_share() {
     let all: Vec<&Node> = linked.cluster.nodes.iter().collect();
     let owned = "troop_cluster_limits_windows{role=\"owned\"}";
     let config = json!({"year": limit, "policy": "cluster", "fault_tolerant": false});
-    for (name, before, most) in [("early", 60, limit), ("late", 270, limit + limit / 3)] {
+    for (name, before, held_back) in [("early", 60, 30), ("late", 270, 0)] {
         let path = format!("/{name}");
         limited(
             &linked.cluster,
@@ -376,36 +376,16 @@ fn a_partition_exceeds_a_rate_limit_by_at_most_one_share() {
         large += exhaust(&two, &path);
         small += exhaust(&one, &path);
         let total = before + large + small;
-        // the large side may also use the shares that it got before
-        let part = if before > limit / 2 {
-            limit
-        } else {
-            limit * 2 / 3
-        };
+        // Less than a third of the rest is held back, as the large side also has its allowances.
+        let rest = limit - before;
         assert!(
-            before + large <= part,
+            (rest * 2 / 3..=rest - held_back).contains(&large),
             "{name}: {before} and {large} of {limit}"
         );
-        assert!(
-            small <= limit / 3 && total <= most,
-            "{name}: {total} of {limit}, {small} on the small side"
-        );
-        // otherwise this test would not check the maximum
-        assert_eq!(
-            total > limit,
-            before > limit / 2,
-            "{name}: {total} of {limit}"
-        );
+        assert_eq!(small, limit / 3, "{name}");
         linked.mend();
         let after = allowed(&burst(&all, &path, limit)) + exhaust(&all, &path);
-        assert!(
-            after <= limit.saturating_sub(total),
-            "{name}: {total}, then {after} of {limit}"
-        );
-        assert!(
-            total + after + limit / 5 >= limit,
-            "{name}: {total}, then {after} of {limit}"
-        );
+        assert_eq!(after, 0, "{name}: after {total} of {limit}");
     }
     limited(&linked.cluster, &upstream, "after", "rate-limiting", config);
     assert_eq!(
