@@ -225,7 +225,7 @@ fn nodes_that_have_come_and_gone_leave_no_traffic_behind() {
 
 mod long {
     #[test]
-    #[ignore = "takes minutes: ./test long"]
+    #[ignore = "takes minutes"]
     fn gossip_outlives_a_thousand_nodes() {
         super::outlive(1_000, 8);
     }
