@@ -80,7 +80,7 @@ impl CacheStatus {
 }
 
 /// A cached response. It is immutable and shared by cache hits.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CachedResponse {
     pub status: u16,
     /// The headers to send, with `Content-Length` but without those of a connection or a request.

@@ -79,7 +79,7 @@ impl VaryHeaders {
 }
 
 /// The request headers that a cached response depends on.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vary {
     pub names: VaryHeaders,
     /// The values of the request whose response this is.

@@ -3,10 +3,12 @@
 mod budget;
 mod metered;
 mod nesting;
+pub mod offers;
 #[cfg(test)]
 mod official_tests;
 pub mod openapi;
 mod pattern;
+mod sample;
 
 pub use jsonschema::Draft;
 use jsonschema::error::ValidationErrorKind;

@@ -131,12 +131,17 @@ pub trait InnerSender {
     fn later_plugins(&self, parent: &Exchange, route: &RouteHandle) -> Vec<Instance>;
 
     /// The plugins that run on a route for this consumer and these groups.
+    ///
+    /// The default is an empty list, which means that they are unknown. A caller must never take it
+    /// for a route without restrictions: each route from [`InnerSender::routes_with`] has a plugin.
     fn plugins_on(
         &self,
-        route: &RouteHandle,
-        consumer: Option<Uuid>,
-        groups: &[Uuid],
-    ) -> Vec<Instance>;
+        _route: &RouteHandle,
+        _consumer: Option<Uuid>,
+        _groups: &[Uuid],
+    ) -> Vec<Instance> {
+        Vec::new()
+    }
 
     /// An exchange with an empty request, for the caller to fill in.
     fn prepare(&self, parent: &Exchange) -> Box<Exchange>;
@@ -151,11 +156,16 @@ pub trait InnerSender {
 
     /// Copies the parent in the middle of its access phase, with all changes that plugins have
     /// made, but without the values that they keep. `None` if a plugin may depend on those.
-    fn fork(&self, parent: &Exchange) -> Option<Box<Exchange>>;
+    fn fork(&self, _parent: &Exchange) -> Option<Box<Exchange>> {
+        None
+    }
 
     /// Continues a copy from [`InnerSender::fork`] with the next plugin. Earlier plugins only
     /// filter and log its response. Unlike other inner requests, it can outlive its parent.
-    fn resume(self: Rc<Self>, copy: Box<Exchange>) -> Pin<Box<dyn Future<Output = InnerResult>>>;
+    /// By default, a sender makes no copies, and refuses to continue any.
+    fn resume(self: Rc<Self>, _copy: Box<Exchange>) -> Pin<Box<dyn Future<Output = InnerResult>>> {
+        Box::pin(std::future::ready(Err(InnerError::NoClient)))
+    }
 
     /// Copies the parent for the service with this name or ID. The copy passes no plugins, isn't
     /// logged or retried, and can outlive its parent. `None` if no such service takes requests.

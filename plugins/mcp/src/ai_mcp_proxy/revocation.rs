@@ -71,7 +71,7 @@ pub struct StreamRights {
     credential: Option<Uuid>,
     groups: Vec<Uuid>,
     /// The fingerprint of the configuration that has admitted the caller.
-    admitted: u64,
+    admitted: Option<u64>,
 }
 
 impl StreamRights {
@@ -93,7 +93,7 @@ impl StreamRights {
                 .as_ref()
                 .and_then(|credential| credential.id.parse().ok()),
             groups: client.groups.clone(),
-            admitted: 0,
+            admitted: None,
         });
         rights.admitted = rights.fingerprint(&x.configuration);
         Ok(rights)
@@ -108,7 +108,7 @@ impl StreamRights {
             return false;
         }
 
-        if self.fingerprint(&current) != self.admitted {
+        if self.admitted.is_none() || self.fingerprint(&current) != self.admitted {
             tracing::debug!(consumer = ?self.consumer, "ending an MCP stream: rights have changed");
             return true;
         }
@@ -117,13 +117,20 @@ impl StreamRights {
     }
 
     /// Leaves out timestamps, which change each time that a declarative file is loaded.
-    fn fingerprint(&self, configuration: &Arc<dyn ConfigView>) -> u64 {
+    ///
+    /// Returns `None` if the engine can't list a route's plugins. Any change then ends the stream.
+    fn fingerprint(&self, configuration: &Arc<dyn ConfigView>) -> Option<u64> {
         let mut hasher = DefaultHasher::new();
         self.hash_caller(&**configuration, &mut hasher);
 
         let index = self.index.get(&*self.engine, configuration);
         for handle in self.routes.iter().filter_map(|id| index.by_id.get(id)) {
-            for plugin in self.engine.plugins_on(handle, self.consumer, &self.groups) {
+            let plugins = self.engine.plugins_on(handle, self.consumer, &self.groups);
+            if plugins.is_empty() {
+                return None;
+            }
+
+            for plugin in plugins {
                 let is_mcp = plugin.descriptor.name == AiMcpProxy::NAME;
                 if (is_mcp || plugin.descriptor.guards_route())
                     && let Some(row) = configuration.get::<PluginRow>(plugin.id)
@@ -141,7 +148,7 @@ impl StreamRights {
                 }
             }
         }
-        hasher.finish()
+        Some(hasher.finish())
     }
 
     fn hash_caller(&self, configuration: &(dyn ConfigView + 'static), hasher: &mut DefaultHasher) {
@@ -170,5 +177,76 @@ impl StreamRights {
                 (name, value).hash(hasher);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+
+    use troop_plugin::inner::{InnerResult, InnerRouting, PluginRoute};
+    use troop_plugin::{Instance, testing};
+    use troop_runtime::services::config_view::EmptyConfig;
+
+    use super::*;
+
+    /// An engine from before `plugins_on` existed.
+    struct EarlierEngine;
+
+    impl InnerSender for EarlierEngine {
+        fn routes_with(&self, _: &Exchange, _: &str) -> Vec<PluginRoute> {
+            unreachable!("the test fills the index")
+        }
+
+        fn later_plugins(&self, _: &Exchange, _: &RouteHandle) -> Vec<Instance> {
+            unreachable!("nothing is sent")
+        }
+
+        fn prepare(&self, _: &Exchange) -> Box<Exchange> {
+            unreachable!("nothing is sent")
+        }
+
+        fn send<'a>(
+            self: Rc<Self>,
+            _: &'a Exchange,
+            _: Box<Exchange>,
+            _: &'a RouteHandle,
+            _: InnerRouting,
+        ) -> Pin<Box<dyn Future<Output = InnerResult> + 'a>> {
+            unreachable!("nothing is sent")
+        }
+    }
+
+    #[test]
+    fn any_change_ends_a_stream_whose_plugins_are_unknown() {
+        let configuration = testing::nothing();
+        let handle = RouteHandle {
+            route: Arc::new(testing::route("notes")),
+            service: None,
+            is_guarded: true,
+            entry: Weak::<()>::new(),
+        };
+        let route = handle.route.id;
+        let indexed = IndexedRoutes {
+            configuration: Arc::downgrade(&configuration),
+            by_id: AHashMap::from_iter([(route, handle)]),
+        };
+
+        let mut rights = StreamRights {
+            engine: Rc::new(EarlierEngine),
+            current: CurrentConfig::default(),
+            index: Arc::new(RouteIndex(ArcSwapOption::from_pointee(indexed))),
+            checked: Weak::<EmptyConfig>::new(),
+            routes: vec![route],
+            consumer: None,
+            credential: None,
+            groups: Vec::new(),
+            admitted: None,
+        };
+        rights.admitted = rights.fingerprint(&configuration);
+
+        // The configuration counts as new, although nothing in it differs.
+        rights.current.set(move || Arc::clone(&configuration));
+        assert!(rights.have_changed());
     }
 }

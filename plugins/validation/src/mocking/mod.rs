@@ -63,7 +63,6 @@
 //! | 404 | There is no such operation, or no response of a type that the client accepts |
 
 mod offers;
-mod sample;
 #[cfg(test)]
 mod tests;
 
@@ -72,11 +71,11 @@ use std::time::Duration;
 use rand::seq::IndexedRandom;
 use schema::{Check, Object, Record, Value, Violations};
 use serde::Deserialize;
+use troop_json_schema::offers::{Offer, Offers};
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 use crate::kit::openapi::specification::{Specification, StatusCode};
-use offers::{Offer, Offers};
 
 const STATUS: &str = "X-Kong-Mocking-Status-Code";
 const EXAMPLE: &str = "X-Kong-Mocking-Example-Id";
@@ -204,7 +203,7 @@ impl Mocking {
         let accept = headers.get_str("accept").unwrap_or("*/*");
         let reply = match response {
             None => Err(no_example(accept)),
-            Some((status, response)) => match offers::of_response(&operation, response) {
+            Some((status, response)) => match operation.offers(response) {
                 Offers::NoBody => Ok(Reply::empty(status)),
                 _ if matches!(status, 204 | 304) => Ok(Reply::empty(status)),
                 Offers::Bodies(offers) => {

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::kit::openapi::specification::Specification;
+use crate::openapi::Specification;
 
 /// Maximum nesting depth. Schemas can contain themselves.
 const MAX_DEPTH: usize = 20;
