@@ -1,29 +1,23 @@
-//! Troop: a Kong-compatible API gateway.
+//! Troop, a Kong-compatible API gateway, as a library for programs with their own plugins.
 //!
-//! This crate is the program: commands, node and actors. It also has everything that authors of
-//! plugins use. A path that was public in a release keeps working: see `docs/formats.md`.
-//! `docs/ARCHITECTURE.md` describes the other crates.
+//! Implement [`plugin::Plugin`] for each plugin. In `main`, call [`plugins::add`] for each of them,
+//! and then [`cli::run`]. `docs/own-plugins.md` has an example.
+//!
+//! This crate lists the names that programs can use, and what it has released keeps working: see
+//! `docs/formats.md`. The code is in the internal crates that `docs/ARCHITECTURE.md` describes.
 
-pub mod actors;
-pub mod admin;
 pub mod cli;
+mod compat;
+pub mod http;
 pub mod kit;
-mod moved;
-pub mod node;
+pub mod model;
+pub mod plugin;
+pub mod plugins;
+pub mod services;
 
-pub use moved::{declarative, plugins, proxy, settings, snapshot, store};
-pub use troop_base::{clock, flat_map};
+#[doc(hidden)]
+pub use compat::{
+    actors, admin, balancer, catalog, clock, declarative, entities, flat_map, lint, lua, metrics,
+    node, proxy, router, settings, snapshot, store,
+};
 use troop_bundled as _;
-pub use troop_catalog as catalog;
-pub use troop_http as http;
-pub use troop_lint as lint;
-pub use troop_lua as lua;
-pub use troop_plugin as plugin;
-pub use troop_plugin::entities;
-pub use troop_routing::{balancer, router};
-pub use troop_runtime::{metrics, services};
-
-pub mod model {
-    pub use troop_model::*;
-    pub use troop_plugin::enterprise::remove_enterprise_fields;
-}

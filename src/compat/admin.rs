@@ -1,7 +1,4 @@
-//! The Admin API and the status API, at the paths that the release 008ec616 gave them.
-//!
-//! The code is in the crates `admin`, `admin-core` and `monitoring`. This file only keeps released
-//! paths working, so new items don't need a line here. See `docs/formats.md`.
+//! The released paths in `troop::admin`.
 
 pub use troop_admin_core::context::AdminContext;
 
