@@ -10,7 +10,7 @@
 //! | [`layers`] | What code may not do, by its place |
 //! | [`plugins`] | Plugins are independent, and listed |
 //! | [`settings`] | Settings have an effect |
-//! | [`style`] | Lengths, names and comments |
+//! | [`style`] | Lengths and comments |
 //! | [`links`] | What documents refer to |
 //! | [`schedule`] | The lists of tests in `.config/nextest.toml` |
 

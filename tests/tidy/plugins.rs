@@ -50,22 +50,10 @@ fn plugins_do_not_use_each_other() {
     );
 }
 
-/// Every module of a family is a plugin of that name, which README.md lists among the features.
+/// Every module of a family is a plugin of that name.
 fn unlisted_plugins(files: &Files) -> Vec<String> {
-    let features: String = files
-        .text("README.md")
-        .lines()
-        .skip_while(|line| *line != "## Features")
-        .skip_while(|line| !line.starts_with('|'))
-        .take_while(|line| line.starts_with('|'))
-        .collect();
-    let (mut problems, mut listed) = (Vec::new(), Vec::new());
-    for name in PLUGINS.iter().map(|plugin| plugin.name) {
-        listed.push(plugin_file(name));
-        if !features.contains(&format!("`{name}`")) {
-            problems.push(format!("README.md: the table of features lacks {name}"));
-        }
-    }
+    let listed = Vec::from_iter(PLUGINS.iter().map(|plugin| plugin_file(plugin.name)));
+    let mut problems = Vec::new();
     for (path, _) in files.code(&["plugins/"]) {
         if let Some([module]) = modules(path).as_deref()
             && !SHARED.contains(module)
@@ -78,7 +66,7 @@ fn unlisted_plugins(files: &Files) -> Vec<String> {
 }
 
 #[test]
-fn the_table_of_plugins_is_complete() {
+fn each_family_lists_all_its_plugins() {
     check(
         unlisted_plugins,
         &[

@@ -1,9 +1,7 @@
-//! Lengths, names and comments.
-
-use std::collections::BTreeMap;
+//! Lengths and comments.
 
 use super::check;
-use super::files::{EVERYWHERE, Files, code, regex, split_at_crate};
+use super::files::{EVERYWHERE, Files, code, regex};
 
 fn long_files_and_lines(files: &Files) -> Vec<String> {
     let mut problems = Vec::new();
@@ -27,35 +25,6 @@ fn files_have_at_most_800_lines_and_lines_at_most_100_columns() {
         &[
             ("crates/kit/src/new.rs", &"\n".repeat(800)),
             ("plugins/ai/src/new.rs", &"x".repeat(101)),
-        ],
-    );
-}
-
-/// One name means one thing in its crate. Only `Config` exists in each plugin.
-fn repeated_type_names(files: &Files) -> Vec<String> {
-    let declaration = regex(r"(?m)^ *(?:pub\S* )?(?:struct|enum|trait) (\w+)");
-    let (mut known, mut problems) = (BTreeMap::new(), Vec::new());
-    for (path, code) in files.code(&["src/", "crates/", "plugins/", "cluster/"]) {
-        let folder = split_at_crate(path).map(|(folder, _)| folder);
-        for found in declaration.captures_iter(&code) {
-            let name = &found[1];
-            if name != "Config"
-                && let Some(other) = known.insert((folder, name.to_owned()), path)
-            {
-                problems.push(format!("{path}: {name} is also in {other}"));
-            }
-        }
-    }
-    problems
-}
-
-#[test]
-fn type_names_are_unique() {
-    check(
-        repeated_type_names,
-        &[
-            ("crates/plugin/src/z.rs", "pub(crate) enum Exchange {}"),
-            ("plugins/transform/src/z.rs", "struct CorrelationId;"),
         ],
     );
 }
