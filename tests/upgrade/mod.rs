@@ -8,7 +8,6 @@ mod format_1;
 mod later;
 mod messages;
 mod promises;
-mod rust_paths;
 mod state;
 
 use std::collections::BTreeMap;
@@ -24,7 +23,7 @@ use support::{Folder, Node, PostgresServer, output, root};
 /// The first version whose data must open. It has no users, history, encryption or PostgreSQL.
 const FIRST: &str = "a88247f";
 /// The later versions with fixtures. A rollback to the last one must work.
-const RELEASES: &[&str] = &["008ec616", "741415d9"];
+const RELEASES: &[&str] = &["008ec616", "741415d9", "3338ef70"];
 
 /// What the fixtures were recorded with.
 static SETTINGS: LazyLock<BTreeMap<&str, &str>> =

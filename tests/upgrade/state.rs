@@ -54,3 +54,15 @@ fn sessions_pins_and_budgets_in_postgres_hold() {
         check(&recorded, &["postgres", &server.address("kong")]);
     }
 }
+
+/// The first two releases seal neither. The assertions are in `record/sealed.py`.
+#[test]
+#[ignore = "needs faketime, python"]
+fn logins_of_mcp_clients_and_response_ids_hold() {
+    for version in &RELEASES[2..] {
+        let mut command = Command::new("python3");
+        command.args(["-B", "tests/upgrade/record/sealed.py", "check", program()]);
+        command.arg(fixtures(version).join("state"));
+        run(command.current_dir(root()));
+    }
+}
