@@ -9,6 +9,7 @@ use schema::{Field, FieldKind, RecordSchema, Rule, Value};
 use support::root;
 use troop::plugin::{Descriptor, Phases};
 use troop::plugins::{MISSING_ENTERPRISE, PLUGINS, similar};
+use troop_model::reserved_tags;
 use troop_settings::{IGNORED, Settings, Sources, TABLE};
 
 use crate::tidy::files::plugin_file;
@@ -381,6 +382,67 @@ fn the_settings_page_is_up_to_date() {
     }
     compare(&BTreeMap::from([(PathBuf::from("docs/settings.md"), out)]));
 }
+
+#[test]
+fn the_page_and_the_consoles_list_of_tags_are_up_to_date() {
+    let mut page = String::from(TAGS);
+    let mut for_console = BTreeMap::new();
+    for tag in reserved_tags::ALL {
+        let example = tag.with(tag.example);
+        let mut effect = tag.description.to_owned();
+        if tag.repeats {
+            effect += " You can give several values.";
+        }
+        if tag.is_internal {
+            effect += " The ingress controller sets this tag.";
+        }
+
+        let (entity, value) = (
+            tag.entity.unwrap_or("all entities"),
+            tag.value.description(),
+        );
+        writeln!(page, "| `{example}` | {entity} | {value} | {effect} |").expect("a string");
+
+        let hint = (!tag.is_internal).then(|| format!("Tag {example}: {}", tag.description));
+        let entry = schema::json!({"entity": tag.entity, "hint": hint, "start": tag.start});
+        for_console.insert(tag.name(), entry);
+    }
+
+    let for_console = serde_json::to_string_pretty(&for_console).expect("JSON");
+    compare(&BTreeMap::from([
+        ("docs/tags.md".into(), page + MISTAKES_IN_TAGS),
+        ("console/src/tags.json".into(), for_console + "\n"),
+    ]));
+}
+
+/// The head of docs/tags.md.
+const TAGS: &str = "# Tags that configure Troop
+
+Tags that start with `troop:` configure what Kong's entities have no field for. They are tags so
+that decK accepts and keeps them. [Proxying](proxying.md) shows how to use them.
+
+| Example | Applies to | Takes | Effect |
+|---|---|---|---|
+";
+
+/// The text after the table of docs/tags.md.
+const MISTAKES_IN_TAGS: &str = "
+## Mistakes
+
+An entity with an unknown, misplaced or malformed `troop:` tag is still saved and loaded.
+`troop config lint`, `troop check`, [dry runs](dry-runs.md), the console and the log name the tag,
+and say how to correct it. Such a tag has no effect, except in these cases:
+
+- **A misspelt or misplaced tag for TLS stops the traffic that it was meant to protect,** if the
+  service uses TLS. Requests get 503, and streams are closed. On a route, the tag only stops that
+  route. On a service, its upstream or one of the targets, it stops the service. An unknown tag
+  counts as one for TLS if its name resembles one of them, or has the word `tls`, `ssl`, `san` or
+  `sni`. Nothing is stopped if the service has `troop:tls_san` or `troop:tls_uri`, or if it has the
+  misplaced tag too.
+- **A tag for TLS with an invalid value** still applies, and no valid certificate matches it.
+- **A weight such as `99.5` or `90%`** counts as that number, but as 0 on nodes of version 0.2.0.
+  Any other invalid weight counts as 0.
+";
 
 /// The head of docs/settings.md.
 const SETTINGS: &str = "# Settings

@@ -426,6 +426,7 @@ export async function effectsOf(tried: DryRun): Promise<string[]> {
     lostTargets(rows),
     brokenReferences(tried),
     dangling(tried),
+    (tried.invalid_tags ?? []).map((mistake) => `The ${mistake}.`),
     unbalanced(rows),
     withoutTargets(rows),
     uncertified(rows),

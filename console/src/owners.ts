@@ -1,7 +1,9 @@
 // Entities that the ingress controller derives from Kubernetes objects. Only those objects can be
 // changed, so the console names them instead of offering edits.
 
-const OWNER_TAG = "troop:owner=";
+import TAGS from "./tags.json";
+
+const OWNER_TAG = TAGS.owner.start;
 
 /** Entities have a tag. Explanations and changes name the owner in a field. */
 interface MaybeOwned {

@@ -414,6 +414,7 @@ export type DryRun = {
   created_public?: string[];
   restored_unrestricted?: string[];
   made_closed?: string[];
+  invalid_tags?: string[];
   more_credentials?: string[];
   lifted_restrictions?: string[];
   activated?: string[];

@@ -2,9 +2,10 @@
 
 import { asList } from "./json";
 import type { Route } from "./responses";
+import TAGS from "./tags.json";
 
 /** Routes with this tag and the same conditions split their traffic. */
-const WEIGHT_TAG = "troop:weight=";
+const WEIGHT_TAG = TAGS.weight.start;
 
 /** The names of a route's listeners. Routes only have this field with `listener_ports`. */
 export function listenersOf(route: Route): string[] {

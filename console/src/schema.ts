@@ -5,6 +5,7 @@ import { duration, grouped } from "./format";
 import { asList, asRecord, isRecord } from "./json";
 import type { AvailablePlugin, FieldDescription, RecordDescription } from "./responses";
 import { isSecretName, secretStart } from "./secrets";
+import TAGS from "./tags.json";
 
 export interface Field extends Omit<FieldDescription, "fields" | "elements" | "values"> {
   name: string;
@@ -117,13 +118,17 @@ export function schemaOf(entity: string, name?: string): Promise<Field[]> {
 /** The schema can't list these: as in Kong, other names are rejected as "not installed". */
 const VAULT_KINDS = ["env", "hcv", "aws", "gcp", "azure"];
 
-const HTTP2_TAG = "With the tag troop:http2, Troop uses HTTP/2 for an http or https service.";
+/** Describes the reserved tags that people can give to entities of this kind. */
+function tagHints(entity: string): string {
+  const own = Object.values(TAGS).filter((tag) => tag.entity === entity && tag.hint);
+  return own.map(({ hint }) => hint).join("\n");
+}
 
 async function load(entity: string, name?: string): Promise<Field[]> {
   const fields = fieldsOf(await get<RecordDescription>(apiPath`/schemas/${entity}?details=1`));
   if (entity === "vaults") fields.find((field) => field.name === "name")!.one_of = VAULT_KINDS;
   const tags = fields.find((field) => field.name === "tags");
-  if (tags && entity === "services") tags.description = HTTP2_TAG;
+  if (tags) tags.description = tagHints(entity) || tags.description;
   if (!name) return fields;
   const own = await get<RecordDescription>(apiPath`/schemas/${entity}/${name}?details=1`);
   const hidden = own.fields.flatMap((entry) =>

@@ -547,6 +547,16 @@ test("the form of a route warns of a regular expression without ~", async () => 
   await page.close();
 });
 
+test("the form of a service describes its tags, and corrects a misspelt one", async () => {
+  const tags = ["troop:tls-san=a.test"];
+  await node.add("/services", { name: "misspelt", url: "https://127.0.0.1:9", tags });
+  const page = await open(browser, node, "/services/misspelt/edit");
+  await page.getByText("Tag troop:http2:").waitFor();
+  await page.getByRole("button", { name: "Correct it" }).click();
+  await page.locator(".diff", { hasText: "troop:tls_san=a.test" }).waitFor();
+  await page.close();
+});
+
 test("the picker only offers plugins that fit the scope", async () => {
   const page = await open(browser, node, "/plugins?route=hooks&consumer=anna");
   const link = await page.locator(".plug").first().getAttribute("href");

@@ -11,6 +11,7 @@ mod http2;
 mod log_formats;
 mod manifests;
 mod mcp;
+mod tags;
 
 pub struct FuzzTarget {
     pub name: &'static str,
@@ -28,6 +29,6 @@ pub fn all() -> impl Iterator<Item = &'static FuzzTarget> {
     let clients = http::TARGETS.iter().chain(bodies::TARGETS);
     let clients = clients.chain(http2::TARGETS).chain(mcp::TARGETS);
     let clients = clients.chain(log_formats::TARGETS);
-    let clients = clients.chain(manifests::TARGETS);
+    let clients = clients.chain(manifests::TARGETS).chain(tags::TARGETS);
     clients.chain(events::TARGETS).chain(cluster::TARGETS)
 }

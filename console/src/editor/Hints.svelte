@@ -12,8 +12,8 @@
   /** Likely mistakes in a draft. */
   let { draft }: { draft: Draft } = $props();
 
-  /** Others have no warnings, and checking one can hash a password. */
-  const VALIDATED = ["routes", "upstreams", "plugins"];
+  /** Others are only checked when they are saved, as checking one can hash a password. */
+  const VALIDATED = ["routes", "services", "upstreams", "plugins"];
   const PER_NODE = "per-node-limit";
 
   const { schema } = $derived(draft.kind);

@@ -1,6 +1,6 @@
 //! Health checks: a single request to one address, and its result.
 
-mod http2;
+mod grpc;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -10,8 +10,12 @@ use std::time::Duration;
 use actix_http::error::ParseError;
 use awc::error::{ConnectError, SendRequestError};
 use awc::http::header::HOST;
+use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
+use troop_http::BodyError;
 use troop_model::Healthchecks;
+use troop_proxy::client::single::SingleRequest;
+use troop_proxy::client::{Origin, TlsOrigin, UpstreamError};
 use troop_routing::balancer::health::HealthThresholds;
 use troop_routing::balancer::policy::split;
 use troop_routing::balancer::{Address, HealthChecks, HealthReport};
@@ -51,12 +55,19 @@ impl Probe {
         {
             headers.insert("User-Agent".to_owned(), vec![USER_AGENT.to_owned()]);
         }
+
+        let tagged_name = transport.tls.as_ref().and_then(|tls| tls.server_name());
+        let tagged_name = tagged_name.map(|name| name.to_str().into_owned());
         Self {
             protocol: transport.protocol,
             path: active.http_path.to_string(),
             headers,
             host,
-            sni: active.https_sni.as_deref().map(str::to_owned),
+            sni: active
+                .https_sni
+                .as_deref()
+                .map(str::to_owned)
+                .or(tagged_name),
             timeout: Duration::from_secs_f64(active.timeout.clamp(0.001, 65535.0)),
             tls: transport.tls,
             thresholds: HealthChecks::from(checks).active,
@@ -97,6 +108,7 @@ impl Probe {
     fn reason(&self, error: &ProbeError) -> String {
         match error {
             ProbeError::Connect(error)
+            | ProbeError::Http2(UpstreamError::Connect(error) | UpstreamError::Tls(error))
             | ProbeError::Ask(
                 SendRequestError::Connect(ConnectError::Io(error))
                 | SendRequestError::Send(error)
@@ -112,6 +124,39 @@ impl Probe {
     async fn in_time(&self, check: impl Future<Output = ProbeResult>) -> ProbeResult {
         let checked = tokio::time::timeout(self.timeout, check).await;
         checked.unwrap_or(Err(ProbeError::Timeout))
+    }
+
+    /// Sends the check with the proxy's HTTP/2 client, on a new connection.
+    async fn call(&self, address: SocketAddr, host: &str) -> ProbeResult {
+        let is_grpc = self.protocol == CheckProtocol::Grpc;
+        let authority = self.host.as_deref().unwrap_or(host);
+        let mut request = match is_grpc {
+            true => SingleRequest::grpc(authority, grpc::METHOD, grpc::question(&self.path)),
+            false => SingleRequest::get(authority, &self.path),
+        };
+        for (name, values) in &self.headers {
+            for value in values {
+                request.add_header(name, value)?;
+            }
+        }
+
+        let mut origin = Origin {
+            address,
+            tls: None,
+            proxy: None,
+        };
+        if let Some(tls) = self.tls.clone() {
+            let name = ServerName::try_from(self.server_name(host).to_owned());
+            let name = name.map_err(std::io::Error::other)?;
+            origin.tls = Some(TlsOrigin { tls, name });
+        }
+
+        match request.send(origin, self.timeout).await? {
+            Some(response) if is_grpc => grpc::health(response).await,
+            Some(response) => Ok(HealthReport::Status(response.status)),
+            // The server has chosen HTTP/1.1 in the TLS handshake.
+            None => self.request(address, host).await,
+        }
     }
 
     /// Requests the path and evaluates the status.
@@ -173,7 +218,9 @@ enum ProbeError {
     #[error("the host name can't be resolved")]
     Unresolved,
     #[error("no response over HTTP/2: {0}")]
-    Http2(#[from] h2::Error),
+    Http2(#[from] UpstreamError),
+    #[error("incomplete response: {0}")]
+    Body(#[from] BodyError),
     /// With the HTTP status that it counts as.
     #[error("the gRPC health service responds with {1}")]
     Grpc(u16, &'static str),
@@ -186,11 +233,17 @@ enum ProbeError {
 impl ProbeError {
     fn outcome(&self) -> HealthReport {
         match self {
-            Self::Timeout => HealthReport::Timeout,
+            Self::Timeout
+            | Self::Body(BodyError::Timeout)
+            | Self::Http2(
+                UpstreamError::ConnectTimeout
+                | UpstreamError::WriteTimeout
+                | UpstreamError::Timeout,
+            ) => HealthReport::Timeout,
             // the response is not HTTP
             Self::Ask(SendRequestError::Response(_)) => HealthReport::Status(0),
             Self::Grpc(status, _) => HealthReport::Status(*status),
-            Self::Connect(_) | Self::Unresolved | Self::Http2(_) | Self::Ask(_) => {
+            Self::Connect(_) | Self::Unresolved | Self::Http2(_) | Self::Body(_) | Self::Ask(_) => {
                 HealthReport::TcpFailure
             }
         }

@@ -4,9 +4,10 @@
 use schema::Value;
 use troop_catalog::history::equivalent;
 use troop_catalog::{Catalog, Plan, Row, WriteError};
+use troop_model::reserved_tags::OWNER;
 
 /// The start of the tag that marks an owned entity. The rest is `KIND:NAMESPACE:NAME`.
-pub const OWNER_TAG: &str = "troop:owner=";
+pub const OWNER_TAG: &str = OWNER.start;
 
 /// The owner of a row as people write it, such as `Ingress shop/web`.
 pub fn owner_name(row: &Row) -> Option<String> {
@@ -17,7 +18,7 @@ pub fn owner_name(row: &Row) -> Option<String> {
 
     let fields = row.indexed();
     let mut tags = fields.get("tags")?.as_array()?.iter();
-    let owner = tags.find_map(|tag| Value::as_str(tag)?.strip_prefix(OWNER_TAG))?;
+    let owner = tags.find_map(|tag| OWNER.value_in(Value::as_str(tag)?))?;
     Some(match Vec::from_iter(owner.splitn(3, ':'))[..] {
         [kind, "", name] => format!("{kind} {name}"),
         [kind, namespace, name] => format!("{kind} {namespace}/{name}"),

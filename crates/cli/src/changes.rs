@@ -369,11 +369,14 @@ fn warnings_of(tried: &Value) -> Vec<String> {
     });
     let used = tried["names_in_use"].as_array().into_iter().flatten();
     let used = used.map(still_used);
+    let tags = tried["invalid_tags"].as_array().into_iter().flatten();
+    let tags = tags.filter_map(Value::as_str).map(str::to_owned);
     let warnings = revived
         .chain(lists)
         .chain(bypassed)
         .chain(broken)
-        .chain(used);
+        .chain(used)
+        .chain(tags);
     warnings.map(|warning| one_line(&warning)).collect()
 }
 

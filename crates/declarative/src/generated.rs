@@ -1,6 +1,7 @@
 //! Options of plugins that the gateway generates if a document has no value.
 
 use schema::{EntitySchema, FieldKind, Object, RecordSchema, ValidationContext, Value, validate};
+use troop_model::derived_option;
 use uuid::Uuid;
 
 /// Replaces the random values in a valid row that aren't secret with those for its ID, so that they
@@ -43,8 +44,7 @@ impl GeneratedOptions {
             } else if field.auto && written.is_null() && value.is_string() {
                 let pointer = format!("{within}/{name}");
                 if field.derived {
-                    let derived = Uuid::new_v5(&self.id, pointer.as_bytes());
-                    *value = derived.simple().to_string().into();
+                    *value = derived_option(self.id, &pointer).into();
                 } else {
                     self.secrets.push(pointer);
                 }

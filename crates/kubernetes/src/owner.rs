@@ -3,6 +3,7 @@
 
 pub use troop_authority::owners::OWNER_TAG;
 use troop_catalog::Row;
+use troop_model::reserved_tags::OWNER;
 pub use troop_routing::balancer::endpoints::ENDPOINTS_TAG;
 
 use crate::{Kind, ObjectRef};
@@ -20,7 +21,7 @@ pub fn owner_of(row: &Row) -> Option<ObjectRef> {
 
     let fields = row.indexed();
     let mut tags = fields.get("tags")?.as_array()?.iter();
-    let owner = tags.find_map(|tag| tag.as_str()?.strip_prefix(OWNER_TAG))?;
+    let owner = tags.find_map(|tag| OWNER.value_in(tag.as_str()?))?;
     let (kind, rest) = owner.split_once(':')?;
     let (namespace, name) = rest.split_once(':')?;
     let kind = Kind::ALL.iter().find(|known| known.name() == kind)?;

@@ -14,6 +14,7 @@
 //! | [`secrets`] | secrets that are easy to guess |
 //! | [`served_urls`] | URLs of plugins that no route leads to |
 //! | [`streams`] | TCP, TLS and UDP routes |
+//! | [`tags`] | mistakes in the tags that start with `troop:` |
 //! | [`templates`] | typos in the templates of plugins |
 //! | [`vaults`] | references to vaults that don't work |
 
@@ -28,6 +29,7 @@ mod routes;
 mod secrets;
 mod served_urls;
 mod streams;
+mod tags;
 mod templates;
 mod vaults;
 
@@ -122,6 +124,7 @@ pub fn lint(
         findings: Vec::new(),
     };
     linter.run(Linter::unreachable_routes);
+    linter.run(Linter::invalid_tags);
     linter.run(Linter::unmarked_patterns);
     linter.run(Linter::literal_placeholders);
     linter.run(Linter::open_routes);
@@ -134,6 +137,7 @@ pub fn lint(
         linter.run(Linter::plugins_that_never_run);
         linter.run(Linter::acls_without_authentication);
         linter.run(Linter::routes_without_service);
+        linter.run(Linter::weights_without_partner);
         linter.run(Linter::unrouted_urls);
     }
     if coverage.has_all_entities {

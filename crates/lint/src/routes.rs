@@ -11,10 +11,10 @@ use troop_model::{PluginRow, Route};
 use troop_plugin::listing::Listing;
 use troop_plugin::registry::shared_route;
 use troop_plugin::{Descriptor, Exchange, Phases};
+use troop_routing::router::normal_form::ConditionsKey;
 use troop_snapshot::analysis::protection::address_condition;
 use troop_snapshot::analysis::sample_requests::{COMMON_METHODS, SampleRequest, probes};
-use troop_snapshot::shared_route::CONDITIONS;
-use troop_snapshot::weighted_routes::has_weight;
+use troop_snapshot::weighted_routes::SplitKey;
 use troop_snapshot::{RouteEntry, Snapshot};
 use uuid::Uuid;
 
@@ -53,9 +53,16 @@ impl Linter<'_> {
             let mut by_condition = BTreeMap::<String, BTreeSet<Uuid>>::new();
             // those that only come first because of their IDs
             let mut tied = BTreeSet::<Uuid>::new();
+            let split = SplitKey::of(&entry.route);
             for probe in probes {
                 let found = snapshot.find_route(&probe.exchange);
-                if let Some(winner) = found.as_ref().map(|found| &*found.entry.route)
+                let mut found = found.map(|found| &*found.entry.route);
+                if split.is_some() && found.and_then(SplitKey::of) == split {
+                    // The request has reached this route's split, whichever member it went to.
+                    found = Some(&*entry.route);
+                }
+
+                if let Some(winner) = found
                     && winner.id != row.id
                     && !tied.contains(&winner.id)
                     && is_same_age(winner, &entry.route)
@@ -64,7 +71,7 @@ impl Linter<'_> {
                 {
                     tied.insert(winner.id);
                 }
-                let found = found.map(|found| found.entry.route.id);
+                let found = found.map(|route| route.id);
                 winners.extend(found);
                 for condition in probe.conditions {
                     by_condition.entry(condition).or_default().extend(found);
@@ -381,7 +388,7 @@ impl Linter<'_> {
 }
 
 /// Pairs of routes with the same conditions, so that their age or ID decides. The older one is
-/// first. Omits those between which a plugin chooses, and those of disabled services.
+/// first. Omits those between which a plugin or a weight chooses, and those of disabled services.
 pub fn tied_routes(catalog: &Catalog) -> Vec<[Arc<Route>; 2]> {
     let is_disabled = |route: &Route| {
         let service = route.service.as_ref();
@@ -390,31 +397,29 @@ pub fn tied_routes(catalog: &Catalog) -> Vec<[Arc<Route>; 2]> {
     };
     let mut routes: Vec<_> = catalog
         .rows("routes")
-        .filter_map(|row| Some((row, row.typed::<Route>()?)))
-        .filter(|(_, route)| route.is_http() && !is_disabled(route))
-        .filter(|(_, route)| !shares_requests(catalog, route))
+        .filter_map(|row| row.typed::<Route>())
+        .filter(|route| route.is_http() && !is_disabled(route))
+        .filter(|route| !shares_requests(catalog, route))
         .collect();
-    routes.sort_by_key(|(_, route)| (route.created_at, route.id));
+    routes.sort_by_key(|route| (route.created_at, route.id));
     let mut oldest = HashMap::new();
     let mut pairs = Vec::new();
-    for (row, route) in routes {
-        let body = row.object();
-        let key = CONDITIONS.map(|field| body.get(field).cloned().unwrap_or_default());
+    for route in routes {
+        let key = ConditionsKey::of(&route);
         let first = oldest.entry(key).or_insert_with(|| Arc::clone(&route));
-        if first.id != route.id {
+        if first.id != route.id && !are_one_split(first, &route) {
             pairs.push([Arc::clone(first), route]);
         }
     }
     pairs
 }
 
-/// Whether a weight or a plugin divides the requests between this route and one with the same
-/// conditions.
-fn shares_requests(catalog: &Catalog, route: &Route) -> bool {
-    if has_weight(route) {
-        return true;
-    }
+pub(super) fn are_one_split(one: &Route, other: &Route) -> bool {
+    SplitKey::of(one).is_some_and(|split| SplitKey::of(other) == Some(split))
+}
 
+/// Whether a plugin divides the requests between this route and one with the same conditions.
+fn shares_requests(catalog: &Catalog, route: &Route) -> bool {
     catalog
         .children("plugins", "route", route.id)
         .filter_map(|row| row.typed::<PluginRow>())

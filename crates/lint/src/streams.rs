@@ -5,12 +5,13 @@ use std::collections::HashMap;
 
 use troop_catalog::Row;
 use troop_model::listen::Transport;
+use troop_routing::router::normal_form::ConditionsKey;
 use troop_snapshot::RouteEntry;
 use troop_snapshot::analysis::effective::ClientScope;
 use troop_snapshot::analysis::protection::address_condition;
 use troop_snapshot::streams::PluginsForAnyone;
-use troop_snapshot::weighted_routes::has_weight;
 
+use super::routes::are_one_split;
 use super::{FindingLevel, Linter};
 
 impl Linter<'_> {
@@ -59,25 +60,16 @@ impl Linter<'_> {
         let mut seen = HashMap::new();
         for (row, entry) in routes {
             self.stream_access(row, entry, &configured);
-            if has_weight(&entry.route) {
-                // Routes that split their sessions have the same conditions on purpose.
-                continue;
-            }
 
-            let body = row.object();
-            let conditions = [
-                "snis",
-                "sources",
-                "destinations",
-                "expression",
-                "priority",
-                "listeners",
-            ]
-            .map(|field| body.get(field).cloned().unwrap_or_default());
+            let conditions = ConditionsKey::without_protocols(&entry.route);
             let mut rival = None;
             for transport in Transport::ALL {
-                if transport.reaches(&entry.route) {
-                    rival = rival.or(seen.insert((transport, conditions.clone()), row));
+                if transport.reaches(&entry.route)
+                    && let Some((other_row, other)) =
+                        seen.insert((transport, conditions), (row, entry))
+                    && !are_one_split(&other.route, &entry.route)
+                {
+                    rival = rival.or(Some(other_row));
                 }
             }
             if let Some(rival) = rival {

@@ -16,6 +16,7 @@ mod plugin;
 pub mod public_key;
 mod rbac;
 pub mod regex;
+pub mod reserved_tags;
 mod route;
 pub mod route_regex;
 mod router_input;
@@ -31,7 +32,7 @@ pub use certificate::{CaCertificate, Certificate, Sni};
 pub use consumer::{Consumer, ConsumerGroup, ConsumerGroupConsumer};
 pub use key::{Key, KeySet, PemPair, check_jwk_fields, check_pem_pair};
 pub use listener::{LISTENERS, Listener};
-pub use plugin::{PluginRow, UNSUPPORTED_OPTION, is_plugin_not_enabled};
+pub use plugin::{PluginRow, UNSUPPORTED_OPTION, derived_option, is_plugin_not_enabled};
 pub use rbac::{
     BUILT_IN_ROLES, RBAC_ACTIONS, RbacEndedSession, RbacRole, RbacRoleEndpoint, RbacRoleEntity,
     RbacUser, RbacUserRole, token_ident,

@@ -58,3 +58,10 @@ pub struct PluginRow {
     pub enabled: bool,
     pub tags: Option<Tags>,
 }
+
+/// The value that a plugin from a file gets for an omitted option with `#[field(derived)]`.
+/// `pointer` is the option's JSON pointer within `config`.
+pub fn derived_option(plugin: uuid::Uuid, pointer: &str) -> String {
+    let derived = uuid::Uuid::new_v5(&plugin, pointer.as_bytes());
+    derived.simple().to_string()
+}

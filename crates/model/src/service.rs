@@ -7,6 +7,10 @@ use schema::{Check, Entity, Field, FieldType, Object, Value, json};
 use serde::Deserialize;
 use uuid::Uuid;
 
+use crate::reserved_tags::HTTP2;
+
+pub(crate) const TLS_PROTOCOLS: [&str; 3] = ["https", "grpcs", "tls"];
+
 /// An upstream application: where requests of its routes go.
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "services", endpoint_key = "name")]
@@ -68,18 +72,21 @@ pub struct Service {
 }
 
 impl Service {
-    /// Whether it gets HTTP/2 although it isn't gRPC. This is a tag, as decK rejects unknown fields
-    /// in its files, and resets them when it updates an entity.
+    /// Whether it gets HTTP/2 although it isn't gRPC.
     pub fn uses_http2(&self) -> bool {
-        let mut tags = self.tags.iter().flat_map(|tags| tags.iter());
-        tags.any(|tag| &**tag == "troop:http2")
+        HTTP2.is_in(self.tags.as_ref())
+    }
+
+    /// Whether the gateway connects to it with TLS.
+    pub fn uses_tls(&self) -> bool {
+        TLS_PROTOCOLS.contains(&self.protocol.as_str())
     }
 }
 
 fn only_with_tls(field: &'static str) -> Check {
     Check::conditional(
         "protocol",
-        Condition::not_one_of(&["https", "grpcs", "tls"]),
+        Condition::not_one_of(&TLS_PROTOCOLS),
         field,
         Condition::Null,
     )

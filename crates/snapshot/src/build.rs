@@ -22,12 +22,13 @@ use crate::listeners::ListenersBuilder;
 use crate::plan::{InstancesByScope, ScopedInstance};
 use crate::route_table::RouteTable;
 use crate::shared_route::SharedRoutes;
+use crate::split_counters::SplitCounters;
 use crate::target::Destination;
 use crate::upstream_tls::TlsConfigCache;
 use crate::weighted_routes::WeightedRoutesBuilder;
 use crate::{
     CertificateRequests, LazyRoute, PluginPlan, Protocols, RequestRewrite, RouteEntry,
-    ServiceDefaults, ServiceEntry, Snapshot, certificates,
+    ServiceDefaults, ServiceEntry, Snapshot, certificates, tag_mistakes,
 };
 
 /// Builds snapshots. The cost is proportional to the changes since the last one.
@@ -60,6 +61,7 @@ pub struct SnapshotBuilder {
     free: Vec<usize>,
     shared_routes: Arc<SharedRoutes>,
     weighted_routes: WeightedRoutesBuilder,
+    split_counters: SplitCounters,
     certificate_requests: Arc<CertificateRequests>,
     /// Set during a build, so that a panic can be detected.
     building: bool,
@@ -161,6 +163,7 @@ impl SnapshotBuilder {
             free: Vec::new(),
             shared_routes: Arc::default(),
             weighted_routes: WeightedRoutesBuilder::default(),
+            split_counters: SplitCounters::default(),
             certificate_requests: Arc::default(),
             building: false,
         }
@@ -205,6 +208,8 @@ impl SnapshotBuilder {
             self.listeners.allowed = listener_ports;
         }
         self.building = true;
+        tag_mistakes::log_changed(&self.last, &catalog);
+
         let mut touched = OutdatedRoutes::default();
         self.instances(&catalog, &mut touched);
         let certificates = self.certificates(&catalog);
@@ -258,6 +263,17 @@ impl SnapshotBuilder {
 
     fn instances(&mut self, catalog: &Catalog, touched: &mut OutdatedRoutes) {
         let mut changed = catalog.changes(&self.last, "plugins");
+
+        // A plugin reads whose counters it uses when it is created.
+        let moved = self
+            .split_counters
+            .update(&self.last, catalog, &self.plugin_services);
+        if !moved.is_empty() {
+            changed.extend(moved.iter().map(|id| (*id, catalog.get("plugins", id))));
+            changed.sort_by_key(|(id, _)| *id);
+            changed.dedup_by_key(|(id, _)| *id);
+        }
+
         if !catalog.same_vaults(&self.last) {
             changed.extend(
                 catalog
@@ -346,7 +362,8 @@ impl SnapshotBuilder {
             .into_iter()
             .collect();
         // services' TLS options also depend on these rows
-        let same_terms = !differ(catalog, &self.last, &["certificates", "ca_certificates"]);
+        let same_terms = !differ(catalog, &self.last, &["certificates", "ca_certificates"])
+            && !tag_mistakes::differ_in_upstreams(&self.last, catalog);
         let same_upstreams = Arc::ptr_eq(&self.destinations.upstreams, &upstreams);
         self.destinations.upstreams = upstreams;
         if !same_terms || !same_upstreams {
@@ -438,7 +455,7 @@ impl SnapshotBuilder {
 
     /// A route with its service and plugins; `None` if the service is missing or disabled.
     fn entry(&mut self, row: &Arc<Row>, options: RouteOptions) -> Option<Arc<RouteEntry>> {
-        let service = match options.service {
+        let mut service = match options.service {
             None => None,
             Some(id) => Some(
                 self.services
@@ -447,6 +464,14 @@ impl SnapshotBuilder {
                     .cloned()?,
             ),
         };
+
+        // A mistake in the route's own tags closes a copy of the service, and no other route.
+        if let Some(entry) = &mut service
+            && tag_mistakes::closes(row, &entry.service)
+        {
+            Arc::make_mut(entry).is_closed = true;
+        }
+
         let is_stream = !options.protocols.is_http();
         let entry = RouteEntry {
             service,

@@ -8,6 +8,7 @@ use troop_model::{Active, Service, Upstream};
 use uuid::Uuid;
 
 use crate::service::tls_options;
+use crate::upstream_names::UpstreamNames;
 use crate::upstream_tls::TlsConfigCache;
 use crate::{Certificates, ServiceDefaults, UpstreamTls};
 
@@ -78,7 +79,8 @@ pub(super) fn build(
             let client = upstream.client_certificate.map(|parent| parent.id);
             let service = with_certificates(&services);
             let mut options = tls_options(service, client, catalog, certificates, defaults);
-            if !options.verify {
+            let names = common_names(&upstream, &services);
+            if !options.verify && !names.has_alternatives() {
                 // then requests accept chains of any length and authority
                 options.trusts_system = true;
                 options.depth = usize::MAX;
@@ -86,7 +88,9 @@ pub(super) fn build(
             if kind == active.r#type {
                 options.verify = active.https_verify_certificate;
             }
-            transport.tls = Some(in_use.get(options).unwrap_or_else(|error| {
+
+            let tls = in_use.get_named(options, names);
+            transport.tls = Some(tls.unwrap_or_else(|error| {
                 tracing::error!(upstream = %upstream.id, %error, "invalid TLS configuration of an \
                     upstream; its health checks will fail");
                 UpstreamTls::unusable()
@@ -140,11 +144,26 @@ fn checked_upstreams(catalog: &Catalog) -> Vec<(Arc<Upstream>, Vec<Arc<Service>>
     by_name.into_values().collect()
 }
 
+/// The names in the tags of the services with TLS, if all have the same. Otherwise, a target that
+/// one service rejects may still be right for another, so checks use none of the names.
+fn common_names(upstream: &Upstream, services: &[Arc<Service>]) -> UpstreamNames {
+    let with_tls = services.iter().filter(|service| service.uses_tls());
+    let mut names = with_tls.map(|service| UpstreamNames::of(service));
+    let first = names.next().unwrap_or_default();
+    if names.all(|other| other == first) {
+        return first;
+    }
+
+    tracing::debug!(upstream = %upstream.id, "health checks use no tags for TLS, as the services \
+        of the upstream have different ones");
+    UpstreamNames::default()
+}
+
 /// A service that uses TLS: if possible one with its own certificates, and the same on all nodes.
 fn with_certificates(services: &[Arc<Service>]) -> Option<&Service> {
     let services = services.iter().map(|service| &**service);
     services
-        .filter(|service| matches!(&*service.protocol, "https" | "grpcs" | "tls"))
+        .filter(|service| service.uses_tls())
         .max_by_key(|service| {
             (
                 service.ca_certificates.is_some(),

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use troop_catalog::Row;
 use troop_model::Route;
+use troop_routing::router::normal_form::ConditionsKey;
 use uuid::Uuid;
 
 /// Dereferences to the [`Route`]. That takes more memory than its row, and many requests only need
@@ -14,6 +15,7 @@ pub struct LazyRoute {
     pub id: Uuid,
     parsed: OnceLock<Arc<Route>>,
     row: Arc<Row>,
+    conditions: OnceLock<ConditionsKey>,
 }
 
 impl LazyRoute {
@@ -23,12 +25,18 @@ impl LazyRoute {
             id: row.id,
             parsed: OnceLock::new(),
             row: Arc::clone(row),
+            conditions: OnceLock::new(),
         }
     }
 
     /// Whether it is this version of the route.
     pub(crate) fn is_of(&self, row: &Arc<Row>) -> bool {
         Arc::ptr_eq(&self.row, row)
+    }
+
+    /// The key is kept, as each change compares all routes with those that a plugin shares.
+    pub(crate) fn conditions(&self) -> ConditionsKey {
+        *self.conditions.get_or_init(|| ConditionsKey::of(self))
     }
 
     #[inline]

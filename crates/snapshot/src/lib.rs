@@ -19,7 +19,9 @@
 //! | [`route_table`] | routes by number |
 //! | [`service`] | services |
 //! | [`shared_route`] | routes that share their requests |
+//! | [`split_counters`] | lets the routes of a split share their counters |
 //! | [`streams`] | TCP, TLS and UDP routes, and their plugins |
+//! | [`tag_mistakes`] | mistakes in reserved tags, and the traffic that they close |
 //! | [`target`] | selects the address for a request |
 //! | [`tls_failure`] | explains TLS errors in logs |
 //! | [`upstream_names`] | the names that the certificates of upstreams must have |
@@ -43,7 +45,9 @@ pub mod references;
 mod route_table;
 pub mod service;
 pub mod shared_route;
+mod split_counters;
 pub mod streams;
+pub mod tag_mistakes;
 pub mod target;
 pub mod tls_failure;
 pub mod upstream_names;
@@ -271,7 +275,9 @@ impl Snapshot {
         } else {
             self.destinations.of(&x.upstream.host)
         };
-        AddressSelection::new(destination, x)
+        let mut selection = AddressSelection::new(destination, x);
+        selection.is_closed = service.is_closed;
+        selection
     }
 
     pub fn router_flavor(&self) -> RouterFlavor {

@@ -18,9 +18,10 @@ use troop_routing::router::upstream_path;
 use crate::target::{AddressPreview, Destination, SelectedAddress};
 use crate::upstream_names::UpstreamNames;
 use crate::upstream_tls::{TlsConfigCache, UpstreamTls, UpstreamTlsOptions};
-use crate::{Certificates, RequestRewrite};
+use crate::{Certificates, RequestRewrite, tag_mistakes};
 
 /// A service, ready for requests.
+#[derive(Clone)]
 pub struct ServiceEntry {
     pub service: Arc<Service>,
     pub timeouts: Timeouts,
@@ -34,10 +35,13 @@ pub struct ServiceEntry {
     /// The Host header, unless the target has its own.
     host_header: Box<str>,
     tls: Option<Arc<UpstreamTls>>,
+    /// Whether it gets no traffic, because of a mistake in a tag for TLS.
+    pub(crate) is_closed: bool,
 }
 
 /// A copy of what each request needs of a [`Service`]. With many services, reading that would cost
 /// several cache misses.
+#[derive(Clone)]
 pub(crate) struct ServiceUrl {
     protocol: Cow<'static, str>,
     pub host: Box<str>,
@@ -105,7 +109,7 @@ impl ServiceEntry {
             write: timeout(service.write_timeout),
             read: timeout(service.read_timeout),
         };
-        let tls = matches!(service.protocol.as_str(), "https" | "grpcs" | "tls").then(|| {
+        let tls = service.uses_tls().then(|| {
             upstream_tls(
                 &service,
                 &destination,
@@ -126,6 +130,7 @@ impl ServiceEntry {
             url: ServiceUrl::of(&service),
             host_header: host_with_port(&service.host, service.port, &service.protocol).into(),
             tls,
+            is_closed: tag_mistakes::is_service_closed(&service, catalog),
             service,
         }
     }

@@ -1,12 +1,11 @@
 //! Routes with the same conditions that share their requests, because a plugin of one of them takes
 //! only some.
 
-use std::hash::Hash;
-
 use ahash::{AHashMap, AHashSet};
 use troop_model::Route;
 use troop_plugin::registry::plugin;
 use troop_plugin::{Exchange, Instance};
+use troop_routing::router::normal_form::ConditionsKey;
 use uuid::Uuid;
 
 use crate::plan::InstancesByScope;
@@ -127,13 +126,13 @@ fn equal_routes(
     let wanted = enabled.iter().chain(disabled.iter());
     let mut groups: AHashMap<_, Vec<(usize, &Route)>> = wanted
         .filter_map(|index| routes.get(*index))
-        .map(|entry| (conditions(&entry.route), Vec::new()))
+        .map(|entry| (entry.route.conditions(), Vec::new()))
         .collect();
     if groups.is_empty() {
         return equal;
     }
     for (index, entry) in routes.iter() {
-        if let Some(group) = groups.get_mut(&conditions(&entry.route)) {
+        if let Some(group) = groups.get_mut(&entry.route.conditions()) {
             group.push((index, &*entry.route));
         }
     }
@@ -150,7 +149,8 @@ fn equal_routes(
     equal
 }
 
-/// The fields that decide which requests a route matches, and with which priority.
+/// The fields that decide which requests a route matches, and with which priority. To compare
+/// routes, use [`has_same_conditions`], as different values can mean the same.
 pub const CONDITIONS: [&str; 10] = [
     "paths",
     "hosts",
@@ -166,21 +166,5 @@ pub const CONDITIONS: [&str; 10] = [
 
 /// Whether two routes match the same requests with the same priority.
 pub fn has_same_conditions(a: &Route, b: &Route) -> bool {
-    conditions(a) == conditions(b)
-}
-
-/// The values of [`CONDITIONS`].
-pub(crate) fn conditions(route: &Route) -> impl Hash + Eq {
-    (
-        &route.paths,
-        &route.hosts,
-        route.methods.as_deref(),
-        &route.headers,
-        route.snis.as_deref(),
-        &*route.protocols,
-        route.regex_priority,
-        &route.expression,
-        route.priority,
-        route.listeners.as_deref(),
-    )
+    ConditionsKey::of(a) == ConditionsKey::of(b)
 }

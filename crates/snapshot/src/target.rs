@@ -10,6 +10,10 @@ use troop_routing::balancer::{
     Balancer, DnsError, HashInput, HealthReport, NoPeer, Peer, ResolvedName, Resolver,
 };
 
+/// Why a service that is closed has no address.
+const CLOSED: &str =
+    "a tag for the TLS connection to this service is invalid; see the gateway's log";
+
 /// Where requests for a host are sent.
 #[derive(Clone)]
 pub enum Destination {
@@ -86,6 +90,9 @@ pub struct AddressSelection {
     hash: Option<u32>,
     /// The records that the last address of a DNS name is from.
     resolved: Option<Arc<ResolvedName>>,
+    /// Whether no address may be used. Failing the handshake instead would count against targets
+    /// that other services and routes still need.
+    pub(crate) is_closed: bool,
     /// The cookie that sends later requests to the same target.
     pub set_cookie: Option<String>,
 }
@@ -114,6 +121,7 @@ impl AddressSelection {
             destination,
             hash: key.as_ref().map(|k| k.value),
             resolved: None,
+            is_closed: false,
             set_cookie: key.and_then(|k| k.set_cookie),
         }
     }
@@ -123,6 +131,7 @@ impl AddressSelection {
         let (host, port) = x.upstream.next_hop();
         let mut preview = AddressPreview::default();
         match &self.destination {
+            _ if self.is_closed => preview.problem = Some(CLOSED.to_owned()),
             Destination::Address(ip) => {
                 preview.addresses = vec![SocketAddr::new(*ip, port).to_string()];
             }
@@ -160,6 +169,7 @@ impl AddressSelection {
     pub fn resume(&self, used: &[SocketAddr]) -> Option<SelectedAddress> {
         used.iter().find_map(|&address| {
             let peer = match &self.destination {
+                _ if self.is_closed => return None,
                 Destination::Address(_) => return None,
                 Destination::Upstream(balancer) => Some(balancer.peer_at(address)?),
                 Destination::Name(_) => None,
@@ -176,6 +186,7 @@ impl AddressSelection {
     ) -> Option<SelectedAddress> {
         let (host, port) = x.upstream.next_hop();
         match &self.destination {
+            _ if self.is_closed => None,
             Destination::Address(ip) => {
                 let address = SocketAddr::new(*ip, port);
                 wanted(address).then(|| address.into())
@@ -195,6 +206,7 @@ impl AddressSelection {
     pub async fn next(&mut self, x: &Exchange) -> Result<SelectedAddress, Reply> {
         // What can wait is in a box, as the future of each request would otherwise contain it.
         match &self.destination {
+            _ if self.is_closed => Err(Reply::error(503, CLOSED)),
             Destination::Address(ip) => Ok(SocketAddr::new(*ip, x.upstream.next_hop().1).into()),
             Destination::Upstream(balancer) => {
                 if x.attempts.is_empty()

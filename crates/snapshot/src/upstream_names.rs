@@ -1,43 +1,42 @@
 //! The names that a service's tags give its TLS server, instead of the name in the Host header.
 
+use std::collections::BTreeSet;
+
 use rustls::CertificateError;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use troop_http::percent;
 use troop_model::Service;
+use troop_model::reserved_tags::{TLS_NAME, TLS_SAN, TLS_URI};
 use x509_parser::extensions::GeneralName;
 
 /// The start of the tag with the server name to send.
-pub const SERVER_NAME_TAG: &str = "troop:tls_name=";
+pub const SERVER_NAME_TAG: &str = TLS_NAME.start;
 /// The start of a tag with a DNS name that the certificate may have.
-pub const DNS_NAME_TAG: &str = "troop:tls_san=";
+pub const DNS_NAME_TAG: &str = TLS_SAN.start;
 /// The start of a tag with a URI that the certificate may have. The URI is percent-encoded, as tags
 /// can't contain slashes and commas.
-pub const URI_TAG: &str = "troop:tls_uri=";
+pub const URI_TAG: &str = TLS_URI.start;
 
 /// What a service's server is called.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct UpstreamNames {
     /// It is sent as SNI. The certificate must have it, unless there are alternative names.
     pub(crate) server_name: Option<String>,
-    dns_names: Vec<String>,
-    uris: Vec<Vec<u8>>,
+    dns_names: BTreeSet<String>,
+    uris: BTreeSet<Vec<u8>>,
 }
 
 impl UpstreamNames {
     pub fn of(service: &Service) -> Self {
-        let mut names = Self::default();
-        for tag in service.tags.iter().flat_map(|tags| tags.iter()) {
-            if let Some(name) = tag.strip_prefix(SERVER_NAME_TAG) {
-                names.server_name = Some(name.to_owned());
-            } else if let Some(name) = tag.strip_prefix(DNS_NAME_TAG) {
-                names.dns_names.push(name.to_ascii_lowercase());
-            } else if let Some(uri) = tag.strip_prefix(URI_TAG) {
-                names.uris.push(percent::decode(uri.as_bytes()).into());
-            }
+        let tags = service.tags.as_ref();
+        let uris = TLS_URI.values(tags).map(str::as_bytes);
+        Self {
+            server_name: TLS_NAME.values(tags).last().map(str::to_owned),
+            dns_names: TLS_SAN.values(tags).map(str::to_ascii_lowercase).collect(),
+            uris: uris.map(|uri| percent::decode(uri).into()).collect(),
         }
-        names
     }
 
     /// Whether subject alternative names identify the server, instead of the server name.

@@ -7,14 +7,33 @@ use std::sync::Arc;
 
 use ahash::{AHashMap, RandomState};
 use troop_model::Route;
+use troop_model::reserved_tags::{SPLIT, WEIGHT, weight_in_thousandths};
 use troop_plugin::Exchange;
+use troop_routing::router::normal_form::ConditionsKey;
 
-use crate::shared_route::conditions;
+use crate::{RouteEntry, Snapshot};
 
 /// The start of the tag that gives a route its weight.
-pub const WEIGHT_TAG: &str = "troop:weight=";
+pub const WEIGHT_TAG: &str = WEIGHT.start;
 /// The start of the tag that names the split which a weighted route belongs to.
-pub const SPLIT_TAG: &str = "troop:split=";
+pub const SPLIT_TAG: &str = SPLIT.start;
+
+/// Identifies a split: its routes have the same key.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SplitKey {
+    conditions: ConditionsKey,
+    name: Option<Box<str>>,
+}
+
+impl SplitKey {
+    /// Returns `None` if the route has no weight.
+    pub fn of(route: &Route) -> Option<Self> {
+        has_weight(route).then(|| Self {
+            conditions: ConditionsKey::of(route),
+            name: SPLIT.values(route.tags.as_ref()).next().map(Box::from),
+        })
+    }
+}
 
 /// The split of each weighted route, by the route's index.
 #[derive(Default)]
@@ -57,10 +76,8 @@ impl Split {
 /// Follows the changes of routes. Routes without a weight cost nothing here.
 #[derive(Default)]
 pub(crate) struct WeightedRoutesBuilder {
-    /// A hash that identifies the split, and the weight, by the route's index.
-    members: AHashMap<usize, (u64, u32)>,
-    /// It is seeded at random, so that nobody can construct a route that joins another split.
-    hasher: RandomState,
+    /// The split and the weight, by the route's index.
+    members: AHashMap<usize, (SplitKey, u64)>,
     /// `None` if a member has changed since it was built.
     built: Option<Arc<WeightedRoutes>>,
 }
@@ -68,8 +85,8 @@ pub(crate) struct WeightedRoutesBuilder {
 impl WeightedRoutesBuilder {
     /// Sets or removes the route with this index.
     pub fn set(&mut self, index: usize, route: Option<&Route>) {
-        let member = route.and_then(|route| self.membership(route));
-        let before = match member {
+        let member = route.and_then(Self::membership);
+        let before = match member.clone() {
             Some(member) => self.members.insert(index, member),
             None => self.members.remove(&index),
         };
@@ -78,15 +95,9 @@ impl WeightedRoutesBuilder {
         }
     }
 
-    fn membership(&self, route: &Route) -> Option<(u64, u32)> {
-        let weight = tag_value(route, WEIGHT_TAG)?.parse().unwrap_or_else(|_| {
-            tracing::warn!(route = %route.id, "the weight in a tag is not a number; using 0");
-            0
-        });
-
-        let addresses = format!("{:?} {:?}", route.sources, route.destinations);
-        let split = (conditions(route), addresses, tag_value(route, SPLIT_TAG));
-        Some((self.hasher.hash_one(split), weight))
+    fn membership(route: &Route) -> Option<(SplitKey, u64)> {
+        let weight = WEIGHT.values(route.tags.as_ref()).next()?;
+        Some((SplitKey::of(route)?, weight_in_thousandths(weight)))
     }
 
     pub fn build(&mut self) -> Arc<WeightedRoutes> {
@@ -94,11 +105,11 @@ impl WeightedRoutesBuilder {
             return Arc::clone(built);
         }
 
-        let mut splits: AHashMap<u64, Vec<(usize, u64)>> = AHashMap::new();
+        let mut splits: AHashMap<&SplitKey, Vec<(usize, u64)>> = AHashMap::new();
         for (index, (split, weight)) in &self.members {
-            let routes = splits.entry(*split).or_default();
+            let routes = splits.entry(split).or_default();
             let sum_before = routes.last().map_or(0, |(_, sum)| *sum);
-            routes.push((*index, sum_before + u64::from(*weight)));
+            routes.push((*index, sum_before + weight));
         }
 
         let mut by_route = AHashMap::with_capacity(self.members.len());
@@ -114,10 +125,14 @@ impl WeightedRoutesBuilder {
 
 /// Whether a route takes part in a split.
 pub fn has_weight(route: &Route) -> bool {
-    tag_value(route, WEIGHT_TAG).is_some()
+    WEIGHT.is_in(route.tags.as_ref())
 }
 
-fn tag_value<'r>(route: &'r Route, start: &str) -> Option<&'r str> {
-    let mut tags = route.tags.iter().flat_map(|tags| tags.iter());
-    tags.find_map(|tag| tag.strip_prefix(start))
+impl Snapshot {
+    /// The routes that have a weight, but are the only served route of their split.
+    pub fn weights_without_partner(&self) -> impl Iterator<Item = &Arc<RouteEntry>> {
+        let splits = self.weighted_routes.0.iter();
+        let alone = splits.filter(|(_, split)| split.0.len() == 1);
+        alone.filter_map(|(index, _)| self.routes.get(*index))
+    }
 }

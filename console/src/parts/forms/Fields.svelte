@@ -177,7 +177,12 @@
         bind:value={value[field.name]}
       />
       {@render wrong(texts)}
-      {#if hint(field)}<p class="hint">{hint(field)}</p>{/if}
+      {#if hint(field)}<p
+          class="hint"
+          style:white-space={field.name === "tags" ? "pre-line" : null}
+        >
+          {hint(field)}
+        </p>{/if}
       {#if field.name === "snis" && fields.some(({ name }) => name === "cert") && !asList(value.snis)[0]}
         <p class="hint">
           Without an SNI, clients never get this certificate. A client certificate needs none.

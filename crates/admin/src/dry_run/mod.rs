@@ -28,8 +28,8 @@ use troop_catalog::{
 use troop_declarative::match_existing::label;
 use troop_plugin::entities::ENTITIES;
 use troop_routing::router::RouterFlavor;
-use troop_snapshot::Snapshot;
 use troop_snapshot::analysis::access_change::AccessChange;
+use troop_snapshot::{Snapshot, tag_mistakes};
 use uuid::Uuid;
 
 use crate::dry_run::lost_names::LostNames;
@@ -303,9 +303,36 @@ pub async fn changed_access(
     found.await.map_err(|_| AdminResponse::unexpected())
 }
 
-/// The routes that a change opens, closes or bypasses, as fields of the response to a dry run.
-/// Empty lists are left out.
+/// The routes that a change opens, closes or bypasses, and the invalid tags in the rows that it
+/// writes, as fields of the response to a dry run. Empty lists are left out.
 pub fn access_effects(
+    before: &Catalog,
+    after: &Catalog,
+    rows: &[ChangedRow],
+    flavor: RouterFlavor,
+    user: Option<&AdminUser>,
+) -> Object {
+    let mut invalid_tags = Vec::new();
+    for row in rows.iter().filter_map(|row| row.after.as_ref()) {
+        let mistakes = tag_mistakes::of_row(row);
+        if !mistakes.is_empty() && user.is_none_or(|user| user.may_read_row(row, after)) {
+            invalid_tags.extend(
+                mistakes
+                    .iter()
+                    .map(|each| tag_mistakes::describe(row, each)),
+            );
+        }
+    }
+
+    let mut effects = effects_on_routes(before, after, rows, flavor, user);
+    if !invalid_tags.is_empty() {
+        invalid_tags.sort();
+        effects.insert("invalid_tags".to_owned(), invalid_tags.into());
+    }
+    effects
+}
+
+fn effects_on_routes(
     before: &Catalog,
     after: &Catalog,
     rows: &[ChangedRow],

@@ -1,6 +1,8 @@
 //! What is valid in an entity, but probably not intended. Forms show this while people type, so the
 //! rest of the entity can be invalid.
 
+pub mod tags;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use troop_admin_core::context::AdminContext;

@@ -139,7 +139,11 @@ async fn validate(mut call: AdminRequest, name: &str) -> AdminResult {
             body["errors"] = (placed.into_iter().chain(unsupported))
                 .map(|error| json!({"fields": error.fields, "message": error.message}))
                 .collect();
-            body["warnings"] = json!(warnings::of(&node, entity.name, &row.into(), is_valid));
+
+            let row = row.into();
+            let mut advice = warnings::of(&node, entity.name, &row, is_valid);
+            advice.extend(warnings::tags::of(entity.name, &row));
+            body["warnings"] = json!(advice);
         }
         Ok((status, body))
     });

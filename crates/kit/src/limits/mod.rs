@@ -5,6 +5,7 @@
 //! | [`advanced`] | limits whose windows can have any length and can slide |
 //! | [`budget`] | limits with different clients and costs, counted together and corrected later |
 //! | [`headers`] | the headers that tell clients their limits |
+//! | [`owner`] | the identity under which a plugin counts |
 //! | [`shared`] | limits shared by a cluster's nodes |
 //! | [`store`] | where counters are kept |
 //! | [`testing`] | for tests of rate-limiting plugins |
@@ -13,6 +14,7 @@
 pub mod advanced;
 pub mod budget;
 pub mod headers;
+pub mod owner;
 pub mod shared;
 pub mod store;
 pub mod testing;
@@ -70,7 +72,7 @@ pub fn address(x: &Exchange) -> Identifier<'static> {
 pub struct CountersUnavailable;
 
 /// The part of a counter's key that depends on the plugin's configuration. Configurations with the
-/// same route and service share counters.
+/// same route and service share counters, and so do copies on the routes of a split.
 #[derive(Clone, Debug)]
 pub struct CounterScope {
     plugin: &'static str,
@@ -82,9 +84,10 @@ pub struct CounterScope {
 
 impl CounterScope {
     pub fn of(plugin: &'static str, env: &Env) -> Self {
+        let owner = owner::counter_owner(env);
         let (route, service) = (
-            env.route.unwrap_or_default(),
-            env.service.unwrap_or_default(),
+            owner.route.unwrap_or_default(),
+            owner.service.unwrap_or_default(),
         );
         Self {
             plugin,

@@ -2,6 +2,7 @@
 //! named as by Kong's controller.
 
 use schema::{Value, json};
+use troop_model::reserved_tags::ReservedTag;
 use troop_snapshot::upstream_names::{DNS_NAME_TAG, SERVER_NAME_TAG, URI_TAG};
 use uuid::Uuid;
 
@@ -159,7 +160,11 @@ impl<'a> Pass<'a> {
             upstream = Value::Object(fields.clone());
         }
         upstream["name"] = name.as_str().into();
-        upstream["tags"] = annotations::tags(service).into();
+
+        // The Service's tags are also those of its services, where the reserved ones belong.
+        let mut tags = annotations::tags(service);
+        tags.retain(|tag| ReservedTag::of(tag).is_none_or(|known| known.applies_to("upstreams")));
+        upstream["tags"] = tags.into();
         if let Some(host) = service
             .annotation(HOST_HEADER)
             .filter(|host| !host.is_empty())

@@ -12,7 +12,7 @@ use troop_plugin::entities::ENTITIES;
 use troop_runtime::services::NodeInfo;
 use troop_settings::Settings;
 use troop_settings::value::Database;
-use troop_snapshot::offline;
+use troop_snapshot::{offline, tag_mistakes};
 use troop_store::postgres::PostgresError;
 use troop_store::{EmbeddedStore, Store, StoreError};
 use uuid::Uuid;
@@ -106,6 +106,12 @@ impl ConfigurationProblems {
             true => "declarative_config",
             false => "stored configuration",
         };
+
+        for (row, mistake) in tag_mistakes::of_catalog(catalog) {
+            let problem = tag_mistakes::describe(row, &mistake);
+            self.warnings.push(format!("{source}: {problem}"));
+        }
+
         for row in catalog.rows("plugins").filter(|row| !row.is_disabled()) {
             if let Some(plugin) = row.typed::<PluginRow>() {
                 let (name, problems) = (

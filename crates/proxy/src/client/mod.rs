@@ -6,11 +6,13 @@
 //! | [`http2`] | HTTP/2 |
 //! | [`connection_limit`] | limits the number of connections |
 //! | [`private`] | connections that belong to one client |
+//! | [`single`] | one request outside of a worker, for health checks |
 
 pub mod connection_limit;
 pub mod http1;
 pub(crate) mod http2;
 pub(crate) mod private;
+pub mod single;
 
 use std::cell::RefCell;
 use std::hash::{Hash, Hasher};

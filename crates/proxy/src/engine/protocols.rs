@@ -2,14 +2,13 @@
 
 use troop_http::Version;
 use troop_http::hop_by_hop::connection_options;
+use troop_model::reserved_tags::UPGRADES;
 use troop_plugin::forwarded::{uses_tls, without_port};
 use troop_plugin::{Exchange, Reply};
 use troop_snapshot::Protocols;
 
 use crate::engine::error_body;
 
-/// The tag of routes that allow other upgrades than WebSocket.
-const UPGRADES_TAG: &str = "troop:upgrades";
 /// Beginnings of the protocols that are never allowed. They carry further HTTP requests, which
 /// would bypass routes and plugins.
 const CARRYING_HTTP: [&[u8]; 3] = [b"h2", b"http", b"tls"];
@@ -91,7 +90,7 @@ fn may_switch(x: &Exchange, protocol: &[u8]) -> bool {
     }
     let protocol = protocol.to_ascii_lowercase();
     let tags = x.route.as_ref().and_then(|route| route.tags.as_ref());
-    let is_allowed = tags.is_some_and(|tags| tags.iter().any(|tag| &**tag == UPGRADES_TAG));
+    let is_allowed = UPGRADES.is_in(tags);
     let carries_http = protocol
         .split(|byte| !byte.is_ascii_alphanumeric())
         .any(|word| CARRYING_HTTP.iter().any(|name| word.starts_with(name)));

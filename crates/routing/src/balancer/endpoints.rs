@@ -7,11 +7,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use troop_model::reserved_tags::ENDPOINTS;
+
 use super::dns::{DnsRecord, DnsRecordType, DnsResult, ResolvedName, Resolver};
 use super::{Balancer, BalancerTarget};
 
 /// The start of a target's tag. The rest is the name by which the source knows the target's port.
-pub const ENDPOINTS_TAG: &str = "troop:endpoints=";
+pub const ENDPOINTS_TAG: &str = ENDPOINTS.start;
 
 /// How often the source is asked although it has announced no change.
 const ASK_AGAIN: Duration = Duration::from_secs(60);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use troop_http::host::split_port;
+use troop_model::reserved_tags::ENDPOINTS;
 use troop_model::{Target, Upstream};
 use uuid::Uuid;
 
 use super::dns::{self, DnsError, DnsResult, ResolvedName};
-use super::endpoints::ENDPOINTS_TAG;
 use super::hash::Hashing;
 use super::health::HealthChecks;
 use super::sticky::StickyCookie;
@@ -74,7 +74,7 @@ pub struct BalancerTarget {
     pub host: Arc<str>,
     pub port: u16,
     pub weight: u32,
-    /// The value of [`ENDPOINTS_TAG`], if the target has it.
+    /// The value of the tag [`ENDPOINTS`], if the target has it.
     pub endpoints_port: Option<Arc<str>>,
 }
 
@@ -82,8 +82,7 @@ impl BalancerTarget {
     pub fn of(target: &Target) -> Self {
         let (host, port) = split(&target.target);
         let weight = target.weight.unwrap_or(100);
-        let mut tags = target.tags.iter().flat_map(|tags| &tags.0);
-        let endpoints_port = tags.find_map(|tag| tag.strip_prefix(ENDPOINTS_TAG));
+        let endpoints_port = ENDPOINTS.values(target.tags.as_ref()).next();
         Self {
             id: target.id,
             name: (*target.target).into(),

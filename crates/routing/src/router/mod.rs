@@ -10,6 +10,7 @@
 //! | [`condition`] | evaluates simple expressions without the engine |
 //! | [`streams`] | routes for TCP, TLS and UDP |
 //! | [`comparison`] | explains why routes don't get a request |
+//! | [`normal_form`] | whether two routes have the same conditions |
 //! | [`overlap`] | whether a route can take requests away from another one |
 //! | [`ambiguous_paths`] | paths that a service could interpret as other paths |
 
@@ -19,6 +20,7 @@ mod condition;
 mod entry;
 pub mod expressions;
 mod index;
+pub mod normal_form;
 pub mod overlap;
 pub mod pattern;
 mod streams;

@@ -5,6 +5,7 @@
 //! | [`circuits`] | the circuits of circuit breakers |
 //! | [`config_view`] | looks up entities in the configuration |
 //! | [`connection_login`] | schemes that log in a whole connection, such as NTLM |
+//! | [`counter_owners`] | whose counters the plugins on the routes of a split use |
 //! | [`counters`] | counters for fixed windows, shared by all workers |
 //! | [`delivery`] | sends log records to other servers |
 //! | [`disk_cache`] | keeps what was fetched from other servers across restarts |
@@ -35,6 +36,7 @@
 pub mod circuits;
 pub mod config_view;
 pub mod connection_login;
+pub mod counter_owners;
 pub mod counters;
 pub mod delivery;
 pub mod disk_cache;

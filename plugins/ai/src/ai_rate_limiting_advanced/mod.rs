@@ -133,6 +133,7 @@ use rand::RngExt;
 use schema::{Check, Object, RecordType, Value, Violations};
 use troop_kit::limits;
 use troop_kit::limits::budget::{Budget, BudgetOptions};
+use troop_kit::limits::owner::counter_owner;
 use troop_kit::limits::store::CounterStore;
 use troop_model::ConsumerGroup;
 use troop_plugin::enterprise::EnterpriseOptions;
@@ -246,7 +247,7 @@ impl BudgetRules {
         let namespace = config
             .namespace
             .clone()
-            .unwrap_or_else(|| env.id.to_string());
+            .unwrap_or_else(|| counter_owner(env).plugin.to_string());
         let mut counted = Vec::new();
         for policy in policies(&config).map_err(Violations::entity)? {
             let mut limits = Vec::new();

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use troop_kit::auth::id_text;
 use troop_kit::limits::budget::{Budget, BudgetOptions, ReservedCost};
+use troop_kit::limits::owner::counter_owner;
 use troop_kit::limits::store::CounterStore;
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::{Env, Exchange, Plugin, Services, now};
@@ -62,7 +63,7 @@ impl LimitConfig {
 
 impl CallLimit {
     pub fn new(config: &LimitConfig, env: &Env) -> Self {
-        let namespace = format!("{} {}", env.id, config.counter_name());
+        let namespace = format!("{} {}", counter_owner(env).plugin, config.counter_name());
         let options = BudgetOptions {
             plugin: AiMcpProxy::NAME,
             namespace: &namespace,

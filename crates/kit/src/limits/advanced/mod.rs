@@ -134,7 +134,7 @@ impl AdvancedLimits {
         let is_sliding = config.window_type != Some("fixed");
         let options = CountingOptions {
             plugin: config.plugin,
-            namespace: config.namespace,
+            namespace: &super::owner::counted_namespace(config.namespace, env),
             store: CounterStore::of_strategy(config.strategy, config.sync_rate, config.redis, env)?,
             is_sliding,
             has_penalty: is_sliding && !config.disable_penalty,

@@ -1,5 +1,9 @@
 //! The rules of HTTPRoutes and GRPCRoutes: precedence, filters, backends, and what is refused.
 
+use troop_runtime::services::Services;
+use troop_runtime::services::counter_owners::CounterOwners;
+use troop_snapshot::tag_mistakes;
+
 use super::gateway::{authority, gateway, http_route, route, tls_policy};
 use super::*;
 use crate::translate::gateway::status::ConditionType::{Accepted, PartiallyInvalid, ResolvedRefs};
@@ -283,6 +287,45 @@ fn each_backend_has_a_route_and_an_invalid_one_keeps_its_share() {
         cluster.configs_of("request-termination")[0]["status_code"],
         500
     );
+}
+
+#[test]
+fn the_backends_of_a_rule_share_the_counters_of_the_first() {
+    let backends = json!([{"name": "a", "port": 80}, {"name": "b", "port": 80}]);
+    let limit = json!({"limit": [5], "window_size": [60]});
+    let mut cluster = with_gateway();
+    cluster.apply([
+        plugin("limit", "rate-limiting-advanced", limit),
+        rules(
+            "site",
+            json!([{"backendRefs": backends, "filters": [extension("limit")]}]),
+        ),
+    ]);
+
+    let services = Services::offline();
+    let owners = CounterOwners::of(&services);
+    let catalog = &cluster.catalog;
+    offline::snapshot_with(Catalog::clone(catalog), Default::default(), services);
+
+    let first = catalog.find("routes", "name", "httproute.shop.site.0.0");
+    let shared = catalog
+        .ids("plugins")
+        .filter_map(|id| owners.get(id)?.route);
+    assert_eq!(Vec::from_iter(shared), [first.unwrap().id]);
+}
+
+#[test]
+fn the_tags_that_the_controller_sets_are_valid() {
+    let backends = json!([{"name": "a", "port": 80}, {"name": "b", "port": 80}]);
+    let mut cluster = with_gateway();
+    cluster.apply([
+        service("a").with("tags", "troop:http2"),
+        rules("site", json!([{"backendRefs": backends}])),
+    ]);
+
+    assert_eq!(cluster.rows("upstreams").len(), 2);
+    let mistakes = tag_mistakes::of_catalog(&cluster.catalog);
+    assert!(mistakes.is_empty(), "{mistakes:?}");
 }
 
 #[test]

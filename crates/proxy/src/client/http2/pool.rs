@@ -127,7 +127,7 @@ pub(crate) async fn open_unshared(
 ) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
     let permit = client.permit()?;
     let upstream = options.origin.address;
-    tracing::debug!(%upstream, "opening a separate HTTP/2 connection for large headers");
+    tracing::debug!(%upstream, "opening a separate HTTP/2 connection for one request");
     let connection = Http2Connection::open(options, allows_http1, client.http2.limits, permit);
     tokio::time::timeout(options.timeouts.connect, connection.settled())
         .await

@@ -4,6 +4,7 @@
 //! way in which Gateway API changes how it is reached. All of them share one upstream.
 
 use schema::Value;
+use troop_model::reserved_tags::HTTP2;
 use troop_plugin::listing::Listing;
 use troop_plugin::registry;
 use uuid::Uuid;
@@ -17,9 +18,6 @@ use crate::translate::gateway::attached::{
 };
 use crate::translate::{Pass, annotations};
 use crate::{Object, Reason};
-
-/// The tag of services that get HTTP/2.
-const HTTP2_TAG: &str = "troop:http2";
 
 /// What a port's `appProtocol` says.
 #[derive(Clone, Copy, PartialEq)]
@@ -155,6 +153,6 @@ fn choose_protocol(fields: &mut Value, backend: &ResolvedBackend, is_grpc_route:
     if is_grpc && let Value::Object(fields) = fields {
         fields.remove("path");
     } else if app_protocol == Some(AppProtocol::Http2) {
-        replace_tags(fields, &[HTTP2_TAG], vec![HTTP2_TAG.to_owned()]);
+        replace_tags(fields, &[HTTP2.start], vec![HTTP2.start.to_owned()]);
     }
 }
