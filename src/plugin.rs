@@ -7,7 +7,7 @@
 pub use troop_plugin::{
     ALL_PROTOCOLS, AccessPreview, AccessTerms, AccessTermsOf, AdmissionCheck, ClientTermsOf,
     ConfigView, ConsumerAdmission, Descriptor, EmptyConfig, Env, Exchange, GENERATED,
-    HTTP_PROTOCOLS, Instance, LOG_RECORDS, PhaseResult, Phases, Plugin, PluginEndpoints, Purpose,
+    HTTP_PROTOCOLS, Instance, LOG_RECORDS, PhaseResult, Phases, Plugin, PluginEndpoints, PluginProperties, Purpose,
     Reply, RequestState, RouteClient, Scopes, SecretError, Services, now, unix_now,
 };
 

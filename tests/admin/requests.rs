@@ -1,13 +1,37 @@
 //! `/requests`: why requests have failed or were rejected.
 
 use serde_json::{Value, json};
-use support::{Node, Response, Upstream};
+use support::{Node, Response, Upstream, free_ports};
 
 use crate::in_memory::InMemoryNode;
 
 fn newest(node: &Node, query: &str) -> Value {
     let list = node.admin.get(&format!("/requests?size=1{query}"));
     list.expect(200)["data"][0].take()
+}
+
+#[test]
+fn only_a_request_without_a_connection_is_marked_unreachable() {
+    let upstream = Upstream::serve(|_, connection| {
+        connection.close();
+        Ok(())
+    });
+    let node = Node::with_route_to(&upstream, &[]);
+    let failed_request = || {
+        let response = node.proxy.get("/");
+        assert_eq!(response.status, 502);
+
+        let id = response.header("X-Kong-Request-Id").expect("an ID");
+        let path = format!("/requests/{id}");
+        support::wait_for("the request is recorded", || node.admin.is_ok(&path));
+        node.admin.get(&path).expect(200)
+    };
+    assert_eq!(failed_request().get("unreachable"), None);
+
+    let [closed] = free_ports();
+    let service = json!({"url": format!("http://{closed}")});
+    node.admin.patch("/services/s", service).expect(200);
+    assert_eq!(failed_request()["unreachable"], true);
 }
 
 #[test]

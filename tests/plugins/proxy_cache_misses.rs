@@ -102,6 +102,11 @@ impl CachingNode {
         expect_bodies(clients, "own");
     }
 
+    fn add_deadline(&self, config: Value) {
+        let plugin = json!({"name": "request-deadline", "config": config});
+        self.node.admin.add("/routes/r/plugins", plugin);
+    }
+
     fn wait_for_deletion(&self) {
         wait_for("the stale response is deleted", || {
             let mut client = self.send(&[("Cache-Control", "only-if-cached")]);
@@ -384,6 +389,41 @@ fn a_revalidation_is_transformed_once_and_is_not_counted() {
     assert_eq!(revalidation.header_values("X-Step"), ["1"]);
     assert_eq!(revalidation.header("X-Consumer-Username"), Some("anna"));
     assert_eq!(revalidation.header("apikey"), None);
+}
+
+#[test]
+fn a_route_with_a_deadline_revalidates_in_the_background() {
+    let cache = CachingNode::start(json!({}));
+    cache.add_deadline(json!({"request_timeout": 600_000}));
+    cache.fetch(text("old", WHILE_REVALIDATING));
+
+    assert_eq!(summary(&cache.node.proxy.get("/")), "200 Stale old");
+    respond(cache.next_fetch(), fresh("new"));
+    cache.wait_for_hit("new");
+}
+
+#[test]
+fn a_revalidation_ends_at_its_deadline_and_stores_no_partial_response() {
+    let whole = fresh("partial").to_bytes("GET");
+    for (timeout, sent) in [("request_timeout", 0), ("attempt_timeout", whole.len() - 1)] {
+        let cache = CachingNode::start(json!({}));
+        cache.fetch(text("old", WHILE_REVALIDATING));
+        cache.add_deadline(json!({timeout: 3_000}));
+
+        assert_eq!(summary(&cache.node.proxy.get("/")), "200 Stale old");
+        let mut hanging = cache.next_fetch();
+        hanging.send(&whole[..sent]);
+
+        // This fails unless the gateway closes the connection.
+        let socket = hanging.stream();
+        socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        hanging.rest();
+
+        wait_for("the next revalidation starts", || {
+            assert_eq!(summary(&cache.node.proxy.get("/")), "200 Stale old");
+            cache.fetches.try_recv().is_ok()
+        });
+    }
 }
 
 #[test]

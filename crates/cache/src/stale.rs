@@ -5,6 +5,7 @@
 
 use troop_plugin::Exchange;
 use troop_plugin::exchange::ResponseSource;
+use troop_plugin::reply::OpenCircuit;
 use troop_runtime::services::counters::Moment;
 
 use crate::CachedResponse;
@@ -28,7 +29,7 @@ pub fn is_withdrawal(x: &Exchange) -> bool {
 /// stands for the failures of the upstream.
 fn is_plugins_decision(x: &Exchange) -> bool {
     let plugin = x.error.as_ref().and_then(|error| error.plugin);
-    plugin.is_some_and(|name| name != "circuit-breaker")
+    plugin.is_some() && x.find_shared::<OpenCircuit>().is_none()
 }
 
 /// Until when a cached response may be served for one request.

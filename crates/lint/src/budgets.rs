@@ -3,17 +3,10 @@
 use std::collections::HashSet;
 
 use schema::Value;
+use troop_model::PluginRow;
+use troop_plugin::registry::properties;
 
 use super::{FindingLevel, Linter};
-
-const BUDGET: &str = "ai-rate-limiting-advanced";
-/// The plugins whose calls of a model count in budgets.
-const MODEL_CALLERS: [&str; 4] = [
-    "ai-proxy",
-    "ai-proxy-advanced",
-    "ai-request-transformer",
-    "ai-response-transformer",
-];
 
 impl Linter<'_> {
     /// Reports the budgets that run on routes, of which none calls a model.
@@ -22,8 +15,8 @@ impl Linter<'_> {
         for group in &self.groups {
             let planned = group.plugins.plugins.iter();
             let rows = planned.flat_map(|each| each.running.iter().chain(&each.exceptions));
-            let calls_model = rows.clone().any(|row| MODEL_CALLERS.contains(&&*row.name));
-            for budget in rows.filter(|row| row.name == BUDGET) {
+            let calls_model = rows.clone().any(|row| !models(row).is_empty());
+            for budget in rows.filter(|row| properties(&row.name).limits_models()) {
                 running.insert(budget.id);
                 if calls_model {
                     counting.insert(budget.id);
@@ -75,19 +68,17 @@ impl Linter<'_> {
     /// Reports the routes with a budget and a target for which `is_loose` is true.
     fn models_where(
         &mut self,
-        is_loose: fn(&Value, &Value) -> bool,
+        is_loose: fn(&PluginRow, &Value) -> bool,
         rule: &'static str,
         texts: [&str; 3],
     ) {
         let routes = self.routes_where(|_, effective| {
             let (mut budget, mut targets) = (None, Vec::new());
             for (row, plugin) in effective.descriptors() {
-                match plugin.name {
-                    BUDGET => budget = Some(&row.config),
-                    "ai-proxy" => targets.push(&row.config),
-                    "ai-proxy-advanced" => targets.extend(items(&row.config["targets"])),
-                    _ => {}
+                if plugin.properties.limits_models() {
+                    budget = Some(row);
                 }
+                targets.extend(plugin.properties.models(&row.config));
             }
             budget.is_some_and(|budget| targets.into_iter().any(|target| is_loose(budget, target)))
         });
@@ -97,12 +88,12 @@ impl Linter<'_> {
     }
 }
 
-fn lacks_prices(budget: &Value, target: &Value) -> bool {
-    let limits = items(&budget["policies"]).flat_map(|policy| items(&policy["limits"]));
-    let counts_cost = limits
-        .chain([budget])
-        .any(|limit| limit["tokens_count_strategy"] == "cost");
-    counts_cost
+fn models(row: &PluginRow) -> Vec<&Value> {
+    properties(&row.name).models(&row.config)
+}
+
+fn lacks_prices(budget: &PluginRow, target: &Value) -> bool {
+    properties(&budget.name).limits_cost(&budget.config)
         && (!has(target, "input_cost") || (generates(target) && !has(target, "output_cost")))
 }
 
@@ -112,8 +103,4 @@ fn generates(target: &Value) -> bool {
 
 fn has(target: &Value, option: &str) -> bool {
     !target["model"]["options"][option].is_null()
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }

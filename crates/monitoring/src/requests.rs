@@ -16,7 +16,9 @@ use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_catalog::WriteError;
 use troop_model::{Consumer, Route, Service};
-use troop_runtime::services::recent_requests::{FailureKind, RequestFilter, RequestOutcome};
+use troop_runtime::services::recent_requests::{
+    FailureKind, RecentRequest, RequestFilter, RequestOutcome,
+};
 use uuid::Uuid;
 
 const PARAMETERS: &[Parameter] = &[
@@ -53,7 +55,36 @@ impl NodeQuery for RequestsQuery {
 
     fn respond(self, context: &AdminContext) -> Vec<Value> {
         let found = context.services.recent_requests.find(&self.0);
-        found.iter().map(|request| json!(**request)).collect()
+        found.iter().map(|request| describe(request)).collect()
+    }
+}
+
+/// A request as it is sent to the node that has asked for it.
+fn describe(request: &RecentRequest) -> Value {
+    let is_unreachable = match request.failure {
+        Some(FailureKind::Connect) => true,
+        // Sessions end with 502 then, too. HTTP requests get 504, and a reason with the timeout.
+        Some(FailureKind::ConnectTimeout) => matches!(request.scheme, Some("tcp" | "tls" | "udp")),
+        _ => false,
+    };
+
+    let mut described = json!(request);
+    described["unreachable"] = is_unreachable.into();
+    described
+}
+
+/// Leaves `unreachable` only on the requests that have failed for lack of a connection to their
+/// upstream. Nodes before version 0.3.0 don't send this field, so their reason has to be read.
+fn mark_unreachable(request: &mut Value) {
+    let is_of_upstream = request["outcome"] == "failed" && request["plugin"].is_null();
+    let is_unreachable = request["unreachable"].as_bool().unwrap_or_else(|| {
+        request["reason"].as_str().and_then(FailureKind::in_text) == Some(FailureKind::Connect)
+    });
+
+    if is_of_upstream && is_unreachable {
+        request["unreachable"] = true.into();
+    } else if let Some(fields) = request.as_object_mut() {
+        fields.retain(|name, _| name != "unreachable");
     }
 }
 
@@ -173,11 +204,7 @@ fn complete(call: &AdminRequest, request: &mut Value) {
         let name = row.and_then(|row| row.name());
         request[field] = json!({"id": id, "name": name});
     }
-    let is_of_upstream = request["outcome"] == "failed" && request["plugin"].is_null();
-    let reason = request["reason"].as_str().filter(|_| is_of_upstream);
-    if reason.and_then(FailureKind::in_text) == Some(FailureKind::Connect) {
-        request["unreachable"] = true.into();
-    }
+    mark_unreachable(request);
     if is_limited(call)
         && request["outcome"] == "failed"
         && let Some(plugin) = request["plugin"].as_str()
@@ -240,6 +267,18 @@ fn position(offset: &str) -> Result<(u64, String), WriteError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_reasons_of_older_nodes_are_read() {
+        let mut of_older_node = json!({"outcome": "failed", "reason": "connect: refused"});
+        let mut of_current_node = of_older_node.clone();
+        of_current_node["unreachable"] = false.into();
+
+        mark_unreachable(&mut of_older_node);
+        mark_unreachable(&mut of_current_node);
+        assert_eq!(of_older_node["unreachable"], true);
+        assert_eq!(of_current_node.get("unreachable"), None);
+    }
 
     #[test]
     fn a_class_stands_for_all_of_its_statuses() {

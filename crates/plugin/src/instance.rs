@@ -29,7 +29,7 @@ use crate::timed::PluginRuns;
 use crate::unusable::UnusablePlugin;
 use crate::{
     AccessPreview, AccessTermsOf, AdmissionCheck, ClientTermsOf, Env, Exchange, PhaseResult,
-    Phases, Plugin, PluginEndpoints, Purpose, Scopes, Services,
+    Phases, Plugin, PluginEndpoints, PluginProperties, Purpose, Scopes, Services,
 };
 
 /// Describes a plugin without a configuration.
@@ -93,6 +93,8 @@ pub struct Descriptor {
     pub sends: &'static str,
     /// See [`Plugin::ENTERPRISE`].
     pub enterprise: EnterpriseOptions,
+    /// See [`Plugin::PROPERTIES`].
+    pub properties: PluginProperties,
     /// See [`Plugin::lint`].
     pub lint: fn(&PluginRow) -> Vec<Mistake>,
     /// See [`Plugin::served_url`].
@@ -154,6 +156,7 @@ impl Descriptor {
             serves_preflights: P::SERVES_PREFLIGHTS,
             sends: P::SENDS,
             enterprise: P::ENTERPRISE,
+            properties: P::PROPERTIES,
             lint: P::lint,
             served_url: P::served_url,
             templates: P::templates,

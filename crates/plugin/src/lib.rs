@@ -25,6 +25,7 @@
 //! | [`variables`] | nginx's variables, for access logs and Lua code |
 //! | [`limit_peaks`] | which consumers have nearly used up a limit of tokens, costs or calls |
 //! | [`panics`] | handles panics of plugins |
+//! | [`properties`] | facts that a plugin declares about itself |
 //! | [`summary`] | what a configuration does, in a few words |
 //! | [`testing`] | for unit tests of plugins |
 //! | [`timed`] | records how long plugins take |
@@ -51,6 +52,7 @@ pub mod lint;
 pub mod listing;
 pub mod log_format;
 pub mod panics;
+pub mod properties;
 pub mod registry;
 pub mod reply;
 pub mod summary;
@@ -82,6 +84,7 @@ pub use instance::{Descriptor, Instance};
 use limits::RequestLimits;
 use lint::{Mistake, Templates};
 use listing::Listing;
+pub use properties::PluginProperties;
 pub use reply::Reply;
 
 /// `Ok` continues. `Err` sends this response; header filters, body filters and log still run.
@@ -171,6 +174,9 @@ pub trait Plugin: Sized + Send + Sync + 'static {
     const SENDS: &'static str = LOG_RECORDS;
     /// The options that the plugin only has in Kong Enterprise.
     const ENTERPRISE: EnterpriseOptions = EnterpriseOptions::NONE;
+    /// All further facts about the plugin, such as whether its requests can be copied. New facts
+    /// become properties, so that this trait doesn't grow any more.
+    const PROPERTIES: PluginProperties = PluginProperties::new();
 
     type Config: RecordType + DeserializeOwned;
 

@@ -8,7 +8,7 @@ use schema::check::at;
 use troop_model::PluginRow;
 use uuid::Uuid;
 
-use crate::{Descriptor, Plugin};
+use crate::{Descriptor, Plugin, PluginProperties};
 
 /// What a program contains. `plugins/bundled` submits it, so linking that crate is enough.
 pub struct Bundle {
@@ -63,6 +63,7 @@ pub static PLUGINS: LazyLock<Vec<Descriptor>> = LazyLock::new(|| {
             Some(included) => {
                 // the store may have rows of them
                 plugin.entities = included.entities;
+                plugin.properties.credential = included.properties.credential;
                 // files for the included plugin stay valid
                 plugin.enterprise = included.enterprise;
                 *included = plugin;
@@ -231,6 +232,11 @@ pub fn unavailable(name: &str) -> Option<UnavailablePlugin> {
 /// The plugin with this name.
 pub fn plugin(name: &str) -> Option<&'static Descriptor> {
     PLUGINS.iter().find(|p| p.name == name)
+}
+
+/// What the plugin with this name declares. An unknown plugin declares nothing.
+pub fn properties(name: &str) -> PluginProperties {
+    plugin(name).map_or_else(PluginProperties::new, |plugin| plugin.properties)
 }
 
 /// The route whose requests a plugin shares with another one, or would if it were enabled. See

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use troop_http::Headers;
+pub use troop_runtime::services::recent_requests::FailureKind;
 
 use crate::Exchange;
 
@@ -21,6 +22,11 @@ pub struct Reply {
 /// of the upstream. The `response` phase then runs too.
 #[derive(Default)]
 pub struct ServiceResponse;
+
+/// Marks a request that wasn't sent, because its upstream is known to fail. Its [`Reply`] then
+/// counts as a failure of the upstream, and not as the decision of a plugin.
+#[derive(Default)]
+pub struct OpenCircuit;
 
 /// The body of a [`Reply`].
 #[derive(Clone, Debug, PartialEq)]
@@ -88,6 +94,13 @@ impl Reply {
     /// Adds a reason for `/requests` and alerts. It must not contain secrets or values of a body.
     pub fn because(mut self, reason: impl Into<Box<str>>) -> Self {
         self.reason = Some(reason.into());
+        self
+    }
+
+    /// Says why a server couldn't be used, so that alerts can tell failures apart. The request
+    /// keeps the kind: see [`Exchange::failure`].
+    pub fn caused_by(self, kind: FailureKind, x: &mut Exchange) -> Self {
+        x.set_failure(Some(kind));
         self
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use troop_base::clock;
+use troop_plugin::reply::FailureKind;
 use troop_plugin::{Exchange, Reply};
 use troop_routing::balancer::{
     Balancer, DnsError, HashInput, HealthReport, NoPeer, Peer, ResolvedName, Resolver,
@@ -237,6 +238,15 @@ impl AddressSelection {
                 let address = address.ok_or_else(|| unresolved(x, &DnsError::Empty))?;
                 Ok(address.into())
             }
+        }
+    }
+
+    /// The kind of failure if [`Self::next`] finds no address.
+    pub fn failure_kind(&self) -> FailureKind {
+        match self.destination {
+            _ if self.is_closed => FailureKind::Tls,
+            Destination::Name(_) => FailureKind::Dns,
+            Destination::Address(_) | Destination::Upstream(_) => FailureKind::NoTarget,
         }
     }
 

@@ -48,6 +48,7 @@ use serde::{Deserialize, Serialize};
 use troop_json::JsonFields;
 use troop_kit::form;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm;
@@ -118,6 +119,7 @@ impl Plugin for AiPromptDecorator {
     const KEYWORDS: &'static str = "llm openai anthropic";
     const PRIORITY: i32 = 772;
     const PHASES: Phases = Phases::ACCESS;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -52,6 +52,7 @@ use serde_json::Map;
 use troop_kit::{form, pattern};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose};
 
 use crate::kit::llm;
@@ -135,6 +136,7 @@ impl Plugin for AiPromptGuard {
         ],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -52,6 +52,7 @@ use troop_json::{self as json, uncounted_object};
 use troop_kit::form;
 use troop_kit::llm_usage::add_log_field;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm;
@@ -101,6 +102,7 @@ impl Plugin for AiPromptTemplate {
     const KEYWORDS: &'static str = "llm openai anthropic";
     const PRIORITY: i32 = 773;
     const PHASES: Phases = Phases::ACCESS;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

@@ -125,6 +125,7 @@ use troop_model::PluginRow;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm::config::{LlmModelConfig, TargetConfig, check_route_type};
@@ -248,6 +249,8 @@ impl Plugin for AiProxyAdvanced {
         alternatives: &[("config.acls", "acl, or a plugin for each consumer group")],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .calling_models(|config| config["targets"].as_array().into_iter().flatten().collect());
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {

@@ -52,6 +52,7 @@ use troop_http::Need;
 use troop_kit::{cloud_functions, form};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 use crate::kit::llm;
@@ -74,6 +75,9 @@ impl Plugin for AiRequestTransformer {
         ..Scopes::ALL
     };
     const ENTERPRISE: EnterpriseOptions = TRANSFORMER_OPTIONS;
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .calling_models(|config| vec![&config["llm"]]);
     type Config = TransformerConfig;
 
     fn checks() -> Vec<Check> {

@@ -59,6 +59,7 @@ use troop_kit::form::MAX_BODY;
 use troop_kit::gzip::{self, BodyCoding};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm;
@@ -106,6 +107,8 @@ impl Plugin for AiResponseTransformer {
     const PRIORITY: i32 = 768;
     const PHASES: Phases = Phases::ACCESS.or(Phases::RESPONSE);
     const ENTERPRISE: EnterpriseOptions = TRANSFORMER_OPTIONS;
+    const PROPERTIES: PluginProperties =
+        PluginProperties::new().calling_models(|config| vec![&config["llm"]]);
     type Config = Config;
 
     fn checks() -> Vec<Check> {

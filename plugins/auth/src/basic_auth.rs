@@ -47,6 +47,7 @@ use troop_model::hex;
 use troop_plugin::enterprise::{EnterpriseOptions, PRINCIPALS};
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 
 thread_local! {
@@ -145,6 +146,9 @@ impl Plugin for BasicAuth {
         ],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .with_credential(BasicAuthCredential::entity, &["username", "password"]);
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -50,6 +50,7 @@ use troop_kit::auth::token::decode_base64;
 use troop_model::pem;
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 use uuid::Uuid;
 
@@ -137,6 +138,9 @@ impl Plugin for HeaderCertAuth {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[HeaderCertAuthCredential::entity];
     const PURPOSE: Purpose = Purpose::Authentication("client certificate");
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .with_credential(HeaderCertAuthCredential::entity, &["subject_name"]);
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

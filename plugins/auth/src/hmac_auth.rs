@@ -69,6 +69,7 @@ use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_kit::form;
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services, unix_now,
 };
@@ -157,6 +158,9 @@ impl Plugin for HmacAuth {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[HmacAuthCredential::entity];
     const PURPOSE: Purpose = Purpose::Authentication("HMAC signature");
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .with_credential(HmacAuthCredential::entity, &["username", "secret"]);
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -68,6 +68,7 @@ use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_model::public_key::PublicKey;
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services, unix_now,
     unverified,
@@ -205,6 +206,9 @@ impl Plugin for Jwt {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[JwtSecret::entity];
     const PURPOSE: Purpose = Purpose::Authentication("JWT");
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .with_credential(JwtSecret::entity, &["key"]);
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

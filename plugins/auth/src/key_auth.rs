@@ -46,6 +46,7 @@ use schema::{Check, Entity, EntitySchema, EntityType, Object, Violations};
 use serde::Deserialize;
 use troop_plugin::enterprise::{EnterpriseOptions, PRINCIPALS};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 use uuid::Uuid;
 
@@ -104,6 +105,9 @@ impl Plugin for KeyAuth {
         ],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .with_credential(KeyAuthCredential::entity, &["key"]);
     type Config = ApiKeyConfig;
 
     fn checks() -> Vec<Check> {

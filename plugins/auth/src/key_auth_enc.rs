@@ -46,6 +46,7 @@ use schema::{
 };
 use serde::Deserialize;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 use uuid::Uuid;
 
@@ -155,6 +156,9 @@ impl Plugin for KeyAuthEnc {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[KeyAuthEncCredential::entity];
     const PURPOSE: Purpose = Purpose::Authentication("API key");
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .with_credential(KeyAuthEncCredential::entity, &["key"]);
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -55,6 +55,7 @@ use troop_kit::auth::{self, AuthenticatedClient};
 use troop_kit::durations::{milliseconds, not_negative, seconds};
 use troop_plugin::exchange::Credential;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes, Services};
 
 use crate::kit::ldap::directory::{
@@ -124,6 +125,7 @@ impl Plugin for LdapAuth {
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const PURPOSE: Purpose = Purpose::Authentication("LDAP login");
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -79,6 +79,7 @@ use troop_model::Consumer;
 use troop_plugin::exchange::Credential;
 use troop_plugin::identity::Identification;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -190,6 +191,7 @@ impl Plugin for LdapAuthAdvanced {
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const PURPOSE: Purpose = Purpose::Authentication("LDAP login");
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn identification(config: &Value) -> Identification {

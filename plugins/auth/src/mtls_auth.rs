@@ -77,6 +77,7 @@ use schema::{Entity, EntitySchema, EntityType, Record, RecordSchema, RecordType,
 use serde::Deserialize;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 use uuid::Uuid;
 
@@ -163,6 +164,9 @@ impl Plugin for MtlsAuth {
         features: &[("config", &["san_dirname_matcher"])],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .with_credential(MtlsAuthCredential::entity, &["subject_name"]);
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

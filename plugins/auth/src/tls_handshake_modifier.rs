@@ -27,6 +27,7 @@
 use schema::{Record, Violations};
 use serde::Deserialize;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Phases, Plugin, Scopes};
 
 pub struct TlsHandshakeModifier;
@@ -48,6 +49,7 @@ impl Plugin for TlsHandshakeModifier {
     const PROTOCOLS: &'static [&'static str] = &["https", "grpcs"];
     const ALLOWED_PROTOCOLS: &'static [&'static str] = &["https", "grpcs", "tls"];
     const ASKS_FOR_CERTIFICATE: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(_: Config, _: &Env) -> Result<Self, Violations> {

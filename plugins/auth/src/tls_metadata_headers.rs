@@ -43,6 +43,7 @@ use serde::Deserialize;
 use troop_http::syntax::same_variable;
 use troop_kit::auth::certificate::text::CertificateText;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 pub struct TlsMetadataHeaders(Config);
@@ -78,6 +79,7 @@ impl Plugin for TlsMetadataHeaders {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const PROTOCOLS: &'static [&'static str] = &["https", "grpcs"];
     const ALLOWED_PROTOCOLS: &'static [&'static str] = &["https", "grpcs", "tls"];
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

@@ -63,6 +63,7 @@ use troop_kit::logs::queue::{OldQueueSettings, QueueConfig};
 use troop_kit::logs::record::Latencies;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use troop_runtime::services::delivery::Outbox;
 
@@ -191,6 +192,7 @@ impl Plugin for Datadog {
         features: &[("config", &["route_name_tag"])],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

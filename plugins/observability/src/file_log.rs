@@ -52,6 +52,7 @@ use schema::{Reach, Record, Violations};
 use serde::Deserialize;
 use troop_lua::custom_fields::{CustomFieldsByLua, Recorder};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use troop_runtime::services::files::LogFile;
 
@@ -91,6 +92,7 @@ impl Plugin for FileLog {
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
     const HANDLES_STREAMS: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

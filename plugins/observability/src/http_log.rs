@@ -58,6 +58,7 @@ use troop_kit::logs::queue::{OldQueueSettings, QueueConfig};
 use troop_lua::custom_fields::{CustomFieldsByLua, Recorder};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use troop_runtime::services::delivery::Outbox;
 use troop_runtime::services::http::{HttpRequest, set_headers};
@@ -142,6 +143,7 @@ impl Plugin for HttpLog {
         features: &[("config", &["client_certificate"])],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -32,6 +32,7 @@ use time::OffsetDateTime;
 use troop_kit::durations::milliseconds;
 use troop_lua::custom_fields::{CustomFieldsByLua, Recorder};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use troop_runtime::services::delivery::Outbox;
 
@@ -92,6 +93,7 @@ impl Plugin for Loggly {
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
     const HANDLES_STREAMS: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

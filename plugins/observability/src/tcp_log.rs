@@ -32,6 +32,7 @@ use serde::Deserialize;
 use troop_kit::durations::milliseconds;
 use troop_lua::custom_fields::{CustomFieldsByLua, Recorder};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use troop_runtime::services::delivery::Outbox;
 use troop_runtime::services::network::TlsServer;
@@ -77,6 +78,7 @@ impl Plugin for TcpLog {
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
     const HANDLES_STREAMS: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -31,6 +31,7 @@ use serde::Deserialize;
 use troop_kit::durations::milliseconds;
 use troop_lua::custom_fields::{CustomFieldsByLua, Recorder};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use troop_runtime::services::delivery::Outbox;
 
@@ -64,6 +65,7 @@ impl Plugin for UdpLog {
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
     const HANDLES_STREAMS: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

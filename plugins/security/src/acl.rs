@@ -55,6 +55,7 @@ use troop_kit::auth::group_list;
 use troop_model::ConsumerGroup;
 use troop_plugin::identity::GroupRules;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     AdmissionCheck, ConfigView, ConsumerAdmission, Env, Exchange, PhaseResult, Phases, Plugin,
     Purpose, Reply, Scopes, summary,
@@ -102,6 +103,9 @@ impl Plugin for Acl {
     const PURPOSE: Purpose = Purpose::Restriction;
     const ADMISSION: Option<AdmissionCheck> = Some(admission);
     const GROUP_RULES: Option<fn(&Value) -> GroupRules<'_>> = Some(group_rules);
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .with_credential(AclGroup::entity, &["group"]);
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -49,6 +49,7 @@ use serde::Deserialize;
 use troop_kit::pattern::{self, MAX_TEXT, Pattern};
 use troop_kit::worker_cache::{WorkerCache, WorkerResults};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     AccessTerms, AccessTermsOf, Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes,
 };
@@ -129,6 +130,7 @@ impl Plugin for BotDetection {
         terms.restriction = Some("no known bots".to_owned());
         terms
     });
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().denying_no_groups();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

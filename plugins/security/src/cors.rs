@@ -39,8 +39,10 @@ use troop_model::PluginRow;
 use troop_model::mistakes::OriginMistake;
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Scopes};
 
+use crate::kit::cors_headers::{AllowedNames, CorsHeaders, OriginMatch};
 use crate::kit::vary::vary_by_origin;
 
 const METHODS: &[&str] = &[
@@ -50,14 +52,9 @@ const METHODS: &[&str] = &[
 pub struct Cors {
     state: RequestState<Preflight>,
     origins: Origins,
-    credentials: bool,
-    private_network: bool,
+    headers: CorsHeaders,
     preflight_continue: bool,
     allow_origin_absent: bool,
-    allow_headers: Option<String>,
-    allow_methods: String,
-    expose_headers: Option<String>,
-    max_age: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -103,6 +100,7 @@ impl Plugin for Cors {
     const ACCESS_IS_PURE: bool = true;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const SERVES_PREFLIGHTS: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().with_origin_patterns();
     type Config = Config;
 
     fn lint(row: &PluginRow) -> Vec<Mistake> {
@@ -116,14 +114,16 @@ impl Plugin for Cors {
         Ok(Self {
             state: RequestState::new(env.id),
             origins: Origins::new(config.origins.unwrap_or_default()),
-            credentials: config.credentials,
-            private_network: config.private_network,
+            headers: CorsHeaders {
+                credentials: config.credentials,
+                private_network: config.private_network,
+                methods: AllowedNames::Listed(config.methods.join(",")),
+                headers: listed(config.headers).unwrap_or(AllowedNames::All),
+                exposed_headers: listed(config.exposed_headers).unwrap_or(AllowedNames::None),
+                max_age: config.max_age.map(|seconds| seconds.to_string()),
+            },
             preflight_continue: config.preflight_continue,
             allow_origin_absent: config.allow_origin_absent,
-            allow_headers: joined(config.headers),
-            allow_methods: config.methods.join(","),
-            expose_headers: joined(config.exposed_headers),
-            max_age: config.max_age.map(|seconds| seconds.to_string()),
         })
     }
 
@@ -146,20 +146,8 @@ impl Plugin for Cors {
         }
         let mut reply = Reply::empty(200);
         self.allow_origin(requested, &mut reply.headers);
-        let headers = &mut reply.headers;
-        let allowed = self.allow_headers.as_ref().map(|list| list.as_bytes());
-        if let Some(list) = allowed.or_else(|| requested.get("access-control-request-headers")) {
-            headers.append("Access-Control-Allow-Headers", list);
-        }
-        headers.append("Access-Control-Allow-Methods", &self.allow_methods);
-        if let Some(seconds) = &self.max_age {
-            headers.append("Access-Control-Max-Age", seconds);
-        }
-        if self.private_network
-            && requested.get("access-control-request-private-network") == Some(b"true")
-        {
-            headers.append("Access-Control-Allow-Private-Network", "true");
-        }
+        self.headers
+            .complete_preflight(requested, &mut reply.headers);
         self.state.set(x, Preflight);
         Err(reply)
     }
@@ -173,51 +161,24 @@ impl Plugin for Cors {
             return;
         }
         self.allow_origin(requested, &mut x.response.headers);
-        if let Some(list) = &self.expose_headers {
-            x.response
-                .headers
-                .set("Access-Control-Expose-Headers", list);
-        }
+        self.headers.expose_headers(&mut x.response.headers);
     }
 }
 
 impl Cors {
-    fn allow_origin(&self, requested: &Headers, answer: &mut Headers) {
-        let origin = requested.get("origin");
-        let any = match self.origins.allowed(origin) {
-            OriginMatch::Any => {
-                answer.set("Access-Control-Allow-Origin", "*");
-                true
-            }
-            OriginMatch::Origin(origin) => {
-                answer.set("Access-Control-Allow-Origin", origin);
-                false
-            }
-            OriginMatch::None => {
-                answer.remove("access-control-allow-origin");
-                false
-            }
-        };
+    fn allow_origin(&self, request: &Headers, response: &mut Headers) {
+        let allowed = self.origins.allowed(request.get("origin"));
+        self.headers.allow_origin(allowed, request, response);
         if self.origins.depends_on_origin() {
-            vary_by_origin(answer);
-        }
-        if !self.credentials {
-            return;
-        }
-        if !any {
-            answer.set("Access-Control-Allow-Credentials", "true");
-        } else if let Some(origin) = origin {
-            vary_by_origin(answer);
-            answer.set("Access-Control-Allow-Origin", origin);
-            answer.set("Access-Control-Allow-Credentials", "true");
+            vary_by_origin(response);
         }
     }
 }
 
-/// A list as a header's value; `None` if it is empty.
-fn joined(list: Option<Vec<String>>) -> Option<String> {
+/// The names of a list; `None` if it is empty. As in Kong, `*` is sent like any other name.
+fn listed(list: Option<Vec<String>>) -> Option<AllowedNames> {
     list.filter(|list| !list.is_empty())
-        .map(|list| list.join(","))
+        .map(|list| AllowedNames::Listed(list.join(",")))
 }
 
 /// The allowed origins.
@@ -233,13 +194,6 @@ enum AllowedOrigin {
     Host(String),
     OriginPattern(Pattern),
     HostPattern(Pattern),
-}
-
-#[derive(Debug, PartialEq)]
-enum OriginMatch {
-    Any,
-    Origin(String),
-    None,
 }
 
 impl Origins {
@@ -261,10 +215,10 @@ impl Origins {
         !matches!(self, Self::Any)
     }
 
-    fn allowed(&self, origin: Option<&[u8]>) -> OriginMatch {
+    fn allowed(&self, origin: Option<&[u8]>) -> OriginMatch<'_> {
         let entries = match self {
             Self::Any => return OriginMatch::Any,
-            Self::One(origin) => return OriginMatch::Origin(origin.clone()),
+            Self::One(origin) => return OriginMatch::Origin(origin.into()),
             Self::Some(entries) => entries,
         };
         let Some(origin) = origin
@@ -283,7 +237,7 @@ impl Origins {
                 AllowedOrigin::HostPattern(pattern) => pattern.matches(host, false),
             };
             if fits {
-                return OriginMatch::Origin(origin);
+                return OriginMatch::Origin(origin.into());
             }
         }
         OriginMatch::None

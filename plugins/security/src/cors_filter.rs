@@ -24,7 +24,8 @@
 //! response repeats what the browser has asked for, so that it also works with `credentials`.
 //!
 //! If `cors` applies to the same route, this plugin answers the preflight requests, and `cors` then
-//! sets its own headers on all responses.
+//! sets its own headers on all responses. It can thus allow an origin that this plugin excludes.
+//! `troop config lint` reports such routes.
 //!
 //! # Scope
 //! Route.
@@ -36,17 +37,21 @@
 
 use schema::{Check, Record, Value, Violations};
 use serde::Deserialize;
-use troop_http::Headers;
 use troop_http::host::split_port;
 use troop_http::syntax::{is_host, is_token};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
+use crate::kit::cors_headers::{AllowedNames, CorsHeaders, OriginMatch};
 use crate::kit::vary::vary_by_origin;
 
 const ANY: &str = "*";
 
-pub struct CorsFilter(Config);
+pub struct CorsFilter {
+    origins: Vec<String>,
+    headers: CorsHeaders,
+}
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
@@ -106,6 +111,7 @@ impl Plugin for CorsFilter {
     const ACCESS_IS_PURE: bool = true;
     const SCOPES: Scopes = Scopes::ONLY_ROUTE;
     const SERVES_PREFLIGHTS: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {
@@ -113,12 +119,22 @@ impl Plugin for CorsFilter {
     }
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {
-        Ok(Self(config))
+        Ok(Self {
+            origins: config.origins,
+            headers: CorsHeaders {
+                credentials: config.credentials,
+                private_network: false,
+                methods: allowed_names(&config.methods),
+                headers: allowed_names(&config.headers),
+                exposed_headers: allowed_names(&config.exposed_headers),
+                max_age: Some(config.max_age.to_string()),
+            },
+        })
     }
 
     fn allows_origin(&self, origin: &str) -> bool {
         let requested = OriginParts::of(origin).filter(|parts| is_plain_host(parts.host));
-        self.0.origins.iter().any(|allowed| {
+        self.origins.iter().any(|allowed| {
             let both = OriginParts::of(allowed).zip(requested);
             allowed == ANY || both.is_some_and(|(allowed, requested)| allowed.covers(requested))
         })
@@ -150,50 +166,24 @@ impl Plugin for CorsFilter {
             return;
         }
 
-        if let Some(exposed) = self.exposed_headers(response) {
-            response.append("Access-Control-Expose-Headers", exposed);
-        }
-        response.append("Access-Control-Allow-Origin", origin);
-        if self.0.credentials {
-            response.append("Access-Control-Allow-Credentials", "true");
-        }
+        let allowed = OriginMatch::Origin(origin.into());
+        self.headers.expose_headers(response);
+        self.headers
+            .allow_origin(allowed, &request.headers, response);
         if request.is_preflight() {
-            self.answer_preflight(&request.headers, response);
+            self.headers.complete_preflight(&request.headers, response);
         }
     }
 }
 
-impl CorsFilter {
-    fn answer_preflight(&self, request: &Headers, response: &mut Headers) {
-        let method = request.get_str("access-control-request-method");
-        if let Some(methods) = listed_or(&self.0.methods, method) {
-            response.append("Access-Control-Allow-Methods", methods);
-        }
-
-        let names = request.get_str("access-control-request-headers");
-        if let Some(names) = listed_or(&self.0.headers, names) {
-            response.append("Access-Control-Allow-Headers", names);
-        }
-        response.append("Access-Control-Max-Age", self.0.max_age.to_string());
+fn allowed_names(list: &[String]) -> AllowedNames {
+    if list.is_empty() {
+        AllowedNames::None
+    } else if list.iter().any(|name| name == ANY) {
+        AllowedNames::All
+    } else {
+        AllowedNames::Listed(list.join(", "))
     }
-
-    /// With credentials, browsers take `*` for a name. The response's headers are listed instead.
-    fn exposed_headers(&self, response: &Headers) -> Option<String> {
-        let listed = listed_or(&self.0.exposed_headers, Some(ANY))?;
-        if listed != ANY || !self.0.credentials {
-            return Some(listed);
-        }
-        let names = response.iter().map(|(name, _)| name);
-        Some(Vec::from_iter(names.map(String::from_utf8_lossy)).join(", "))
-    }
-}
-
-/// A list as the value of a header, or `for_wildcard` if it contains `*`.
-fn listed_or(list: &[String], for_wildcard: Option<&str>) -> Option<String> {
-    if list.iter().any(|name| name == ANY) {
-        return for_wildcard.map(str::to_owned);
-    }
-    (!list.is_empty()).then(|| list.join(", "))
 }
 
 fn is_cors_header(name: &[u8]) -> bool {
@@ -293,8 +283,8 @@ mod tests {
                 "Expose-Headers: X-A, X-B",
                 "Allow-Origin: https://a.test",
                 "Allow-Credentials: true",
-                "Allow-Methods: PUT",
                 "Allow-Headers: x-c",
+                "Allow-Methods: PUT",
                 "Max-Age: 60",
             ]
         );

@@ -60,6 +60,7 @@ use serde_json::Value;
 use troop_http::{Method, cookie, host};
 use troop_plugin::forwarded::uses_tls;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Scopes};
 use troop_runtime::services::counters::Moment;
 
@@ -105,6 +106,8 @@ impl Plugin for Csrf {
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const PROTOCOLS: &'static [&'static str] = &["http", "https"];
+    // A copy has no client that would need the new cookie.
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

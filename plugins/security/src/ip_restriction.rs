@@ -36,6 +36,7 @@ use schema::types::IpOrCidr;
 use schema::{Check, Record, Value, Violations};
 use serde::Deserialize;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply};
 
 pub struct IpRestriction {
@@ -77,6 +78,7 @@ impl Plugin for IpRestriction {
     ];
     const HANDLES_STREAMS: bool = true;
     const PURPOSE: Purpose = Purpose::Restriction;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().denying_no_groups();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -56,6 +56,7 @@ use troop_http::Headers;
 use troop_kit::form;
 use troop_kit::media_type::MediaType;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 use crate::kit::threats::ThreatResponse;
@@ -134,6 +135,7 @@ impl Plugin for JsonThreatProtection {
     const PRIORITY: i32 = 1009;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

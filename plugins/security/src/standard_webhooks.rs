@@ -42,6 +42,7 @@ use troop_kit::auth::token::decode_base64;
 use troop_kit::form;
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, unix_now};
 
 /// Maximum number of signatures that are checked.
@@ -73,6 +74,7 @@ impl Plugin for StandardWebhooks {
         ..Scopes::ALL
     };
     const PURPOSE: Purpose = Purpose::Authentication("webhook signature");
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

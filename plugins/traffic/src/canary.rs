@@ -132,6 +132,7 @@ use troop_kit::limits::{self, Identifier};
 use troop_model::PluginRow;
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, RequestState, Scopes, Services,
 };
@@ -216,6 +217,8 @@ impl Plugin for Canary {
     const SHARES_ROUTE: Option<fn(&Value) -> bool> = Some(selects_route);
     const MESSAGES: Option<&'static str> = Some("canary_resumptions");
     const MAY_REROUTE: bool = true;
+    // A copy goes to the same version, but its result doesn't count toward a rollback.
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn grows_since_creation(config: &Value) -> bool {

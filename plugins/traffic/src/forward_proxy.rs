@@ -45,6 +45,7 @@ use schema::{Check, FieldType, Object, Record, Value, Violations};
 use serde::Deserialize;
 use troop_plugin::exchange::{ForwardedHeaders, UpstreamProxy};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use troop_runtime::services::tunnel::HttpProxy;
 
@@ -118,6 +119,7 @@ impl Plugin for ForwardProxy {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

@@ -72,6 +72,7 @@ use troop_kit::gzip::{self, BodyCoding};
 use troop_kit::media_type::MediaType;
 use troop_kit::redis_options::RedisOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Reply, Scopes, Services,
 };
@@ -121,6 +122,7 @@ impl Plugin for GraphqlProxyCacheAdvanced {
         ..Scopes::ALL
     };
     const MESSAGES: Option<&'static str> = Some("graphql_proxy_cache_purges");
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

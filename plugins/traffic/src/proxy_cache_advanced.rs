@@ -65,6 +65,7 @@ use troop_cache::admin::{CachePaths, add_endpoints};
 use troop_cache::config::CacheConfig;
 use troop_cache::{self as cache, ResponseCaching};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Services};
 
 pub struct ProxyCacheAdvanced(ResponseCaching);
@@ -101,6 +102,7 @@ impl Plugin for ProxyCacheAdvanced {
         .or(Phases::HEADER_FILTER)
         .or(Phases::BODY_FILTER);
     const MESSAGES: Option<&'static str> = Some("proxy_cache_advanced_purges");
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -99,6 +99,7 @@ use troop_kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
 use troop_model::grouped;
 use troop_plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Services,
 };
@@ -198,6 +199,7 @@ impl Plugin for RateLimiting {
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const PURPOSE: Purpose = Purpose::RateLimit;
     const LIMITS: Option<fn(&Object) -> RequestLimits> = Some(request_limits);
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {

@@ -27,6 +27,7 @@ use schema::types::Url;
 use schema::{Record, Violations};
 use serde::Deserialize;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply};
 
 pub struct Redirect {
@@ -59,6 +60,7 @@ impl Plugin for Redirect {
     const PRIORITY: i32 = 779;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

@@ -38,6 +38,7 @@ use schema::{Check, Record, Violations};
 use serde::Deserialize;
 use troop_plugin::exchange::hooks::Deadlines;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 /// The default `connect_timeout` of services, in milliseconds.
@@ -68,6 +69,7 @@ impl Plugin for RequestDeadline {
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;
     const SCOPES: Scopes = Scopes::ONLY_ROUTE;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -32,6 +32,7 @@ use serde::Deserialize;
 use troop_http::{Headers, Need, grpc};
 use troop_kit::form::{self, MAX_BODY};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply};
 
 pub struct RequestSizeLimiting {
@@ -58,6 +59,7 @@ impl Plugin for RequestSizeLimiting {
     const PRIORITY: i32 = 951;
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

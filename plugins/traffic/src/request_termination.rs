@@ -40,6 +40,7 @@ use troop_http::query::{self, QueryValue};
 use troop_kit::form::{self, Form, FormBody, MAX_BODY};
 use troop_kit::json_value;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     AdmissionCheck, ConsumerAdmission, Env, Exchange, PhaseResult, Phases, Plugin, Reply,
 };
@@ -79,6 +80,7 @@ impl Plugin for RequestTermination {
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;
     const ADMISSION: Option<AdmissionCheck> = Some(|config, _, _| admission(config));
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

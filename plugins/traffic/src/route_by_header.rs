@@ -46,6 +46,7 @@ use schema::{Record, Violations};
 use serde::Deserialize;
 use troop_model::Upstream;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 pub struct RouteByHeader(Config);
@@ -78,6 +79,7 @@ impl Plugin for RouteByHeader {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

@@ -41,6 +41,7 @@ use troop_kit::limits::rejection;
 use troop_kit::redis_options::RedisOptions;
 use troop_plugin::limits::{LimitedClient, RequestLimits};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, RequestState, Scopes};
 
 #[derive(Clone, Deserialize, Record)]
@@ -106,6 +107,7 @@ impl Plugin for ServiceProtection {
     const PURPOSE: Purpose = Purpose::RateLimit;
     const LIMITS: Option<fn(&Object) -> RequestLimits> =
         Some(|config| advanced::request_limits(config, LimitedClient::Service));
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {

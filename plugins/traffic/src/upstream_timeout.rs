@@ -26,6 +26,7 @@ use std::time::Duration;
 use schema::{Record, Violations};
 use serde::Deserialize;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 /// The default of services, in milliseconds.
@@ -56,6 +57,7 @@ impl Plugin for UpstreamTimeout {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

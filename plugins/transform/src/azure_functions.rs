@@ -43,6 +43,7 @@ use troop_http::syntax::is_target;
 use troop_http::{HopByHop, Need};
 use troop_kit::{cloud_functions, form};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use troop_runtime::services::http::{HttpClient, HttpRequest};
 
@@ -119,6 +120,7 @@ impl Plugin for AzureFunctions {
         ..Scopes::ALL
     };
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -33,6 +33,7 @@ use schema::{Object, Record, Value, Violations};
 use serde::Deserialize;
 use troop_kit::transform::headers::remove_other_spellings;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{AccessPreview, Env, Exchange, GENERATED, PhaseResult, Phases, Plugin};
 use uuid::Uuid;
 
@@ -108,6 +109,7 @@ impl Plugin for CorrelationId {
     const LISTING: Listing = Listing::Transformation("Add a request ID");
     const PRIORITY: i32 = 100001;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

@@ -63,6 +63,7 @@ use troop_kit::CacheHit;
 use troop_lua::exit_functions::ExitFunctions;
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::reply::ServiceResponse;
 use troop_plugin::{Env, Exchange, Phases, Plugin, Scopes};
 
@@ -103,6 +104,7 @@ impl Plugin for ExitTransformer {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

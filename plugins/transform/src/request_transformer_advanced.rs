@@ -98,6 +98,7 @@ use troop_lua::request_changes::{
 use troop_model::PluginRow;
 use troop_plugin::lint::{Mistake, Templates};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{AccessPreview, Env, Exchange, PhaseResult, Phases, Plugin};
 
 pub struct RequestTransformerAdvanced(RequestChanges);
@@ -208,6 +209,7 @@ impl Plugin for RequestTransformerAdvanced {
     const KEYWORDS: &'static str = "rewrite headers body";
     const PRIORITY: i32 = 802;
     const PHASES: Phases = Phases::ACCESS;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn lint(row: &PluginRow) -> Vec<Mistake> {

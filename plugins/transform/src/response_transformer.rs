@@ -52,6 +52,7 @@ use serde::Deserialize;
 use troop_kit::transform::json::{FalseField, JsonPath};
 use troop_kit::transform::{ChangeLists, JsonType, check_two_headers, pair};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::response_changes::{ChangeGroup, ResponseChangeOptions, ResponseChanges};
@@ -111,6 +112,7 @@ impl Plugin for ResponseTransformer {
     const PHASES: Phases = Phases::ACCESS
         .or(Phases::HEADER_FILTER)
         .or(Phases::BODY_FILTER);
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -52,6 +52,7 @@ use troop_lua::LuaOwner;
 use troop_lua::template::{RenderError, Template};
 use troop_plugin::lint::Templates;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 const PATH_HINT: &str = "; must start with a single '/' and not contain '..'";
@@ -157,6 +158,7 @@ impl Plugin for RouteTransformerAdvanced {
         ..Scopes::ALL
     };
     const MAY_REROUTE: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn templates(config: &Value) -> Templates<'_> {

@@ -63,7 +63,8 @@ pub fn of(context: &AdminContext, entity: &str, row: &Value, is_valid: bool) -> 
         }
         "plugins" => {
             let mut found = Vec::new();
-            if row["name"] == "cors" {
+            let name = row["name"].as_str().unwrap_or_default();
+            if registry::properties(name).has_origin_patterns() {
                 found = of_list(&row["config"]["origins"], of_origin);
             }
             if is_valid && let Ok(plugin) = PluginRow::deserialize(row) {

@@ -4,8 +4,8 @@
 //! 503. Plugins such as `openid-connect` can identify it without a credential of its own.
 
 use ahash::AHashMap;
-use schema::{Value, json};
-use troop_plugin::entities::entity;
+use schema::{EntitySchema, Value, json};
+use troop_plugin::registry;
 use uuid::Uuid;
 
 use super::isolation::not_trusted;
@@ -17,29 +17,6 @@ use crate::problem::{Checked, Fault, require_none};
 use crate::{Kind, Object, ObjectRef, Reason, owner_of};
 
 const TYPE_LABEL: &str = "konghq.com/credential";
-const ACL: &str = "acl";
-
-/// The types of credentials: the label's value, the entity, and the keys that a Secret must have.
-/// The gateway would generate a missing key, which nobody would know.
-const CREDENTIALS: &[(&str, &str, &[&str])] = &[
-    (ACL, "acls", &["group"]),
-    (
-        "basic-auth",
-        "basicauth_credentials",
-        &["username", "password"],
-    ),
-    (
-        "header-cert-auth",
-        "header_cert_auth_credentials",
-        &["subject_name"],
-    ),
-    ("hmac-auth", "hmacauth_credentials", &["username", "secret"]),
-    ("jwt", "jwt_secrets", &["key"]),
-    ("key-auth", "keyauth_credentials", &["key"]),
-    ("key-auth-enc", "keyauth_enc_credentials", &["key"]),
-    ("mtls-auth", "mtls_auth_credentials", &["subject_name"]),
-    ("oauth2", "oauth2_credentials", &["name", "client_id"]),
-];
 
 /// The ID of each group of our class, or why it is refused.
 type Groups<'a> = AHashMap<&'a ObjectRef, Checked<Uuid>>;
@@ -137,8 +114,9 @@ impl<'a> Pass<'a> {
             };
 
             // A credential fails alone, unless it may be what puts the consumer on a deny list.
-            let is_known = |kind| CREDENTIALS.iter().any(|(known, ..)| *known == kind);
-            let may_be_acl = kind.is_none_or(|kind| kind == ACL || !is_known(kind));
+            let may_be_acl = kind.and_then(registry::plugin).is_none_or(|plugin| {
+                plugin.group_rules.is_some() || plugin.properties.credential().is_none()
+            });
             match added {
                 Ok(()) => {}
                 Err(causes) if may_be_acl && has_deny_lists => faults.extend(causes),
@@ -199,25 +177,27 @@ impl<'a> Pass<'a> {
     ) -> Checked<()> {
         let secret_id = &secret.object.id;
         let kind = secret.object.label(TYPE_LABEL).unwrap_or_default();
-        let Some(&(_, entity_name, required)) = CREDENTIALS.iter().find(|known| known.0 == kind)
-        else {
-            let kinds = Vec::from_iter(CREDENTIALS.iter().map(|known| known.0)).join(", ");
+        let Some(declared) = registry::properties(kind).credential() else {
+            let plugins = registry::PLUGINS.iter();
+            let plugins = plugins.filter(|plugin| plugin.properties.credential().is_some());
+            let kinds = Vec::from_iter(plugins.map(|plugin| plugin.name)).join(", ");
             let message = format!("{secret_id} needs the label {TYPE_LABEL}, with one of: {kinds}");
             return Err(Fault::invalid(field, message).into());
         };
-        for key in required {
+        for key in declared.required_fields {
             if secret.text(key, field)?.ends_with('\n') {
                 let message = format!("the key '{key}' of {secret_id} ends with a line break");
                 self.warn(consumer, field, message);
             }
         }
 
-        let mut credential = self.credential_fields(entity_name, secret, field)?;
+        let entity = (declared.entity)();
+        let mut credential = self.credential_fields(entity, secret, field)?;
         credential["consumer"] = json!({"id": consumer_id});
         credential["tags"] = annotations::tags(secret.object).into();
 
         let id = row_id(&consumer.id, &format!("credential/{}", secret_id.name));
-        let added = self.rows.add(&consumer.id, entity_name, id, credential);
+        let added = self.rows.add(&consumer.id, entity.name, id, credential);
         added.map(drop).map_err(|rejection| {
             let mut causes = rejection.faults(str::to_owned);
             let texts = secret
@@ -235,13 +215,12 @@ impl<'a> Pass<'a> {
     /// The keys of a Secret that are fields of a credential. As in Kong, others are left alone.
     fn credential_fields(
         &self,
-        entity_name: &str,
+        entity: &EntitySchema,
         secret: Secret,
         field: &str,
     ) -> Result<Value, Fault> {
         let secret_id = &secret.object.id;
-        let is_field =
-            |key: &str| entity(entity_name).is_some_and(|kind| kind.record.get(key).is_some());
+        let is_field = |key: &str| entity.record.get(key).is_some();
 
         let mut credential = json!({});
         for (key, _) in secret.data.iter().filter(|(_, value)| !value.is_empty()) {
@@ -280,9 +259,6 @@ impl<'a> Pass<'a> {
 
     /// Whether any plugin rejects the members of some groups.
     fn has_deny_lists(&self) -> bool {
-        // These plugins have a `deny` for addresses and user agents.
-        const WITHOUT_GROUPS: [&str; 2] = ["bot-detection", "ip-restriction"];
-
         let unowned = self.rows.present.rows("plugins");
         let unowned = unowned.filter(|row| has_deny_list(row) && owner_of(row).is_none());
         let owned = self
@@ -290,7 +266,7 @@ impl<'a> Pass<'a> {
             .of_entity("plugins")
             .filter(|row| has_deny_list(row));
         let mut names = owned.chain(unowned).filter_map(|row| row.name());
-        names.any(|name| !WITHOUT_GROUPS.contains(&name.as_str()))
+        names.any(|name| registry::properties(&name).may_deny_groups())
     }
 }
 

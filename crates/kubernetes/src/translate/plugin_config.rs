@@ -13,8 +13,6 @@ use crate::{Object, Reason};
 /// Maximum number of values in the YAML of a Secret, and of segments in the path of a patch.
 const MAX_VALUES: usize = 100_000;
 const MAX_PATCH_DEPTH: usize = 32;
-/// The plugin whose listeners serve all of its instances that have a tag, in any namespace.
-const MERGED_BY_TAG: &str = "ai-mcp-proxy";
 
 /// A plugin that is ready to be applied to something. It is validated then, as its scope matters.
 pub struct PluginConfig<'a> {
@@ -58,7 +56,8 @@ impl<'a> Pass<'a> {
         }
         let tags = annotations::tags(object);
         if !self.options.trusts(namespace) {
-            if spec.plugin == MERGED_BY_TAG && !tags.is_empty() {
+            // A listener serves the tools of all configurations with its tag, in any namespace.
+            if registry::properties(&spec.plugin).serves_mcp() && !tags.is_empty() {
                 let field = annotations::field(annotations::TAGS);
                 let objection = "can add tools to the MCP listener of another namespace";
                 return Err(isolation::not_trusted(&field, objection, namespace).into());

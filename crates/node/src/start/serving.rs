@@ -186,7 +186,7 @@ impl StartingNode {
             metrics: self
                 .plugins
                 .iter()
-                .any(|plugin| plugin.name == "prometheus")
+                .any(|plugin| plugin.properties.serves_metrics())
                 .then(|| Arc::clone(&services.metrics)),
         });
         actix_rt::spawn(watch(Arc::clone(&writing)));

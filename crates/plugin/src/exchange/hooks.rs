@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use troop_http::Headers;
 
 use crate::inner::Responder;
-use crate::{Exchange, Reply};
+use crate::{Exchange, Reply, panics};
 
 /// What plugins have set with [`Exchange::hooks`].
 #[derive(Default)]
@@ -46,6 +46,34 @@ impl ProxyHooks {
                 None => std::future::pending().await,
             }
         })
+    }
+}
+
+/// The mirrors that plugins want a request to be copied to. A plugin can't copy the request in its
+/// access phase, because later plugins and the engine may still change or reject it.
+#[derive(Default)]
+pub struct PendingMirrors(Vec<(&'static str, StartMirror)>);
+
+type StartMirror = Box<dyn FnOnce(&mut Exchange)>;
+
+impl PendingMirrors {
+    /// Has the engine call `start` once, when the request is final and about to be proxied. `start`
+    /// gets its copies from [`InnerSender::mirror`](crate::inner::InnerSender::mirror).
+    pub fn add(
+        x: &mut Exchange,
+        plugin: &'static str,
+        start: impl FnOnce(&mut Exchange) + 'static,
+    ) {
+        // The engine only looks for mirrors in requests that have hooks.
+        x.hooks();
+        x.shared::<Self>().0.push((plugin, Box::new(start)));
+    }
+
+    /// Starts all mirrors. If a plugin panics, the request continues without its copies.
+    pub fn start(self, x: &mut Exchange) {
+        for (plugin, start) in self.0 {
+            panics::guard_sync(plugin, || start(x));
+        }
     }
 }
 

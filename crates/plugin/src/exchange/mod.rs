@@ -20,6 +20,7 @@ use troop_http::message::path_of;
 use troop_http::{Body, Request, Response, hex, percent};
 pub use troop_model::captures::Captures;
 use troop_model::{Consumer, Route, RouterInput, Service};
+use troop_runtime::services::recent_requests::FailureKind;
 use uuid::Uuid;
 
 use crate::reply::ReplyBody;
@@ -298,6 +299,11 @@ pub struct GatewayError {
     pub reason: Option<Box<str>>,
 }
 
+/// Holds [`Exchange::failure`]. Programs build `Reply` and [`GatewayError`] from their fields, so
+/// neither can get a field for it.
+#[derive(Default)]
+struct ErrorCause(Option<FailureKind>);
+
 /// Times of a request's steps.
 #[derive(Clone, Debug)]
 pub struct Timing {
@@ -370,6 +376,19 @@ impl Exchange {
     /// The status of the response, or of the gateway's error before gRPC or a plugin changed it.
     pub fn original_status(&self) -> u16 {
         (self.error.as_ref()).map_or(self.response.status, |error| error.status)
+    }
+
+    /// The kind of failure behind [`Exchange::error`], if a server couldn't be used.
+    pub fn failure(&self) -> Option<FailureKind> {
+        self.error.as_ref()?;
+        self.find_shared::<ErrorCause>()?.0
+    }
+
+    /// Notes the kind of a failure that may end the request. `None` withdraws an earlier one, as
+    /// before a retry. Plugins use [`Reply::caused_by`](crate::Reply::caused_by).
+    #[cold]
+    pub fn set_failure(&mut self, kind: Option<FailureKind>) {
+        self.shared::<ErrorCause>().0 = kind;
     }
 
     pub fn new(

@@ -12,7 +12,9 @@ use troop_snapshot::{AddressSelection, RouteEntry, SelectedAddress, ServiceEntry
 
 use crate::client::{ResendableBody, UpstreamError};
 use crate::engine::send::{Outgoing, UpstreamProtocol, is_repeatable};
-use crate::engine::{ErrorReply, ProxyEngine, calls, failures, hooks, protocols, request_headers};
+use crate::engine::{
+    ErrorReply, ProxyEngine, calls, failures, hooks, mirror, protocols, request_headers,
+};
 use crate::future::out_of_line;
 use crate::handler::ClientConnection;
 
@@ -50,6 +52,12 @@ impl ProxyEngine {
             out_of_line(|| self.buffer_request(x)).await?;
             requested = clock::now();
         }
+
+        // Buffering was the last step that could reject the request.
+        if x.hooks.is_some() {
+            mirror::start_pending(x);
+        }
+
         let mut outgoing = Outgoing {
             client: private.as_ref().unwrap_or(&self.client),
             service,
@@ -71,12 +79,13 @@ impl ProxyEngine {
                 Some(selected) => selected,
                 None => match selection.next(x).await {
                     Ok(selected) => selected,
-                    Err(reply) => return without_address(x, outgoing.retries, reply),
+                    Err(reply) => return without_address(x, &selection, outgoing.retries, reply),
                 },
             };
             if outgoing.retries > 0 {
                 x.response = Response::default();
                 x.timing.upstream_headers = None;
+                x.set_failure(None);
             }
             x.attempts.push(Attempt {
                 ip: selected.address.ip(),
@@ -206,9 +215,17 @@ fn protocol(x: &Exchange, service: &ServiceEntry, needs_connection: bool) -> Ups
 /// The result if there is no address for an attempt. `reply` says why.
 #[cold]
 #[expect(clippy::result_large_err, reason = "`proxy` returns it as it is")]
-fn without_address(x: &Exchange, retries: u32, reply: Reply) -> Result<(), ErrorReply> {
+fn without_address(
+    x: &mut Exchange,
+    selection: &AddressSelection,
+    retries: u32,
+    reply: Reply,
+) -> Result<(), ErrorReply> {
+    if retries == 0 {
+        return Err(reply.caused_by(selection.failure_kind(), x).into());
+    }
+
     match x.attempts.last() {
-        _ if retries == 0 => Err(reply.into()),
         // the response that would have been retried
         Some(last) if last.status.is_some() => Ok(()),
         _ => Err(ErrorReply::proxy(Reply::status(503))),

@@ -14,7 +14,6 @@ use crate::http2::frame::ErrorCode;
 /// A request's last failed attempt. Kept in [`Exchange::shared`].
 #[derive(Default)]
 pub(super) struct LastAttemptFailure {
-    pub kind: Option<FailureKind>,
     /// See [`outcome`].
     pub outcome: Option<UpstreamOutcome>,
 }
@@ -39,13 +38,11 @@ pub(super) fn record(
         last.failure = Some(status(failure));
         last.error = Some(reason.into());
     }
-    *x.shared::<LastAttemptFailure>() = LastAttemptFailure {
-        kind: kind(failure),
-        outcome: outcome(failure),
-    };
+    x.set_failure(kind(failure));
+    x.shared::<LastAttemptFailure>().outcome = outcome(failure);
 }
 
-fn kind(failure: &UpstreamError) -> Option<FailureKind> {
+pub(crate) fn kind(failure: &UpstreamError) -> Option<FailureKind> {
     Some(match failure {
         UpstreamError::Timeout => FailureKind::ReadTimeout,
         UpstreamError::WriteTimeout => FailureKind::WriteTimeout,

@@ -3,8 +3,9 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use troop_plugin::Exchange;
+use troop_plugin::exchange::hooks::ProxyHooks;
 use troop_plugin::inner::{InnerError, InnerResult, InnerSender};
-use troop_plugin::{Exchange, Instance, Phases};
 use troop_snapshot::{RouteEntry, Snapshot};
 
 use crate::engine::access::{Entrant, runs_once};
@@ -14,9 +15,20 @@ use crate::engine::{ProxyEngine, ResponseOrigin};
 impl ProxyEngine {
     pub(super) fn copy_request(&self, parent: &Exchange) -> Option<Box<Exchange>> {
         let entry: &RouteEntry = parent.route.as_ref()?.entry()?;
+        let request_id = parent.request_id.as_str();
+
+        // Later plugins count too, because they may read what earlier phases have kept.
         let later = remaining_plugins(parent, entry);
-        let mut plugins = parent.plugins.iter().chain(&later);
-        if parent.hooks.is_some() || plugins.any(needs_request_state) {
+        for instance in parent.plugins.iter().chain(&later) {
+            if !instance.descriptor.properties.is_copyable() {
+                let plugin = instance.descriptor.name;
+                tracing::debug!(plugin, request_id, "a plugin doesn't allow copies");
+                return None;
+            }
+        }
+
+        if parent.hooks.as_deref().is_some_and(is_tied_to_request) {
+            tracing::debug!(request_id, "the request has hooks that cannot be copied");
             return None;
         }
 
@@ -33,6 +45,11 @@ impl ProxyEngine {
         x.upstream.clone_from(&parent.upstream);
         x.authenticated.clone_from(&parent.authenticated);
         x.correlation_id.clone_from(&parent.correlation_id);
+
+        // The copy has just begun, so it gets the whole time, however much its parent has used.
+        if let Some(hooks) = &parent.hooks {
+            x.hooks().deadlines = hooks.deadlines;
+        }
 
         // The copy has no client that could be counted or given a session.
         for instance in &parent.plugins {
@@ -66,13 +83,23 @@ impl ProxyEngine {
     }
 }
 
-/// Whether the plugin may depend on values that were kept in the access phase, which a copy lacks.
-/// That is so for plugins that check or convert whole responses, for Lua code with `kong.ctx`, and
-/// for limits that take their costs from the response.
-fn needs_request_state(instance: &Instance) -> bool {
-    let plugin = instance.descriptor;
-    let is_custom = plugin.version.is_some();
-    let is_function = matches!(plugin.name, "pre-function" | "post-function");
-    let counts_responses = plugin.name == "response-ratelimiting";
-    instance.phases.has(Phases::RESPONSE) || is_custom || is_function || counts_responses
+/// Whether a plugin has set a hook that only works with the client or the state of this request.
+fn is_tied_to_request(hooks: &ProxyHooks) -> bool {
+    let ProxyHooks {
+        responder,
+        target,
+        failover,
+        fallback,
+        body_may_idle,
+        buffers_call,
+        deadlines: _,
+        is_stopping: _,
+    } = hooks;
+
+    responder.is_some()
+        || target.is_some()
+        || failover.is_some()
+        || fallback.is_some()
+        || *body_may_idle
+        || *buffers_call
 }

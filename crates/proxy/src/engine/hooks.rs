@@ -44,6 +44,7 @@ impl ProxyEngine {
                 return result;
             }
             x.take_shared::<LastAttemptFailure>();
+            x.set_failure(None);
             x.response = Response::default();
             x.timing.upstream_headers = None;
             x.upstream.inconclusive = false;

@@ -4,7 +4,9 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use troop_base::clock;
 use troop_plugin::Exchange;
+use troop_plugin::exchange::hooks::PendingMirrors;
 use troop_plugin::exchange::{EntityRef, UpstreamOptions};
 use troop_plugin::inner::{InnerSender, MirroredRequest};
 use troop_snapshot::{RouteEntry, ServiceEntry, Snapshot};
@@ -15,6 +17,28 @@ use crate::handler::ClientConnection;
 /// Marks a copy, in [`Exchange::find_shared`].
 #[derive(Default)]
 pub(super) struct IsMirrored;
+
+/// Starts the mirrors that plugins have asked for. They are removed from the request, so that a
+/// failover doesn't copy it again.
+#[inline(never)]
+pub(super) fn start_pending(x: &mut Exchange) {
+    let Some(mirrors) = x.take_shared::<PendingMirrors>() else {
+        return;
+    };
+
+    // The route's own service won't get an overdue request either.
+    let limit = x.hooks.as_ref().and_then(|hooks| hooks.deadlines?.request);
+    if limit.is_some_and(|limit| x.timing.started + limit <= clock::read()) {
+        let request_id = x.request_id.as_str();
+        tracing::debug!(
+            request_id,
+            "request not mirrored, as its deadline has passed"
+        );
+        return;
+    }
+
+    mirrors.start(x);
+}
 
 impl ProxyEngine {
     pub(super) fn mirror_to(

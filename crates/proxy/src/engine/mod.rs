@@ -89,6 +89,7 @@ use crate::spool::Spool;
 pub(crate) use access::Entrant;
 use config_refs::SpareConfigRefs;
 use error_body::{ErrorFormat, FallbackFormat};
+pub(crate) use failures::kind as failure_kind;
 pub use options::{GzipOptions, ProxyOptions, RetryOptions};
 use recorder::RequestRecorder;
 use sampler::PluginSampler;

@@ -16,15 +16,13 @@ use troop_plugin::exchange::{RequestId, ResponseSource};
 use troop_plugin::reply::{ReplyBody, default_message};
 use troop_routing::balancer::NoPeer;
 use troop_runtime::services::recent_requests::{
-    FailureKind, RecentRequest, RecentRequests, RequestLatency, RequestOutcome, UpstreamAttempt,
-    shortened,
+    RecentRequest, RecentRequests, RequestLatency, RequestOutcome, UpstreamAttempt, shortened,
 };
 use troop_runtime::services::redact::Redactor;
 use troop_runtime::services::traffic::counts::has_failed;
 
 use super::calls::EndedByClient;
 use super::error_body::json_message;
-use super::failures::LastAttemptFailure;
 use super::traffic::{counted_status, is_unanswered, route_id};
 use crate::client::UpstreamError;
 use crate::handler::{ExchangeEnd, RejectedRequest};
@@ -181,7 +179,7 @@ impl RequestRecorder {
             outcome,
             status: counted_status(x),
             grpc_status: client_grpc_status(x).map(GrpcStatus::name),
-            failure: reason.as_deref().and_then(|reason| failure_kind(x, reason)),
+            failure: x.failure().filter(|_| x.failed_body_filter.is_none()),
             reason,
             plugin: x.error.as_ref().and_then(|error| error.plugin),
             method: Some(shortened(x.request.method.as_str().into(), MAX_TEXT)),
@@ -294,14 +292,6 @@ fn attempt_error(x: &Exchange) -> Option<&str> {
     attempt.error.as_deref()
 }
 
-fn failure_kind(x: &Exchange, reason: &str) -> Option<FailureKind> {
-    match attempt_error(x) {
-        Some(_) if x.failed_body_filter.is_none() => x.find_shared::<LastAttemptFailure>()?.kind,
-        // the reply of a plugin or the balancer only has a text
-        _ => FailureKind::in_text(reason),
-    }
-}
-
 fn latency(x: &Exchange) -> RequestLatency {
     let (timing, end) = (&x.timing, x.timing.finished.unwrap_or(x.timing.started));
     let contacted = timing.upstream_started;
@@ -340,8 +330,7 @@ mod tests {
     use troop_plugin::Reply;
     use troop_plugin::exchange::{Attempt, GatewayError};
     use troop_plugin::testing::exchange;
-    use troop_routing::balancer::dns::DnsError;
-    use troop_runtime::services::recent_requests::RequestFilter;
+    use troop_runtime::services::recent_requests::{FailureKind, RequestFilter};
 
     use super::*;
 
@@ -407,21 +396,18 @@ mod tests {
     }
 
     #[test]
-    fn the_replies_of_the_balancer_have_a_kind() {
-        for (message, kind) in [
-            (NoPeer::MESSAGE, FailureKind::NoTarget),
-            (DnsError::NameError.response().1, FailureKind::Dns),
-        ] {
-            let mut x = finished(503);
-            x.error = Some(GatewayError {
-                status: 503,
-                plugin: None,
-                message: ReplyBody::Message(message.to_owned()),
-                reason: None,
-            });
-            let summary = recorder().summary(&x, ExchangeEnd::Complete, RequestOutcome::Failed);
-            assert_eq!(summary.failure, Some(kind));
-        }
+    fn the_kind_of_a_failure_does_not_depend_on_its_message() {
+        let recorded_kind = |x: &Exchange| {
+            let summary = recorder().summary(x, ExchangeEnd::Complete, RequestOutcome::Failed);
+            summary.failure
+        };
+
+        let reply = Reply::error(503, "how to connect: see the manual");
+        let mut x = rejected_by("request-termination", reply.body.clone());
+        assert_eq!(recorded_kind(&x), None);
+
+        reply.caused_by(FailureKind::Dns, &mut x);
+        assert_eq!(recorded_kind(&x), Some(FailureKind::Dns));
     }
 
     #[test]
@@ -473,7 +459,7 @@ mod tests {
                 error: Some(error.into()),
             });
         }
-        x.shared::<LastAttemptFailure>().kind = Some(FailureKind::ReadTimeout);
+        x.set_failure(Some(FailureKind::ReadTimeout));
         let summary = recorder().summary(&x, ExchangeEnd::Complete, RequestOutcome::Failed);
         assert_eq!(summary.failure, Some(FailureKind::ReadTimeout));
         assert_eq!(summary.reason.as_deref(), Some("no response within 3 s"));

@@ -19,7 +19,7 @@ use troop_snapshot::{AddressSelection, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::client::UpstreamError;
 use crate::client::connection_limit::ConnectionPermit;
-use crate::engine::{Entrant, NOT_IN_SYNC};
+use crate::engine::{Entrant, NOT_IN_SYNC, failure_kind};
 use crate::streams::{SessionPermit, StreamWorker};
 
 /// A session. It is logged when it is dropped.
@@ -158,7 +158,16 @@ impl StreamSession {
         let selection = self
             .selection
             .get_or_insert_with(|| self.snapshot.select_address(&self.x, service));
-        let selected = selection.next(&self.x).await?;
+        let selected = match selection.next(&self.x).await {
+            Ok(selected) => selected,
+            // After a failed attempt, that attempt explains the session's end.
+            Err(reply) if !self.x.attempts.is_empty() => return Err(reply),
+            Err(reply) => return Err(reply.caused_by(selection.failure_kind(), &mut self.x)),
+        };
+        if !self.x.attempts.is_empty() {
+            self.x.set_failure(None);
+        }
+
         let address = selected.address;
         self.x.attempts.push(Attempt {
             ip: address.ip(),
@@ -194,6 +203,7 @@ impl StreamSession {
             UpstreamError::ConnectTimeout => HealthReport::Timeout,
             _ => HealthReport::TcpFailure,
         });
+        self.x.set_failure(failure_kind(error));
         if let Some(attempt) = self.x.attempts.last_mut() {
             attempt.failure = Some(502);
             attempt.error = Some(error.to_string().into());

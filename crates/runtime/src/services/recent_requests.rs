@@ -77,7 +77,7 @@ impl FailureKind {
         found.map_or("", |(_, marker)| marker)
     }
 
-    /// For reasons that only arrive as text: from other nodes, and in a `Reply`.
+    /// Reads the kind from a message of another node: a marker, or an older version's sentence.
     pub fn in_text(reason: &str) -> Option<Self> {
         let mut all = Self::MARKERS.into_iter();
         all.find_map(|(kind, marker)| reason.contains(marker).then_some(kind))

@@ -188,6 +188,7 @@ use schema::{Check, RecordSchema, RecordType, Violations};
 use serde::Deserialize;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm::config::{TargetConfig, check_route_type};
@@ -240,6 +241,8 @@ impl Plugin for AiProxy {
         alternatives: &[("config.model.model_alias", "ai-proxy-advanced")],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties =
+        PluginProperties::new().calling_models(|config| vec![config]);
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

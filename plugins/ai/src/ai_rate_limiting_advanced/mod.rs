@@ -139,6 +139,7 @@ use troop_model::ConsumerGroup;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::limit_peaks::PeakReporter;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     ClientTermsOf, ConfigView, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints,
     Purpose, Reply,
@@ -194,6 +195,9 @@ impl Plugin for AiRateLimitingAdvanced {
         ],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .limiting_models(terms::limits_cost);
     type Config = Config;
 
     fn checks() -> Vec<Check> {

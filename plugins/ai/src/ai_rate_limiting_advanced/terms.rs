@@ -1,8 +1,8 @@
 //! Which budgets the clients of a route have, for lists and explanations.
 
 use schema::{RecordType, Value};
-use troop_model::{Consumer, ConsumerGroup, PluginRow, grouped};
-use troop_plugin::{AccessTerms, RouteClient};
+use troop_model::{Consumer, ConsumerGroup, grouped};
+use troop_plugin::{AccessTerms, RouteClient, registry};
 
 use super::config::{Config, PolicyLimit};
 use super::period_of;
@@ -24,7 +24,9 @@ pub fn of(config: &Value, client: &RouteClient<'_>) -> AccessTerms {
 
     // Without a model, nothing is counted.
     let rows = client.plugins.iter();
-    let targets: Vec<&Value> = rows.flat_map(|row| targets_of(row)).collect();
+    let targets: Vec<&Value> = rows
+        .flat_map(|row| registry::properties(&row.name).models(&row.config))
+        .collect();
     if targets.is_empty() {
         return terms;
     }
@@ -72,16 +74,14 @@ pub fn of(config: &Value, client: &RouteClient<'_>) -> AccessTerms {
     terms
 }
 
-/// The models that a plugin calls. Each has a `route_type` and a `model`.
-fn targets_of(row: &PluginRow) -> Vec<&Value> {
-    match &*row.name {
-        "ai-proxy" => vec![&row.config],
-        "ai-proxy-advanced" => {
-            Vec::from_iter(row.config["targets"].as_array().into_iter().flatten())
-        }
-        "ai-request-transformer" | "ai-response-transformer" => vec![&row.config["llm"]],
-        _ => Vec::new(),
-    }
+/// Whether a valid configuration has a limit on cost, at its top level or in a policy.
+pub fn limits_cost(config: &Value) -> bool {
+    let policies = config["policies"].as_array().into_iter().flatten();
+    let limits = policies.filter_map(|policy| policy["limits"].as_array());
+    limits
+        .flatten()
+        .chain([config])
+        .any(|limit| limit["tokens_count_strategy"] == "cost")
 }
 
 /// Whether one limit of a policy counts a client's requests to a target.

@@ -289,6 +289,7 @@ use troop_plugin::inner::{self, IsInner, LaterPlugins};
 use troop_plugin::inspection::{LintRoutes, RouteInspection};
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     AccessPreview, AccessTermsOf, ClientTermsOf, Env, Exchange, Instance, PhaseResult, Phases,
     Plugin, Reply, Scopes,
@@ -351,6 +352,8 @@ impl Plugin for AiMcpProxy {
         ],
         ..EnterpriseOptions::NONE
     };
+    // Copies are for REST requests. The hooks of requests to an MCP endpoint prevent them.
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().serving_mcp();
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {

@@ -77,6 +77,7 @@ use troop_kit::auth::{self, AuthFailure};
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::identity::Identification;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 
 use crate::kit::provider::OidcFailure;
@@ -120,6 +121,7 @@ impl Plugin for AiMcpOAuth2 {
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const PURPOSE: Purpose = Purpose::Authentication("OAuth 2 for MCP");
     const SERVES_REQUESTS: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

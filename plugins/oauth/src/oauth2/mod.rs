@@ -80,6 +80,7 @@ use troop_kit::durations::not_negative;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes, Services};
 use uuid::Uuid;
 
@@ -196,6 +197,9 @@ impl Plugin for OAuth2 {
         features: &[("config", &["persistent_refresh_token"])],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .with_credential(OAuth2Credential::entity, &["name", "client_id"]);
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -68,6 +68,7 @@ use troop_kit::durations::not_negative;
 use troop_model::Consumer;
 use troop_plugin::exchange::{Credential, CredentialLocation};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services, unix_now,
 };
@@ -160,6 +161,7 @@ impl Plugin for OAuth2Introspection {
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const PURPOSE: Purpose = Purpose::Authentication("OAuth 2.0 token");
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

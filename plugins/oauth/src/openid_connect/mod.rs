@@ -210,6 +210,7 @@ use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::identity::Identification;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Purpose, RequestState, Scopes,
     Services,
@@ -279,6 +280,7 @@ impl Plugin for OpenIdConnect {
     const PURPOSE: Purpose = Purpose::Authentication("OpenID Connect");
     const SERVES_REQUESTS: bool = true;
     const ENTERPRISE: EnterpriseOptions = config::ENTERPRISE;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -102,6 +102,7 @@ use troop_model::Consumer;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::exchange::{Credential, CredentialLocation};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     ALL_PROTOCOLS, Env, Exchange, HTTP_PROTOCOLS, PhaseResult, Phases, Plugin, Reply, RequestState,
     Scopes, Services,
@@ -216,6 +217,7 @@ impl Plugin for Session {
         features: &[("config", &["bind"])],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn start(services: &Arc<Services>) {

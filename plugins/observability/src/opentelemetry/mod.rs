@@ -98,6 +98,7 @@ use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::inner::SendsInner;
 use troop_plugin::lint::Templates;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::timed::{PluginRun, PluginRuns};
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, RequestState, Services};
 use troop_runtime::services::TracingOptions;
@@ -278,6 +279,7 @@ impl Plugin for OpenTelemetry {
         features: &[("config", &["access_logs", "access_logs_endpoint"])],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn times_plugins(services: &Services) -> bool {

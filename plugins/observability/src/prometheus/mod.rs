@@ -38,6 +38,7 @@ use serde::Deserialize;
 use troop_kit::logs::record::Latencies;
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin, Services};
 use troop_runtime::metrics::{MemoryTable, WantsHealth};
 use uuid::Uuid;
@@ -94,6 +95,7 @@ impl Plugin for Prometheus {
     const PHASES: Phases = Phases::LOG;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
     const HANDLES_STREAMS: bool = true;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().serving_metrics();
     type Config = Config;
 
     fn start(services: &Arc<Services>) {

@@ -76,6 +76,7 @@ use troop_kit::logs::finished::RequestEncoder;
 use troop_kit::logs::queue::{OldQueueSettings, QueueConfig};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, Phases, Plugin};
 use troop_runtime::services::delivery::{Outbox, SentBatch};
 
@@ -192,6 +193,7 @@ impl Plugin for Statsd {
         ignored_items: &["config.metrics.cache_datastore_*"],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

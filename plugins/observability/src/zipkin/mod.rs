@@ -73,6 +73,7 @@ use troop_kit::tracing::{
     IdText, IncomingTrace, OutgoingSpan, TraceFormat, TraceId, add_trace_id_header, short_hex,
 };
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, RequestState};
 
 use crate::kit::collector::Collector;
@@ -213,6 +214,8 @@ impl Plugin for Zipkin {
         .or(Phases::LOG);
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
     const SENDS: &'static str = "spans";
+    // A copy gets a span of its own, from the headers of its request.
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

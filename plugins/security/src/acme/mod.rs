@@ -80,6 +80,7 @@ use schema::{Check, EntitySchema, EntityType, Value, Violations};
 use troop_http::host;
 use troop_plugin::enterprise::{CLOUD_AUTHENTICATION, EnterpriseOptions};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Reply, Scopes, Services,
 };
@@ -119,6 +120,7 @@ impl Plugin for Acme {
         )],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -85,6 +85,7 @@ use serde::Deserialize;
 use troop_http::Headers;
 use troop_kit::form;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 use crate::kit::threats::ThreatResponse;
@@ -146,6 +147,7 @@ impl Plugin for InjectionProtection {
     const PRIORITY: i32 = 1007;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

@@ -106,6 +106,7 @@ use troop_kit::transform::headers::remove_other_spellings;
 use troop_kit::{json_value, request_json};
 use troop_plugin::exchange::Captures;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes};
 use troop_runtime::services::http::{HttpClient, HttpRequest};
 
@@ -166,6 +167,7 @@ impl Plugin for Opa {
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const PURPOSE: Purpose = Purpose::Restriction;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

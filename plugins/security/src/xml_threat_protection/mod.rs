@@ -61,6 +61,7 @@ use troop_http::Headers;
 use troop_kit::form;
 use troop_kit::media_type::MediaType;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 use crate::kit::threats::ThreatResponse;
@@ -189,6 +190,7 @@ impl Plugin for XmlThreatProtection {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

@@ -85,6 +85,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use troop_model::Service;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Reply, RequestState, Scopes,
     Services,
@@ -145,6 +146,7 @@ impl Plugin for CircuitBreaker {
     const PRIORITY: i32 = 97;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER).or(Phases::LOG);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn counts_failures(_: &Value) -> bool {

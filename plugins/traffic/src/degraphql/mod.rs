@@ -59,6 +59,7 @@ use troop_http::message::path_of;
 use troop_kit::cloud_functions;
 use troop_kit::form::{self, FormBody};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 use route::DegraphqlRoute;
@@ -83,6 +84,7 @@ impl Plugin for Degraphql {
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[DegraphqlRoute::entity];
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

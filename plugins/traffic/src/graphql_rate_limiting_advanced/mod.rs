@@ -127,6 +127,7 @@ use troop_kit::limits::advanced::{self, AdvancedLimits, LimitConfig, LimitUsage}
 use troop_kit::redis_options::RedisOptions;
 use troop_plugin::limit_peaks::PeakReporter;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Scopes, Services,
 };
@@ -216,6 +217,7 @@ impl Plugin for GraphqlRateLimitingAdvanced {
     };
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[CostDecoration::entity];
     const PURPOSE: Purpose = Purpose::RateLimit;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {

@@ -1,10 +1,7 @@
 //! Which responses mean that an upstream has failed.
 
 use troop_plugin::Exchange;
-
-/// Marks a request that wasn't sent, because its upstream is known to fail.
-#[derive(Default)]
-pub struct OpenCircuit;
+pub use troop_plugin::reply::OpenCircuit;
 
 /// Whether the upstream has failed to handle this request: it responded with a server error, too
 /// late or not at all. In the log phase, also if it aborted its response. An [`OpenCircuit`] counts

@@ -96,9 +96,12 @@
 //! but doesn't count against rate limits. Clients that send `max-age` or `min-fresh` wait for the
 //! new response.
 //!
-//! Only GET and HEAD requests are copied, and only on routes without Lua plugins, `pre-function`,
-//! `post-function`, `response-ratelimiting`, AI proxies, and plugins with a `response` phase such
-//! as `jq`. Otherwise, one client waits for the new response while the others get the stale one.
+//! Only GET and HEAD requests are copied, and only if all of their plugins allow it. Otherwise, one
+//! client waits for the new response while the others get the stale one. These plugins don't allow
+//! it: `ai-proxy`, `ai-proxy-advanced`, `ai-response-transformer`, `grpc-gateway`, `grpc-web`,
+//! `jq`, `oas-validation`, `post-function`, `pre-function`, `response-ratelimiting`, Lua plugins,
+//! and your own Rust plugins unless they declare that they are `copyable`. Requests to an MCP
+//! endpoint aren't copied either. With `request-deadline`, a copy has as much time as a request.
 //!
 //! With **`stale-if-error`**, clients get the stale response instead of 500, 502, 503 or 504. This
 //! includes Troop's own errors, such as timeouts and open circuits. Health checks and
@@ -160,6 +163,7 @@ use troop_cache::admin::{CachePaths, add_endpoints};
 use troop_cache::config::CacheConfig;
 use troop_cache::{self as cache, ResponseCaching};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, PluginEndpoints, Services,
 };
@@ -176,6 +180,7 @@ impl Plugin for ProxyCache {
         .or(Phases::BODY_FILTER);
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
     const MESSAGES: Option<&'static str> = Some("proxy_cache_purges");
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = CacheConfig;
 
     fn checks() -> Vec<Check> {

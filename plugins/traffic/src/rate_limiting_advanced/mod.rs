@@ -149,6 +149,7 @@ use troop_kit::limits::rejection;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::limits::{LimitedClient, RequestLimits};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, RequestState};
 use troop_runtime::services::counters::Moment;
 use uuid::Uuid;
@@ -181,6 +182,7 @@ impl Plugin for RateLimitingAdvanced {
         )],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {

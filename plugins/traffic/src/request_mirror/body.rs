@@ -58,7 +58,10 @@ pub fn copy(
         _whole_body: None,
     };
 
-    if let Some(whole) = original.try_clone() {
+    // A body in a temporary file is streamed too. A slow mirror would otherwise keep the file, and
+    // use up the space for clients' requests.
+    if !matches!(original, Body::Stream(_)) {
+        let whole = original.try_clone()?;
         let size = usize::try_from(whole.length().unwrap_or_default()).ok()?;
         progress._whole_body = Some(budget.take(size)?);
         return Some((whole, progress));
@@ -70,7 +73,7 @@ pub fn copy(
     };
     *original = Body::Stream(Box::new(ObservedBody {
         source: std::mem::take(original),
-        backlog: Rc::downgrade(&progress.backlog),
+        backlog: RefCell::new(Rc::downgrade(&progress.backlog)),
         max_backlog,
         budget: Arc::clone(budget),
     }));
@@ -80,8 +83,8 @@ pub fn copy(
 /// The original, which adds each chunk to the backlog.
 struct ObservedBody {
     source: Body,
-    /// It is gone when the copy has ended.
-    backlog: Weak<RefCell<Backlog>>,
+    /// It is gone when the copy has ended, or when a clone of this body has taken it over.
+    backlog: RefCell<Weak<RefCell<Backlog>>>,
     max_backlog: usize,
     budget: Arc<Budget>,
 }
@@ -89,7 +92,7 @@ struct ObservedBody {
 impl ObservedBody {
     /// Changes the backlog and wakes the copy, if that still expects chunks.
     fn update(&self, change: impl FnOnce(&mut Backlog)) {
-        let Some(backlog) = self.backlog.upgrade() else {
+        let Some(backlog) = self.backlog.borrow().upgrade() else {
             return;
         };
         let mut backlog = backlog.borrow_mut();
@@ -158,6 +161,18 @@ impl BodySource for ObservedBody {
 
     fn read_ahead(&mut self, cx: &mut Context<'_>) {
         self.source.read_ahead(cx);
+    }
+
+    /// Each attempt sends a clone of a buffered body. Only the first one feeds the copy, so that
+    /// the original can be retried without the mirror getting any byte twice.
+    fn try_clone(&self) -> Option<Box<dyn BodySource>> {
+        let source = self.source.try_clone()?;
+        Some(Box::new(Self {
+            source,
+            backlog: RefCell::new(self.backlog.take()),
+            max_backlog: self.max_backlog,
+            budget: Arc::clone(&self.budget),
+        }))
     }
 }
 

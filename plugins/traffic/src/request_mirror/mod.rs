@@ -25,8 +25,11 @@
 //! A copy has the method, path, query, headers and body that the route's own service gets,
 //! including credentials and the request ID. From the mirror's service, it takes the address, the
 //! protocol, the TLS options and the timeouts. That service's path and plugins don't apply.
-//! Requests that a plugin has rejected or answered from a cache aren't copied. Neither are
-//! WebSockets, or the requests that `ai-mcp-proxy` sends for tools.
+//!
+//! A request is copied when it has passed all plugins, just before it is proxied. With
+//! `request_buffering`, that is after its body has arrived. Requests that were rejected or answered
+//! from a cache aren't copied. Neither are WebSockets, a cache's revalidations in the background,
+//! or the requests that `ai-mcp-proxy` sends for tools.
 //!
 //! A mirror never delays or fails the client's request. The body is copied while it is forwarded,
 //! and a copy is never retried. A copy is dropped if its mirror falls behind by `max_backlog`, if
@@ -47,7 +50,9 @@ use prometheus::IntCounter;
 use schema::{Check, Record, Violations};
 use serde::Deserialize;
 use tokio::time::timeout;
+use troop_plugin::exchange::hooks::PendingMirrors;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes, inner};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -58,7 +63,10 @@ const MAX_COPIES: usize = 1024;
 /// Maximum size of all bodies that wait for mirrors on a node, in bytes.
 const MAX_BACKLOG: usize = 64 << 20;
 
-pub struct RequestMirror {
+pub struct RequestMirror(Arc<RouteMirrors>);
+
+/// The mirrors of one configuration, and their limits.
+struct RouteMirrors {
     /// Each mirror, with the number of copies that it may have at a time.
     mirrors: Vec<(Mirror, Arc<Budget>)>,
     timeout: Duration,
@@ -106,10 +114,10 @@ impl Plugin for RequestMirror {
     const NAME: &'static str = "request-mirror";
     const LISTING: Listing = Listing::TrafficControl("Copy requests to other services");
     const KEYWORDS: &'static str = "shadow duplicate";
-    // It runs after the plugins that change or answer requests.
     const PRIORITY: i32 = 1;
     const PHASES: Phases = Phases::ACCESS;
     const SCOPES: Scopes = Scopes::ONLY_ROUTE;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {
@@ -131,12 +139,12 @@ impl Plugin for RequestMirror {
         });
 
         let with_budget = |mirror| (mirror, Budget::new(config.max_concurrent as usize));
-        Ok(Self {
+        Ok(Self(Arc::new(RouteMirrors {
             mirrors: config.mirrors.into_iter().map(with_budget).collect(),
             timeout: Duration::from_millis(config.timeout),
             max_backlog: config.max_backlog as usize,
             node,
-        })
+        })))
     }
 
     fn access_may_wait(&self) -> bool {
@@ -144,8 +152,17 @@ impl Plugin for RequestMirror {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        if x.service.is_none() || x.request.headers.contains("upgrade") {
-            return Ok(());
+        let mirrors = Arc::clone(&self.0);
+        PendingMirrors::add(x, Self::NAME, move |x| mirrors.start_copies(x));
+        Ok(())
+    }
+}
+
+impl RouteMirrors {
+    /// Copies a request that is about to be proxied, for each mirror that takes it.
+    fn start_copies(&self, x: &mut Exchange) {
+        if x.request.headers.contains("upgrade") {
+            return;
         }
 
         for (position, (mirror, copies)) in self.mirrors.iter().enumerate() {
@@ -161,11 +178,8 @@ impl Plugin for RequestMirror {
                 );
             }
         }
-        Ok(())
     }
-}
 
-impl RequestMirror {
     /// Sends a copy in the background, or says why not.
     fn start_copy(
         &self,
@@ -226,7 +240,7 @@ mod tests {
         let mut taken = [0; 3];
         for number in 0..8000 {
             x.request_id = [0, number].into();
-            for (position, (mirror, _)) in plugin.mirrors.iter().enumerate() {
+            for (position, (mirror, _)) in plugin.0.mirrors.iter().enumerate() {
                 taken[position] += usize::from(mirror.takes(&x, position));
             }
         }

@@ -80,6 +80,7 @@ use time::OffsetDateTime;
 use troop_http::{Headers, Need};
 use troop_kit::{cloud_functions, form, json_value};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 use troop_runtime::aws::credentials::{
     self, AssumedRole, AwsCredentials, AwsVariables, CredentialCache, CredentialSource,
@@ -209,6 +210,7 @@ impl Plugin for AwsLambda {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

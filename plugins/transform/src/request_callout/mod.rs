@@ -120,6 +120,7 @@ use troop_lua::LuaOwner;
 use troop_plugin::enterprise::{CLOUD_AUTHENTICATION, EnterpriseOptions};
 use troop_plugin::lint::Templates;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Services};
 
 use caching::CalloutCache;
@@ -147,6 +148,7 @@ impl Plugin for RequestCallout {
         )],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn start(services: &Arc<Services>) {

@@ -80,6 +80,7 @@ use troop_kit::transform::ChangeLists;
 use troop_lua::request_changes::{RequestChangeOptions, RequestChanges, templates_in};
 use troop_plugin::lint::Templates;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, AccessPreview, Env, Exchange, PhaseResult, Phases, Plugin};
 
 use config::Config;
@@ -93,6 +94,7 @@ impl Plugin for RequestTransformer {
     const PRIORITY: i32 = 801;
     const PHASES: Phases = Phases::ACCESS;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn templates(config: &Value) -> Templates<'_> {

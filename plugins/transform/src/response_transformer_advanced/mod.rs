@@ -102,6 +102,7 @@ use troop_lua::body_functions::BodyFunctions;
 use troop_model::PluginRow;
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::header_removal::HeaderRemoval;
@@ -120,6 +121,7 @@ impl Plugin for ResponseTransformerAdvanced {
     const PHASES: Phases = Phases::ACCESS
         .or(Phases::HEADER_FILTER)
         .or(Phases::BODY_FILTER);
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn lint(row: &PluginRow) -> Vec<Mistake> {

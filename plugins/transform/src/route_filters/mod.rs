@@ -53,6 +53,7 @@ mod url;
 use schema::{Check, Record, Violations};
 use serde::Deserialize;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 use headers::HeaderFilter;
@@ -93,6 +94,7 @@ impl Plugin for RouteFilters {
     const ACCESS_IS_PURE: bool = true;
     const SERVES_REQUESTS: bool = true;
     const SCOPES: Scopes = Scopes::ONLY_ROUTE;
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -73,6 +73,7 @@ use schema::{Check, Object, Record, Value, Violations};
 use serde::Deserialize;
 use troop_json_schema::offers::{Offer, Offers};
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 use crate::kit::openapi::specification::{Specification, StatusCode};
@@ -153,6 +154,7 @@ impl Plugin for Mocking {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -137,6 +137,7 @@ use troop_kit::{form, json_value};
 use troop_model::PluginRow;
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 use crate::kit::json_schema::{
@@ -238,6 +239,7 @@ impl Plugin for RequestValidator {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
     type Config = Config;
 
     fn lint(row: &PluginRow) -> Vec<Mistake> {

@@ -2,9 +2,7 @@
 
 use troop_catalog::{Catalog, Row};
 use troop_model::{PluginRow, Route};
-
-/// The plugin that makes a route an MCP server.
-const MCP_PLUGIN: &str = "ai-mcp-proxy";
+use troop_plugin::registry;
 
 /// All of these are counted with HTTP statuses, but only the clients of `HttpRequest` get them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +46,7 @@ impl TrafficUnit {
     }
 }
 
-/// Whether the route or its service has the plugin for MCP.
+/// Whether the route or its service has a plugin for MCP.
 fn serves_mcp(route: &Route, catalog: &Catalog) -> bool {
     let of_route = catalog.children("plugins", "route", route.id);
     let services = route.service.iter();
@@ -58,5 +56,5 @@ fn serves_mcp(route: &Route, catalog: &Catalog) -> bool {
         .chain(of_service)
         .filter_map(|row| row.typed::<PluginRow>())
         .filter(|plugin| plugin.route.is_none_or(|key| key.id == route.id))
-        .any(|plugin| plugin.enabled && plugin.name == MCP_PLUGIN)
+        .any(|plugin| plugin.enabled && registry::properties(&plugin.name).serves_mcp())
 }

@@ -1,0 +1,164 @@
+//! Facts that a plugin declares about itself, so that no other code has to know it by name.
+
+use schema::EntitySchema;
+use serde_json::Value;
+
+/// See [`Plugin::PROPERTIES`](crate::Plugin::PROPERTIES). Start with [`PluginProperties::new`], and
+/// add what is true of the plugin: `PluginProperties::new().copyable()`.
+///
+/// The fields are private, so that later versions can add properties without breaking any plugin.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PluginProperties {
+    is_copyable: bool,
+    pub(crate) credential: Option<ConsumerCredential>,
+    never_denies_groups: bool,
+    has_origin_patterns: bool,
+    models: Option<fn(&Value) -> Vec<&Value>>,
+    /// Only budgets for language models have this.
+    limits_cost: Option<fn(&Value) -> bool>,
+    serves_mcp: bool,
+    serves_metrics: bool,
+}
+
+/// An entity of a plugin that belongs to a consumer, such as an API key.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct ConsumerCredential {
+    pub entity: fn() -> &'static EntitySchema,
+    /// The fields that must be given if nobody sees the result, as with a Kubernetes Secret. The
+    /// gateway might otherwise generate a value that no client knows.
+    pub required_fields: &'static [&'static str],
+}
+
+/// These methods declare properties.
+impl PluginProperties {
+    /// The properties of a plugin that declares nothing.
+    pub const fn new() -> Self {
+        Self {
+            is_copyable: false,
+            credential: None,
+            never_denies_groups: false,
+            has_origin_patterns: false,
+            models: None,
+            limits_cost: None,
+            serves_mcp: false,
+            serves_metrics: false,
+        }
+    }
+
+    /// The plugin's requests can be copied in the middle of the access phase. A cache does that to
+    /// revalidate a response in the background, but only if all plugins of the request allow it.
+    ///
+    /// A copy has all changes to the request, but none of the values that were kept in a
+    /// [`RequestState`](crate::RequestState) or with [`Exchange::shared`](crate::Exchange::shared).
+    /// Plugins that have already run don't repeat their access phase, but they still filter and log
+    /// the response. The exceptions are those that identify clients or limit the number of their
+    /// requests, which don't see the copy at all.
+    pub const fn copyable(mut self) -> Self {
+        self.is_copyable = true;
+        self
+    }
+
+    /// Consumers have this entity as a credential. It must be one of
+    /// [`Plugin::ENTITIES`](crate::Plugin::ENTITIES). The ingress controller creates it from the
+    /// Secrets that have the plugin's name in the label `konghq.com/credential`.
+    pub const fn with_credential(
+        mut self,
+        entity: fn() -> &'static EntitySchema,
+        required_fields: &'static [&'static str],
+    ) -> Self {
+        self.credential = Some(ConsumerCredential {
+            entity,
+            required_fields,
+        });
+        self
+    }
+
+    /// The plugin has an option `deny` that lists something other than groups, such as addresses.
+    /// Without this, the ingress controller rejects the consumers whose groups it can't read.
+    pub const fn denying_no_groups(mut self) -> Self {
+        self.never_denies_groups = true;
+        self
+    }
+
+    /// `config.origins` lists origins, or regular expressions for them. Forms then offer to correct
+    /// the entries that no browser sends.
+    pub const fn with_origin_patterns(mut self) -> Self {
+        self.has_origin_patterns = true;
+        self
+    }
+
+    /// The plugin calls language models, and these calls count in budgets. `models` finds them in a
+    /// valid configuration. Each is a record with a `route_type` and a `model`, as in `ai-proxy`.
+    pub const fn calling_models(mut self, models: fn(&Value) -> Vec<&Value>) -> Self {
+        self.models = Some(models);
+        self
+    }
+
+    /// The plugin is a budget for the calls of language models. `limits_cost` says whether a valid
+    /// configuration limits their cost, for which the models need prices.
+    pub const fn limiting_models(mut self, limits_cost: fn(&Value) -> bool) -> Self {
+        self.limits_cost = Some(limits_cost);
+        self
+    }
+
+    /// The plugin makes its routes MCP servers, and its tags add their tools to MCP listeners.
+    pub const fn serving_mcp(mut self) -> Self {
+        self.serves_mcp = true;
+        self
+    }
+
+    /// A node serves `/metrics` if the setting `plugins` includes this plugin.
+    pub const fn serving_metrics(mut self) -> Self {
+        self.serves_metrics = true;
+        self
+    }
+}
+
+/// These methods read properties.
+impl PluginProperties {
+    /// See [`Self::copyable`].
+    pub fn is_copyable(&self) -> bool {
+        self.is_copyable
+    }
+
+    /// See [`Self::with_credential`].
+    pub fn credential(&self) -> Option<ConsumerCredential> {
+        self.credential
+    }
+
+    /// See [`Self::denying_no_groups`].
+    pub fn may_deny_groups(&self) -> bool {
+        !self.never_denies_groups
+    }
+
+    /// See [`Self::with_origin_patterns`].
+    pub fn has_origin_patterns(&self) -> bool {
+        self.has_origin_patterns
+    }
+
+    /// The language models that a valid configuration calls: see [`Self::calling_models`].
+    pub fn models<'a>(&self, config: &'a Value) -> Vec<&'a Value> {
+        self.models.map_or_else(Vec::new, |models| models(config))
+    }
+
+    /// See [`Self::limiting_models`].
+    pub fn limits_models(&self) -> bool {
+        self.limits_cost.is_some()
+    }
+
+    /// Whether a valid configuration limits what language models cost.
+    pub fn limits_cost(&self, config: &Value) -> bool {
+        self.limits_cost.is_some_and(|limits| limits(config))
+    }
+
+    /// See [`Self::serving_mcp`].
+    pub fn serves_mcp(&self) -> bool {
+        self.serves_mcp
+    }
+
+    /// See [`Self::serving_metrics`].
+    pub fn serves_metrics(&self) -> bool {
+        self.serves_metrics
+    }
+}
