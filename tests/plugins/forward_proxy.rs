@@ -138,6 +138,37 @@ fn a_proxy_opens_tunnels_for_tls() {
 }
 
 #[test]
+fn a_verified_tunnel_checks_the_names_in_the_tags_of_its_service() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let files = support::certificates::create(folder.path(), "orders.test");
+    let [authority, certificate, key] = files.map(|path| path.display().to_string());
+    let (upstream, proxy) = (Upstream::start("hello"), Upstream::serve(proxy));
+    let settings = [("ssl_cert", &*certificate), ("ssl_cert_key", &*key)];
+    let node = Node::with_route_to(&upstream, &settings);
+
+    // The gateway itself is the service with TLS.
+    let authority = std::fs::read_to_string(authority).expect("a certificate");
+    let authority = node
+        .admin
+        .add("/ca_certificates", json!({"cert": authority}));
+    let service = json!({"name": "tls", "url": format!("https://{}", node.tls), "retries": 0,
+        "ca_certificates": [authority["id"]]});
+    node.admin.add("/services", service);
+    node.admin
+        .add("/services/tls/routes", json!({"paths": ["/tls"]}));
+    let mut config = config(&proxy);
+    config["https_verify"] = true.into();
+    let plugin = json!({"name": "forward-proxy", "config": config});
+    node.admin.add("/services/tls/plugins", plugin);
+
+    for (name, status) in [("orders.test", 200), ("other.test", 502)] {
+        let tags = json!({"tags": [format!("troop:tls_san={name}")]});
+        node.admin.patch("/services/tls", tags).expect(200);
+        assert_eq!(node.proxy.get("/tls").status, status, "{name}");
+    }
+}
+
+#[test]
 fn upstreams_cannot_be_behind_a_proxy() {
     let (upstream, proxy) = (Upstream::start("hello"), Upstream::serve(proxy));
     let node = Node::with_route_to(&upstream, &[]);

@@ -30,6 +30,7 @@ pub struct UpstreamTls {
     id: u64,
     config: Arc<ClientConfig>,
     server_name: Option<ServerName<'static>>,
+    requires_names: bool,
 }
 
 impl PartialEq for UpstreamTls {
@@ -122,6 +123,11 @@ impl UpstreamTls {
         Self::named(options, UpstreamNames::default())
     }
 
+    /// Whether the certificate is verified, and must have a name from the service's tags.
+    pub fn requires_names(&self) -> bool {
+        self.requires_names
+    }
+
     fn named(options: UpstreamTlsOptions, names: UpstreamNames) -> Result<Self, rustls::Error> {
         let server_name = names.server_name.clone().map(ServerName::try_from);
         let server_name = server_name
@@ -129,7 +135,8 @@ impl UpstreamTls {
             .map_err(|_| rustls::Error::General("invalid server name in a tag".to_owned()))?;
 
         // Names in a certificate mean nothing unless an authority has signed it.
-        let must_verify = options.verify || names.has_alternatives();
+        let requires_names = names.has_alternatives();
+        let must_verify = options.verify || requires_names;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier: Arc<dyn ServerCertVerifier> = if must_verify {
             let mut roots = RootCertStore::empty();
@@ -188,6 +195,7 @@ impl UpstreamTls {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             config: Arc::new(config),
             server_name,
+            requires_names,
         })
     }
 
@@ -217,6 +225,7 @@ impl UpstreamTls {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             config,
             server_name: None,
+            requires_names: false,
         })
     }
 
@@ -247,6 +256,7 @@ impl UpstreamTls {
             Arc::new(UpstreamTls {
                 id: 0,
                 server_name: None,
+                requires_names: false,
                 config: Arc::new(config),
             })
         });
