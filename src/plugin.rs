@@ -7,8 +7,9 @@
 pub use troop_plugin::{
     ALL_PROTOCOLS, AccessPreview, AccessTerms, AccessTermsOf, AdmissionCheck, ClientTermsOf,
     ConfigView, ConsumerAdmission, Descriptor, EmptyConfig, Env, Exchange, GENERATED,
-    HTTP_PROTOCOLS, Instance, LOG_RECORDS, PhaseResult, Phases, Plugin, PluginEndpoints, PluginProperties, Purpose,
-    Reply, RequestState, RouteClient, Scopes, SecretError, Services, now, unix_now,
+    HTTP_PROTOCOLS, Instance, LOG_RECORDS, PhaseResult, Phases, Plugin, PluginEndpoints,
+    PluginProperties, Purpose, Reply, RequestState, RouteClient, Scopes, SecretError, Services,
+    now, unix_now,
 };
 
 /// Endpoints that plugins add to the Admin API.
@@ -126,7 +127,9 @@ pub mod registry {
 
 /// The gateway's own responses.
 pub mod reply {
-    pub use troop_plugin::reply::{Reply, ReplyBody, ServiceResponse, default_message};
+    pub use troop_plugin::reply::{
+        FailureKind, Reply, ReplyBody, ServiceResponse, default_message,
+    };
 }
 
 /// What a plugin's configuration does, in a few words for lists.

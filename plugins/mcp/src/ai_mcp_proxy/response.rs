@@ -100,7 +100,7 @@ pub fn is_replica_gone(x: &Exchange) -> bool {
 /// Why the proxy got no response from the server. Clients read this, so it names no address.
 fn connection_failure(x: &Exchange) -> Option<&'static str> {
     x.error.as_ref().filter(|error| error.plugin.is_none())?;
-    match FailureKind::in_text(x.attempts.last()?.error.as_deref()?)? {
+    match x.failure()? {
         FailureKind::Connect | FailureKind::ConnectTimeout => Some("Can't connect to the server"),
         FailureKind::Tls => Some("The TLS handshake with the server has failed"),
         FailureKind::Closed => Some("The server has closed the connection without a response"),
