@@ -69,7 +69,8 @@ pub struct MeshConfig {
     /// The name that the operator has given the cluster. Nodes with another one are rejected, even
     /// if their certificates are valid.
     pub name: Option<String>,
-    /// With `0.0.0.0` or `[::]`, the node listens on all address families that the host has.
+    /// With `0.0.0.0` or `[::]`, the node listens on all address families that the host has. With
+    /// `[::ffff:0.0.0.0]`, it listens on all IPv4 addresses alone.
     pub listen: SocketAddr,
     /// The address for other nodes, as host:port. They resolve names for each connection.
     pub advertise: String,

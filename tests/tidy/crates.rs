@@ -177,7 +177,10 @@ fn dependencies_of_independent_crates(files: &Files) -> Vec<String> {
     let mut problems = Vec::new();
     for manifest in manifests(files, &["cluster/", "tests/support/"]) {
         for used in manifest.uses.iter().chain(&manifest.tests_use) {
-            problems.push(format!("{}: must not depend on {used}", manifest.path));
+            // `base` only has general algorithms, and knows nothing about the gateway.
+            if (manifest.name, *used) != ("cluster", "base") {
+                problems.push(format!("{}: must not depend on {used}", manifest.path));
+            }
         }
     }
     problems
