@@ -66,9 +66,9 @@ fn delayed_changes_take_effect_together() {
     let mut engine = started();
     // the peer replaced a plugin while the connection was interrupted
     let deleted = engine.handle(push_at("old", false, 10_000, None), now(10_250));
-    assert_eq!(commits(&mut engine, deleted, now(10_250)), []);
+    assert!(commits(&mut engine, deleted, now(10_250)).is_empty());
     let created = engine.handle(push_at("new", true, 10_005, Some(10_000)), now(10_260));
-    assert_eq!(commits(&mut engine, created, now(10_260)), []);
+    assert!(commits(&mut engine, created, now(10_260)).is_empty());
     let gathered = engine.handle(Event::Tick, now(10_300));
     assert_eq!(commits(&mut engine, gathered, now(10_300)), [2]);
 }
