@@ -91,9 +91,9 @@ def upgrade(release: Release, before: int, after: int, values: str = "", reuse: 
     release.check_cluster()
 
 
-def upgrade_previous(release: Release) -> None:
-    with released_chart("PREVIOUS_CHART") as chart:
-        release.install(3, chart=chart, image=variable("PREVIOUS_IMAGE"))
+def upgrade_and_roll_back(release: Release, chart_variable: str, image_variable: str) -> None:
+    with released_chart(chart_variable) as chart:
+        release.install(3, chart=chart, image=variable(image_variable))
 
     with release.unchanged_secret(), release.no_failed_requests():
         release.deploy("--reset-then-reuse-values")
@@ -255,7 +255,10 @@ SCENARIOS: dict[str, Callable[[Release], None]] = {
     "upgrade": partial(upgrade, before=2, after=3),
     "upgrade-three": partial(upgrade, before=4, after=3, values="replicaCount=3"),
     "upgrade-reuse": partial(upgrade, before=2, after=2, reuse=True),
-    "upgrade-previous": upgrade_previous,
+    "upgrade-previous": partial(
+        upgrade_and_roll_back, chart_variable="PREVIOUS_CHART", image_variable="PREVIOUS_IMAGE"
+    ),
+    "upgrade-latest": partial(upgrade_and_roll_back, chart_variable="LATEST_CHART", image_variable="LATEST_IMAGE"),
     "gitops-apply": partial(gitops.install, sync=gitops.apply),
     "gitops-hooks": partial(gitops.install, sync=gitops.sync_with_hooks),
     "gitops-upgrade": gitops.upgrade,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
-use crate::interface::{EXHAUSTIVE, Interface, Member, PublicItem, TYPE_KINDS, words};
+use crate::interface::{DROP, EXHAUSTIVE, Interface, Member, PublicItem, TYPE_KINDS, words};
 
 /// A change that can keep a program from compiling.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +25,8 @@ pub enum BreakKind {
     /// What was one type is now two.
     Split,
     NoLongerExhaustive,
+    /// A type whose fields or variants are public has begun to implement `Drop`.
+    DropAdded,
     Removed {
         label: String,
         before: String,
@@ -48,6 +50,7 @@ impl fmt::Display for Break {
             BreakKind::OtherKind => write!(f, "is another kind of item"),
             BreakKind::Split => write!(f, "is now two different types"),
             BreakKind::NoLongerExhaustive => write!(f, "is no longer exhaustive"),
+            BreakKind::DropAdded => write!(f, "{DROP} is new"),
             BreakKind::Removed { label, .. } => write!(f, "{label} is gone"),
             BreakKind::Changed { label, .. } => write!(f, "{label} has changed"),
             BreakKind::Added { label } => write!(f, "{label} is new"),
@@ -71,6 +74,11 @@ impl Break {
             BreakKind::NoLongerExhaustive => {
                 "A private field or #[non_exhaustive] breaks literals \
                 and patterns. Put new state into a new type."
+                    .to_owned()
+            }
+            BreakKind::DropAdded => {
+                "Programs can't move fields out of a type that implements Drop. Implement it for \
+                a new type instead."
                     .to_owned()
             }
             BreakKind::Removed { label, before } => format!(
@@ -117,6 +125,7 @@ pub fn breaks(released: &Interface, current: &Interface) -> Vec<Break> {
     while let Some((before, now)) = comparison.waiting.pop() {
         comparison.find_lost_members(before, now);
         comparison.find_growth(before, now);
+        comparison.find_new_drop(before, now);
     }
     comparison.breaks.into_iter().collect()
 }
@@ -187,11 +196,11 @@ impl<'a> Comparison<'a> {
     }
 
     fn find_lost_members(&mut self, before: &PublicItem, now: &PublicItem) {
-        // A required member of a trait may get a default.
+        // A required member of a trait may get a default, and a type may stop implementing `Drop`.
         for member in before
             .members
             .iter()
-            .filter(|member| !member.label.starts_with("required "))
+            .filter(|member| !member.label.starts_with("required ") && member.label != DROP)
         {
             let namesakes =
                 Vec::from_iter(now.members.iter().filter(|new| new.label == member.label));
@@ -229,6 +238,17 @@ impl<'a> Comparison<'a> {
             }
         }
         Some(pairs)
+    }
+
+    fn find_new_drop(&mut self, before: &PublicItem, now: &PublicItem) {
+        let can_be_taken_apart = before
+            .members
+            .iter()
+            .any(|member| matches!(member.label.split_once(' '), Some(("field" | "variant", _))));
+
+        if can_be_taken_apart && now.has(DROP) && !before.has(DROP) {
+            self.report(&before.name, BreakKind::DropAdded);
+        }
     }
 
     fn find_growth(&mut self, before: &PublicItem, now: &PublicItem) {

@@ -20,6 +20,10 @@ use anyhow::{Context, Error};
 /// the variants in a `match`, or the methods in an implementation of a trait.
 pub const EXHAUSTIVE: &str = "exhaustive";
 
+/// The label of an implementation of `Drop`. Programs can't call it, but it keeps them from moving
+/// fields out of a value.
+pub const DROP: &str = "impl Drop";
+
 /// The kinds of items that signatures can refer to.
 pub const TYPE_KINDS: [&str; 4] = ["enum", "struct", "trait", "type"];
 
@@ -33,7 +37,7 @@ pub struct Interface {
 pub struct PublicItem {
     /// What signatures call the item: its shortest public path, or else where it is declared.
     pub name: String,
-    /// The keyword that declares it. It is `use` for an item of another project.
+    /// The keyword that declares it, or `derive`. It is `use` for an item of another project.
     pub kind: String,
     /// A type has no paths if programs only get it from other items, such as a function's result.
     pub paths: Vec<String>,

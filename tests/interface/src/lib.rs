@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`source`] | reads the crates of a workspace |
+//! | [`attributes`] | reads `cfg` and other attributes that change an item |
 //! | [`macros`] | expands the `macro_rules!` that declare items |
 //! | [`names`] | resolves paths, through imports and re-exports |
 //! | [`signatures`] | writes types and signatures in one normal form |
@@ -14,6 +15,7 @@
 //! | [`interface`] | the result, and its format as text |
 //! | [`compare`] | finds the breaks between two interfaces |
 
+mod attributes;
 mod compare;
 mod interface;
 mod macros;
@@ -25,7 +27,7 @@ mod source;
 
 pub use compare::{Break, BreakKind, breaks, new_exhaustive_types};
 pub use interface::Interface;
-pub use recorder::record;
+pub use recorder::{record, unreleased_compat_paths};
 pub use source::Workspace;
 
 /// The crates that programs with their own plugins depend on.

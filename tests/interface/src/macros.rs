@@ -174,10 +174,15 @@ fn expect_token(expected: &TokenTree, input: ParseStream) -> syn::Result<()> {
 
 fn read_fragment(fragment: &str, input: ParseStream) -> syn::Result<TokenStream> {
     Ok(match fragment {
+        "block" => input.parse::<syn::Block>()?.into_token_stream(),
         "expr" => input.parse::<syn::Expr>()?.into_token_stream(),
         "ident" => input.parse::<Ident>()?.into_token_stream(),
+        "item" => input.parse::<syn::Item>()?.into_token_stream(),
+        "lifetime" => input.parse::<syn::Lifetime>()?.into_token_stream(),
         "literal" => input.parse::<syn::Lit>()?.into_token_stream(),
         "meta" => input.parse::<syn::Meta>()?.into_token_stream(),
+        "pat" => syn::Pat::parse_multi_with_leading_vert(input)?.into_token_stream(),
+        "pat_param" => syn::Pat::parse_single(input)?.into_token_stream(),
         "path" | "ty" => input.parse::<syn::Type>()?.into_token_stream(),
         "tt" => input.parse::<TokenTree>()?.into_token_stream(),
         "vis" => input.parse::<syn::Visibility>()?.into_token_stream(),

@@ -2,6 +2,9 @@
 //!
 //! What may change in one direction is a member of its own, and no part of a signature: a function
 //! may become `const`, and a required method of a trait may get a default.
+//!
+//! A member that only some builds have counts as absent. It still keeps programs from listing all
+//! members, unless only tests have it.
 
 use syn::punctuated::Punctuated;
 use syn::{
@@ -9,10 +12,11 @@ use syn::{
     MetaNameValue, Signature, Token, TraitItem,
 };
 
-use crate::interface::{EXHAUSTIVE, Member};
+use crate::attributes::{async_prefix, derive_macro, is_conditional, is_for_tests};
+use crate::interface::{DROP, EXHAUSTIVE, Member};
 use crate::names::{Namespace, Target};
 use crate::signatures::Scope;
-use crate::source::{is_for_tests, is_public, last_name};
+use crate::source::{is_public, last_name};
 
 /// The members that an `impl` block adds.
 pub struct ImplBlock {
@@ -39,7 +43,7 @@ pub fn of_item(scope: &Scope, item: &Item, name: &str) -> Vec<Member> {
     let mut members = match item {
         Item::Const(item) => return vec![Member::new("type", constant(&scope, &item.ty))],
         Item::Static(item) => return vec![Member::new("type", constant(&scope, &item.ty))],
-        Item::Fn(item) => return of_function("signature", &item.sig, scope.signature(&item.sig)),
+        Item::Fn(item) => return of_function_or_macro(&scope, item),
         Item::Enum(item) => of_enum(&scope.with_self(&own_type), item),
         Item::Struct(item) => of_struct(&scope.with_self(&own_type), item),
         Item::Trait(item) => of_trait(&scope, item),
@@ -59,6 +63,18 @@ fn constant(scope: &Scope, declared: &syn::Type) -> String {
     written.replace("&'static ", "&").replace("&'static", "&")
 }
 
+fn of_function_or_macro(scope: &Scope, item: &syn::ItemFn) -> Vec<Member> {
+    let Some(derive) = derive_macro(&item.attrs) else {
+        return of_function("signature", &item.sig, scope.signature(&item.sig));
+    };
+
+    derive
+        .helpers
+        .iter()
+        .map(|helper| Member::new(format!("attribute {helper}"), ""))
+        .collect()
+}
+
 fn of_function(label: &str, signature: &Signature, shape: String) -> Vec<Member> {
     let mut members = vec![Member::new(label, shape)];
     if signature.constness.is_some() {
@@ -75,7 +91,7 @@ fn of_struct(scope: &Scope, item: &ItemStruct) -> Vec<Member> {
         if is_for_tests(&field.attrs) {
             continue;
         }
-        if is_public(&field.vis) {
+        if is_public(&field.vis) && !is_conditional(&field.attrs) {
             let label = format!("field {}", field_name(position, field));
             members.push(Member::new(label, scope.write(&field.ty)));
         } else {
@@ -93,33 +109,48 @@ fn of_struct(scope: &Scope, item: &ItemStruct) -> Vec<Member> {
 
 fn of_enum(scope: &Scope, item: &ItemEnum) -> Vec<Member> {
     let mut members = derived_traits(scope, &item.attrs);
-    if !has_attribute(&item.attrs, "non_exhaustive") {
-        members.push(Member::new(EXHAUSTIVE, ""));
+    let mut is_exhaustive = !has_attribute(&item.attrs, "non_exhaustive");
+
+    for variant in &item.variants {
+        if !is_conditional(&variant.attrs) {
+            members.extend(of_variant(scope, variant));
+            members.extend(derived_conversion(scope, &variant.fields));
+        } else if !is_for_tests(&variant.attrs) {
+            is_exhaustive = false;
+        }
     }
 
-    for variant in item
-        .variants
-        .iter()
-        .filter(|variant| !is_for_tests(&variant.attrs))
-    {
-        let mut fields = Vec::new();
-        for (position, field) in variant.fields.iter().enumerate() {
-            fields.push(format!(
-                "{}: {}",
-                field_name(position, field),
-                scope.write(&field.ty)
-            ));
-        }
-        fields.sort();
-        if has_attribute(&variant.attrs, "non_exhaustive") {
-            fields.push("..".to_owned());
-        }
+    if is_exhaustive {
+        members.push(Member::new(EXHAUSTIVE, ""));
+    }
+    members
+}
 
-        members.push(Member::new(
-            format!("variant {}", variant.ident),
-            fields.join(", "),
-        ));
-        members.extend(derived_conversion(scope, &variant.fields));
+fn of_variant(scope: &Scope, variant: &syn::Variant) -> Vec<Member> {
+    let label = format!("variant {}", variant.ident);
+    let mut is_exhaustive = !has_attribute(&variant.attrs, "non_exhaustive");
+
+    let mut fields = Vec::new();
+    for (position, field) in variant.fields.iter().enumerate() {
+        if !is_conditional(&field.attrs) {
+            fields.push((field_name(position, field), scope.write(&field.ty)));
+        } else if !is_for_tests(&field.attrs) {
+            is_exhaustive = false;
+        }
+    }
+    fields.sort();
+
+    if is_exhaustive {
+        let fields = fields
+            .iter()
+            .map(|(name, shape)| format!("{name}: {shape}"));
+        return vec![Member::new(label, Vec::from_iter(fields).join(", "))];
+    }
+
+    // This variant can gain fields, so each of them is a member of its own.
+    let mut members = vec![Member::new(&label, "..")];
+    for (name, shape) in fields {
+        members.push(Member::new(format!("value {name} of {label}"), shape));
     }
     members
 }
@@ -136,20 +167,24 @@ fn of_trait(scope: &Scope, item: &ItemTrait) -> Vec<Member> {
         Member::new(EXHAUSTIVE, ""),
         Member::new("supertraits", scope.write(&item.supertraits)),
     ];
+    let prefix = async_prefix(&item.attrs);
 
     for member in &item.items {
-        let (label, shape, has_default) = match member {
-            TraitItem::Const(item) if !is_for_tests(&item.attrs) => (
+        let (attributes, label, shape, has_default) = match member {
+            TraitItem::Const(item) => (
+                &item.attrs,
                 format!("const {}", item.ident),
                 constant(scope, &item.ty),
                 item.default.is_some(),
             ),
-            TraitItem::Fn(item) if !is_for_tests(&item.attrs) => (
+            TraitItem::Fn(item) => (
+                &item.attrs,
                 format!("fn {}", item.sig.ident),
-                scope.signature(&item.sig),
+                item.sig.asyncness.map_or("", |_| prefix).to_owned() + &scope.signature(&item.sig),
                 item.default.is_some(),
             ),
             TraitItem::Type(item) => (
+                &item.attrs,
                 format!("type {}", item.ident),
                 scope.write(&item.bounds),
                 false,
@@ -157,10 +192,12 @@ fn of_trait(scope: &Scope, item: &ItemTrait) -> Vec<Member> {
             _ => continue,
         };
 
-        if !has_default {
+        if !has_default && !is_for_tests(attributes) {
             members.push(Member::new(format!("required {label}"), ""));
         }
-        members.push(Member::new(label, shape));
+        if !is_conditional(attributes) {
+            members.push(Member::new(label, shape));
+        }
     }
     members
 }
@@ -194,20 +231,26 @@ pub fn of_impl(scope: &Scope, block: &ItemImpl) -> ImplBlock {
     }
     associated_types.sort();
 
-    // Programs can't call `Drop::drop`, so they don't depend on it.
     let shape = format!("{implemented}{condition}{}", associated_types.concat());
     let member = Member::new(format!("impl {}", last_name(path)), shape);
+
+    // `Drop` restricts programs, so it counts even if only some builds have it.
+    let counts = member.label == DROP || !is_conditional(&block.attrs);
     ImplBlock {
         header: format!("{own_type} {implemented}"),
-        members: Vec::from_iter((implemented != "Drop").then_some(member)),
+        members: Vec::from_iter(counts.then_some(member)),
     }
 }
 
 fn of_inherent_impl(scope: &Scope, block: &ItemImpl, condition: &str) -> Vec<Member> {
+    if is_conditional(&block.attrs) {
+        return Vec::new();
+    }
+
     let mut members = Vec::new();
     for member in &block.items {
         match member {
-            ImplItem::Fn(item) if is_public(&item.vis) && !is_for_tests(&item.attrs) => {
+            ImplItem::Fn(item) if is_public(&item.vis) && !is_conditional(&item.attrs) => {
                 let shape = scope.signature(&item.sig) + condition;
                 members.extend(of_function(
                     &format!("fn {}", item.sig.ident),
@@ -215,7 +258,7 @@ fn of_inherent_impl(scope: &Scope, block: &ItemImpl, condition: &str) -> Vec<Mem
                     shape,
                 ));
             }
-            ImplItem::Const(item) if is_public(&item.vis) && !is_for_tests(&item.attrs) => {
+            ImplItem::Const(item) if is_public(&item.vis) && !is_conditional(&item.attrs) => {
                 let shape = constant(scope, &item.ty) + condition;
                 members.push(Member::new(format!("const {}", item.ident), shape));
             }

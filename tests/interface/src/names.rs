@@ -12,10 +12,11 @@ pub enum Namespace {
 }
 
 impl Namespace {
-    /// The namespace of what this keyword declares.
+    /// The namespace of what this keyword declares. Derive macros count as values, which keeps them
+    /// apart from the traits and types of the same name.
     pub fn of(kind: &str) -> Self {
         match kind {
-            "const" | "fn" | "static" => Self::Values,
+            "const" | "derive" | "fn" | "static" => Self::Values,
             _ => Self::Types,
         }
     }
@@ -68,7 +69,7 @@ impl Workspace {
         exports
     }
 
-    /// Lists the `pub use` of `troop` by which new items of other crates would become public:
+    /// Lists the exports of `troop` by which new items of other crates would become public:
     /// globs, and whole modules or crates.
     pub fn wholesale_exports(&self) -> Vec<String> {
         let is_in_troop =
@@ -79,11 +80,11 @@ impl Workspace {
             let module = &self.modules[id];
             for import in module.imports.iter().filter(|import| import.is_public) {
                 let binding = self.follow(id, &import.path, Namespace::Types, &mut Pending::new());
-                let is_whole_module = matches!(
-                    binding,
-                    Some(Binding { target: Target::Module(exported), is_public: true })
-                        if !is_in_troop(exported)
-                );
+                let is_whole_module = binding.is_some_and(|binding| match binding.target {
+                    Target::Module(exported) => binding.is_public && !is_in_troop(exported),
+                    Target::Foreign(path) => !path.contains("::"),
+                    Target::Definition(_) => false,
+                });
                 if is_whole_module || import.name.is_none() {
                     found.push(format!(
                         "{} exports all of {}",

@@ -54,6 +54,28 @@ pub fn record(workspace: &Workspace, crates: &[&str]) -> Result<Interface> {
     Ok(Interface { items })
 }
 
+/// Lists the paths in `src/compat/` that none of the releases had. The modules in that folder
+/// mirror the public ones, so `compat::kit::aws` stands for `troop::kit::aws`.
+pub fn unreleased_compat_paths(
+    workspace: &Workspace,
+    releases: &[Interface],
+) -> Result<BTreeSet<String>> {
+    let compat = workspace
+        .modules
+        .iter()
+        .position(|module| module.path == "troop::compat")
+        .context("the crate troop has no module compat")?;
+    let mut paths = Paths::new();
+    collect_paths(workspace, "troop", &[compat], &mut paths);
+
+    let mut unreleased: BTreeSet<String> = paths.into_values().flatten().collect();
+    let released_items = releases.iter().flat_map(|release| &release.items);
+    for path in released_items.flat_map(|item| &item.paths) {
+        unreleased.remove(path);
+    }
+    Ok(unreleased)
+}
+
 /// Adds the paths below `prefix`, which leads through the modules in `ancestors`.
 fn collect_paths(workspace: &Workspace, prefix: &str, ancestors: &[ModuleId], paths: &mut Paths) {
     for (name, target) in workspace.exports(ancestors[ancestors.len() - 1]) {

@@ -1,16 +1,17 @@
 //! Reads the modules, items and imports of all library crates in a workspace.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
-use syn::{Attribute, Item, ItemImpl, ItemMacro, ItemMod, Meta, UseTree, Visibility};
+use syn::{Item, ItemImpl, ItemMacro, ItemMod, UseTree, Visibility};
 
+use crate::attributes::{derive_macro, is_conditional, is_for_tests};
 use crate::macros;
 use crate::names::{Binding, Namespace, Target};
 
-/// Macros of other projects that declare nothing public, unless their input contains `pub`.
+/// Macros of other projects that declare nothing public, unless their input has a plain `pub`.
 const FOREIGN_MACROS: &[&str] = &["collect", "scoped_thread_local", "submit", "thread_local"];
 
 /// An index into [`Workspace::modules`].
@@ -18,7 +19,7 @@ pub type ModuleId = usize;
 /// An index into [`Workspace::definitions`].
 pub type DefinitionId = usize;
 
-/// The declarations in one version of the source, without those that only tests compile.
+/// The declarations in one version of the source, without those that only some builds have.
 #[derive(Default)]
 pub struct Workspace {
     pub(crate) crates: BTreeMap<String, ModuleId>,
@@ -46,30 +47,34 @@ pub struct Import {
     pub is_public: bool,
 }
 
-/// A type, trait, function, constant or static.
+/// A type, trait, function, constant, static or derive macro.
 pub struct Definition {
     pub module: ModuleId,
-    /// The keyword that declares it.
+    /// The keyword that declares it, or `derive`.
     pub kind: &'static str,
     pub name: String,
     pub item: Item,
 }
 
 impl Workspace {
-    /// Reads the crate `troop` in this folder, and the crates whose paths its manifest has.
+    /// Reads the crate `troop` in this folder, the crates whose paths its manifest has, and the
+    /// crates with their derive macros.
     pub fn read(folder: &Path) -> Result<Self> {
         let manifest = read_text(&folder.join("Cargo.toml"))?;
-        let mut crates = BTreeMap::from([("troop".to_owned(), ".")]);
-        crates.extend(manifest.lines().filter_map(local_dependency));
+        let mut crates = BTreeMap::from([("troop".to_owned(), folder.to_owned())]);
+        for (name, path) in manifest.lines().filter_map(local_dependency) {
+            if !path.starts_with("tests/") {
+                crates.extend(macro_crates(&folder.join(path))?);
+                crates.insert(name, folder.join(path));
+            }
+        }
 
         let mut workspace = Self::default();
         for (name, path) in crates {
-            if !path.starts_with("tests/") {
-                let sources = folder.join(path).join("src");
-                let root = workspace.add_module(name.clone(), None);
-                workspace.crates.insert(name, root);
-                workspace.add_items(root, &sources, read_items(&sources.join("lib.rs"))?)?;
-            }
+            let sources = path.join("src");
+            let root = workspace.add_module(name.clone(), None);
+            workspace.crates.insert(name, root);
+            workspace.add_items(root, &sources, read_items(&sources.join("lib.rs"))?)?;
         }
         Ok(workspace)
     }
@@ -90,17 +95,25 @@ impl Workspace {
     fn add_items(&mut self, module: ModuleId, folder: &Path, items: Vec<Item>) -> Result<()> {
         for item in items {
             match item {
-                Item::Mod(item) if !is_for_tests(&item.attrs) => {
+                Item::Mod(item) if !is_conditional(&item.attrs) => {
                     self.add_submodule(module, folder, item)?;
                 }
-                Item::Macro(item) if !is_for_tests(&item.attrs) => {
+                Item::Macro(item) if !is_conditional(&item.attrs) => {
                     let expanded = self.expand(item);
                     let items = expanded.with_context(|| self.modules[module].path.clone())?;
                     self.add_items(module, folder, items)?;
                 }
-                Item::Use(item) if !is_for_tests(&item.attrs) => {
+                Item::Use(item) if !is_conditional(&item.attrs) => {
                     let imports = &mut self.modules[module].imports;
                     flatten(&item.tree, Vec::new(), is_public(&item.vis), imports);
+                }
+                Item::ExternCrate(item) if is_public(&item.vis) && !is_conditional(&item.attrs) => {
+                    let name = item.rename.as_ref().map_or(&item.ident, |(_, name)| name);
+                    self.modules[module].imports.push(Import {
+                        path: vec![item.ident.to_string()],
+                        name: Some(name.to_string()),
+                        is_public: true,
+                    });
                 }
                 Item::Impl(item) if !is_for_tests(&item.attrs) => self.impls.push((module, item)),
                 item => self.add_definition(module, item),
@@ -141,11 +154,14 @@ impl Workspace {
             Item::Type(item) => ("type", &item.attrs, &item.vis, &item.ident),
             _ => return,
         };
-        if is_for_tests(attributes) {
+        if is_conditional(attributes) {
             return;
         }
 
-        let name = name.to_string();
+        let (kind, name) = match derive_macro(attributes) {
+            Some(derive) => ("derive", derive.name),
+            None => (kind, name.to_string()),
+        };
         let binding = Binding {
             target: Target::Definition(self.definitions.len()),
             is_public: is_public(visibility),
@@ -174,14 +190,35 @@ impl Workspace {
             return items.with_context(|| format!("cannot expand `{name}!`"));
         }
 
-        let has_pub = tokens.into_iter().any(|token| is_word(&token, "pub"));
         ensure!(
-            FOREIGN_MACROS.contains(&name.as_str()) && !has_pub,
+            FOREIGN_MACROS.contains(&name.as_str()) && !has_plain_pub(tokens),
             "cannot see what `{name}!` declares. Write public items without it. If it declares \
              none, add it to FOREIGN_MACROS in tests/interface/src/source.rs."
         );
         Ok(Vec::new())
     }
+}
+
+/// Whether there is a `pub` without a restriction such as `(crate)`.
+fn has_plain_pub(tokens: TokenStream) -> bool {
+    let tokens = Vec::from_iter(tokens);
+    tokens
+        .windows(2)
+        .any(|pair| is_word(&pair[0], "pub") && !matches!(pair[1], TokenTree::Group(_)))
+}
+
+/// Lists the names and folders of a crate's local dependencies that have procedural macros.
+fn macro_crates(folder: &Path) -> Result<Vec<(String, PathBuf)>> {
+    let manifest = read_text(&folder.join("Cargo.toml"))?;
+
+    let mut found = Vec::new();
+    for (name, path) in manifest.lines().filter_map(local_dependency) {
+        let dependency = folder.join(path);
+        if read_text(&dependency.join("Cargo.toml"))?.contains("proc-macro = true") {
+            found.push((name, dependency));
+        }
+    }
+    Ok(found)
 }
 
 /// Reads the crate's name and folder from a line such as `troop-kit = { path = "crates/kit" }`.
@@ -208,7 +245,11 @@ fn read_items(file: &Path) -> Result<Vec<Item>> {
 }
 
 fn parse_items(tokens: TokenStream) -> Result<Vec<Item>> {
-    Ok(syn::parse2::<syn::File>(without_bodies(tokens))?.items)
+    let file = syn::parse2::<syn::File>(without_bodies(tokens))?;
+    if is_conditional(&file.attrs) {
+        return Ok(Vec::new());
+    }
+    Ok(file.items)
 }
 
 /// Empties the bodies of functions and methods, as parsing them would take most of the time.
@@ -272,13 +313,6 @@ fn flatten(tree: &UseTree, mut path: Vec<String>, is_public: bool, imports: &mut
 
 pub fn is_public(visibility: &Visibility) -> bool {
     matches!(visibility, Visibility::Public(_))
-}
-
-pub fn is_for_tests(attributes: &[Attribute]) -> bool {
-    attributes.iter().any(|attribute| match &attribute.meta {
-        Meta::List(list) => list.path.is_ident("cfg") && list.tokens.to_string() == "test",
-        _ => false,
-    })
 }
 
 pub fn last_name(path: &syn::Path) -> String {

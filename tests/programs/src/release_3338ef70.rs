@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use schema::{Record, Violations};
+use schema::types::{ForeignKey, Id, Tags};
+use schema::{Check, Entity, EntityType, Record, RecordType, Violations};
 use serde::Deserialize;
 use troop::http::Method;
 use troop::kit::auth::{
@@ -13,15 +14,87 @@ use troop::kit::auth::{
 use troop::kit::cache::caching::{CacheHeaders, CachePolicy};
 use troop::kit::cache::{Cache, CacheStorage, ResponseCaching};
 use troop::kit::media_type::MediaType;
-use troop::model::Consumer;
+use troop::model::{Consumer, Route, Service};
 use troop::plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 use troop::services::counters::{Moment, Period, Salt, TakeResult};
+use troop::settings::Settings;
+use troop::snapshot::Snapshot;
 
 pub fn add_plugins() {
     troop::plugins::add::<Badge>();
     troop::plugins::add::<Limit>();
     troop::plugins::add::<Remember>();
     troop::plugins::add::<Sign>();
+
+    // Building a schema runs the code that its attributes stand for.
+    let _ = BadgeCredential::entity();
+    let _ = ReaderConfig::record();
+}
+
+// Plugins keep these types in their state, or pass them to other threads.
+const _: [fn(); 10] = [
+    is_send_and_sync::<Consumer>,
+    is_send_and_sync::<Env>,
+    is_send_and_sync::<ResponseCaching>,
+    is_send_and_sync::<Route>,
+    is_send_and_sync::<Salt>,
+    is_send_and_sync::<Service>,
+    is_send_and_sync::<Services>,
+    is_send_and_sync::<Settings>,
+    is_send_and_sync::<Snapshot>,
+    is_send_and_sync::<Violations>,
+];
+
+fn is_send_and_sync<T: Send + Sync>() {}
+
+/// A credential, with the common attributes of entities.
+#[derive(Clone, Debug, Deserialize, Entity)]
+#[entity(
+    name = "badge_credentials",
+    endpoint_key = "key",
+    cache_key = &["key"],
+    admin_name = "badges",
+    nested_name = "badge",
+    ttl,
+)]
+#[entity(noun = "badge")]
+#[record(important(&["key"]))]
+struct BadgeCredential {
+    #[field(auto)]
+    id: Id,
+    #[field(auto, timestamp)]
+    created_at: i64,
+    #[field(parent("consumers"), cascade)]
+    consumer: ForeignKey,
+    #[field(optional, auto, unique, sensitive)]
+    key: String,
+    tags: Option<Tags>,
+}
+
+/// A configuration, with the common attributes of records.
+#[derive(Clone, Debug, Deserialize, Record)]
+#[record(check(Check::mutually_required(&["username", "password"])))]
+#[record(important(&["username"]))]
+#[allow(dead_code, reason = "only the schema is used")]
+struct ReaderConfig {
+    /// The user of the badge reader.
+    #[field(len_min(1))]
+    username: Option<String>,
+    /// The password of that user.
+    #[field(referenceable, encrypted)]
+    password: Option<String>,
+    /// How long to wait, in milliseconds.
+    #[field(default = 5000, between(0, 2147483646))]
+    timeout: u32,
+    /// How attempts are counted.
+    #[field(default = "sliding", one_of(&["fixed", "sliding"]))]
+    window_type: String,
+    /// The methods that need no badge.
+    #[field(optional, default = [], elements(|method| method.one_of(&["GET", "HEAD"])))]
+    open_methods: Vec<String>,
+    /// Whether to remove the badge from requests.
+    #[field(default = false)]
+    hide_credentials: bool,
 }
 
 /// Authenticates the consumer whose `custom_id` is in a header.

@@ -1,17 +1,26 @@
 //! Which changes count as breaks, shown with small workspaces.
 
-use troop_interface::{Interface, Workspace, breaks, new_exhaustive_types, record};
+use troop_interface::{
+    Interface, Workspace, breaks, new_exhaustive_types, record, unreleased_compat_paths,
+};
 
 /// Reads a workspace with the crates `troop` and `inner`.
 fn workspace(troop: &str, inner: &str) -> anyhow::Result<Workspace> {
+    read_files(&[
+        ("Cargo.toml", r#"inner = { path = "inner" }"#),
+        ("src/lib.rs", troop),
+        ("inner/Cargo.toml", ""),
+        ("inner/src/lib.rs", inner),
+    ])
+}
+
+/// Reads a workspace that consists of these paths and texts.
+fn read_files(files: &[(&str, &str)]) -> anyhow::Result<Workspace> {
     let folder = tempfile::tempdir()?;
-    std::fs::write(
-        folder.path().join("Cargo.toml"),
-        r#"inner = { path = "inner" }"#,
-    )?;
-    for (sources, code) in [("src", troop), ("inner/src", inner)] {
-        std::fs::create_dir_all(folder.path().join(sources))?;
-        std::fs::write(folder.path().join(sources).join("lib.rs"), code)?;
+    for (path, text) in files {
+        let file = folder.path().join(path);
+        std::fs::create_dir_all(file.parent().expect("a folder"))?;
+        std::fs::write(file, text)?;
     }
     Workspace::read(folder.path())
 }
@@ -249,4 +258,186 @@ fn new_types_that_cannot_grow_are_found() {
     );
 
     assert_eq!(new_exhaustive_types(&before, &after), ["troop::Fixed"]);
+}
+
+#[test]
+fn a_type_that_programs_can_take_apart_cannot_begin_to_implement_drop() {
+    let add_drop = ("/**/", "impl Drop for T {}");
+    let added = &["troop::T: impl Drop is new"];
+
+    check("pub enum T { A(String) } /**/", add_drop, added);
+    check("pub struct T(pub String, u8); /**/", add_drop, added);
+    check(
+        "pub struct T(pub String); #[cfg(debug_assertions)] /**/ fn f() {}",
+        add_drop,
+        added,
+    );
+    check("pub struct T(String); /**/", add_drop, &[]);
+    check(
+        "pub struct T(pub String); impl Drop for T {}",
+        ("impl Drop for T {}", ""),
+        &[],
+    );
+}
+
+#[test]
+fn what_only_some_builds_have_counts_as_absent() {
+    for (code, expected) in [
+        ("/**/ pub struct T;", "the path is gone"),
+        ("/**/ pub mod T {}", "the path is gone"),
+        ("/**/ pub use other::T;", "the path is gone"),
+        ("pub struct T { /**/ pub a: u8, b: u8 }", "field a is gone"),
+        (
+            "#[non_exhaustive] pub enum T { /**/ A }",
+            "variant A is gone",
+        ),
+        ("pub enum T { A(/**/ u8) }", "variant A has changed"),
+        ("pub trait T { /**/ type A; }", "type A is gone"),
+        ("pub struct T; /**/ impl Eq for T {}", "impl Eq is gone"),
+        (
+            "pub struct T; /**/ impl T { pub fn f() {} }",
+            "fn f is gone",
+        ),
+        (
+            "pub struct T; impl T { /**/ pub fn f() {} }",
+            "fn f is gone",
+        ),
+    ] {
+        let expected = format!("troop::T: {expected}");
+        for condition in [r#"feature = "x""#, "debug_assertions", "not(unix)"] {
+            check(
+                code,
+                ("/**/", &format!("#[cfg({condition})]")),
+                &[&expected],
+            );
+        }
+        for condition in [r#"target_os="linux""#, "unix"] {
+            check(code, ("/**/", &format!("#[cfg({condition})]")), &[]);
+        }
+    }
+
+    check(
+        "pub struct T;",
+        ("pub", "#![cfg(windows)] pub"),
+        &["troop::T: the path is gone"],
+    );
+}
+
+#[test]
+fn an_exhaustive_item_cannot_grow_in_only_some_builds() {
+    for (code, member, expected) in [
+        ("pub struct T {}", "pub a: u8", "is no longer exhaustive"),
+        ("pub enum T {}", "A", "is no longer exhaustive"),
+        ("pub trait T {}", "fn f();", "required fn f is new"),
+    ] {
+        let grown = |condition| format!("#[cfg({condition})] {member} }}");
+
+        check(
+            code,
+            ("}", &grown("debug_assertions")),
+            &[&format!("troop::T: {expected}")],
+        );
+        check(code, ("}", &grown("test")), &[]);
+    }
+}
+
+#[test]
+fn async_trait_is_part_of_the_signatures_of_async_methods() {
+    let code = "#[async_trait] pub trait T { async fn a(&self); fn b(&self); }";
+    let changed = &["troop::T: fn a has changed"];
+
+    check(code, ("]", "(?Send)]"), changed);
+    check(code, ("#[async_trait]", ""), changed);
+    check(code, ("#[", "#[async_trait::"), &[]);
+}
+
+#[test]
+fn a_derive_macro_keeps_its_helper_attributes() {
+    let with_helpers = |helpers: &str| {
+        let code = format!("#[proc_macro_derive(D, attributes({helpers}))] pub fn derive() {{}}");
+        let workspace = read_files(&[
+            ("Cargo.toml", r#"inner = { path = "inner" }"#),
+            ("src/lib.rs", "pub use inner::D;"),
+            ("inner/Cargo.toml", r#"macros = { path = "../macros" }"#),
+            ("inner/src/lib.rs", "pub use macros::D;"),
+            ("macros/Cargo.toml", "proc-macro = true"),
+            ("macros/src/lib.rs", &code),
+        ]);
+        record(&workspace.expect("a workspace"), &["troop"]).expect("an interface")
+    };
+    let (one, two) = (with_helpers("a"), with_helpers("a, b"));
+
+    let found = Vec::from_iter(breaks(&two, &one).iter().map(ToString::to_string));
+    assert_eq!(found, ["troop::D: attribute b is gone"]);
+    assert_eq!(breaks(&one, &two), []);
+}
+
+#[test]
+fn a_variant_that_is_not_exhaustive_can_gain_fields() {
+    let code = "pub enum E { #[non_exhaustive] A { a: u8 } }";
+
+    check(code, ("u8", "u8, b: u8"), &[]);
+    check(
+        code,
+        ("u8", "u16"),
+        &["troop::E: value a of variant A has changed"],
+    );
+    check(
+        "pub enum E { A }",
+        ("A", "#[non_exhaustive] A"),
+        &["troop::E: variant A has changed"],
+    );
+}
+
+#[test]
+fn a_public_extern_crate_exports_the_whole_crate() {
+    let troop = "pub extern crate inner; pub extern crate tokio as runtime; extern crate alloc;";
+
+    assert_eq!(
+        workspace(troop, "")
+            .expect("a workspace")
+            .wholesale_exports(),
+        ["inner", "tokio"].map(|path| format!("troop exports all of {path}"))
+    );
+}
+
+#[test]
+fn names_in_compat_that_no_release_had_are_found() -> anyhow::Result<()> {
+    let inner = "pub struct First; pub struct Second; pub struct New;";
+    let releases = [
+        interface("pub mod a { pub use inner::First; }", inner),
+        interface("pub mod a { pub use inner::Second; }", inner),
+    ];
+    let troop = "mod compat { pub mod a { pub use inner::{First, New, Second}; } }
+        pub use compat::a; pub fn documented() {}";
+
+    let found = unreleased_compat_paths(&workspace(troop, inner)?, &releases)?;
+    assert_eq!(Vec::from_iter(found), ["troop::a::New"]);
+    Ok(())
+}
+
+#[test]
+fn a_known_macro_of_another_project_can_only_declare_private_items() {
+    let code = "thread_local! { pub(crate) static A: u8 = 0; }";
+    assert_eq!(interface(code, ""), interface("", ""));
+
+    let error = workspace(&code.replace("(crate)", ""), "").err();
+    assert!(format!("{error:?}").contains("cannot see what `thread_local!` declares"));
+}
+
+#[test]
+fn macros_can_take_blocks_items_patterns_and_lifetimes() {
+    let code = "
+        macro_rules! declare {
+            ($item:item $life:lifetime, $name:pat_param, $case:pat, $body:block) => {
+                $item
+                pub fn f($name: &$life str) { if let $case = 1 $body }
+            };
+        }
+        declare!(pub struct S; 'static, _, 1 | 2, { run(); });";
+
+    assert_eq!(
+        interface(code, ""),
+        interface("pub struct S; pub fn f(_: &'static str) {}", "")
+    );
 }

@@ -5,7 +5,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use troop_interface::{Interface, PUBLIC_CRATES, Workspace, breaks, new_exhaustive_types, record};
+use troop_interface::{
+    Interface, PUBLIC_CRATES, Workspace, breaks, new_exhaustive_types, record,
+    unreleased_compat_paths,
+};
 
 /// The releases, from the first to the latest.
 const RELEASES: &[&str] = &["008ec616", "741415d9", "3338ef70"];
@@ -66,7 +69,7 @@ fn unexpected_breaks(current: &Interface) -> Vec<String> {
     problems
 }
 
-/// This one test checks three rules, because reading the source takes seconds.
+/// This one test checks four rules, because reading the source takes seconds.
 #[test]
 fn the_interface_keeps_what_was_released_and_only_grows_on_purpose() -> anyhow::Result<()> {
     let workspace = Workspace::read(&root())?;
@@ -79,8 +82,15 @@ fn the_interface_keeps_what_was_released_and_only_grows_on_purpose() -> anyhow::
         ));
     }
 
-    let latest = recorded(RELEASES[RELEASES.len() - 1]);
-    for name in new_exhaustive_types(&latest, &current) {
+    let releases = Vec::from_iter(RELEASES.iter().copied().map(recorded));
+    for path in unreleased_compat_paths(&workspace, &releases)? {
+        problems.push(format!(
+            "{path} is in src/compat/, but in no release\n    Import it from its crate instead."
+        ));
+    }
+
+    let latest = &releases[releases.len() - 1];
+    for name in new_exhaustive_types(latest, &current) {
         problems.push(format!(
             "{name} is new, and could never grow\n    Give it a private field or #[non_exhaustive]."
         ));
