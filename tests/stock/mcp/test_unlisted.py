@@ -108,6 +108,9 @@ def test_a_listener_can_keep_to_lists_and_templates(route: NewRoute, scripted: S
 
     with pytest.raises(CallFailed, match="Resource not found"):
         client.send("read_resource", uri=LINK)
+    wire = WireClient(listener.url).initialize()
+    for uri in ("users://2/../secret", "users://2/secret", "users://2%2Fsecret"):
+        assert "error" in answer(wire.send("resources/read", uri=uri))
     assert scripted.calls("resources/read") == []
     for uri in ("report://1", "users://2"):
         assert client.send("read_resource", uri=uri)["contents"][0]["uri"] == uri

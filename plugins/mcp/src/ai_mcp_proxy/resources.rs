@@ -14,6 +14,31 @@ use crate::kit::uri::{folded, other_authorities, spellings, without_query};
 /// The ACLs that a caller must pass, all of them.
 pub type Acls<'a> = SmallVec<[&'a AccessList; 2]>;
 
+/// Whether a URI comes from a template that a server lists, however the server reads the URI.
+pub fn is_within_template(template: &str, uri: &str) -> bool {
+    let template = without_query(template);
+    match (folded(template), spellings(uri)) {
+        (Some(folded), Some(spellings)) => certainly_matches(template, &folded, uri, &spellings),
+        _ => false,
+    }
+}
+
+/// Whether all spellings of a URI come from a template, which is also given in its folded form.
+fn certainly_matches(template: &str, folded: &str, uri: &str, spellings: &[String; 3]) -> bool {
+    // A plain variable stands for one segment (RFC 6570, section 3.2.2).
+    let spans_segments = ["{+", "{/", "*}"]
+        .iter()
+        .any(|mark| template.contains(mark));
+    let depth = |text: &str| text.matches('/').count();
+
+    let [whole, without_queries @ ..] = spellings;
+    template_match(template, without_query(uri)).is_some()
+        && (spans_segments || depth(whole) == depth(folded))
+        && without_queries
+            .iter()
+            .all(|spelling| template_match(folded, spelling).is_some())
+}
+
 pub struct ResourceRule {
     /// A URI or a template, as it is configured.
     pub uri: String,
@@ -56,22 +81,6 @@ impl ResourceRule {
             || template_match(&self.folded, &format!("{spelling}/")).is_some()
     }
 
-    /// Whether the URI is one of the rule's, however a server reads it.
-    fn certainly_matches(&self, uri: &str, spellings: &[String; 3]) -> bool {
-        // A plain variable stands for one segment (RFC 6570, section 3.2.2).
-        let spans_segments = ["{+", "{/", "*}"]
-            .iter()
-            .any(|mark| self.uri.contains(mark));
-        let depth = |text: &str| text.matches('/').count();
-
-        let [whole, without_queries @ ..] = spellings;
-        template_match(&self.uri, without_query(uri)).is_some()
-            && (spans_segments || depth(whole) == depth(&self.folded))
-            && without_queries
-                .iter()
-                .all(|spelling| template_match(&self.folded, spelling).is_some())
-    }
-
     /// Whether the rule is about a listed resource, or about some that a listed template has.
     pub fn overlaps(&self, listed: &str) -> bool {
         let Some([_, listed, _]) = spellings(listed) else {
@@ -107,7 +116,9 @@ pub fn acls<'a>(rules: &'a [ResourceRule], default: Option<&'a AccessList>, uri:
             .any(|spelling| rule.restricts(spelling))
         {
             found.push(&rule.acl);
-            if rule.acl.allow.is_some() && rule.certainly_matches(uri, &spellings) {
+            if rule.acl.allow.is_some()
+                && certainly_matches(&rule.uri, &rule.folded, uri, &spellings)
+            {
                 default = None;
             }
         }

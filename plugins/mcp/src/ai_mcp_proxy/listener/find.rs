@@ -6,6 +6,7 @@ use super::cache::ServerList;
 use super::client::Visit;
 use super::lists::Freshness;
 use super::sources::Source;
+use crate::ai_mcp_proxy::resources::is_within_template;
 use crate::kit::error::{RpcError, RpcResult};
 use crate::kit::list::{ListKind, Primitive, template_match};
 
@@ -108,12 +109,12 @@ impl<'a> Visit<'a> {
             }
 
             let fixed = match &list {
-                Ok(list) => closest_match(list.entries.keys(), uri),
+                Ok(list) => self.closest_match(list.entries.keys(), uri),
                 Err(error) if is_closed_to_caller(error) => None,
                 Err(_) => source
                     .watch
                     .names(ListKind::Templates)
-                    .and_then(|known| closest_match(known.iter(), uri)),
+                    .and_then(|known| self.closest_match(known.iter(), uri)),
             };
             if fixed > most_fixed {
                 (closest, most_fixed) = (Some((source, list)), fixed);
@@ -130,6 +131,20 @@ impl<'a> Visit<'a> {
             Some((source, Err(error))) => Err(MissingList::of_owner(source, error)),
             None => missing.map_or(Ok(None), Err),
         }
+    }
+
+    /// How many bytes of a URI the closest of these templates fixes.
+    fn closest_match<'t>(
+        &self,
+        templates: impl Iterator<Item = &'t String>,
+        uri: &str,
+    ) -> Option<usize> {
+        // A loose match is enough to choose a server, but not to decide what may be read.
+        let is_strict = self.policy.config.server.read_unlisted_resources == Some(false);
+        templates
+            .filter(|template| !is_strict || is_within_template(template, uri))
+            .filter_map(|template| template_match(template, uri))
+            .max()
     }
 
     /// Whether a late server is only asked for a name if no other source has it.
@@ -204,11 +219,4 @@ pub fn keeps_name(source: &Source, kind: ListKind, own: &str, failure: &RpcError
 /// Whether a plugin of the source's route rejects the caller, for whom it then has no names.
 fn is_closed_to_caller(failure: &RpcError) -> bool {
     matches!(failure.status, 401 | 403)
-}
-
-/// How many bytes of a URI the closest of these templates fixes.
-fn closest_match<'t>(templates: impl Iterator<Item = &'t String>, uri: &str) -> Option<usize> {
-    templates
-        .filter_map(|template| template_match(template, uri))
-        .max()
 }
