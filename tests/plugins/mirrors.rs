@@ -162,3 +162,28 @@ fn a_mirror_does_not_get_the_headers_that_are_hidden_from_a_model() {
     assert_eq!(upstream.requests()[0].header("X-Private"), None);
     assert_eq!(gateway.only_copy("POST").header("X-Private"), None);
 }
+
+#[test]
+fn a_request_for_a_service_that_a_tag_has_closed_is_not_mirrored() {
+    let gateway = MirroringNode::start(&Upstream::start("main"));
+    let Node { admin, proxy, .. } = &gateway.node;
+    let misspelt = json!({"protocol": "https", "tags": ["troop:tls-san=orders.test"]});
+    admin.patch("/services/s", misspelt).expect(200);
+    assert_eq!(proxy.delete("/").status, 503);
+
+    let corrected = json!({"protocol": "http", "tags": []});
+    admin.patch("/services/s", corrected).expect(200);
+    assert_eq!(proxy.get("/").status, 200);
+    gateway.only_copy("GET");
+}
+
+#[test]
+fn a_request_whose_upgrade_is_ignored_is_mirrored() {
+    let gateway = MirroringNode::start(&Upstream::start("main"));
+    let headers = [("Connection", "Upgrade"), ("Upgrade", "h2c")];
+    assert_eq!(
+        gateway.node.proxy.send("GET", "/", &headers, "").status,
+        200
+    );
+    gateway.only_copy("GET");
+}

@@ -173,6 +173,11 @@ impl ServiceEntry {
         }
     }
 
+    /// Whether it gets no traffic, because of a mistake in a tag for TLS.
+    pub fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
     /// The TLS options, if the scheme requires TLS.
     #[inline]
     pub fn tls_for(&self, scheme: &str) -> Option<Arc<UpstreamTls>> {

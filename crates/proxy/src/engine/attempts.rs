@@ -53,8 +53,9 @@ impl ProxyEngine {
             requested = clock::now();
         }
 
-        // Buffering was the last step that could reject the request.
-        if x.hooks.is_some() {
+        // Buffering was the last step that could reject the request, unless the service is closed.
+        // A connection that switches its protocol can't be copied.
+        if x.hooks.is_some() && upgrade.is_none() && !service.is_closed() {
             mirror::start_pending(x);
         }
 

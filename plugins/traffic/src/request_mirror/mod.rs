@@ -161,10 +161,6 @@ impl Plugin for RequestMirror {
 impl RouteMirrors {
     /// Copies a request that is about to be proxied, for each mirror that takes it.
     fn start_copies(&self, x: &mut Exchange) {
-        if x.request.headers.contains("upgrade") {
-            return;
-        }
-
         for (position, (mirror, copies)) in self.mirrors.iter().enumerate() {
             if mirror.takes(x, position)
                 && let Err(reason) = self.start_copy(x, mirror, copies)
