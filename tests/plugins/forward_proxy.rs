@@ -143,7 +143,11 @@ fn a_verified_tunnel_checks_the_names_in_the_tags_of_its_service() {
     let files = support::certificates::create(folder.path(), "orders.test");
     let [authority, certificate, key] = files.map(|path| path.display().to_string());
     let (upstream, proxy) = (Upstream::start("hello"), Upstream::serve(proxy));
-    let settings = [("ssl_cert", &*certificate), ("ssl_cert_key", &*key)];
+    let settings = [
+        ("ssl_cert", &*certificate),
+        ("ssl_cert_key", &*key),
+        ("lua_ssl_trusted_certificate", &*authority),
+    ];
     let node = Node::with_route_to(&upstream, &settings);
 
     // The gateway itself is the service with TLS.
@@ -161,10 +165,15 @@ fn a_verified_tunnel_checks_the_names_in_the_tags_of_its_service() {
     let plugin = json!({"name": "forward-proxy", "config": config});
     node.admin.add("/services/tls/plugins", plugin);
 
-    for (name, status) in [("orders.test", 200), ("other.test", 502)] {
-        let tags = json!({"tags": [format!("troop:tls_san={name}")]});
+    for (tag, status) in [
+        ("troop:tls_san=orders.test", 200),
+        ("troop:tls_san=other.test", 502),
+        ("troop:tls_name=orders.test", 200),
+        ("troop:tls_name=other.test", 502),
+    ] {
+        let tags = json!({"tags": [tag]});
         node.admin.patch("/services/tls", tags).expect(200);
-        assert_eq!(node.proxy.get("/tls").status, status, "{name}");
+        assert_eq!(node.proxy.get("/tls").status, status, "{tag}");
     }
 }
 

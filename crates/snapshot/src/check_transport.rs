@@ -79,7 +79,7 @@ pub(super) fn build(
             let client = upstream.client_certificate.map(|parent| parent.id);
             let service = with_certificates(&services);
             let mut options = tls_options(service, client, catalog, certificates, defaults);
-            let names = common_names(&upstream, &services);
+            let names = accepted_names(&services);
             if !options.verify && !names.has_alternatives() {
                 // then requests accept chains of any length and authority
                 options.trusts_system = true;
@@ -144,19 +144,14 @@ fn checked_upstreams(catalog: &Catalog) -> Vec<(Arc<Upstream>, Vec<Arc<Service>>
     by_name.into_values().collect()
 }
 
-/// The names in the tags of the services with TLS, if all have the same. Otherwise, a target that
-/// one service rejects may still be right for another, so checks use none of the names.
-fn common_names(upstream: &Upstream, services: &[Arc<Service>]) -> UpstreamNames {
-    let with_tls = services.iter().filter(|service| service.uses_tls());
-    let mut names = with_tls.map(|service| UpstreamNames::of(service));
-    let first = names.next().unwrap_or_default();
-    if names.all(|other| other == first) {
-        return first;
-    }
+/// The names that any of the services accepts, as a target that one rejects may be right for
+/// another. The oldest decides which name is sent, so that a new service can't fail the checks.
+fn accepted_names(services: &[Arc<Service>]) -> UpstreamNames {
+    let mut with_tls = Vec::from_iter(services.iter().filter(|service| service.uses_tls()));
+    with_tls.sort_by_key(|service| (service.created_at, service.id));
 
-    tracing::debug!(upstream = %upstream.id, "health checks use no tags for TLS, as the services \
-        of the upstream have different ones");
-    UpstreamNames::default()
+    let names = with_tls.iter().map(|service| UpstreamNames::of(service));
+    names.reduce(UpstreamNames::or).unwrap_or_default()
 }
 
 /// A service that uses TLS: if possible one with its own certificates, and the same on all nodes.

@@ -26,6 +26,8 @@ pub struct UpstreamNames {
     pub(crate) server_name: Option<String>,
     dns_names: BTreeSet<String>,
     uris: BTreeSet<Vec<u8>>,
+    /// Whether the server name is accepted beside the alternative names.
+    accepts_server_name: bool,
 }
 
 impl UpstreamNames {
@@ -36,12 +38,24 @@ impl UpstreamNames {
             server_name: TLS_NAME.values(tags).last().map(str::to_owned),
             dns_names: TLS_SAN.values(tags).map(str::to_ascii_lowercase).collect(),
             uris: uris.map(|uri| percent::decode(uri).into()).collect(),
+            accepts_server_name: false,
         }
+    }
+
+    /// Also accepts the certificates that `other` does. The name that is sent stays the same.
+    pub(crate) fn or(mut self, other: Self) -> Self {
+        self.accepts_server_name = !self.has_alternatives() || !other.has_alternatives();
+        if !other.has_alternatives() {
+            self.dns_names.extend(other.server_name);
+        }
+        self.dns_names.extend(other.dns_names);
+        self.uris.extend(other.uris);
+        self
     }
 
     /// Whether subject alternative names identify the server, instead of the server name.
     pub(crate) fn has_alternatives(&self) -> bool {
-        !self.dns_names.is_empty() || !self.uris.is_empty()
+        !self.accepts_server_name && self.dns_names.len() + self.uris.len() > 0
     }
 
     /// Fails unless a certificate is that of this server. Doesn't check who has signed it.
@@ -51,8 +65,12 @@ impl UpstreamNames {
         server_name: &ServerName<'_>,
     ) -> Result<(), rustls::Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
-        if !self.has_alternatives() {
-            return verify_server_name(&parsed, server_name);
+        let by_server_name = match self.has_alternatives() {
+            true => Err(CertificateError::NotValidForName.into()),
+            false => verify_server_name(&parsed, server_name),
+        };
+        if by_server_name.is_ok() {
+            return Ok(());
         }
 
         // This knows the rules for wildcards in certificates (RFC 9525, section 6.3).
@@ -63,7 +81,7 @@ impl UpstreamNames {
         if self.dns_names.iter().any(is_valid_for) || self.accepts_a_name_in(certificate) {
             return Ok(());
         }
-        Err(CertificateError::NotValidForName.into())
+        by_server_name
     }
 
     /// Whether a certificate has one of the URIs, or a DNS name that one of our wildcards covers.

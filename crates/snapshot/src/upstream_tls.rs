@@ -30,6 +30,7 @@ pub struct UpstreamTls {
     id: u64,
     config: Arc<ClientConfig>,
     server_name: Option<ServerName<'static>>,
+    /// Whether tags decide which certificates are accepted, so that no plugin may replace that.
     requires_names: bool,
 }
 
@@ -123,9 +124,23 @@ impl UpstreamTls {
         Self::named(options, UpstreamNames::default())
     }
 
-    /// Whether the certificate is verified, and must have a name from the service's tags.
-    pub fn requires_names(&self) -> bool {
-        self.requires_names
+    /// The options for a plugin that demands verification with the authorities of `verifying`. The
+    /// names in the service's tags still apply.
+    pub fn verified_by(self: Arc<Self>, verifying: &Arc<Self>) -> Arc<Self> {
+        if self.requires_names {
+            return self;
+        }
+        if self.server_name.is_none() {
+            return Arc::clone(verifying);
+        }
+
+        Arc::new(Self {
+            // IDs are counted up from 1, so only this pair of options has such a high one.
+            id: (verifying.id + 1) << 32 | self.id,
+            config: Arc::clone(&verifying.config),
+            server_name: self.server_name.clone(),
+            requires_names: false,
+        })
     }
 
     fn named(options: UpstreamTlsOptions, names: UpstreamNames) -> Result<Self, rustls::Error> {
@@ -256,7 +271,7 @@ impl UpstreamTls {
             Arc::new(UpstreamTls {
                 id: 0,
                 server_name: None,
-                requires_names: false,
+                requires_names: true,
                 config: Arc::new(config),
             })
         });

@@ -156,6 +156,10 @@ def test_a_mistake_in_a_tag_for_tls_closes_only_what_it_was_meant_for(lab: Lab) 
     for entity, tag, expected in [
         ("/services/orders", MISSPELT, [503, 503]),
         ("/services/orders", "troop:tls_san:orders.test", [503, 503]),
+        ("/services/orders", "troop-tls_san=orders.test", [503, 503]),
+        ("/services/orders", "troop::tls_san=orders.test", [503, 503]),
+        ("/services/orders", "troop:sans=orders.test", [503, 503]),
+        ("/services/orders", "troop-tls-migration", [200, 200]),
         ("/upstreams/pool", SAN, [503, 503]),
         (target, SAN, [503, 503]),
         ("/routes/one", SAN, [503, 200]),
@@ -181,12 +185,16 @@ def test_a_mistake_closes_nothing_if_a_valid_tag_takes_its_place(lab: Lab) -> No
         assert gateway.request("GET", "/one").status == 200, tags
 
 
-@pytest.mark.parametrize("tags", [[SAN], ["troop:tls_name=orders.test"], [SAN, "troop:http2"]])
-def test_health_checks_obey_the_tags_for_tls(lab: Lab, tags: list[str]) -> None:
+@pytest.mark.parametrize(
+    "services",
+    [[[SAN]], [["troop:tls_name=orders.test"]], [[SAN, "troop:http2"]], [[SAN], [], [MISSPELT]], [[SAN], ["troop:tls_san=b.test"]]],
+)
+def test_health_checks_obey_the_tags_for_tls(lab: Lab, services: list[list[str]]) -> None:
     gateway = lab.gateway()
     (real, certificate), (impostor, other) = tls_server(lab, "orders.test"), tls_server(lab, "impostor.test")
     trusted = [gateway.admin("POST", "/ca_certificates", {"cert": each})["id"] for each in (certificate, other)]
-    gateway.admin("POST", "/services", {"url": "https://pool", "tags": tags, "ca_certificates": trusted})
+    for tags in services:
+        gateway.admin("POST", "/services", {"url": "https://pool", "tags": tags, "ca_certificates": trusted})
 
     active = {"type": "https", "healthy": {"interval": 0.2, "successes": 1}, "unhealthy": {"interval": 0.2, "tcp_failures": 1}}
     gateway.admin("POST", "/upstreams", {"name": "pool", "healthchecks": {"active": active}})

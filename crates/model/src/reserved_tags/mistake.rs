@@ -9,7 +9,7 @@ use super::{ALL, FOR_TLS, ReservedTag, SPLIT, TagValue, WEIGHT, weight_in_thousa
 use crate::service::TLS_PROTOCOLS;
 
 /// Only the first is correct. Tags that start with one of the others are reported.
-const PREFIXES: [&str; 3] = ["troop:", "Troop:", "TROOP:"];
+const PREFIXES: [&str; 3] = ["troop", "Troop", "TROOP"];
 
 /// A tag that doesn't do what its author meant.
 #[derive(Debug)]
@@ -80,8 +80,16 @@ pub fn mistakes(entity: &str, fields: &Value) -> Vec<TagMistake> {
 fn name_and_value(tag: &str) -> Option<(&str, &str)> {
     let mut prefixes = PREFIXES.iter();
     let rest = prefixes.find_map(|prefix| tag.trim().strip_prefix(prefix))?;
+    let has_colon = rest.starts_with(':');
+    let rest = rest.trim_start_matches([':', '-', '_', '.', ';', ' ']);
     let (name, value) = rest.split_once(['=', ':']).unwrap_or((rest, ""));
-    Some((name.trim(), value.trim()))
+
+    // Without the colon, only a declared name with a value shows that the tag was meant for Troop.
+    let is_declared = || {
+        ALL.map(ReservedTag::name)
+            .contains(&&*name.replace('-', "_"))
+    };
+    (has_colon || (!value.is_empty() && is_declared())).then_some((name.trim(), value.trim()))
 }
 
 fn resembled_by(name: &str) -> Option<&'static ReservedTag> {
@@ -108,7 +116,7 @@ impl TagMistake {
                 let (name, _) = name_and_value(&self.tag).unwrap_or_default();
                 let name = name.to_ascii_lowercase();
                 let mut words = name.split(|c: char| !c.is_ascii_alphabetic());
-                words.any(|word| matches!(word, "tls" | "ssl" | "san" | "sni"))
+                words.any(|word| matches!(word, "tls" | "ssl" | "san" | "sans" | "sni"))
             }
             MistakeKind::Malformed(_) | MistakeKind::Repeated | MistakeKind::Lacks(_) => false,
         }

@@ -247,10 +247,9 @@ impl ProxyEngine {
     fn tls(&self, x: &Exchange, service: &ServiceEntry) -> Option<Arc<UpstreamTls>> {
         let tls = service.tls_for(&x.upstream.scheme)?;
         let must_verify = x.upstream.proxy().is_some_and(|proxy| proxy.verify)
-            && service.service.tls_verify != Some(true)
-            && !tls.requires_names();
+            && service.service.tls_verify != Some(true);
         Some(if must_verify {
-            Arc::clone(&self.options.verified_tls)
+            tls.verified_by(&self.options.verified_tls)
         } else {
             tls
         })
