@@ -154,6 +154,19 @@ fn one_command_starts_a_first_cluster_without_a_missing_seed() {
 }
 
 #[test]
+fn a_first_node_does_not_wait_for_its_own_address_behind_nat() {
+    let [listen, public] = free_ports().map(|address| address.to_string());
+    let node = Node::start(&[
+        ("cluster", "on"),
+        ("cluster_secret", SECRET),
+        ("cluster_listen", &listen),
+        ("cluster_advertise", &public),
+        ("cluster_seeds", &public),
+    ]);
+    wait_for("the node is ready", || ready(&node));
+}
+
+#[test]
 fn a_killed_majority_is_forgotten() {
     let mut group = Group::start(4, &[("cluster_forget_after", "5s")]);
     (0..3).for_each(|_| group.kill(0));

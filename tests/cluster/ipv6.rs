@@ -50,16 +50,17 @@ fn nodes_can_listen_and_find_each_other_on_ipv4_alone() {
             shell("ip address add fd00::5/64 dev lo nodad && ip address add 10.0.0.5/24 dev lo");
         assert!(prepared.success, "{}", prepared.stderr);
 
-        // The first seed would make a node advertise its IPv6 address.
-        let cluster = [(8005, 8002), (8006, 8003)].map(|(port, console)| {
+        // The IPv6 seed would make the second node advertise its IPv6 address.
+        let settings = [
+            (8005, 8002, "10.0.0.5:8005, 10.0.0.5:8006"),
+            (8006, 8003, "[fd00::5]:8005, 10.0.0.5:8005"),
+        ];
+        let cluster = settings.map(|(port, console, seeds)| {
             Node::start(&[
                 ("cluster", "on"),
                 ("cluster_secret", SECRET),
                 ("cluster_listen", &format!("0.0.0.0:{port} ipv4only")),
-                (
-                    "cluster_seeds",
-                    "[fd00::5]:8005, 10.0.0.5:8005, 10.0.0.5:8006",
-                ),
+                ("cluster_seeds", seeds),
                 ("admin_gui_listen", &format!("0.0.0.0:{console}")),
             ])
         });

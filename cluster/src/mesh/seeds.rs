@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::inbound::source_of;
 use super::peers::learn_contacted;
-use super::{DialError, DialPurpose, HANDSHAKE, MeshEvent, MeshState, lock};
+use super::{DialError, DialPurpose, HANDSHAKE, MeshConfig, MeshEvent, MeshState, lock};
 use crate::contact::{SeedFailure, SeedSurvey, Vacancy};
 use crate::id::NodeId;
 
@@ -95,6 +95,7 @@ async fn contact_seeds(
     }
     let mut all_resolved = true;
     let mut addresses = BTreeSet::new();
+    let mut seeds = Vec::new();
     let mut probes = JoinSet::new();
     while let Some(lookup) = lookups.join_next().await {
         let (resolved, seed) = lookup.ok()?;
@@ -103,12 +104,13 @@ async fn contact_seeds(
             Vec::new()
         });
         all_resolved &= !resolved.is_empty();
-        for address in resolved {
+        for &address in &resolved {
             if addresses.insert(address) && !known.contains_key(&address) {
                 let shared = Arc::clone(shared);
                 probes.spawn(async move { (probe(&shared, address).await, address) });
             }
         }
+        seeds.push((seed, resolved));
     }
     let mut failed = BTreeMap::new();
     while let Some(probed) = probes.join_next().await {
@@ -121,12 +123,40 @@ async fn contact_seeds(
         }
     }
 
+    for (seed, resolved) in &seeds {
+        failed.retain(|address, _| {
+            let is_excused = (resolved.len() == 1 && is_own(&shared.config, seed, *address))
+                || responds_in_other_family(resolved, known, *address);
+            !(resolved.contains(address) && is_excused)
+        });
+    }
+
     let found = addresses.iter().filter_map(|address| known.get(address));
     Some(SeedSurvey {
         found: found.copied().collect(),
         failed,
         all_resolved,
     })
+}
+
+/// Whether a seed's address stands for this node, which isn't missing even if it can't reach itself
+/// there. That happens behind NAT, and where the host's own name resolves to a loopback address.
+fn is_own(config: &MeshConfig, seed: &str, address: SocketAddr) -> bool {
+    let is_alias = address.ip().is_loopback() && !config.listen.ip().is_loopback();
+    config.advertise == seed || (is_alias && address.port() == config.listen.port())
+}
+
+/// Whether all addresses that a name has in the other family respond. A name often has an IPv4 and
+/// an IPv6 address for a node that only listens on one of them.
+fn responds_in_other_family(
+    resolved: &[SocketAddr],
+    known: &HashMap<SocketAddr, NodeId>,
+    failed: SocketAddr,
+) -> bool {
+    let (same, other): (Vec<SocketAddr>, Vec<SocketAddr>) = resolved
+        .iter()
+        .partition(|address| address.is_ipv4() == failed.is_ipv4());
+    other.len() >= same.len() && other.iter().all(|address| known.contains_key(address))
 }
 
 fn failure_of(error: &DialError) -> SeedFailure {
@@ -184,4 +214,25 @@ impl FailureLog {
 
 fn is_up(shared: &MeshState, node: NodeId) -> bool {
     lock(&shared.peers).get(&node).is_some_and(|peer| peer.up)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_has_responded_if_all_its_addresses_of_one_family_have() {
+        let resolved: [SocketAddr; 4] = ["[::1]:1", "[::1]:2", "127.0.0.1:1", "127.0.0.1:2"]
+            .map(|address| address.parse().expect("an address"));
+        let mut known = HashMap::from([(resolved[2], NodeId(1))]);
+        assert!(!responds_in_other_family(&resolved, &known, resolved[0]));
+        assert!(!responds_in_other_family(
+            &resolved[2..],
+            &known,
+            resolved[3]
+        ));
+
+        known.insert(resolved[3], NodeId(2));
+        assert!(responds_in_other_family(&resolved, &known, resolved[0]));
+    }
 }
