@@ -382,7 +382,9 @@ fn a_partition_exceeds_a_rate_limit_by_at_most_one_share() {
             (rest * 2 / 3..=rest - held_back).contains(&large),
             "{name}: {before} and {large} of {limit}"
         );
-        assert_eq!(small, limit / 3, "{name}");
+        // The first node knows of the first request, because it has served it.
+        let known = u64::from(alone == 0);
+        assert_eq!(small, (limit - known) / 3, "{name}");
         linked.mend();
         let after = allowed(&burst(&all, &path, limit)) + exhaust(&all, &path);
         assert_eq!(after, 0, "{name}: after {total} of {limit}");

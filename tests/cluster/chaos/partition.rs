@@ -1,6 +1,7 @@
 //! Partitions of a real network: each node is in a network namespace, and a bridge connects them.
 //! `CLUSTER_PARTITION_SECONDS=300 CLUSTER_PARTITION_WRITES=1000` is what the documentation
-//! promises. Use `cargo test -- --ignored` for it, since nextest stops tests after five minutes.
+//! promises. Nextest stops tests after five minutes, so run it like this:
+//! `./test with cargo test --test cluster chaos::partition -- --ignored`.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -95,6 +95,9 @@ fn is_removed_when_absent(members: &[NodeId], live: &[NodeId], stopped: &[NodeId
         let joined = engine.handle(push_record(seq as u64, key), now(1));
         settle(&mut engine, joined, now(1));
     }
+
+    // These members have been there all along, so none of them replaces another.
+    engine.removal.newcomers.clear();
     for node in live {
         engine.handle(Event::PeerUp(*node), now(2));
     }

@@ -252,6 +252,11 @@ impl Simulation {
         for n in 0..200 {
             self.write(0, vec![draft(&format!("{n}"), Some("{}"))], Acks::None);
         }
+
+        // A barrier covers the writes that this node has confirmed.
+        while !self.responses.contains_key(&self.tickets) {
+            self.step();
+        }
         self.give(
             0,
             Event::Barrier {
