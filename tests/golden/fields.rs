@@ -73,6 +73,9 @@ impl TestTexts {
                 modules.extend(used.map(|name| format!("{family}kit/{name}")));
                 let used = following(code, "troop_kit::");
                 modules.extend(used.map(|name| format!("crates/kit/src/{name}")));
+                if code.contains("troop_cache") {
+                    modules.push("crates/cache/src".to_owned());
+                }
             }
         }
         let texts = self.0.iter().filter(|(path, text)| {

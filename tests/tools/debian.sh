@@ -26,8 +26,10 @@ column() { lines "${@:3}" | sed -n "/^$1 /p" | cut -d ' ' -f "$2" | tr ' ' '\n' 
 # Gets the index of a release from the first mirror that has it.
 download_index() {
     local mirrors mirror
+    # Debian's cloud images name a file that lists mirrors.
     # shellcheck disable=SC2016 # a placeholder of apt
-    mirrors=${DEBIAN_MIRROR:-$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | sed -n '\|/debian/$|p' | uniq)}
+    mirrors=${DEBIAN_MIRROR:-$(apt-get indextargets --no-release-info --format '$(REPO_URI)' \
+        | sed -n -e '\|/debian/$|p' -e 's|^\(mirror+.*/debian\.list\)/$|\1|p' | uniq)}
 
     for mirror in $mirrors; do
         echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $1 main" > "$downloads/$1/sources.list"

@@ -83,6 +83,7 @@ fn connections(server: &RedisServer) -> usize {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn bytes_go_in_and_come_out() {
     let (server, node) = (RedisServer::start(), node(Vec::new()));
     let client = node.client(&single(RedisAddress {
@@ -132,6 +133,7 @@ async fn bytes_go_in_and_come_out() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn a_server_has_one_connection_as_long_as_somebody_keeps_it() {
     let (server, node) = (RedisServer::start(), node(Vec::new()));
     let clients = [
@@ -157,6 +159,7 @@ async fn a_server_has_one_connection_as_long_as_somebody_keeps_it() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn what_is_told_arrives_also_when_the_link_is_dropped() {
     let (server, node) = (RedisServer::start(), node(Vec::new()));
     let client = node.client(&single(at(server.port)));
@@ -179,6 +182,7 @@ async fn what_is_told_arrives_also_when_the_link_is_dropped() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn a_server_that_is_gone_is_noticed_at_once_and_found_again() {
     let (mut server, node) = (RedisServer::start(), node(Vec::new()));
     let client = node.client(&single(at(server.port)));
@@ -249,6 +253,7 @@ fn commands_can_be_sent_again_if_the_server_was_not_ready() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn a_server_that_became_a_replica_is_looked_for_anew() {
     let (server, node) = (RedisServer::start(), node(Vec::new()));
     let client = node.client(&single(at(server.port)));
@@ -278,6 +283,7 @@ async fn a_server_that_became_a_replica_is_looked_for_anew() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn only_so_many_requests_wait_for_a_server() {
     let (server, node) = (RedisServer::start(), node(Vec::new()));
     // No request times out and leaves its place to another one.
@@ -300,6 +306,7 @@ async fn only_so_many_requests_wait_for_a_server() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn no_one_waits_longer_than_the_timeout() {
     let (server, node) = (RedisServer::start(), node(Vec::new()));
     let timeout = Duration::from_millis(400);
@@ -347,6 +354,7 @@ fn with_login(port: u16, user: Option<&str>, password: &str) -> RedisAddress {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn logs_in_with_password_and_user() {
     let server = RedisServer::with(
         &[
@@ -406,6 +414,7 @@ fn with_tls(port: u16, verify: bool, name: &str) -> RedisAddress {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn tls_is_verified_when_that_is_wanted() {
     let server = RedisServer::tls();
     let authority = std::fs::read(server.authority.as_ref().unwrap()).unwrap();
@@ -447,6 +456,7 @@ async fn tls_is_verified_when_that_is_wanted() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn two_nodes_bring_what_they_counted_to_one_server() {
     let mut server = RedisServer::start();
     let nodes = [node(Vec::new()), node(Vec::new())];

@@ -32,6 +32,7 @@ fn increment(keys: &[String]) -> Pipeline {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn each_node_gets_the_commands_for_its_keys() {
     let nodes = RedisServer::cluster();
     let node = node(Vec::new());
@@ -62,6 +63,7 @@ async fn each_node_gets_the_commands_for_its_keys() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn keys_are_found_while_they_move_and_afterwards() {
     let nodes = RedisServer::cluster();
     let node = node(Vec::new());
@@ -84,6 +86,7 @@ async fn keys_are_found_while_they_move_and_afterwards() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn a_dead_node_only_affects_its_keys() {
     let mut nodes = RedisServer::cluster();
     let node = node(Vec::new());
@@ -108,6 +111,7 @@ async fn a_dead_node_only_affects_its_keys() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn without_any_node_requests_fail_until_one_is_back() {
     let mut nodes = RedisServer::cluster();
     nodes.iter_mut().for_each(RedisServer::kill);
@@ -125,6 +129,7 @@ async fn without_any_node_requests_fail_until_one_is_back() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn a_single_server_is_not_a_cluster() {
     let (server, node) = (RedisServer::start(), node(Vec::new()));
     let failed = node.client(&with_nodes(&[&server])).execute(ping()).await;

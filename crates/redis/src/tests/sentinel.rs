@@ -27,6 +27,7 @@ fn dead_port() -> u16 {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn the_new_master_is_used_after_a_failover() {
     let mut master = RedisServer::locked("pw");
     let replica = master.replica();
@@ -63,6 +64,7 @@ async fn the_new_master_is_used_after_a_failover() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn a_planned_failover_is_followed_despite_dead_and_outdated_sentinels() {
     let (master, former) = (RedisServer::locked("pw"), RedisServer::locked("pw"));
     let replica = master.replica();
@@ -99,6 +101,7 @@ async fn a_planned_failover_is_followed_despite_dead_and_outdated_sentinels() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn sentinels_and_servers_can_use_tls() {
     let server = RedisServer::launch(&["--requirepass", "pw"], Some("pw"), true);
     let sentinel = server.sentinel();
@@ -122,6 +125,7 @@ async fn sentinels_and_servers_can_use_tls() {
 }
 
 #[actix_rt::test]
+#[ignore = "needs redis"]
 async fn errors_name_the_sentinel_and_no_password() {
     let server = RedisServer::locked("pw");
     let sentinel = server.sentinel();

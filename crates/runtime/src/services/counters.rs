@@ -216,6 +216,7 @@ impl Hasher for KeyHasher {
 /// A shard has grown beyond [`GENERATION`] keys, so its expired ones should be deleted soon.
 #[derive(Message)]
 #[rtype(result = "()")]
+#[expect(clippy::manual_non_exhaustive, reason = "it was released like this")]
 pub struct GenerationRetired {
     pub shard: usize,
     _private: (),
