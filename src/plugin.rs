@@ -125,6 +125,11 @@ pub mod registry {
     };
 }
 
+/// Facts that a plugin declares about itself.
+pub mod properties {
+    pub use troop_plugin::properties::PluginProperties;
+}
+
 /// The gateway's own responses.
 pub mod reply {
     pub use troop_plugin::reply::{
