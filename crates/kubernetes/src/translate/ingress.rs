@@ -3,7 +3,6 @@
 //! As in Kong, the paths of an Ingress that have the same host and backend share a route. A refused
 //! path gets a route of its own, which responds with 503.
 
-use std::collections::hash_map::Entry;
 use std::rc::Rc;
 
 use ahash::{AHashMap, AHashSet};
@@ -11,6 +10,7 @@ use schema::{Value, json};
 use uuid::Uuid;
 
 use super::annotations::{self, RouteFields};
+use super::path_claims::PathClaim;
 use super::plugin_config::PluginConfig;
 use super::rows::{Rejection, row_id};
 use super::{Pass, paths};
@@ -27,10 +27,6 @@ const CHALLENGE_SERVICE: &str = "cm-acme-http-solver-";
 /// What Ingresses have to know about each other.
 #[derive(Default)]
 pub struct RouteState<'a> {
-    /// The Ingress that gets the requests with these conditions.
-    holders: AHashMap<PathConditions<'a>, &'a ObjectRef>,
-    /// The oldest Ingress with each host and path, whatever its other conditions are.
-    first_users: AHashMap<HostAndPath, &'a ObjectRef>,
     /// The Ingresses of which at least one path is served.
     served: AHashSet<&'a ObjectRef>,
     /// The refused paths whose conditions are unusable: Ingress, host and a plain path.
@@ -43,35 +39,13 @@ impl RouteState<'_> {
     }
 }
 
-/// A host and a route's path, without the differences that leave the same requests matching.
-#[derive(PartialEq, Eq, Hash)]
-struct HostAndPath(String, String);
-
-impl HostAndPath {
-    fn new(host: &str, path: &str) -> Self {
-        let name = host.split(':').next().unwrap_or_default();
-        let name = name.trim_end_matches('.').to_ascii_lowercase();
-        Self(name, path.trim_end_matches('/').to_owned())
-    }
-}
-
-/// Everything that the router looks at. Between equal conditions, it could only pick one.
-#[derive(PartialEq, Eq, Hash)]
-struct PathConditions<'a> {
-    host: &'a str,
-    path: String,
-    regex_priority: i64,
-    /// The conditions in annotations, as text. Empty if there are none.
-    others: Rc<str>,
-}
-
 /// An Ingress, with what all its routes share.
 struct Source<'a> {
     object: &'a Object,
     fields: RouteFields,
     aliases: Vec<&'a str>,
     regex_prefix: &'a str,
-    /// See [`PathConditions::others`].
+    /// See [`PathClaim::other_conditions`].
     other_conditions: Rc<str>,
     plugins: Vec<Rc<PluginConfig<'a>>>,
     /// Whether all paths are refused.
@@ -297,46 +271,18 @@ impl<'a> Pass<'a> {
             }
         }
 
-        let mut hosts = source.aliases.clone();
-        if !host.is_empty() || hosts.is_empty() {
-            hosts.push(host);
-        }
-        let is_trusted = self.options.trusts(&ingress.id.namespace);
-
         let mut older = None;
         path.route_paths.retain(|route_path| {
-            // With one more condition, a rule would take the requests of another namespace's rule.
-            let places = || hosts.iter().map(|host| HostAndPath::new(host, route_path));
-            let rival = places()
-                .filter_map(|place| self.routes.first_users.get(&place).copied())
-                .find(|user| !is_trusted && user.namespace != ingress.id.namespace);
-            if rival.is_some() {
-                older = rival;
-                return false;
-            }
-            for place in places() {
-                self.routes.first_users.entry(place).or_insert(&ingress.id);
-            }
-
-            let conditions = PathConditions {
+            let claimed = self.claim_route_path(&PathClaim {
+                ingress: &ingress.id,
                 host,
-                path: route_path.clone(),
-                regex_priority: match route_path.starts_with('~') {
-                    true => source.regex_priority(precedence),
-                    false => 0,
-                },
-                others: Rc::clone(&source.other_conditions),
-            };
-            match self.routes.holders.entry(conditions) {
-                Entry::Occupied(holder) => {
-                    older = Some(*holder.get());
-                    false
-                }
-                Entry::Vacant(place) => {
-                    place.insert(&ingress.id);
-                    true
-                }
-            }
+                aliases: &source.aliases,
+                route_path,
+                regex_priority: source.regex_priority(precedence),
+                other_conditions: &source.other_conditions,
+            });
+            older = claimed.err().or(older);
+            claimed.is_ok()
         });
 
         if let Some(older) = older {
@@ -483,15 +429,16 @@ impl<'a> Pass<'a> {
         if !host.is_empty() {
             route["hosts"] = json!([host]);
         }
-        let conditions = PathConditions {
+        let claimed = self.claim_route_path(&PathClaim {
+            ingress: &ingress.id,
             host,
-            path,
+            aliases: &[],
+            route_path: &path,
             regex_priority: 0,
-            others: Rc::default(),
-        };
+            other_conditions: &Rc::default(),
+        });
 
-        let holder = self.routes.holders.entry(conditions).or_insert(&ingress.id);
-        if **holder == ingress.id {
+        if claimed.err().is_none_or(|holder| *holder == ingress.id) {
             // This fails if the route exists, or for an invalid host, which no request has.
             let _ = self.add_refusing_route(ingress, route);
         }

@@ -14,6 +14,7 @@
 //! | [`ingress`] | the routes of Ingresses |
 //! | [`isolation`] | keeps objects within their namespace |
 //! | [`lookups`] | notes which objects a part of the translation has read |
+//! | [`path_claims`] | which Ingress gets a host and path that several have |
 //! | [`paths`] | the path types of Ingresses, as paths of routes |
 //! | [`plugin_config`] | the configuration of a plugin, with values from Secrets |
 //! | [`plugins`] | applies plugins to routes, services, consumers and groups |
@@ -28,6 +29,7 @@ pub(crate) mod gateway;
 mod ingress;
 mod isolation;
 mod lookups;
+mod path_claims;
 mod paths;
 mod plugin_config;
 mod plugins;
@@ -209,6 +211,7 @@ impl Translator {
             consumer_namespaces: AHashMap::new(),
             plugins: plugins::PluginState::default(),
             routes: ingress::RouteState::default(),
+            path_claims: path_claims::PathClaims::default(),
             gateways: GatewayState::default(),
         };
 
@@ -242,6 +245,7 @@ struct Pass<'a> {
     consumer_namespaces: AHashMap<&'a str, &'a str>,
     plugins: plugins::PluginState<'a>,
     routes: ingress::RouteState<'a>,
+    path_claims: path_claims::PathClaims<'a>,
     gateways: GatewayState<'a>,
 }
 
