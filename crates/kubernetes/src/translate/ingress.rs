@@ -280,6 +280,7 @@ impl<'a> Pass<'a> {
                 route_path,
                 regex_priority: source.regex_priority(precedence),
                 other_conditions: &source.other_conditions,
+                is_fallback: precedence == Precedence::Default,
             });
             older = claimed.err().or(older);
             claimed.is_ok()
@@ -436,6 +437,7 @@ impl<'a> Pass<'a> {
             route_path: &path,
             regex_priority: 0,
             other_conditions: &Rc::default(),
+            is_fallback: true,
         });
 
         if claimed.err().is_none_or(|holder| *holder == ingress.id) {

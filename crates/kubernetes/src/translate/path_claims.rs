@@ -19,6 +19,9 @@ pub struct PathClaim<'a, 'c> {
     pub regex_priority: i64,
     /// The aliases and the conditions in annotations, as text. Empty if there are none.
     pub other_conditions: &'c Rc<str>,
+    /// Whether the route only wants what no rule has claimed, as that of a default backend does.
+    /// Such claims come after all others.
+    pub is_fallback: bool,
 }
 
 /// The claims that have succeeded so far.
