@@ -428,7 +428,7 @@ impl DnsClient {
                         full_name: full_name.to_ascii(),
                         is_fallback: error.is_some_and(|error| error.is_failure()),
                     });
-                    return Ok(Arc::new(resolved));
+                    return Ok(Arc::new(resolved.without_mixed_ports()));
                 }
                 Err(failure) if failure.is_failure() && proven == Some(at) => return Err(failure),
                 Err(failure) => error = Some(more_relevant(error, failure)),

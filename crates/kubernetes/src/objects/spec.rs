@@ -83,6 +83,9 @@ pub struct IngressClassSpec {
 pub struct ServiceSpec {
     pub r#type: String,
     pub external_name: String,
+    /// The text `None` for a headless Service, whose name in DNS has the addresses of its pods.
+    #[serde(rename = "clusterIP")]
+    pub cluster_ip: String,
     pub selector: BTreeMap<String, Value>,
     pub ports: Vec<ServicePort>,
 }
@@ -96,6 +99,26 @@ pub struct ServicePort {
     pub target_port: Value,
     pub protocol: String,
     pub app_protocol: String,
+}
+
+impl ServicePort {
+    /// The port to which the Service forwards. `None` if it only has a name.
+    pub fn target_number(&self) -> Option<u16> {
+        if self
+            .target_port
+            .as_str()
+            .is_some_and(|name| !name.is_empty())
+        {
+            return None;
+        }
+
+        let number = self.target_port.as_u64().filter(|number| *number != 0);
+        Some(
+            number
+                .and_then(|number| number.try_into().ok())
+                .unwrap_or(self.port),
+        )
+    }
 }
 
 /// The decoded values of a Secret, or the CA certificates of a ConfigMap.

@@ -3,6 +3,7 @@
 
 use schema::{Value, json};
 use troop_model::reserved_tags::ReservedTag;
+use troop_routing::balancer::endpoints::PORT_BY_NAME;
 use troop_snapshot::upstream_names::{DNS_NAME_TAG, SERVER_NAME_TAG, URI_TAG};
 use uuid::Uuid;
 
@@ -208,13 +209,14 @@ impl<'a> Pass<'a> {
         } = &service.id;
 
         if spec.r#type == EXTERNAL_NAME {
+            let number = port.target_number().unwrap_or(port.port);
             let address = Address {
                 field: "spec.externalName".to_owned(),
                 host: Some(spec.external_name.clone()),
-                port: Some(Port::Number(port.port)),
+                port: Some(Port::Number(number)),
             };
             self.check_address(namespace, &address)?;
-            return Ok(json!({"target": format!("{}:{}", spec.external_name, port.port)}));
+            return Ok(json!({"target": format!("{}:{number}", spec.external_name)}));
         }
 
         let is_trusted = self.options.trusts(namespace);
@@ -223,8 +225,14 @@ impl<'a> Pass<'a> {
             return Err(not_trusted("spec.ports", &message, namespace));
         }
 
-        let target = format!("{name}.{namespace}.svc:{}", port.port);
-        if service.annotation(SERVICE_UPSTREAM) != Some("true") {
+        // The name of a headless Service leads straight to its pods, so nothing maps its ports.
+        // Without a selector, Kubernetes ignores `targetPort`, and the endpoints have the number.
+        let number = match spec.cluster_ip.as_str() {
+            "None" => port.target_number().filter(|_| !spec.selector.is_empty()),
+            _ => Some(port.port),
+        };
+        let target = format!("{name}.{namespace}.svc:{}", number.unwrap_or(PORT_BY_NAME));
+        if number.is_none() || service.annotation(SERVICE_UPSTREAM) != Some("true") {
             return Ok(
                 json!({"target": target, "tags": [format!("{ENDPOINTS_TAG}{}", port.name)]}),
             );

@@ -12,6 +12,7 @@
 //! | [`health`] | counters, limits and states of health checks |
 //! | [`transitions`] | when addresses became healthy or unhealthy |
 //! | [`hash`] | the hashed value for consistent-hashing |
+//! | [`service_records`] | the records that Kubernetes has for its Services |
 //! | [`sticky`] | the cookie of sticky-sessions |
 //! | [`weighted_round_robin`] | exact shares by weight |
 //! | [`clock`] | converts instants to numbers |
@@ -29,6 +30,7 @@ pub mod health;
 mod names;
 pub mod policy;
 pub mod ring;
+mod service_records;
 pub mod sticky;
 pub mod transitions;
 pub mod upstream_health;
@@ -125,8 +127,7 @@ impl Balancer {
     ) -> Self {
         let targets = targets.into_iter().map(|target| {
             let known = resolver.current_endpoints(&target).map(Ok);
-            let known = known.or_else(|| resolver.cached(&target.host));
-            let known = known.or_else(|| resolver.last_known(&target.host).map(Ok));
+            let known = known.or_else(|| resolver.cached_for(&target));
             let resolution = known.map_or(TargetResolution::Pending, TargetResolution::from);
             (target, resolution)
         });

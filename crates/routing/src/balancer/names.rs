@@ -159,7 +159,7 @@ impl Balancer {
     pub async fn follow_names(&self, failed: Option<SocketAddr>) {
         let ring = self.ring();
         let hosts: Vec<&str> = (ring.targets.iter())
-            .filter(|each| may_have_moved(each, failed))
+            .filter(|each| may_have_moved(each, failed) && !each.target.lacks_port())
             .filter(|each| self.resolver.current_endpoints(&each.target).is_none())
             .map(|each| &*each.target.host)
             .collect();
@@ -186,6 +186,7 @@ impl Balancer {
             .filter(|each| hosts.contains(&&*each.target.host))
             .all(|each| {
                 let cached = self.resolver.preview(&each.target.host);
+                let cached = cached.map(|cached| each.target.usable_part(cached));
                 cached.is_none_or(|cached| each.resolution.same(&cached.into()))
             })
     }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use troop_http::host::split_port;
-use troop_model::reserved_tags::ENDPOINTS;
+use troop_model::reserved_tags::{ENDPOINTS, OWNER};
 use troop_model::{Target, Upstream};
 use uuid::Uuid;
 
 use super::dns::{self, DnsError, DnsResult, ResolvedName};
+use super::endpoints::WITHOUT_ENDPOINTS;
 use super::hash::Hashing;
 use super::health::HealthChecks;
 use super::sticky::StickyCookie;
@@ -74,7 +75,8 @@ pub struct BalancerTarget {
     pub host: Arc<str>,
     pub port: u16,
     pub weight: u32,
-    /// The value of the tag [`ENDPOINTS`], if the target has it.
+    /// The value of the tag [`ENDPOINTS`], if the target has it. The other targets of the ingress
+    /// controller have `/`, which is the name of no port.
     pub endpoints_port: Option<Arc<str>>,
 }
 
@@ -82,7 +84,10 @@ impl BalancerTarget {
     pub fn of(target: &Target) -> Self {
         let (host, port) = split(&target.target);
         let weight = target.weight.unwrap_or(100);
-        let endpoints_port = ENDPOINTS.values(target.tags.as_ref()).next();
+
+        let tags = target.tags.as_ref();
+        let tagged_port = ENDPOINTS.values(tags).next();
+        let endpoints_port = tagged_port.or(OWNER.is_in(tags).then_some(WITHOUT_ENDPOINTS));
         Self {
             id: target.id,
             name: (*target.target).into(),

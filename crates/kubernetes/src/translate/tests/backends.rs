@@ -62,6 +62,35 @@ fn some_targets_are_left_to_dns() {
 }
 
 #[test]
+fn a_target_has_the_port_on_which_the_addresses_of_its_name_listen() {
+    let external = json!({"type": "ExternalName", "externalName": "api.example.com"});
+    let headless = json!({"clusterIP": "None", "selector": {"app": "a"}});
+    for (spec, target_port, expected) in [
+        (&external, json!(8443), "api.example.com:8443"),
+        (&external, json!("web"), "api.example.com:80"),
+        (&headless, json!(8080), "a.shop.svc:8080"),
+        (&headless, json!(null), "a.shop.svc:80"),
+        (&headless, json!("web"), "a.shop.svc:0"),
+        (&json!({"clusterIP": "None"}), json!(80), "a.shop.svc:0"),
+    ] {
+        let ports = json!([{"name": "http", "port": 80, "targetPort": target_port}]);
+        let service = service("a")
+            .set("spec", spec.clone())
+            .set("spec.ports", ports);
+        assert_eq!(serving(service).row("targets")["target"], expected);
+    }
+}
+
+#[test]
+fn the_target_port_of_an_external_name_cannot_be_a_protected_one() {
+    let spec = json!({"type": "ExternalName", "externalName": "api.example.com",
+        "ports": [{"port": 80, "targetPort": 8001}]});
+    let cluster = serving(service("a").set("spec", spec));
+    cluster.assert_problem("Service shop/a", "spec.externalName", Reason::NotAllowed);
+    assert_eq!(cluster.get("x/"), "503");
+}
+
+#[test]
 fn annotations_set_the_fields_of_services() {
     let cluster = serving(
         service("a")
