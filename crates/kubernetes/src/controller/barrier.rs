@@ -108,6 +108,8 @@ mod tests {
 
         cache.unconfirmed_writes += 1;
         cache.applied = Some(Rc::new(AppliedObjects {
+            idle_gateways: Default::default(),
+            frozen: Default::default(),
             revision: cache.revision,
             problems: Vec::new(),
             accepted: BTreeSet::new(),
