@@ -14,6 +14,7 @@ use troop_model::Service;
 use troop_plugin::Exchange;
 use troop_plugin::exchange::host_with_port;
 use troop_routing::router::upstream_path;
+use troop_runtime::services::accounts::ServiceAccount;
 
 use crate::target::{AddressPreview, Destination, SelectedAddress};
 use crate::upstream_names::UpstreamNames;
@@ -37,6 +38,7 @@ pub struct ServiceEntry {
     tls: Option<Arc<UpstreamTls>>,
     /// Whether it gets no traffic, because of a mistake in a tag for TLS.
     pub(crate) is_closed: bool,
+    account: Arc<ServiceAccount>,
 }
 
 /// A copy of what each request needs of a [`Service`]. With many services, reading that would cost
@@ -131,6 +133,7 @@ impl ServiceEntry {
             host_header: host_with_port(&service.host, service.port, &service.protocol).into(),
             tls,
             is_closed: tag_mistakes::is_service_closed(&service, catalog),
+            account: ServiceAccount::of(service.id),
             service,
         }
     }
@@ -176,6 +179,12 @@ impl ServiceEntry {
     /// Whether it gets no traffic, because of a mistake in a tag for TLS.
     pub fn is_closed(&self) -> bool {
         self.is_closed
+    }
+
+    /// What the service holds of the node's connections and memory.
+    #[inline]
+    pub fn account(&self) -> &Arc<ServiceAccount> {
+        &self.account
     }
 
     /// The TLS options, if the scheme requires TLS.

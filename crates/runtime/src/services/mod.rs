@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`accounts`] | what each service holds of the node's connections and memory |
 //! | [`circuits`] | the circuits of circuit breakers |
 //! | [`config_view`] | looks up entities in the configuration |
 //! | [`connection_login`] | schemes that log in a whole connection, such as NTLM |
@@ -33,6 +34,7 @@
 //! | [`usage`] | when credentials and consumers were last used |
 //! | [`failing_secrets`] | secrets that their vault does not return |
 
+pub mod accounts;
 pub mod circuits;
 pub mod config_view;
 pub mod connection_login;
