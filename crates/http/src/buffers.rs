@@ -1,16 +1,22 @@
-//! Limits the memory for request bodies that are buffered before they are proxied.
+//! Limits the memory for bodies: those that are read, and those that plugins fetch or produce.
+//!
+//! Code that holds a body has a [`Reservation`]. The engine runs plugins in a [`MemoryScope`],
+//! which charges their reservations to the request's service and notes if one is refused.
 
+use std::cell::Cell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use scoped_tls_hkt::scoped_thread_local;
 
 /// The budget of this process, shared by all connections.
 pub static BODY_MEMORY: BodyMemoryBudget = BodyMemoryBudget::new(256 << 20);
 
 /// Smaller buffers aren't charged: each connection has one of this size anyway.
-const UNCHARGED: usize = 16 * 1024;
+pub const UNCHARGED: usize = 16 * 1024;
 /// Memory is reserved in steps of this size, to update the shared counter less often.
 const STEP: usize = 64 * 1024;
 /// A client is heavy if its other bodies use more than the budget divided by this. It can't use the
@@ -18,6 +24,9 @@ const STEP: usize = 64 * 1024;
 const HEAVY_DIVISOR: usize = 64;
 /// Clients are hashed to this many counters.
 const CLIENT_COUNTERS: usize = 4096;
+/// A service may hold this many times the memory that it leaves free. So one service can use eight
+/// ninths of the budget, and the one that holds the most is always the first to be refused.
+const HELD_PER_FREE: usize = 8;
 
 /// How much memory buffered bodies may use together, and how much they use.
 pub struct BodyMemoryBudget {
@@ -66,11 +75,69 @@ impl BodyMemoryBudget {
     }
 }
 
+/// The part of the budget that the bodies of one service use.
+#[derive(Debug, Default)]
+pub struct MemoryShare(AtomicUsize);
+
+impl MemoryShare {
+    /// Bytes in use.
+    pub fn used(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Says for which service code runs, and notes whether that code has lacked memory.
+///
+/// Plugins read and create bodies through functions that know nothing about requests, and may
+/// handle their errors in any way. With a scope, the engine needs no help from them.
+pub struct MemoryScope<'a> {
+    share: &'a Arc<MemoryShare>,
+    was_refused: Cell<bool>,
+}
+
+scoped_thread_local!(static SCOPE: for<'a> &'a MemoryScope<'a>);
+
+impl<'a> MemoryScope<'a> {
+    #[inline]
+    pub fn new(share: &'a Arc<MemoryShare>) -> Self {
+        Self {
+            share,
+            was_refused: Cell::new(false),
+        }
+    }
+
+    /// Runs code in this scope. A future must enter it each time that it is polled.
+    #[inline]
+    pub fn enter<T>(&self, run: impl FnOnce() -> T) -> T {
+        SCOPE.set(self, run)
+    }
+
+    /// Whether code in this scope was refused memory that it required.
+    #[inline]
+    pub fn was_refused(&self) -> bool {
+        self.was_refused.get()
+    }
+
+    /// Whether the caller runs in a scope, and so on behalf of a request.
+    pub fn is_entered() -> bool {
+        SCOPE.is_set()
+    }
+
+    /// Fails the current scope, if there is one, for a refusal that was counted in another.
+    pub fn pass_on_refusal() {
+        if SCOPE.is_set() {
+            SCOPE.with(|scope| scope.was_refused.set(true));
+        }
+    }
+}
+
 /// The part of the budget that a body uses, until it is dropped.
 pub struct Reservation {
     budget: &'static BodyMemoryBudget,
     /// Who sends the body, if it counts toward a client's share.
     client: Option<IpAddr>,
+    /// The share of the body's service. The scope of its first bytes provides it.
+    service: Option<Arc<MemoryShare>>,
     bytes: usize,
 }
 
@@ -84,6 +151,7 @@ impl Reservation {
         Self {
             budget,
             client,
+            service: None,
             bytes: 0,
         }
     }
@@ -95,48 +163,104 @@ impl Reservation {
         Some(&self.budget.clients[hasher.finish() as usize % CLIENT_COUNTERS])
     }
 
-    /// Reserves memory for `bytes` in total. Returns false if this would exceed the limit.
+    /// Reserves memory for `bytes` in total. Returns false if this would exceed the limit, or the
+    /// share of the client or service. If a plugin has required the memory, its request gets 503.
     pub fn grow(&mut self, bytes: usize, need: Need) -> bool {
-        if bytes <= UNCHARGED || bytes <= self.bytes {
+        if self.covers(bytes) {
             return true;
         }
-        let bytes = bytes.next_multiple_of(STEP);
-        let more = bytes - self.bytes;
+
         let limit = self.budget.limit.load(Ordering::Relaxed);
         let client = self.client_counter();
         let other_bodies = client.map_or(0, |used| used.load(Ordering::Relaxed) - self.bytes);
-        let limit = match need {
+        let ceiling = match need {
             Need::Optional => limit / 2,
             Need::Required if other_bodies > limit / HEAVY_DIVISOR => limit / 4 * 3,
             Need::Required => limit,
         };
-        if self
-            .budget
-            .used
-            .fetch_add(more, Ordering::Relaxed)
-            .saturating_add(more)
-            > limit
-        {
-            self.budget.used.fetch_sub(more, Ordering::Relaxed);
-            if need == Need::Required {
+
+        let fits = self.grow_below(bytes, ceiling);
+        if !fits && need == Need::Required {
+            let is_counted = SCOPE.is_set() && SCOPE.with(|scope| scope.was_refused.replace(true));
+            if !is_counted {
                 self.budget.rejected.fetch_add(1, Ordering::Relaxed);
             }
-            return false;
         }
-        if let Some(used) = client {
-            used.fetch_add(more, Ordering::Relaxed);
-        }
-        self.bytes = bytes;
-        true
+        fits
     }
 
-    /// Charges bytes that are already in memory to the budget, even if this exceeds the limit.
+    /// Like [`Reservation::grow`], for bytes on their way to a temporary file. Files are needed
+    /// most when optional bodies have filled their half, so these bytes can use another eighth.
+    pub fn grow_for_file(&mut self, bytes: usize, need: Need) -> bool {
+        if need == Need::Required {
+            return self.grow(bytes, need);
+        }
+        self.covers(bytes)
+            || self.grow_below(bytes, self.budget.limit.load(Ordering::Relaxed) / 8 * 5)
+    }
+
+    fn covers(&self, bytes: usize) -> bool {
+        bytes <= UNCHARGED || bytes <= self.bytes
+    }
+
+    /// Grows if all bodies together stay within `ceiling`, and the service within its share.
+    fn grow_below(&mut self, bytes: usize, ceiling: usize) -> bool {
+        if bytes > ceiling {
+            return false;
+        }
+
+        // The bytes are added first, so that two workers can't both take the last ones.
+        let before = self.bytes;
+        self.resize(bytes.next_multiple_of(STEP));
+        let used = self.budget.used();
+        let limit = self.budget.limit.load(Ordering::Relaxed);
+        let fair_share = limit.saturating_sub(used).saturating_mul(HELD_PER_FREE);
+        let held = self.service.as_deref().map_or(0, MemoryShare::used);
+
+        // A body that the budget has room for must be able to pass an idle node.
+        let is_alone = used == self.bytes;
+        let fits = used <= ceiling && (held <= fair_share || is_alone);
+        if !fits {
+            self.resize(before);
+        }
+        fits
+    }
+
+    /// Counts this many bytes from now on, even if that exceeds the limit.
+    pub fn resize(&mut self, bytes: usize) {
+        let bytes = if bytes > UNCHARGED { bytes } else { 0 };
+        if bytes == self.bytes {
+            return;
+        }
+        if self.bytes == 0 && SCOPE.is_set() {
+            self.service = Some(SCOPE.with(|scope| Arc::clone(scope.share)));
+        }
+
+        // Atomic sums wrap around, so this also subtracts.
+        let difference = bytes.wrapping_sub(self.bytes);
+        let service = self.service.as_ref().map(|share| &share.0);
+        let counters = [Some(&self.budget.used), self.client_counter(), service];
+        for counter in counters.into_iter().flatten() {
+            counter.fetch_add(difference, Ordering::Relaxed);
+        }
+        self.bytes = bytes;
+    }
+
+    /// Returns what is reserved beyond this many bytes.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        if bytes < self.bytes {
+            self.resize(bytes);
+        }
+    }
+
+    /// Charges bytes that are already in memory to the budget, even if this exceeds the limit. If a
+    /// plugin exceeds it this way, its request gets 503, which frees them.
     pub fn charge(bytes: Bytes) -> Bytes {
         let mut reservation = Self::new(&BODY_MEMORY);
-        if bytes.len() > UNCHARGED {
-            reservation.bytes = bytes.len();
-            BODY_MEMORY.used.fetch_add(bytes.len(), Ordering::Relaxed);
+        if SCOPE.is_set() {
+            reservation.grow(bytes.len(), Need::Required);
         }
+        reservation.resize(bytes.len());
         reservation.hold(bytes)
     }
 
@@ -155,13 +279,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if self.bytes == 0 {
-            return;
-        }
-        self.budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
-        if let Some(used) = self.client_counter() {
-            used.fetch_sub(self.bytes, Ordering::Relaxed);
-        }
+        self.shrink_to(0);
     }
 }
 
@@ -202,6 +320,46 @@ mod tests {
         assert_eq!((MEMORY.used(), copy.as_ref()), (5 * STEP, &b"ody"[..]));
         drop(copy);
         assert_eq!(MEMORY.used(), 0);
+    }
+
+    /// Reserves one step after another for a service, until it is refused.
+    fn fill(budget: &'static BodyMemoryBudget, scope: &MemoryScope<'_>) -> Vec<Reservation> {
+        let bodies = std::iter::from_fn(|| {
+            let mut memory = Reservation::new(budget);
+            memory.grow(STEP, Need::Required).then_some(memory)
+        });
+        scope.enter(|| bodies.collect())
+    }
+
+    #[test]
+    fn the_service_that_holds_the_most_is_refused_first() {
+        static BUDGET: BodyMemoryBudget = BodyMemoryBudget::new(90 * STEP);
+        let (heavy, light) = (Arc::default(), Arc::default());
+        let mut stalled = fill(&BUDGET, &MemoryScope::new(&heavy));
+        let others = fill(&BUDGET, &MemoryScope::new(&light));
+        assert_eq!((stalled.len(), others.len()), (80, 8));
+
+        // What the heavy service frees goes to the other one.
+        stalled.truncate(75);
+        assert!(fill(&BUDGET, &MemoryScope::new(&heavy)).is_empty());
+        assert_eq!(fill(&BUDGET, &MemoryScope::new(&light)).len(), 5);
+
+        drop((stalled, others));
+        assert_eq!((BUDGET.used(), heavy.used(), light.used()), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_scope_notes_only_required_memory_and_counts_one_rejection() {
+        static BUDGET: BodyMemoryBudget = BodyMemoryBudget::new(STEP);
+        let share = Arc::default();
+        let scope = MemoryScope::new(&share);
+        let grow = |need| scope.enter(|| Reservation::new(&BUDGET).grow(2 * STEP, need));
+        assert!(!grow(Need::Optional) && !scope.was_refused());
+
+        for _ in 0..2 {
+            assert!(!grow(Need::Required) && scope.was_refused());
+        }
+        assert_eq!(BUDGET.rejected(), 1);
     }
 
     #[test]

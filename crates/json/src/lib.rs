@@ -36,7 +36,9 @@ mod tree;
 pub use canonical::canonical;
 pub use fields::{JsonFields, field, fields};
 pub use keys::{JsonPlace, has_other_case, is_alike};
-pub use memory::{MemoryError, PARSING_MEMORY, ParsingMemory, nested_tree_size, tree_size};
+pub use memory::{
+    MemoryError, ParsingMemory, nested_tree_size, parsing_limit, set_parsing_limit, tree_size,
+};
 pub use outline::JsonOutline;
 pub use paths::{JsonTree, PathStep, TreeFields};
 pub use reader::{JsonError, elements, quoted, unquoted};

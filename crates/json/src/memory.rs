@@ -1,5 +1,7 @@
 //! The node's memory for parsing. Code reserves the estimated size of a tree before it builds it.
 
+use std::sync::{LazyLock, OnceLock};
+
 use memchr::memchr_iter;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::debug;
@@ -7,20 +9,35 @@ use troop_plugin::Reply;
 
 use super::reader::JsonReader;
 
-/// The bytes that all large trees of a node can take together.
-pub const PARSING_MEMORY: usize = 256 << 20;
+/// The bytes that all large trees of a node can take together, by default.
+const PARSING_MEMORY: usize = 256 << 20;
 /// Trees of up to this many bytes never wait for larger ones, and never fail because of them. Each
 /// thread only has a few at a time, so don't keep one while a request waits for a server.
 const SMALL_TREE: usize = 16 << 20;
 /// The bytes of a `Value` for each object, array and further member.
 const NODE_SIZES: [(u8, usize); 3] = [(b'{', 640), (b'[', 128), (b',', 64)];
 
-static FREE_MEMORY: Semaphore = Semaphore::const_new(PARSING_MEMORY);
+static LIMIT: OnceLock<usize> = OnceLock::new();
+static FREE_MEMORY: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(parsing_limit()));
+
+/// Applies the setting `json_parsing_memory`. It can't change once a large tree has been built, or
+/// after the first call.
+pub fn set_parsing_limit(bytes: u64) {
+    LIMIT.get_or_init(|| bytes.min(Semaphore::MAX_PERMITS as u64) as usize);
+}
+
+/// The bytes that all large trees of a node can take together.
+pub fn parsing_limit() -> usize {
+    *LIMIT.get_or_init(|| PARSING_MEMORY)
+}
 
 /// Why there is no memory for a tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemoryError {
-    #[error("the JSON has too many values to be parsed in 256 MiB")]
+    #[error(
+        "the JSON has too many values to be parsed in {} MiB",
+        parsing_limit().max(SMALL_TREE) >> 20
+    )]
     TooLarge,
     #[error("other large JSON documents are using the memory for parsing")]
     InUse,
@@ -78,11 +95,14 @@ impl ParsingMemory {
 
 /// What a tree of this size takes from the shared memory. `None` for a small tree.
 fn counted_bytes(bytes: usize) -> Result<Option<u32>, MemoryError> {
-    if bytes > PARSING_MEMORY {
+    if bytes <= SMALL_TREE {
+        return Ok(None);
+    }
+    if bytes > parsing_limit().min(u32::MAX as usize) {
         debug!(bytes, "JSON not parsed: it exceeds the memory for parsing");
         return Err(MemoryError::TooLarge);
     }
-    Ok((bytes > SMALL_TREE).then_some(bytes as u32))
+    Ok(Some(bytes as u32))
 }
 
 /// Estimates the size of the tree for a text, in bytes.

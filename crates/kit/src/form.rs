@@ -19,7 +19,7 @@ use troop_runtime::services::tasks::run_limited;
 use crate::form_part::has_other_encoding;
 use crate::gzip::BodyCoding;
 use crate::media_type::{all_charsets, extends_ascii, is_json_type, keeps_ascii};
-use troop_json::{JsonFields, JsonTree, PARSING_MEMORY, ParsingMemory, nested_tree_size};
+use troop_json::{JsonFields, JsonTree, ParsingMemory, nested_tree_size, parsing_limit};
 
 /// Maximum size of bodies whose fields are read.
 pub const MAX_BODY: usize = 1024 * 1024;
@@ -359,7 +359,7 @@ pub async fn check_body<T: Send + 'static>(
     large: usize,
     check: impl FnOnce(&[u8]) -> T + Send + 'static,
 ) -> Result<T, Reply> {
-    let memory = |body: &[u8]| nested_tree_size(body).min(PARSING_MEMORY);
+    let memory = |body: &[u8]| nested_tree_size(body).min(parsing_limit());
     check_body_within(body, large, memory, check).await
 }
 
@@ -606,7 +606,7 @@ mod tests {
     #[test]
     fn a_check_that_exceeds_the_memory_for_parsing_never_runs() {
         let body = Bytes::from_static(b"{}");
-        let checked = run(check_body_within(body, 0, |_| PARSING_MEMORY + 1, |_| ()));
+        let checked = run(check_body_within(body, 0, |_| parsing_limit() + 1, |_| ()));
         assert_eq!(checked.map_err(|reply| reply.status), Err(413));
     }
 

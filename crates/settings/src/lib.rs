@@ -14,6 +14,7 @@
 //! | [`listen`] | addresses and options of listeners |
 //! | [`log_formats`] | the formats of access logs |
 //! | [`headers`] | which headers the gateway adds |
+//! | [`memory`] | the node's limit of memory, and the defaults that follow it |
 //! | [`check`] | validates combinations of settings |
 //! | [`ingress`] | validates the settings of the ingress controller |
 //! | [`files`] | files that settings refer to or that a node creates |
@@ -29,6 +30,7 @@ pub mod ignored;
 mod ingress;
 pub mod listen;
 mod log_formats;
+mod memory;
 pub mod source;
 pub mod table;
 pub mod value;
@@ -182,6 +184,7 @@ impl Settings {
         let mut errors = SettingsError(errors);
         let mut violations = Vec::new();
         check::all(&settings, &mut violations);
+        memory::check(&settings, &mut violations);
         errors.add(violations);
         // values that were not fetched can't be checked
         errors
@@ -233,6 +236,9 @@ impl Settings {
     }
 
     fn from_texts(mut texts: source::RawSettings, errors: &mut Vec<String>) -> Self {
+        let budgets = memory::lowered_defaults(&texts);
+        texts.values.extend(budgets);
+
         let given = texts.values.clone();
         directives::normalize(&mut texts.values);
         let mut settings = Self::read(texts, errors);

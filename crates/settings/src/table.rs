@@ -399,12 +399,19 @@ settings! {
     lua_max_uri_args: u32 = "100" [unused];
     /// Maximum number of form arguments that plugins can read.
     lua_max_post_args: u32 = "100" [unused];
+    /// The memory that the node has, which lowers the defaults of its budgets. If it is unset, this
+    /// is the limit of the container or systemd unit, or else the machine's memory.
+    memory_limit: Option<Size> = "";
     /// Memory for responses cached by `proxy-cache`, for all its instances on this node. A single
-    /// response can use up to a sixteenth of it.
+    /// response can use up to a sixteenth of it. The default is at most an eighth of
+    /// `memory_limit`.
     mem_cache_size: Size = "128m";
-    /// Memory for request bodies that are read before they are proxied. When it is full, requests
-    /// whose body a plugin needs get 503. `request_buffering` of routes uses up to half of it;
-    /// other bodies are then streamed.
+    /// Memory for the JSON documents that take more than 16 MiB when plugins parse them. The
+    /// default is at most an eighth of `memory_limit`.
+    json_parsing_memory: Size = "256m";
+    /// Memory for the bodies of requests and responses that are buffered, or that plugins fetch or
+    /// produce. When it runs short, the service that holds the most gets 503 for requests that
+    /// need more. The default is at most a quarter of `memory_limit`.
     request_buffer_memory: Size = "256m" [live];
     /// Dictionaries for `ngx.shared` in Lua code, with their sizes: `tokens 1m; counters 64k`. Also
     /// allows any `dictionary_name` in `proxy-cache`, which always uses `mem_cache_size`.
