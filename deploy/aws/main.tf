@@ -54,7 +54,7 @@ resource "random_password" "admin_token" {
 locals {
   settings = merge(
     {
-      TROOP_PROXY_LISTEN  = "0.0.0.0:8000, 0.0.0.0:8443 ssl http2"
+      TROOP_PROXY_LISTEN  = "0.0.0.0:8000 reuseport, 0.0.0.0:8443 ssl http2 reuseport"
       TROOP_PORT_MAPS     = "80:8000, 443:8443"
       TROOP_ADMIN_LISTEN  = "0.0.0.0:8001"
       TROOP_STATUS_LISTEN = "0.0.0.0:8100"

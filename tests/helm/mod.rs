@@ -220,6 +220,17 @@ fn the_autoscaler_alone_sets_the_number_of_pods_without_a_volume() {
 
 #[test]
 #[ignore = "needs helm, python"]
+fn each_worker_gets_its_own_sockets_of_the_proxy() {
+    let objects = with_values(&["proxy.addresses={0.0.0.0}"]).expect("good values");
+    let deployment = container(find(&objects, "Deployment", "kong-kong"));
+    assert_eq!(
+        variable(deployment, "KONG_PROXY_LISTEN"),
+        "0.0.0.0:8000 reuseport, 0.0.0.0:8443 http2 ssl reuseport"
+    );
+}
+
+#[test]
+#[ignore = "needs helm, python"]
 fn the_admin_api_is_only_public_if_that_is_enabled() {
     let objects = render(&[]).expect("the default values");
     let deployment = container(find(&objects, "Deployment", "kong-kong"));
@@ -426,7 +437,8 @@ fn ports_for_streams_get_listeners_and_services() {
     let container = container(find(&objects, "Deployment", "kong-kong"));
     assert_eq!(
         variable(container, "KONG_STREAM_LISTEN"),
-        "0.0.0.0:9443 ssl, [::]:9443 ssl, 0.0.0.0:5353 udp, [::]:5353 udp"
+        "0.0.0.0:9443 ssl reuseport, [::]:9443 ssl reuseport, 0.0.0.0:5353 udp reuseport, \
+            [::]:5353 udp reuseport"
     );
     let tcp = &find(&objects, "Service", "kong-kong-proxy")["spec"]["ports"][2];
     assert_eq!(tcp["port"], 9443);

@@ -5,17 +5,19 @@
 {{- $fullname := include "kong.fullname" $ -}}
 {{- $public := list "0.0.0.0" "[::]" -}}
 {{- $database := include "kong.database" $ -}}
+{{- /* Without reuseport, the worker that wakes first takes a whole burst of connections. */ -}}
+{{- $proxy := set (deepCopy $values.proxy) "commonParameters" (list "reuseport") -}}
 {{- $env := dict
     "KONG_DATABASE" $database
     "KONG_NODE_NAME" "$(POD_NAME)"
-    "KONG_PROXY_LISTEN" (include "kong.listen" (list $values.proxy $public))
+    "KONG_PROXY_LISTEN" (include "kong.listen" (list $proxy $public))
     "KONG_ADMIN_LISTEN" (include "kong.listen" (list (include "kong.admin" $ | fromYaml) $public))
     "KONG_STATUS_LISTEN" (include "kong.listen" (list $values.status $public))
 -}}
 {{- $streams := list -}}
 {{- range $port := include "kong.streams" $ | fromYamlArray -}}
 {{- range $address := $port.addresses | default $public -}}
-{{- $streams = append $streams (printf "%s:%d %s" $address (int $port.containerPort) (join " " $port.parameters) | trim) -}}
+{{- $streams = append $streams (printf "%s:%d %s" $address (int $port.containerPort) (append $port.parameters "reuseport" | uniq | join " ") | trim) -}}
 {{- end -}}
 {{- end -}}
 {{- if $streams -}}

@@ -97,6 +97,7 @@ labels:
 {{- if eq $kind "tls" -}}
 {{- $flags = append $flags "ssl" -}}
 {{- end -}}
+{{- $flags = concat $flags ($service.commonParameters | default (list)) -}}
 {{- range $address := $addresses -}}
 {{- $listener := printf "%s:%d %s" $address (int $port.containerPort) ($flags | uniq | join " ") -}}
 {{- $listeners = append $listeners (trim $listener) -}}
