@@ -1,15 +1,20 @@
 //! gRPC with tonic as the client and the server. `tests/stock/grpc` has more, with other libraries.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::{Ready, ready};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use futures_util::{Stream, StreamExt, future, stream};
 use http::uri::PathAndQuery;
 use serde_json::json;
 use support::http2::run;
-use support::{HTTP2, Node};
+use support::{HTTP2, Node, PATIENCE, free_ports};
 use tonic::body::Body;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::{BoxFuture, BoxStream, Service};
@@ -83,8 +88,10 @@ impl StreamingService<Bytes> for EchoMethod {
     }
 }
 
-#[derive(Clone)]
-struct EchoServer;
+#[derive(Clone, Default)]
+struct EchoServer {
+    calls: Arc<AtomicUsize>,
+}
 
 impl Service<http::Request<Body>> for EchoServer {
     type Response = http::Response<Body>;
@@ -96,6 +103,7 @@ impl Service<http::Request<Body>> for EchoServer {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        self.calls.fetch_add(1, Ordering::Relaxed);
         let mut grpc = tonic::server::Grpc::new(BytesCodec).max_decoding_message_size(LARGE);
         Box::pin(async move { Ok(grpc.streaming(EchoMethod, request).await) })
     }
@@ -107,7 +115,9 @@ async fn connect() -> (Node, Channel) {
         .await
         .expect("a port");
     let url = format!("grpc://{}", listener.local_addr().expect("an address"));
-    tokio::spawn(Server::builder().serve_with_incoming(EchoServer, TcpIncoming::from(listener)));
+    tokio::spawn(
+        Server::builder().serve_with_incoming(EchoServer::default(), TcpIncoming::from(listener)),
+    );
     let node = Node::start(&[HTTP2]);
     node.admin
         .add("/services", json!({"name": "s", "url": url}));
@@ -190,5 +200,81 @@ fn a_rejection_is_a_status() {
         node.admin.add("/plugins", json!({"name": "key-auth"}));
         let status = call(&channel, stream::pending()).await.expect_err("no key");
         assert_eq!(status.code(), Code::Unauthenticated);
+    });
+}
+
+/// Starts a server. Awaiting the result stops it gracefully.
+fn serve_at(address: SocketAddr, server: EchoServer) -> impl Future<Output = ()> {
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let mut listener = Some(
+        TcpIncoming::bind(address)
+            .expect("a free port")
+            .with_nodelay(Some(true)),
+    );
+    let mut stopped = Box::pin(stopped);
+
+    // The end of this stream closes the port, and makes tonic send GOAWAY.
+    let incoming = stream::poll_fn(move |cx| {
+        listener.take_if(|_| stopped.as_mut().poll(cx).is_ready());
+        listener
+            .as_mut()
+            .map_or(Poll::Ready(None), |open| open.poll_next_unpin(cx))
+    });
+    let serving =
+        Server::builder().serve_with_incoming_shutdown(server, incoming, future::pending());
+    let serving = tokio::spawn(serving);
+
+    async move {
+        drop(stop);
+        serving.await.expect("no panic").expect("a graceful stop");
+    }
+}
+
+/// grpcio can't be the server here, as it may accept a call while it stops and never run it.
+#[test]
+fn no_call_fails_or_runs_twice_in_a_rolling_restart() {
+    run(async {
+        let (node, channel) = connect().await;
+        let addresses: [SocketAddr; 2] = free_ports();
+        let servers = [EchoServer::default(), EchoServer::default()];
+        let mut running = [0, 1].map(|at| Some(serve_at(addresses[at], servers[at].clone())));
+        let served = |at: usize| servers[at].calls.load(Ordering::Relaxed);
+
+        node.admin.add("/upstreams", json!({"name": "pool"}));
+        for address in addresses {
+            node.admin.add(
+                "/upstreams/pool/targets",
+                json!({"target": address.to_string()}),
+            );
+        }
+        node.admin
+            .patch("/services/s", json!({"host": "pool"}))
+            .expect(200);
+
+        let (is_done, sent) = (Cell::new(false), Cell::new(0));
+        let clients = future::join_all((0..4).map(|_| async {
+            while !is_done.get() {
+                let replies = call(&channel, stream::iter([Bytes::from("a")])).await;
+                let mut replies = replies.expect("headers");
+                assert_eq!(replies.message().await.expect("a reply"), Some("a".into()));
+                assert_eq!(replies.message().await.expect("OK"), None);
+                sent.set(sent.get() + 1);
+            }
+        }));
+        let restarts = async {
+            for at in [0, 1, 0, 1] {
+                let before = [served(0), served(1)];
+                while (0..2).any(|server| served(server) < before[server] + 10) {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                running[at].take().expect("a server").await;
+                running[at] = Some(serve_at(addresses[at], servers[at].clone()));
+            }
+            is_done.set(true);
+        };
+
+        let finished = tokio::time::timeout(PATIENCE, future::join(clients, restarts)).await;
+        finished.expect("no call hangs");
+        assert_eq!(served(0) + served(1), sent.get());
     });
 }

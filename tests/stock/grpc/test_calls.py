@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -136,33 +135,6 @@ def test_calls_beyond_the_limit_of_a_server_do_not_fail_or_wait(echo: EchoGatewa
     with ThreadPoolExecutor(12) as threads:
         for chat in list(threads.map(Chat, [stub] * 12)):
             chat.close()
-
-
-def test_the_gateway_fails_no_call_in_a_rolling_restart(echo: EchoGateway) -> None:
-    servers = [echo.new_server(), echo.new_server()]
-    stub, done = echo.stub(host=echo.pool(server.port for server in servers)), threading.Event()
-
-    def call_until_done() -> list[grpc.Future]:
-        calls = []
-        while not done.is_set():
-            calls.append(stub.Say.future(Note(), timeout=60))
-            calls[-1].code()
-        return calls
-
-    with ThreadPoolExecutor(4) as threads:
-        clients = [threads.submit(call_until_done) for _ in range(4)]
-        try:
-            for at in range(4):
-                wait_for("both get calls", lambda: all(len(server.calls) > 10 for server in servers[-2:]))
-                servers[at].stop(grace=30)
-                servers.append(echo.new_server(servers[at].port))
-        finally:
-            done.set()
-    # A stopping grpcio server cancels the calls that wait for its threads, also without a gateway.
-    of_server = ("CANCELLED", "CANCELLED")
-    calls = [call for client in clients for call in client.result() if (call.code().name, call.details()) != of_server]
-    assert {(call.code().name, call.details()) for call in calls} == {("OK", "")}
-    assert sum(len(server.calls) for server in servers) == len(calls), "none ran twice"
 
 
 def test_pings_find_a_frozen_server(lab: Lab) -> None:
