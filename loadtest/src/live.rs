@@ -20,6 +20,8 @@ use crate::mcp;
 pub const ECHO: &str = "/live/echo";
 /// Path of events.
 pub const EVENTS: &str = "/live/events";
+/// Path of requests that get no response.
+pub const HANGING: &str = "/live/hanging";
 /// Path of chats, which also get events.
 pub const CHAT: &str = "/v1/chat/completions";
 
@@ -146,6 +148,10 @@ async fn serve(mut stream: TcpStream, shared: Rc<LiveState>) -> Result<()> {
         .split(|byte| *byte == b'\r')
         .next()
         .unwrap_or_default();
+    if memmem::find(line, HANGING.as_bytes()).is_some() {
+        while stream.read(&mut buffer).await? > 0 {}
+        return Ok(());
+    }
     if memmem::find(line, ECHO.as_bytes()).is_some() {
         stream.write_all(websocket::switched().as_bytes()).await?;
         return Ok(websocket::echo(stream).await?);

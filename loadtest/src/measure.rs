@@ -11,6 +11,8 @@ pub enum Metric {
     P50,
     P99,
     P999,
+    P99OfQuiet,
+    Succeeded,
     Rss,
     Anonymous,
     Busy,
@@ -49,6 +51,8 @@ impl Metric {
             Self::P50 => "p50 ms",
             Self::P99 => "p99 ms",
             Self::P999 => "p99.9 ms",
+            Self::P99OfQuiet => "p99 / quiet p99",
+            Self::Succeeded => "succeeded %",
             Self::Rss => "resident MB",
             Self::Anonymous => "anonymous MB",
             Self::IdleCpu => "% of a core",
@@ -99,7 +103,7 @@ impl Metric {
             | Self::MemoryTenth => 1,
             Self::ChangeRate | Self::BinaryMb | Self::PageMs | Self::SearchMs => 1,
             Self::P50 | Self::P99 | Self::P999 | Self::ChangeCpu | Self::IdleCpu => 2,
-            Self::ChangeP50 | Self::ChangeP99 => 2,
+            Self::ChangeP50 | Self::ChangeP99 | Self::P99OfQuiet | Self::Succeeded => 2,
             Self::FirstByte
             | Self::FirstByteAdded
             | Self::EventP50

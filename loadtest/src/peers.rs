@@ -172,6 +172,34 @@ impl TemplateValues {
     }
 }
 
+/// The limits of connections in the configurations of nginx and HAProxy.
+#[derive(Clone, Copy)]
+pub struct PeerCapacity {
+    /// nginx counts the connections to upstreams too.
+    connections: usize,
+    /// HAProxy only counts those of clients.
+    clients: usize,
+    /// The limit for the live upstream; 0 for none.
+    live_limit: usize,
+}
+
+impl PeerCapacity {
+    const USUAL: Self = Self {
+        connections: 8192,
+        clients: 8192,
+        live_limit: 0,
+    };
+
+    /// What fits into this number of file descriptors.
+    pub fn within(descriptors: usize, live_limit: usize) -> Self {
+        Self {
+            connections: descriptors,
+            clients: descriptors / 2,
+            live_limit,
+        }
+    }
+}
+
 /// A gateway to compare Troop with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerGateway {
@@ -260,6 +288,14 @@ impl PeerGateway {
     }
 
     pub async fn start(&self, place: &TestBed) -> Result<RunningGateway> {
+        self.start_with(place, PeerCapacity::USUAL).await
+    }
+
+    pub async fn start_with(
+        &self,
+        place: &TestBed,
+        capacity: PeerCapacity,
+    ) -> Result<RunningGateway> {
         if let Self::Kong { proxy, pid, .. } = self {
             return Ok(RunningGateway {
                 listeners: GatewayAddresses {
@@ -281,6 +317,9 @@ impl PeerGateway {
             ("certificate", place.certificate.display().to_string()),
             ("key", place.key.display().to_string()),
             ("pair", place.pair.display().to_string()),
+            ("connections", capacity.connections.to_string()),
+            ("clients", capacity.clients.to_string()),
+            ("live_limit", capacity.live_limit.to_string()),
         ]);
         let addresses = [
             (["http", "http_host", "http_port"], http),

@@ -24,6 +24,8 @@ pub enum ScenarioKind {
     Listed,
     /// Writes to a cluster of three nodes, one after the other.
     Replicated,
+    /// Requests at a constant rate, with and without another service that hangs.
+    Hanging,
     /// A gateway without requests.
     Idle,
 }
@@ -375,6 +377,13 @@ pub static SCENARIOS: &[Scenario] = &[
         setup: serving(SpecialService::Grpc),
         asks: RequestProfile { protocol: Protocol::GrpcStream(16), ..GRPC }, figures: BEST_PEER,
         ..SCENARIO },
+    Scenario { name: "hanging", kind: ScenarioKind::Hanging,
+        title: "2,000 requests a second beside 2,200 that hang, with 4,096 file descriptors",
+        asks: RequestProfile { connections: 16, ..PLAIN },
+        figures: &[
+            figure("healthy requests that succeed, %", Metric::Succeeded),
+            figure("p99, of the quiet one", Metric::P99OfQuiet),
+        ], ..SCENARIO },
     Scenario { name: "tcp-1m", title: "1 MB through a TCP route",
         setup: serving(SpecialService::Tcp),
         asks: RequestProfile { protocol: Protocol::Tcp, connections: 16,

@@ -6,10 +6,12 @@
 //! | [`requests`] | requests as fast as they are answered |
 //! | [`events`] | open streams of server-sent events |
 //! | [`changes`] | changes of the configuration, under load and alone |
+//! | [`hanging`] | a healthy service beside one that hangs |
 //! | [`stored`] | many consumers on idle nodes, their lists, and writes in a cluster |
 
 mod changes;
 mod events;
+mod hanging;
 mod requests;
 mod stored;
 
@@ -108,6 +110,7 @@ impl Bench {
                 ScenarioKind::Stored => self.stored(scenario, &mut notebook).await,
                 ScenarioKind::Listed => self.listed(scenario, &mut notebook).await,
                 ScenarioKind::Replicated => self.replicated(scenario, &mut notebook).await,
+                ScenarioKind::Hanging => self.hanging(scenario, &mut notebook).await,
                 ScenarioKind::Idle => self.idle(scenario, &mut notebook).await,
             }
         };
