@@ -361,6 +361,9 @@ settings! {
     /// An HTTP/2 connection to an upstream gets a ping if requests wait and nothing arrives for
     /// this time. Without a response in twice this time, it is closed. 0 disables pings.
     upstream_http2_ping_interval: TimeSpan = "10s" [live];
+    /// Memory that all HTTP/2 connections share for large windows, stalled uploads and large
+    /// headers. The default is at most a sixteenth of `memory_limit`.
+    http2_buffer_memory: Size = "64m";
     /// Maximum size of an upstream's response headers. With larger ones, the client gets 502.
     nginx_proxy_proxy_buffer_size: HeadSize = "64k" = nginx_http_proxy_buffer_size [live];
     /// Number of requests after which a client connection is closed. 0 closes connections after

@@ -290,6 +290,10 @@ impl CallBody {
                 CallEnd::Stopped(GrpcStatus::ResourceExhausted),
                 "Payload too large",
             ),
+            BodyError::NoMemory => (
+                CallEnd::Stopped(GrpcStatus::ResourceExhausted),
+                "The gateway has no memory to buffer the response",
+            ),
             BodyError::Incomplete => (CallEnd::Broken, "The upstream server aborted the call"),
             // the client's request has failed
             _ => (CallEnd::Stopped(GrpcStatus::Cancelled), ""),

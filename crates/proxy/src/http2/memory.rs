@@ -5,13 +5,16 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Maximum total of all loans, in bytes.
+/// Maximum total of all loans, in bytes, until [`set_memory_limit`] is called.
 pub const MAX_LENT: usize = 64 * 1024 * 1024;
-/// Loans that only make a transfer faster end at this total. The rest is kept for those without
-/// which a request would wait or fail.
-const MAX_LENT_FOR_SPEED: usize = MAX_LENT / 2;
 
+static LIMIT: AtomicUsize = AtomicUsize::new(MAX_LENT);
 static LENT: AtomicUsize = AtomicUsize::new(0);
+
+/// Sets the maximum total of all loans (`http2_buffer_memory`).
+pub fn set_memory_limit(bytes: u64) {
+    LIMIT.store(bytes.try_into().unwrap_or(usize::MAX), Ordering::Relaxed);
+}
 
 /// Memory that is borrowed from the node. Dropping the loan repays it.
 #[derive(Default)]
@@ -30,12 +33,13 @@ impl MemoryLoan {
 
     /// Borrows more bytes. Returns false if the node doesn't have as many left.
     pub fn grow(&mut self, bytes: usize) -> bool {
-        self.grow_within(bytes, MAX_LENT)
+        self.grow_within(bytes, LIMIT.load(Ordering::Relaxed))
     }
 
-    /// Like [`Self::grow`], for a borrower that also makes progress without the bytes.
+    /// Like [`Self::grow`], for a borrower that also makes progress without the bytes. Half of the
+    /// memory is kept for the loans without which a request would wait or fail.
     pub fn grow_for_speed(&mut self, bytes: usize) -> bool {
-        self.grow_within(bytes, MAX_LENT_FOR_SPEED)
+        self.grow_within(bytes, LIMIT.load(Ordering::Relaxed) / 2)
     }
 
     fn grow_within(&mut self, bytes: usize, max_total: usize) -> bool {

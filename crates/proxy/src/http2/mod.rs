@@ -19,3 +19,5 @@ pub mod frame;
 pub mod hpack;
 pub(crate) mod memory;
 pub mod session;
+
+pub use memory::set_memory_limit;

@@ -9,8 +9,13 @@ use troop_http::{BodyError, BodySource, Headers};
 
 use crate::client::SLOW_CLIENT;
 use crate::client::http2::stream::UpstreamStream;
+use crate::deadline::Deadline;
 use crate::handler::HeldUpByClient;
 use crate::http2::frame::ErrorCode;
+use crate::http2::session::BULK_CHUNK;
+
+/// A response is idle if it has had no large chunk for this long.
+const IDLE_AFTER: Duration = Duration::from_millis(500);
 
 pub(super) struct Http2Body {
     /// `None` once the body was read to its end, or to an error.
@@ -24,6 +29,8 @@ pub(super) struct Http2Body {
     passed_on: Option<Instant>,
     /// For how long the client wasn't ready for more.
     held_up: Duration,
+    /// When the response becomes idle. Only one that has borrowed memory needs to know.
+    idle_at: Option<Deadline>,
 }
 
 impl Http2Body {
@@ -35,6 +42,7 @@ impl Http2Body {
             left: length,
             passed_on: None,
             held_up: Duration::ZERO,
+            idle_at: None,
         }
     }
 
@@ -79,6 +87,25 @@ impl Http2Body {
         });
     }
 
+    /// Repays the memory for a large window once the response is idle. No data may be buffered.
+    fn repay_if_idle(&mut self, cx: &mut Context<'_>) {
+        let Some(handle) = self.stream.as_ref().map(|stream| &stream.handle) else {
+            return;
+        };
+        if !handle.session().has_window_loan(handle.id) {
+            return;
+        }
+
+        let idle_at = self
+            .idle_at
+            .get_or_insert_with(|| Deadline::new(IDLE_AFTER));
+        if idle_at.poll_expired(cx) {
+            tracing::debug!(stream = handle.id, "an idle response repays its memory");
+            handle.session().repay_window_loan(handle.id);
+            self.idle_at = None;
+        }
+    }
+
     /// Releases a stream that was read to its end.
     fn finish(&mut self) {
         if let Some(stream) = self.stream.take() {
@@ -113,13 +140,20 @@ impl BodySource for Http2Body {
                 if stream.handle.session().is_read(id) {
                     self.finish();
                 }
+                if let Some(idle_at) = self.idle_at.as_mut().filter(|_| chunk.len() >= BULK_CHUNK) {
+                    idle_at.set(IDLE_AFTER);
+                }
                 self.left = self.left.map(|n| n.saturating_sub(chunk.len() as u64));
                 self.passed_on = Some(clock::now());
                 return Poll::Ready(Some(Ok(chunk)));
             }
+            Poll::Ready(Some(Err(BodyError::NoMemory))) => self.error = Some(BodyError::NoMemory),
             Poll::Ready(Some(Err(_))) => self.note_broken(),
             Poll::Ready(None) => self.finish(),
-            Poll::Pending if !stream.poll_expired(cx) => return Poll::Pending,
+            Poll::Pending if !stream.poll_expired(cx) => {
+                self.repay_if_idle(cx);
+                return Poll::Pending;
+            }
             // only a stream may be idle
             Poll::Pending if self.left.is_some() => self.error = Some(BodyError::Incomplete),
             Poll::Pending => self.error = Some(BodyError::Timeout),

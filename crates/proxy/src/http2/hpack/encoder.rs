@@ -2,7 +2,7 @@
 
 use troop_http::syntax::{is_token, is_value, same};
 
-use super::table::{FIRST_DYNAMIC, HpackTable, STATIC};
+use super::table::{FIRST_DYNAMIC, HpackTable, MAX_CAPACITY, STATIC};
 use super::{FIELD_OVERHEAD, INDEXED, SIZE_UPDATE, WITH_INDEXING, WITHOUT_INDEXING, write_string};
 
 /// Fields that stay out of the table. The size of a message must not confirm the guess of a secret
@@ -55,6 +55,11 @@ impl HpackEncoder {
             self.table.set_capacity(capacity);
             self.has_shrunk = true;
         }
+    }
+
+    /// Whether the peer's table has always had the default capacity.
+    pub(crate) fn has_full_capacity(&self) -> bool {
+        self.table.capacity() == MAX_CAPACITY
     }
 
     /// Starts a field block. Requests and trailers have no status.

@@ -3,11 +3,13 @@
 mod decoder;
 mod encoder;
 mod huffman;
+mod request_table;
 mod requests;
 mod table;
 
 pub use decoder::HpackDecoder;
 pub use encoder::HpackEncoder;
+pub(crate) use request_table::RequestTable;
 pub use requests::{Http2Request, RequestFields};
 
 /// What a field counts besides its name and value, in tables and size limits (section 4.1).

@@ -1,15 +1,14 @@
 //! Encodes the fields of requests to upstreams.
 //!
 //! A connection to an upstream carries the requests of many users. Any field may hold a secret, and
-//! one user must not be able to confirm a guess of another's (RFC 7541, section 7.1). So no field
-//! enters the table, and all are marked as never indexed. That also keeps the mark on those that
-//! had it when they arrived (section 7.1.3).
-//!
-//! Without a table, the result is the same for every connection, and nothing has to be looked up.
+//! one user must not be able to confirm a guess of another's (RFC 7541, section 7.1). So the fields
+//! of clients stay out of the table, and are marked as never indexed. That also keeps the mark on
+//! those that had it when they arrived (section 7.1.3). The exceptions are in [`RequestTable`].
 
 use troop_http::syntax::trim;
 use troop_plugin::forwarded::FieldWriter;
 
+use super::request_table::{COMMON_FIELDS, CommonField, RequestTable};
 use super::{FIELD_OVERHEAD, INDEXED, NEVER_INDEXED, RAW_STRING, is_short, write_string};
 use crate::buffers;
 
@@ -45,8 +44,8 @@ impl Http2Request<'_> {
         sizes.iter().sum::<usize>() + self.fields.size
     }
 
-    /// Appends all fields to a field block.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    /// Appends all fields to a field block. Without a table, all are written in full.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>, table: Option<&mut RequestTable>) {
         match self.method {
             "GET" => INDEXED.write(out, METHOD_GET),
             "POST" => INDEXED.write(out, METHOD_POST),
@@ -58,7 +57,26 @@ impl Http2Request<'_> {
         }
         write_with_name_of(out, AUTHORITY, self.authority);
         write_with_name_of(out, PATH, self.target);
-        out.extend_from_slice(&self.fields.encoded);
+
+        let (encoded, mut copied) = (&self.fields.encoded, 0);
+        if let Some(table) = table {
+            for place in &self.fields.common[..self.fields.common_count] {
+                if copied < place.start {
+                    out.extend_from_slice(&encoded[copied..place.start]);
+                }
+
+                // A byte for the representation comes first, and each string follows its length.
+                let (name, value) = (place.start + 2, place.start + 3 + usize::from(place.name));
+                copied = value + usize::from(place.value);
+                table.write(
+                    out,
+                    place.field,
+                    &encoded[name..value - 1],
+                    &encoded[value..copied],
+                );
+            }
+        }
+        out.extend_from_slice(&encoded[copied..]);
     }
 }
 
@@ -73,6 +91,18 @@ pub struct RequestFields {
     encoded: Vec<u8>,
     /// As SETTINGS_MAX_HEADER_LIST_SIZE counts it.
     size: usize,
+    common: [FieldPlace; COMMON_FIELDS],
+    common_count: usize,
+}
+
+/// Where a field that may use the table is among the encoded ones.
+#[derive(Clone, Copy, Default)]
+struct FieldPlace {
+    field: CommonField,
+    start: usize,
+    /// The lengths of its name and its value, in bytes.
+    name: u8,
+    value: u8,
 }
 
 impl Default for RequestFields {
@@ -80,6 +110,8 @@ impl Default for RequestFields {
         Self {
             encoded: buffers::for_writing(),
             size: 0,
+            common: Default::default(),
+            common_count: 0,
         }
     }
 }
@@ -95,6 +127,7 @@ impl FieldWriter for RequestFields {
     /// section 8.2.1).
     fn field_with(&mut self, name: &[u8], write_value: impl FnOnce(&mut Vec<u8>)) {
         let out = &mut self.encoded;
+        let field_start = out.len();
         NEVER_INDEXED.write(out, 0);
         RAW_STRING.write(out, name.len());
         let name_start = out.len();
@@ -109,6 +142,17 @@ impl FieldWriter for RequestFields {
         self.size += name.len() + value.len() + FIELD_OVERHEAD;
 
         if is_short(value) && start + value.len() == out.len() {
+            if let Some(field) = CommonField::of(&out[name_start..start - 1], value)
+                && let Some(place) = self.common.get_mut(self.common_count)
+            {
+                *place = FieldPlace {
+                    field,
+                    start: field_start,
+                    name: name.len() as u8,
+                    value: value.len() as u8,
+                };
+                self.common_count += 1;
+            }
             out[start - 1] = value.len() as u8;
         } else {
             let written = out.split_off(start - 1);

@@ -144,7 +144,7 @@ fn requests_arrive_in_lower_case_and_trimmed_and_have_the_size_that_they_state()
             fields,
         };
         let mut block = Vec::new();
-        request.encode(&mut block);
+        request.encode(&mut block, None);
 
         let (scheme, name) = (["http", "https"][length % 2], name.to_lowercase());
         let sent = format!(
@@ -156,5 +156,68 @@ fn requests_arrive_in_lower_case_and_trimmed_and_have_the_size_that_they_state()
             sent.len() + 6 * (FIELD_OVERHEAD - "=;".len())
         );
         assert_eq!(decode(&mut HpackDecoder::default(), &block), Some(sent));
+    }
+}
+
+fn encode_request(fields: &[(&str, &str)], table: Option<&mut RequestTable>) -> Vec<u8> {
+    let mut request = Http2Request {
+        method: "POST",
+        is_tls: false,
+        authority: "a.test",
+        target: "/",
+        fields: RequestFields::default(),
+    };
+    for (name, value) in fields {
+        request.fields.field(name.as_bytes(), value.as_bytes());
+    }
+
+    let mut block = Vec::new();
+    request.encode(&mut block, table);
+    block
+}
+
+#[test]
+fn requests_arrive_the_same_with_and_without_a_table() {
+    let names = [
+        "TE",
+        "Via",
+        "Content-Type",
+        "X-Real-IP",
+        "X-Forwarded-Port",
+        "Other",
+    ];
+    let (longest, too_long) = ("a".repeat(126), "a".repeat(127));
+    let values = ["", " a", "a, b", "application/grpc", &longest, &too_long];
+
+    let mut rng = SmallRng::seed_from_u64(4);
+    for _ in 0..50 {
+        let (mut table, mut decoder) = (RequestTable::default(), HpackDecoder::default());
+        for count in 0..30 {
+            let mut any = || rng.random_range(0..names.len());
+            let fields: Vec<_> = (0..count).map(|_| (names[any()], values[any()])).collect();
+            let in_full = decode(&mut decoder, &encode_request(&fields, None)).unwrap();
+            let indexed = decode(&mut decoder, &encode_request(&fields, Some(&mut table)));
+            assert_eq!(indexed, Some(in_full));
+        }
+    }
+}
+
+#[test]
+fn the_size_of_a_request_confirms_no_guess_about_another_user() {
+    for (name, is_public) in [
+        ("X-Forwarded-Port", true),
+        ("X-Real-IP", false),
+        ("X-Forwarded-For", false),
+        ("X-Forwarded-Host", false),
+        ("X-Forwarded-Path", false),
+        ("X-Forwarded-Prefix", false),
+        ("X-Kong-Request-Id", false),
+        ("Content-Type", false),
+        ("Authorization", false),
+    ] {
+        let mut table = RequestTable::default();
+        let [_, right, wrong] = ["1234", "1234", "5678"]
+            .map(|value| encode_request(&[(name, value)], Some(&mut table)).len());
+        assert_eq!(right != wrong, is_public, "{name}");
     }
 }

@@ -14,7 +14,7 @@ use crate::http2::frame::{self, ErrorCode, MAX_U31, PREFACE, PeerErrorCode, kind
 use crate::http2::hpack::Http2Request;
 
 /// Maximum number of concurrent streams, if the server allows as many.
-const MAX_STREAMS: usize = 128;
+pub(crate) const MAX_STREAMS: usize = 128;
 /// The flow-control window with which a response starts, in bytes. A larger one takes a loan.
 pub(super) const FIRST_WINDOW: usize = 32 * 1024;
 /// Far more than all streams can use, so that stalled ones never hold up the others.
@@ -72,6 +72,7 @@ impl Http2Session {
         session.max_block = max_head.saturating_add(BLOCK_SLACK);
         session.max_decoded = session.max_block;
         session.expected = ExpectedInput::Settings;
+        session.request_table = Some(Box::default());
 
         session.output.extend_from_slice(PREFACE);
         let settings = [
@@ -88,6 +89,11 @@ impl Http2Session {
         self.expected == ExpectedInput::AnyFrame && self.peer_max_streams > 0
     }
 
+    /// The maximum number of concurrent streams.
+    pub(crate) fn stream_limit(&self) -> usize {
+        self.max_streams.min(self.peer_max_streams)
+    }
+
     pub fn capacity(&self) -> StreamCapacity {
         if self.is_peer_leaving || self.stage == CloseStage::Closed {
             return StreamCapacity::Closing;
@@ -99,7 +105,7 @@ impl Http2Session {
 
         // A new request must not wait behind bodies that the server doesn't read.
         let is_stalled = self.send_window <= 0 && !self.is_idle();
-        let is_at_limit = self.streams.len() >= self.max_streams.min(self.peer_max_streams);
+        let is_at_limit = self.streams.len() >= self.stream_limit();
         if is_at_limit || is_stalled || self.output.len() >= CONGESTED_OUTPUT {
             return StreamCapacity::Full;
         }
@@ -137,11 +143,16 @@ impl Http2Session {
             return Err(StreamFailure::HeadersTooLarge(limit));
         }
 
+        // A smaller table may have lost entries.
+        if !self.encoder.has_full_capacity() {
+            self.request_table = None;
+        }
+
         // The streams of a client have odd IDs.
         let id = (self.last_seen + 1) | 1;
         frame::write_block(with_memory(&mut self.output), id, !has_body, |out| {
             self.encoder.begin(out, None);
-            request.encode(out);
+            request.encode(out, self.request_table.as_deref_mut());
         });
         self.writer.wake();
 

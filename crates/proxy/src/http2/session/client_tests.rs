@@ -191,7 +191,7 @@ fn large_headers_endanger_a_connection_only_if_the_server_has_announced_no_limit
 }
 
 #[test]
-fn no_field_of_a_request_enters_the_table() {
+fn no_field_of_a_client_enters_the_table() {
     let mut session = connected(&[]);
     let fields: [(&[u8], &[u8]); 1] = [(b"ApiKey", b"secret")];
     let mut with_secrets = request("GET", &fields);

@@ -5,13 +5,9 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use troop_http::{BodyError, Headers};
 
-use super::client::FIRST_WINDOW;
 use super::{Http2Session, STREAM_WINDOW, SessionRole, known};
 use crate::http2::frame::{ErrorCode, Http2Error, Http2Frame, MAX_PAYLOAD, flag};
 
-/// A response is a bulk transfer, which needs a larger window, if it has moved its whole first
-/// window and has a chunk of this size.
-const BULK_CHUNK: usize = 4096;
 /// Maximum number of bytes that one client connection borrows for its stalled streams, so that a
 /// few connections can't take all the memory of the node.
 pub(super) const MAX_CONNECTION_LOAN: usize = 4 * 1024 * 1024;
@@ -90,6 +86,18 @@ impl Http2Session {
             return Ok(());
         }
 
+        let unused = stream.receive_window.available + stream.receive_window.freed;
+        if !stream.growth.cover(unused) {
+            tracing::warn!(
+                stream = id,
+                "http2_buffer_memory is full; canceling a response that its client doesn't read"
+            );
+            stream.lacks_memory = true;
+            self.reset(id, ErrorCode::Cancel);
+            self.open_connection_window(length);
+            return Ok(());
+        }
+
         self.counters.useful(data.len());
         stream.announced = stream.announced.map(|left| left - size);
         // Data is copied and small frames are joined, so that the windows limit its memory.
@@ -123,6 +131,9 @@ impl Http2Session {
         if stream.has_received_end {
             return Poll::Ready(None);
         }
+        if stream.lacks_memory {
+            return Poll::Ready(Some(Err(BodyError::NoMemory)));
+        }
         if stream.is_reset {
             return Poll::Ready(Some(Err(BodyError::Incomplete)));
         }
@@ -155,17 +166,9 @@ impl Http2Session {
             return;
         }
 
-        // Users share the window of a connection to an upstream, so it must never close. It is the
-        // windows of its streams that stay small if the node has no memory for them.
-        if self.role == SessionRole::Client && stream.window_loan.is_empty() {
-            stream.bytes_read = stream.bytes_read.saturating_add(bytes);
-            let is_bulk = stream.bytes_read >= FIRST_WINDOW && bytes >= BULK_CHUNK;
-            let growth = STREAM_WINDOW - FIRST_WINDOW;
-            if is_bulk && stream.window_loan.grow_for_speed(growth) {
-                bytes += growth;
-            }
+        if self.role == SessionRole::Client {
+            bytes = stream.growth.after_read(bytes);
         }
-
         if let Some(increment) = stream.receive_window.free(bytes) {
             self.write_window_update(id, increment);
         }

@@ -6,6 +6,7 @@
 //! | [`receive`] | dispatches frames, and handles those that control the connection |
 //! | [`headers`] | assembles and decodes field blocks |
 //! | [`data`] | receives bodies, and opens windows as they are read |
+//! | [`response_window`] | grows the windows of large responses |
 //! | [`send`] | sends messages, in turns and within the peer's windows |
 //! | [`server`] | what only a server does: accepts requests |
 //! | [`client`] | what only a client does: opens streams and receives responses |
@@ -14,6 +15,7 @@ mod client;
 mod data;
 mod headers;
 mod receive;
+mod response_window;
 mod send;
 mod server;
 
@@ -27,12 +29,15 @@ use troop_http::Headers;
 use crate::http2::abuse::AbuseCounters;
 use crate::http2::fields::FieldSection;
 use crate::http2::frame::{self, ErrorCode, kind};
-use crate::http2::hpack::{HpackDecoder, HpackEncoder};
+use crate::http2::hpack::{HpackDecoder, HpackEncoder, RequestTable};
 use crate::http2::memory::MemoryLoan;
+pub(crate) use client::MAX_STREAMS;
 pub use client::{StreamCapacity, StreamFailure};
 use data::ReceiveWindow;
 use headers::PartialBlock;
 use receive::ExpectedInput;
+pub(crate) use response_window::BULK_CHUNK;
+use response_window::WindowGrowth;
 pub use server::NewStream;
 
 /// The largest flow-control window that a stream gets, in bytes.
@@ -105,6 +110,8 @@ pub struct Http2Session {
     window_loan: MemoryLoan,
 
     encoder: HpackEncoder,
+    /// Only a client has this.
+    request_table: Option<Box<RequestTable>>,
     output: Vec<u8>,
     /// The task that writes the output.
     writer: WakerSlot,
@@ -136,8 +143,6 @@ struct StreamState {
     unread: VecDeque<Vec<u8>>,
     /// Length of the chunk that was read last, which still occupies the windows.
     taken: usize,
-    /// How many bytes of a response have been read. It tells whether its window should grow.
-    bytes_read: usize,
     /// How much of the Content-Length has yet to arrive.
     announced: Option<u64>,
     trailers: Option<Box<Headers>>,
@@ -145,7 +150,9 @@ struct StreamState {
     malformed: Option<&'static str>,
     receive_window: ReceiveWindow,
     /// By how much the window has grown for a large response.
-    window_loan: MemoryLoan,
+    growth: WindowGrowth,
+    /// Whether the response was canceled because the node had no memory for its data.
+    lacks_memory: bool,
 
     /// The rest of a chunk that is being sent, and whether it is the last.
     unsent: Bytes,
@@ -230,6 +237,7 @@ impl Http2Session {
             receive_window: ReceiveWindow::default(),
             window_loan: MemoryLoan::default(),
             encoder: HpackEncoder::default(),
+            request_table: None,
             output: Vec::new(),
             writer: WakerSlot::default(),
             send_window: i64::from(DEFAULT_WINDOW),

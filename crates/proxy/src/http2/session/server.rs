@@ -63,6 +63,14 @@ impl Http2Session {
         }
     }
 
+    /// Asks the client to leave if it has only one stream. With others, the connection would stay
+    /// open, and the client would add a second one.
+    pub(crate) fn leave_unless_shared(&mut self) {
+        if self.streams.len() == 1 {
+            self.leave();
+        }
+    }
+
     /// Tells the client which stream was the last. It may send later ones on another connection.
     pub(super) fn stop_accepting(&mut self) {
         self.stage = CloseStage::Finishing;

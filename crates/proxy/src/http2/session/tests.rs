@@ -129,6 +129,11 @@ fn stall(session: &mut Http2Session, ids: &[u32]) -> usize {
 /// Receives and reads a response of this many full frames, which doesn't end. Returns whether its
 /// window has grown.
 fn grows_after(frames: usize) -> bool {
+    let updates = sent(&mut after_frames(frames), kind::WINDOW_UPDATE);
+    updates.iter().any(|(_, by)| *by > FIRST_WINDOW)
+}
+
+fn after_frames(frames: usize) -> Http2Session {
     let mut session = with_two_requests();
     feed(&mut session, kind::HEADERS, flag::END_HEADERS, 1, OK).unwrap();
     for _ in 0..frames {
@@ -136,8 +141,7 @@ fn grows_after(frames: usize) -> bool {
         assert_eq!(read(&mut session, 1), Poll::Ready(Some(MAX_PAYLOAD)));
         assert_eq!(read(&mut session, 1), Poll::Pending);
     }
-    let updates = sent(&mut session, kind::WINDOW_UPDATE);
-    updates.iter().any(|(_, by)| *by > FIRST_WINDOW)
+    session
 }
 
 /// This is the only test that borrows memory, as all tests of a process share it.
@@ -145,6 +149,11 @@ fn grows_after(frames: usize) -> bool {
 fn the_node_lends_memory_for_speed_and_for_stalled_streams_within_their_limits() {
     assert!(!grows_after(1));
     assert!(grows_after(FIRST_WINDOW / MAX_PAYLOAD));
+
+    // These have large windows, but are idle, so they take nothing from the budget.
+    let [mut read_in_time, mut unread] = [(); 2].map(|()| after_frames(2));
+    read_in_time.repay_window_loan(1);
+    unread.repay_window_loan(1);
 
     // Responses take all that they can get, which leaves enough for stalled uploads.
     let mut responses = MemoryLoan::default();
@@ -162,6 +171,17 @@ fn the_node_lends_memory_for_speed_and_for_stalled_streams_within_their_limits()
     let mut rest = MemoryLoan::default();
     while rest.grow(1024) {}
     assert_eq!(stall(&mut with_streams(&ids), &ids), CONNECTION_WINDOW);
+
+    // Without memory, a response that was idle goes on as long as its client keeps up.
+    for _ in 0..40 {
+        feed(&mut read_in_time, kind::DATA, 0, 1, &[0; MAX_PAYLOAD]).unwrap();
+        assert_eq!(read(&mut read_in_time, 1), Poll::Ready(Some(MAX_PAYLOAD)));
+        assert_eq!(read(&mut read_in_time, 1), Poll::Pending);
+    }
+    for is_canceled in [false, false, true] {
+        feed(&mut unread, kind::DATA, 0, 1, &[0; MAX_PAYLOAD]).unwrap();
+        assert_eq!(unread.is_reset(1), is_canceled);
+    }
     drop((responses, rest));
 
     for id in &ids {
