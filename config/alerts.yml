@@ -23,6 +23,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use {{ $labels.plugin }}"
           description: Requests that the plugin applies to are rejected, or handled without it if it only writes logs. GET /status lists the plugins and reasons.
+      - alert: TroopServiceOverloaded
+        expr: max by (job, name) (troop_alerts{job="troop",rule="rejections",kind="services"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The service {{ $labels.name }} has used up its share of connections or memory
+          description: Its further requests get 503, so that other services keep working. Check whether its upstream hangs.
       - alert: TroopVaultFails
         expr: max by (job, name) (troop_alerts{job="troop",rule="vault"}) == 1
         for: 5m

@@ -199,6 +199,7 @@ fn config(plugin: &str) -> Value {
             json!({"callouts": [{"name": "c", "request": {"url": "http://a.test/"}}]})
         }
         "mocking" => json!({"api_specification": "{\"openapi\": \"3.0.0\", \"paths\": {}}"}),
+        "concurrency-limiting" => json!({"limit": 1}),
         "request-deadline" => json!({"request_timeout": 1}),
         "request-mirror" => json!({"mirrors": [{"service": Uuid::from_u128(4)}]}),
         "route-filters" => json!({"filters": [{"redirect": {"path": {"replacement": "/"}}}]}),

@@ -9,6 +9,7 @@ mod acme;
 mod bodies;
 mod callouts;
 mod client_certificates;
+mod concurrency;
 mod cors;
 mod credentials;
 mod custom_plugins;

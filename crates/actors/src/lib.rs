@@ -12,6 +12,7 @@
 //! | [`rate_limits`] | owns the counters of limits and budgets, and the cluster's leases |
 //! | [`resolver`] | DNS lookups and their cache |
 //! | [`upstream`] | the targets of an upstream and their addresses |
+//! | [`upstream_limits`] | the queues of concurrency limits, and the windows of retry budgets |
 //! | [`upstreams`] | all upstreams, updated from the catalog |
 //! | [`vaults`] | fetches secrets from vaults on other servers |
 
@@ -24,6 +25,7 @@ pub mod probe;
 pub mod rate_limits;
 pub mod resolver;
 pub mod upstream;
+pub mod upstream_limits;
 pub mod upstreams;
 pub mod vaults;
 

@@ -163,6 +163,7 @@ async fn work(
         draining,
     ));
     engine.accept_inner_requests();
+    engine.share_connections(&parts.counters);
     actix_rt::spawn(send_traffic(Rc::downgrade(&engine)));
     let worker = Worker::new(Rc::clone(&engine), parts.limits.clone(), &parts.counters);
     let streams = parts.streams.map(|options| {

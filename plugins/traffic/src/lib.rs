@@ -2,6 +2,7 @@
 
 mod canary;
 mod circuit_breaker;
+mod concurrency_limiting;
 mod degraphql;
 mod forward_proxy;
 mod graphql_proxy_cache_advanced;
@@ -17,6 +18,7 @@ mod request_mirror;
 mod request_size_limiting;
 mod request_termination;
 mod response_ratelimiting;
+mod retry_budget;
 mod route_by_header;
 mod service_protection;
 mod upstream_timeout;
@@ -29,6 +31,7 @@ pub use canary::rollback::rolled_back_canaries;
 pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<canary::Canary>(),
     Descriptor::of::<circuit_breaker::CircuitBreaker>(),
+    Descriptor::of::<concurrency_limiting::ConcurrencyLimiting>(),
     Descriptor::of::<degraphql::Degraphql>(),
     Descriptor::of::<forward_proxy::ForwardProxy>(),
     Descriptor::of::<graphql_proxy_cache_advanced::GraphqlProxyCacheAdvanced>(),
@@ -43,6 +46,7 @@ pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<request_size_limiting::RequestSizeLimiting>(),
     Descriptor::of::<request_termination::RequestTermination>(),
     Descriptor::of::<response_ratelimiting::ResponseRateLimiting>(),
+    Descriptor::of::<retry_budget::RetryBudgetPlugin>(),
     Descriptor::of::<route_by_header::RouteByHeader>(),
     Descriptor::of::<service_protection::ServiceProtection>(),
     Descriptor::of::<upstream_timeout::UpstreamTimeout>(),

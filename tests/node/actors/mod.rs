@@ -5,6 +5,7 @@ mod cache;
 mod circuit_breakers;
 mod cluster_limits;
 mod local_limits;
+mod upstream_limits;
 
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use troop::actors::cache::CacheActor;
 use troop::actors::circuit_breakers::CircuitBreakers;
 use troop::actors::rate_limits::RateLimits;
 use troop::actors::supervise::Supervised;
+use troop_actors::upstream_limits::UpstreamLimitsActor;
 
 #[derive(Message)]
 #[rtype(result = "()")]
@@ -32,7 +34,7 @@ macro_rules! handle_test_messages {
     )*};
 }
 
-handle_test_messages!(CacheActor, CircuitBreakers, RateLimits);
+handle_test_messages!(CacheActor, CircuitBreakers, RateLimits, UpstreamLimitsActor);
 
 /// Waits until the actor has started and handled all earlier messages.
 async fn caught_up<A>(actor: &Supervised<A>)

@@ -20,6 +20,7 @@ use troop_http::message::path_of;
 use troop_http::{Body, Request, Response, hex, percent};
 pub use troop_model::captures::Captures;
 use troop_model::{Consumer, Route, RouterInput, Service};
+use troop_runtime::services::accounts::ClientCharge;
 use troop_runtime::services::recent_requests::FailureKind;
 use uuid::Uuid;
 
@@ -79,6 +80,8 @@ pub struct Exchange {
     /// phase, because they can depend on the consumer.
     pub plugins: SmallVec<[Instance; 4]>,
     plugin_state: SmallVec<[(StateKey, Box<dyn Any>); 2]>,
+    /// Nearly every request has this, so it must not need an allocation as shared values do.
+    connection: Option<ClientCharge>,
 }
 
 impl<'a> From<&'a Exchange> for RouterInput<'a> {
@@ -431,6 +434,7 @@ impl Exchange {
             delivery: None,
             plugins: SmallVec::new(),
             plugin_state: SmallVec::new(),
+            connection: None,
         }
     }
 
@@ -493,6 +497,7 @@ impl Exchange {
             delivery,
             plugins,
             plugin_state,
+            connection,
         } = self;
         *request_body = Body::Empty;
         path.clear();
@@ -521,6 +526,15 @@ impl Exchange {
         *delivery = None;
         plugins.clear();
         plugin_state.clear();
+        *connection = None;
+    }
+
+    /// Counts the client's connection for a service until the exchange ends. Only the engine needs
+    /// this.
+    #[doc(hidden)]
+    #[inline]
+    pub fn hold_connection(&mut self, charge: ClientCharge) {
+        self.connection = Some(charge);
     }
 
     /// Approximate memory that [`Exchange::clear`] would keep, in bytes.

@@ -14,6 +14,16 @@ pub struct ConnectionLimit(Arc<PermitCount>);
 struct PermitCount {
     max: u64,
     used: AtomicU64,
+    idle_places: AtomicU64,
+}
+
+/// Lets a connection stay in its pool although the limit is nearly reached.
+pub(crate) struct IdlePlace(Arc<PermitCount>);
+
+impl Drop for IdlePlace {
+    fn drop(&mut self) {
+        self.0.idle_places.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// A permit for one connection. Released when dropped.
@@ -28,6 +38,7 @@ impl ConnectionLimit {
         Self(Arc::new(PermitCount {
             max,
             used: AtomicU64::new(0),
+            idle_places: AtomicU64::new(0),
         }))
     }
 
@@ -49,13 +60,28 @@ impl ConnectionLimit {
         }
 
         let mut permit = self.acquire()?;
-        permit.charge_to(account);
+        permit.charge = Some(UpstreamCharge::new(account));
         Some(permit)
+    }
+
+    /// Counts an idle connection for the service that wants to use it. Returns false if it counts
+    /// for another one, and this service already holds its share.
+    #[inline]
+    pub(crate) fn transfer(&self, permit: &mut ConnectionPermit, to: &Arc<ServiceAccount>) -> bool {
+        if permit.charge.as_ref().is_some_and(|own| own.is_for(to)) {
+            return true;
+        }
+
+        let is_allowed = self.allows(to);
+        if is_allowed {
+            permit.charge = Some(UpstreamCharge::new(to));
+        }
+        is_allowed
     }
 
     /// Whether this service may have another connection.
     #[inline]
-    pub(crate) fn allows(&self, account: &ServiceAccount) -> bool {
+    fn allows(&self, account: &ServiceAccount) -> bool {
         let held = account.held(Resource::UpstreamConnections);
         self.supply().allows(held)
     }
@@ -67,19 +93,18 @@ impl ConnectionLimit {
         Supply { limit, free }
     }
 
-    /// Whether idle connections should be closed: less than a quarter of the permits is available.
+    /// A few connections may always be idle. Without them, healthy services would have to connect
+    /// for each request while another one hangs.
+    #[cold]
+    pub(crate) fn idle_place(&self) -> Option<IdlePlace> {
+        let place = IdlePlace(Arc::clone(&self.0));
+        let taken = self.0.idle_places.fetch_add(1, Ordering::Relaxed);
+        (taken < self.supply().reserve() / 2).then_some(place)
+    }
+
+    /// Whether most idle connections should be closed: less than a quarter of the permits is free.
     pub fn is_nearly_reached(&self) -> bool {
         self.0.used.load(Ordering::Relaxed) > self.0.max / 4 * 3
-    }
-}
-
-impl ConnectionPermit {
-    /// Counts the connection for this service, instead of the one that has used it before.
-    #[inline]
-    pub(crate) fn charge_to(&mut self, account: &Arc<ServiceAccount>) {
-        if !self.charge.as_ref().is_some_and(|own| own.is_for(account)) {
-            self.charge = Some(UpstreamCharge::new(account));
-        }
     }
 }
 

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use troop_http::{Body, BodyError};
 use troop_plugin::exchange::UpstreamProxy;
+use troop_runtime::services::accounts::ServiceAccount;
 use troop_runtime::services::{own_ports, tunnel};
 use troop_snapshot::{Timeouts, UpstreamTls, tls_failure};
 
@@ -35,6 +36,8 @@ use http2::pool::Http2Pool;
 
 /// An upstream that fails after it has waited this long for a client may have given up on it.
 const SLOW_CLIENT: Duration = Duration::from_secs(1);
+/// While connections are short, one with HTTP/2 is closed after it has been idle for this long.
+const UNUSED_AFTER: Duration = Duration::from_secs(1);
 /// Stands for no timeout.
 const A_YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -107,8 +110,8 @@ pub enum UpstreamError {
     Connect(std::io::Error),
     #[error("connect: timed out")]
     ConnectTimeout,
-    /// The limit for connections to upstreams is reached.
-    #[error("connection limit reached: no file descriptor is available")]
+    /// The limit for connections to upstreams is reached, or the service's share of it.
+    #[error("connection limit reached: no file descriptor is available to this service")]
     ConnectionLimit,
     #[error("TLS: {}", tls_failure::sentence(.0, &tls_failure::SERVICE))]
     Tls(std::io::Error),
@@ -281,6 +284,10 @@ impl UpstreamClient {
     pub fn sweep(&self) {
         self.pool.sweep(Instant::now());
         self.http2.sweep(Instant::now());
+        if self.connection_limit.supply().is_short() {
+            self.close_unused();
+        }
+
         let mut private = self.private.borrow_mut();
         private.retain(|client| client.strong_count() > 0);
         for client in private.iter().filter_map(Weak::upgrade) {
@@ -299,15 +306,31 @@ impl UpstreamClient {
     }
 
     /// A permit for a new connection. Closes idle connections if necessary.
-    fn permit(&self) -> Result<ConnectionPermit, UpstreamError> {
-        if let Some(permit) = self.connection_limit.acquire() {
+    fn permit(
+        &self,
+        account: Option<&Arc<ServiceAccount>>,
+    ) -> Result<ConnectionPermit, UpstreamError> {
+        let acquire = || match account {
+            Some(account) => self.connection_limit.acquire_for(account),
+            None => self.connection_limit.acquire(),
+        };
+        if let Some(permit) = acquire() {
             return Ok(permit);
         }
-        self.pool.clear();
-        self.http2.close_idle();
-        self.connection_limit
-            .acquire()
-            .ok_or(UpstreamError::ConnectionLimit)
+
+        // A service that is only over its share must not close the connections that others reuse.
+        if self.connection_limit.supply().free == 0 {
+            self.pool.clear();
+            self.http2.close_idle(Duration::ZERO);
+        } else {
+            self.close_unused();
+        }
+        acquire().ok_or(UpstreamError::ConnectionLimit)
+    }
+
+    fn close_unused(&self) {
+        self.pool.close_unused();
+        self.http2.close_idle(UNUSED_AFTER);
     }
 }
 

@@ -91,7 +91,8 @@ impl<'a> SingleRequest<'a> {
         };
 
         let client = UpstreamClient::new(WITHOUT_POOL, ConnectionLimit::new(1));
-        let Some(connection) = http2::pool::open_unshared(&client, &options, !is_call).await?
+        let Some(connection) =
+            http2::pool::open_unshared(&client, &options, !is_call, None).await?
         else {
             return Ok(None);
         };

@@ -8,6 +8,8 @@ use troop_plugin::exchange::Attempt;
 use troop_plugin::exchange::hooks::UpstreamOutcome;
 use troop_plugin::{Exchange, Reply};
 use troop_routing::balancer::HealthReport;
+use troop_runtime::services::accounts::Resource;
+use troop_runtime::services::upstream_limits::retries::{AppliedBudget, RetryBudget};
 use troop_snapshot::{AddressSelection, RouteEntry, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::client::{ResendableBody, UpstreamError};
@@ -57,6 +59,10 @@ impl ProxyEngine {
         // A connection that switches its protocol can't be copied.
         if x.hooks.is_some() && upgrade.is_none() && !service.is_closed() {
             mirror::start_pending(x);
+        }
+
+        if let Some(budget) = retry_budget(x) {
+            budget.count_request(service.account());
         }
 
         let mut outgoing = Outgoing {
@@ -150,6 +156,11 @@ impl ProxyEngine {
             x.upstream.inconclusive = true;
             return Err(Reply::error(499, "the client has canceled the call").into());
         }
+        if matches!(failure, UpstreamError::ConnectionLimit) {
+            let account = outgoing.service.account();
+            account.count_rejection(Resource::UpstreamConnections);
+        }
+
         failures::record(x, outgoing.service, selected, failure);
         let outcome = failures::outcome(failure);
         let was_sent = outcome.is_none_or(UpstreamOutcome::was_sent);
@@ -172,6 +183,7 @@ impl ProxyEngine {
         Ok(())
     }
 
+    /// Decides whether there is another attempt, and takes it from the retry budget if so.
     #[cold]
     fn may_retry(&self, x: &Exchange, outgoing: &Outgoing<'_>, outcome: UpstreamOutcome) -> bool {
         let limits = &self.options.retries;
@@ -190,13 +202,23 @@ impl ProxyEngine {
         let first = x.attempts.first();
         let has_time = limits.timeout.is_zero()
             || first.is_none_or(|first| clock::now() - first.started < limits.timeout);
-        is_wanted
+        let is_possible = is_wanted
             && is_safe
             && has_retries
             && has_time
             && outgoing.body.can_be_sent()
-            && !hooks::is_bound(x)
+            && !hooks::is_bound(x);
+
+        // An attempt that was refused has put no load on the service.
+        let is_free = outcome == UpstreamOutcome::Error { sent: false };
+        let budget = retry_budget(x).filter(|_| !is_free);
+        is_possible && budget.is_none_or(|budget| budget.take_retry(outgoing.service.account()))
     }
+}
+
+#[inline]
+fn retry_budget(x: &Exchange) -> Option<&RetryBudget> {
+    x.find_shared::<AppliedBudget>()?.as_deref()
 }
 
 /// `needs_connection`: the request upgrades or logs in its connection, which only HTTP/1.1 can.

@@ -94,14 +94,17 @@ impl ProxyEngine {
         // a new one, and doesn't break all idle ones in turn.
         let mut was_sent = false;
         loop {
+            let account = Some(service.account());
             let idle = match was_sent {
-                false => PooledConnection::idle(outgoing.client, &options, &outgoing.body),
+                false => {
+                    PooledConnection::idle_for(outgoing.client, &options, &outgoing.body, account)
+                }
                 true => None,
             };
             let lease = match idle {
                 Some(lease) => lease,
                 None => {
-                    let open = || PooledConnection::open(outgoing.client, &options);
+                    let open = || PooledConnection::open_for(outgoing.client, &options, account);
                     let lease = out_of_line(open).await?;
                     x.timing.upstream_connected = Some(clock::now());
                     lease
@@ -165,11 +168,12 @@ impl ProxyEngine {
         options: &SendOptions,
     ) -> Result<bool, UpstreamError> {
         let is_call = outgoing.protocol == UpstreamProtocol::Grpc;
+        let (client, account) = (outgoing.client, Some(outgoing.service.account()));
         let mut is_shared = true;
         let (stream, call) = loop {
             let connection = match is_shared {
-                true => http2::pool::acquire(outgoing.client, options, !is_call).await?,
-                false => http2::pool::open_unshared(outgoing.client, options, !is_call).await?,
+                true => http2::pool::acquire(client, options, !is_call, account).await?,
+                false => http2::pool::open_unshared(client, options, !is_call, account).await?,
             };
             let Some(connection) = connection else {
                 return Ok(false);

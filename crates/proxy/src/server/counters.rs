@@ -7,9 +7,25 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
+use troop_plugin::Exchange;
+use troop_runtime::services::accounts::Supply;
 
 /// The value of `idle_since` if a worker has no idle connection.
 pub const NONE_IDLE: u64 = u64::MAX;
+
+/// A service is large if it holds more than the limit of connections divided by this.
+const LARGE_SERVICE_DIVISOR: u64 = 3;
+
+/// Marks a request that was rejected to free its connection. It is kept in [`Exchange::shared`].
+#[derive(Default)]
+pub(crate) struct TurnedAway;
+
+impl TurnedAway {
+    #[inline]
+    pub fn marks(x: &Exchange) -> bool {
+        x.error.is_some() && x.find_shared::<Self>().is_some()
+    }
+}
 
 /// Counters of all workers. Each worker writes to its own, so that they do not share cache lines.
 #[derive(Debug)]
@@ -25,6 +41,8 @@ struct CounterState {
     /// Maximum number of open connections.
     max: u64,
     open: AtomicU64,
+    /// Open connections that have been idle for long enough to be closed for a new one.
+    evictable: AtomicU64,
     /// Idle connections closed because the limit was reached.
     closed_for_limit: AtomicU64,
     /// Notified when a connection is closed while the limit is reached.
@@ -93,6 +111,7 @@ impl ConnectionCounters {
                 started,
                 max,
                 open,
+                evictable: AtomicU64::new(0),
                 closed_for_limit,
                 closed,
             }),
@@ -107,6 +126,33 @@ impl ConnectionCounters {
     /// Idle connections closed because the limit was reached.
     pub fn closed_for_limit(&self) -> u64 {
         self.shared.closed_for_limit.load(Ordering::Relaxed)
+    }
+
+    /// Whether a service whose requests occupy `held` connections may have another one.
+    #[inline]
+    pub(crate) fn allows(&self, held: u64) -> bool {
+        let open = self.shared.open.load(Ordering::Relaxed);
+        !self.supply(open).is_short() || self.allows_when_crowded(open, held)
+    }
+
+    #[cold]
+    fn allows_when_crowded(&self, open: u64, held: u64) -> bool {
+        let evictable = self.shared.evictable.load(Ordering::Relaxed);
+        if self.supply(open.saturating_sub(evictable)).allows(held) {
+            return true;
+        }
+
+        // Connections that are new or between two requests only hold back a large service.
+        // Otherwise, anyone could make all services fail by opening connections.
+        held <= self.shared.max / LARGE_SERVICE_DIVISOR
+            && self.supply(self.totals().writing).allows(held)
+    }
+
+    #[inline]
+    fn supply(&self, used: u64) -> Supply {
+        let limit = self.shared.max;
+        let free = limit.saturating_sub(used);
+        Supply { limit, free }
     }
 
     /// Counters for a new worker.
@@ -195,6 +241,14 @@ impl WorkerStats {
     /// Whether another connection is allowed.
     pub fn has_room(&self) -> bool {
         self.shared.open.load(Ordering::Relaxed) <= self.shared.max
+    }
+
+    /// Counts a connection that has become evictable, or has stopped being so.
+    pub(super) fn count_evictable(&self, is_evictable: bool) {
+        match is_evictable {
+            true => self.shared.evictable.fetch_add(1, Ordering::Relaxed),
+            false => self.shared.evictable.fetch_sub(1, Ordering::Relaxed),
+        };
     }
 
     /// Waits until any worker has closed a connection.
@@ -288,6 +342,17 @@ fn add(counter: &AtomicU64, n: i64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn idle_connections_only_hold_back_a_large_service_until_they_are_evictable() {
+        let counters = ConnectionCounters::new(100);
+        let worker = counters.stats();
+        (0..100).for_each(|_| worker.opened());
+        assert!(counters.allows(30) && !counters.allows(60));
+
+        (0..40).for_each(|_| worker.count_evictable(true));
+        assert!(counters.allows(60));
+    }
 
     #[test]
     fn what_an_ended_worker_counted_stays() {

@@ -152,12 +152,14 @@ impl WorkerState {
         self.now.set(now);
         self.order.set(self.order.get().max(now << ORDER_BITS));
         let mut longest_idle = NONE_IDLE;
+        let keep_idle_since = self.keep_idle_since();
         for watch in self.connections.borrow().iter().filter_map(Weak::upgrade) {
             if watch.read_until.get().min(watch.write_until.get()) <= now {
                 watch.wake();
             }
             if watch.is_idle() {
                 longest_idle = longest_idle.min(watch.since.get());
+                watch.set_evictable(watch.since.get() < keep_idle_since);
             }
         }
         self.stats.publish_idle(longest_idle);
@@ -336,6 +338,7 @@ impl WorkerState {
             index: Cell::new(connections.len()),
             since: Cell::new(self.next()),
             makes_room: Cell::new(false),
+            is_evictable: Cell::new(false),
             phase: Cell::new(ConnectionPhase::Reading),
             read_until: Cell::new(NO_TIMEOUT),
             write_until: Cell::new(NO_TIMEOUT),
@@ -368,6 +371,8 @@ pub struct ConnectionMonitor {
     /// The connection should be closed to make room for another one, unless a request arrives
     /// first.
     makes_room: Cell<bool>,
+    /// Whether it has been idle for long enough to be closed for another one, as of the last tick.
+    is_evictable: Cell<bool>,
     read_until: Cell<u64>,
     write_until: Cell<u64>,
     waker: RefCell<Option<Waker>>,
@@ -384,6 +389,14 @@ impl ConnectionMonitor {
     /// Whether the connection is between two requests, or has not yet received complete headers.
     fn is_idle(&self) -> bool {
         self.phase.get() != ConnectionPhase::Writing && !self.makes_room.get()
+    }
+
+    #[inline]
+    fn set_evictable(&self, is_evictable: bool) {
+        if self.is_evictable.get() != is_evictable {
+            self.is_evictable.set(is_evictable);
+            self.shared.stats.count_evictable(is_evictable);
+        }
     }
 
     pub(super) fn wake(&self) {
@@ -419,6 +432,7 @@ impl ConnectionMonitor {
         if from != phase {
             self.since.set(self.shared.next());
             self.makes_room.set(false);
+            self.set_evictable(false);
             self.shared.stats.change_phase(from, phase);
         }
     }
@@ -464,6 +478,7 @@ impl Drop for ConnectionMonitor {
         {
             connections.shrink_to_fit();
         }
+        self.set_evictable(false);
         self.shared.stats.closed(self.phase.get());
         self.shared.closed.notify_waiters();
     }

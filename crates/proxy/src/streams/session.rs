@@ -15,6 +15,7 @@ use troop_plugin::exchange::{Attempt, ClientInfo, EntityRef, GatewayError, Respo
 use troop_plugin::variables::VariableSource;
 use troop_plugin::{Exchange, Phases, Reply};
 use troop_routing::balancer::HealthReport;
+use troop_runtime::services::accounts::Resource;
 use troop_snapshot::{AddressSelection, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::client::UpstreamError;
@@ -96,7 +97,15 @@ impl StreamSession {
             return None;
         }
 
+        // A UDP session has no connection of its client.
         let engine = &self.worker.engine;
+        if self.x.client.scheme != "udp"
+            && let Err(rejected) = engine.admit(&mut self.x, entry)
+        {
+            self.fail(rejected.reply, None);
+            return None;
+        }
+
         if let Err(rejected) = engine.access(&mut self.x, entry, Entrant::Client).await {
             let plugin = rejected.plugin.map(|plugin| plugin.name);
             let rejections = &self.worker.proxy.rejections;
@@ -149,7 +158,9 @@ impl StreamSession {
             .timing
             .upstream_started
             .get_or_insert(balancer_started);
-        let Some(permit) = self.worker.connection_limit.acquire() else {
+        let account = service.account();
+        let Some(permit) = self.worker.connection_limit.acquire_for(account) else {
+            account.count_rejection(Resource::UpstreamConnections);
             return Err(Reply::error(
                 503,
                 UpstreamError::ConnectionLimit.to_string(),

@@ -6,10 +6,12 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`accounts`] | what each service holds, and its rejections and retries |
 //! | [`family`] | creates metrics in the encoder's format |
 //! | [`health`] | the health of upstreams' targets |
 //! | [`targets`] | the health of upstreams' targets |
 
+pub mod accounts;
 pub mod family;
 pub mod health;
 pub mod targets;

@@ -11,10 +11,12 @@ use troop_base::clock;
 use troop_http::buffers::MemoryShare;
 use uuid::Uuid;
 
+use crate::services::upstream_limits::retries::RetryCounts;
+
 /// A resource is short when less than its limit divided by this is free.
 const RESERVE_DIVISOR: u64 = 10;
 
-/// The accounts by the ID of their service. Like descriptors and memory, they belong to the process.
+/// The accounts by the ID of their service. Like descriptors, they belong to the process.
 static ACCOUNTS: Mutex<BTreeMap<Uuid, Weak<ServiceAccount>>> = Mutex::new(BTreeMap::new());
 
 /// Something of which a node has a fixed amount for all services.
@@ -83,6 +85,7 @@ pub struct ServiceAccount {
     service: Uuid,
     /// The bytes of the service's bodies.
     pub memory: Arc<MemoryShare>,
+    pub retries: RetryCounts,
     client_connections: AtomicU64,
     upstream_connections: AtomicU64,
     /// These are in the order of [`Resource::ALL`].
@@ -107,6 +110,7 @@ impl ServiceAccount {
         let account = Arc::new(Self {
             service,
             memory: Arc::default(),
+            retries: RetryCounts::default(),
             client_connections: AtomicU64::new(0),
             upstream_connections: AtomicU64::new(0),
             rejections: Default::default(),
@@ -158,6 +162,10 @@ impl ServiceAccount {
 
     /// Whether a request was rejected for this resource within the last `period`.
     pub fn has_rejected_within(&self, resource: Resource, period: Duration) -> bool {
+        if self.rejections(resource) == 0 {
+            return false;
+        }
+
         let count = &self.rejections[resource as usize];
         let now = clock::unix_millis(SystemTime::now());
         let age = now.saturating_sub(count.last_at.load(Ordering::Relaxed));

@@ -31,6 +31,7 @@
 //! | [`tasks`] | background tasks |
 //! | [`traffic`] | numbers of requests over time |
 //! | [`tunnel`] | tunnels through HTTP proxies |
+//! | [`upstream_limits`] | limits of concurrent requests, and budgets for retries |
 //! | [`usage`] | when credentials and consumers were last used |
 //! | [`failing_secrets`] | secrets that their vault does not return |
 
@@ -64,6 +65,7 @@ pub mod shared_state;
 pub mod tasks;
 pub mod traffic;
 pub mod tunnel;
+pub mod upstream_limits;
 pub mod usage;
 
 use std::sync::atomic::AtomicU32;

@@ -14,6 +14,7 @@
 //! | [`remote`] | the edits that only other nodes know of |
 //! | [`expiry`] | the certificates and credentials in use |
 //! | [`counters`] | whether rate-limit counters were dropped |
+//! | [`overload`] | which services hold too much of a node |
 
 pub mod callers;
 pub mod changes;
@@ -21,6 +22,7 @@ pub mod counters;
 pub mod expiry;
 pub mod misrouted;
 pub mod onset;
+pub mod overload;
 pub mod pause;
 pub mod recovery;
 pub mod remote;
@@ -30,7 +32,7 @@ pub mod scan;
 
 use std::sync::Arc;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use troop_admin_core::all_nodes::{self, NodeLabel};
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::table::EndpointTable;
@@ -73,6 +75,7 @@ pub fn queries(table: &mut EndpointTable) {
     table.answer::<remote::EditQuery>();
     table.answer::<misrouted::StrayQuery>();
     table.answer::<counters::CounterOverflowQuery>();
+    table.answer::<overload::OverloadQuery>();
 }
 
 /// Looks for problems. `known` are the alerts so far.
@@ -81,9 +84,10 @@ pub async fn evaluate(
     known: Arc<AlertList>,
     memory: &mut RuleMemory,
 ) -> AlertList {
-    let (all, overflows) = join(
+    let (all, overflows, overloads) = join3(
         all_nodes::ask(context, report::ReportQuery),
         all_nodes::ask(context, counters::CounterOverflowQuery),
+        all_nodes::ask(context, overload::OverloadQuery),
     )
     .await;
     let round = AlertRound {
@@ -100,6 +104,7 @@ pub async fn evaluate(
     let round = at_present(&round);
     alerts.extend(REPORT_RULES.iter().flat_map(|rule| rule(&round)));
     alerts.extend(rules::counters::alerts(&overflows.responses, &round));
+    alerts.extend(rules::overload::alerts(&overloads.responses, &round));
     alerts.extend(memory.lost_logs.alerts(&round));
     alerts.extend(vaults(context, &round).await);
     alerts.extend(lags(context, &mut memory.unreachable, &round).await);

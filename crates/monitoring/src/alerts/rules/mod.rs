@@ -13,6 +13,7 @@
 //! | [`logs`] | nodes that have lost log records, metrics or spans |
 //! | [`lost_requests`] | routes that have lost their requests in a change |
 //! | [`mcp`] | MCP servers that fail, change their tools or have the same names |
+//! | [`overload`] | services that hold too many connections or too much memory |
 //! | [`quarantine`] | nodes with quarantined entities |
 //! | [`redis`] | nodes that can't use a Redis server |
 //! | [`reload`] | nodes whose last reload has failed |
@@ -34,6 +35,7 @@ pub mod lag;
 pub mod logs;
 pub mod lost_requests;
 pub mod mcp;
+pub mod overload;
 pub mod quarantine;
 pub mod redis;
 pub mod reload;
@@ -61,7 +63,7 @@ pub enum AlertRule {
     LostRequests,
     /// Since a change, the upstream of a route returns 4xx for nearly all requests.
     ClientErrors,
-    /// The gateway rejects more requests to a route than usual.
+    /// The gateway rejects more requests to a route than usual, or those of an overloaded service.
     Rejections,
     /// A canary release was rolled back.
     Canary,

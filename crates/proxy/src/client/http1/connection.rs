@@ -31,7 +31,7 @@ pub type ConnectionRef = Rc<RefCell<UpstreamConnection>>;
 /// A connection and its buffers.
 pub struct UpstreamConnection {
     stream: Stream,
-    permit: ConnectionPermit,
+    pub(super) permit: ConnectionPermit,
     pub(super) key: PoolKey,
     /// Received, but not yet processed.
     pub(super) input: BytesMut,

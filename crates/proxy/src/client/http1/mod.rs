@@ -13,9 +13,11 @@ pub mod pool;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 
 use troop_http::Response;
+use troop_runtime::services::accounts::ServiceAccount;
 
 use crate::client::{PoolKey, ResendableBody, SendOptions, UpstreamClient, UpstreamError, connect};
 use crate::write_batch;
@@ -37,10 +39,23 @@ impl<'a> PooledConnection<'a> {
         options: &SendOptions,
         body: &ResendableBody,
     ) -> Option<Self> {
+        Self::idle_for(client, options, body, None)
+    }
+
+    /// Like [`Self::idle`], but the connection then counts for this service.
+    #[inline]
+    pub(crate) fn idle_for(
+        client: &'a Rc<UpstreamClient>,
+        options: &SendOptions,
+        body: &ResendableBody,
+        account: Option<&Arc<ServiceAccount>>,
+    ) -> Option<Self> {
         let key = PoolKey::of(&options.origin);
         let is_batched = body.is_small() && write_batch::should_wait();
         // what can't be sent again must closely follow the check that the connection is open
-        let connection = client.pool.take(&key, options.once && !is_batched)?;
+        let connection = client
+            .pool
+            .take_for(&key, options.once && !is_batched, account)?;
         connection.borrow_mut().needs_check = options.once && is_batched;
         Some(Self {
             client,
@@ -54,7 +69,16 @@ impl<'a> PooledConnection<'a> {
         client: &'a Rc<UpstreamClient>,
         options: &SendOptions,
     ) -> Result<Self, UpstreamError> {
-        let permit = client.permit()?;
+        Self::open_for(client, options, None).await
+    }
+
+    /// A new connection that counts for this service.
+    pub(crate) async fn open_for(
+        client: &'a Rc<UpstreamClient>,
+        options: &SendOptions,
+        account: Option<&Arc<ServiceAccount>>,
+    ) -> Result<Self, UpstreamError> {
+        let permit = client.permit(account)?;
         let stream = connect(&options.origin, &[], options.timeouts.connect).await?;
         let key = PoolKey::of(&options.origin);
         let connection = UpstreamConnection::new(stream, permit, key, client.limits.max_head);

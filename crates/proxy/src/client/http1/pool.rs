@@ -2,21 +2,37 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
 use troop_base::clock;
+use troop_runtime::services::accounts::ServiceAccount;
 
 use crate::buffers;
-use crate::client::connection_limit::ConnectionLimit;
+use crate::client::connection_limit::{ConnectionLimit, IdlePlace};
 use crate::client::http1::connection::ConnectionRef;
 use crate::client::{PoolKey, PoolLimits};
 
 /// How long before the upstream's own timeout an idle connection expires.
 const MARGIN: Duration = Duration::from_secs(1);
+/// How long a connection may be idle while the node's limit is nearly reached.
+const SHORT_IDLE: Duration = Duration::from_secs(2);
 
-/// An idle connection and when it expires, if ever.
-type IdleConnection = (Option<Instant>, ConnectionRef);
+struct IdleConnection {
+    connection: ConnectionRef,
+    /// When it expires, if ever.
+    until: Option<Instant>,
+    /// It has one if it became idle while the node's limit was nearly reached.
+    place: Option<IdlePlace>,
+}
+
+impl IdleConnection {
+    #[inline]
+    fn is_usable(&self, now: Instant) -> bool {
+        self.until.is_none_or(|until| now < until) && self.connection.borrow_mut().is_open()
+    }
+}
 
 /// The idle connections of one worker.
 pub struct ConnectionPool {
@@ -48,17 +64,32 @@ impl ConnectionPool {
     /// An idle connection that is still open. For requests that must not be sent twice (`once`),
     /// this is checked with the system, as they would be lost on a closed connection.
     pub fn take(&self, key: &PoolKey, once: bool) -> Option<ConnectionRef> {
-        let mut idle = self.idle.borrow_mut();
-        let connections = idle.get_mut(key)?;
-        while let Some((until, connection)) = connections.pop() {
-            if until.is_none_or(|until| clock::now() < until)
-                && connection.borrow_mut().is_open()
-                && !(once && connection.borrow().is_closed_now())
-            {
-                return Some(connection);
+        self.take_for(key, once, None)
+    }
+
+    /// Like [`Self::take`], but the connection then counts for this service.
+    pub(super) fn take_for(
+        &self,
+        key: &PoolKey,
+        once: bool,
+        account: Option<&Arc<ServiceAccount>>,
+    ) -> Option<ConnectionRef> {
+        let mut all = self.idle.borrow_mut();
+        let connections = all.get_mut(key)?;
+        loop {
+            // Services can share an address. One that hangs must not take what the others open.
+            if let Some(account) = account {
+                let permit = &mut connections.last()?.connection.borrow_mut().permit;
+                if !self.connection_limit.transfer(permit, account) {
+                    return None;
+                }
+            }
+
+            let idle = connections.pop()?;
+            if idle.is_usable(clock::now()) && !(once && idle.connection.borrow().is_closed_now()) {
+                return Some(idle.connection);
             }
         }
-        None
     }
 
     /// Stores a connection after its last response was read completely.
@@ -66,12 +97,21 @@ impl ConnectionPool {
         let mut connection = owned.borrow_mut();
         buffers::release_if_empty(&mut connection.input);
         if self.retired.get()
-            || self.connection_limit.is_nearly_reached()
             || self.limits.size == 0
             || (self.limits.max_requests > 0 && connection.served() >= self.limits.max_requests)
         {
             return;
         }
+
+        let (mut limit, mut place) = (self.limits.idle_timeout, None);
+        if self.connection_limit.is_nearly_reached() {
+            place = self.connection_limit.idle_place();
+            if place.is_none() {
+                return;
+            }
+            limit = Some(limit.map_or(SHORT_IDLE, |usual| usual.min(SHORT_IDLE)));
+        }
+
         let mut idle = self.idle.borrow_mut();
         let connections = match idle.get_mut(&connection.key) {
             Some(connections) => connections,
@@ -80,7 +120,6 @@ impl ConnectionPool {
         if connections.len() >= self.limits.size {
             connections.remove(0);
         }
-        let mut limit = self.limits.idle_timeout;
         if let Some(seconds) = connection.idle_timeout {
             // a request must arrive before the upstream closes the connection
             let theirs = Duration::from_secs(seconds.get().into());
@@ -88,7 +127,11 @@ impl ConnectionPool {
             limit = Some(limit.map_or(safe, |ours| ours.min(safe)));
         }
         drop(connection);
-        connections.push((limit.map(|limit| clock::now() + limit), owned));
+        connections.push(IdleConnection {
+            connection: owned,
+            until: limit.map(|limit| clock::now() + limit),
+            place,
+        });
     }
 
     /// Closes all idle connections and stops storing them.
@@ -104,10 +147,17 @@ impl ConnectionPool {
 
     /// Closes connections that were idle for too long or that the upstream has closed.
     pub fn sweep(&self, now: Instant) {
+        self.retain(|idle| idle.is_usable(now));
+    }
+
+    /// Closes the connections that have been idle since before the limit was nearly reached.
+    pub(crate) fn close_unused(&self) {
+        self.retain(|idle| idle.place.is_some());
+    }
+
+    fn retain(&self, keep: impl Fn(&IdleConnection) -> bool) {
         self.idle.borrow_mut().retain(|_, connections| {
-            connections.retain(|(until, connection)| {
-                until.is_none_or(|until| now < until) && connection.borrow_mut().is_open()
-            });
+            connections.retain(&keep);
             !connections.is_empty()
         });
     }

@@ -26,6 +26,27 @@ pub struct Http2Connection {
     /// Maximum number of streams since the start; 0 for no limit.
     max_requests: u64,
     last_used: Cell<Instant>,
+    /// When the handshake has started.
+    pub(super) started: Instant,
+    waiting: Cell<usize>,
+}
+
+/// Counts a request that waits for the handshake of a connection, until it is dropped.
+pub(super) struct HandshakeWait {
+    pub connection: Rc<Http2Connection>,
+}
+
+impl HandshakeWait {
+    pub fn new(connection: Rc<Http2Connection>) -> Self {
+        connection.waiting.set(connection.waiting() + 1);
+        Self { connection }
+    }
+}
+
+impl Drop for HandshakeWait {
+    fn drop(&mut self) {
+        self.connection.waiting.set(self.connection.waiting() - 1);
+    }
 }
 
 pub(super) enum Http2Stage {
@@ -81,6 +102,8 @@ impl Http2Connection {
             settled: Notify::new(),
             max_requests: limits.max_requests,
             last_used: Cell::new(clock::now()),
+            started: Instant::now(),
+            waiting: Cell::new(0),
         });
         let task = ConnectionTask {
             connection: Rc::downgrade(&connection),
@@ -107,7 +130,21 @@ impl Http2Connection {
         }
     }
 
-    fn is_connecting(&self) -> bool {
+    /// The number of requests that wait for the handshake.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.get()
+    }
+
+    /// How many requests the connection can carry at a time, once it is open.
+    pub(super) fn stream_limit(&self) -> usize {
+        let streams = self.session.borrow().stream_limit().max(1);
+        match usize::try_from(self.max_requests) {
+            Ok(requests @ 1..) => streams.min(requests),
+            _ => streams,
+        }
+    }
+
+    pub(super) fn is_connecting(&self) -> bool {
         matches!(*self.stage.borrow(), Http2Stage::Connecting)
     }
 

@@ -1,14 +1,23 @@
-//! The HTTP/2 connections of one worker. Another one is only opened if all are full, or for a
-//! request that can't safely share one.
+//! The HTTP/2 connections of one worker. Another one is only opened if all are full, if a
+//! handshake is overdue, or for a request that can't safely share one.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
+use futures_util::future::select_all;
+use troop_runtime::services::accounts::ServiceAccount;
 
-use crate::client::http2::connection::{Http2Connection, Vacancy};
+use crate::client::http2::connection::{HandshakeWait, Http2Connection, Vacancy};
 use crate::client::{PoolKey, PoolLimits, SendOptions, UpstreamClient, UpstreamError};
+use crate::future::out_of_line;
+use crate::http2::session::MAX_STREAMS;
+
+/// A handshake is overdue after this time. It goes on, but requests also try another connection.
+/// The time doubles with each one that a request tries.
+const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The destination, and whether it may choose HTTP/1.1.
 type Http2Key = (PoolKey, bool);
@@ -17,7 +26,15 @@ type Http2Key = (PoolKey, bool);
 pub struct Http2Pool {
     limits: PoolLimits,
     keeps_connections: Cell<bool>,
-    connections: RefCell<AHashMap<Http2Key, Vec<Rc<Http2Connection>>>>,
+    connections: RefCell<AHashMap<Http2Key, OriginConnections>>,
+}
+
+#[derive(Default)]
+struct OriginConnections {
+    /// The oldest comes first.
+    all: Vec<Rc<Http2Connection>>,
+    /// How many streams the last full connection allowed. New ones probably allow as many.
+    stream_limit: Option<usize>,
 }
 
 impl Http2Pool {
@@ -29,21 +46,34 @@ impl Http2Pool {
         }
     }
 
-    /// What the oldest connection that isn't full has to offer.
+    /// Offers the oldest open connection that isn't full. Otherwise, it offers one whose handshake
+    /// isn't overdue, and that will have room beside the requests that already wait for it.
     fn vacancy(&self, key: &Http2Key) -> Vacancy {
-        let mut all = self.connections.borrow_mut();
-        let Some(connections) = all.get_mut(key) else {
+        let mut origins = self.connections.borrow_mut();
+        let Some(OriginConnections { all, stream_limit }) = origins.get_mut(key) else {
             return Vacancy::Full;
         };
+
         let mut at = 0;
-        while let Some(connection) = connections.get(at) {
+        while let Some(connection) = all.get(at) {
             match connection.vacancy() {
-                Vacancy::Full => at += 1,
-                Vacancy::UsedUp | Vacancy::Failed(_) => drop(connections.remove(at)),
+                Vacancy::Connecting(_) => at += 1,
+                Vacancy::Full => {
+                    *stream_limit = Some(connection.stream_limit());
+                    at += 1;
+                }
+                Vacancy::UsedUp => *stream_limit = Some(all.remove(at).stream_limit()),
+                Vacancy::Failed(_) => drop(all.remove(at)),
                 vacancy => return vacancy,
             }
         }
-        Vacancy::Full
+
+        let upcoming = all.iter().find(|connection| {
+            connection.is_connecting()
+                && connection.waiting() < stream_limit.unwrap_or(MAX_STREAMS)
+                && connection.started.elapsed() < HANDSHAKE_PATIENCE
+        });
+        upcoming.cloned().map_or(Vacancy::Full, Vacancy::Connecting)
     }
 
     fn add(&self, key: &Http2Key, connection: &Rc<Http2Connection>) {
@@ -51,14 +81,15 @@ impl Http2Pool {
             let mut all = self.connections.borrow_mut();
             all.entry(key.clone())
                 .or_default()
+                .all
                 .push(Rc::clone(connection));
         }
     }
 
     fn retain(&self, keep: impl Fn(&Http2Connection) -> bool) {
         self.connections.borrow_mut().retain(|_, connections| {
-            connections.retain(|connection| keep(connection));
-            !connections.is_empty()
+            connections.all.retain(|connection| keep(connection));
+            !connections.all.is_empty()
         });
     }
 
@@ -70,8 +101,9 @@ impl Http2Pool {
         });
     }
 
-    pub fn close_idle(&self) {
-        self.retain(|connection| connection.idle_since().is_none());
+    /// Removes the connections that have been idle for at least this long.
+    pub fn close_idle(&self, time: Duration) {
+        self.retain(|connection| connection.idle_since().is_none_or(|at| at.elapsed() < time));
     }
 
     /// Removes all connections and stops storing them.
@@ -87,35 +119,75 @@ pub async fn acquire(
     client: &UpstreamClient,
     options: &SendOptions,
     allows_http1: bool,
+    account: Option<&Arc<ServiceAccount>>,
 ) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
-    let (pool, key) = (&client.http2, (PoolKey::of(&options.origin), allows_http1));
-    let mut vacancy = pool.vacancy(&key);
-    let mut deadline = None;
+    let key = (PoolKey::of(&options.origin), allows_http1);
+    match client.http2.vacancy(&key) {
+        Vacancy::Available(connection) => return Ok(Some(connection)),
+        Vacancy::Http1 => return Ok(None),
+        _ => {}
+    }
+
+    let waited = out_of_line(|| {
+        let waiting = wait_for_connection(client, options, &key, account);
+        tokio::time::timeout(options.timeouts.connect, waiting)
+    });
+    waited.await.unwrap_or(Err(UpstreamError::ConnectTimeout))
+}
+
+/// Joins or starts handshakes until a connection has room, or one of them fails.
+async fn wait_for_connection(
+    client: &UpstreamClient,
+    options: &SendOptions,
+    key: &Http2Key,
+    account: Option<&Arc<ServiceAccount>>,
+) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
+    let (pool, upstream) = (&client.http2, options.origin.address);
+    let (mut handshakes, mut patience) = (Vec::new(), HANDSHAKE_PATIENCE);
+    let mut vacancy = pool.vacancy(key);
     loop {
-        let connection = match vacancy {
+        let connecting = match vacancy {
             Vacancy::Available(connection) => return Ok(Some(connection)),
             Vacancy::Http1 => return Ok(None),
             Vacancy::Failed(error) => return Err(error),
-            Vacancy::Connecting(connection) => connection,
-            Vacancy::Full | Vacancy::UsedUp => {
-                let permit = client.permit()?;
-                let upstream = options.origin.address;
-                tracing::debug!(%upstream, "no HTTP/2 connection has room; opening one");
-                let connection = Http2Connection::open(options, allows_http1, pool.limits, permit);
-                pool.add(&key, &connection);
-                connection
+            Vacancy::Connecting(connection) => Some(connection),
+            Vacancy::Full | Vacancy::UsedUp => match client.permit(account) {
+                Ok(permit) => {
+                    tracing::debug!(%upstream, "no HTTP/2 connection has room; opening one");
+                    let connection = Http2Connection::open(options, key.1, pool.limits, permit);
+                    pool.add(key, &connection);
+                    Some(connection)
+                }
+                Err(error) if handshakes.is_empty() => return Err(error),
+                // An overdue handshake may still succeed.
+                Err(_) => None,
+            },
+        };
+        let started = connecting
+            .as_ref()
+            .map_or_else(Instant::now, |it| it.started);
+        handshakes.extend(connecting.map(HandshakeWait::new));
+
+        let overdue_at = (started + patience).into();
+        let settled = tokio::time::timeout_at(overdue_at, first_settled(&handshakes)).await;
+        vacancy = match settled.map(|at| handshakes.swap_remove(at).connection.vacancy()) {
+            // Other requests have filled the connection.
+            Ok(Vacancy::Full | Vacancy::UsedUp) => pool.vacancy(key),
+            Ok(vacancy) => vacancy,
+            Err(_) => {
+                tracing::debug!(%upstream, ?patience, "an HTTP/2 handshake is overdue");
+                patience *= 2;
+                pool.vacancy(key)
             }
         };
-        let limit = tokio::time::Instant::now() + options.timeouts.connect;
-        tokio::time::timeout_at(*deadline.get_or_insert(limit), connection.settled())
-            .await
-            .map_err(|_| UpstreamError::ConnectTimeout)?;
-        vacancy = match connection.vacancy() {
-            // other requests have waited for it too
-            Vacancy::Full | Vacancy::UsedUp => pool.vacancy(&key),
-            vacancy => vacancy,
-        };
     }
+}
+
+/// Waits until one of these handshakes has ended, and returns its position. There must be one.
+async fn first_settled(handshakes: &[HandshakeWait]) -> usize {
+    let connections = handshakes.iter().map(|wait| &wait.connection);
+    let ((), position, _) = select_all(connections.map(|it| Box::pin(it.settled()))).await;
+    position
 }
 
 /// Like [`acquire`], but the connection is new and stays out of the pool. So it carries only one
@@ -124,8 +196,9 @@ pub(crate) async fn open_unshared(
     client: &UpstreamClient,
     options: &SendOptions,
     allows_http1: bool,
+    account: Option<&Arc<ServiceAccount>>,
 ) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
-    let permit = client.permit()?;
+    let permit = client.permit(account)?;
     let upstream = options.origin.address;
     tracing::debug!(%upstream, "opening a separate HTTP/2 connection for one request");
     let connection = Http2Connection::open(options, allows_http1, client.http2.limits, permit);

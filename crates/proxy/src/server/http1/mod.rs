@@ -32,7 +32,7 @@ use troop_plugin::{Exchange, Phases};
 use crate::buffers::{self, MAX_COPIED, READ_BUFFER};
 use crate::future::{boxed_in_place, out_of_line};
 use crate::handler::{ClientConnection, ExchangeEnd, RejectedRequest, RequestHandler};
-use crate::server::counters::ConnectionPhase;
+use crate::server::counters::{ConnectionPhase, TurnedAway};
 use crate::server::worker::{ConnectionMonitor, Direction, WorkerState};
 use crate::server::{Worker, http2};
 use crate::socket::Stream;
@@ -112,7 +112,7 @@ struct Http1Server<'a, H> {
     served: u64,
     /// The last response was incomplete, so the connection must be closed to tell the client.
     truncated: bool,
-    /// The client hasn't said that its last request was the final one.
+    /// The client hasn't said that its last request was the final one, and wasn't turned away.
     may_send_more: bool,
 }
 
@@ -185,7 +185,9 @@ impl<H: RequestHandler> Http1Server<'_, H> {
         let mut end = self.respond(&mut exchange).await;
         let mut keep_alive = false;
         if end == ExchangeEnd::Complete {
-            let delivery = self.start_response(&head, &original, &mut exchange);
+            // Other clients need this connection at once, so it is neither kept nor left to linger.
+            self.may_send_more &= !TurnedAway::marks(&exchange);
+            let delivery = self.start_response(&original, &mut exchange);
             keep_alive = delivery.keep_alive;
             end = match (exchange.response.tunnel.take(), delivery.framing) {
                 (Some(tunnel), Framing::None) if exchange.response.status == 101 => {
@@ -260,14 +262,13 @@ impl<H: RequestHandler> Http1Server<'_, H> {
     /// Queues the response's headers.
     fn start_response(
         &self,
-        head: &RequestHead,
         original: &OriginalRequest,
         exchange: &mut Exchange,
     ) -> ResponseFraming {
         let shared = self.shared();
         let mut io = self.io.borrow_mut();
         io.start_response();
-        let keep_alive = head.keep_alive
+        let keep_alive = self.may_send_more
             && self.served < shared.limits.keepalive_requests
             && !self.worker.handler.draining()
             && !shared.draining()

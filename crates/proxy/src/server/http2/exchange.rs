@@ -12,6 +12,7 @@ use troop_plugin::Exchange;
 use crate::handler::{ClientConnection, ExchangeEnd, RejectedRequest, RequestHandler};
 use crate::http2::frame::ErrorCode;
 use crate::server::Worker;
+use crate::server::counters::TurnedAway;
 use crate::server::http2::request;
 use crate::server::http2::response::{self, ResponseSender};
 use crate::server::http2::stream::OpenStream;
@@ -120,6 +121,10 @@ async fn respond<H: RequestHandler>(
     if end == ExchangeEnd::ClientGone && stream.session().was_cancelled(stream.id) {
         let (is_call, waited) = (x.grpc_status.is_some(), clock::now() - started);
         stream.session().counters.request_cancelled(is_call, waited);
+    }
+
+    if TurnedAway::marks(&x) {
+        stream.session().leave_unless_shared();
     }
 
     x.size.request = request_size + stream.received.get();

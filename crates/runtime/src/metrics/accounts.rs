@@ -1,0 +1,87 @@
+//! Metrics from the accounts of services. Values of 0 are left out, as most services have no other.
+
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::{MetricFamily, MetricType};
+use troop_model::Service;
+use uuid::Uuid;
+
+use super::family::{counter_sample, family, gauge_sample};
+use crate::services::Services;
+use crate::services::accounts::{Resource, ServiceAccount};
+use crate::services::config_view::CurrentConfig;
+
+const HELD: &str = "troop_service_resources_held";
+const HELD_HELP: &str = "Connections and bytes of memory that a service holds";
+
+pub fn register(services: &Services) {
+    let description = Desc::new(HELD.into(), HELD_HELP.into(), vec![], Default::default());
+    services.metrics.register(Box::new(AccountMetrics {
+        description: description.expect("the name is valid"),
+        configuration: services.configuration.clone(),
+    }));
+}
+
+struct AccountMetrics {
+    description: Desc,
+    configuration: CurrentConfig,
+}
+
+impl AccountMetrics {
+    /// The name of a service, or else its ID. It is empty for the routes without a service.
+    fn label(&self, id: Uuid) -> String {
+        if id.is_nil() {
+            return String::new();
+        }
+
+        let configuration = self.configuration.load();
+        let service = configuration.and_then(|current| current.get::<Service>(id));
+        let name = service.and_then(|service| service.name.clone());
+        name.map_or_else(|| id.to_string(), |name| name.to_string())
+    }
+}
+
+impl Collector for AccountMetrics {
+    fn desc(&self) -> Vec<&Desc> {
+        vec![&self.description]
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let (mut held, mut rejections, mut retries) = (Vec::new(), Vec::new(), Vec::new());
+        for account in ServiceAccount::all() {
+            let service = std::cell::LazyCell::new(|| self.label(account.service()));
+            for resource in Resource::ALL {
+                let labels = || [("resource", resource.name()), ("service", service.as_str())];
+                if let amount @ 1.. = account.held(resource) {
+                    held.push(gauge_sample(&labels(), amount as f64));
+                }
+                if let count @ 1.. = account.rejections(resource) {
+                    rejections.push(counter_sample(&labels(), count));
+                }
+            }
+
+            let totals = account.retries.totals();
+            for (result, count) in [("allowed", totals.retries), ("denied", totals.denied)] {
+                if count > 0 {
+                    let labels = [("result", result), ("service", service.as_str())];
+                    retries.push(counter_sample(&labels, count));
+                }
+            }
+        }
+
+        vec![
+            family(HELD, HELD_HELP, MetricType::GAUGE, held),
+            family(
+                "troop_service_overload_rejections_total",
+                "Requests rejected to leave connections or memory for other services",
+                MetricType::COUNTER,
+                rejections,
+            ),
+            family(
+                "troop_retry_budget_retries_total",
+                "Retries that a retry budget has allowed or denied",
+                MetricType::COUNTER,
+                retries,
+            ),
+        ]
+    }
+}

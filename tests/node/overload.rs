@@ -1,0 +1,198 @@
+//! A service that hangs leaves connections for the others, without any configuration.
+
+use std::collections::HashSet;
+use std::io::Write;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use serde_json::json;
+use support::http2::{self, Frames, GOAWAY, HEADERS};
+use support::{Client, Connection, HTTP2, Node, Response, Upstream, free_ports, wait_for};
+
+const CLIENTS: &str = "client_connections";
+const UPSTREAMS: &str = "upstream_connections";
+/// This is more than a node with 512 descriptors has connections.
+const MANY: usize = 250;
+const HANGING_REQUEST: &str = "GET /hanging HTTP/1.1\r\nHost: a\r\n\r\n";
+
+/// A node with the services `hanging` and `healthy`. They share one server, and so its idle
+/// connections. The healthy one responds with the address of the gateway's end of the connection.
+fn start(settings: &[(&str, &str)]) -> (Node, Upstream) {
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("the hard limit can be reached");
+
+    let upstream = Upstream::serve(|request, connection| {
+        if request.header("X-Forwarded-Path") != Some("/healthy") {
+            return Ok(());
+        }
+        let peer = connection.stream().peer_addr()?.to_string();
+        connection.write_all(&Response::ok(peer).to_bytes("GET"))
+    });
+
+    let node = Node::start_limited("-n 512", &[&[HTTP2], settings].concat());
+    for name in ["hanging", "healthy"] {
+        let service = json!({"name": name, "url": upstream.url(), "read_timeout": 600_000});
+        node.admin.add("/services", service);
+        let route = json!({"paths": [format!("/{name}")]});
+        node.admin.add(&format!("/services/{name}/routes"), route);
+    }
+    (node, upstream)
+}
+
+fn of_hanging(node: &Node, metric: &str, resource: &str) -> usize {
+    let labels = format!("resource=\"{resource}\",service=\"hanging\"");
+    node.metric(&format!("troop_service_{metric}{{{labels}}}")) as usize
+}
+
+fn held(node: &Node, resource: &str) -> usize {
+    of_hanging(node, "resources_held", resource)
+}
+
+fn rejected(node: &Node, resource: &str) -> usize {
+    of_hanging(node, "overload_rejections_total", resource)
+}
+
+/// Sends requests on new connections. Each has reached the upstream or was rejected before the
+/// next few follow.
+fn hang(node: &Node, upstream: &Upstream, client: Client) -> Vec<Connection> {
+    let mut connections = Vec::new();
+    while connections.len() < MANY {
+        for _ in 0..10 {
+            let mut connection = client.connect();
+            connection.send(HANGING_REQUEST);
+            connections.push(connection);
+        }
+        wait_for("each request waits or is rejected", || {
+            let rejected = rejected(node, CLIENTS) + rejected(node, UPSTREAMS);
+            upstream.count() + rejected == connections.len()
+        });
+    }
+    connections
+}
+
+fn assert_healthy(node: &Node) {
+    for _ in 0..10 {
+        assert_eq!(node.proxy.get("/healthy").status, 200);
+    }
+}
+
+#[test]
+fn a_hanging_service_gets_most_client_connections_but_not_the_last() {
+    let (node, upstream) = start(&[]);
+    let connections = hang(&node, &upstream, node.proxy);
+    assert_healthy(&node);
+    let limit = node.metric("troop_connections_limit") as usize;
+    assert!((limit * 8 / 10..limit).contains(&held(&node, CLIENTS)));
+
+    // What the service holds still counts after it has changed.
+    let before = held(&node, CLIENTS);
+    node.admin
+        .patch("/services/hanging", json!({"retries": 1}))
+        .expect(200);
+    node.reload();
+    assert_eq!(held(&node, CLIENTS), before);
+
+    drop(connections);
+    wait_for("all is released", || {
+        held(&node, CLIENTS) + held(&node, UPSTREAMS) == 0
+    });
+}
+
+#[test]
+fn a_rejected_client_gets_503_and_an_alert_names_the_service() {
+    let (node, upstream) = start(&[]);
+    let _connections = hang(&node, &upstream, node.proxy);
+
+    // These take what was left of the service's share, in case some is.
+    let _others: Vec<_> = (0..10).map(|_| node.proxy.connect()).collect();
+    let mut client = node.proxy.connect();
+    client.send(HANGING_REQUEST);
+    let response = client.response();
+    assert_eq!(
+        (response.status, response.header("Connection")),
+        (503, Some("close"))
+    );
+
+    wait_for("there is an alert", || {
+        let alerts = node.admin.get("/alerts").json();
+        alerts["data"]
+            .as_array()
+            .expect("a list")
+            .iter()
+            .any(|alert| {
+                alert["entity"]["kind"] == "services"
+                    && alert["message"] == "hanging has used up its share of client connections"
+            })
+    });
+}
+
+#[test]
+fn a_hanging_tcp_service_leaves_connections_for_http() {
+    let [port] = free_ports();
+    let (node, upstream) = start(&[("stream_listen", &port.to_string())]);
+    let routes = node.admin.get("/services/hanging/routes").json();
+    let route = routes["data"][0]["id"].as_str().expect("an ID");
+    assert_eq!(node.admin.delete(&format!("/routes/{route}")).status, 204);
+    node.admin
+        .patch("/services/hanging", json!({"protocol": "tcp"}))
+        .expect(200);
+    let route = json!({"protocols": ["tcp"], "destinations": [{"port": port.port()}]});
+    node.admin.add("/services/hanging/routes", route);
+
+    let _connections = hang(&node, &upstream, Client::to(port));
+    assert_healthy(&node);
+}
+
+#[test]
+fn http2_streams_to_a_hanging_service_leave_upstream_connections() {
+    let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
+    http2::run(async {
+        let mut connections = Vec::new();
+        for _ in 0..3 {
+            let mut connection = Frames::open(node.proxy.address).await;
+            for stream in 0..100 {
+                connection
+                    .send(http2::get(2 * stream + 1, "/hanging"))
+                    .await;
+            }
+            connections.push(connection);
+        }
+        wait_for("each request waits or is rejected", || {
+            upstream.count() + rejected(&node, UPSTREAMS) == 300
+        });
+        assert!(held(&node, CLIENTS) <= 3, "streams share their connection");
+
+        // The hanging service neither takes nor closes the idle connection of the healthy one.
+        let mut peers = HashSet::new();
+        for _ in 0..20 {
+            let response = node.proxy.get("/healthy");
+            assert_eq!(response.status, 200);
+            peers.insert(response.text());
+            assert_eq!(node.proxy.get("/hanging").status, 503);
+        }
+        assert!(peers.len() < 20, "connections are reused");
+    });
+}
+
+#[test]
+fn an_http2_client_that_is_turned_away_is_asked_to_leave() {
+    let (node, upstream) = start(&[]);
+    http2::run(async {
+        let mut connections = Vec::new();
+        while rejected(&node, CLIENTS) == 0 {
+            let mut connection = Frames::open(node.proxy.address).await;
+            connection.send(http2::get(1, "/hanging")).await;
+            connections.push(connection);
+            wait_for("the request waits or is rejected", || {
+                upstream.count() == connections.len() || rejected(&node, CLIENTS) > 0
+            });
+        }
+
+        let last = connections.last_mut().expect("connections");
+        assert_eq!(
+            last.until(|frame| frame.kind == HEADERS).await.status(),
+            "503"
+        );
+        last.until(|frame| frame.kind == GOAWAY).await;
+        assert_healthy(&node);
+    });
+}
