@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`access`] | the access phase |
+//! | [`admission`] | shares the connections of clients between services |
 //! | [`response_headers`] | response headers |
 //! | [`response_phase`] | the `response` phase |
 //! | [`error_body`] | bodies of the gateway's own responses |
@@ -32,6 +33,7 @@
 //! | [`options`] | the engine's options |
 
 mod access;
+mod admission;
 mod attempts;
 mod buffering;
 mod calls;
@@ -120,6 +122,7 @@ pub struct ProxyEngine {
     usage: UsageRecorder,
     traffic: TrafficRecorder,
     sampler: PluginSampler,
+    admission: admission::Admission,
     /// Referenced by unused exchanges, so that they do not keep an old configuration alive.
     empty_config: Arc<dyn ConfigView>,
 }
@@ -193,6 +196,7 @@ impl ProxyEngine {
             usage,
             traffic,
             sampler: PluginSampler::default(),
+            admission: admission::Admission::default(),
             empty_config: Arc::new(EmptyConfig),
         }
     }
@@ -212,6 +216,7 @@ impl ProxyEngine {
     pub fn send_traffic(&self) {
         self.traffic.send();
         self.sampler.tick();
+        self.admission.sweep();
         self.config_refs.clear();
         self.cached_snapshot.take();
     }
@@ -264,6 +269,7 @@ impl ProxyEngine {
 
         self.enter_route(x, snapshot, entry, found.prefix)
             .map_err(|rejected| *rejected)?;
+        self.admit(x, entry).map_err(|rejected| *rejected)?;
         self.access(x, entry, Entrant::Client).await?;
         if let Some(responder) = access::responder(x) {
             access::respond(x, responder).await?;
