@@ -1,15 +1,15 @@
 //! Builds a snapshot from a catalog, reusing what has not changed since the last one.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ahash::{AHashMap, AHashSet};
 use troop_base::flat_map::FlatMap;
 use troop_catalog::{Catalog, Row};
 use troop_model::listen::PortRange;
 use troop_model::{PluginRow, Route, Service};
-use troop_plugin::registry::{PLUGINS, plugin, shared_route};
-use troop_plugin::unusable::{PluginProblems, UNKNOWN, WITH_CONSUMER};
-use troop_plugin::{Descriptor, Phases, Services};
+use troop_plugin::registry::shared_route;
+use troop_plugin::unusable::{PluginProblems, UNKNOWN};
+use troop_plugin::{Phases, Services};
 use troop_routing::balancer::dns::literal;
 use troop_routing::balancer::{Balancer, Resolver};
 use troop_routing::router::{self, RouterFlavor};
@@ -17,18 +17,18 @@ use uuid::Uuid;
 
 use crate::check_transport::{self, CheckTransports};
 use crate::instance::BuiltPlugin;
-use crate::latencies::PluginLatencies;
 use crate::listeners::ListenersBuilder;
 use crate::plan::{InstancesByScope, ScopedInstance};
-use crate::route_table::RouteTable;
+use crate::plan_parts::{GlobalPlugins, OwnPlugins, PlanPart};
+use crate::route_table::{RouteSource, RouteTable};
 use crate::shared_route::SharedRoutes;
 use crate::split_counters::SplitCounters;
 use crate::target::Destination;
 use crate::upstream_tls::TlsConfigCache;
 use crate::weighted_routes::WeightedRoutesBuilder;
 use crate::{
-    CertificateRequests, LazyRoute, PluginPlan, Protocols, RequestRewrite, RouteEntry,
-    ServiceDefaults, ServiceEntry, Snapshot, certificates, tag_mistakes,
+    CertificateRequests, LazyRoute, Protocols, RequestRewrite, ServiceDefaults, ServiceEntry,
+    Snapshot, certificates, tag_mistakes,
 };
 
 /// Builds snapshots. The cost is proportional to the changes since the last one.
@@ -46,8 +46,8 @@ pub struct SnapshotBuilder {
     by_name: AHashMap<&'static str, InstancesByScope>,
     /// The routes that disabled plugins would share, by the IDs of the plugins.
     disabled_shares: AHashMap<Uuid, Uuid>,
-    /// By route, service, and whether it is for streams.
-    plans: AHashMap<(Option<Uuid>, Option<Uuid>, bool), Arc<PluginPlan>>,
+    /// The plugins that the routes of a service share, by its ID and whether they are for streams.
+    service_plugins: AHashMap<(Uuid, bool), Arc<OwnPlugins>>,
     services: FlatMap<Arc<ServiceEntry>>,
     tls: TlsConfigCache,
     /// With the catalog that it was built for.
@@ -59,6 +59,8 @@ pub struct SnapshotBuilder {
     /// The index of each route in `routes`, and free indexes.
     indexes: AHashMap<Uuid, usize>,
     free: Vec<usize>,
+    /// The IDs of the TCP, TLS and UDP routes.
+    stream_routes: AHashSet<Uuid>,
     shared_routes: Arc<SharedRoutes>,
     weighted_routes: WeightedRoutesBuilder,
     split_counters: SplitCounters,
@@ -98,7 +100,8 @@ impl Destinations {
 /// Routes that must be built again.
 #[derive(Default)]
 struct OutdatedRoutes {
-    all: bool,
+    /// Whether a plugin has changed that has neither a route nor a service.
+    global: bool,
     routes: AHashSet<Uuid>,
     services: AHashSet<Uuid>,
 }
@@ -121,12 +124,12 @@ impl RouteOptions {
         }
     }
 
-    fn of_entry(entry: &RouteEntry) -> Self {
+    fn of_source(source: &RouteSource) -> Self {
         Self {
-            service: entry.service.as_ref().map(|own| own.service.id),
-            protocols: entry.protocols,
-            rewrite: entry.rewrite,
-            buffers: entry.buffers,
+            service: source.service.as_ref().map(|own| own.service.id),
+            protocols: source.protocols,
+            rewrite: source.rewrite,
+            buffers: source.buffers,
         }
     }
 }
@@ -151,7 +154,7 @@ impl SnapshotBuilder {
             problems: Arc::default(),
             by_name: AHashMap::new(),
             disabled_shares: AHashMap::new(),
-            plans: AHashMap::new(),
+            service_plugins: AHashMap::new(),
             services: FlatMap::default(),
             tls: TlsConfigCache::default(),
             check_transports: Default::default(),
@@ -161,6 +164,7 @@ impl SnapshotBuilder {
             routes: RouteTable::default(),
             indexes: AHashMap::new(),
             free: Vec::new(),
+            stream_routes: AHashSet::new(),
             shared_routes: Arc::default(),
             weighted_routes: WeightedRoutesBuilder::default(),
             split_counters: SplitCounters::default(),
@@ -230,8 +234,8 @@ impl SnapshotBuilder {
         let listeners = self
             .listeners
             .build(&catalog, &certificates, have_rows_changed);
-        let global = self.plan(None, None, false);
-        let global_streams = self.plan(None, None, true);
+        let global = Arc::clone(&self.routes.global(false).plan);
+        let global_streams = Arc::clone(&self.routes.global(true).plan);
         let (certifiers, mut rewriters) = (
             global.unscoped(Phases::CERTIFICATE),
             global.unscoped(Phases::REWRITE),
@@ -258,6 +262,7 @@ impl SnapshotBuilder {
             destinations: self.destinations.clone(),
             certificates,
             certificate_requests: Arc::clone(&self.certificate_requests),
+            forwarding: OnceLock::new(),
         }
     }
 
@@ -340,13 +345,15 @@ impl SnapshotBuilder {
                 left.for_each(|scoped| by_scope.insert(scoped));
             }
         }
-        if touched.all {
-            self.plans.clear();
-        } else if !touched.routes.is_empty() || !touched.services.is_empty() {
-            self.plans.retain(|(route, service, _), _| {
-                route.is_none_or(|id| !touched.routes.contains(&id))
-                    && service.is_none_or(|id| !touched.services.contains(&id))
+
+        if touched.global {
+            self.routes.set_global(|is_stream| {
+                GlobalPlugins::new(&self.by_name, &self.plugin_services, is_stream)
             });
+        }
+        for id in &touched.services {
+            self.service_plugins.remove(&(*id, false));
+            self.service_plugins.remove(&(*id, true));
         }
     }
 
@@ -402,8 +409,10 @@ impl SnapshotBuilder {
     fn routes(&mut self, catalog: &Catalog, touched: &OutdatedRoutes) {
         let mut changed: AHashMap<Uuid, Option<&Arc<Row>>> =
             catalog.changes(&self.last, "routes").into_iter().collect();
-        if touched.all {
-            changed.extend(catalog.rows("routes").map(|row| (row.id, Some(row))));
+        if touched.global {
+            // The log must say which stream routes the change closes, or doesn't protect.
+            let streams = self.stream_routes.iter();
+            changed.extend(streams.map(|id| (*id, catalog.get("routes", id))));
         }
         let of_services = touched
             .services
@@ -417,8 +426,10 @@ impl SnapshotBuilder {
                 .map(|id| (*id, catalog.get("routes", id))),
         );
         for (id, row) in changed {
-            if row.and_then(|row| self.put(row)).is_none() {
-                self.take(&id);
+            self.stream_routes.remove(&id);
+            match row.and_then(|row| self.put(row)) {
+                Some(index) => self.check_stream_route(index),
+                None => self.take(&id),
             }
         }
     }
@@ -426,20 +437,20 @@ impl SnapshotBuilder {
     /// Adds or replaces a route. Returns its index, or `None` if it is not served.
     fn put(&mut self, row: &Arc<Row>) -> Option<usize> {
         if let Some(&index) = self.indexes.get(&row.id)
-            && let Some(known) = self.routes.get(index)
+            && let Some(known) = self.routes.source(index)
             && known.route.is_of(row)
         {
             // only its service or plugins have changed
-            let options = RouteOptions::of_entry(known);
-            let entry = self.entry(row, options)?;
-            self.routes.set(index, Some(entry));
+            let options = RouteOptions::of_source(known);
+            let source = self.source(row, options)?;
+            self.routes.set_source(index, Some(source));
             return Some(index);
         }
         let Some(route) = row.typed_once::<Route>() else {
             tracing::error!(route = %row.id, "route ignored: this version cannot read it");
             return None;
         };
-        let entry = self.entry(row, RouteOptions::of_route(&route, self.flavor))?;
+        let source = self.source(row, RouteOptions::of_route(&route, self.flavor))?;
         let used = self.indexes.len();
         let index = *self
             .indexes
@@ -449,12 +460,12 @@ impl SnapshotBuilder {
         self.router
             .set(index, route.listeners.is_none().then_some(&*route));
         self.listeners.set_route(index, Some(&route));
-        self.routes.set(index, Some(entry));
+        self.routes.set_source(index, Some(source));
         Some(index)
     }
 
     /// A route with its service and plugins; `None` if the service is missing or disabled.
-    fn entry(&mut self, row: &Arc<Row>, options: RouteOptions) -> Option<Arc<RouteEntry>> {
+    fn source(&mut self, row: &Arc<Row>, options: RouteOptions) -> Option<RouteSource> {
         let mut service = match options.service {
             None => None,
             Some(id) => Some(
@@ -473,19 +484,30 @@ impl SnapshotBuilder {
         }
 
         let is_stream = !options.protocols.is_http();
-        let entry = RouteEntry {
+        Some(RouteSource {
             service,
-            plan: self.plan(Some(row.id), options.service, is_stream),
+            plugins: self.own_plugins(row.id, options.service, is_stream),
             protocols: options.protocols,
             rewrite: options.rewrite,
             buffers: options.buffers,
             route: LazyRoute::new(row),
-            latencies: PluginLatencies::default(),
+        })
+    }
+
+    /// If this is a stream route, remembers it and logs the protection that it lacks.
+    fn check_stream_route(&mut self, index: usize) {
+        let source = self.routes.source(index);
+        let Some(source) = source.filter(|source| !source.protocols.is_http()) else {
+            return;
         };
-        if is_stream {
-            entry.log_missing_guards(&self.plan(Some(row.id), options.service, false));
+        let (id, service) = (source.route.id, RouteOptions::of_source(source).service);
+        self.stream_routes.insert(id);
+
+        let own = self.own_plugins(id, service, false);
+        let for_requests = self.routes.global(false).plan_with(own.as_deref());
+        if let Some(entry) = self.routes.get(index) {
+            entry.log_missing_guards(&for_requests);
         }
-        Some(Arc::new(entry))
     }
 
     fn take(&mut self, id: &Uuid) {
@@ -493,51 +515,38 @@ impl SnapshotBuilder {
             self.router.set(index, None);
             self.weighted_routes.set(index, None);
             self.listeners.set_route(index, None);
-            self.routes.set(index, None);
+            self.routes.set_source(index, None);
             self.free.push(index);
         }
     }
 
-    /// The plan of a route and its service. Most have no plugins of their own and share one plan.
-    fn plan(
+    /// The plugins that name a route or its service. Most routes have none.
+    fn own_plugins(
         &mut self,
-        route: Option<Uuid>,
+        route: Uuid,
         service: Option<Uuid>,
         is_stream: bool,
-    ) -> Arc<PluginPlan> {
-        let (by_name, services) = (&self.by_name, &self.plugin_services);
-        let route = route.filter(|id| by_name.values().any(|by| by.applies_to(Some(*id), None)));
-        let service =
-            service.filter(|id| by_name.values().any(|by| by.applies_to(None, Some(*id))));
-        let plan = self
-            .plans
-            .entry((route, service, is_stream))
-            .or_insert_with(|| {
-                let mut plugins: Vec<(i32, &'static Descriptor, &InstancesByScope)> = PLUGINS
-                    .iter()
-                    .filter_map(|d| Some((d.priority, d, by_name.get(d.name)?)))
-                    .collect();
-                if let Some(by_scope) = by_name.get(UNKNOWN.name) {
-                    plugins.extend(
-                        [UNKNOWN.priority, WITH_CONSUMER]
-                            .map(|priority| (priority, &UNKNOWN, by_scope)),
-                    );
-                }
-                // As in Kong, plugins with the same priority run in descending order of names.
-                plugins.sort_by_key(|(priority, d, _)| std::cmp::Reverse((*priority, d.name)));
-                let plugins = plugins.into_iter().map(|(_, d, by_scope)| (d, by_scope));
-                if is_stream {
-                    return Arc::new(PluginPlan::for_streams(plugins, route, service));
-                }
-                let mut plan = PluginPlan::new(plugins, route, service);
-                plan.times_plugins = plan
-                    .plugins
-                    .iter()
-                    .filter_map(|planned| plugin(planned.name))
-                    .any(|descriptor| (descriptor.times_plugins)(services));
-                Arc::new(plan)
-            });
-        Arc::clone(plan)
+    ) -> Option<Arc<OwnPlugins>> {
+        let by_name = &self.by_name;
+        let collect = |route| {
+            PlanPart::new(by_name, &self.plugin_services, |plugin| {
+                plugin.own_levels(route, service, is_stream)
+            })
+        };
+        if by_name
+            .values()
+            .any(|plugin| plugin.applies_to(Some(route), None))
+        {
+            return Some(Arc::new(OwnPlugins::of_route(collect(Some(route)))));
+        }
+
+        let key = (service?, is_stream);
+        if let Some(shared) = self.service_plugins.get(&key) {
+            return Some(Arc::clone(shared));
+        }
+        let shared = Arc::new(OwnPlugins::of_service(collect(None))?);
+        self.service_plugins.insert(key, Arc::clone(&shared));
+        Some(shared)
     }
 }
 
@@ -552,7 +561,7 @@ impl OutdatedRoutes {
         match (scoped.route, scoped.service) {
             (Some(route), _) => drop(self.routes.insert(route)),
             (None, Some(service)) => drop(self.services.insert(service)),
-            (None, None) => self.all = true,
+            (None, None) => self.global = true,
         }
     }
 }

@@ -29,6 +29,10 @@ impl LazyRoute {
         }
     }
 
+    pub(crate) fn row(&self) -> &Arc<Row> {
+        &self.row
+    }
+
     /// Whether it is this version of the route.
     pub(crate) fn is_of(&self, row: &Arc<Row>) -> bool {
         Arc::ptr_eq(&self.row, row)

@@ -10,11 +10,13 @@
 //! | [`certificates`] | certificates for clients, by server name |
 //! | [`check_transport`] | the protocol and TLS options of health checks |
 //! | [`instance`] | creates plugins, and replaces those that can't be used |
+//! | [`kept_config`] | what a long request keeps of its snapshot |
 //! | [`latencies`] | how long the plugins of a route take |
 //! | [`lazy_route`] | a route that is parsed on first use |
 //! | [`listeners`] | listeners, with their routes and certificates |
 //! | [`offline`] | snapshots without a node |
 //! | [`plan`] | which plugin configurations run on a request |
+//! | [`plan_parts`] | joins a route's own plugins with the global ones |
 //! | [`references`] | what entities refer to without a foreign key |
 //! | [`route_table`] | routes by number |
 //! | [`service`] | services |
@@ -36,11 +38,13 @@ pub mod certificate_requests;
 pub mod certificates;
 pub mod check_transport;
 pub mod instance;
+pub mod kept_config;
 pub mod latencies;
 mod lazy_route;
 pub mod listeners;
 pub mod offline;
 pub mod plan;
+mod plan_parts;
 pub mod references;
 mod route_table;
 pub mod service;
@@ -58,7 +62,7 @@ pub mod weighted_routes;
 use troop_bundled as _;
 
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use troop_base::flat_map::FlatMap;
 use troop_catalog::Catalog;
@@ -105,6 +109,8 @@ pub struct Snapshot {
     destinations: Destinations,
     certificates: Arc<Certificates>,
     certificate_requests: Arc<CertificateRequests>,
+    /// See [`Snapshot::for_forwarding`].
+    forwarding: OnceLock<Arc<Self>>,
 }
 
 /// A route with its service and plugins. Contains everything that requests need from the route.

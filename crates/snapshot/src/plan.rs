@@ -1,8 +1,9 @@
-//! Which plugin configurations run on a request. Computed when the configuration changes.
+//! Which plugin configurations run on a request.
 
 use std::sync::Arc;
 
 use ahash::AHashMap;
+use troop_base::flat_map::{FlatMap, Keyed};
 use troop_plugin::{Descriptor, Exchange, Instance, Phases};
 use uuid::Uuid;
 
@@ -26,14 +27,46 @@ pub struct PlannedPlugin {
     levels: Vec<ScopeLevel>,
 }
 
+/// The configurations of consumers or of groups. Changing one doesn't copy the others.
+type ClientInstances = Arc<FlatMap<ClientInstance>>;
+
+#[derive(Clone)]
+struct ClientInstance {
+    /// The ID of the consumer or group.
+    client: Uuid,
+    instance: Instance,
+}
+
+impl Keyed<Uuid> for ClientInstance {
+    fn has_key(&self, client: &Uuid) -> bool {
+        self.client == *client
+    }
+}
+
+/// The configurations of one plugin: either those of a route and its service, or those that have
+/// neither. [`PlannedPlugin::of`] joins both.
+#[derive(Default)]
+pub(crate) struct PartialLevels {
+    /// The levels that come before every `general` one, most specific first.
+    specific: Vec<ScopeLevel>,
+    general: Option<Instance>,
+}
+
+impl PartialLevels {
+    pub fn is_empty(&self) -> bool {
+        self.specific.is_empty() && self.general.is_none()
+    }
+}
+
 /// Configurations with the same specificity.
+#[derive(Clone)]
 enum ScopeLevel {
     /// Runs for all consumers.
     Anyone(Instance),
     /// Runs for these consumers.
-    Consumers(Arc<AHashMap<Uuid, Instance>>),
+    Consumers(ClientInstances),
     /// Runs for members of these groups.
-    Groups(Arc<AHashMap<Uuid, Instance>>),
+    Groups(ClientInstances),
 }
 
 impl PartialEq for ScopeLevel {
@@ -72,8 +105,8 @@ struct ScopeInstances {
     anyone: Option<Instance>,
     /// Sessions have no consumer.
     streams: Option<Instance>,
-    consumers: Option<Arc<AHashMap<Uuid, Instance>>>,
-    groups: Option<Arc<AHashMap<Uuid, Instance>>>,
+    consumers: Option<ClientInstances>,
+    groups: Option<ClientInstances>,
 }
 
 impl ScopeInstances {
@@ -120,7 +153,7 @@ impl InstancesByScope {
         if !scoped.traffic.requests {
             return;
         }
-        let table = match (scoped.consumer, scoped.group) {
+        let (table, client) = match (scoped.consumer, scoped.group) {
             (Some(consumer), _) => (&mut cell.consumers, consumer),
             (None, Some(group)) => (&mut cell.groups, group),
             (None, None) => {
@@ -128,7 +161,9 @@ impl InstancesByScope {
                 return;
             }
         };
-        Arc::make_mut(table.0.get_or_insert_default()).insert(table.1, scoped.instance.clone());
+        let instance = scoped.instance.clone();
+        Arc::make_mut(table.get_or_insert_default())
+            .insert(&client, ClientInstance { client, instance });
     }
 
     pub fn remove(&mut self, scoped: &ScopedInstance) {
@@ -182,15 +217,27 @@ impl InstancesByScope {
         })
     }
 
-    /// The configurations that can run on a route and its service, in Kong's order of precedence.
-    fn levels(&self, route: Option<Uuid>, service: Option<Uuid>) -> Vec<ScopeLevel> {
+    /// The configurations that name this route or service, in Kong's order of precedence.
+    pub(crate) fn own_levels(
+        &self,
+        route: Option<Uuid>,
+        service: Option<Uuid>,
+        is_stream: bool,
+    ) -> PartialLevels {
         let both = route
             .and(service)
             .and_then(|_| self.rows.get(&(route, service)));
         let of_route = route.and_then(|_| self.rows.get(&(route, None)));
         let of_service = service.and_then(|_| self.rows.get(&(None, service)));
-        let global = self.rows.get(&(None, None));
-        let levels = [
+        if is_stream {
+            let mut scopes = [both, of_route, of_service].into_iter().flatten();
+            return PartialLevels {
+                specific: Vec::new(),
+                general: scopes.find_map(|scope| scope.streams.clone()),
+            };
+        }
+
+        let specific = [
             both.and_then(ScopeInstances::consumers),
             both.and_then(ScopeInstances::groups),
             of_route.and_then(ScopeInstances::consumers),
@@ -198,20 +245,40 @@ impl InstancesByScope {
             of_route.and_then(ScopeInstances::groups),
             of_service.and_then(ScopeInstances::groups),
             both.and_then(ScopeInstances::anyone),
-            global.and_then(ScopeInstances::consumers),
-            global.and_then(ScopeInstances::groups),
-            of_route.and_then(ScopeInstances::anyone),
-            of_service.and_then(ScopeInstances::anyone),
-            global.and_then(ScopeInstances::anyone),
         ];
-        levels.into_iter().flatten().collect()
+        let mut scopes = [of_route, of_service].into_iter().flatten();
+        PartialLevels {
+            specific: specific.into_iter().flatten().collect(),
+            general: scopes.find_map(|scope| scope.anyone.clone()),
+        }
+    }
+
+    /// The configurations that name neither a route nor a service.
+    pub(crate) fn global_levels(&self, is_stream: bool) -> PartialLevels {
+        match self.rows.get(&(None, None)) {
+            None => PartialLevels::default(),
+            Some(global) if is_stream => PartialLevels {
+                specific: Vec::new(),
+                general: global.streams.clone(),
+            },
+            Some(global) => PartialLevels {
+                specific: global
+                    .consumers()
+                    .into_iter()
+                    .chain(global.groups())
+                    .collect(),
+                general: global.anyone.clone(),
+            },
+        }
     }
 }
 
 /// Removes this instance, unless another one has replaced it.
-fn remove(table: &mut Option<Arc<AHashMap<Uuid, Instance>>>, id: Uuid, instance: Uuid) {
+fn remove(table: &mut Option<ClientInstances>, id: Uuid, instance: Uuid) {
     if let Some(table) = table
-        && table.get(&id).is_some_and(|found| found.id == instance)
+        && table
+            .get(&id)
+            .is_some_and(|found| found.instance.id == instance)
     {
         Arc::make_mut(table).remove(&id);
     }
@@ -240,30 +307,7 @@ impl PluginPlan {
         route: Option<Uuid>,
         service: Option<Uuid>,
     ) -> Self {
-        let mut slots = Vec::new();
-        for (descriptor, by_scope) in plugins {
-            let mut levels = by_scope.levels(route, service);
-            // configurations after one that runs for everyone are never used
-            if let Some(last) = levels
-                .iter()
-                .position(|l| matches!(l, ScopeLevel::Anyone(_)))
-            {
-                levels.truncate(last + 1);
-            }
-            if !levels.is_empty() {
-                slots.push(PlannedPlugin {
-                    name: descriptor.name,
-                    phases: descriptor.phases,
-                    levels,
-                });
-            }
-        }
-        let buffers_responses = slots.iter().any(|slot| slot.phases.has(Phases::RESPONSE));
-        Self {
-            plugins: slots,
-            buffers_responses,
-            times_plugins: false,
-        }
+        Self::of_scopes(plugins, route, service, false)
     }
 
     /// Like [`PluginPlan::new`], for a TCP, TLS or UDP route.
@@ -272,20 +316,28 @@ impl PluginPlan {
         route: Option<Uuid>,
         service: Option<Uuid>,
     ) -> Self {
-        let scopes = [(route, service), (route, None), (None, service)];
+        Self::of_scopes(plugins, route, service, true)
+    }
+
+    fn of_scopes<'a>(
+        plugins: impl Iterator<Item = (&'static Descriptor, &'a InstancesByScope)>,
+        route: Option<Uuid>,
+        service: Option<Uuid>,
+        is_stream: bool,
+    ) -> Self {
         let planned = plugins.filter_map(|(descriptor, by_scope)| {
-            let instance = (scopes.into_iter().filter(|scope| *scope != (None, None)))
-                .chain([(None, None)])
-                .find_map(|scope| by_scope.rows.get(&scope)?.streams.clone())?;
-            Some(PlannedPlugin {
-                name: descriptor.name,
-                phases: descriptor.phases,
-                levels: vec![ScopeLevel::Anyone(instance)],
-            })
+            let own = by_scope.own_levels(route, service, is_stream);
+            PlannedPlugin::of(descriptor, &own, &by_scope.global_levels(is_stream))
         });
+        Self::of(planned.collect(), is_stream)
+    }
+
+    pub(crate) fn of(plugins: Vec<PlannedPlugin>, is_stream: bool) -> Self {
+        let needs_response = |slot: &PlannedPlugin| slot.phases.has(Phases::RESPONSE);
         Self {
-            plugins: planned.collect(),
-            ..Self::default()
+            buffers_responses: !is_stream && plugins.iter().any(needs_response),
+            times_plugins: false,
+            plugins,
         }
     }
 
@@ -311,6 +363,31 @@ impl PluginPlan {
 }
 
 impl PlannedPlugin {
+    /// Puts a route's own and the global configurations in Kong's order of precedence. `None` if
+    /// there are none.
+    pub(crate) fn of(
+        descriptor: &'static Descriptor,
+        own: &PartialLevels,
+        global: &PartialLevels,
+    ) -> Option<Self> {
+        let specific = own.specific.iter().chain(&global.specific).cloned();
+        let general = own.general.as_ref().or(global.general.as_ref());
+        let mut levels = Vec::with_capacity(own.specific.len() + global.specific.len() + 1);
+        levels.extend(specific.chain(general.cloned().map(ScopeLevel::Anyone)));
+
+        // Configurations after one that runs for everyone are never used.
+        let is_for_anyone = |level: &ScopeLevel| matches!(level, ScopeLevel::Anyone(_));
+        if let Some(last) = levels.iter().position(is_for_anyone) {
+            levels.truncate(last + 1);
+        }
+
+        (!levels.is_empty()).then_some(Self {
+            name: descriptor.name,
+            phases: descriptor.phases,
+            levels,
+        })
+    }
+
     /// All configurations that run for some consumers, the most specific ones first.
     pub fn instances(&self) -> impl Iterator<Item = &Instance> {
         self.instances_by_level().flatten()
@@ -336,7 +413,7 @@ impl PlannedPlugin {
                 ScopeLevel::Consumers(table) | ScopeLevel::Groups(table) => (None, Some(table)),
             };
             let some = some.into_iter().flat_map(|table| table.values());
-            anyone.into_iter().chain(some)
+            anyone.into_iter().chain(some.map(|own| &own.instance))
         })
     }
 
@@ -344,8 +421,8 @@ impl PlannedPlugin {
     pub fn pick(&self, consumer: Option<Uuid>, groups: &[Uuid]) -> Option<&Instance> {
         self.levels.iter().find_map(|level| match level {
             ScopeLevel::Anyone(instance) => Some(instance),
-            ScopeLevel::Consumers(table) => table.get(&consumer?),
-            ScopeLevel::Groups(table) => groups.iter().find_map(|g| table.get(g)),
+            ScopeLevel::Consumers(table) => Some(&table.get(&consumer?)?.instance),
+            ScopeLevel::Groups(table) => Some(&groups.iter().find_map(|g| table.get(g))?.instance),
         })
     }
 }

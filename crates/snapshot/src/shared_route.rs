@@ -50,7 +50,7 @@ impl SharedRoutes {
             .filter_map(|(id, instance)| Some((*indexes.get(&id)?, instance)))
             .collect();
         sharing.sort_by_key(|(index, _)| {
-            let route = &routes.get(*index)?.route;
+            let route = &routes.source(*index)?.route;
             Some((route.created_at, route.id))
         });
         let enabled: AHashSet<usize> = sharing.iter().map(|(index, _)| *index).collect();
@@ -125,13 +125,13 @@ fn equal_routes(
     let mut equal = AHashMap::new();
     let wanted = enabled.iter().chain(disabled.iter());
     let mut groups: AHashMap<_, Vec<(usize, &Route)>> = wanted
-        .filter_map(|index| routes.get(*index))
+        .filter_map(|index| routes.source(*index))
         .map(|entry| (entry.route.conditions(), Vec::new()))
         .collect();
     if groups.is_empty() {
         return equal;
     }
-    for (index, entry) in routes.iter() {
+    for (index, entry) in routes.sources() {
         if let Some(group) = groups.get_mut(&entry.route.conditions()) {
             group.push((index, &*entry.route));
         }

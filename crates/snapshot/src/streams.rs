@@ -156,8 +156,7 @@ impl Snapshot {
     }
 
     pub fn stream_routes(&self) -> impl Iterator<Item = &Arc<RouteEntry>> {
-        self.served_routes()
-            .filter(|entry| !entry.protocols.is_http())
+        self.routes.select(|source| !source.protocols.is_http())
     }
 
     /// Describes the stream routes that a node with these listeners can't serve. `external_port`

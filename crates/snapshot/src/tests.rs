@@ -350,3 +350,25 @@ fn a_snapshot_keeps_its_routes_when_their_numbers_are_reused() {
         }
     }
 }
+
+#[test]
+fn a_global_plugin_reaches_all_routes_without_rebuilding_them() {
+    let mut rows = Vec::from_iter((1..=300).map(|id| route(id, &format!("/{id}/"))));
+    let mut builder = builder();
+    let before = builder.build(Arc::new(Catalog::of(rows.clone())), Arc::default());
+    assert_eq!(status(&before, "/1/"), 200);
+
+    // This plugin is invalid, so it rejects all requests.
+    let global = json!({"name": "ip-restriction", "config": {"allow": 7}, "enabled": true,
+        "protocols": ["http"], "created_at": 0, "updated_at": 0});
+    rows.push(row("plugins", 999, global));
+    let after = builder.build(Arc::new(Catalog::of(rows)), Arc::default());
+    for ((_, old), (_, new)) in before.routes.sources().zip(after.routes.sources()) {
+        assert!(std::ptr::eq(old, new), "{}", old.route.id);
+    }
+
+    // The old snapshot stays as it was, also for a route that it first uses now.
+    for path in ["/1/", "/300/"] {
+        assert_eq!((status(&after, path), status(&before, path)), (503, 200));
+    }
+}

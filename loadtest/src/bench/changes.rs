@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::{Bench, Notebook, REST, change_latencies, id, memory, open_address, sample};
 use crate::admin::Admin;
-use crate::documents::{SERVICE, document};
+use crate::documents::{SERVICE, document, username};
 use crate::load::schedule::{Pacer, Schedule};
 use crate::load::{self, LoadPlan, Pace};
 use crate::measure::{Metric, Round, Sample};
@@ -23,6 +23,13 @@ use crate::usage::{CpuTimes, anonymous_mb};
 const RATE: f64 = 100.0;
 /// The number of connections to the Admin API under load.
 const WRITERS: usize = 4;
+
+/// The subjects whose changes are compared when each route has a plugin.
+pub const ROUTE_CHANGE: &str = "troop, a route";
+pub const GLOBAL_CHANGE: &str = "troop, a global plugin";
+pub const CONSUMER_CHANGE: &str = "troop, a consumer's plugin";
+/// Each of these subjects makes this many changes in its turn.
+const CHANGES_PER_TURN: usize = 50;
 
 impl Bench {
     pub(super) async fn changing(
@@ -131,8 +138,75 @@ impl Bench {
         notebook
             .notes
             .push(format!("{} changes", self.effort.changes));
-        notebook.record(Round::from([(TROOP, costs.end().await)]));
+        let mut round = Round::from([(TROOP, costs.end().await)]);
+
+        round.extend(
+            self.compare_changes(scenario, &mut changes.admin, pid)
+                .await?,
+        );
+        notebook.record(round);
         Ok(())
+    }
+
+    /// Gives each route and consumer a plugin. Then measures the CPU time of changing a route, a
+    /// global plugin and a consumer's plugin, in turns.
+    async fn compare_changes(
+        &self,
+        scenario: &Scenario,
+        admin: &mut Admin,
+        pid: u32,
+    ) -> Result<Round> {
+        let restriction = |number: usize| {
+            let address = format!("10.0.{}.{}", number / 256 % 256, number % 256);
+            json!({"name": "ip-restriction", "config": {"deny": [address]}})
+        };
+        let of_routes = (0..scenario.setup.routes).map(|n| {
+            let path = format!("/routes/route-{n}/plugins");
+            json!({"method": "POST", "path": path, "body": {"name": "correlation-id"}})
+        });
+        let of_consumers = (1..scenario.setup.consumers).map(|n| {
+            let path = format!("/consumers/{}/plugins", username(n));
+            json!({"method": "POST", "path": path, "body": restriction(0)})
+        });
+        for requests in Vec::from_iter(of_routes.chain(of_consumers)).chunks(1_000) {
+            let batch = json!({"requests": requests, "results": false});
+            admin.must("POST", "/batch", &batch).await?;
+        }
+
+        let mut subjects = vec![(ROUTE_CHANGE, "/routes/route-0".to_owned(), Duration::ZERO)];
+        for (subject, plugins) in [
+            (GLOBAL_CHANGE, "/plugins".to_owned()),
+            (
+                CONSUMER_CHANGE,
+                format!("/consumers/{}/plugins", username(0)),
+            ),
+        ] {
+            let plugin = admin.must("POST", &plugins, &restriction(0)).await?;
+            let id = plugin["id"].as_str().context("a plugin has no ID")?;
+            subjects.push((subject, format!("/plugins/{id}"), Duration::ZERO));
+        }
+        tokio::time::sleep(REST).await;
+
+        let numbers = Vec::from_iter(1..=self.effort.changes);
+        for turn in numbers.chunks(CHANGES_PER_TURN) {
+            for (subject, path, cpu) in &mut subjects {
+                let before = CpuTimes::of_tree(pid);
+                for &number in turn {
+                    let change = match *subject {
+                        ROUTE_CHANGE => json!({"paths": [format!("/compared/{number}")]}),
+                        _ => restriction(number),
+                    };
+                    admin.must("PATCH", path, &change).await?;
+                }
+                *cpu += CpuTimes::of_tree(pid).since(&before);
+            }
+        }
+
+        let samples = subjects.into_iter().map(|(subject, _, cpu)| {
+            let cpu_ms = cpu.as_secs_f64() * 1e3 / numbers.len() as f64;
+            (subject, Sample::from([(Metric::ChangeCpu, cpu_ms)]))
+        });
+        Ok(samples.collect())
     }
 
     pub(super) async fn reloaded(

@@ -8,7 +8,7 @@
 //! | [`changes`] | changes of the configuration, under load and alone |
 //! | [`stored`] | many consumers on idle nodes, their lists, and writes in a cluster |
 
-mod changes;
+pub mod changes;
 mod events;
 mod requests;
 mod stored;

@@ -281,7 +281,7 @@ impl Snapshot {
     /// The route with this ID; `None` if it isn't served, for example because its service is
     /// disabled.
     pub fn route(&self, id: uuid::Uuid) -> Option<&Arc<RouteEntry>> {
-        self.served_routes().find(|entry| entry.route.id == id)
+        self.routes.select(|source| source.route.id == id).next()
     }
 
     /// Whether the plugin with this ID divides requests between two routes.

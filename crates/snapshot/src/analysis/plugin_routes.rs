@@ -10,7 +10,16 @@ use crate::{RouteEntry, Snapshot};
 impl Snapshot {
     /// The HTTP routes on which this plugin runs for clients without a consumer.
     pub fn routes_with(&self, plugin: &str) -> Vec<PluginRoute> {
-        let routes = self.served_routes().filter_map(|entry| {
+        let is_global = self.routes.global(false).part.has(plugin);
+        let candidates = self.routes.select(|source| {
+            is_global
+                || source
+                    .plugins
+                    .as_ref()
+                    .is_some_and(|own| own.part.has(plugin))
+        });
+
+        let routes = candidates.filter_map(|entry| {
             let planned = entry.plan.plugins.iter().find(|slot| slot.name == plugin)?;
             let instance = planned.pick(None, &[]).filter(|_| entry.route.is_http())?;
             Some((handle(entry), instance.clone()))
