@@ -7,6 +7,7 @@
 
 mod acme;
 mod bodies;
+mod body_memory;
 mod callouts;
 mod client_certificates;
 mod cors;
@@ -24,6 +25,7 @@ mod language_models;
 mod ldap;
 mod ldap_advanced;
 mod log_servers;
+mod long_requests;
 mod lua;
 mod mirrors;
 mod oauth2;

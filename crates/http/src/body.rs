@@ -72,7 +72,7 @@ pub enum BodyError {
     #[error("body larger than {0} bytes")]
     TooLarge(usize),
     /// Too much memory is used by other bodies.
-    #[error("no memory left for request bodies")]
+    #[error("no memory left for bodies (request_buffer_memory)")]
     NoMemory,
     #[error(transparent)]
     Io(#[from] std::io::Error),
@@ -172,7 +172,7 @@ impl Body {
     }
 
     /// Reads the whole body into memory and keeps it as [`Body::Bytes`]. Fails if it has more than
-    /// `limit` bytes.
+    /// `limit` bytes, or if there is no memory for it.
     pub async fn collect(&mut self, limit: usize) -> Result<Bytes, BodyError> {
         match self {
             Self::Empty => return Ok(Bytes::new()),
@@ -183,15 +183,21 @@ impl Body {
             }
             Self::Stream(_) => {}
         }
+
         let mut whole = BytesMut::new();
+        let mut memory = Reservation::new(&BODY_MEMORY);
         while let Some(chunk) = poll_fn(|cx| self.poll_chunk(cx)).await {
             let chunk = chunk?;
             if whole.len() + chunk.len() > limit {
                 return Err(BodyError::TooLarge(limit));
             }
+            if !memory.grow(whole.len() + chunk.len(), Need::Required) {
+                return Err(BodyError::NoMemory);
+            }
             whole.extend_from_slice(&chunk);
         }
-        let whole = whole.freeze();
+
+        let whole = memory.hold(whole.freeze());
         *self = Self::Bytes(whole.clone());
         Ok(whole)
     }
@@ -237,6 +243,27 @@ impl Body {
         need: Need,
         client: Option<IpAddr>,
     ) -> Result<Option<crate::Headers>, BodyError> {
+        let started = (need == Need::Required).then(Instant::now);
+        self.read_up_to(limit, need, client, started).await
+    }
+
+    /// Like [`Body::buffer_with_trailers`], for a response that a plugin requires. Unlike a client,
+    /// an upstream may send as slowly as its own timeout allows.
+    pub async fn buffer_response(
+        &mut self,
+        limit: usize,
+    ) -> Result<Option<crate::Headers>, BodyError> {
+        self.read_up_to(limit, Need::Required, None, None).await
+    }
+
+    /// With `started`, the body must arrive at [`MIN_RATE`] since then.
+    async fn read_up_to(
+        &mut self,
+        limit: usize,
+        need: Need,
+        client: Option<IpAddr>,
+        started: Option<Instant>,
+    ) -> Result<Option<crate::Headers>, BodyError> {
         let Self::Stream(source) = self else {
             return Ok(None);
         };
@@ -245,13 +272,13 @@ impl Body {
         }
         let mut read = BytesMut::new();
         let mut memory = Reservation::for_client(&BODY_MEMORY, client);
-        let started = (need == Need::Required).then(Instant::now);
         while read.len() <= limit {
             match poll_fn(|cx| source.poll_chunk(cx)).await {
                 Some(Ok(chunk)) => read.extend_from_slice(&chunk),
                 Some(Err(error)) => return Err(error),
                 None => {
                     let trailers = source.trailers();
+                    memory.shrink_to(read.capacity());
                     *self = memory.hold(read.freeze()).into();
                     return Ok(trailers);
                 }

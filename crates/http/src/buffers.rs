@@ -122,13 +122,6 @@ impl<'a> MemoryScope<'a> {
     pub fn is_entered() -> bool {
         SCOPE.is_set()
     }
-
-    /// Fails the current scope, if there is one, for a refusal that was counted in another.
-    pub fn pass_on_refusal() {
-        if SCOPE.is_set() {
-            SCOPE.with(|scope| scope.was_refused.set(true));
-        }
-    }
 }
 
 /// The part of the budget that a body uses, until it is dropped.
@@ -136,7 +129,7 @@ pub struct Reservation {
     budget: &'static BodyMemoryBudget,
     /// Who sends the body, if it counts toward a client's share.
     client: Option<IpAddr>,
-    /// The share of the body's service. The scope of its first bytes provides it.
+    /// The share of the body's service. By default, the scope of its first bytes provides it.
     service: Option<Arc<MemoryShare>>,
     bytes: usize,
 }
@@ -156,10 +149,18 @@ impl Reservation {
         }
     }
 
-    /// The bytes in use by the client.
+    /// A reservation for the service with this share, for code that runs outside of its scope.
+    pub fn for_service(budget: &'static BodyMemoryBudget, share: Arc<MemoryShare>) -> Self {
+        let mut reservation = Self::new(budget);
+        reservation.service = Some(share);
+        reservation
+    }
+
+    /// The bytes in use by the client for this service. Behind a load balancer, all clients may
+    /// have one address, and their uploads to one service must not count against another.
     fn client_counter(&self) -> Option<&'static AtomicUsize> {
         let mut hasher = DefaultHasher::new();
-        self.client?.hash(&mut hasher);
+        (self.client?, self.service.as_ref().map(Arc::as_ptr)).hash(&mut hasher);
         Some(&self.budget.clients[hasher.finish() as usize % CLIENT_COUNTERS])
     }
 
@@ -170,6 +171,7 @@ impl Reservation {
             return true;
         }
 
+        self.join_scope();
         let limit = self.budget.limit.load(Ordering::Relaxed);
         let client = self.client_counter();
         let other_bodies = client.map_or(0, |used| used.load(Ordering::Relaxed) - self.bytes);
@@ -195,8 +197,18 @@ impl Reservation {
         if need == Need::Required {
             return self.grow(bytes, need);
         }
-        self.covers(bytes)
-            || self.grow_below(bytes, self.budget.limit.load(Ordering::Relaxed) / 8 * 5)
+        if self.covers(bytes) {
+            return true;
+        }
+
+        self.join_scope();
+        self.grow_below(bytes, self.budget.limit.load(Ordering::Relaxed) / 8 * 5)
+    }
+
+    fn join_scope(&mut self) {
+        if self.bytes == 0 && self.service.is_none() && SCOPE.is_set() {
+            self.service = Some(SCOPE.with(|scope| Arc::clone(scope.share)));
+        }
     }
 
     fn covers(&self, bytes: usize) -> bool {
@@ -205,25 +217,30 @@ impl Reservation {
 
     /// Grows if all bodies together stay within `ceiling`, and the service within its share.
     fn grow_below(&mut self, bytes: usize, ceiling: usize) -> bool {
-        if bytes > ceiling {
+        let before = self.bytes;
+        if bytes > ceiling || !self.has_room(bytes.next_multiple_of(STEP) - before, ceiling) {
             return false;
         }
 
-        // The bytes are added first, so that two workers can't both take the last ones.
-        let before = self.bytes;
+        // Another worker may take the same room meanwhile.
         self.resize(bytes.next_multiple_of(STEP));
-        let used = self.budget.used();
-        let limit = self.budget.limit.load(Ordering::Relaxed);
-        let fair_share = limit.saturating_sub(used).saturating_mul(HELD_PER_FREE);
-        let held = self.service.as_deref().map_or(0, MemoryShare::used);
-
-        // A body that the budget has room for must be able to pass an idle node.
-        let is_alone = used == self.bytes;
-        let fits = used <= ceiling && (held <= fair_share || is_alone);
+        let fits = self.has_room(0, ceiling);
         if !fits {
             self.resize(before);
         }
         fits
+    }
+
+    fn has_room(&self, more: usize, ceiling: usize) -> bool {
+        let used = self.budget.used().saturating_add(more);
+        let limit = self.budget.limit.load(Ordering::Relaxed);
+        let fair_share = limit.saturating_sub(used).saturating_mul(HELD_PER_FREE);
+        let service = self.service.as_ref();
+        let held = service.map_or(0, |share| share.used().saturating_add(more));
+
+        // A body that the budget has room for must be able to pass an idle node.
+        let is_alone = used == self.bytes + more;
+        used <= ceiling && (held <= fair_share || is_alone)
     }
 
     /// Counts this many bytes from now on, even if that exceeds the limit.
@@ -232,9 +249,7 @@ impl Reservation {
         if bytes == self.bytes {
             return;
         }
-        if self.bytes == 0 && SCOPE.is_set() {
-            self.service = Some(SCOPE.with(|scope| Arc::clone(scope.share)));
-        }
+        self.join_scope();
 
         // Atomic sums wrap around, so this also subtracts.
         let difference = bytes.wrapping_sub(self.bytes);

@@ -10,6 +10,7 @@ use troop_kit::durations;
 use troop_kit::form::{self, MAX_BODY};
 use troop_kit::replace_response::{fail, replace_response};
 use troop_plugin::exchange::ClientTls;
+use troop_plugin::exchange::hooks::HoldsBackBody;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Reply};
 
 pub use super::current::LuaPhase;
@@ -223,6 +224,7 @@ impl PhaseCode {
         }
         if self.has(LuaPhase::BodyFilter) {
             x.response.body_will_change();
+            x.shared::<HoldsBackBody>();
         }
     }
 
@@ -280,7 +282,7 @@ async fn keep_request_body(x: &mut Exchange) -> PhaseResult {
     let content_type = x.request.headers.get("content-type").unwrap_or_default();
     // a gRPC client may wait for responses before it ends its body
     if !content_type.starts_with(b"application/grpc") {
-        let body = form::bytes(x, MAX_BODY, Need::Optional).await?;
+        let body = form::bytes(x, MAX_BODY, Need::Required).await?;
         x.shared::<LuaRequest>().request_body = body;
     }
     Ok(())

@@ -143,6 +143,13 @@ pub trait InnerSender {
         Vec::new()
     }
 
+    /// The configuration for a copy of the parent that lives as long as a stream. Unlike the
+    /// parent's own, it doesn't keep all entities in memory. After a change, the inner requests of
+    /// such a copy go to the current version of their route.
+    fn lasting_configuration(&self, parent: &Exchange) -> Arc<dyn crate::ConfigView> {
+        Arc::clone(&parent.configuration)
+    }
+
     /// An exchange with an empty request, for the caller to fill in.
     fn prepare(&self, parent: &Exchange) -> Box<Exchange>;
 

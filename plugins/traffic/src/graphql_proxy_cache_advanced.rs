@@ -215,7 +215,7 @@ async fn has_only_queries(x: &mut Exchange) -> Result<bool, Reply> {
     {
         return Ok(false);
     }
-    let body = form::bytes(x, MAX_REQUEST, Need::Optional).await?;
+    let body = form::bytes(x, MAX_REQUEST, Need::Required).await?;
     Ok(match body.map(|body| troop_json::uncounted(&body)) {
         Some(Ok(Value::Array(batch))) => !batch.is_empty() && batch.iter().all(is_query),
         Some(Ok(request)) => is_query(&request),

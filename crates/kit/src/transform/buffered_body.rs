@@ -10,6 +10,7 @@ pub const MAX_BODY: usize = 8 * 1024 * 1024;
 /// Chunks that are held back until the body is complete.
 pub struct BufferedBody {
     held: BytesMut,
+    limit: usize,
     /// The body is too large.
     passing: bool,
     /// The part of the memory for all buffered bodies (`request_buffer_memory`) that is used.
@@ -22,18 +23,31 @@ pub enum BufferedPart {
     /// The body isn't complete.
     Held,
     Whole(Bytes),
-    /// The body is larger than [`MAX_BODY`], or there is no memory for it: the chunks that were
-    /// held back, and from then on each chunk.
+    /// The body exceeds the limit: the chunks that were held back, and from then on each chunk.
     TooLarge(Bytes),
+    /// There is no memory for the body. The response must fail.
+    NoMemory,
 }
 
 impl BufferedBody {
-    pub fn new() -> Self {
+    /// `limit` is the maximum size, in bytes.
+    pub fn new(limit: usize) -> Self {
         Self {
             held: BytesMut::new(),
+            limit,
             passing: false,
             memory: Reservation::new(&BODY_MEMORY),
         }
+    }
+
+    /// Reserves the memory for a body whose length is known. Otherwise, many bodies could each get
+    /// a part of what they need, and all fail. Returns false if there is none.
+    pub fn reserve(&mut self, length: usize) -> bool {
+        let fits = self.memory.grow(length, Need::Required);
+        if fits {
+            self.held.reserve(length);
+        }
+        fits
     }
 
     pub fn add(&mut self, chunk: &Bytes, last: bool) -> BufferedPart {
@@ -41,14 +55,23 @@ impl BufferedBody {
             return BufferedPart::TooLarge(chunk.clone());
         }
         self.held.extend_from_slice(chunk);
-        let size = self.held.len();
-        if size > MAX_BODY || !self.memory.grow(size, Need::Optional) {
+
+        if self.held.len() > self.limit {
             self.passing = true;
-            BufferedPart::TooLarge(std::mem::take(&mut self.held).freeze())
+            BufferedPart::TooLarge(self.take())
+        } else if !self.memory.grow(self.held.len(), Need::Required) {
+            self.take();
+            BufferedPart::NoMemory
         } else if last {
-            BufferedPart::Whole(std::mem::take(&mut self.held).freeze())
+            BufferedPart::Whole(self.take())
         } else {
             BufferedPart::Held
         }
+    }
+
+    /// The engine counts what filters put out, so the bytes no longer count here.
+    fn take(&mut self) -> Bytes {
+        self.memory.shrink_to(0);
+        std::mem::take(&mut self.held).freeze()
     }
 }

@@ -4,7 +4,9 @@
 //! changed: they could ask for a part, for another encoding or for a very large body.
 
 use bytes::Bytes;
+use troop_http::buffers::UNCHARGED;
 use troop_http::{Body, Headers};
+use troop_plugin::exchange::hooks::HoldsBackBody;
 use troop_plugin::{Exchange, Reply, RequestState};
 use uuid::Uuid;
 
@@ -64,15 +66,27 @@ impl JsonResponses {
             }
             return;
         }
+
+        let length = x.response.body.length().map(|length| length as usize);
         x.response.body_will_change();
-        if !matches!(x.response.body, Body::Empty) {
-            let body = JsonResponse {
-                buffered: BufferedBody::new(),
-                coding,
-                is_protected: protects,
-            };
-            self.state.set(x, body);
+        if matches!(x.response.body, Body::Empty) {
+            return;
         }
+
+        let mut buffered = BufferedBody::new(MAX_BODY);
+        if !buffered.reserve(length.unwrap_or_default()) {
+            x.failed_body_filter = Some(self.plugin);
+            return;
+        }
+        if length.is_none_or(|length| length > UNCHARGED) {
+            x.shared::<HoldsBackBody>();
+        }
+        let body = JsonResponse {
+            buffered,
+            coding,
+            is_protected: protects,
+        };
+        self.state.set(x, body);
     }
 
     /// Filters a chunk. When the body is complete, `change` returns the new one, `None` if it stays
@@ -96,9 +110,10 @@ impl JsonResponses {
                 Ok(changed) => return *chunk = changed.map_or(whole, Bytes::from),
                 Err(problem) => (problem, whole),
             },
-            BufferedPart::TooLarge(held) => {
-                let problem = "it is larger than 8 MB, or too many bodies are buffered";
-                (problem.to_owned(), held)
+            BufferedPart::TooLarge(held) => ("it is larger than 8 MB".to_owned(), held),
+            BufferedPart::NoMemory => {
+                x.failed_body_filter = Some(self.plugin);
+                return chunk.clear();
             }
         };
         *chunk = original;

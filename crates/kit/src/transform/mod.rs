@@ -9,7 +9,7 @@
 //! | [`buffered_body`] | holds back chunks until a body is complete |
 
 pub mod arguments;
-mod buffered_body;
+pub mod buffered_body;
 pub mod headers;
 pub mod json;
 pub mod json_response;

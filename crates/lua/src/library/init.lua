@@ -8,7 +8,7 @@ local yield = coroutine.yield
 local state = setmetatable({}, {
   __index = function(state, name)
     if name == "request" then
-      local request = { shared = {}, plugins = {}, ngx = {}, held = {} }
+      local request = { shared = {}, plugins = {}, ngx = {} }
       native.keep_tables(request)
       state.request = request
       return request

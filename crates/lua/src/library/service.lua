@@ -317,19 +317,9 @@ add_header_functions(response, RESPONSE, HEADERS, "header name")
 -- The whole body, once its last chunk has arrived. The other chunks are held back.
 function response.get_raw_body()
   during(BODY_FILTER)
-  local held = state.request.held[state.plugin] or {}
-  state.request.held[state.plugin] = held
-  if held.complete then
-    return state.chunk
-  end
-  held[#held + 1] = state.chunk
-  if not state.last then
-    state.chunk = ""
-    return nil
-  end
-  held.complete = true
-  state.chunk = concat(held)
-  return state.chunk
+  local body = native.hold_chunk(state.chunk, state.last)
+  state.chunk = body or ""
+  return body
 end
 
 function response.set_raw_body(body)

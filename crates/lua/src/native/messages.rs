@@ -1,5 +1,6 @@
 //! The request for the upstream, bodies, the gateway's own responses, and logs.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,15 +10,17 @@ use troop_http::{Body, Headers, Method};
 use troop_kit::form::{self, MAX_BODY};
 use troop_kit::logs::fields::{self, FieldMode, path_of};
 use troop_kit::logs::finished::FinishedRequest;
+use troop_kit::transform::buffered_body::{BufferedBody, BufferedPart};
 use troop_kit::{durations, json_value};
 use troop_plugin::exchange::{ResponseSource, UpstreamOptions};
 use troop_plugin::reply::ReplyBody;
 use troop_plugin::{Exchange, Reply};
+use uuid::Uuid;
 
 use super::set;
 use crate::current::{CurrentRequest, LuaEvent, LuaPhase, LuaRequest, LuaWait, with};
 use crate::json::{self, Nulls, to_lua};
-use crate::limits::MAX_TEXT;
+use crate::limits::{MAX_MEMORY, MAX_TEXT};
 use crate::timer;
 
 /// Kong keeps bodies up to this size in memory, where `max_allowed_file_size` doesn't apply.
@@ -58,6 +61,7 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "source", source)?;
     set(lua, native, "response_body", response_body)?;
     set(lua, native, "service_body", service_body)?;
+    set(lua, native, "hold_chunk", hold_chunk)?;
     set(lua, native, "end_body", end_body)?;
     set(lua, native, "captures", captures)?;
     set(lua, native, "log_record", log_record)?;
@@ -324,6 +328,36 @@ fn service_body(lua: &Lua, (): ()) -> mlua::Result<Option<LuaString>> {
         None if phase == LuaPhase::HeaderFilter => response_body(lua, ()),
         None => Ok(None),
     }
+}
+
+/// The chunks that `kong.response.get_raw_body` holds back, by the ID of the plugin row. They are
+/// kept outside of Lua, so that they count for their service and can't exhaust the worker's Lua.
+#[derive(Default)]
+struct HeldBodies(BTreeMap<Uuid, BufferedBody>);
+
+/// Holds back a chunk of the response. With the last one, it returns the whole body.
+fn hold_chunk(lua: &Lua, (chunk, last): (LuaString, bool)) -> mlua::Result<Option<LuaString>> {
+    // Code needs room for the body and for what it makes of it.
+    const LIMIT: usize = MAX_MEMORY / 2;
+
+    with(|current| {
+        let held = current.x.shared::<HeldBodies>().0.entry(current.owner.id);
+        let held = held.or_insert_with(|| BufferedBody::new(LIMIT));
+        match held.add(&Bytes::copy_from_slice(&chunk.as_bytes()), last) {
+            BufferedPart::Held => Ok(None),
+            BufferedPart::Whole(body) => lua.create_string(body).map(Some),
+            BufferedPart::TooLarge(_) => {
+                // The earlier chunks are gone, even if code catches the error.
+                current.x.failed_body_filter = Some(current.owner.plugin);
+                let problem = format!("response body is larger than {LIMIT} bytes");
+                Err(mlua::Error::runtime(problem))
+            }
+            BufferedPart::NoMemory => {
+                current.x.failed_body_filter = Some(current.owner.plugin);
+                Ok(None)
+            }
+        }
+    })
 }
 
 /// Discards the later chunks of the response's body.

@@ -143,3 +143,9 @@ impl UpstreamOutcome {
 /// [`Exchange::find_shared`].
 #[derive(Default)]
 pub struct BufferedTrailers(pub Headers);
+
+/// A header filter puts this into [`Exchange::shared`] if its body filter may hold back the whole
+/// body. The headers then wait for the filters' first output, so that the client can still get 503
+/// if there is no memory for the body.
+#[derive(Default)]
+pub struct HoldsBackBody;

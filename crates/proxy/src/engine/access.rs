@@ -1,14 +1,16 @@
 //! The access phase, which decides who gets in: for clients, inner requests and streams.
 
+use std::pin::pin;
 use std::sync::Arc;
 
+use troop_http::buffers::MemoryScope;
 use troop_plugin::exchange::EntityRef;
 use troop_plugin::inner::{LaterPlugins, Responder, passed_plugins};
 use troop_plugin::{Exchange, Instance, Phases, Purpose, Reply, panics};
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use troop_snapshot::{RouteEntry, Snapshot};
 
-use crate::engine::{ErrorReply, ProxyEngine, protocols};
+use crate::engine::{ErrorReply, ProxyEngine, memory, protocols};
 
 /// Who enters the access phase. That decides which plugins have already had their say.
 #[derive(Clone, Copy)]
@@ -97,7 +99,13 @@ impl ProxyEngine {
                 continue;
             }
 
-            let result = instance.access(x).await;
+            let scope = MemoryScope::new(memory::share_of_route(Some(entry)));
+            let mut result = memory::within(&scope, pin!(instance.access(x))).await;
+            memory::count_body(&scope, &mut x.request.body);
+            if scope.was_refused() {
+                result = Err(memory::reject(x, Some(slot.name)));
+            }
+
             if let Some(stopwatch) = &mut stopwatch {
                 stopwatch.lap(slot.name);
             }
@@ -122,6 +130,16 @@ impl ProxyEngine {
     }
 }
 
+/// Runs the `rewrite` phase of a global plugin, which knows no service yet.
+pub(super) async fn rewrite(x: &mut Exchange, instance: &Instance) -> Result<(), ErrorReply> {
+    let scope = MemoryScope::new(memory::share_of_route(None));
+    let result = memory::within(&scope, pin!(instance.rewrite(x))).await;
+    if scope.was_refused() {
+        return Err(memory::reject_for(x, instance));
+    }
+    result.map_err(|reply| ErrorReply::of_plugin(reply, instance))
+}
+
 /// The plugin that has asked to respond after the access phase.
 #[inline]
 pub(super) fn responder(x: &Exchange) -> Option<Responder> {
@@ -131,8 +149,20 @@ pub(super) fn responder(x: &Exchange) -> Option<Responder> {
 /// Lets that plugin respond. `Err` is its response.
 pub(super) async fn respond(x: &mut Exchange, responder: Responder) -> Result<(), ErrorReply> {
     let instance = x.plugins[responder.position].clone();
-    let responding = (responder.respond)(&instance, x);
-    let result = panics::guard(instance.descriptor.name, responding).await;
+    let share = memory::share(x);
+    let scope = MemoryScope::new(&share);
+
+    let result = {
+        let responding = (responder.respond)(&instance, x);
+        memory::within(
+            &scope,
+            pin!(panics::guard(instance.descriptor.name, responding)),
+        )
+        .await
+    };
+    if scope.was_refused() {
+        return Err(memory::reject_for(x, &instance));
+    }
     result.map_err(|reply| ErrorReply::of_plugin(reply, &instance))
 }
 

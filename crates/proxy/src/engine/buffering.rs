@@ -1,14 +1,19 @@
 //! `request_buffering` and `response_buffering`: the upstream never waits for a slow client.
 
 use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
 
+use troop_http::buffers::MemoryScope;
 use troop_http::{Body, BodyError, Need};
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::{Exchange, Reply};
+use troop_runtime::services::accounts::ServiceAccount;
+use troop_snapshot::ServiceEntry;
 
 use crate::engine::mirror::IsMirrored;
 use crate::engine::response_headers::is_live_stream;
-use crate::engine::{ErrorReply, ProxyEngine, failures};
+use crate::engine::{ErrorReply, ProxyEngine, failures, memory};
 use crate::spool::{SpoolFull, SpooledBody};
 
 impl ProxyEngine {
@@ -19,12 +24,24 @@ impl ProxyEngine {
             return Ok(());
         }
 
-        let result = self.read_body(&mut x.request.body).await;
+        let Some(account) = memory::account(x).cloned() else {
+            return Ok(());
+        };
+
+        let scope = MemoryScope::new(&account.memory);
+        let mut result = {
+            let reading = pin!(self.read_body(&mut x.request.body, &account));
+            memory::within(&scope, reading).await
+        };
+        if scope.was_refused() {
+            result = Err(memory::reject(x, None));
+        }
+
         x.upstream.inconclusive |= result.is_err();
         result.map_err(ErrorReply::proxy)
     }
 
-    async fn read_body(&self, body: &mut Body) -> Result<(), Reply> {
+    async fn read_body(&self, body: &mut Body, account: &Arc<ServiceAccount>) -> Result<(), Reply> {
         let in_memory = body
             .buffer(self.options.request_buffer, Need::Optional, None)
             .await;
@@ -38,7 +55,13 @@ impl ProxyEngine {
             None => Need::Required,
         };
         let source = std::mem::take(body);
-        let mut spooled = Box::new(SpooledBody::new(&self.spool, source, max_size, need));
+        let mut spooled = Box::new(SpooledBody::new(
+            &self.spool,
+            account,
+            source,
+            max_size,
+            need,
+        ));
         let filled = poll_fn(|cx| spooled.poll_fill(cx)).await;
         if let Some(error) = spooled.error() {
             return Err(unreadable(error));
@@ -54,21 +77,28 @@ impl ProxyEngine {
     #[inline(never)]
     pub(super) fn buffer_response(&self, x: &mut Exchange) {
         let max_size = self.spool.options.max_response;
-        let of_upstream = x.response.headers.get("x-accel-buffering");
-        if max_size > 0
-            && x.source == ResponseSource::Upstream
-            && x.route
-                .as_ref()
-                .is_some_and(|route| route.response_buffering)
-            && !of_upstream.is_some_and(|value| value.eq_ignore_ascii_case(b"no"))
-            && x.grpc_status.is_none()
-            && !is_live_stream(&x.response.headers)
-        {
+        if max_size > 0 && x.source == ResponseSource::Upstream && may_delay_response(x) {
+            let service = x.service.as_ref().and_then(|service| service.entry());
+            let Some(account) = service.map(ServiceEntry::account) else {
+                return;
+            };
+
             let source = std::mem::take(&mut x.response.body);
-            let spooled = SpooledBody::new(&self.spool, source, max_size, Need::Optional);
+            let spooled = SpooledBody::new(&self.spool, account, source, max_size, Need::Optional);
             x.response.body = Body::Stream(Box::new(spooled));
         }
     }
+}
+
+/// Whether the route, the upstream and the kind of response allow it to be buffered.
+pub(super) fn may_delay_response(x: &Exchange) -> bool {
+    let of_upstream = x.response.headers.get("x-accel-buffering");
+    x.route
+        .as_ref()
+        .is_some_and(|route| route.response_buffering)
+        && !of_upstream.is_some_and(|value| value.eq_ignore_ascii_case(b"no"))
+        && x.grpc_status.is_none()
+        && !is_live_stream(&x.response.headers)
 }
 
 fn unreadable(error: &BodyError) -> Reply {
@@ -84,6 +114,7 @@ fn no_room(full: SpoolFull, max_size: u64) -> Reply {
         }
         SpoolFull::Node => Reply::error(503, NO_SPACE)
             .because("temp_file_space or the file descriptors are used up"),
+        SpoolFull::Memory => memory::reply(),
         SpoolFull::Disk(kind) => {
             Reply::error(507, NO_SPACE).because(format!("cannot write a temporary file: {kind}"))
         }

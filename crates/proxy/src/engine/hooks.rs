@@ -5,12 +5,13 @@ use std::net::SocketAddr;
 use tokio::sync::watch;
 use troop_base::clock;
 use troop_http::Response;
+use troop_http::buffers::MemoryScope;
 use troop_plugin::Exchange;
 use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
 use troop_snapshot::{AddressSelection, RouteEntry, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::engine::failures::LastAttemptFailure;
-use crate::engine::{ErrorReply, ProxyEngine};
+use crate::engine::{ErrorReply, ProxyEngine, memory};
 use crate::handler::ClientConnection;
 use crate::server::ShutdownStage;
 
@@ -26,8 +27,14 @@ impl ProxyEngine {
         connection: &ClientConnection,
     ) -> Result<(), ErrorReply> {
         let started = clock::read();
+        let scope = MemoryScope::new(&service.account().memory);
         loop {
-            failover.before_attempt(x);
+            scope.enter(|| failover.before_attempt(x));
+            memory::count_body(&scope, &mut x.request.body);
+            if scope.was_refused() {
+                return Err(memory::reject(x, None).into());
+            }
+
             let result = self.proxy(x, snapshot, entry, service, connection).await;
             x.timing.upstream_started = Some(started);
             let outcome = match (&result, x.find_shared::<LastAttemptFailure>()) {
@@ -40,7 +47,12 @@ impl ProxyEngine {
             let Some(outcome) = outcome else {
                 return result;
             };
-            if !failover.try_again(x, outcome).await? {
+
+            let tries_again = memory::within(&scope, failover.try_again(x, outcome).as_mut()).await;
+            if scope.was_refused() {
+                return Err(memory::reject(x, None).into());
+            }
+            if !tries_again? {
                 return result;
             }
             x.take_shared::<LastAttemptFailure>();

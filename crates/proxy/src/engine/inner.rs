@@ -14,17 +14,20 @@ use troop_plugin::inner::{
     MirroredRequest, PluginRoute, RouteHandle,
 };
 use troop_plugin::reply::{ReplyBody, ServiceResponse};
-use troop_plugin::{Exchange, Instance, Reply};
+use troop_plugin::{ConfigView, Exchange, Instance, Reply};
+use troop_snapshot::kept_config::KeptConfig;
 use troop_snapshot::{RouteEntry, Snapshot};
 use uuid::Uuid;
 
-use crate::engine::access::{Entrant, next_slot};
-use crate::engine::{ErrorReply, ProxyEngine, ResponseOrigin, ambiguous_path};
+use crate::engine::access::{self, Entrant, next_slot};
+use crate::engine::long_requests::whole_configuration;
+use crate::engine::{ErrorReply, ProxyEngine, ResponseOrigin, ambiguous_path, memory};
 use crate::handler::{ClientConnection, ExchangeEnd, RequestHandler};
 
 impl InnerSender for ProxyEngine {
     fn routes_with(&self, parent: &Exchange, plugin: &str) -> Vec<PluginRoute> {
-        snapshot_of(parent).map_or_else(Vec::new, |snapshot| snapshot.routes_with(plugin))
+        let configuration = whole_configuration(parent);
+        snapshot_of(&*configuration).map_or_else(Vec::new, |snapshot| snapshot.routes_with(plugin))
     }
 
     fn later_plugins(&self, parent: &Exchange, route: &RouteHandle) -> Vec<Instance> {
@@ -44,9 +47,16 @@ impl InnerSender for ProxyEngine {
             .collect()
     }
 
+    fn lasting_configuration(&self, parent: &Exchange) -> Arc<dyn ConfigView> {
+        match KeptConfig::of(parent, &self.snapshot) {
+            Some(kept) => Arc::new(kept),
+            None => Arc::clone(&parent.configuration),
+        }
+    }
+
     fn prepare(&self, parent: &Exchange) -> Box<Exchange> {
         let mut x = self.empty();
-        let configuration = Arc::clone(&parent.configuration);
+        let configuration = whole_configuration(parent);
         x.begin(&parent.client, configuration, self.request_id());
         x.request.method = Method::Get;
         x.request.version = Version::Http11;
@@ -64,8 +74,18 @@ impl InnerSender for ProxyEngine {
         routing: InnerRouting,
     ) -> Pin<Box<dyn Future<Output = InnerResult> + 'a>> {
         Box::pin(async move {
-            let snapshot = snapshot_of(parent).ok_or(InnerError::NoClient)?;
-            let entry = entry_of(route).ok_or(InnerError::OtherRoute)?;
+            let configuration = whole_configuration(parent);
+            let snapshot = snapshot_of(&*configuration).ok_or(InnerError::NoClient)?;
+            request.configuration = Arc::clone(&configuration);
+
+            // If the parent has outlasted its snapshot, the handle may be of an earlier route.
+            let kept = parent.configuration.as_any().downcast_ref::<KeptConfig>();
+            let entry = match kept.is_some_and(|kept| kept.original().is_none()) {
+                true => snapshot.route(route.route.id).cloned(),
+                false => entry_of(route),
+            };
+            let entry = entry.ok_or(InnerError::OtherRoute)?;
+
             let prefix = self.route_inner(&mut request, snapshot, &entry, routing)?;
             let mut open = Box::new(InnerExchange {
                 engine: Rc::clone(&self),
@@ -140,8 +160,7 @@ impl ProxyEngine {
         self.enter_route(x, snapshot, entry, prefix)
             .map_err(|rejected| *rejected)?;
         for instance in snapshot.rewriters() {
-            let rewritten = instance.rewrite(x).await;
-            rewritten.map_err(|reply| ErrorReply::of_plugin(reply, instance))?;
+            access::rewrite(x, instance).await?;
         }
         self.access(x, entry, Entrant::Inner(parent)).await?;
         self.proxy_inner(x, snapshot, entry, origin).await
@@ -169,6 +188,9 @@ impl ProxyEngine {
         }
         self.complete(x, origin);
         self.filter_unless_streamed(x, true);
+        if let Body::Stream(_) = x.response.body {
+            self.release_configuration(x);
+        }
     }
 
     /// Sends a request that has passed the access phase to its upstream.
@@ -205,8 +227,8 @@ pub(super) fn remaining_plugins(x: &Exchange, entry: &RouteEntry) -> Vec<Instanc
     later.map(|instance| entry.plan.prepare(instance)).collect()
 }
 
-fn snapshot_of(x: &Exchange) -> Option<&Snapshot> {
-    x.configuration.as_any().downcast_ref()
+fn snapshot_of(configuration: &dyn ConfigView) -> Option<&Snapshot> {
+    configuration.as_any().downcast_ref()
 }
 
 fn entry_of(route: &RouteHandle) -> Option<Arc<RouteEntry>> {
@@ -259,8 +281,12 @@ impl BodySource for InnerExchange {
             };
             self.engine.filter(x, &mut chunk, is_last);
             if x.failed_body_filter.is_some() {
+                let error = match memory::was_rejected(x) {
+                    true => BodyError::NoMemory,
+                    false => BodyError::Incomplete,
+                };
                 self.finish(ExchangeEnd::Truncated);
-                return Poll::Ready(Some(Err(BodyError::Incomplete)));
+                return Poll::Ready(Some(Err(error)));
             }
             x.size.response_body += chunk.len() as u64;
             if is_last {

@@ -12,6 +12,7 @@ use troop_plugin::inner::{InnerSender, MirroredRequest};
 use troop_snapshot::{RouteEntry, ServiceEntry, Snapshot};
 
 use crate::engine::ProxyEngine;
+use crate::engine::long_requests::whole_configuration;
 use crate::handler::ClientConnection;
 
 /// Marks a copy, in [`Exchange::find_shared`].
@@ -46,7 +47,8 @@ impl ProxyEngine {
         parent: &Exchange,
         service: &str,
     ) -> Option<MirroredRequest> {
-        let snapshot: &Snapshot = parent.configuration.as_any().downcast_ref()?;
+        let configuration = whole_configuration(parent);
+        let snapshot: &Snapshot = configuration.as_any().downcast_ref()?;
         let service = snapshot.find_service(service)?;
         if !matches!(
             &*service.service.protocol,
@@ -95,8 +97,10 @@ impl ProxyEngine {
 
     /// Returns the status of the response. `None` if there is no complete response.
     async fn send_copy(&self, x: &mut Exchange) -> Option<u16> {
-        let configuration = Arc::clone(&x.configuration);
-        let snapshot: &Snapshot = configuration.as_any().downcast_ref()?;
+        let snapshot: &Snapshot = x.configuration.as_any().downcast_ref()?;
+        let snapshot = &snapshot.for_forwarding();
+        self.release_configuration(x);
+
         let (route, service) = (x.route.clone()?, x.service.clone()?);
         let entry: &RouteEntry = route.entry()?;
         let service: &ServiceEntry = service.entry()?;

@@ -8,6 +8,7 @@
 //! | [`access`] | the access phase |
 //! | [`response_headers`] | response headers |
 //! | [`response_phase`] | the `response` phase |
+//! | [`filters`] | header filters and body filters |
 //! | [`error_body`] | bodies of the gateway's own responses |
 //! | [`request_headers`] | the headers of the request to the upstream |
 //! | [`real_ip`] | the client's address behind trusted proxies |
@@ -25,6 +26,8 @@
 //! | [`mirror`] | copies of requests for other services |
 //! | [`deadlines`] | deadlines for requests and attempts |
 //! | [`buffering`] | `request_buffering` and `response_buffering` |
+//! | [`memory`] | charges bodies to their service |
+//! | [`long_requests`] | frees the snapshots of long requests |
 //! | [`calls`] | follows gRPC calls to their status |
 //! | [`compression`] | gzip for responses |
 //! | [`config_refs`] | reuses references to the configuration |
@@ -40,9 +43,12 @@ mod config_refs;
 mod deadlines;
 pub mod error_body;
 mod failures;
+mod filters;
 mod fork;
 mod hooks;
 mod inner;
+mod long_requests;
+mod memory;
 mod mirror;
 mod options;
 mod protocols;
@@ -222,14 +228,18 @@ impl ProxyEngine {
         self.recorder.record(x, ExchangeEnd::Complete);
     }
 
-    /// Runs all phases until there is a response. `Err` is a response of the gateway.
+    /// Runs all phases until there is a response. `Err` is a response of the gateway. `config` is
+    /// the request's snapshot, which is given up before a long wait.
     async fn run_phases(
         &self,
         x: &mut Exchange,
-        snapshot: &Snapshot,
+        config: &mut Arc<dyn ConfigView>,
         connection: &ClientConnection,
         origin: &mut ResponseOrigin,
     ) -> Result<(), ErrorReply> {
+        let Some(snapshot) = config.as_any().downcast_ref::<Snapshot>() else {
+            return Err(Reply::unexpected("the request has no snapshot").into());
+        };
         x.path.clear();
         let path = normalize(x.request.raw_path());
         x.path.push_str(&path);
@@ -248,8 +258,7 @@ impl ProxyEngine {
         }
         request_headers::remove_named(&mut x.request.headers);
         for instance in snapshot.rewriters() {
-            let rewritten = instance.rewrite(x).await;
-            rewritten.map_err(|reply| ErrorReply::of_plugin(reply, instance))?;
+            access::rewrite(x, instance).await?;
         }
         let Some(found) = snapshot.find_route(x) else {
             snapshot.global_plan().add_remaining_plugins(x, 0);
@@ -281,6 +290,22 @@ impl ProxyEngine {
         {
             return Err(ambiguous_path());
         }
+
+        let kept;
+        let (snapshot, entry, service) = if long_requests::may_wait_long(x, service) {
+            kept = (
+                snapshot.for_forwarding(),
+                Arc::clone(entry),
+                Arc::clone(service),
+            );
+            self.release_configuration(x);
+            self.config_refs
+                .put(std::mem::replace(config, Arc::clone(&self.empty_config)));
+            (&*kept.0, &kept.1, &kept.2)
+        } else {
+            (snapshot, entry, service)
+        };
+
         *origin = ResponseOrigin::GatewayAfterAttempt;
         self.proxy(x, snapshot, entry, service, connection).await?;
         *origin = ResponseOrigin::Upstream;
@@ -319,6 +344,10 @@ impl ProxyEngine {
         if x.hooks.is_some() && hooks::fall_back(x) {
             origin = ResponseOrigin::Cache;
         }
+        let may_be_produced = origin != ResponseOrigin::Upstream || !x.plugins.is_empty();
+        if may_be_produced && !memory::admit_response(x) {
+            origin = self.render_failure(x);
+        }
         x.source = origin.source();
         if origin == ResponseOrigin::Upstream {
             response_headers::remove_internal(x, &self.options.added);
@@ -329,17 +358,30 @@ impl ProxyEngine {
         self.add_headers(x, origin);
     }
 
-    fn filter_headers(&self, x: &mut Exchange) {
-        if let Some(hooks) = &mut x.hooks {
-            hooks.is_stopping = Some(self.is_stopping.subscribe());
+    /// Replaces a response that a filter has failed on, or for which there is no memory.
+    #[cold]
+    fn render_failure(&self, x: &mut Exchange) -> ResponseOrigin {
+        let failed = match memory::was_rejected(x) {
+            true => memory::reply().into(),
+            false => ErrorReply::proxy(Reply::status(502)),
+        };
+        x.source = ResponseSource::Gateway;
+        x.error = failed.error();
+        self.render(x, failed);
+
+        match x.timing.upstream_started {
+            Some(_) => ResponseOrigin::GatewayAfterAttempt,
+            None => ResponseOrigin::Gateway,
         }
-        for_each_plugin(x, Phases::HEADER_FILTER, Instance::header_filter);
-        let rewritten = x
-            .plugins
-            .iter()
-            .any(|i| i.descriptor.changes_body && i.phases.has(Phases::BODY_FILTER));
-        if rewritten {
-            x.response.body_will_change();
+    }
+
+    /// Each client gets a compressed body of its own, even if the cache shares the original.
+    #[inline(never)]
+    fn compress(&self, x: &mut Exchange, gzip: &GzipOptions, sends_body: bool) {
+        compression::start(x, gzip, sends_body);
+        if !x.plugins.is_empty() && !memory::admit_response(x) {
+            self.replace_with_error(x);
+            response_headers::add_fixed(&mut x.response, &self.options.fixed_headers);
         }
     }
 
@@ -414,12 +456,12 @@ impl RequestHandler for ProxyEngine {
 
     async fn respond(&self, x: &mut Exchange, connection: &ClientConnection) {
         let config = self.config_refs.take(&*x.configuration);
-        let config = config.unwrap_or_else(|| Arc::clone(&x.configuration));
-        let Some(snapshot) = config.as_any().downcast_ref::<Snapshot>() else {
-            return;
-        };
+        let mut config = config.unwrap_or_else(|| Arc::clone(&x.configuration));
         let mut origin = ResponseOrigin::Gateway;
-        match self.run_phases(x, snapshot, connection, &mut origin).await {
+        match self
+            .run_phases(x, &mut config, connection, &mut origin)
+            .await
+        {
             Ok(()) => {}
             Err(failed) if failed.reply.body == ReplyBody::InPlace => {
                 origin = ResponseOrigin::Cache;
@@ -433,7 +475,14 @@ impl RequestHandler for ProxyEngine {
             }
         }
         self.complete(x, origin);
+
         self.config_refs.put(config);
+        if long_requests::may_send_long(x) {
+            self.release_configuration(x);
+            if filters::holds_back_body(x) {
+                out_of_line(|| filters::filter_ahead(x)).await;
+            }
+        }
     }
 
     fn release_request(&self, x: &mut Exchange) {
@@ -455,15 +504,11 @@ impl RequestHandler for ProxyEngine {
         if x.plugins.is_empty() && self.options.gzip.is_none() {
             return;
         }
-        for_each_plugin(x, Phases::BODY_FILTER, |instance, x| {
-            // otherwise, a cache would store what is left of the body
-            if x.failed_body_filter.is_none() {
-                instance.body_filter(x, chunk, last);
-            }
-        });
+        filters::filter_chunk(x, chunk, last);
         if self.options.gzip.is_some() {
             compression::filter(x, chunk, last);
         }
+        filters::count_chunk(x, chunk);
     }
 
     #[inline]
@@ -473,7 +518,7 @@ impl RequestHandler for ProxyEngine {
             response_headers::add_fixed(&mut x.response, &self.options.fixed_headers);
         }
         if let Some(gzip) = &self.options.gzip {
-            compression::start(x, gzip, sends_body);
+            self.compress(x, gzip, sends_body);
         }
         if let Body::Stream(_) = x.response.body {
             self.buffer_response(x);
@@ -481,14 +526,7 @@ impl RequestHandler for ProxyEngine {
     }
 
     fn replace_with_error(&self, x: &mut Exchange) {
-        let failed = ErrorReply::proxy(Reply::status(502));
-        x.source = ResponseSource::Gateway;
-        x.error = failed.error();
-        self.render(x, failed);
-        let origin = match x.timing.upstream_started {
-            Some(_) => ResponseOrigin::GatewayAfterAttempt,
-            None => ResponseOrigin::Gateway,
-        };
+        let origin = self.render_failure(x);
         self.add_headers(x, origin);
     }
 

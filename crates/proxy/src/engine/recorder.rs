@@ -229,6 +229,9 @@ fn outcome(x: &Exchange, end: ExchangeEnd) -> RequestOutcome {
 /// Why the request has failed or was rejected.
 fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<String> {
     let status = counted_status(x);
+    if super::memory::was_rejected(x) {
+        return Some(super::memory::REASON.to_owned());
+    }
     if let Some(plugin) = x.failed_body_filter {
         return Some(format!("{plugin} could not modify the response body"));
     }

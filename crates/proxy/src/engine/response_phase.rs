@@ -1,10 +1,13 @@
 //! The `response` phase, for plugins that need the whole response of an upstream.
 
-use troop_http::Need;
+use std::pin::pin;
+
+use troop_http::BodyError;
+use troop_http::buffers::MemoryScope;
 use troop_plugin::exchange::hooks::BufferedTrailers;
 use troop_plugin::{Exchange, Instance, Phases, Reply};
 
-use crate::engine::{ErrorReply, ProxyEngine, ResponseOrigin, response_headers};
+use crate::engine::{ErrorReply, ProxyEngine, ResponseOrigin, memory, response_headers};
 use crate::handler::ExchangeEnd;
 
 /// Maximum size of a buffered body, in bytes. Larger ones are streamed.
@@ -31,13 +34,17 @@ impl ProxyEngine {
             return Ok(());
         }
         response_headers::remove_internal(x, &self.options.added);
-        let body = &mut x.response.body;
-        match body
-            .buffer_with_trailers(MAX_BODY, Need::Optional, None)
-            .await
-        {
+
+        let share = memory::share(x);
+        let scope = MemoryScope::new(&share);
+        let read = memory::within(&scope, pin!(x.response.body.buffer_response(MAX_BODY))).await;
+        match read {
             Ok(None) => {}
             Ok(Some(trailers)) => x.shared::<BufferedTrailers>().0 = trailers,
+            Err(BodyError::NoMemory) => {
+                *answered = ResponseOrigin::GatewayAfterAttempt;
+                return Err(memory::reject(x, None).into());
+            }
             Err(error) => {
                 let request_id = x.request_id.as_str();
                 tracing::warn!(%error, request_id, "upstream response failed");
@@ -46,12 +53,20 @@ impl ProxyEngine {
                 return Err(ErrorReply::proxy(Reply::status(502)));
             }
         }
+
         // by index, so that the log phase finds the plugins if the client leaves meanwhile
         for at in 0..x.plugins.len() {
             let instance = x.plugins[at].clone();
-            if needs_response(&instance, x)
-                && let Err(reply) = instance.response(x).await
-            {
+            if !needs_response(&instance, x) {
+                continue;
+            }
+
+            let mut result = memory::within(&scope, pin!(instance.response(x))).await;
+            memory::count_body(&scope, &mut x.response.body);
+            if scope.was_refused() {
+                result = Err(memory::reject(x, Some(instance.descriptor.name)));
+            }
+            if let Err(reply) = result {
                 *answered = ResponseOrigin::GatewayAfterAttempt;
                 return Err(ErrorReply::of_plugin(reply, &instance));
             }

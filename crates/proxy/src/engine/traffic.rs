@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use ahash::AHashMap;
 use troop_http::grpc::GrpcStatus;
+use troop_model::Route;
+use troop_plugin::Exchange;
 use troop_plugin::exchange::{EntityRef, ResponseSource};
-use troop_plugin::{ConfigView, Exchange};
 use troop_runtime::services::traffic::counts::has_failed;
 use troop_runtime::services::traffic::sparse::SparseCounts;
 use troop_runtime::services::traffic::{RequestGroup, TrafficHistory, TrafficKey, host_hash};
@@ -38,7 +39,7 @@ pub struct TrafficRecorder {
     traffic: Arc<TrafficHistory>,
     cells: RefCell<AHashMap<CellKey, TrafficCell>>,
     /// Keep the data of the routes in `cells` at its address.
-    configurations: RefCell<Vec<Arc<dyn ConfigView>>>,
+    routes: RefCell<Vec<EntityRef<Route>>>,
 }
 
 /// What distinguishes requests that are counted separately.
@@ -91,7 +92,7 @@ impl TrafficRecorder {
         Self {
             traffic,
             cells: RefCell::default(),
-            configurations: RefCell::default(),
+            routes: RefCell::default(),
         }
     }
 
@@ -137,13 +138,7 @@ impl TrafficRecorder {
     }
 
     fn new_cell(&self, x: &Exchange) -> TrafficCell {
-        let mut kept = self.configurations.borrow_mut();
-        if !kept
-            .last()
-            .is_some_and(|last| Arc::ptr_eq(last, &x.configuration))
-        {
-            kept.push(Arc::clone(&x.configuration));
-        }
+        self.routes.borrow_mut().extend(x.route.clone());
         TrafficCell {
             route: route_id(x),
             service: x.service.as_ref().map(|service| service.id),
@@ -170,7 +165,7 @@ impl TrafficRecorder {
         }
         let groups = cells.drain().map(|(key, cell)| cell.into_group(key));
         self.traffic.send_groups(groups.collect());
-        self.configurations.borrow_mut().clear();
+        self.routes.take();
     }
 }
 

@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::task::JoinHandle;
+use troop_http::buffers::{BODY_MEMORY, Reservation};
 use troop_http::{Body, BodyError, BodySource, Headers, Need};
+use troop_runtime::services::accounts::ServiceAccount;
 
 use crate::client::connection_limit::ConnectionLimit;
 use crate::deadline::Deadline;
@@ -54,11 +56,15 @@ pub(crate) enum SpoolFull {
     Body,
     /// The node's space or file descriptors are used up.
     Node,
+    /// There is no memory for the bytes that wait to be written.
+    Memory,
     Disk(io::ErrorKind),
 }
 
 pub(crate) struct SpooledBody {
     spool: Rc<Spool>,
+    /// The service that the file and the memory count for.
+    account: Arc<ServiceAccount>,
     max_size: u64,
     need: Need,
     source: Body,
@@ -75,14 +81,25 @@ pub(crate) struct SpooledBody {
     writing: Option<(u64, JoinHandle<(BytesMut, io::Result<()>)>)>,
     /// What follows the file.
     tail: BytesMut,
+    /// Counts `tail` and the block that is being written. Most responses never need it.
+    memory: Option<Reservation>,
+    /// What `tail` had when the source was complete. Copies of the body share it.
+    last: Bytes,
     disk_error: Option<io::ErrorKind>,
     patience: Option<Deadline>,
 }
 
 impl SpooledBody {
-    pub fn new(spool: &Rc<Spool>, source: Body, max_size: u64, need: Need) -> Self {
+    pub fn new(
+        spool: &Rc<Spool>,
+        account: &Arc<ServiceAccount>,
+        source: Body,
+        max_size: u64,
+        need: Need,
+    ) -> Self {
         Self {
             spool: Rc::clone(spool),
+            account: Arc::clone(account),
             max_size,
             need,
             source,
@@ -94,6 +111,8 @@ impl SpooledBody {
             reading: None,
             writing: None,
             tail: BytesMut::new(),
+            memory: None,
+            last: Bytes::new(),
             disk_error: None,
             patience: None,
         }
@@ -113,15 +132,48 @@ impl SpooledBody {
                 self.write_block()?;
                 continue;
             }
+
+            // Without memory, the rest of the body stays in its connection.
+            let (held, need) = (self.tail.len(), self.need);
+            self.memory().shrink_to(BLOCK);
+            if !self.memory().grow_for_file(held, need) {
+                return Poll::Ready(Err(SpoolFull::Memory));
+            }
+
             match ready!(self.source.poll_chunk(cx)) {
                 Some(Ok(chunk)) => {
                     self.buffered += chunk.len() as u64;
                     self.tail.extend_from_slice(&chunk);
+                    if chunk.len() > BLOCK {
+                        // This may be the start of a body that was buffered, and must stay counted.
+                        let held = self.tail.len();
+                        drop(chunk);
+                        self.memory().resize(held);
+                    }
                 }
                 Some(Err(error)) => self.end = Some(Err(error)),
-                None => self.end = Some(Ok(())),
+                None => {
+                    self.end = Some(Ok(()));
+                    self.last = self.take_tail();
+                }
             }
         }
+    }
+
+    fn memory(&mut self) -> &mut Reservation {
+        let share = &self.account.memory;
+        self.memory
+            .get_or_insert_with(|| Reservation::for_service(&BODY_MEMORY, Arc::clone(share)))
+    }
+
+    /// The bytes of `tail`, which keep counting until they are dropped.
+    fn take_tail(&mut self) -> Bytes {
+        let tail = std::mem::take(&mut self.tail);
+        let Some(mut memory) = self.memory.take() else {
+            return tail.freeze();
+        };
+        memory.shrink_to(tail.capacity());
+        memory.hold(tail.freeze())
     }
 
     /// Why the source has failed, if it has.
@@ -139,7 +191,7 @@ impl SpooledBody {
         } = &*self.spool;
         if self.file.is_none() && !descriptors.is_nearly_reached() {
             let directory = Arc::clone(&options.directory);
-            let descriptor = descriptors.acquire();
+            let descriptor = descriptors.acquire_for(&self.account);
             self.file = descriptor.map(|permit| Rc::new(TempFile::new(directory, permit)));
         }
         let limit = match self.need {
@@ -185,7 +237,10 @@ impl SpooledBody {
             ready!(self.poll_written(cx));
         }
         let (Some(file), Some(&at)) = (&self.file, self.unread.front()) else {
-            return Poll::Ready(Ok(std::mem::take(&mut self.tail).freeze()));
+            return Poll::Ready(Ok(match self.last.is_empty() {
+                true => self.take_tail(),
+                false => std::mem::take(&mut self.last),
+            }));
         };
         let reading = self.reading.get_or_insert_with(|| file.read(BLOCK, at));
         let result = ready!(Pin::new(reading).poll(cx));
@@ -249,8 +304,14 @@ impl BodySource for SpooledBody {
             buffered: self.buffered,
             file: self.file.clone(),
             unread: self.unread.clone(),
-            tail: self.tail.clone(),
-            ..Self::new(&self.spool, Body::Empty, self.max_size, self.need)
+            last: self.last.clone(),
+            ..Self::new(
+                &self.spool,
+                &self.account,
+                Body::Empty,
+                self.max_size,
+                self.need,
+            )
         }))
     }
 }

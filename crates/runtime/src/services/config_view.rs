@@ -8,8 +8,9 @@ use troop_model::pem::PemCertificate;
 use troop_model::{Consumer, ConsumerGroup, ConsumerGroupConsumer, RouterInput};
 use uuid::Uuid;
 
-/// The configuration at some point in time. It never changes: a request uses the same one until it
-/// ends. Implemented by the snapshot and the catalog.
+/// The configuration at some point in time. Implemented by the snapshot and the catalog, which
+/// never change. After its access phase, a long request only keeps its own route, service and
+/// consumer as they were. It may then see later versions of other entities.
 pub trait ConfigView: Send + Sync {
     /// For access to the implementation.
     fn as_any(&self) -> &dyn Any;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use actix_http::error::ParseError;
+use actix_http::error::{ParseError, PayloadError};
 use actix_service::Service;
 use actix_tls::connect::{
     ConnectError, ConnectInfo, Connection, Connector as TcpConnector, Resolve, Resolver,
@@ -15,11 +15,13 @@ use awc::error::SendRequestError;
 use awc::http::header::{CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
 use awc::http::{Method, Uri, Version};
 use awc::{Client, ClientResponse, Connector};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::future::LocalBoxFuture;
+use futures_util::{Stream, StreamExt};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
-use troop_http::Headers;
+use troop_http::buffers::{BODY_MEMORY, MemoryScope, Reservation};
+use troop_http::{BodyError, Headers, Need};
 
 use crate::services::connection_login::is_login;
 use crate::services::network::{Network, NetworkOptions};
@@ -360,11 +362,41 @@ async fn exchange(client: &Client, request: HttpRequest) -> Result<HttpResponse,
     if !is_head && lacks_length(&response) {
         return Err(HttpClientError::NoLength(Box::new(head)));
     }
-    let body = response.body().limit(request.max_response).await;
+
+    let length = head.headers.get_str("content-length");
+    let body = match length.and_then(|text| text.parse::<usize>().ok()) {
+        Some(length) if length > request.max_response => Err(PayloadError::Overflow.into()),
+        _ => read_body(&mut response, request.max_response).await,
+    };
     match body {
         Ok(body) => Ok(HttpResponse { body, ..head }),
         Err(error) => Err(HttpClientError::Body(Box::new(head), error.to_string())),
     }
+}
+
+/// Reads a body into the memory for bodies. Only a plugin that works for a request can be refused:
+/// the node's own tasks, such as fetching secrets, must go on when memory is short.
+async fn read_body(
+    chunks: &mut (impl Stream<Item = Result<Bytes, PayloadError>> + Unpin),
+    limit: usize,
+) -> Result<Bytes, Box<dyn std::error::Error>> {
+    let mut body = BytesMut::new();
+    let mut memory = Reservation::new(&BODY_MEMORY);
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk?;
+        let size = body.len() + chunk.len();
+        if size > limit {
+            return Err(PayloadError::Overflow.into());
+        }
+
+        if !MemoryScope::is_entered() {
+            memory.resize(size);
+        } else if !memory.grow(size, Need::Required) {
+            return Err(BodyError::NoMemory.into());
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(memory.hold(body.freeze()))
 }
 
 /// Whether the body ends with the connection. With HTTP/1.1, `awc` takes it for empty.

@@ -8,8 +8,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
+use troop_http::buffers::{BODY_MEMORY, Reservation};
 use troop_http::grpc::{GrpcStatus, is_grpc};
-use troop_http::{Body, BodyError, BodySource, Headers, percent};
+use troop_http::{Body, BodyError, BodySource, Headers, Need, percent};
 use troop_kit::form::check_body;
 use troop_plugin::exchange::hooks::BufferedTrailers;
 use troop_plugin::{Exchange, PhaseResult, Reply};
@@ -90,10 +91,14 @@ pub async fn convert_unary(x: &mut Exchange) -> PhaseResult {
         return Ok(());
     };
     let mut body = BytesMut::new();
+    let mut memory = Reservation::new(&BODY_MEMORY);
     while let Some(chunk) = poll_fn(|cx| x.response.body.poll_chunk(cx)).await {
         body.extend_from_slice(&chunk.map_err(|error| invalid_response(&error))?);
         if body.len() > PREFIX + MAX_MESSAGE {
             return Err(invalid_response(&FrameError::TooLarge));
+        }
+        if !memory.grow(body.len(), Need::Required) {
+            return Err(Reply::status(503));
         }
     }
     let buffered = x.take_shared::<BufferedTrailers>().map(|found| found.0);

@@ -261,6 +261,7 @@ impl From<BodyError> for RpcError {
                 Self::new(504, "The server did not respond in time (read_timeout)")
             }
             BodyError::TooLarge(_) => Self::new(502, "The server's response exceeds 8 MiB"),
+            BodyError::NoMemory => Self::new(503, "The gateway has no memory for the response"),
             _ => Self::new(502, "The server's response is incomplete"),
         }
     }

@@ -50,11 +50,7 @@ impl ThreatResponse {
             self.handle(x, threat)?;
             return Ok(None);
         }
-        let need = match self.rejection {
-            Some(_) => Need::Required,
-            None => Need::Optional,
-        };
-        let body = form::bytes(x, limit, need).await?;
+        let body = form::bytes(x, limit, Need::Required).await?;
         if body.is_none() {
             self.handle(x, "body too large")?;
         }

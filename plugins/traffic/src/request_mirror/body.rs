@@ -8,7 +8,8 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use troop_http::{Body, BodyError, BodySource, Headers};
+use troop_http::buffers::{BODY_MEMORY, Reservation};
+use troop_http::{Body, BodyError, BodySource, Headers, Need};
 
 use super::budget::{Budget, BudgetShare};
 
@@ -21,6 +22,8 @@ struct Backlog {
     chunks: VecDeque<(Bytes, BudgetShare)>,
     /// The size of `chunks` with their overhead, in bytes.
     size: usize,
+    /// Counts the highest `size` so far, in the memory for all bodies.
+    memory: Option<Reservation>,
     state: CopyState,
     reader: Option<Waker>,
 }
@@ -103,6 +106,7 @@ impl ObservedBody {
         change(&mut backlog);
         if backlog.state == CopyState::CutOff {
             backlog.chunks.clear();
+            backlog.memory = None;
         }
         if let Some(reader) = backlog.reader.take() {
             reader.wake();
@@ -112,7 +116,12 @@ impl ObservedBody {
     fn add(&self, chunk: &[u8], backlog: &mut Backlog) {
         let size = chunk.len() + CHUNK_OVERHEAD;
         let share = self.budget.take(size);
-        let Some(share) = share.filter(|_| backlog.size + size <= self.max_backlog) else {
+        let total = backlog.size + size;
+        let memory = backlog
+            .memory
+            .get_or_insert_with(|| Reservation::new(&BODY_MEMORY));
+        let fits = total <= self.max_backlog && memory.grow(total, Need::Optional);
+        let Some(share) = share.filter(|_| fits) else {
             backlog.state = CopyState::CutOff;
             return;
         };

@@ -47,6 +47,15 @@ impl DetachedVisit {
         }
     }
 
+    /// The same for a stream, which may outlast many versions of the configuration.
+    pub fn for_stream(visit: &Visit) -> Self {
+        let mut detached = Self::of(visit);
+        if let Ok(engine) = inner::sender(visit.x) {
+            detached.configuration = engine.lasting_configuration(visit.x);
+        }
+        detached
+    }
+
     /// A parent for inner requests, which stands for the client's request.
     pub fn exchange(&self) -> Exchange {
         let request = Request {

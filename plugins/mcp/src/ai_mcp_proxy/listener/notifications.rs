@@ -166,7 +166,7 @@ impl Visit<'_> {
         }
 
         let subscriber = Rc::new(Subscriber {
-            detached: DetachedVisit::of(self),
+            detached: DetachedVisit::for_stream(self),
             interest,
         });
         let mut streams = Vec::from_iter(self.servers().map(|source| {

@@ -336,7 +336,7 @@ impl ModelProxy {
             return Ok(ModelRequest::default());
         }
         let max_size = usize::try_from(max_size).unwrap_or(usize::MAX);
-        let body = form::bytes(x, max_size, Need::Optional).await?;
+        let body = form::bytes(x, max_size, Need::Required).await?;
         let fields = match &body {
             Some(body) => super::parse_object(body).await.ok().flatten(),
             None => None,

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use troop_http::{Body, BodyError, BodySource, Need, Response};
+use troop_http::{Body, BodyError, BodySource, Response};
 use troop_json::{JsonFields, ParsingMemory, nested_tree_size};
 use troop_kit::gzip::BodyCoding;
 use troop_kit::transform::json_response::json_coding;
@@ -42,7 +42,7 @@ pub async fn read(
 ) -> Result<CallResponse, Reply> {
     let target = plan.proxy.target(plan.target);
     if response.status >= 400 && !target.preserves {
-        let body = buffer(response, Need::Required).await.ok().flatten();
+        let body = buffer(response).await.ok().flatten();
         errors::convert_provider_error(response, &body.unwrap_or_default(), plan.client);
     }
     if !(200..300).contains(&response.status) || (target.preserves && !plan.needs_usage) {
@@ -75,7 +75,7 @@ async fn read_whole(
     let (meter, body) = if plan.client != target.provider {
         convert(response, plan).await?
     } else if (is_json || !target.preserves)
-        && let Some(body) = buffer(response, Need::Optional).await?
+        && let Some(body) = buffer(response).await?
     {
         (measure(&body, plan)?, body)
     } else {
@@ -91,9 +91,10 @@ async fn read_whole(
 }
 
 /// The whole body, decompressed. `None` if it is too large.
-async fn buffer(response: &mut Response, need: Need) -> Result<Option<Bytes>, Reply> {
-    match response.body.buffer(MAX_RESPONSE, need, None).await {
-        Ok(()) => {}
+async fn buffer(response: &mut Response) -> Result<Option<Bytes>, Reply> {
+    match response.body.buffer_response(MAX_RESPONSE).await {
+        Ok(_) => {}
+        Err(BodyError::NoMemory) => return Err(Reply::status(503)),
         Err(BodyError::Timeout) => return Err(Reply::status(504)),
         Err(error) => return Err(invalid(&format!("is incomplete: {error}"))),
     }
@@ -110,7 +111,7 @@ async fn buffer(response: &mut Response, need: Need) -> Result<Option<Bytes>, Re
 
 async fn convert(response: &mut Response, plan: &CallPlan) -> Result<(TokenMeter, Bytes), Reply> {
     let target = plan.proxy.target(plan.target);
-    let body = buffer(response, Need::Required).await?;
+    let body = buffer(response).await?;
     let body = body.ok_or_else(|| invalid("is larger than 4 MiB"))?;
 
     // The arguments of tool calls are JSON in strings.
