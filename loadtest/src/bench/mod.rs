@@ -9,7 +9,7 @@
 //! | [`hanging`] | a healthy service beside one that hangs |
 //! | [`stored`] | many consumers on idle nodes, their lists, and writes in a cluster |
 
-mod changes;
+pub mod changes;
 mod events;
 mod hanging;
 mod requests;
