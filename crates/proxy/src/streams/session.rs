@@ -124,6 +124,10 @@ impl StreamSession {
                 None,
             );
         }
+
+        // A session may last for days, and must not keep all of this configuration.
+        self.snapshot = snapshot.for_forwarding();
+        self.worker.engine.release_configuration(&mut self.x);
         entry.service.clone()
     }
 
