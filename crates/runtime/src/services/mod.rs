@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`accounts`] | what each service holds of the node's connections and memory |
 //! | [`circuits`] | the circuits of circuit breakers |
 //! | [`config_view`] | looks up entities in the configuration |
 //! | [`connection_login`] | schemes that log in a whole connection, such as NTLM |
@@ -30,9 +31,11 @@
 //! | [`tasks`] | background tasks |
 //! | [`traffic`] | numbers of requests over time |
 //! | [`tunnel`] | tunnels through HTTP proxies |
+//! | [`upstream_limits`] | limits of concurrent requests, and budgets for retries |
 //! | [`usage`] | when credentials and consumers were last used |
 //! | [`failing_secrets`] | secrets that their vault does not return |
 
+pub mod accounts;
 pub mod circuits;
 pub mod config_view;
 pub mod connection_login;
@@ -62,6 +65,7 @@ pub mod shared_state;
 pub mod tasks;
 pub mod traffic;
 pub mod tunnel;
+pub mod upstream_limits;
 pub mod usage;
 
 use std::sync::atomic::AtomicU32;
