@@ -138,7 +138,7 @@ fn a_proxy_opens_tunnels_for_tls() {
 }
 
 #[test]
-fn a_verified_tunnel_checks_the_names_in_the_tags_of_its_service() {
+fn a_verified_tunnel_keeps_the_names_and_the_certificate_of_its_service() {
     let folder = tempfile::tempdir().expect("a directory");
     let files = support::certificates::create(folder.path(), "orders.test");
     let [authority, certificate, key] = files.map(|path| path.display().to_string());
@@ -175,6 +175,25 @@ fn a_verified_tunnel_checks_the_names_in_the_tags_of_its_service() {
         node.admin.patch("/services/tls", tags).expect(200);
         assert_eq!(node.proxy.get("/tls").status, status, "{tag}");
     }
+
+    // The server asks for a certificate now, and names it to its own upstream.
+    let asking = json!({"tls_client_certificate": "REQUEST"});
+    node.add_plugin("tls-handshake-modifier", asking);
+    let naming = json!({"inject_client_cert_details": true});
+    node.add_plugin("tls-metadata-headers", naming);
+
+    let [cert, key] = [certificate, key].map(|path| std::fs::read_to_string(path).expect("PEM"));
+    let identity = node
+        .admin
+        .add("/certificates", json!({"cert": cert, "key": key}));
+    let change = json!({"tags": ["troop:tls_name=orders.test"],
+        "client_certificate": {"id": identity["id"]}});
+    node.admin.patch("/services/tls", change).expect(200);
+
+    assert_eq!(node.proxy.get("/tls").status, 200);
+    let requests = upstream.requests();
+    let request = requests.last().expect("a request");
+    assert!(request.header("X-Client-Cert-Serial").is_some());
 }
 
 #[test]

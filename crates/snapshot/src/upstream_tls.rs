@@ -125,19 +125,26 @@ impl UpstreamTls {
     }
 
     /// The options for a plugin that demands verification with the authorities of `verifying`. The
-    /// names in the service's tags still apply.
+    /// service's client certificate and the names in its tags still apply.
     pub fn verified_by(self: Arc<Self>, verifying: &Arc<Self>) -> Arc<Self> {
         if self.requires_names {
             return self;
         }
-        if self.server_name.is_none() {
-            return Arc::clone(verifying);
+
+        let mut config = Arc::clone(&verifying.config);
+        let identity = &self.config.client_auth_cert_resolver;
+        if identity.has_certs() {
+            let config = Arc::make_mut(&mut config);
+            config.client_auth_cert_resolver = Arc::clone(identity);
+
+            // Other clients use the same store of sessions, and must not resume one with this identity.
+            config.resumption = Resumption::disabled();
         }
 
         Arc::new(Self {
             // IDs are counted up from 1, so only this pair of options has such a high one.
             id: (verifying.id + 1) << 32 | self.id,
-            config: Arc::clone(&verifying.config),
+            config,
             server_name: self.server_name.clone(),
             requires_names: false,
         })
