@@ -426,6 +426,12 @@ pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "request-transformer", title: "request-transformer: a field and an argument \
         added, a field removed",
         setup: with(0, &["request-transformer"]), ..PLUGIN },
+    Scenario { name: "eight-plugins", title: "8 plugins on one route: jwt, rate-limiting, cors, \
+        request-transformer, request-validator, ip-restriction, prometheus, file-log",
+        setup: with(1, &["jwt", "rate-limiting", "cors", "request-transformer",
+            "request-validator", "ip-restriction", "prometheus", "file-log"]),
+        asks: RequestProfile { credential: CredentialKind::Jwt, ..PLAIN },
+        figures: &[cpu("CPU, of nginx's plain")], needs_many_rounds: true, ..PLUGIN },
     Scenario { name: "log-plugins", title: "5 log and metric plugins: prometheus, file-log, \
         http-log, udp-log, statsd",
         setup: GatewaySetup { lenient: true, ..with(0,
