@@ -358,8 +358,22 @@ impl Handle {
     /// Waits until this node has everything that the live nodes currently have. Returns the nodes
     /// for which this is not known.
     pub async fn catch_up(&self, timeout: Duration) -> Result<Vec<NodeId>, ClusterError> {
+        self.catch_up_with_patience(timeout, None).await
+    }
+
+    /// Like [`Handle::catch_up`], but leaves out a minority that is silent for `patience`.
+    pub async fn catch_up_with_patience(
+        &self,
+        timeout: Duration,
+        patience: Option<Duration>,
+    ) -> Result<Vec<NodeId>, ClusterError> {
         let timeout = timeout.as_millis() as u64;
-        let response = self.request(|ticket| engine::Event::CatchUp { ticket, timeout });
+        let patience = patience.map(|patience| patience.as_millis() as u64);
+        let response = self.request(|ticket| engine::Event::CatchUp {
+            ticket,
+            timeout,
+            patience,
+        });
         barrier_result(response.await?)
     }
 

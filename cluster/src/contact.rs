@@ -51,6 +51,8 @@ pub struct SeedSurvey {
     /// The nodes that have responded, which can include this one.
     pub found: BTreeSet<NodeId>,
     pub failed: BTreeMap<SocketAddr, SeedFailure>,
+    /// The failed addresses that probably stand for this node, or for one that has responded.
+    pub aliases: BTreeSet<SocketAddr>,
     /// Whether each seed has at least one address.
     pub all_resolved: bool,
 }

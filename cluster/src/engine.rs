@@ -238,7 +238,7 @@ impl Engine {
             Event::Applied { commit, rejected } => self.applied(commit, rejected, now),
             Event::Message { from, message } => self.handle_message(from, message, now),
             Event::Connected(node) => self.peer_connected(node, now),
-            Event::Seeds(survey) => self.seeds = Some(survey),
+            Event::Seeds(survey) => self.note_seeds(survey),
             Event::Refusals(refusals) => self.closing.refusals = refusals,
             Event::Resume { ticket } => self.resume(ticket, now),
             Event::Undecodable(node) => self.note_undecodable(node, now),
@@ -249,9 +249,11 @@ impl Engine {
             Event::PeerState { node, state } => self.peer_state(node, state, now),
             Event::ClockOffset { node, millis } => self.set_clock_offset(node, millis, now),
             Event::Barrier { ticket, timeout } => self.barrier(ticket, None, timeout, now),
-            Event::CatchUp { ticket, timeout } => {
-                self.barrier(ticket, Some(BTreeMap::new()), timeout, now)
-            }
+            Event::CatchUp {
+                ticket,
+                timeout,
+                patience,
+            } => self.catch_up(ticket, timeout, patience, now),
             Event::Forget {
                 ticket,
                 node,

@@ -275,11 +275,14 @@ pub fn format_state(
     NodeState {
         ready,
         merging,
+        awaits_seeds,
         digest,
     }: NodeState,
 ) -> String {
+    // Versions before 0.3.0 ignore this last field.
+    let awaits_seeds = if awaits_seeds { ":1" } else { "" };
     format!(
-        "{}:{:x}:{}:{}:{}",
+        "{}:{:x}:{}:{}:{}{awaits_seeds}",
         u8::from(ready),
         digest.root,
         digest.count,
@@ -296,9 +299,11 @@ pub fn parse_state(text: &str) -> Option<NodeState> {
     let count = parts.next()?.parse().ok()?;
     let horizon = parts.next()?.parse().ok()?;
     let merging = parts.next() == Some("1");
+    let awaits_seeds = parts.next() == Some("1");
     Some(NodeState {
         ready,
         merging,
+        awaits_seeds,
         digest: crate::replica::Digest {
             root,
             count,
@@ -317,6 +322,7 @@ mod tests {
         let state = NodeState {
             ready: true,
             merging: true,
+            awaits_seeds: true,
             digest: Digest {
                 root: u128::MAX - 3,
                 count: 12,
@@ -398,6 +404,7 @@ mod tests {
             .publish(NodeState {
                 ready: true,
                 merging: false,
+                awaits_seeds: false,
                 digest: Digest::default(),
             })
             .await;

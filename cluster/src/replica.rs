@@ -69,6 +69,8 @@ pub struct Replica {
     conflicts: Conflicts,
     /// The cluster's own records that are not deleted. They are few, and often read.
     internal: BTreeMap<RecordKey, Record>,
+    /// The stamps of those that are deleted.
+    deleted_internal: BTreeMap<RecordKey, Stamp>,
     /// The tombstones that can be purged, by their time in milliseconds.
     tombstones: BTreeSet<(u64, Slot)>,
 }
@@ -83,6 +85,7 @@ impl Default for Replica {
             index: RecordIndex::default(),
             conflicts: Conflicts::default(),
             internal: BTreeMap::new(),
+            deleted_internal: BTreeMap::new(),
             tombstones: BTreeSet::new(),
         }
     }
@@ -164,6 +167,15 @@ impl Replica {
     pub fn internal(&self, kind: &'static str) -> impl Iterator<Item = &Record> {
         let records = self.internal.values();
         records.filter(move |record| &*record.key.kind == kind)
+    }
+
+    /// The keys and stamps of an internal kind's tombstones.
+    pub fn deleted_internal(
+        &self,
+        kind: &'static str,
+    ) -> impl Iterator<Item = (&RecordKey, &Stamp)> {
+        let tombstones = self.deleted_internal.iter();
+        tombstones.filter(move |(key, _)| &*key.kind == kind)
     }
 
     /// The sums of all buckets.
@@ -271,6 +283,9 @@ impl Replica {
         }
         if record.is_alive() && record.key.is_internal() {
             self.internal.insert(record.key.clone(), record);
+        } else if record.key.is_internal() {
+            self.deleted_internal
+                .insert(record.key.clone(), record.version.stamp);
         }
     }
 
@@ -280,6 +295,7 @@ impl Replica {
         let slot = self.table.find(key)?;
         let old = self.table[slot].unpack();
         self.internal.remove(key);
+        self.deleted_internal.remove(key);
         self.tombstones.remove(&(old.version.stamp.millis(), slot));
         self.subtract_from_digest(&old);
         self.index.remove(&self.table, slot, &old);

@@ -109,6 +109,7 @@ fn message(bytes: &[u8]) -> bool {
     let state = NodeState {
         ready: true,
         merging: false,
+        awaits_seeds: false,
         digest: Digest {
             root: 7,
             count: 1,

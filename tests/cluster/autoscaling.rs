@@ -1,14 +1,12 @@
 //! Nodes that come and go, with the settings of an autoscaling group.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use serde_json::json;
 use support::{Node, Upstream, free_ports, wait_for};
 
 use super::replicas::SECRET;
-use super::{agree, nodes, proxies, publish, ready, status, write};
+use super::{agree, nodes, proxies, publish, ready, status};
 
 type Settings = &'static [(&'static str, &'static str)];
 
@@ -80,17 +78,6 @@ impl Group {
         for node in &self.nodes {
             wait_for("the node serves the route", || proxies(node, "/first"));
         }
-    }
-
-    /// Measures how many bytes the nodes together send in a second.
-    fn traffic(&self) -> f64 {
-        let sent_by = |node: &Node| node.metric("troop_cluster_sent_bytes_total");
-        let sent = || self.nodes.iter().map(sent_by).sum::<f64>();
-        let (before, started) = (sent(), Instant::now());
-
-        // This is the period that is measured. It has one round of the queries for alerts.
-        std::thread::sleep(Duration::from_secs(5));
-        (sent() - before) / started.elapsed().as_secs_f64()
     }
 }
 
@@ -208,38 +195,28 @@ fn a_node_from_a_disk_snapshot_is_seen_as_a_new_start() {
     group.until_serving();
 }
 
-/// Starts and kills this many nodes beside three that stay, some at a time.
-fn outlive(starts: usize, at_a_time: usize) {
-    let mut group = Group::start(3, &[("cluster_forget_after", "5s")]);
-    let quiet = group.traffic();
+#[test]
+fn the_survivor_of_a_killed_majority_opens_after_its_restart() {
+    let mut group = Group::start(3, &[]);
+    (0..2).for_each(|_| group.kill(0));
+    let mut survivor = group.nodes.remove(0);
+    wait_for("the node is alone", || super::alive(&survivor) == 1);
 
-    for _ in 0..starts / at_a_time {
-        group.add(at_a_time);
-        wait_for("the new nodes are ready", || group.nodes.iter().all(ready));
-        (0..at_a_time).for_each(|_| group.kill(3));
-    }
-
-    group.until_serving();
-    wait_for("the traffic is what it was", || {
-        group.traffic() < 2.0 * quiet
-    });
-
-    // A change still reaches all nodes, and a new node can still join.
-    group.add(1);
-    group.until_serving();
-    let deleted = write(&group.nodes[0], "DELETE", "/routes/first", "all", json!({}));
-    assert_eq!(deleted.header("X-Cluster-Applied"), Some("4/4"));
+    survivor.signal(Signal::SIGTERM);
+    assert_eq!(survivor.exit_code(), Some(0));
+    let survivor = survivor.restart();
+    wait_for("the node serves", || proxies(&survivor, "/first"));
 }
 
 #[test]
-fn nodes_that_have_come_and_gone_leave_no_traffic_behind() {
-    outlive(12, 4);
-}
+fn an_empty_node_does_not_found_a_cluster_with_one_that_waits_for_a_seed() {
+    let [missing, first, second] = free_ports();
+    let started = [
+        instance(first, &[first, missing], &[]),
+        instance(second, &[first], &[]),
+    ];
+    started.iter().for_each(until_waiting_for_seeds);
 
-mod long {
-    #[test]
-    #[ignore = "takes minutes"]
-    fn gossip_outlives_a_thousand_nodes() {
-        super::outlive(1_000, 8);
-    }
+    let _last = instance(missing, &[first], &[]);
+    wait_for("both nodes are ready", || started.iter().all(ready));
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Barrier;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use support::{Client, JSON, Response};
 
 use super::Cluster;
@@ -68,8 +68,37 @@ fn a_node_that_is_behind_does_not_undo_an_edit_of_another_field() {
     });
 }
 
+fn in_batch(admin: Client, method: &str, path: &str, body: Value) -> Response {
+    let request = json!({"method": method, "path": path, "body": body});
+    admin.post("/batch", json!({"requests": [request]}))
+}
+
+#[test]
+fn a_batch_on_a_node_that_is_behind_can_refer_to_what_another_has_just_created() {
+    let (_linked, ahead, behind) = separated();
+    confirmed_rounds(3, |_| {
+        let service = ahead.post("/services", json!({"host": "h"}));
+        if !is_confirmed(&service) {
+            return false;
+        }
+
+        let route = json!({"paths": ["/"], "service": {"id": service.json()["id"]}});
+        in_batch(behind, "POST", "/routes", route).expect(200);
+        true
+    });
+}
+
 #[test]
 fn simultaneous_edits_of_different_fields_all_count() {
+    edit_simultaneously(|admin, edit| admin.patch("/services/s", edit));
+}
+
+#[test]
+fn simultaneous_batches_that_edit_different_fields_all_count() {
+    edit_simultaneously(|admin, edit| in_batch(admin, "PATCH", "/services/s", edit));
+}
+
+fn edit_simultaneously(send: fn(Client, Value) -> Response) {
     let cluster = Cluster::start(3);
     let first = &cluster.nodes[0].admin;
     first.add("/services", json!({"name": "s", "host": "h"}));
@@ -82,7 +111,7 @@ fn simultaneous_edits_of_different_fields_all_count() {
                 let (admin, start) = (cluster.nodes[number].admin, &start);
                 threads.spawn(move || {
                     start.wait();
-                    admin.patch("/services/s", json!({fields[number]: round}))
+                    send(admin, json!({fields[number]: round}))
                 })
             });
             sending.map(|thread| thread.join().expect("a response"))

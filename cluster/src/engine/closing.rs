@@ -1,6 +1,7 @@
 //! Closes a node that has reason to believe that its cluster goes on without it. Such a node may
 //! lack a revocation, so it serves nothing until it has caught up. Being alone is no such reason,
-//! unless the operator has limited it. See docs/adr/cluster-membership.md.
+//! unless the operator has limited it. Each [`Closure`] is one rule: the node is rejected, it has
+//! been away, or it is isolated for too long. See docs/adr/cluster-membership.md.
 
 use super::*;
 use crate::contact::{RefusalCause, SeedFailure};
@@ -24,6 +25,9 @@ pub(super) struct Closing {
     /// Whether the operator has opened the node. This lasts until it has contact with a majority.
     resumed: bool,
     stopping: bool,
+    /// Whether this is an ephemeral node that had no running peer when it left. Like a node with
+    /// complete seeds, it only has to find out that the cluster isn't running elsewhere.
+    pub left_last: bool,
     /// Whether the node has closed while it was running. What gossip says about its peers may be
     /// from before that, so only a new session shows that it has caught up.
     pub needs_session: bool,
@@ -50,7 +54,9 @@ impl Engine {
         let own_key = RecordKey::new(MEMBER, self.config.node.to_string());
         let has_left = !self.is_member && self.replica.version(&own_key) != RecordVersion::NONE;
         let stored = &mut self.closing.stored;
-        if has_left {
+        if has_left && self.config.ephemeral && stored.absence.is_none() {
+            self.closing.left_last = true;
+        } else if has_left {
             stored.absence = Some(Absence::Left);
         } else if !self.config.seeds_complete {
             // Without complete seeds, the node can't find out whether the others have stopped too.
@@ -145,16 +151,23 @@ impl Engine {
     /// Why a node that isn't ready must not continue with its own records.
     pub(super) fn closed_because(&self, now: Now) -> Option<Closure> {
         if let Some(cause) = self.refusal_at_start() {
-            return Some(Closure::Rejected(cause));
+            Some(Closure::Rejected(cause))
+        } else if self.may_be_behind(now) {
+            Some(Closure::Behind)
+        } else {
+            self.is_isolated(now).then_some(Closure::Isolated)
         }
+    }
 
-        let absence = self.closing.stored.absence;
-        match absence.filter(|_| !self.is_cluster_restarting()) {
-            Some(Absence::Rejected) => Some(Closure::WasRejected),
-            Some(Absence::Left) => Some(Closure::Left),
-            Some(Absence::Stopped) if !self.reaches_all_running(now) => Some(Closure::Outlasted),
-            _ => self.is_isolated(now).then_some(Closure::Isolated),
-        }
+    /// Whether the node has been away, and nothing shows that the whole cluster is restarting.
+    fn may_be_behind(&self, now: Now) -> bool {
+        let trusts_seeds = match self.closing.stored.absence {
+            None if !self.closing.left_last => return false,
+            None | Some(Absence::Stopped) => true,
+            Some(Absence::Left | Absence::Rejected) => false,
+        };
+
+        !(self.is_majority_back() || (trusts_seeds && self.reaches_all_running(now)))
     }
 
     /// Opens a node that is closed or waits for seeds, because the operator says so. It serves the
@@ -185,33 +198,25 @@ impl Engine {
             .filter(|(node, _)| self.other_members.contains(node))
     }
 
-    /// Why the node is rejected, if at least half of the nodes that respond do so. A tie goes
-    /// against the node that is starting, as the other side may be serving.
+    /// Why the node is rejected, if more nodes reject it than accept it. The nodes at the seeds
+    /// count even if this node doesn't know them: it may be new, or the members may have been
+    /// replaced while it was down.
     fn refusal_at_start(&self) -> Option<RefusalCause> {
-        let by_members = self.refusal_by_members().filter(|_| self.ever_ready);
-        by_members.or_else(|| self.refusal_by_seeds())
-    }
+        let by_members = Vec::from_iter(self.refusals().map(|(_, refusal)| refusal.cause));
+        let failures = self.seeds.iter().flat_map(|seeds| seeds.failed.values());
+        let by_seeds = Vec::from_iter(failures.filter_map(|failure| match failure {
+            // For a node that has had a cluster, this is a stranger at a member's address.
+            SeedFailure::Refused(RefusalCause::Name) if self.ever_ready => None,
+            SeedFailure::Refused(cause) => Some(*cause),
+            SeedFailure::PortClosed | SeedFailure::Silent => None,
+        }));
 
-    fn refusal_by_members(&self) -> Option<RefusalCause> {
-        let (_, refusal) = self.refusals().next()?;
-        let accepting = self.live().filter(|node| self.other_members.contains(node));
-        (self.refusals().count() > accepting.count()).then_some(refusal.cause)
-    }
-
-    /// The nodes at the seeds count even if this node doesn't know them: it may be new, or the
-    /// members may have been replaced while it was down. A node that has been ready before ignores
-    /// seeds with another cluster name, as those are strangers at its members' addresses.
-    fn refusal_by_seeds(&self) -> Option<RefusalCause> {
-        let failures = self.seeds.as_ref()?.failed.values();
-        let causes: Vec<RefusalCause> = failures
-            .filter_map(|failure| match failure {
-                SeedFailure::Refused(RefusalCause::Name) if self.ever_ready => None,
-                SeedFailure::Refused(cause) => Some(*cause),
-                SeedFailure::PortClosed | SeedFailure::Silent => None,
-            })
-            .collect();
-
-        (causes.len() > self.live().count()).then(|| causes[0])
+        // A node is usually in both lists. Newcomers can't outvote those that reject a member.
+        let causes = std::cmp::max_by_key(by_seeds, by_members, Vec::len);
+        let accepting = self
+            .live()
+            .filter(|node| !self.is_member || self.other_members.contains(node));
+        (causes.len() > accepting.count()).then(|| causes[0])
     }
 
     /// Whether the members that reject this node are a majority that can go on without it.
@@ -251,30 +256,38 @@ impl Engine {
     }
 
     pub(super) fn has_live_majority(&self) -> bool {
-        let live = self.live().filter(|node| self.other_members.contains(node));
-        self.is_majority(live.count() + 1)
+        self.has_majority_without(|_| false)
     }
 
     /// Whether enough members are back to continue without one that is ready. The nodes that a
     /// large scale-down has removed are a majority of the members that they remember, so there must
     /// also be no sign of a running node that this one isn't connected to.
-    fn is_cluster_restarting(&self) -> bool {
-        let knows_all = self.seeds.as_ref().is_some_and(|seeds| {
-            let mut failures = seeds.failed.values();
-            failures.all(|failure| *failure != SeedFailure::Silent) && self.reaches_found(seeds)
-        });
-
-        self.has_live_majority() && (knows_all || !self.config.seeds_complete)
+    fn is_majority_back(&self) -> bool {
+        self.has_live_majority() && (!self.config.seeds_complete || self.has_no_silent_seed())
     }
 
-    /// Whether this node is connected to all nodes that complete seeds lead to. A seed without an
+    /// Whether all seeds have responded in some way, and the nodes that were found there are live.
+    fn has_no_silent_seed(&self) -> bool {
+        self.seeds.as_ref().is_some_and(|seeds| {
+            let mut failures = seeds.failed.values();
+            failures.all(|failure| *failure != SeedFailure::Silent) && self.reaches_found(seeds)
+        })
+    }
+
+    /// Whether this node is connected to all nodes that its seeds lead to. A seed without an
     /// address is a pod that doesn't exist. It gets some time, as it may be about to start.
     fn reaches_all_running(&self, now: Now) -> bool {
-        self.seeds.as_ref().is_some_and(|seeds| {
-            let has_waited = self.up_for(now) >= self.config.alone_after;
-            self.reaches_all_of(seeds)
-                && !seeds.found.is_empty()
-                && (seeds.all_resolved || has_waited)
-        })
+        let Some(seeds) = &self.seeds else {
+            return false;
+        };
+
+        // A closed port may be a firewall. That only changes nothing for a node that was already
+        // serving without any peer.
+        let is_vacant = |failure| failure == SeedFailure::PortClosed && self.closing.left_last;
+        let has_addresses = !seeds.found.is_empty() || !seeds.failed.is_empty();
+        has_addresses
+            && seeds.failed.values().copied().all(is_vacant)
+            && self.reaches_found(seeds)
+            && (seeds.all_resolved || self.up_for(now) >= self.config.alone_after)
     }
 }

@@ -159,6 +159,8 @@ impl Engine {
     /// Removes this node, so that others do not wait for it or keep anything for it.
     pub(super) fn leave(&mut self, ticket: u64, now: Now) {
         self.left = true;
+        self.note_stopping(self.config.node);
+
         let mut deletions = vec![removal::membership_deletion(self.config.node)];
         if self.rejection().is_none() {
             deletions.extend(self.due_for_removal(now, true));
@@ -211,6 +213,22 @@ impl Engine {
         (self.config.tombstone_life / HORIZON_STEPS).max(1)
     }
 
+    /// The former members that delay the horizon as unreachable members do. If the two sides of a
+    /// partition raised it separately, each would later reject the other's changes as too old.
+    fn possibly_running(&mut self) -> BTreeSet<NodeId> {
+        if self.sees_all_running() {
+            return BTreeSet::new();
+        }
+
+        let nodes = self.presumed_gone();
+        for node in nodes.difference(&self.removal.reported_gone) {
+            tracing::info!(%node, "keeping deletions for up to 30 days, as a removed node may only \
+                be cut off; if it is gone for good, run `troop cluster forget ID --force`");
+        }
+        self.removal.reported_gone.clone_from(&nodes);
+        nodes
+    }
+
     /// The ready live node with the smallest ID raises the horizon to what every member has passed,
     /// once it is old enough, and in any case to the maximum age.
     fn purge(&mut self, now: Now) {
@@ -229,9 +247,12 @@ impl Engine {
         if self.live().any(|peer| peer < self.config.node) {
             return;
         }
+
         // live nodes count even if their membership record has not arrived
+        let possibly_running = self.possibly_running();
         let others = members
             .into_iter()
+            .chain(possibly_running)
             .chain(self.live())
             .filter(|member| *member != self.config.node);
         let in_sync = others
@@ -265,6 +286,7 @@ impl Engine {
         let state = NodeState {
             ready: self.is_up_to_date(),
             merging: self.merging,
+            awaits_seeds: self.awaits_seeds(),
             digest: self.replica.digest(),
         };
         if self.published != Some(state) {

@@ -101,10 +101,33 @@ impl Engine {
     }
 
     /// Whether a new node can be part of a new cluster. A seed that doesn't respond may belong to a
-    /// cluster with a configuration, and an empty node must not serve or accept anything then.
+    /// cluster with a configuration, and an empty node must not serve or accept anything then. The
+    /// seeds of other new nodes count too, as those nodes would join this one.
     fn may_start_cluster(&self) -> bool {
-        let is_independent = !self.config.has_seeds || self.config.has_configuration;
-        self.live_seeds().is_some() || (is_independent && !self.config.seeds_complete)
+        let mut states = self.live_peers().filter_map(|(_, peer)| peer.state);
+        self.is_independent() || !(self.awaits_seeds() || states.any(|state| state.awaits_seeds))
+    }
+
+    /// Whether a new node needs no response from any seed.
+    fn is_independent(&self) -> bool {
+        (!self.config.has_seeds || self.config.has_configuration) && !self.config.seeds_complete
+    }
+
+    /// See [`NodeState::awaits_seeds`].
+    pub(super) fn awaits_seeds(&self) -> bool {
+        !self.ever_ready && !self.is_independent() && self.live_seeds().is_none()
+    }
+
+    /// Stores what was found at the seeds. If they are complete, members are removed and closed
+    /// nodes open on their evidence, so no address may be excused by a guess.
+    pub(super) fn note_seeds(&mut self, mut survey: SeedSurvey) {
+        if !self.config.seeds_complete {
+            for address in &survey.aliases {
+                tracing::debug!(%address, "ignoring a seed that is another address of a node");
+                survey.failed.remove(address);
+            }
+        }
+        self.seeds = Some(survey);
     }
 
     /// Why the node isn't ready, unless it is.
@@ -194,6 +217,7 @@ impl Engine {
 
         self.ready = true;
         self.set_absence(None);
+        self.closing.left_last = false;
         self.closing.needs_session = false;
         self.note_contact(now);
         if !self.ever_ready {

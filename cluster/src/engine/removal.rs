@@ -1,5 +1,6 @@
 //! Removes members that are unreachable, so that they stop counting in majorities and limits. Their
-//! certificates stay valid, and they join again when they return.
+//! certificates stay valid, and they join again when they return. Such a node may only be cut off,
+//! so its removal must never lead to anything that can't be undone.
 //!
 //! Each node does this by itself. Two deletions of one membership don't conflict, and a node that
 //! has just joined hasn't seen what the others have. See docs/adr/cluster-membership.md.
@@ -26,6 +27,8 @@ pub(super) struct Removal {
     pub newcomers: BTreeSet<NodeId>,
     pub vacancies: BTreeMap<NodeId, Vacancy>,
     checked_at: u64,
+    /// The former members for which it was last logged that they delay the purging of tombstones.
+    pub reported_gone: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -73,8 +76,7 @@ impl Engine {
         }
         self.removal.checked_at = now.mono;
 
-        let members = self.other_members.clone();
-        self.give_up_undecoded(&members);
+        self.give_up_undecoded(now);
         if self.peers.len() > crate::MAX_MEMBERS {
             self.peers
                 .retain(|_, peer| peer.live || peer.may_have_undecoded_changes());
@@ -124,7 +126,7 @@ impl Engine {
     /// When a node joins or leaves, the unreachable members go at once. Otherwise, they would end
     /// up outnumbering the nodes that replace them, or as the only members.
     pub(super) fn due_for_removal(&mut self, now: Now, is_leaving: bool) -> Vec<Draft> {
-        let Some(limit) = self.config.remove_absent_after else {
+        let Some(limit) = self.absence_limit() else {
             return Vec::new();
         };
 
@@ -133,14 +135,8 @@ impl Engine {
         let vacancies = &self.removal.vacancies;
         let may_hurry =
             self.has_majority_without(|node| vacancies.get(&node) == Some(&Vacancy::Taken));
-        // This node reaches all that are running, so nobody is cut off.
-        let sees_all = self.config.seeds_complete && self.live_seeds().is_some();
-        let limit = match sees_all {
-            true => limit.min(REMOVE_UNLISTED_AFTER),
-            false => limit,
-        };
-        let may_remove =
-            sees_all || self.has_majority_without(|node| self.has_probably_ended(node));
+        let may_remove = self.sees_all_running()
+            || self.has_majority_without(|node| self.has_probably_ended(node));
 
         let live: BTreeSet<NodeId> = self.live().collect();
         let due = self.removal.absent.extract_if(.., |node, absent| {
@@ -159,6 +155,41 @@ impl Engine {
         deletions
     }
 
+    /// Whether this node reaches all that are running, so that nobody is cut off.
+    pub(super) fn sees_all_running(&self) -> bool {
+        self.config.seeds_complete && self.live_seeds().is_some()
+    }
+
+    /// How long to wait for an unreachable node, in milliseconds; `None` for no limit.
+    pub(super) fn absence_limit(&self) -> Option<u64> {
+        let limit = self.config.remove_absent_after?;
+        Some(match self.sees_all_running() {
+            true => limit.min(REMOVE_UNLISTED_AFTER),
+            false => limit,
+        })
+    }
+
+    /// The nodes that were removed only because they were unreachable. They have neither left nor
+    /// been removed by an operator, so they may still be accepting changes beyond a partition.
+    pub(super) fn presumed_gone(&self) -> BTreeSet<NodeId> {
+        let forgotten = self.forgotten();
+        let mut nodes = BTreeSet::new();
+        for (key, deleted) in self.replica.deleted_internal(MEMBER) {
+            let Ok(node) = key.id.parse::<NodeId>() else {
+                continue;
+            };
+
+            // A node that was forgotten before this removal may have been invited again. When one
+            // command writes both records, their times can differ by a second.
+            let deleted_at = (deleted.millis() / 1_000) as i64;
+            let is_revoked = forgotten.get(&node).is_some_and(|at| at + 1 >= deleted_at);
+            if deleted.node != node && !is_revoked {
+                nodes.insert(node);
+            }
+        }
+        nodes
+    }
+
     /// Whether there is a reason to believe that an unreachable member isn't running elsewhere.
     fn has_probably_ended(&self, node: NodeId) -> bool {
         let has_vacated = match self.removal.vacancies.get(&node) {
@@ -175,7 +206,7 @@ impl Engine {
     }
 
     /// Whether this node and the live members outnumber the unreachable ones that aren't excluded.
-    fn has_majority_without(&self, is_excluded: impl Fn(NodeId) -> bool) -> bool {
+    pub(super) fn has_majority_without(&self, is_excluded: impl Fn(NodeId) -> bool) -> bool {
         let members = self.other_members.iter().copied();
         let (live, unreachable): (Vec<_>, Vec<_>) = members.partition(|node| self.is_live(*node));
         let counted = unreachable.into_iter().filter(|node| !is_excluded(*node));

@@ -25,10 +25,42 @@ pub(super) struct BarrierWait {
     pub missing: BTreeSet<NodeId>,
     /// The version vector when the barrier started.
     seen: Vec<Stamp>,
-    /// If this node has to catch up: the version vectors of the nodes that have responded.
-    to_catch_up: Option<BTreeMap<NodeId, Vec<Stamp>>>,
+    /// This is set if this node has to catch up with the others.
+    to_catch_up: Option<CatchUp>,
     deadline: u64,
     ask_at: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    /// The version vectors of the nodes that have responded.
+    writes: BTreeMap<NodeId, Vec<Stamp>>,
+    /// When to stop waiting for a minority that hasn't.
+    skip_silent_at: Option<u64>,
+}
+
+impl BarrierWait {
+    /// Stops waiting for nodes that seem to hang. The others have every change that a majority has
+    /// confirmed. If most are silent, it may be this node that was paused.
+    fn skip_silent_minority(&mut self, now: Now) {
+        let Some(CatchUp {
+            writes,
+            skip_silent_at: Some(at),
+        }) = &self.to_catch_up
+        else {
+            return;
+        };
+
+        let silent = self
+            .missing
+            .iter()
+            .filter(|node| !writes.contains_key(node))
+            .count();
+        if *at <= now.mono && (1..=writes.len()).contains(&silent) {
+            tracing::debug!(silent, "catching up without the nodes that don't respond");
+            self.missing.retain(|node| writes.contains_key(node));
+        }
+    }
 }
 
 impl Engine {
@@ -246,10 +278,18 @@ impl Engine {
         self.next_session_at = now.mono + if hurry { interval / 10 } else { pause };
     }
 
+    pub(super) fn catch_up(&mut self, ticket: u64, timeout: u64, patience: Option<u64>, now: Now) {
+        let catch_up = CatchUp {
+            writes: BTreeMap::new(),
+            skip_silent_at: patience.map(|patience| now.mono + patience),
+        };
+        self.barrier(ticket, Some(catch_up), timeout, now);
+    }
+
     pub(super) fn barrier(
         &mut self,
         ticket: u64,
-        to_catch_up: Option<BTreeMap<NodeId, Vec<Stamp>>>,
+        to_catch_up: Option<CatchUp>,
         timeout: u64,
         now: Now,
     ) {
@@ -274,6 +314,7 @@ impl Engine {
         let mut questions = Vec::new();
         let mut over = Vec::new();
         for (ticket, barrier) in &mut self.barriers {
+            barrier.skip_silent_minority(now);
             if barrier.missing.is_empty() || barrier.deadline <= now.mono {
                 over.push(*ticket);
             } else if barrier.ask_at <= now.mono {
@@ -348,7 +389,7 @@ impl Engine {
         if let Some(barrier) = self.barriers.get_mut(&round) {
             let complete = match &mut barrier.to_catch_up {
                 None => VersionVector::of(seen.iter().copied()).covers(&barrier.seen),
-                Some(writes) => {
+                Some(CatchUp { writes, .. }) => {
                     let theirs = writes.entry(from).or_insert_with(|| seen.to_vec());
                     self.seen.covers(theirs) && !is_applying
                 }

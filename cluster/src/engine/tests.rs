@@ -169,6 +169,7 @@ fn a_new_node_rejects_writes_until_it_is_synchronized() {
     let state = NodeState {
         ready: true,
         merging: false,
+        awaits_seeds: false,
         digest: engine.replica().digest(),
     };
     engine.handle(Event::PeerState { node: PEER, state }, now(2));
@@ -404,6 +405,7 @@ fn a_node_with_a_wrong_clock_purges_no_tombstones() {
         let state = NodeState {
             ready: true,
             merging: false,
+            awaits_seeds: false,
             digest: engine.replica().digest(),
         };
         for event in [Event::PeerState { node: PEER, state }, Event::Tick] {
@@ -502,6 +504,7 @@ fn a_node_that_cannot_store_changes_is_not_ready() {
     let state = NodeState {
         ready: true,
         merging: false,
+        awaits_seeds: false,
         digest: engine.replica().digest(),
     };
     engine.handle(Event::PeerState { node: PEER, state }, now(5));

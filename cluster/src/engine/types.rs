@@ -285,6 +285,9 @@ pub struct NodeState {
     /// Whether the node is still merging its configuration into a new cluster. Nodes without a
     /// configuration wait for it.
     pub merging: bool,
+    /// Whether the node is new, and one of its seeds hasn't responded. Other new nodes then don't
+    /// found a cluster either.
+    pub awaits_seeds: bool,
     pub digest: Digest,
 }
 
@@ -354,6 +357,9 @@ pub enum Event {
     CatchUp {
         ticket: u64,
         timeout: u64,
+        /// After this time, nodes that haven't responded at all are left out if they are a
+        /// minority of the live ones.
+        patience: Option<u64>,
     },
     /// Removes a node from the cluster. Only removes live nodes if `force` is true.
     Forget {
@@ -533,20 +539,10 @@ pub enum Closure {
     #[error("other members reject this node: {0}")]
     Rejected(RefusalCause),
     #[error(
-        "other members have rejected this node, and it has not caught up since; if they are gone \
-            for good, run `troop cluster resume`"
+        "the node left a running cluster or was rejected by it, and has not caught up since; if \
+            the other nodes are gone for good, run `troop cluster resume`"
     )]
-    WasRejected,
-    #[error(
-        "the node had left the cluster, and has not caught up since; if the other nodes are gone \
-            for good, run `troop cluster resume`"
-    )]
-    Left,
-    #[error(
-        "the node left a running cluster when it stopped, and can't reach all cluster_seeds to \
-            catch up; if the other nodes are gone for good, run `troop cluster resume`"
-    )]
-    Outlasted,
+    Behind,
     #[error("the node has had no contact with a majority within cluster_max_isolation")]
     Isolated,
 }

@@ -56,10 +56,24 @@ impl Engine {
         }
     }
 
-    /// Changes of a peer that has stopped are still missing, until it is no longer a member.
-    pub(super) fn give_up_undecoded(&mut self, members: &BTreeSet<NodeId>) {
+    /// Changes of a peer that has stopped are still missing, until it is no longer a member. If it
+    /// has only lost its place to a newcomer, it gets as much time to return as a member would.
+    pub(super) fn give_up_undecoded(&mut self, now: Now) {
+        if !self.peers.values().any(PeerInfo::is_undecodable) {
+            return;
+        }
+
+        let (presumed_gone, limit) = (self.presumed_gone(), self.absence_limit());
         for (node, peer) in &mut self.peers {
-            if !peer.live && !members.contains(node) {
+            let Some(lacking_since) = peer.decoding.lacking_since else {
+                continue;
+            };
+
+            let silent_since = peer.heard_at.unwrap_or(lacking_since);
+            let may_return = presumed_gone.contains(node)
+                && limit.is_none_or(|limit| silent_since + limit > now.mono);
+            if !peer.live && !self.other_members.contains(node) && !may_return {
+                tracing::debug!(%node, "no longer waiting for the changes of a former member");
                 peer.decoding.lacking_since = None;
             }
         }

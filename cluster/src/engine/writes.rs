@@ -179,7 +179,8 @@ impl Engine {
         deadline: u64,
         now: Now,
     ) {
-        let wanted = self.new_values(&drafts);
+        let mut wanted = claimed_versions(&drafts);
+        let new_values = self.new_values(&drafts);
         let write = PendingWrite {
             ticket,
             drafts,
@@ -190,15 +191,17 @@ impl Engine {
             reserved: Vec::new(),
             silent_peers: 0,
         };
-        if wanted.len() > MAX_NEW_VALUES {
+        if new_values.len() > MAX_NEW_VALUES {
             let what = "new unique values in one change".to_owned();
             let rejection = Rejection::TooLarge {
                 what,
-                has: wanted.len(),
+                has: new_values.len(),
                 max: MAX_NEW_VALUES,
             };
             return self.respond(ticket, EngineResponse::Rejected(rejection));
         }
+
+        wanted.extend(new_values);
         if wanted.is_empty() {
             self.queue.push(Job::Write(write));
         } else {
@@ -206,13 +209,9 @@ impl Engine {
         }
     }
 
-    /// The unique values of a write that its entities do not have yet, and the versions that it
-    /// claims.
+    /// The unique values of a write that its entities do not have yet.
     fn new_values(&self, drafts: &[Draft]) -> Vec<WantedValue> {
-        let claiming = drafts.iter().filter(|draft| draft.claims_version);
-        let mut wanted: Vec<WantedValue> = claiming
-            .filter_map(|draft| Some(version_claim(&draft.key, draft.expect?)))
-            .collect();
+        let mut wanted = Vec::new();
         for draft in drafts.iter().filter(|draft| draft.body.is_some()) {
             let here = self.replica.get(&draft.key);
             for unique in &draft.unique {
@@ -560,6 +559,14 @@ impl Engine {
             }
         }
     }
+}
+
+/// The versions that only this write may replace.
+fn claimed_versions(drafts: &[Draft]) -> Vec<WantedValue> {
+    let claiming = drafts.iter().filter(|draft| draft.claims_version);
+    claiming
+        .filter_map(|draft| Some(version_claim(&draft.key, draft.expect?)))
+        .collect()
 }
 
 /// Checks whether a write exceeds a limit.

@@ -58,7 +58,7 @@ pub(super) async fn find_nodes(shared: Arc<MeshState>) {
         known.retain(|_, node| *node == shared.config.node || is_up(&shared, *node));
         let found = contact_seeds(&shared, &mut known, &mut failures).await;
         let found = found.unwrap_or_default();
-        let all_responded = found.all_resolved && found.failed.is_empty();
+        let all_responded = found.all_resolved && found.failed.len() == found.aliases.len();
         if reported.as_ref() != Some(&found) {
             reported = Some(found.clone());
             if shared.events.send(MeshEvent::Seeds(found)).await.is_err() {
@@ -123,18 +123,22 @@ async fn contact_seeds(
         }
     }
 
+    let mut aliases = BTreeSet::new();
     for (seed, resolved) in &seeds {
-        failed.retain(|address, _| {
-            let is_excused = (resolved.len() == 1 && is_own(&shared.config, seed, *address))
-                || responds_in_other_family(resolved, known, *address);
-            !(resolved.contains(address) && is_excused)
-        });
+        for &address in resolved {
+            let is_alias = (resolved.len() == 1 && is_own(&shared.config, seed, address))
+                || responds_in_other_family(resolved, known, address);
+            if is_alias && failed.contains_key(&address) {
+                aliases.insert(address);
+            }
+        }
     }
 
     let found = addresses.iter().filter_map(|address| known.get(address));
     Some(SeedSurvey {
         found: found.copied().collect(),
         failed,
+        aliases,
         all_resolved,
     })
 }

@@ -59,6 +59,7 @@ fn what_nodes_send_only_changes_with_the_protocol() {
     let state = NodeState {
         ready: true,
         merging: false,
+        awaits_seeds: false,
         digest: samples::DIGEST,
     };
     lines.push(format!("state {}", membership::format_state(state)));

@@ -42,7 +42,7 @@ mod write;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use cluster::engine::{Acks, Draft, MEMBER, RecordStatus};
@@ -95,6 +95,8 @@ pub struct Replication {
     first_join: Option<watch::Receiver<bool>>,
     limits: Arc<SharedLimits>,
     load: NodeLoad,
+    /// When the latest successful catch-up began.
+    caught_up_to: parking_lot::Mutex<Option<Instant>>,
     /// See [`storage::ClusterStorage`].
     own: Arc<ArcSwapOption<Catalog>>,
 }
@@ -150,6 +152,7 @@ impl Replication {
             first_join: (!clustered).then_some(has_joined),
             limits,
             load: NodeLoad::default(),
+            caught_up_to: parking_lot::Mutex::default(),
             own,
         });
         if !clustered {

@@ -145,6 +145,7 @@ async fn status(call: AdminRequest) -> AdminResult {
                 Some(NodeState {
                     ready: status.ready,
                     merging: false,
+                    awaits_seeds: false,
                     digest: status.digest,
                 }),
                 None,

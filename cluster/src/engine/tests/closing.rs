@@ -92,6 +92,7 @@ impl TestMember {
         let state = NodeState {
             ready,
             merging: false,
+            awaits_seeds: false,
             digest,
         };
         self.give(Event::PeerUp(node));
@@ -120,7 +121,7 @@ impl TestMember {
         self.give(Event::Seeds(SeedSurvey {
             found: self.engine.live().chain([NodeId(1)]).collect(),
             failed: failed.into_iter().collect(),
-            all_resolved: false,
+            ..SeedSurvey::default()
         }));
     }
 
@@ -195,8 +196,8 @@ fn a_rejected_node_stays_closed_across_restarts_until_it_has_caught_up() {
     assert_eq!(node.after(5), REJECTED);
 
     node.restart();
-    assert_eq!(node.after(60), Some(Closure::WasRejected));
-    let rejection = EngineResponse::Rejected(Rejection::Closed(Closure::WasRejected));
+    assert_eq!(node.after(60), Some(Closure::Behind));
+    let rejection = EngineResponse::Rejected(Rejection::Closed(Closure::Behind));
     assert_eq!(
         responses(&node.give(write(1, vec![draft("1")]))),
         [(1, rejection)]
@@ -215,7 +216,7 @@ fn a_node_that_had_left_is_closed_until_the_operator_resumes_it() {
     let mut node = TestMember::of(3, |_| ());
     node.give(Event::Leave { ticket: 1 });
     node.restart();
-    assert_eq!(node.after(60), Some(Closure::Left));
+    assert_eq!(node.after(60), Some(Closure::Behind));
 
     node.give(Event::Resume { ticket: 2 });
     assert_eq!(node.after(0), None);
@@ -224,8 +225,33 @@ fn a_node_that_had_left_is_closed_until_the_operator_resumes_it() {
 }
 
 #[test]
+fn an_ephemeral_node_only_opens_alone_if_it_left_last_and_no_seed_is_silent() {
+    let closed = Some(Closure::Behind);
+    for (is_last, failure, expected) in [
+        (true, None, None),
+        (true, Some(SeedFailure::PortClosed), None),
+        (true, Some(SeedFailure::Silent), closed),
+        (false, None, closed),
+        (false, Some(SeedFailure::PortClosed), closed),
+    ] {
+        let mut node = TestMember::of(3, |config| config.ephemeral = true);
+        if is_last {
+            node.lose_peers();
+        }
+        node.give(Event::Leave { ticket: 1 });
+
+        // A second restart must not change what the node knows about its first stop.
+        node.restart();
+        node.give(Event::Stop);
+        node.restart();
+        node.survey(failure);
+        assert_eq!(node.after(60), expected, "{is_last}: {failure:?}");
+    }
+}
+
+#[test]
 fn a_node_that_others_have_outlasted_waits_for_those_that_may_be_running() {
-    let closed = Some(Closure::Outlasted);
+    let closed = Some(Closure::Behind);
     for (peers, failure, expected) in [
         (&[][..], Some(SeedFailure::Silent), closed),
         (&[2], Some(SeedFailure::PortClosed), closed),
@@ -253,7 +279,7 @@ fn a_returning_majority_waits_for_a_node_that_only_a_probe_has_found() {
         all_resolved: true,
         ..SeedSurvey::default()
     }));
-    assert_eq!(node.after(60), Some(Closure::Outlasted));
+    assert_eq!(node.after(60), Some(Closure::Behind));
 
     node.meet(3, true);
     assert_eq!(node.after(1), None);

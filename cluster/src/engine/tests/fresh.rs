@@ -75,6 +75,7 @@ impl SlowNode {
         let state = NodeState {
             ready: true,
             merging: false,
+            awaits_seeds: false,
             digest: self.peer.digest(),
         };
         self.give(Event::PeerState { node: PEER, state });

@@ -61,6 +61,7 @@ fn a_node_has_caught_up_when_it_has_all_writes_of_its_peers() {
         Event::CatchUp {
             ticket: 7,
             timeout: 1_000,
+            patience: None,
         },
         now(1),
     );
@@ -83,6 +84,37 @@ fn a_node_has_caught_up_when_it_has_all_writes_of_its_peers() {
         responses(&done),
         [(7, EngineResponse::Barrier { missing: vec![] })]
     );
+}
+
+#[test]
+fn catching_up_only_goes_on_without_a_silent_minority_and_only_if_the_caller_allows_it() {
+    for (silent, patience, is_done) in [
+        (1, Some(500), true),
+        (2, Some(500), false),
+        (1, None, false),
+    ] {
+        let mut engine = engine(|_| ());
+        let first = engine.handle(Event::Tick, now(0));
+        settle(&mut engine, first, now(0));
+        for peer in 0..=silent {
+            engine.handle(Event::PeerUp(NodeId(PEER.0 + peer)), now(0));
+        }
+        let pushed = engine.handle(push(1, "1"), now(0));
+        settle(&mut engine, pushed, now(0));
+
+        let catch_up = Event::CatchUp {
+            ticket: 7,
+            timeout: 5_000,
+            patience,
+        };
+        engine.handle(catch_up, now(0));
+        let early = engine.handle(progress(1_800_000_000_000), now(499));
+        assert!(responses(&early).is_empty());
+
+        let done = (7, EngineResponse::Barrier { missing: vec![] });
+        let late = engine.handle(Event::Tick, now(500));
+        assert_eq!(responses(&late), Vec::from_iter(is_done.then_some(done)));
+    }
 }
 
 /// Has this node been removed from the cluster after being unreachable for a minute?

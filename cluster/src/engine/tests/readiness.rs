@@ -8,6 +8,7 @@ fn state_of(peer: &Engine, ready: bool, merging: bool) -> Event {
         state: NodeState {
             ready,
             merging,
+            awaits_seeds: false,
             digest: peer.replica().digest(),
         },
     }
@@ -16,8 +17,8 @@ fn state_of(peer: &Engine, ready: bool, merging: bool) -> Event {
 fn only_seed(node: NodeId) -> Event {
     Event::Seeds(SeedSurvey {
         found: [node].into(),
-        failed: BTreeMap::new(),
         all_resolved: true,
+        ..SeedSurvey::default()
     })
 }
 
@@ -165,5 +166,26 @@ fn with_complete_seeds_a_new_cluster_needs_all_of_them() {
         node.handle(only_seed(PEER), now(1_000_001));
         tick(&mut node, 1_000_002);
         assert!(node.is_ready());
+    }
+}
+
+#[test]
+fn complete_seeds_excuse_no_address_as_an_alias() {
+    for seeds_complete in [false, true] {
+        let mut node = engine(|config| {
+            (config.has_seeds, config.seeds_complete) = (true, seeds_complete);
+        });
+        tick(&mut node, 0);
+
+        let address = ([127, 0, 1, 1], 8005).into();
+        let survey = SeedSurvey {
+            found: [NodeId(1)].into(),
+            failed: [(address, crate::contact::SeedFailure::Silent)].into(),
+            aliases: [address].into(),
+            all_resolved: true,
+        };
+        node.handle(Event::Seeds(survey), now(1));
+        tick(&mut node, 60_000);
+        assert_eq!(node.is_ready(), !seeds_complete);
     }
 }

@@ -13,6 +13,7 @@ fn report(node: &mut Engine, digest: Digest, ready: bool, at: u64) {
     let state = NodeState {
         ready,
         merging: false,
+        awaits_seeds: false,
         digest,
     };
     node.handle(Event::PeerState { node: PEER, state }, now(at));

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use actix_web::http::Method;
 use serde::Deserialize;
@@ -100,7 +101,9 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
     // responses to changes are hardly larger than the requests
     let max_bytes = call.context.options.max_body.saturating_mul(2);
     let mut has_caught_up = false;
-    for _ in 0..MAX_ATTEMPTS {
+    let arrived = Instant::now();
+    'attempts: for attempt in 0..MAX_ATTEMPTS {
+        let before = call.context.catalog.load_full();
         let draft = DraftNode::for_batch(&call.context, &schemas);
         let mut results = BatchResults::default();
         for (at, request) in requests.iter().enumerate() {
@@ -112,6 +115,23 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
             }
             let response = respond(&call, &draft, &table, request.clone()).await;
             let is_rejected = response.is_err();
+
+            // Another node may have created what the request refers to, or freed a name.
+            if is_rejected
+                && attempt == 0
+                && let Some(cluster) = call
+                    .context
+                    .peers
+                    .cluster()
+                    .filter(|cluster| cluster.is_ready())
+            {
+                cluster.catch_up_to(arrived).await?;
+                if !Arc::ptr_eq(&before, &call.context.catalog.load()) {
+                    tracing::debug!("repeating a batch after catching up with the cluster");
+                    continue 'attempts;
+                }
+            }
+
             let response = response.unwrap_or_else(|rejection| rejection);
             if has_results || is_rejected {
                 if results.0.len().saturating_add(response.body.len()) > max_bytes {

@@ -3,6 +3,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Instant;
 
 use actix_web::http::header::{self, HeaderName};
 use actix_web::{HttpRequest, web};
@@ -49,7 +50,7 @@ pub async fn api_response(
     });
 
     let concern = wait_for_peers(&admitted).await?;
-    let before = context.catalog.load_full();
+    let (arrived, before) = (Instant::now(), context.catalog.load_full());
     let decoded = DecodedRequest {
         admitted: &admitted,
         bytes: &bytes,
@@ -57,11 +58,12 @@ pub async fn api_response(
         concern,
     };
     let outcome = respond(&decoded, query, body, sender).await;
-    if !may_exist_on_peers(&admitted, &outcome) {
+    let cluster = context.peers.cluster().filter(|cluster| cluster.is_ready());
+    let Some(cluster) = cluster.filter(|_| may_exist_on_peers(&admitted, &outcome)) else {
         return outcome;
-    }
+    };
 
-    context.peers.catch_up().await?;
+    cluster.catch_up_to(arrived).await?;
     if Arc::ptr_eq(&before, &context.catalog.load()) {
         return outcome;
     }
@@ -77,10 +79,7 @@ pub async fn api_response(
 /// created it a moment ago. A request that ends like this has changed nothing.
 fn may_exist_on_peers(admitted: &AdmittedRequest<'_>, outcome: &AdminResult) -> bool {
     let (Ok(response) | Err(response)) = outcome;
-    let peers = &admitted.service.context.peers;
-    response.status == 404
-        && !admitted.service.is_status_api
-        && peers.cluster().is_some_and(|cluster| cluster.is_ready())
+    response.status == 404 && !admitted.service.is_status_api
 }
 
 /// The parts of a request that its handler doesn't consume.

@@ -19,13 +19,16 @@ use troop_catalog::{Catalog, Change, Edit, Plan, Row, RowKey, WriteError, Writte
 
 use super::inactive::{in_time, inactive_row};
 use super::{Replication, records, send};
-use crate::{Authority, ChangeOrigin, WriteConcern, WriteReceipt, validate};
+use crate::{Authority, ChangeOrigin, ChangeSource, WriteConcern, WriteReceipt, validate};
 
 /// Maximum number of attempts if others keep changing the same records.
 const MAX_ATTEMPTS: u32 = 20;
 /// How long to wait for changes of other nodes before an entity counts as missing. Longer than it
 /// takes to notice that a node is gone.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a minority that doesn't respond at all. A change doesn't wait longer for
+/// such nodes either.
+const SILENT_AFTER: Duration = Duration::from_millis(500);
 /// Pause between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The pauses double up to this, so that they outlast the write of another node that has claimed
@@ -82,7 +85,9 @@ impl Authority for Replication {
                 Err(AttemptError::Conflict) => false,
             };
             if missing && !std::mem::replace(&mut caught_up, true) {
-                self.catch_up().await?;
+                // A deletion that finds nothing succeeds, so it must hear from every live node.
+                self.catch_up_with_patience((!deletes).then_some(SILENT_AFTER))
+                    .await?;
                 continue;
             }
             let attempt = match (attempt, &change) {
@@ -97,7 +102,7 @@ impl Authority for Replication {
                 Err(AttemptError::Rejected(error)) => return Err(error),
                 Err(AttemptError::Conflict) => tokio::time::sleep(delay).await,
             }
-            if claimed_entity(&change).is_some() {
+            if claimed_entity(&change).is_some() || origin.source != ChangeSource::Plugin {
                 delay = MAX_RETRY_DELAY.min(delay * 2);
             }
         }
@@ -122,9 +127,31 @@ impl Replication {
 
     /// Waits for changes that live nodes have and this node does not.
     pub async fn catch_up(&self) -> Result<(), WriteError> {
-        let behind = in_time(self.handle.catch_up(CATCH_UP_TIMEOUT)).await?;
+        self.catch_up_with_patience(None).await
+    }
+
+    /// Waits for the changes that live nodes had at this time, unless that has already been done.
+    /// It only waits half a second for a minority that doesn't respond.
+    pub async fn catch_up_to(&self, time: Instant) -> Result<(), WriteError> {
+        if *self.caught_up_to.lock() >= Some(time) {
+            return Ok(());
+        }
+        self.catch_up_with_patience(Some(SILENT_AFTER)).await
+    }
+
+    async fn catch_up_with_patience(&self, patience: Option<Duration>) -> Result<(), WriteError> {
+        let began = Instant::now();
+        let catching_up = self
+            .handle
+            .catch_up_with_patience(CATCH_UP_TIMEOUT, patience);
+        let behind = in_time(catching_up).await?;
+
         match behind.map_err(WriteError::unavailable)?.as_slice() {
-            [] => Ok(()),
+            [] => {
+                let mut latest = self.caught_up_to.lock();
+                *latest = Some(began).max(*latest);
+                Ok(())
+            }
             nodes => Err(WriteError::unavailable(format!(
                 "{} other nodes may have changes that have not arrived here yet; try again later",
                 nodes.len()
@@ -262,7 +289,8 @@ impl Replication {
         Self::check_size(drafts.len()).map_err(AttemptError::Rejected)?;
         for draft in &mut drafts {
             draft.is_default = origin.is_default;
-            draft.claims_version = claimed.is_some_and(|entity| *draft.key.kind == *entity.name);
+            draft.claims_version = replaces_configuration(draft)
+                || claimed.is_some_and(|entity| *draft.key.kind == *entity.name);
         }
         let failed = |error| AttemptError::of(error, &plan.edits);
         self.delete_duplicates(&drafts).await.map_err(failed)?;
@@ -384,9 +412,17 @@ impl Replication {
     }
 }
 
-/// The kind of row whose current version the live nodes must confirm. A record replaces the whole
-/// row, so an edit that started from an older version would undo the edits since. Clients' requests
-/// write sessions and tokens, and don't wait for this.
+/// Whether a draft replaces a row whose current version the live nodes must confirm. A record has
+/// the whole row, so an edit that started from an older version would undo the edits since.
+/// Clients' requests write sessions and tokens, and don't wait for this.
+fn replaces_configuration(draft: &Draft) -> bool {
+    draft.body.is_some()
+        && draft.expect.is_some_and(|version| version.is_alive())
+        && records::named(&draft.key).is_some_and(|(entity, _)| entity.is_configuration())
+}
+
+/// The kind of row whose version the live nodes must confirm even if the change creates or deletes
+/// it, because the result depends on what was there.
 fn claimed_entity(change: &Change) -> Option<&'static EntitySchema> {
     match change {
         Change::Update { entity, .. } | Change::Upsert { entity, .. } => {

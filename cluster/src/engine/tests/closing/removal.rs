@@ -119,3 +119,44 @@ fn a_leaving_node_only_takes_unreachable_members_along_if_it_has_a_majority() {
         assert_eq!(node.members(), remaining);
     }
 }
+
+#[test]
+fn a_newcomer_does_not_end_the_wait_for_changes_that_could_not_be_decoded() {
+    let mut node = cluster(3, |_| ());
+    node.peers_respond = false;
+    let state = NodeState {
+        digest: Digest::default(),
+        ..node.engine.published.expect("a state")
+    };
+    node.give(Event::Undecodable(PEER));
+    node.give(Event::PeerState { node: PEER, state });
+    node.pass(5);
+
+    node.lose([2]);
+    node.welcome(4);
+    node.pass(FORGET_AFTER - 1);
+    assert_eq!(node.members(), [1, 3, 4]);
+    assert_eq!(node.engine.unready(node.time), Some(Unready::Undecodable));
+    assert_eq!(node.after(2), None);
+}
+
+#[test]
+fn tombstones_are_kept_for_a_removed_node_until_the_operator_forgets_it() {
+    let mut node = cluster(2, |config| {
+        config.ephemeral = true;
+        config.tombstone_life = 60_000;
+    });
+    node.lose([2]);
+    node.find_ports_closed([2]);
+    node.pass(2 * FORGET_AFTER);
+    assert_eq!(node.members(), [1]);
+    assert_eq!(node.engine.counters().purged, 0);
+
+    node.give(Event::Forget {
+        ticket: 1,
+        node: PEER,
+        force: true,
+    });
+    node.pass(10);
+    assert_eq!(node.engine.counters().purged, 1);
+}
