@@ -33,7 +33,30 @@ fn nodes_converge_and_lose_no_confirmed_write() {
     check_schedules(100);
 }
 
+#[test]
+fn the_rules_hold_while_nodes_come_and_go() {
+    check_autoscaling(4, 15);
+}
+
+fn check_autoscaling(default_schedules: u64, nodes: usize) {
+    let first = setting("CLUSTER_SEED").unwrap_or(0);
+    let schedules = setting("CLUSTER_SCHEDULES").unwrap_or(default_schedules);
+    let failures = Vec::from_iter((first..first + schedules).filter_map(|seed| {
+        let failure = Simulation::autoscale(seed, nodes).err()?;
+        Some(format!(
+            "CLUSTER_SEED={seed} CLUSTER_SCHEDULES=1: {failure}"
+        ))
+    }));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
 mod long {
+    #[test]
+    #[ignore = "takes minutes"]
+    fn the_rules_hold_while_hundreds_of_nodes_come_and_go() {
+        super::check_autoscaling(8, 200);
+    }
+
     #[test]
     #[ignore = "takes minutes"]
     fn nodes_converge_in_many_more_schedules() {

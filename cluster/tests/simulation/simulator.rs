@@ -1,11 +1,13 @@
 //! A simulated cluster: nodes with disks and clocks, a network, clients, and checks of the result.
 
+mod autoscaling;
 mod checks;
 mod clients;
 mod costs;
 mod faults;
 mod locks;
 mod options;
+mod rules;
 mod scenes;
 
 use std::cmp::Reverse;
@@ -117,6 +119,10 @@ struct SimulatedNode {
     /// Whether the program crashed the last time.
     crashed: bool,
     before: BTreeMap<RecordKey, Record>,
+    /// The nodes that existed at its last start, which are its seeds in an autoscaling group.
+    seeds: Vec<usize>,
+    /// Whether its machine is gone for good.
+    is_terminated: bool,
 }
 
 /// Takes as many bytes in messages as a real ID.
@@ -212,6 +218,8 @@ impl Simulation {
             usual: clock,
             crashed: false,
             before: BTreeMap::new(),
+            seeds: Vec::new(),
+            is_terminated: false,
         });
         self.boot(number);
         number
@@ -219,12 +227,16 @@ impl Simulation {
 
     fn boot(&mut self, number: usize) {
         let seed = self.rng.random();
-        let options = &self.options;
+        self.nodes[number].seeds = self.existing();
+        let (options, deployment) = (&self.options, self.options.deployment);
         let node = &mut self.nodes[number];
         let config = EngineConfig {
             seed,
             tombstone_life: options.tombstone_life,
             tombstone_max: options.tombstone_max,
+            ephemeral: deployment.is_some_and(|deployment| deployment.ephemeral),
+            seeds_complete: deployment.is_some_and(|deployment| deployment.seeds_complete),
+            remove_absent_after: deployment.map(|_| autoscaling::FORGET_AFTER),
             ..EngineConfig::new(node.id, format!("node {number}"))
         };
         let kept = StoredState {
@@ -247,13 +259,15 @@ impl Simulation {
         let life = node.life;
         self.look_for_open_doors(number);
 
-        // The seeds are the nodes with which the cluster began.
-        let seeds = SeedSurvey {
-            found: (0..self.options.nodes).map(node_id).collect(),
-            all_resolved: true,
-            ..SeedSurvey::default()
-        };
-        self.give(number, Event::Seeds(seeds));
+        if deployment.is_none() {
+            // The seeds are the nodes with which the cluster began.
+            let seeds = SeedSurvey {
+                found: (0..self.options.nodes).map(node_id).collect(),
+                all_resolved: true,
+                ..SeedSurvey::default()
+            };
+            self.give(number, Event::Seeds(seeds));
+        }
 
         let wait = self.rng.random_range(0..TICK);
         self.plan(wait, SimulatedEvent::Tick { node: number, life });
@@ -504,7 +518,7 @@ impl Simulation {
             && let Some(state) = self.nodes[node].shows
         {
             let sent = self.now;
-            for to in (0..self.nodes.len()).filter(|to| *to != node) {
+            for to in self.existing().into_iter().filter(|to| *to != node) {
                 self.transmit(node, to, |from, to| SimulatedEvent::Gossip {
                     from,
                     to,
@@ -512,6 +526,11 @@ impl Simulation {
                     sent,
                 });
             }
+        }
+        if self.now % 1_000 < TICK
+            && let Some(deployment) = self.options.deployment
+        {
+            self.survey(node, deployment);
         }
         self.give(node, Event::Tick);
         if self.now % 1_000 < TICK {

@@ -3,6 +3,8 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use super::autoscaling::Deployment;
+
 /// The options of a simulation.
 #[derive(Clone, Debug)]
 pub struct SimulationOptions {
@@ -23,6 +25,8 @@ pub struct SimulationOptions {
     pub busy_for: u64,
     pub tombstone_life: u64,
     pub tombstone_max: u64,
+    /// Without this, the cluster has fixed seeds and removes no members.
+    pub deployment: Option<Deployment>,
 }
 
 impl SimulationOptions {
@@ -39,6 +43,7 @@ impl SimulationOptions {
             busy_for: 10_000,
             tombstone_life: 24 * 3_600_000,
             tombstone_max: 30 * 24 * 3_600_000,
+            deployment: None,
         }
     }
 
@@ -68,6 +73,7 @@ impl SimulationOptions {
             busy_for: rng.random_range(5_000..40_000),
             tombstone_life: if rng.random() { 10_000 } else { 24 * 3_600_000 },
             tombstone_max: 30 * 24 * 3_600_000,
+            deployment: None,
         }
     }
 }
