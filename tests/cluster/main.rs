@@ -29,6 +29,7 @@ mod replicas;
 mod secret;
 mod sessions;
 mod traffic;
+mod turnover;
 mod undecodable;
 mod versions;
 
