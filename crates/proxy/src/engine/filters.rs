@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use troop_base::clock;
-use troop_http::buffers::{BODY_MEMORY, MemoryScope, Reservation};
+use troop_http::buffers::{MemoryScope, Reservation};
 use troop_http::{Body, BodyError, BodySource, Headers};
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::exchange::hooks::HoldsBackBody;
@@ -116,14 +116,20 @@ fn run_filters(x: &mut Exchange, chunk: &mut Bytes, last: bool, uncounted: usize
     });
 }
 
-/// Counts a large chunk that no filter has produced, such as a converted message of a stream. It is
-/// already in memory and its response has begun, so it is never refused.
+/// Counts a large chunk that no filter has produced, such as a converted message of a stream.
 #[inline]
-pub(super) fn count_chunk(x: &Exchange, chunk: &mut Bytes) {
-    if chunk.len() > ORDINARY_CHUNK && memory::is_uncounted(chunk) {
-        let mut memory = Reservation::for_service(&BODY_MEMORY, memory::share(x));
-        memory.resize(chunk.len());
-        *chunk = memory.hold(std::mem::take(chunk));
+pub(super) fn count_chunk(x: &mut Exchange, chunk: &mut Bytes) {
+    if chunk.len() <= ORDINARY_CHUNK || !memory::is_uncounted(chunk) {
+        return;
+    }
+
+    let share = memory::share(x);
+    let scope = MemoryScope::new(&share);
+    *chunk = scope.enter(|| Reservation::charge(std::mem::take(chunk)));
+    if scope.was_refused() {
+        // Servers abort a response if this is set. It isn't known which plugin is the source.
+        x.failed_body_filter.get_or_insert("Troop");
+        memory::reject(x, None);
     }
 }
 

@@ -144,12 +144,11 @@ impl SpooledBody {
                 Some(Ok(chunk)) => {
                     self.buffered += chunk.len() as u64;
                     self.tail.extend_from_slice(&chunk);
-                    if chunk.len() > BLOCK {
-                        // This may be the start of a body that was buffered, and must stay counted.
-                        let held = self.tail.len();
-                        drop(chunk);
-                        self.memory().resize(held);
-                    }
+
+                    // The chunk may be the buffered start of the body, whose memory moves here.
+                    drop(chunk);
+                    let held = self.tail.len();
+                    self.memory().grow_for_file(held, Need::Optional);
                 }
                 Some(Err(error)) => self.end = Some(Err(error)),
                 None => {
