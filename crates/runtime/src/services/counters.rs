@@ -6,6 +6,8 @@
 //! of keys is bounded: in a full shard, the configuration with the most keys loses those that have
 //! counted the least.
 
+pub mod transfer;
+
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -195,7 +197,7 @@ fn hashed<T>(parts: &[&[u8]], hash: impl FnOnce(&[u8]) -> T) -> T {
 }
 
 /// Random, so that clients cannot cause collisions.
-static SEED: std::sync::LazyLock<u64> = std::sync::LazyLock::new(rand::random);
+static SEED: std::sync::LazyLock<u64> = std::sync::LazyLock::new(transfer::seed);
 
 /// Uses the lower half of the key as its hash.
 #[derive(Default)]
