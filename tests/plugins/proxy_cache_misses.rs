@@ -641,3 +641,45 @@ fn equal_graphql_queries_are_fetched_once() {
     );
     expect_bodies(clients, "{}");
 }
+
+/// The first variant has the request's own key, and tells lookups which headers matter.
+fn check_that_variants_outlive_the_first(options: Value) {
+    let cache = CachingNode::start(options);
+    let fetch = |language, response: Response| {
+        let (mut client, fetch) = cache.start_fetch(&[("Accept-Language", language)]);
+        respond(fetch, response.with("Vary", "Accept-Language"));
+        client.response()
+    };
+    let path_of = |response: Response| {
+        let key = response.header("X-Cache-Key").expect("a key");
+        format!("/proxy-cache/{key}")
+    };
+
+    let short = "max-age=0, stale-if-error=1";
+    fetch("en", text("hello", IF_ERROR));
+    fetch("de", text("hallo", IF_ERROR));
+    fetch("fr", text("salut", short));
+    let first = path_of(fetch("en", text("hello", short)));
+    wait_for("the first variant expires", || {
+        cache.node.admin.responds_with(404, &first)
+    });
+
+    assert_eq!(summary(&fetch("de", status(503))), "200 Stale hallo");
+    assert_eq!(fetch("en", status(503)).status, 503);
+
+    cache.node.admin.delete(&first);
+    assert_eq!(fetch("de", status(503)).status, 503);
+}
+
+#[test]
+fn variants_outlive_the_first() {
+    check_that_variants_outlive_the_first(json!({}));
+}
+
+#[test]
+#[ignore = "needs redis"]
+fn variants_outlive_the_first_in_redis() {
+    let redis = RedisServer::start();
+    let server = json!({"host": "127.0.0.1", "port": redis.port});
+    check_that_variants_outlive_the_first(json!({"strategy": "redis", "redis": server}));
+}

@@ -130,12 +130,14 @@ pub(super) struct CacheSlot {
     /// If another variant is stored under the first key: the headers that it depends on, and the
     /// key for this request's values.
     other: Option<(VaryHeaders, CacheKey, u32)>,
+    /// When the signpost to the other variants expires, if that is known.
+    signpost_expires: Option<Moment>,
 }
 
 /// A response that is being sent to the client and copied to the cache.
 struct ResponseCopy {
     role: FetchRole,
-    key: (CacheKey, u32),
+    slot: CacheSlot,
     status: CacheStatus,
     headers: Headers,
     vary: Option<Vary>,
@@ -212,7 +214,7 @@ impl ResponseCaching {
         let mut body = Bytes::new();
         if !x.request.body.is_empty() {
             // boxed to keep the future small for requests without a body
-            let Some(whole) = Box::pin(form::bytes(x, MAX_BODY, Need::Optional)).await? else {
+            let Some(whole) = Box::pin(form::bytes(x, MAX_BODY, Need::Required)).await? else {
                 self.bypass(x);
                 return Ok(());
             };
@@ -257,32 +259,68 @@ impl ResponseCaching {
         let offer_count = self.cache().memory.offer_count(&first);
         let epoch = self.storage.epoch(&first);
         let found = self.storage.find(&first, now).await?;
-        let vary = found.as_ref().and_then(|entry| entry.vary.as_ref());
-        let Some((vary, key)) =
-            vary.and_then(|vary| Some((vary, vary.other(&first, &x.request.headers)?)))
-        else {
-            let slot = CacheSlot {
+        let mut lookup = CacheLookup {
+            slot: CacheSlot {
                 first: (first, epoch),
                 other: None,
-            };
-            return Ok(CacheLookup {
-                slot,
-                found,
-                offer_count,
-            });
+                signpost_expires: None,
+            },
+            found,
+            offer_count,
         };
-        let other = Some((vary.names.clone(), key, self.storage.epoch(&key)));
-        let slot = CacheSlot {
-            first: (first, epoch),
-            other,
+
+        // The first response knows which headers select a variant. After it, the signpost does.
+        let mut signpost = match lookup.found {
+            Some(_) => None,
+            None => self.find_signpost(first, now).await?,
         };
+        let guide = lookup.found.as_ref().or(signpost.as_ref());
+        let vary = guide.and_then(|entry| entry.vary.as_ref());
+        let Some((names, key)) = vary.and_then(|vary| {
+            let key = vary.other(&first, &x.request.headers)?;
+            Some((vary.names.clone(), key))
+        }) else {
+            return Ok(lookup);
+        };
+
+        let other = Some((names, key, self.storage.epoch(&key)));
         let offer_count = self.cache().memory.offer_count(&key);
         let found = self.storage.find(&key, now).await?;
+        if found.is_none() && lookup.found.is_none() {
+            // The next response becomes the first.
+            return Ok(lookup);
+        }
+
+        // A fetch is likely, and its response must not shorten the life of the signpost.
+        if signpost.is_none() && found.as_ref().is_none_or(|entry| now >= entry.stale_for(0)) {
+            signpost = self.find_signpost(first, now).await?;
+        }
+        lookup.slot.other = other;
+        lookup.slot.signpost_expires = signpost.map(|signpost| signpost.expires);
         Ok(CacheLookup {
-            slot,
+            slot: lookup.slot,
             found,
             offer_count,
         })
+    }
+
+    /// In Redis, a signpost costs each miss another round trip. That is only worth it if losing a
+    /// variant can turn into an error for the client.
+    fn uses_signposts(&self) -> bool {
+        self.serve_stale || matches!(self.storage, CacheStorage::Memory(_))
+    }
+
+    async fn find_signpost(
+        &self,
+        first: CacheKey,
+        now: Moment,
+    ) -> Result<Option<Arc<CachedResponse>>, CacheUnavailable> {
+        match &self.storage {
+            _ if !self.uses_signposts() => Ok(None),
+            // This lookup counts as neither a hit nor a miss.
+            CacheStorage::Memory(cache) => Ok(cache.memory.peek(&first.signpost(), now)),
+            CacheStorage::Redis(_) => self.storage.find(&first.signpost(), now).await,
+        }
     }
 
     pub fn header_filter(&self, x: &mut Exchange) {
@@ -313,17 +351,16 @@ impl ResponseCaching {
             guard.headers_received();
         }
 
-        let CacheLookup { slot, found, .. } = lookup;
+        let CacheLookup {
+            mut slot, found, ..
+        } = lookup;
         let status = match found {
             Some(_) => CacheStatus::Refresh,
             None => CacheStatus::Miss,
         };
-        let key = match slot.other {
-            Some((known, key, epoch)) if known == names => (key, epoch),
-            // the `Vary` of an expired response is ignored
-            _ => slot.first,
-        };
-        add_cache_headers(&mut x.response, shown, status, Some(&key.0));
+        // A response that depends on other headers than the earlier ones becomes the first.
+        slot.other.take_if(|(known, ..)| *known != names);
+        add_cache_headers(&mut x.response, shown, status, Some(&slot.key()));
         let headers = stored_headers(&x.response.headers);
         let vary = (!names.is_empty()).then(|| Vary::new(names, &x.request.headers));
         let body = ReceivedBody::new(Arc::clone(self.storage.local()), x.response.body.length());
@@ -331,7 +368,7 @@ impl ResponseCaching {
             x,
             ResponseCopy {
                 role,
-                key,
+                slot,
                 status,
                 headers,
                 vary,
@@ -514,13 +551,14 @@ impl ResponseCaching {
     fn store(&self, x: &Exchange, copy: ResponseCopy, now: Moment) {
         let ResponseCopy {
             mut role,
-            key: (key, epoch),
+            slot,
             status,
             mut headers,
             vary,
             mut body,
             ttl,
         } = copy;
+        let (key, epoch) = slot.place();
         let body = body.take();
         if !(self.policy.is_cacheable_body)(&headers, &body) {
             return role.release(LockReleased::NotCacheable);
@@ -562,6 +600,13 @@ impl ResponseCaching {
             fetched_as: status,
             vary,
         };
+
+        if slot.other.is_some() && self.uses_signposts() {
+            // Writing it with each variant also renews its place in the order of eviction.
+            let (mut signpost, (first, epoch)) = (entry.signpost(), slot.first);
+            signpost.expires = expires.max(slot.signpost_expires.unwrap_or(expires));
+            self.storage.store(first.signpost(), signpost, epoch);
+        }
         self.storage.store(key, entry, epoch);
         role.release(LockReleased::Cached);
     }

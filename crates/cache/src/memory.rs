@@ -214,11 +214,13 @@ impl MemoryCache {
         Some(Evicted(evicted))
     }
 
-    /// Deletes an entry. Returns whether it existed.
+    /// Deletes an entry, and the signpost to its variants. Returns whether the entry existed.
     pub fn purge(&self, key: &CacheKey) -> bool {
         self.epoch_of(key).fetch_add(1, Ordering::Relaxed);
         let mut shard = self.shard(key);
         let (stored, offered) = (shard.remove(key), shard.offered.remove(key));
+        let signpost = key.signpost();
+        let _signposts = (shard.remove(&signpost), shard.offered.remove(&signpost));
         drop(shard);
         stored.is_some() || offered.is_some()
     }

@@ -143,8 +143,10 @@ impl RedisCache {
         let _ = self.client.execute(commands).await;
     }
 
-    /// Deletes a response. Returns whether there was one.
+    /// Deletes a response, and the signpost to its variants. Returns whether there was a response.
     pub async fn purge(&self, key: &CacheKey) -> Result<bool, RedisError> {
+        let signpost = redis_key(&key.signpost());
+        self.client.delete(&[signpost.as_bytes()]).await?;
         let deleted = self.client.delete(&[redis_key(key).as_bytes()]).await?;
         Ok(deleted > 0)
     }

@@ -27,6 +27,13 @@ impl CacheKey {
         Some(Self(key))
     }
 
+    /// The key of the [signpost](crate::vary) to this key's variants. It has the same shard and
+    /// the same purge counter, which the first bytes select.
+    pub(super) fn signpost(mut self) -> Self {
+        self.0[31] ^= 0xff;
+        self
+    }
+
     /// The hexadecimal form.
     pub fn hex(&self) -> [u8; 64] {
         let mut digits = [0; 64];
@@ -122,6 +129,18 @@ impl CachedResponse {
             expires: Moment(0),
             fetched_as: CacheStatus::Bypass,
             vary: None,
+        }
+    }
+
+    /// A [signpost](crate::vary) that lasts as long as this variant.
+    pub(super) fn signpost(&self) -> Self {
+        let names = self.vary.as_ref().map(|vary| vary.names.clone());
+        Self {
+            stored: self.stored,
+            expires: self.expires,
+            // No request has these values, so each is sent on to the key of its variant.
+            vary: names.map(|names| Vary::of(names, Vec::new())),
+            ..Self::tombstone()
         }
     }
 

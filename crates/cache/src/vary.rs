@@ -2,7 +2,8 @@
 //! of the headers that it names.
 //!
 //! The first response is stored under the request's key. Responses for other values are stored
-//! under keys derived from it.
+//! under keys derived from it. These can outlive the first, so a signpost, which is an entry
+//! without a response, also has the names of the headers until the last of them expires.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use smallvec::SmallVec;
