@@ -10,7 +10,9 @@ use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_plugin::Descriptor;
-use troop_plugin::endpoint::{EndpointHandler, EndpointRequest, EndpointResponse, PluginEndpoints};
+use troop_plugin::endpoint::{
+    EndpointHandler, EndpointRequest, EndpointResponse, IS_ABANDONED, PluginEndpoints,
+};
 
 /// Adds the endpoints of the enabled plugins.
 pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
@@ -49,7 +51,8 @@ async fn respond(
         params: call.params.clone(),
         sender: Box::new(move |message| Box::pin(send(Rc::clone(&sending), plugin, message))),
     };
-    handle(request).await.map(answer).map_err(answer)
+    let handling = IS_ABANDONED.scope(Arc::clone(&call.is_abandoned), handle(request));
+    handling.await.map(answer).map_err(answer)
 }
 
 fn answer(response: EndpointResponse) -> AdminResponse {

@@ -255,7 +255,22 @@ impl Specification {
         Self::parse_with(text, yaml::scalar::plain_1_2)
     }
 
-    fn parse_with(text: &str, plain: yaml::PlainScalars) -> Result<Self, String> {
+    /// Like [`Specification::parse_yaml_1_2`], for a description that is only converted. It has no
+    /// [`Specification::paths`], whose patterns are costly, and the limit of values applies to JSON
+    /// too. The configurations of plugins were stored without that limit.
+    #[doc(hidden)]
+    pub fn parse_for_conversion(text: &str) -> Result<Self, String> {
+        if text.trim_start().starts_with(['{', '[']) && count_json_values(text) > MAX_VALUES {
+            return Err(format!("the description has more than {MAX_VALUES} values"));
+        }
+
+        Ok(Self {
+            document: Self::read(text, yaml::scalar::plain_1_2)?,
+            paths: Vec::new(),
+        })
+    }
+
+    fn read(text: &str, plain: yaml::PlainScalars) -> Result<Value, String> {
         let document: Value = match json_value::parse(text) {
             Ok(document) => document,
             Err(_) => {
@@ -267,9 +282,16 @@ impl Specification {
         if document["openapi"].is_null() && document["swagger"].is_null() {
             return Err("not an OpenAPI specification: 'openapi' or 'swagger' is missing".into());
         }
-        let paths = document["paths"].as_object();
-        let paths = paths.ok_or("the specification has no paths")?;
-        let paths = paths.keys().filter(|key| key.starts_with('/'));
+        if !document["paths"].is_object() {
+            return Err("the specification has no paths".into());
+        }
+        Ok(document)
+    }
+
+    fn parse_with(text: &str, plain: yaml::PlainScalars) -> Result<Self, String> {
+        let document = Self::read(text, plain)?;
+        let paths = document["paths"].as_object().into_iter().flatten();
+        let paths = paths.map(|(key, _)| key).filter(|key| key.starts_with('/'));
         let mut paths: Vec<_> = paths.map(|key| PathTemplate::new(key)).collect();
         paths.sort_by_cached_key(|path| {
             let ranks = path.segments.iter().map(Segment::rank);
@@ -362,6 +384,25 @@ impl Specification {
     pub fn produces(&self) -> &Value {
         &self.document["produces"]
     }
+}
+
+/// Counts without parsing, which is what takes the memory. Each value but the outermost follows a
+/// comma, or is the first of its object or array.
+fn count_json_values(json: &str) -> usize {
+    let (mut values, mut is_quoted, mut is_escaped, mut previous) = (1, false, false, 0);
+    for byte in json.bytes().filter(|byte| !byte.is_ascii_whitespace()) {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = is_quoted,
+            b'"' => is_quoted = !is_quoted,
+            _ if is_quoted => {}
+            b',' | b'{' | b'[' => values += 1,
+            b'}' | b']' if matches!(previous, b'{' | b'[') => values -= 1,
+            _ => {}
+        }
+        previous = byte;
+    }
+    values
 }
 
 /// The URL of an entry of `servers`, with the defaults of its variables. It can be relative.

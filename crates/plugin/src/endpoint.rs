@@ -3,11 +3,18 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use schema::Object;
 use serde_json::{Value, json};
 use troop_runtime::services::Services;
 use troop_runtime::services::config_view::ConfigView;
+
+tokio::task_local! {
+    /// Whether the client of the current request has left. Its handler isn't canceled then, because
+    /// a change must be completed, so one that only computes something has to look here.
+    pub static IS_ABANDONED: Arc<AtomicBool>;
+}
 
 /// The endpoints of a plugin.
 #[derive(Default)]

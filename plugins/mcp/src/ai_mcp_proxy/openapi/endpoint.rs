@@ -1,10 +1,18 @@
 //! `POST /ai-mcp-proxy/openapi` converts the description in the field `spec`, and stores nothing.
 
+use std::sync::Arc;
+
 use schema::{Value, json};
 use serde::Deserialize;
-use troop_plugin::endpoint::{EndpointRequest, EndpointResponse, EndpointResult};
+use tokio::sync::Semaphore;
+use troop_plugin::endpoint::{EndpointRequest, EndpointResponse, EndpointResult, IS_ABANDONED};
+use troop_runtime::services::tasks::run_limited;
 
-use super::{ConversionOptions, convert};
+use super::work::{MAX_TIME, WorkLimit};
+use super::{ConversionOptions, convert_within};
+
+/// One conversion runs at a time, so that its limits are also those of the node.
+static CONVERSIONS: Semaphore = Semaphore::const_new(1);
 
 pub async fn respond(request: EndpointRequest) -> EndpointResult {
     let mut fields = request.fields;
@@ -16,9 +24,16 @@ pub async fn respond(request: EndpointRequest) -> EndpointResult {
         .map_err(|error| EndpointResponse::message(400, &error.to_string()))?;
 
     // A large description takes seconds, for which other requests shouldn't wait.
-    let converting = tokio::task::spawn_blocking(move || match convert(&text, &options) {
-        Ok(conversion) => EndpointResponse::json(200, json!(conversion)),
-        Err(error) => EndpointResponse::message(400, &error.to_string()),
+    let is_abandoned = IS_ABANDONED.try_with(Arc::clone).unwrap_or_default();
+    let converting = run_limited(&CONVERSIONS, move || {
+        let work = WorkLimit::new(MAX_TIME, is_abandoned);
+        match convert_within(&text, &options, &work) {
+            Ok(conversion) => EndpointResponse::json(200, json!(conversion)),
+            Err(error) => {
+                tracing::debug!(%error, "cannot convert an OpenAPI description");
+                EndpointResponse::message(400, &error.to_string())
+            }
+        }
     });
     converting
         .await

@@ -7,11 +7,15 @@
 //! |---|---|
 //! | [`operation`] | turns one operation into an entry of `tools` |
 //! | [`schemas`] | copies schemas without their references, up to a size |
+//! | [`work`] | ends a conversion that takes too long |
 //! | [`endpoint`] | the endpoint of the Admin API |
 
 pub(super) mod endpoint;
 mod operation;
 mod schemas;
+mod work;
+
+use std::sync::Arc;
 
 use schema::{Value, json};
 use serde::{Deserialize, Serialize};
@@ -22,11 +26,14 @@ use super::rest::names::ModelNames;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::shortened;
 use crate::kit::list::MAX_ENTRIES;
-use operation::{ANY_METHOD, ApiOperation};
-use schemas::KnownPatterns;
+use operation::{ANY_METHOD, ApiOperation, SkipReason};
+use schemas::SchemaFacts;
+use work::{MAX_TIME, WorkLimit};
 
 /// Maximum size of a description, in bytes.
 const MAX_DESCRIPTION: usize = 64 << 20;
+/// Maximum memory for the tags and reasons in all reports, which references can repeat, in bytes.
+const MAX_REPORTS: usize = 16 << 20;
 /// Maximum length of a name that is made from the description's title.
 const MAX_SERVICE_NAME: usize = 40;
 /// The fields of a path that are operations.
@@ -116,13 +123,28 @@ pub enum ConversionError {
     InvalidPath,
     #[error("the tools exceed {} MiB; choose fewer operations", MAX_BUFFERED >> 20)]
     ToolsTooLarge,
+    #[error("the list of operations exceeds {} MiB; choose fewer operations", MAX_REPORTS >> 20)]
+    ReportsTooLarge,
+    #[error("the conversion takes over {} seconds; choose fewer operations", MAX_TIME.as_secs())]
+    TooMuchWork,
+    #[error("the client has left")]
+    Abandoned,
 }
 
 /// Converts a description in JSON or YAML. An operation that can't be a tool is no error.
 pub fn convert(text: &str, options: &ConversionOptions) -> Result<Conversion, ConversionError> {
+    convert_within(text, options, &WorkLimit::new(MAX_TIME, Arc::default()))
+}
+
+fn convert_within(
+    text: &str,
+    options: &ConversionOptions,
+    work: &WorkLimit,
+) -> Result<Conversion, ConversionError> {
+    work.check()?;
     let specification = parse(text)?;
-    let all = operations(&specification)?;
-    options.require_matches(&all)?;
+    let all = operations(&specification, work)?;
+    options.require_matches(&all, work)?;
 
     let document = specification.document();
     let name = options.name.clone();
@@ -140,19 +162,32 @@ pub fn convert(text: &str, options: &ConversionOptions) -> Result<Conversion, Co
     });
 
     let (mut tools, mut reports, mut size) = (Vec::new(), Vec::new(), 0);
-    let mut patterns = KnownPatterns::default();
-    for operation in all.iter().filter(|operation| options.chooses(operation)) {
+    let (mut facts, mut size_of_reports) = (SchemaFacts::new(&specification, work), 0);
+    for operation in &all {
+        work.check()?;
+        if !options.chooses(operation) {
+            continue;
+        }
+
         let mut report = operation.report();
-        match operation.to_tool(&all, server.as_deref(), &route_path, &mut patterns) {
+        match operation.to_tool(&all, server.as_deref(), &route_path, &mut facts) {
             Ok(converted) => {
                 size += converted.tool.to_string().len();
                 report.shortened = converted.is_shortened;
                 tools.push(converted.tool);
             }
+            Err(SkipReason::Ended(error)) => return Err(error),
             Err(reason) => report.skipped = Some(reason.to_string()),
         }
+        let texts = report.tags.iter().chain(&report.skipped);
+        size_of_reports += texts
+            .map(|text| size_of::<String>() + text.len())
+            .sum::<usize>();
         reports.push(report);
 
+        if size_of_reports > MAX_REPORTS {
+            return Err(ConversionError::ReportsTooLarge);
+        }
         if size > MAX_BUFFERED {
             return Err(ConversionError::ToolsTooLarge);
         }
@@ -170,7 +205,8 @@ fn parse(text: &str) -> Result<Specification, ConversionError> {
     if text.len() > MAX_DESCRIPTION {
         return Err(ConversionError::DescriptionTooLarge);
     }
-    let specification = Specification::parse_yaml_1_2(text).map_err(ConversionError::Unreadable)?;
+    let specification =
+        Specification::parse_for_conversion(text).map_err(ConversionError::Unreadable)?;
 
     // In YAML, `openapi: 3.1` is a number.
     let version = specification.document()["openapi"].to_string();
@@ -182,12 +218,20 @@ fn parse(text: &str) -> Result<Specification, ConversionError> {
 
 /// All operations, sorted by path. They get their names before some are chosen, so that a name
 /// doesn't depend on the choice.
-fn operations(specification: &Specification) -> Result<Vec<ApiOperation<'_>>, ConversionError> {
+fn operations<'a>(
+    specification: &'a Specification,
+    work: &WorkLimit,
+) -> Result<Vec<ApiOperation<'a>>, ConversionError> {
     let paths = specification.document()["paths"].as_object();
     let paths = paths.into_iter().flatten();
     let (mut all, mut names) = (Vec::new(), ModelNames::default());
 
     for (path, item) in paths.filter(|(path, _)| path.starts_with('/')) {
+        work.check()?;
+        if all.len() > MAX_ENTRIES {
+            break;
+        }
+
         let Ok(item) = specification.follow(item) else {
             // The methods are unknown, so one entry stands for all. It is skipped for this reason.
             all.push(ApiOperation::new(
@@ -254,9 +298,14 @@ impl ConversionOptions {
     }
 
     /// Fails for a value that chooses nothing, which is probably misspelled.
-    fn require_matches(&self, all: &[ApiOperation]) -> Result<(), ConversionError> {
+    fn require_matches(
+        &self,
+        all: &[ApiOperation],
+        work: &WorkLimit,
+    ) -> Result<(), ConversionError> {
         for criterion in self.criteria() {
             for value in criterion.values {
+                work.check()?;
                 if !all.iter().any(|each| (criterion.matches)(each, value)) {
                     return Err(ConversionError::Unmatched {
                         kind: criterion.kind,

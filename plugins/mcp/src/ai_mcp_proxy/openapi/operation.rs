@@ -6,8 +6,8 @@ use schema::{RecordType, Value, json};
 use troop_http::query;
 use troop_json_schema::openapi::{Specification, server_url};
 
-use super::OperationReport;
-use super::schemas::{KnownPatterns, MAX_DEPTH, MAX_TOOL_SIZE, SchemaCopier, description};
+use super::schemas::{MAX_DEPTH, MAX_TOOL_SIZE, SchemaCopier, SchemaFacts, description};
+use super::{ConversionError, OperationReport};
 use crate::ai_mcp_proxy::config::ToolConfig;
 use crate::ai_mcp_proxy::rest::names::ModelNames;
 use crate::ai_mcp_proxy::rest::{ComparablePath, RestTool, is_reserved_header, rank_media_type};
@@ -54,6 +54,9 @@ pub enum SkipReason {
     /// The plugin would reject the tool.
     #[error("{0}")]
     Rejected(String),
+    /// The whole conversion must end.
+    #[error(transparent)]
+    Ended(#[from] ConversionError),
 }
 
 impl<'a> ApiOperation<'a> {
@@ -118,7 +121,7 @@ impl<'a> ApiOperation<'a> {
         all: &[Self],
         server: Option<&str>,
         route_path: &str,
-        patterns: &mut KnownPatterns,
+        facts: &mut SchemaFacts<'a>,
     ) -> Result<ConvertedTool, SkipReason> {
         self.follow(self.item)?;
         if !TOOL_METHODS.contains(&self.method.as_str()) {
@@ -126,27 +129,52 @@ impl<'a> ApiOperation<'a> {
         }
         self.require_server(server)?;
 
-        // Leave out one level of nested fields after the other, until the schemas fit.
-        for depth in (0..=MAX_DEPTH).rev() {
-            let mut copier = SchemaCopier::new(self.specification, patterns);
-            let mut tool = match self.tool(route_path, &mut copier, depth) {
-                Err(SkipReason::TooLarge) => continue,
-                other => other?,
-            };
-            let excluded = self.excluded_paths(all, route_path);
-            if !excluded.is_empty() {
-                tool["excluded_paths"] = json!(excluded);
-            }
-
-            let config = schema::read::<ToolConfig>(ToolConfig::record(), tool.clone())
-                .map_err(|error| SkipReason::Rejected(error.to_string()))?;
-            RestTool::new(&config).map_err(SkipReason::Rejected)?;
-            return Ok(ConvertedTool {
-                tool,
-                is_shortened: copier.has_left_out,
-            });
+        let mut converted = self.deepest_tool(route_path, facts)?;
+        let excluded = self.excluded_paths(all, route_path);
+        if !excluded.is_empty() {
+            converted.tool["excluded_paths"] = json!(excluded);
         }
-        Err(SkipReason::TooLarge)
+
+        let config = schema::read::<ToolConfig>(ToolConfig::record(), converted.tool.clone())
+            .map_err(|error| SkipReason::Rejected(error.to_string()))?;
+        RestTool::new(&config).map_err(SkipReason::Rejected)?;
+        Ok(converted)
+    }
+
+    /// The tool with as many levels of nested fields as fit.
+    fn deepest_tool(
+        &self,
+        route_path: &str,
+        facts: &mut SchemaFacts<'a>,
+    ) -> Result<ConvertedTool, SkipReason> {
+        // Most tools fit as a whole.
+        match self.tool_of_depth(route_path, facts, MAX_DEPTH) {
+            Err(SkipReason::TooLarge) => {}
+            outcome => return outcome,
+        }
+
+        // Each copy that is too large costs the full size, so the search starts with the smallest.
+        let mut deepest = self.tool_of_depth(route_path, facts, 0)?;
+        for depth in 1..MAX_DEPTH {
+            match self.tool_of_depth(route_path, facts, depth) {
+                Err(SkipReason::TooLarge) => break,
+                outcome => deepest = outcome?,
+            }
+        }
+        Ok(deepest)
+    }
+
+    fn tool_of_depth(
+        &self,
+        route_path: &str,
+        facts: &mut SchemaFacts<'a>,
+        depth: usize,
+    ) -> Result<ConvertedTool, SkipReason> {
+        let mut copier = SchemaCopier::new(facts);
+        Ok(ConvertedTool {
+            tool: self.tool(route_path, &mut copier, depth)?,
+            is_shortened: copier.has_left_out,
+        })
     }
 
     /// The paths of other operations that arguments could lead to. Those of other tools are

@@ -5,12 +5,14 @@
 //! never copied, because a looser schema within them would be a stricter one.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ptr::from_ref;
 
 use schema::{Object, Value, json};
 use troop_json_schema::openapi::Specification;
 use troop_json_schema::{Draft, compile};
 
 use super::operation::{SkipReason, list};
+use super::work::WorkLimit;
 use crate::kit::error::shortened;
 
 /// Approximate maximum size of a tool's arguments as JSON, in bytes. A model reads all of it.
@@ -31,22 +33,105 @@ const REFERENCE_SIBLINGS: [&str; 3] = ["default", "description", "nullable"];
 
 type FieldNames<'a> = HashSet<&'a str>;
 
-/// Whether each pattern is valid. Descriptions often have the syntax of their server's language.
-#[derive(Default)]
-pub struct KnownPatterns(HashMap<String, bool>);
+/// What a conversion has found out about its schemas, which many tools share. A schema is known by
+/// its address in the description.
+pub struct SchemaFacts<'a> {
+    specification: &'a Specification,
+    work: &'a WorkLimit,
+    /// Whether each pattern is valid. Descriptions often use the syntax of their server's language.
+    patterns: HashMap<String, bool>,
+    /// Where each reference leads.
+    targets: HashMap<*const Value, &'a Value>,
+    /// Whether only responses have a field with this schema.
+    read_only: HashMap<*const Value, bool>,
+    without_read_only_fields: HashSet<*const Value>,
+}
 
-impl KnownPatterns {
-    fn is_valid(&mut self, pattern: &str) -> bool {
+impl<'a> SchemaFacts<'a> {
+    pub fn new(specification: &'a Specification, work: &'a WorkLimit) -> Self {
+        Self {
+            specification,
+            work,
+            patterns: HashMap::new(),
+            targets: HashMap::new(),
+            read_only: HashMap::new(),
+            without_read_only_fields: HashSet::new(),
+        }
+    }
+
+    fn is_valid_pattern(&mut self, pattern: &str) -> bool {
         let check = || compile(Draft::Draft202012, &json!({"pattern": pattern})).is_ok();
-        *self.0.entry(pattern.to_owned()).or_insert_with(check)
+        *self
+            .patterns
+            .entry(pattern.to_owned())
+            .or_insert_with(check)
+    }
+
+    fn follow(&mut self, written: &'a Value) -> Result<&'a Value, SkipReason> {
+        if let Some(target) = self.targets.get(&from_ref(written)) {
+            return Ok(target);
+        }
+
+        let target = self.specification.follow(written);
+        let target = target.map_err(SkipReason::Reference)?;
+        self.targets.insert(written, target);
+        Ok(target)
+    }
+
+    /// The fields that only responses have. One part of an `allOf` can say so for all others.
+    fn read_only_fields(&mut self, schema: &'a Value) -> Result<FieldNames<'a>, SkipReason> {
+        let mut names = FieldNames::new();
+        if self.without_read_only_fields.contains(&from_ref(schema)) {
+            return Ok(names);
+        }
+
+        for part in self.with_parts(schema)? {
+            for (name, field) in part["properties"].as_object().into_iter().flatten() {
+                if self.is_read_only(field)? {
+                    names.insert(name);
+                }
+            }
+        }
+
+        if names.is_empty() {
+            self.without_read_only_fields.insert(schema);
+        }
+        Ok(names)
+    }
+
+    fn is_read_only(&mut self, field: &'a Value) -> Result<bool, SkipReason> {
+        self.work.step()?;
+        if let Some(is_read_only) = self.read_only.get(&from_ref(field)) {
+            return Ok(*is_read_only);
+        }
+
+        let mut parts = self.with_parts(field)?.into_iter().chain([field]);
+        let is_read_only = parts.any(|part| part["readOnly"] == true);
+        self.read_only.insert(field, is_read_only);
+        Ok(is_read_only)
+    }
+
+    /// A schema, the parts of its `allOf`, and their parts, each once.
+    fn with_parts(&mut self, schema: &'a Value) -> Result<Vec<&'a Value>, SkipReason> {
+        let (mut all, mut seen) = (Vec::new(), HashSet::new());
+        let mut pending = vec![schema];
+        while let Some(written) = pending.pop() {
+            self.work.step()?;
+            if let Ok(part) = self.follow(written)
+                && seen.insert(from_ref(part))
+            {
+                all.push(part);
+                pending.extend(list(&part["allOf"]));
+            }
+        }
+        Ok(all)
     }
 }
 
 /// Copies the parts of one tool, and fails with [`SkipReason::TooLarge`] once they exceed its size.
 /// That also bounds the work for references that multiply each other.
 pub struct SchemaCopier<'a, 'p> {
-    specification: &'a Specification,
-    patterns: &'p mut KnownPatterns,
+    facts: &'p mut SchemaFacts<'a>,
     /// The schemas that are being copied, the outermost first.
     ancestors: Vec<&'a Value>,
     size: usize,
@@ -55,10 +140,9 @@ pub struct SchemaCopier<'a, 'p> {
 }
 
 impl<'a, 'p> SchemaCopier<'a, 'p> {
-    pub fn new(specification: &'a Specification, patterns: &'p mut KnownPatterns) -> Self {
+    pub fn new(facts: &'p mut SchemaFacts<'a>) -> Self {
         Self {
-            specification,
-            patterns,
+            facts,
             ancestors: Vec::new(),
             size: 0,
             has_left_out: false,
@@ -66,6 +150,7 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
     }
 
     pub fn count(&mut self, bytes: usize) -> Result<(), SkipReason> {
+        self.facts.work.step()?;
         self.size += bytes;
         if self.size > MAX_TOOL_SIZE {
             return Err(SkipReason::TooLarge);
@@ -96,8 +181,7 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
         depth: usize,
         mut read_only: FieldNames<'a>,
     ) -> Result<Value, SkipReason> {
-        let schema = self.specification.follow(written);
-        let schema = schema.map_err(SkipReason::Reference)?;
+        let schema = self.facts.follow(written)?;
         self.count("{},".len())?;
 
         let mut copy = Object::new();
@@ -131,7 +215,7 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
         }
 
         self.ancestors.push(schema);
-        read_only.extend(self.read_only_fields(schema));
+        read_only.extend(self.facts.read_only_fields(schema)?);
         self.add_combined(&mut copy, schema, depth, &read_only)?;
         if let Some(depth) = depth.checked_sub(1) {
             self.add_fields(&mut copy, schema, depth, &read_only)?;
@@ -141,34 +225,6 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
         }
         self.ancestors.pop();
         Ok(copy.into())
-    }
-
-    /// The fields that only responses have. One part of an `allOf` can say so for all others.
-    fn read_only_fields(&self, schema: &'a Value) -> FieldNames<'a> {
-        let is_marked = |schema: &Value| schema["readOnly"] == true;
-        self.with_parts(schema)
-            .into_iter()
-            .filter_map(|part| part["properties"].as_object())
-            .flatten()
-            .filter(|(_, field)| {
-                is_marked(field) || self.with_parts(field).into_iter().any(is_marked)
-            })
-            .map(|(name, _)| name.as_str())
-            .collect()
-    }
-
-    /// A schema, the parts of its `allOf`, and their parts, each once.
-    fn with_parts(&self, schema: &'a Value) -> Vec<&'a Value> {
-        let (mut all, mut seen) = (Vec::new(), HashSet::new());
-        let mut pending = vec![schema];
-        while let Some(written) = pending.pop() {
-            let part = self.specification.resolve(written);
-            if seen.insert(std::ptr::from_ref(part)) {
-                all.push(part);
-                pending.extend(list(&part["allOf"]));
-            }
-        }
-        all
     }
 
     /// Whether this is a keyword without schemas in it, with a value that JSON Schema allows. The
@@ -186,7 +242,7 @@ impl<'a, 'p> SchemaCopier<'a, 'p> {
             "minItems" | "maxItems" | "minLength" | "maxLength" => value.is_u64(),
             "pattern" => value
                 .as_str()
-                .is_some_and(|text| self.patterns.is_valid(text)),
+                .is_some_and(|text| self.facts.is_valid_pattern(text)),
             _ => false,
         }
     }

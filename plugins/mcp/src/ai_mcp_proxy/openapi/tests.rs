@@ -289,3 +289,33 @@ fn other_documents_are_rejected() {
         assert!(error.to_string().contains(reason), "{error}");
     }
 }
+
+#[test]
+fn json_has_the_same_limit_of_values_as_yaml() {
+    // The description has five values besides the elements, and each of these has four.
+    let with_elements = |count| {
+        let elements = vec![r#"[[[ ],"\",[{"]]"#; count].join(",");
+        let text = format!(r#"{{"openapi":"3.0.3","paths":{{}},"y":1,"x":[{elements}]}}"#);
+        convert(&text, &ConversionOptions::default())
+    };
+
+    assert!(with_elements(249_998).is_ok());
+    let error = with_elements(249_999).unwrap_err().to_string();
+    assert_eq!(error, "the description has more than 1000000 values");
+}
+
+#[test]
+fn one_operation_cannot_exceed_the_limit_of_work() {
+    // Each field has to be searched for `readOnly` in each part: 400 million steps.
+    let fields = (0..20_000).map(|number| (format!("f{number}"), reference("B")));
+    let schemas = json!({
+        "A": {"properties": schema::Object::from_iter(fields)},
+        "B": {"allOf": vec![json!({}); 20_000]},
+    });
+    let body = json!({"content": {"application/json": {"schema": reference("A")}}});
+    let text = document(json!({"/a": {"post": {"requestBody": body}}}), schemas).to_string();
+
+    let work = WorkLimit::new(std::time::Duration::from_millis(500), Arc::default());
+    let outcome = convert_within(&text, &ConversionOptions::default(), &work);
+    assert!(matches!(outcome, Err(ConversionError::TooMuchWork)));
+}
