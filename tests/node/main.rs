@@ -8,6 +8,7 @@
 mod acknowledgements;
 mod actors;
 mod background;
+mod bad_day;
 mod certificates;
 mod cli;
 #[path = "../conformance/mod.rs"]
@@ -18,6 +19,7 @@ mod content_length;
 mod descriptors;
 mod durability;
 mod grpc;
+mod handover;
 mod health_checks;
 mod host_names;
 mod http2;

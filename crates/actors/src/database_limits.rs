@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::future::ready;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, RwLock};
@@ -47,7 +47,9 @@ impl OpenWindow {
 pub struct DatabaseLimits {
     shards: Box<[RwLock<WindowShard>]>,
     /// What a single node had saved before its start. `None` with PostgreSQL.
-    restored: Option<HashMap<u128, (u64, i64)>>,
+    restored: Option<RwLock<HashMap<u128, (u64, i64)>>>,
+    /// Whether [`Self::add_counts`] has added some that aren't saved yet.
+    has_added: AtomicBool,
     evictions: AtomicUsize,
     last_overflow: Mutex<Option<Moment>>,
 }
@@ -57,6 +59,7 @@ impl Default for DatabaseLimits {
         Self {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
             restored: None,
+            has_added: AtomicBool::new(false),
             evictions: AtomicUsize::new(0),
             last_overflow: Mutex::new(None),
         }
@@ -75,14 +78,15 @@ impl DatabaseLimits {
     /// The limits of a single node, which continues with these counts.
     pub fn alone(saved: Vec<SavedCount>) -> Self {
         Self {
-            restored: Some(HashMap::from_iter(saved)),
+            restored: Some(RwLock::new(HashMap::from_iter(saved))),
             ..Self::default()
         }
     }
 
     /// The counts of all current windows, including those that are unused since the start.
     pub fn all_counts(&self, now: Moment) -> Vec<SavedCount> {
-        let mut all = self.restored.clone().unwrap_or_default();
+        let restored = self.restored.as_ref().map(|all| all.read().clone());
+        let mut all = restored.unwrap_or_default();
         for shard in &self.shards {
             for OpenWindow { counts, .. } in shard.read().values() {
                 all.insert(
@@ -96,9 +100,40 @@ impl DatabaseLimits {
             .collect()
     }
 
+    /// Adds what the previous process of a single node has counted.
+    #[doc(hidden)]
+    pub fn add_counts(&self, added: &[SavedCount]) {
+        let Some(restored) = self.restored.as_ref().filter(|_| !added.is_empty()) else {
+            return;
+        };
+        let added: HashMap<_, _> = added.iter().copied().collect();
+
+        // No window may open in between, or it would miss its amount.
+        let shards = Vec::from_iter(self.shards.iter().map(RwLock::read));
+        for OpenWindow { counts, .. } in shards.iter().flat_map(|shard| shard.values()) {
+            if let Some((_, amount)) = added.get(&counts.name) {
+                counts.own.fetch_add(*amount, Ordering::Relaxed);
+            }
+        }
+
+        let mut restored = restored.write();
+        for (name, (end, amount)) in added {
+            restored.entry(name).or_insert((end, 0)).1 += amount;
+        }
+        self.has_added.store(true, Ordering::Release);
+    }
+
+    /// Whether [`Self::add_counts`] has added any since the last call.
+    #[doc(hidden)]
+    pub fn take_has_added(&self) -> bool {
+        self.has_added.swap(false, Ordering::Acquire)
+    }
+
     fn open(&self, window: &LimitWindow) -> OpenWindow {
         let counts = Arc::new(SharedWindow::new(window.name, window.until.0));
-        if let Some((_, count)) = self.restored.as_ref().and_then(|all| all.get(&window.name)) {
+        if let Some(restored) = &self.restored
+            && let Some((_, count)) = restored.read().get(&window.name)
+        {
             counts.own.store(*count, Ordering::Relaxed);
         }
         OpenWindow {

@@ -107,11 +107,21 @@ impl AdminServer {
     /// Starts the API on its own thread.
     pub fn start(self) -> RunningServer {
         let (stopping, stop) = watch::channel(false);
+        let (closing, close) = watch::channel(false);
         let arbiter = Arbiter::new();
         arbiter.spawn_fn(move || {
-            actix_rt::spawn(serve_until_stopped(self.service, self.listeners, stop));
+            actix_rt::spawn(serve_until_stopped(
+                self.service,
+                self.listeners,
+                stop,
+                close,
+            ));
         });
-        RunningServer { arbiter, stopping }
+        RunningServer {
+            arbiter,
+            stopping,
+            closing,
+        }
     }
 }
 
@@ -120,6 +130,8 @@ pub struct RunningServer {
     arbiter: Arbiter,
     /// Received by all connections and the tasks that accept them.
     stopping: watch::Sender<bool>,
+    /// Ends the tasks that accept connections.
+    closing: watch::Sender<bool>,
 }
 
 impl RunningServer {
@@ -128,10 +140,16 @@ impl RunningServer {
         &self.arbiter
     }
 
+    /// Leaves new connections to whoever else has the sockets. Open ones are still served.
+    pub fn stop_accepting(&self) {
+        self.closing.send_replace(true);
+    }
+
     /// Stops accepting connections, and waits at most `limit` for requests in progress. Returns
     /// whether the API's thread has ended: it waits for blocking work, such as the validation of a
     /// document, which cannot be interrupted.
     pub async fn stop(self, limit: Duration) -> bool {
+        self.stop_accepting();
         self.stopping.send_replace(true);
         let _ = timeout(limit, self.stopping.closed()).await;
         self.arbiter.stop();
@@ -149,8 +167,9 @@ async fn serve_until_stopped(
     service: web::Data<AdminService>,
     listeners: Vec<AdminListener>,
     stopping: watch::Receiver<bool>,
+    closing: watch::Receiver<bool>,
 ) {
-    let connections = listen(service, listeners, &stopping).await;
+    let connections = listen(service, listeners, &stopping, &closing).await;
     stopped(stopping).await;
     // finish requests in progress, but do not wait for clients that have stopped sending or reading
     loop {
@@ -166,6 +185,7 @@ async fn listen(
     service: web::Data<AdminService>,
     listeners: Vec<AdminListener>,
     stopping: &watch::Receiver<bool>,
+    closing: &watch::Receiver<bool>,
 ) -> Rc<AdminConnections> {
     let (timeout, connections) = (
         service.context.options.client_timeout,
@@ -196,6 +216,7 @@ async fn listen(
             tls: tls.map(|tls| TlsAcceptor::from(Arc::new(tls))),
             timeout,
             stopping: stopping.clone(),
+            closing: closing.clone(),
         };
         actix_rt::spawn(accept(
             socket,
@@ -217,6 +238,7 @@ struct ListenerContext {
     tls: Option<TlsAcceptor>,
     timeout: Duration,
     stopping: watch::Receiver<bool>,
+    closing: watch::Receiver<bool>,
 }
 
 async fn accept<S>(
@@ -235,10 +257,11 @@ async fn accept<S>(
         Err(error) => return tracing::error!(%error, "cannot use the socket of the Admin API"),
     };
     let mut stop = pin!(stopped(port.stopping.clone()));
+    let mut close = pin!(stopped(port.closing.clone()));
     loop {
         let accepted = tokio::select! {
             biased;
-            () = &mut stop => return,
+            () = &mut close => return,
             accepted = listener.accept() => accepted,
         };
         match accepted {

@@ -114,7 +114,7 @@ pub struct Verbosity {
 }
 
 /// Options of `start` and `restart`.
-#[derive(Clone, Debug, ClapArgs)]
+#[derive(Clone, Debug, Default, ClapArgs)]
 pub struct StartOptions {
     #[command(flatten)]
     pub location: NodeLocation,
@@ -132,7 +132,7 @@ pub struct StartOptions {
 }
 
 /// Kong's options for nginx.
-#[derive(Clone, Debug, ClapArgs)]
+#[derive(Clone, Debug, Default, ClapArgs)]
 pub struct NginxOptions {
     /// Has no effect; for compatibility with Kong.
     #[arg(long)]
@@ -177,6 +177,14 @@ pub enum Command {
     // it runs itself again with `-c` and `-p` added
     #[command(args_override_self = true)]
     Restart(StartOptions),
+    /// Replace the running gateway's program with this one, without refusing a connection.
+    Upgrade(crate::upgrade::UpgradeArguments),
+    /// Take over from the process that runs this command in an upgrade.
+    #[command(hide = true)]
+    TakeOver,
+    /// Relay signals to the processes that have taken over from this one.
+    #[command(hide = true)]
+    Supervise(StartOptions),
     /// Check whether the gateway is running.
     Health {
         #[command(flatten)]

@@ -159,8 +159,10 @@ fn settings_file(pid: i32, cmdline: &[u8]) -> Option<PathBuf> {
         .split(|byte| *byte == 0)
         .map(|word| OsStr::from_bytes(word).to_owned());
     let words = super::args::with_kong_syntax(words.collect());
-    let (Command::Start(start) | Command::DockerStart(start) | Command::Restart(start)) =
-        Args::try_parse_from(words).ok()?.command
+    let (Command::Start(start)
+    | Command::DockerStart(start)
+    | Command::Restart(start)
+    | Command::Supervise(start)) = Args::try_parse_from(words).ok()?.command
     else {
         return None;
     };

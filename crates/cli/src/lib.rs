@@ -7,6 +7,7 @@
 //! | [`args`] | commands and their options |
 //! | [`background`] | runs the gateway in the background, as `kong start` does |
 //! | [`process`] | start, stop, quit, reload, restart, health, drain |
+//! | [`upgrade`] | replaces the program of a running node |
 //! | [`migrate_from_kong`] | copies the configuration of a Kong database |
 //! | [`migrations`] | Kong's commands for database migrations |
 //! | [`connection`] | connects to the Admin API of a node |
@@ -54,6 +55,7 @@ mod process;
 mod reference;
 mod running_rows;
 mod sync;
+mod upgrade;
 mod vault;
 
 use std::ffi::OsString;
@@ -151,6 +153,9 @@ fn execute(command: Command, name: Program) -> CommandResult {
             without_nginx(&start.nginx);
             process::restart(&start, name)
         }
+        Command::Upgrade(arguments) => upgrade::run(&arguments, name),
+        Command::TakeOver => upgrade::take_over(name),
+        Command::Supervise(_) => Ok(node::upgrade::supervise().map(|()| ExitCode::SUCCESS)?),
         Command::Health { location } => process::health(&running_settings(&location)?, name),
         Command::Drain { location, undo } => {
             process::drain(&running_settings(&location)?, undo, name)
@@ -205,13 +210,7 @@ fn check(location: &NodeLocation) -> CommandResult {
     errors.add(node::check::problems(&settings, |_| true, keys));
     let mut warnings = settings.warnings();
     if errors.0.is_empty() {
-        let found = node::check::configuration::problems(&settings, || {
-            let node = connection::NodeConnection::Local(Box::new(settings.clone()));
-            let rows = running_rows::exported(&node, false, &|_| ());
-            let (rows, _) =
-                rows.map_err(|error| format!("cannot read the configuration: {error}"))?;
-            Ok(rows)
-        });
+        let found = configuration_problems(&settings);
         errors.0.extend(found.errors);
         warnings.extend(found.warnings);
     }
@@ -242,6 +241,18 @@ fn check(location: &NodeLocation) -> CommandResult {
         count => format!("{valid}, with {count} warnings"),
     });
     Ok(ExitCode::SUCCESS)
+}
+
+/// What this program couldn't use of the stored or declared configuration.
+fn configuration_problems(
+    settings: &Settings,
+) -> node::check::configuration::ConfigurationProblems {
+    node::check::configuration::problems(settings, || {
+        let node = connection::NodeConnection::Local(Box::new(settings.clone()));
+        let rows = running_rows::exported(&node, false, &|_| ());
+        let (rows, _) = rows.map_err(|error| format!("cannot read the configuration: {error}"))?;
+        Ok(rows)
+    })
 }
 
 /// Scripts take all of standard output for the version, so it only has the commit with `--all`.

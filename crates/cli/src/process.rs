@@ -50,7 +50,7 @@ pub fn run(options: &StartOptions, name: Program) -> CommandResult {
 
 fn serve(settings: Settings, name: Program) -> CommandResult {
     let started = format!("{} started{}", name.title, addresses(&settings));
-    node::run(settings, move || started.lines().for_each(print_line))?;
+    node::run_upgradable(settings, move || started.lines().for_each(print_line))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -145,15 +145,22 @@ fn check_restart(
     }
     let next = settings(&options.location)?;
     let present = shown.as_ref().map(listeners);
-    let mut problems = check::problems(
-        &next,
-        |listen| {
-            let present = present.as_ref();
-            present.is_none_or(|present| present.iter().any(|own| own.overlaps(listen)))
-        },
-        keys_in_use(old),
-    );
-    let missing = check::missing_secrets(&next).into_iter();
+    check_start(&next, old, |listen| {
+        let present = present.as_ref();
+        present.is_none_or(|present| present.iter().any(|own| own.overlaps(listen)))
+    })?;
+    migrations::postgres::check_restart(&next, options, name)
+}
+
+/// Fails if a node with the settings `next` couldn't start in the place of the running one.
+/// `may_be_taken` tells which addresses that one gives up.
+pub fn check_start(
+    next: &Settings,
+    running: &Settings,
+    may_be_taken: impl Fn(&Listen) -> bool,
+) -> anyhow::Result<()> {
+    let mut problems = check::problems(next, may_be_taken, keys_in_use(running));
+    let missing = check::missing_secrets(next).into_iter();
     problems.extend(
         missing
             .filter(|secret| secret.blocks_all_requests)
@@ -162,7 +169,7 @@ fn check_restart(
     if !problems.is_empty() {
         return fail(problems.join("\n"));
     }
-    migrations::postgres::check_restart(&next, options, name)
+    Ok(())
 }
 
 /// IDs of the keys that the running node needs for its store; empty if it does not respond.

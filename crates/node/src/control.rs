@@ -1,7 +1,7 @@
 //! The control socket, which commands use to reach the node in this prefix, whatever the addresses
 //! of its Admin API are. It provides the Admin API, `POST /import`, `POST /reload`, `POST
-//! /secret` and `GET /store/keys`. Only the owner of the prefix can open its directory, so users
-//! need no token.
+//! /upgrade`, `POST /secret` and `GET /store/keys`. Only the owner of the prefix can open its
+//! directory, so users need no token.
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
@@ -25,6 +25,7 @@ use troop_store::EmbeddedStore;
 use crate::endpoints::admin_table;
 use crate::pid_file::identity;
 use crate::reload::Reloaded;
+use crate::upgrade::UpgradeRequest;
 use troop_actors::vaults::SecretCache;
 
 /// Maximum length of a socket's path on all systems.
@@ -66,6 +67,17 @@ pub fn serve(
     secrets: Arc<SecretCache>,
     store: Weak<EmbeddedStore>,
 ) -> io::Result<(ControlSocket, Server, mpsc::Receiver<ReloadRequest>)> {
+    serve_with_upgrades(settings, context, secrets, store, None)
+}
+
+/// The same, with `POST /upgrade` if there is a receiver for its requests.
+pub(crate) fn serve_with_upgrades(
+    settings: &Settings,
+    context: Arc<AdminContext>,
+    secrets: Arc<SecretCache>,
+    store: Weak<EmbeddedStore>,
+    upgrades: Option<mpsc::Sender<UpgradeRequest>>,
+) -> io::Result<(ControlSocket, Server, mpsc::Receiver<ReloadRequest>)> {
     let path = settings.control_socket();
     let directory = path.parent().unwrap_or(&settings.prefix);
     let _ = std::fs::remove_file(&path);
@@ -100,7 +112,9 @@ pub fn serve(
             .app_data(orders.clone())
             .app_data(secrets.clone())
             .app_data(store.clone())
+            .app_data(web::Data::new(upgrades.clone()))
             .service(reload)
+            .route("/upgrade", web::post().to(upgrade))
             .route("/secret", web::post().to(secret))
             .route("/store/keys", web::get().to(keys))
             .default_service(web::to(transport::serve))
@@ -177,6 +191,37 @@ async fn keys(store: web::Data<Weak<EmbeddedStore>>) -> HttpResponse {
             HttpResponse::ServiceUnavailable().json(json!({"message": error.to_string()}))
         }
         None => HttpResponse::ServiceUnavailable().json(json!({"message": "the node is stopping"})),
+    }
+}
+
+/// Takes `{"program": "/path", "conf": null, "timeout": 60}`. Responds with `{"version": "0.3.0"}`
+/// when that program serves.
+async fn upgrade(
+    body: web::Bytes,
+    upgrades: web::Data<Option<mpsc::Sender<UpgradeRequest>>>,
+) -> HttpResponse {
+    let Some(upgrades) = upgrades.get_ref() else {
+        let message = "the running program doesn't use Troop's command line; restart it instead";
+        return HttpResponse::NotImplemented().json(json!({ "message": message }));
+    };
+    let options = match serde_json::from_slice(&body) {
+        Ok(options) => options,
+        Err(error) => {
+            return HttpResponse::BadRequest().json(json!({"message": error.to_string()}));
+        }
+    };
+
+    // If nobody takes the request, its sender for the result is dropped with it.
+    let (done, outcome) = oneshot::channel();
+    let _ = upgrades.try_send(UpgradeRequest { options, done });
+
+    match outcome.await {
+        Ok(Ok(version)) => HttpResponse::Ok().json(json!({ "version": version })),
+        Ok(Err(message)) => HttpResponse::BadRequest().json(json!({ "message": message })),
+        Err(_) => {
+            let message = "the node is stopping, or another upgrade came first";
+            HttpResponse::ServiceUnavailable().json(json!({ "message": message }))
+        }
     }
 }
 

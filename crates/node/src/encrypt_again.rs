@@ -19,7 +19,7 @@ pub async fn encrypt_again(
     keys: String,
 ) {
     let mut reported = None;
-    loop {
+    while !store.is_released() {
         let (store, postgres) = (Arc::clone(&store), postgres.clone());
         let renewed = spawn_blocking(move || renew(&store, postgres.as_deref())).await;
         let error = match renewed {

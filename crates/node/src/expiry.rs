@@ -24,7 +24,7 @@ pub fn start(store: &Arc<EmbeddedStore>, postgres: Option<&PostgresStore>, setti
 
 /// `audit_ttl` is in milliseconds.
 async fn run(store: Weak<EmbeddedStore>, audit_ttl: u64) {
-    while let Some(store) = store.upgrade() {
+    while let Some(store) = store.upgrade().filter(|store| !store.is_released()) {
         let oldest_entry = clock::expiry_cutoff(audit_ttl);
         match spawn_blocking(move || store.delete_expired(oldest_entry)).await {
             Ok(Ok(true)) => continue,

@@ -26,6 +26,7 @@
 //! | [`local_node`] | information about the running node for the Admin API |
 //! | [`signals`] | signals: stop, quit, reload |
 //! | [`reload`] | reloads settings, certificates and declarative configuration |
+//! | [`upgrade`] | replaces the program of a running node |
 //! | [`saved_limits`] | keeps a single node's rate limits across restarts |
 //! | [`saved_usage`] | keeps when credentials were last used |
 //! | [`setting_secrets`] | fetches the secrets that settings refer to |
@@ -63,6 +64,7 @@ mod serve;
 mod setting_secrets;
 mod signals;
 mod start;
+pub mod upgrade;
 
 #[cfg(test)]
 mod documents_tests;
@@ -70,6 +72,9 @@ mod documents_tests;
 #[cfg(test)]
 use troop_bundled as _;
 use troop_settings::Settings;
+
+use serve::ProcessEnd;
+use start::StartMode;
 
 pub use database::{connect, has_copy};
 pub use options::{encryption, history_limits};
@@ -141,7 +146,23 @@ fn advice(error: &std::io::Error, setting: &str) -> String {
 
 /// Runs a node until it is stopped. `started` is called when it is ready for requests.
 pub fn run(settings: Settings, started: impl FnOnce() + 'static) -> Result<(), StartError> {
-    let _log = log::LogGuard::install();
+    run_as(StartMode::Library, settings, started)
+}
+
+/// The same for a program with Troop's command line, which an upgrade can replace.
+pub fn run_upgradable(
+    settings: Settings,
+    started: impl FnOnce() + 'static,
+) -> Result<(), StartError> {
+    run_as(StartMode::CommandLine, settings, started)
+}
+
+fn run_as(
+    mode: StartMode,
+    settings: Settings,
+    started: impl FnOnce() + 'static,
+) -> Result<(), StartError> {
+    let log = log::LogGuard::install();
     let runtime = actix::System::with_tokio_rt(allocator::runtime_with_shrinking_pool);
     let ended = runtime.block_on(async move {
         let listening = [
@@ -150,7 +171,7 @@ pub fn run(settings: Settings, started: impl FnOnce() + 'static) -> Result<(), S
             ("admin_listen", settings.admin_listen.clone()),
             ("status_listen", settings.status_listen.clone()),
         ];
-        let node = start::Node::start(settings).await?;
+        let node = start::Node::start(settings, mode).await?;
         for (setting, listeners) in listening {
             listeners.iter().for_each(|listen| {
                 tracing::info!(setting, address = %listen.address,
@@ -163,14 +184,20 @@ pub fn run(settings: Settings, started: impl FnOnce() + 'static) -> Result<(), S
                 started();
             }
         });
-        Ok(node.serve().await)
+        Ok::<_, StartError>(node.serve().await)
     });
-    if matches!(ended, Ok(false)) {
-        // dropping it would wait for blocking work, however long that takes; it ends with the
-        // process
-        std::mem::forget(runtime);
-    }
-    ended.map(drop)
+
+    let outcome = match ended? {
+        ProcessEnd::Complete => return Ok(()),
+        ProcessEnd::WithWorkLeft => Ok(()),
+        ProcessEnd::Supervise(first) => {
+            drop(log);
+            first.run(&runtime)
+        }
+    };
+    // Dropping the runtime would wait for blocking work, however long that takes.
+    std::mem::forget(runtime);
+    outcome
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use socket2::{Domain, Socket, Type};
 use troop_admin::server::AdminListener;
 use troop_model::listen::Listen;
 use troop_plugin::Services;
+use troop_proxy::server::listener::inherited::take_or_open;
 use troop_proxy::server::tls::CertificateSelector;
 use troop_proxy::server::{BoundListener, TlsListener};
 use troop_proxy::streams::{SessionLimit, StreamOptions};
@@ -51,7 +52,7 @@ fn lacks_ipv6() -> bool {
 /// with the new options.
 pub fn proxy(
     settings: &Settings,
-    mut bound: Vec<BoundListener>,
+    bound: &mut Vec<BoundListener>,
 ) -> Result<Vec<BoundListener>, StartError> {
     let workers = settings.workers();
     let mut sockets = Vec::new();
@@ -149,13 +150,17 @@ pub fn streams(
 /// them uses TLS.
 pub struct ApiListeners {
     pub listeners: Vec<AdminListener>,
+    /// The same sockets again, which an upgrade passes on.
+    pub sockets: Vec<BoundListener>,
     pub certificate: Option<Arc<ReplaceableCertificate>>,
 }
 
-/// Opens the listeners of the Admin API, the console or the status API.
+/// Opens the listeners of the Admin API, the console or the status API. Takes their sockets out of
+/// `inherited` if they are there.
 pub fn api(
     settings: &Settings,
     of: certificates::ListenerKind,
+    inherited: &mut Vec<BoundListener>,
 ) -> Result<ApiListeners, StartError> {
     let (setting, listens) = match of {
         certificates::ListenerKind::Status => ("status_listen", &settings.status_listen[..]),
@@ -173,13 +178,18 @@ pub fn api(
         certificates::ListenerKind::Status => None,
         _ => certificates::client_verifier(settings)?,
     };
-    let mut listeners = Vec::new();
+    let (mut listeners, mut sockets) = (Vec::new(), Vec::new());
     for listen in usable(listens) {
         if listen.http2 {
             tracing::info!(setting, address = %listen.address, "the http2 flag has no effect: this \
                 listener only supports HTTP/1.1");
         }
-        let socket = BoundListener::new(listen, 1).and_then(|bound| bound.socket(0));
+        let socket = take_or_open(inherited, listen, 1).and_then(|mut bound| {
+            bound.resize(1)?;
+            let socket = bound.socket(0)?;
+            sockets.push(bound);
+            Ok(socket)
+        });
         let socket = match socket {
             Ok(socket) => socket,
             Err(error) if is_optional => {
@@ -214,6 +224,7 @@ pub fn api(
     }
     Ok(ApiListeners {
         listeners,
+        sockets,
         certificate,
     })
 }

@@ -38,6 +38,8 @@ pub struct LocalNode {
     pub replication: Option<Arc<Replication>>,
     /// Whether the node was told not to accept new traffic.
     pub draining: AtomicBool,
+    /// Whether the data directory was released in an upgrade, and no process could take it over.
+    pub has_lost_data: AtomicBool,
     /// Whether the ingress controller is about to write the node's first routes.
     pub awaits_routes: Arc<AtomicBool>,
     pub first_user: FirstUser,
@@ -129,6 +131,10 @@ impl RunningNode for LocalNode {
     }
 
     fn outdated(&self) -> Option<String> {
+        if self.has_lost_data.load(Ordering::Relaxed) {
+            let reason = "an upgrade has failed halfway; see the log, and upgrade again";
+            return Some(reason.to_owned());
+        }
         if let Some(postgres) = &self.postgres {
             // A refused node stays ready: with a new password, all nodes are refused at once.
             if let Some(error) = postgres.outdated() {

@@ -182,7 +182,7 @@ impl Collector for NodeMetrics {
             ),
             gauge(
                 "troop_request_buffer_bytes",
-                "Memory used by request bodies that are read before they are proxied",
+                "Memory used by the bodies of requests and responses",
                 [(vec![], BODY_MEMORY.used() as f64)],
             ),
             counter(

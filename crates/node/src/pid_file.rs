@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{FcntlArg, fcntl};
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc;
 use troop_settings::Settings;
 
@@ -26,6 +26,22 @@ impl PidFile {
             Ok(file) => Ok(Self { path, file }),
             Err(error) => Err(StartError::prefix(settings, error)),
         }
+    }
+
+    /// Keeps the file open, and so locked, when this process executes a program.
+    pub(crate) fn keep_across_exec(&self) -> io::Result<()> {
+        fcntl(&self.file, FcntlArg::F_SETFD(FdFlag::empty()))?;
+        Ok(())
+    }
+
+    /// Opens the file that this process had written before it executed its current program.
+    pub(crate) fn reopen(path: &Path) -> io::Result<Self> {
+        let file = File::options().write(true).open(path)?;
+        fcntl(&file, FcntlArg::F_SETLK(&whole_file()))?;
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+        })
     }
 }
 

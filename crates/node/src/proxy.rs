@@ -36,6 +36,7 @@ pub struct Proxy {
     services: Arc<Services>,
     ready: Option<watch::Receiver<MayServe>>,
     limit: watch::Sender<ShutdownLimit>,
+    is_paused: bool,
 }
 
 /// `nginx_main_worker_shutdown_timeout`, for connections from before a reload.
@@ -86,6 +87,7 @@ impl Proxy {
             services,
             ready,
             limit,
+            is_paused: false,
         })
     }
 
@@ -98,11 +100,11 @@ impl Proxy {
             .iter()
             .map(BoundListener::try_clone)
             .collect::<Result<_, _>>();
-        let spare = spare.map_err(|error| StartError::Io {
+        let mut spare = spare.map_err(|error| StartError::Io {
             what: "cannot keep the sockets open",
             error,
         })?;
-        let sockets = listeners::proxy(settings, spare)?;
+        let sockets = listeners::proxy(settings, &mut spare)?;
         let next = start(
             &mut self.threads,
             settings,
@@ -157,14 +159,57 @@ impl Proxy {
         Ok(())
     }
 
-    /// Stops accepting connections, closes WebSockets and finishes requests. Remaining connections
-    /// are closed after `limit`, or when `force` completes.
-    pub async fn stop(self, limit: Option<Duration>, force: impl Future<Output = ()>) {
-        // now only the workers hold the sockets, and accept the connections that still wait
-        drop(self.sockets);
+    /// The sockets of `proxy_listen` and `stream_listen`.
+    pub fn sockets(&self) -> &[BoundListener] {
+        &self.sockets
+    }
+
+    /// Duplicates the sockets of the entities `listeners`.
+    pub fn sockets_of_entities(&self) -> std::io::Result<Vec<BoundListener>> {
+        let sockets = self.listener_sockets.as_ref();
+        sockets.map_or(Ok(Vec::new()), |sockets| sockets.duplicate())
+    }
+
+    /// Lets new connections wait in the queues of the sockets. Requests in progress go on.
+    pub fn pause(&mut self) {
+        self.is_paused = true;
+        self.workers.enter(ShutdownStage::Finishing);
+    }
+
+    /// Accepts connections again, if the proxy is paused.
+    pub fn resume(&mut self, settings: &Settings) {
+        if !self.is_paused {
+            return;
+        }
+
+        tracing::warn!("no new process is ready; serving requests without the cluster");
+        match self.reload(settings) {
+            Ok(()) => self.is_paused = false,
+            Err(error) => tracing::error!(%error, "cannot accept connections again"),
+        }
+    }
+
+    /// Stops accepting connections for good. Requests in progress go on.
+    pub fn close_sockets(&mut self) {
+        // Now only the workers hold the sockets, and accept the connections that still wait.
+        self.sockets.clear();
         if let Some(sockets) = &self.listener_sockets {
             sockets.stop();
         }
+        self.workers.enter(ShutdownStage::Finishing);
+    }
+
+    /// Waits until a proxy that accepts no connections has none left.
+    pub async fn all_closed(&self) {
+        for workers in self.old.iter().chain([&self.workers]) {
+            workers.all_closed().await;
+        }
+    }
+
+    /// Stops accepting connections, closes WebSockets and finishes requests. Remaining connections
+    /// are closed after `limit`, or when `force` completes.
+    pub async fn stop(mut self, limit: Option<Duration>, force: impl Future<Output = ()>) {
+        self.close_sockets();
         // connections from before a reload get the same time as others
         drop(self.limit);
         let all: Vec<_> = self.old.iter().chain([&self.workers]).collect();

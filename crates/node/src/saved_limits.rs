@@ -51,6 +51,10 @@ impl SavedLimits {
         saved
     }
 
+    pub fn limits(&self) -> Arc<DatabaseLimits> {
+        Arc::clone(&self.limits)
+    }
+
     /// Call this after the last request.
     pub async fn finish(&self) {
         if timeout(STOP_TIMEOUT, self.save()).await.is_err() {
@@ -62,7 +66,8 @@ impl SavedLimits {
     async fn save(&self) -> usize {
         let mut is_failing = self.is_failing.lock().await;
         let now = SystemTime::now().into();
-        if self.limits.take_used(now).is_empty() && !*is_failing {
+        let has_added = self.limits.take_has_added();
+        if self.limits.take_used(now).is_empty() && !has_added && !*is_failing {
             return 0;
         }
         let counts = self.limits.all_counts(now);

@@ -23,7 +23,7 @@ pub fn load(store: &Arc<EmbeddedStore>, services: &Services) -> Arc<SaveUsage> {
     // tasks must not keep the store open when the node stops
     let store = Arc::downgrade(store);
     Arc::new(move |unsaved| {
-        let Some(store) = store.upgrade() else {
+        let Some(store) = store.upgrade().filter(|store| !store.is_released()) else {
             return false;
         };
         let mut uses = unsaved.uses.clone();

@@ -1,40 +1,76 @@
-//! Runs a node that has started: handles signals and reload requests, and shuts it down.
+//! Runs a node that has started: handles signals and commands, and shuts it down.
 
 use std::io::IsTerminal;
+use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use actix_web::dev::ServerHandle;
 use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval_at};
 use troop_admin::entities::usage;
-use troop_admin::server;
+use troop_admin::server::{AdminServer, RunningServer};
+use troop_admin_core::context::AdminContext;
 use troop_plugin::Services;
 
 use crate::allocator::{return_free_memory, return_free_memory_of_pool};
 use crate::cluster::{self, RENEW_EVERY};
-use crate::control::ReloadRequest;
+use crate::control::{ControlSocket, ReloadRequest};
 use crate::log;
+use crate::saved_limits::SavedLimits;
 use crate::signals::{SignalAction, Signals};
 use crate::start::Node;
+use crate::upgrade::{FirstProcess, NodeProcess, Successor};
 
 /// How long to wait for requests to the Admin API and status API when the node stops.
-const API_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+pub const API_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The servers that a node has besides the proxy.
+pub struct RunningApis {
+    /// The Admin API and the console.
+    pub admin: Vec<RunningServer>,
+    pub status: Vec<RunningServer>,
+    pub control: Option<(ControlSocket, ServerHandle)>,
+}
+
+/// What a process does when it no longer accepts connections.
+pub enum NextPhase {
+    /// It stops the node, as this signal has asked.
+    Stop(SignalAction),
+    /// It finishes its requests, while this process serves.
+    Retire(Box<Successor>),
+}
+
+/// How a process ends after its last request.
+pub enum ProcessEnd {
+    Complete,
+    /// Blocking work may still be running, which the process must not wait for.
+    WithWorkLeft,
+    /// It is the node's first process, and stays until the later ones have ended.
+    Supervise(Box<FirstProcess>),
+}
 
 impl Node {
-    /// Runs until the node is told to stop, then finishes in-flight requests. Returns whether no
-    /// blocking work of the Admin API is left.
-    pub async fn serve(mut self) -> bool {
+    /// Runs until the node is stopped or upgraded, then finishes in-flight requests.
+    pub async fn serve(mut self) -> ProcessEnd {
+        let mut apis = self.start_apis();
+        match self.handle_commands(&mut apis).await {
+            NextPhase::Stop(action) => self.stop(action, apis).await,
+            NextPhase::Retire(successor) => self.retire(*successor, apis).await,
+        }
+    }
+
+    fn start_apis(&mut self) -> RunningApis {
         let control = self.control.take().map(|(control, server)| {
             let handle = server.handle();
             actix_rt::spawn(server);
             (control, handle)
         });
-        let apis: Vec<_> = self
-            .apis
-            .drain(..)
-            .map(server::AdminServer::start)
-            .collect();
+        let admin = Vec::from_iter(self.admin_servers.drain(..).map(AdminServer::start));
+        let status = Vec::from_iter(self.status_server.take().map(AdminServer::start));
+
         actix_rt::spawn(return_free_memory());
         actix_rt::spawn(return_free_memory_of_pool());
         self.actors.spawn(return_free_memory());
@@ -42,15 +78,23 @@ impl Node {
         if let Some(thread) = &self.limits_thread {
             thread.spawn(return_free_memory());
         }
-        for api in &apis {
+        for api in admin.iter().chain(&status) {
             api.thread().spawn(return_free_memory());
         }
+
+        RunningApis {
+            admin,
+            status,
+            control,
+        }
+    }
+
+    async fn handle_commands(&mut self, apis: &mut RunningApis) -> NextPhase {
         let mut renewal = interval_at(Instant::now() + RENEW_EVERY, RENEW_EVERY);
-        let limit = loop {
+        loop {
             let order = tokio::select! {
                 action = self.signals.next() => match action {
-                    SignalAction::Stop => break Some(self.settings.stop_timeout()),
-                    SignalAction::Quit => break self.settings.shutdown_timeout(),
+                    SignalAction::Stop | SignalAction::Quit => return NextPhase::Stop(action),
                     SignalAction::Reload => None,
                     SignalAction::ReopenLogs | SignalAction::Ignored { .. } => {
                         minor(action, &self.services);
@@ -58,6 +102,10 @@ impl Node {
                     }
                 },
                 Some(order) = next(&mut self.orders) => Some(order),
+                Some(request) = self.upgrades.recv() => match self.upgrade(request, apis).await {
+                    ControlFlow::Break(next) => return next,
+                    ControlFlow::Continue(()) => continue,
+                },
                 _ = renewal.tick() => {
                     self.renew_cluster_certificate();
                     continue;
@@ -80,7 +128,16 @@ impl Node {
                 // the command may have been interrupted
                 let _ = done.send(outcome.map_err(|error| error.to_string()));
             }
+        }
+    }
+
+    async fn stop(mut self, action: SignalAction, apis: RunningApis) -> ProcessEnd {
+        let limit = match action {
+            SignalAction::Quit => self.settings.shutdown_timeout(),
+            _ => Some(self.settings.stop_timeout()),
         };
+        drop((self.upgrades, self.admin_sockets, self.status_sockets));
+
         let stop_started = std::time::Instant::now();
         let seconds = limit.map_or("none".to_owned(), |limit| limit.as_secs_f64().to_string());
         tracing::info!(
@@ -95,10 +152,16 @@ impl Node {
             next_stop(signals, services).await;
             limit_of_apis = Duration::ZERO;
         };
-        let resigned = OptionFuture::from(self.controller.as_ref().map(|it| it.resign()));
+        // A failed upgrade may have made the controller resign already.
+        let controller = self
+            .controller
+            .as_ref()
+            .filter(|_| !self.store.is_released());
+        let resigned = OptionFuture::from(controller.map(|it| it.resign()));
         tokio::join!(self.proxy.stop(limit, force), resigned);
         self.redis.flush().await;
-        let stopping = join_all(apis.into_iter().map(|api| api.stop(limit_of_apis)));
+        let servers = apis.admin.into_iter().chain(apis.status);
+        let stopping = join_all(servers.map(|api| api.stop(limit_of_apis)));
         let ended = tokio::select! {
             ended = stopping => ended.into_iter().all(|ended| ended),
             () = next_stop(&mut self.signals, &self.services) => false,
@@ -106,14 +169,10 @@ impl Node {
         if !ended {
             tracing::warn!("requests to the Admin API that have not finished are canceled");
         }
-        if let Some((_control, server)) = control {
+        if let Some((_control, server)) = apis.control {
             server.stop(true).await;
         }
-        self.admin.audit.flush().await;
-        usage::save_now(&self.admin, &self.save_usage).await;
-        if let Some(limits) = &self.saved_limits {
-            limits.finish().await;
-        }
+        save_state(&self.admin, &self.save_usage, self.saved_limits.as_deref()).await;
         let left = match limit {
             _ if limit_of_apis.is_zero() => Duration::ZERO,
             Some(limit) => limit.saturating_sub(stop_started.elapsed()),
@@ -142,7 +201,14 @@ impl Node {
         if ended {
             self.store.close();
         }
-        ended
+
+        if let NodeProcess::Later(lifelines) = &self.process {
+            lifelines.report_stop();
+        }
+        match ended {
+            true => ProcessEnd::Complete,
+            false => ProcessEnd::WithWorkLeft,
+        }
     }
 
     /// Issues a new certificate if this node has the cluster's secret.
@@ -166,8 +232,21 @@ impl Node {
     }
 }
 
+/// Writes what is otherwise only saved from time to time.
+pub async fn save_state(
+    admin: &Arc<AdminContext>,
+    save_usage: &Arc<usage::SaveUsage>,
+    limits: Option<&SavedLimits>,
+) {
+    admin.audit.flush().await;
+    usage::save_now(admin, save_usage).await;
+    if let Some(limits) = limits {
+        limits.finish().await;
+    }
+}
+
 /// Waits until a node that is stopping is told to stop again.
-async fn next_stop(signals: &mut Signals, services: &Services) {
+pub async fn next_stop(signals: &mut Signals, services: &Services) {
     loop {
         match signals.next().await {
             SignalAction::Stop => return,
@@ -181,7 +260,7 @@ async fn next_stop(signals: &mut Signals, services: &Services) {
 
 /// Handles signals that neither stop nor reload the node, also during a graceful shutdown, which
 /// can take hours.
-fn minor(action: SignalAction, services: &Services) {
+pub fn minor(action: SignalAction, services: &Services) {
     match action {
         // a terminal sends it when its size changes
         SignalAction::Ignored {

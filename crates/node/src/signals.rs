@@ -1,7 +1,13 @@
 //! Handles signals: stop, quit, reload, reopen logs. Other signals that nginx uses are ignored, as
 //! they would end the process.
 
+use std::time::Duration;
+
+use nix::sys::signal::Signal::{SIGALRM, SIGHUP, SIGQUIT, SIGUSR1};
+use nix::sys::signal::killpg;
+use nix::unistd::Pid;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::timeout;
 
 /// What a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +30,7 @@ pub enum SignalAction {
 /// nginx upgrades its binary.
 const USR2: SignalAction = SignalAction::Ignored {
     signal: "SIGUSR2",
-    instead: "to upgrade, stop the gateway and start the new version",
+    instead: "to upgrade, run `troop upgrade` with the new program",
 };
 /// nginx stops its workers. Terminals send it when their size changes.
 const WINCH: SignalAction = SignalAction::Ignored {
@@ -41,6 +47,14 @@ pub struct Signals {
     user1: Signal,
     user2: Signal,
     window: Signal,
+    /// After an upgrade, the first process relays a stop as SIGALRM. systemd also sends SIGTERM to
+    /// each process itself, and both together must not count as two requests to stop.
+    relayed_stop: Signal,
+    direct_stops: u32,
+    relayed_stops: u32,
+    /// The process group that signals are relayed to.
+    later_processes: Option<Pid>,
+    has_relayed_stop: bool,
 }
 
 impl Signals {
@@ -53,18 +67,65 @@ impl Signals {
             user1: signal(SignalKind::user_defined1())?,
             user2: signal(SignalKind::user_defined2())?,
             window: signal(SignalKind::window_change())?,
+            relayed_stop: signal(SignalKind::alarm())?,
+            direct_stops: 0,
+            relayed_stops: 0,
+            later_processes: None,
+            has_relayed_stop: false,
         })
     }
 
     pub async fn next(&mut self) -> SignalAction {
-        tokio::select! {
-            _ = self.terminate.recv() => SignalAction::Stop,
-            _ = self.interrupt.recv() => SignalAction::Stop,
-            _ = self.quit.recv() => SignalAction::Quit,
-            _ = self.hangup.recv() => SignalAction::Reload,
-            _ = self.user1.recv() => SignalAction::ReopenLogs,
-            _ = self.user2.recv() => USR2,
-            _ = self.window.recv() => WINCH,
+        let action = self.receive().await;
+        self.relay(action);
+        action
+    }
+
+    async fn receive(&mut self) -> SignalAction {
+        let stops_before = self.direct_stops.max(self.relayed_stops);
+        while self.direct_stops.max(self.relayed_stops) == stops_before {
+            tokio::select! {
+                _ = self.terminate.recv() => self.direct_stops += 1,
+                _ = self.interrupt.recv() => self.direct_stops += 1,
+                _ = self.relayed_stop.recv() => self.relayed_stops += 1,
+                _ = self.quit.recv() => return SignalAction::Quit,
+                _ = self.hangup.recv() => return SignalAction::Reload,
+                _ = self.user1.recv() => return SignalAction::ReopenLogs,
+                _ = self.user2.recv() => return USR2,
+                _ = self.window.recv() => return WINCH,
+            }
         }
+        SignalAction::Stop
+    }
+
+    /// From now on, the processes in this group also get what [`Self::next`] returns.
+    pub fn relay_to(&mut self, group: Pid) {
+        self.later_processes = Some(group);
+    }
+
+    pub fn relay(&mut self, action: SignalAction) {
+        let Some(group) = self.later_processes else {
+            return;
+        };
+        let signal = match action {
+            SignalAction::Stop => SIGALRM,
+            SignalAction::Quit => SIGQUIT,
+            SignalAction::Reload => SIGHUP,
+            SignalAction::ReopenLogs => SIGUSR1,
+            SignalAction::Ignored { .. } => return,
+        };
+
+        self.has_relayed_stop |= matches!(action, SignalAction::Stop | SignalAction::Quit);
+        let outcome = killpg(group, signal);
+        tracing::debug!(?action, %group, ?outcome, "relayed a signal to the later processes");
+    }
+
+    /// Relays the signals that have already arrived.
+    pub async fn relay_pending(&mut self) {
+        while timeout(Duration::from_millis(1), self.next()).await.is_ok() {}
+    }
+
+    pub fn has_relayed_stop(&self) -> bool {
+        self.has_relayed_stop
     }
 }

@@ -28,6 +28,7 @@ use troop_catalog::Schemas;
 use troop_catalog::vault::{hide_variables, set_env_prefix};
 use troop_plugin::registry::{self, PLUGINS, UnavailablePlugin};
 use troop_plugin::{Descriptor, Services};
+use troop_proxy::server::BoundListener;
 use troop_settings::Settings;
 use troop_settings::files::create_directory;
 use troop_snapshot::ServiceDefaults;
@@ -38,17 +39,36 @@ use crate::control::{ControlSocket, ReloadRequest};
 use crate::crash::Crash;
 use crate::first_user::FirstUser;
 use crate::history_gaps::FirstCopy;
-use crate::pid_file::PidFile;
+use crate::local_node::LocalNode;
 use crate::proxy::Proxy;
 use crate::saved_limits::SavedLimits;
 use crate::signals::Signals;
 use crate::start::actors::Actors;
 use crate::start::serving::{BoundSockets, StartingNode};
 use crate::start::storage::Storage;
+use crate::upgrade::{NodeProcess, Predecessor, UpgradeRequest};
 use crate::{StartError, log};
 use troop_actors::catalog::CatalogHandle;
 use troop_actors::upstreams::Upstreams;
 use troop_redis::RedisConnections;
+
+/// Who starts a node.
+pub enum StartMode {
+    /// A program with a command line of its own, which lacks the commands that an upgrade needs.
+    Library,
+    CommandLine,
+    /// The node's previous process, in an upgrade.
+    Successor(Box<Predecessor>),
+}
+
+impl StartMode {
+    fn predecessor(&mut self) -> Option<&mut Predecessor> {
+        match self {
+            Self::Successor(predecessor) => Some(predecessor),
+            Self::Library | Self::CommandLine => None,
+        }
+    }
+}
 
 /// A running node.
 pub struct Node {
@@ -61,8 +81,13 @@ pub struct Node {
     pub(super) certificates: [(ListenerKind, Option<Arc<ReplaceableCertificate>>); 3],
     /// For connections to other nodes of the cluster.
     pub(super) tls: Option<Arc<Tls>>,
-    /// The servers of the Admin API, the console and the status API.
-    pub(super) apis: Vec<server::AdminServer>,
+    /// The servers of the Admin API and the console, until they are started.
+    pub(super) admin_servers: Vec<server::AdminServer>,
+    pub(super) status_server: Option<server::AdminServer>,
+    /// The sockets of these servers, which an upgrade passes on.
+    pub(super) admin_sockets: Vec<BoundListener>,
+    pub(super) status_sockets: Vec<BoundListener>,
+    pub(super) running: Arc<LocalNode>,
     pub(super) signals: Signals,
     pub(super) log: Arc<log::Log>,
     pub(super) services: Arc<Services>,
@@ -88,12 +113,13 @@ pub struct Node {
     /// Reloads requested by commands.
     pub(super) orders: Option<mpsc::Receiver<ReloadRequest>>,
     pub(super) control: Option<(ControlSocket, actix_web::dev::Server)>,
-    _pid: PidFile,
+    pub(super) upgrades: mpsc::Receiver<UpgradeRequest>,
+    pub(super) process: NodeProcess,
 }
 
 impl Node {
     /// Starts everything: store, actors, first snapshot, listeners.
-    pub async fn start(settings: Settings) -> Result<Self, StartError> {
+    pub async fn start(settings: Settings, mut mode: StartMode) -> Result<Self, StartError> {
         let log = log::start(&settings)?;
         let file = settings
             .file()
@@ -108,14 +134,28 @@ impl Node {
             error,
         })?;
         prepare_prefix(&settings)?;
-        let sockets = BoundSockets::bind(&settings)?;
+
+        // A port in use stops a start early. A successor binds last instead: with more workers, it
+        // adds sockets to ports that clients are using, and they would wait there.
+        let (sockets, inherited) = match mode.predecessor() {
+            None => (Some(BoundSockets::bind(&settings, Vec::new())?), Vec::new()),
+            Some(predecessor) => (None, std::mem::take(&mut predecessor.sockets_of_entities)),
+        };
 
         let storage = Storage::open(&settings)?;
         let plugins = enabled_plugins(&settings);
         let schemas = schemas(&settings, plugins.clone());
         let (catalog, hash) = storage.first_catalog(&settings, &schemas).await?;
-        let actors = Actors::start(&settings, &log, &storage, &plugins, schemas, catalog).await?;
+        let actors = Actors::start(
+            &settings, &log, &storage, &plugins, schemas, catalog, inherited,
+        )
+        .await?;
+
         let chosen = authority::choose(&settings, &storage, &actors).await?;
+        if let Some(predecessor) = mode.predecessor() {
+            predecessor.follow_counts(&actors.services, chosen.saved_limits.as_deref())?;
+        }
+
         let starting = StartingNode {
             first_user: FirstUser::new(&settings),
             first_copy: FirstCopy::pending(),
@@ -128,7 +168,7 @@ impl Node {
             signals,
             log,
         };
-        starting.listen(sockets).await
+        starting.listen(sockets, mode).await
     }
 
     /// Waits until the node has its cluster's configuration and history, and its first user.

@@ -16,6 +16,7 @@
 //! | [`headers`] | which headers the gateway adds |
 //! | [`check`] | validates combinations of settings |
 //! | [`ingress`] | validates the settings of the ingress controller |
+//! | [`inherited`] | the settings that a process passes to its successor in an upgrade |
 //! | [`files`] | files that settings refer to or that a node creates |
 
 mod admin_api;
@@ -27,6 +28,7 @@ pub mod files;
 pub mod headers;
 pub mod ignored;
 mod ingress;
+pub mod inherited;
 pub mod listen;
 mod log_formats;
 pub mod source;

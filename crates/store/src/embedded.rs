@@ -66,8 +66,8 @@ pub struct EmbeddedStore {
     health: Arc<StoreHealth>,
     history: HistoryRetention,
     encryption: Encryption,
-    /// Held while the store is open, so that no other process can open it.
-    _lock: Flock<File>,
+    /// Held until the store is released, so that no other process can open it.
+    lock: Mutex<Option<Flock<File>>>,
 }
 
 impl EmbeddedStore {
@@ -92,7 +92,7 @@ impl EmbeddedStore {
             health,
             history: HistoryRetention::default(),
             encryption: Encryption::default(),
-            _lock: lock,
+            lock: Mutex::new(Some(lock)),
         };
         // a node must be able to start with a full disk
         if let Err(error) = store.with(digest::verify) {
@@ -110,6 +110,18 @@ impl EmbeddedStore {
     /// Closes the file, so that it doesn't look as if the node had crashed. Later calls reopen it.
     pub fn close(&self) {
         *self.database.lock() = None;
+    }
+
+    /// Closes and unlocks the file for good, so that another process can open it. Later calls fail
+    /// with [`StoreError::InUse`].
+    pub fn release(&self) {
+        let mut database = self.database.lock();
+        *database = None;
+        *self.lock.lock() = None;
+    }
+
+    pub fn is_released(&self) -> bool {
+        self.lock.lock().is_none()
     }
 
     /// Whether a prefix has a store.
@@ -159,7 +171,7 @@ impl EmbeddedStore {
         work: impl FnOnce(&Database) -> Result<T, DatabaseFailure>,
     ) -> Result<T, StoreError> {
         let mut slot = self.database.lock();
-        let database = reopened(&mut slot, &self.path)?;
+        let database = self.reopened(&mut slot)?;
         let done = guarded(&self.path, || work(database));
         if done.is_err() {
             *slot = None;
@@ -175,6 +187,18 @@ impl EmbeddedStore {
         // a deleted file stays open and accepts writes
         self.health
             .record_result(self.health.check_file().and_then(|()| self.with(work)))
+    }
+
+    fn reopened<'a>(&self, slot: &'a mut Option<Database>) -> Result<&'a Database, StoreError> {
+        let opened = match slot.take() {
+            Some(database) => database,
+            None if self.is_released() => {
+                let path = self.path.clone();
+                return Err(StoreError::InUse { path });
+            }
+            None => open(&self.path)?,
+        };
+        Ok(slot.insert(opened))
     }
 }
 
@@ -365,17 +389,6 @@ fn begin_write(database: &Database) -> Result<WriteTransaction, DatabaseFailure>
     let mut write = database.begin_write()?;
     write.set_two_phase_commit(true);
     Ok(write)
-}
-
-fn reopened<'a>(
-    database: &'a mut Option<Database>,
-    path: &Path,
-) -> Result<&'a Database, StoreError> {
-    let opened = match database.take() {
-        Some(database) => database,
-        None => open(path)?,
-    };
-    Ok(database.insert(opened))
 }
 
 fn load(

@@ -14,6 +14,7 @@ use troop_model::listen::PortRange;
 use troop_plugin::entities::ENTITIES;
 use troop_plugin::{Descriptor, Services};
 use troop_proxy::listeners::ListenerSockets;
+use troop_proxy::server::BoundListener;
 use troop_runtime::services::NodeInfo;
 use troop_runtime::services::delivery::Deliveries;
 use troop_runtime::services::disk_cache::DiskCache;
@@ -69,6 +70,7 @@ impl Actors {
         enabled: &[&'static Descriptor],
         schemas: Schemas,
         catalog: Catalog,
+        inherited_sockets: Vec<BoundListener>,
     ) -> Result<Self, StartError> {
         let thread = Arbiter::with_tokio_rt(allocator::runtime_with_shrinking_pool);
         let arbiter = thread.handle();
@@ -142,6 +144,7 @@ impl Actors {
         let listener_sockets = settings.listener_ports.map(|_| {
             let addresses = settings.listener_addresses.clone();
             let sockets = ListenerSockets::start(addresses, settings.workers(), &services.metrics);
+            sockets.inherit(inherited_sockets);
             sockets.follow(snapshot.load().listeners());
             sockets
         });

@@ -34,13 +34,14 @@ use crate::metrics::NodeMetrics;
 use crate::pid_file::PidFile;
 use crate::proxy::Proxy;
 use crate::signals::Signals;
-use crate::start::Node;
 use crate::start::actors::Actors;
 use crate::start::authority::ChosenAuthority;
 use crate::start::storage::Storage;
+use crate::start::{Node, StartMode};
+use crate::upgrade::NodeProcess;
 use crate::{StartError, control, descriptors, expiry, listeners, log, options};
 
-/// The sockets for clients. They are bound first, so that a port in use stops the start early.
+/// The sockets for clients.
 pub struct BoundSockets {
     proxy: Vec<BoundListener>,
     admin: ApiListeners,
@@ -49,12 +50,16 @@ pub struct BoundSockets {
 }
 
 impl BoundSockets {
-    pub fn bind(settings: &Settings) -> Result<Self, StartError> {
+    /// Uses the `inherited` sockets whose addresses are still configured, and closes the others.
+    pub fn bind(
+        settings: &Settings,
+        mut inherited: Vec<BoundListener>,
+    ) -> Result<Self, StartError> {
         Ok(Self {
-            proxy: listeners::proxy(settings, Vec::new())?,
-            admin: listeners::api(settings, ListenerKind::Admin)?,
-            console: listeners::api(settings, ListenerKind::Console)?,
-            status: listeners::api(settings, ListenerKind::Status)?,
+            proxy: listeners::proxy(settings, &mut inherited)?,
+            admin: listeners::api(settings, ListenerKind::Admin, &mut inherited)?,
+            console: listeners::api(settings, ListenerKind::Console, &mut inherited)?,
+            status: listeners::api(settings, ListenerKind::Status, &mut inherited)?,
         })
     }
 }
@@ -75,12 +80,17 @@ pub struct StartingNode {
 }
 
 impl StartingNode {
-    pub async fn listen(self, mut sockets: BoundSockets) -> Result<Node, StartError> {
+    /// Binds the sockets unless they are given, and starts to serve.
+    pub async fn listen(
+        self,
+        sockets: Option<BoundSockets>,
+        mut mode: StartMode,
+    ) -> Result<Node, StartError> {
         let shares = descriptors::share();
         let counters = Arc::new(ConnectionCounters::new(shares.clients));
         let running = self.report_status(&counters);
         let awaits_routes = Arc::clone(&running.awaits_routes);
-        let context = Arc::new(self.admin_context(running, shares.api as usize)?);
+        let context = Arc::new(self.admin_context(Arc::clone(&running), shares.api as usize)?);
         let table = Arc::new(admin_table(&context));
         context.peers.serve(&context, &table.queries);
         self.start_background_work(&context).await;
@@ -98,7 +108,22 @@ impl StartingNode {
         };
         let controller = IngressController::start(&self.settings, node).await;
         let controller = controller.map_err(StartError::Settings)?;
-        let apis = api_servers(&self.settings, &context, table, &mut sockets)?;
+
+        let mut inherited = Vec::new();
+        if let Some(predecessor) = mode.predecessor() {
+            predecessor.catch_up(&running).await?;
+            inherited = std::mem::take(&mut predecessor.sockets_of_settings);
+            // Clients would wait forever at the ports that no entity has claimed by now.
+            if let Some(sockets) = &self.actors.listener_sockets {
+                sockets.inherit(Vec::new());
+            }
+        }
+        let mut sockets = match sockets {
+            Some(sockets) => sockets,
+            None => BoundSockets::bind(&self.settings, inherited)?,
+        };
+        let (admin_servers, status_server) =
+            api_servers(&self.settings, &context, table, &mut sockets)?;
 
         let Self {
             settings,
@@ -119,10 +144,26 @@ impl StartingNode {
                 .as_ref()
                 .map(|cluster| cluster.handle().serving()),
         )?;
-        let pid = PidFile::write(&settings)?;
+
+        let (upgrade_sender, upgrades) = tokio::sync::mpsc::channel(1);
+        let upgrade_sender = (!matches!(mode, StartMode::Library)).then_some(upgrade_sender);
         // the socket must not keep the store open when the node stops
         let store = Arc::downgrade(&storage.store);
-        let control = control::serve(&settings, Arc::clone(&context), actors.secrets, store);
+        let (admin, secrets) = (Arc::clone(&context), actors.secrets);
+        let open_control =
+            || control::serve_with_upgrades(&settings, admin, secrets, store, upgrade_sender);
+        let (process, control) = match mode {
+            // The command that follows an upgrade must already reach this process.
+            StartMode::Successor(predecessor) => {
+                let control = open_control();
+                (predecessor.relieve(), control)
+            }
+            // The lock of the PID file keeps this process from replacing another node's socket.
+            _ => (
+                NodeProcess::First(PidFile::write(&settings)?),
+                open_control(),
+            ),
+        };
         let (control, orders) = match control {
             Ok((control, server, orders)) => (Some((control, server)), Some(orders)),
             Err(error) => {
@@ -132,6 +173,8 @@ impl StartingNode {
                 (None, None)
             }
         };
+
+        sockets.admin.sockets.append(&mut sockets.console.sockets);
         Ok(Node {
             started: settings.clone(),
             settings,
@@ -142,7 +185,11 @@ impl StartingNode {
                 (ListenerKind::Status, sockets.status.certificate),
             ],
             tls: storage.membership.and_then(|membership| membership.tls),
-            apis,
+            admin_servers,
+            status_server,
+            admin_sockets: sockets.admin.sockets,
+            status_sockets: sockets.status.sockets,
+            running,
             signals: self.signals,
             log: self.log,
             services: actors.services,
@@ -163,7 +210,8 @@ impl StartingNode {
             defaults: actors.defaults,
             orders,
             control,
-            _pid: pid,
+            upgrades,
+            process,
         })
     }
 
@@ -177,6 +225,7 @@ impl StartingNode {
             dbless: storage.dbless,
             replication: self.chosen.replication.clone(),
             draining: AtomicBool::new(false),
+            has_lost_data: AtomicBool::new(false),
             awaits_routes: Arc::default(),
             first_user: self.first_user.clone(),
             first_copy: self.first_copy.clone(),
@@ -291,13 +340,14 @@ impl StartingNode {
     }
 }
 
-/// Takes the listeners of the APIs, and creates a server for each API that has some.
+/// Takes the listeners of the APIs, and creates a server for each API that has some. That of the
+/// status API is separate, because it runs longer in an upgrade.
 fn api_servers(
     settings: &Settings,
     context: &Arc<AdminContext>,
     table: Arc<EndpointTable>,
     sockets: &mut BoundSockets,
-) -> Result<Vec<server::AdminServer>, StartError> {
+) -> Result<(Vec<server::AdminServer>, Option<server::AdminServer>), StartError> {
     let [admin, console, status] = [
         &mut sockets.admin,
         &mut sockets.console,
@@ -309,7 +359,7 @@ fn api_servers(
         let (format, redactor) = (settings.log_format(name), &context.services.redactor);
         file.map(|file| file.map(|file| AccessLog::with_format(file, format, redactor.clone())))
     };
-    let mut apis = Vec::new();
+    let (mut apis, mut status_api) = (Vec::new(), None);
     if !admin.is_empty() {
         let log = access_log("admin_access_log", &settings.admin_access_log)?;
         let server = server::admin(Arc::clone(context), Arc::clone(&table), admin, log);
@@ -325,9 +375,9 @@ fn api_servers(
         let log = access_log("status_access_log", &settings.status_access_log)?;
         let table = status_table(context).into();
         let server = server::status(Arc::clone(context), table, status, log);
-        apis.push(server.map_err(api_error)?);
+        status_api = Some(server.map_err(api_error)?);
     }
-    Ok(apis)
+    Ok((apis, status_api))
 }
 
 fn api_error(error: std::io::Error) -> StartError {

@@ -14,6 +14,7 @@ use troop_runtime::metrics::Metrics;
 use troop_snapshot::listeners::{ListenerTable, PortNumber, PortOptions};
 
 use crate::server::BoundListener;
+use crate::server::listener::inherited::take_or_open;
 
 /// How often to try again to open a port.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +34,8 @@ pub(super) struct PortsState {
     /// Why wanted ports aren't open.
     failed: BTreeMap<PortNumber, String>,
     wanted: Arc<ListenerTable>,
+    /// Sockets of the previous process that no port has taken yet.
+    inherited: Vec<BoundListener>,
     workers: usize,
     last_generation: u64,
     is_stopped: bool,
@@ -62,6 +65,21 @@ impl ListenerSockets {
         });
         actix_rt::spawn(retry(Arc::downgrade(&sockets)));
         sockets
+    }
+
+    /// Has ports use these sockets of the previous process. Closes those of an earlier call that no
+    /// port has taken.
+    #[doc(hidden)]
+    pub fn inherit(&self, sockets: Vec<BoundListener>) {
+        self.state.send_modify(|state| state.inherited = sockets);
+    }
+
+    /// Duplicates the sockets of all open ports, for the next process.
+    #[doc(hidden)]
+    pub fn duplicate(&self) -> io::Result<Vec<BoundListener>> {
+        let state = self.state.borrow();
+        let sockets = state.open.values().flat_map(|port| &port.sockets);
+        sockets.map(BoundListener::try_clone).collect()
     }
 
     /// Opens the ports of these listeners and closes all others. From now on, clients can connect.
@@ -130,7 +148,7 @@ impl ListenerSockets {
 
             // A port whose options have changed keeps its sockets, so no connection is refused.
             let kept = state.open.remove(&number).map(|open| open.sockets);
-            match kept.map_or_else(|| self.bind(number, state.workers), Ok) {
+            match kept.map_or_else(|| self.bind(number, state), Ok) {
                 Ok(sockets) => {
                     state.last_generation += 1;
                     let open = OpenPort {
@@ -156,7 +174,7 @@ impl ListenerSockets {
         state.open.len() != open_before || state.last_generation != generation_before
     }
 
-    fn bind(&self, number: PortNumber, workers: usize) -> io::Result<Vec<BoundListener>> {
+    fn bind(&self, number: PortNumber, state: &mut PortsState) -> io::Result<Vec<BoundListener>> {
         let mut sockets = Vec::new();
         for &ip in &self.addresses {
             let address = SocketAddr::new(ip, number.port);
@@ -172,7 +190,7 @@ impl ListenerSockets {
                 so_keepalive: false,
                 text: address.to_string(),
             };
-            match BoundListener::new(&listen, workers) {
+            match take_or_open(&mut state.inherited, &listen, state.workers) {
                 Ok(bound) => sockets.push(bound),
                 Err(error) if self.is_needless_without_ipv6(ip, &error) => {}
                 Err(error) => return Err(error),

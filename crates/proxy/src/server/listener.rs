@@ -1,5 +1,7 @@
 //! Listening sockets and accepting connections.
 
+pub mod inherited;
+
 use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener};
@@ -242,9 +244,20 @@ async fn accept_all(
             }
         }
     }
-    // closing the socket would reset connections that wait to be accepted
-    while let Ok(Ok((tcp, peer))) = tokio::time::timeout(Duration::ZERO, listener.accept()).await {
-        open(tcp, peer);
+
+    // Closing the socket would reset the connections that wait to be accepted. This must not wait
+    // for more, or a busy port would keep a worker that has been replaced accepting.
+    let Ok(listener) = listener.into_std() else {
+        return;
+    };
+    while let Ok((tcp, peer)) = listener.accept() {
+        match tcp
+            .set_nonblocking(true)
+            .and_then(|()| TcpStream::from_std(tcp))
+        {
+            Ok(tcp) => open(tcp, peer),
+            Err(error) => tracing::debug!(%error, client = %peer, "cannot serve a connection"),
+        }
     }
 }
 

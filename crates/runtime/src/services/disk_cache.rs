@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,6 +19,7 @@ pub const VERSION: u32 = 1;
 pub struct DiskCache {
     directory: Option<PathBuf>,
     errors: Arc<AtomicU64>,
+    has_stopped: Arc<AtomicBool>,
 }
 
 impl DiskCache {
@@ -27,7 +28,14 @@ impl DiskCache {
         Self {
             directory: Some(directory),
             errors: Arc::default(),
+            has_stopped: Arc::default(),
         }
+    }
+
+    /// Leaves the files to the process that replaces this one. Later values are discarded.
+    #[doc(hidden)]
+    pub fn stop_saving(&self) {
+        self.has_stopped.store(true, Ordering::Relaxed);
     }
 
     /// Number of failed saves.
@@ -55,7 +63,8 @@ impl DiskCache {
     }
 
     async fn write(&self, key: &str, value: &impl Serialize) -> io::Result<()> {
-        let Some(directory) = &self.directory else {
+        let has_stopped = self.has_stopped.load(Ordering::Relaxed);
+        let Some(directory) = self.directory.as_ref().filter(|_| !has_stopped) else {
             return Ok(());
         };
         // not its parent: a node whose data directory was deleted must notice that

@@ -7,9 +7,7 @@ use super::audit::{self, AUDIT};
 use super::conflicts::{self, CONFLICTS};
 use super::history::{CHANGED_ROWS, DecodedChange};
 use super::records::{self, PREVIOUS_RECORDS, RECORDS};
-use super::{
-    DatabaseFailure, EmbeddedStore, ROWS, begin_write, checked, digest, encode, guarded, reopened,
-};
+use super::{DatabaseFailure, EmbeddedStore, ROWS, begin_write, checked, digest, encode, guarded};
 use crate::{Encryption, StoreError};
 
 /// Maximum number of values per commit.
@@ -87,7 +85,7 @@ impl EmbeddedStore {
     /// Removes free space from the file, which still contains the old data.
     fn compact(&self) -> Result<(), StoreError> {
         let mut slot = self.database.lock();
-        reopened(&mut slot, &self.path)?;
+        self.reopened(&mut slot)?;
         guarded(&self.path, || {
             if let Some(database) = &mut *slot {
                 // fails while the history is read; the space is then reused later

@@ -82,8 +82,11 @@ impl LocalCopy {
     /// Saves the changes that are still missing, if there are any.
     pub fn retry(&mut self) -> Result<(), StoreError> {
         if let Some(position) = self.pending {
-            self.store
-                .commit_copy(&self.unsaved, self.history.as_ref(), position)?;
+            // After an upgrade, the next process keeps the copy.
+            if !self.store.is_released() {
+                self.store
+                    .commit_copy(&self.unsaved, self.history.as_ref(), position)?;
+            }
             self.unsaved.clear();
             (self.pending, self.history) = (None, None);
         }

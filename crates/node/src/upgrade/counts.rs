@@ -1,0 +1,78 @@
+//! Moves the counts of rate limits that only this node has, so that an upgrade renews no quota.
+//!
+//! The old process goes on counting after the handover: a language model's tokens are only known at
+//! the end of its response. So it keeps sending what has changed, and the new process adds that.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use troop_actors::database_limits::DatabaseLimits;
+use troop_plugin::Services;
+use troop_runtime::services::counters::{Counters, transfer};
+
+use super::messages::LimitCounts;
+use crate::saved_limits::SavedLimits;
+
+/// The count that was last sent, for each key and window.
+type SentCounts = HashMap<(u128, u64), i64>;
+
+/// The counters of one process.
+pub struct NodeCounts {
+    local: Arc<Counters>,
+    saved: Option<Arc<DatabaseLimits>>,
+    sent_local: SentCounts,
+    sent_saved: SentCounts,
+}
+
+impl NodeCounts {
+    pub fn of(services: &Services, saved: Option<&SavedLimits>) -> Self {
+        Self {
+            local: Arc::clone(&services.counters),
+            saved: saved.map(SavedLimits::limits),
+            sent_local: SentCounts::new(),
+            sent_saved: SentCounts::new(),
+        }
+    }
+
+    /// What was counted since the last call. The first call returns everything.
+    pub fn take_changes(&mut self) -> LimitCounts {
+        let now = SystemTime::now().into();
+        let saved = self.saved.as_ref().map(|limits| limits.all_counts(now));
+
+        LimitCounts {
+            local: changes(transfer::all_counts(&self.local), &mut self.sent_local),
+            saved: changes(saved.unwrap_or_default(), &mut self.sent_saved),
+        }
+    }
+
+    /// Takes the first message of the old process. It includes what this one has read from disk.
+    pub fn start_with(&self, counts: &LimitCounts) {
+        if let Some(limits) = &self.saved {
+            let mut loaded = limits.all_counts(SystemTime::now().into());
+            for (_, (_, count)) in &mut loaded {
+                *count = -*count;
+            }
+            limits.add_counts(&loaded);
+        }
+        self.add(counts);
+    }
+
+    pub fn add(&self, counts: &LimitCounts) {
+        let (local, saved) = (counts.local.len(), counts.saved.len());
+        tracing::debug!(local, saved, "adding counts of the previous process");
+
+        transfer::add_counts(&self.local, &counts.local);
+        if let Some(limits) = &self.saved {
+            limits.add_counts(&counts.saved);
+        }
+    }
+}
+
+fn changes(mut counts: Vec<(u128, (u64, i64))>, sent: &mut SentCounts) -> Vec<(u128, (u64, i64))> {
+    counts.retain_mut(|(key, (window, count))| {
+        *count -= sent.insert((*key, *window), *count).unwrap_or(0);
+        *count != 0
+    });
+    counts
+}

@@ -1,0 +1,123 @@
+//! What the old and the new process tell each other. They are of different versions, so these types
+//! can only be extended, with fields that have a default.
+//!
+//! 1. The old process sends [`UpgradeOffer`], both lifelines, and the sockets of each listener.
+//! 2. The new one reads its settings, and sends a [`SuccessorReply`].
+//! 3. The old one releases the data directory, and sends [`DataReleased`].
+//! 4. The new one starts, and sends another [`SuccessorReply`].
+//! 5. The old one sends [`LimitCounts`] until its last request has ended.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use troop_actors::database_limits::SavedCount;
+use troop_model::listen::Listen;
+use troop_proxy::server::BoundListener;
+use troop_proxy::server::listener::inherited;
+use troop_runtime::services::counters::transfer::LocalCount;
+use troop_settings::inherited::InheritedSettings;
+use uuid::Uuid;
+
+#[derive(Deserialize, Serialize)]
+pub struct UpgradeOffer {
+    /// Whether the new process only checks that it could start, and ends after its first reply.
+    pub is_check: bool,
+    pub settings: InheritedSettings,
+    pub prefix: PathBuf,
+    /// The listeners that settings have opened.
+    pub of_settings: Vec<OfferedListener>,
+    /// The listeners that entities have opened.
+    pub of_entities: Vec<OfferedListener>,
+    /// The port for other nodes. It is closed together with the data directory.
+    pub cluster_port: Option<u16>,
+    pub counter_seed: u64,
+}
+
+#[derive(Deserialize, Serialize)]
+pub struct OfferedListener {
+    address: SocketAddr,
+    udp: bool,
+    reuseport: bool,
+    ipv6only: bool,
+    pub sockets: usize,
+}
+
+impl OfferedListener {
+    pub fn of(bound: &BoundListener) -> Self {
+        Self {
+            address: bound.listen.address,
+            udp: bound.listen.udp,
+            reuseport: bound.listen.reuseport,
+            ipv6only: bound.listen.ipv6only,
+            sockets: inherited::sockets_of(bound).len(),
+        }
+    }
+
+    /// How the sockets were bound. The new process sets the other options when it adopts them.
+    pub fn listen(&self) -> Listen {
+        Listen {
+            address: self.address,
+            udp: self.udp,
+            reuseport: self.reuseport,
+            ipv6only: self.ipv6only,
+            ssl: false,
+            http2: false,
+            proxy_protocol: false,
+            backlog: 0,
+            so_keepalive: false,
+            text: self.address.to_string(),
+        }
+    }
+}
+
+#[derive(Deserialize, Serialize)]
+pub enum SuccessorReply {
+    Done { version: String },
+    Failed { reason: String },
+}
+
+#[derive(Default, Deserialize, Serialize)]
+pub struct DataReleased {
+    /// Whether an operator has taken the node out of its load balancer.
+    pub is_draining: bool,
+    /// The plugins that the old process can't use either.
+    pub unusable_plugins: BTreeSet<Uuid>,
+    pub counts: LimitCounts,
+}
+
+/// What the old process has counted since its last message.
+#[derive(Default, Deserialize, Serialize)]
+pub struct LimitCounts {
+    /// The counts of `policy: local`.
+    pub local: Vec<LocalCount>,
+    /// The counts of `policy: cluster` on a single node.
+    pub saved: Vec<SavedCount>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_str;
+
+    use super::*;
+
+    /// Never edit these texts: running nodes send them to all later versions.
+    #[test]
+    fn the_messages_of_version_0_3_0_can_be_read() {
+        let offer = r#"{"is_check": false, "prefix": "/data", "cluster_port": 8005,
+            "settings": {"file": null, "overrides": {}, "reloaded": {}, "fixed": null},
+            "of_settings": [{"address": "[::]:80", "udp": false, "reuseport": true,
+            "ipv6only": true, "sockets": 2}], "of_entities": [], "counter_seed": 7}"#;
+        let offer: UpgradeOffer = from_str(offer).expect("an offer");
+        assert_eq!(offer.of_settings[0].listen().address.port(), 80);
+
+        let released = r#"{"is_draining": true, "unusable_plugins": [], "counts":
+            {"local": [[340282366920938463463374607431768211455, [2, 3]]], "saved": []}}"#;
+        let released: DataReleased = from_str(released).expect("a message");
+        assert_eq!(released.counts.local, [(u128::MAX, (2, 3))]);
+
+        assert!(from_str::<SuccessorReply>(r#"{"Done": {"version": "0.3.0"}}"#).is_ok());
+        assert!(from_str::<SuccessorReply>(r#"{"Failed": {"reason": "no"}}"#).is_ok());
+    }
+}
