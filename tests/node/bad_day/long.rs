@@ -1,0 +1,207 @@
+//! All troubles at once, for ten minutes or for `BAD_DAY_SECONDS`.
+//!
+//! The troubles come in waves, so that a leak adds up. Meanwhile, the configuration keeps changing,
+//! an event stream stays open from each version of it, and the node is upgraded once.
+
+#![allow(
+    clippy::print_stdout,
+    reason = "a long trial reports what it has measured"
+)]
+
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use serde_json::{Value, json};
+use support::{Client, Folder, HTTP2, Node, PATIENCE, Response, Upstream, wait_for};
+
+use super::troubles::{Troubles, start_conversion};
+use crate::handover::{EventStream, successors, wait_until_only_supervising};
+
+/// The limit for all processes of the node together, in MiB.
+const MEMORY_LIMIT: usize = 512;
+/// What may remain at the end, in MiB: the history of traffic, spare buffers and partly used pages.
+const MEMORY_TOLERANCE: usize = 32;
+const ROUTES: usize = 5_000;
+const WAVE: Duration = Duration::from_secs(20);
+const CHANGE_INTERVAL: Duration = Duration::from_secs(2);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
+/// An idle node returns free memory to the system twice in this time.
+const SETTLING: Duration = Duration::from_secs(11);
+
+#[test]
+#[ignore = "takes minutes"]
+fn a_healthy_route_does_not_notice_the_bad_day_of_all_others() {
+    let seconds = std::env::var("BAD_DAY_SECONDS");
+    let seconds: u64 = seconds.map_or(600, |text| text.parse().expect("a number of seconds"));
+    let waves = seconds.div_ceil(WAVE.as_secs());
+
+    // This process has both ends of the node's connections.
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
+    assert!(most >= 8_192, "the trial needs 8,192 file descriptors");
+    setrlimit(Resource::RLIMIT_NOFILE, most, most).expect("the hard limit");
+
+    let body = json!({"text": "x".repeat(20_000), "secret": 1}).to_string();
+    let healthy = Upstream::respond(move |_| {
+        Response::ok(body.clone()).with("Content-Type", "application/json")
+    });
+    let (troubles, (events, event_requests)) = (Troubles::start(), Upstream::manual());
+    let node = start_node(&troubles, &healthy, &events);
+    let restriction = node.add_plugin("ip-restriction", json!({"deny": ["10.0.0.0"]}));
+    let restriction = format!("/plugins/{}", restriction["id"].as_str().expect("an ID"));
+
+    let quiet = observe(&node, || sleep(SETTLING));
+    let at_start = memory(&node);
+    quiet.print("quiet");
+
+    let mut streams = Vec::new();
+    let troubled = observe(&node, || {
+        for wave in 0..waves {
+            let (started, _clients) = (Instant::now(), troubles.wave(&node));
+            let mut conversion = Some(start_conversion(&node));
+            let mut must_upgrade = wave == waves / 3;
+
+            while started.elapsed() < WAVE {
+                streams.push(EventStream::open(&node, &event_requests));
+                let denied = format!("10.0.{}.{}", streams.len() / 256, streams.len() % 256);
+                let change = json!({"config": {"deny": [denied]}});
+                node.admin.patch(&restriction, change).expect(200);
+                sleep(CHANGE_INTERVAL);
+                drop(conversion.take());
+
+                if started.elapsed() > WAVE / 2 && std::mem::take(&mut must_upgrade) {
+                    let done = node.run(&["upgrade"]);
+                    assert!(done.success, "{}", done.stderr);
+                }
+            }
+
+            streams.iter_mut().for_each(EventStream::check);
+            println!("wave {} of {waves}: {} MiB", wave + 1, memory(&node));
+        }
+    });
+    troubled.print("troubled");
+    troubles.assert_reached();
+
+    drop(streams);
+    wait_until_only_supervising(&node);
+    wait_for("no body is counted any more", || {
+        node.metric("troop_request_buffer_bytes") == 0.0
+    });
+    let calm_since = Instant::now();
+    while memory(&node) > at_start + MEMORY_TOLERANCE && calm_since.elapsed() < PATIENCE {
+        sleep(CHANGE_INTERVAL);
+    }
+    let at_end = memory(&node);
+    println!("memory: {at_start} MiB at the start, {at_end} MiB at the end");
+
+    assert!(quiet.wrong.is_empty() && troubled.wrong.is_empty());
+    assert!(troubled.peak_memory <= MEMORY_LIMIT);
+    assert!(at_end <= at_start + MEMORY_TOLERANCE);
+}
+
+fn start_node(troubles: &Troubles, healthy: &Upstream, events: &Upstream) -> Node {
+    let limit = format!("{MEMORY_LIMIT}m");
+    let node = Node::start_limited("-n 4096", &[HTTP2, ("memory_limit", &limit)]);
+
+    let transformer = json!({"add": {"json": ["added:yes"]}, "remove": {"json": ["secret"]}});
+    let unused = (0..ROUTES)
+        .map(|n| json!({"paths": [format!("/unused/{n}/")], "plugins": [{"name": "cors"}]}));
+    let mut services = troubles.services();
+    services.extend([
+        json!({
+            "name": "healthy",
+            "url": healthy.url(),
+            "routes": [{"paths": ["/healthy"]}],
+            "plugins": [{"name": "response-transformer", "config": transformer}],
+        }),
+        json!({"name": "events", "url": events.url(), "routes": [{"paths": ["/events"]}]}),
+        json!({"name": "unused", "url": healthy.url(), "routes": Value::from_iter(unused)}),
+    ]);
+
+    let folder = Folder::create();
+    let document = json!({"_format_version": "3.0", "services": services});
+    let file = folder.write("troop.json", document.to_string());
+    let done = node.run(&["config", "db_import", &file]);
+    assert!(done.success, "{}", done.stderr);
+    node
+}
+
+/// What the client of the healthy route has seen, and the most memory in that time, in MiB.
+struct Observation {
+    times: Vec<Duration>,
+    wrong: Vec<String>,
+    peak_memory: usize,
+}
+
+impl Observation {
+    fn print(&self, title: &str) {
+        let (requests, wrong, peak) = (self.times.len(), self.wrong.len(), self.peak_memory);
+        let [median, p99] = [50, 99].map(|percent| self.times[requests * percent / 100]);
+        println!(
+            "{title}: {wrong} of {requests} wrong, median {median:?}, p99 {p99:?}, {peak} MiB"
+        );
+
+        for response in self.wrong.iter().take(10) {
+            println!("  {response}");
+        }
+    }
+}
+
+fn observe(node: &Node, work: impl FnOnce()) -> Observation {
+    std::thread::scope(|scope| {
+        let ((calling, calls_end), (measuring, measuring_ends)) =
+            (mpsc::channel(), mpsc::channel());
+        let calls = scope.spawn(move || repeat(&calls_end, REQUEST_INTERVAL, || call(node.proxy)));
+        let sizes =
+            scope.spawn(move || repeat(&measuring_ends, 10 * REQUEST_INTERVAL, || memory(node)));
+        work();
+        drop((calling, measuring));
+
+        let (mut times, wrong): (Vec<_>, Vec<_>) = calls.join().expect("calls").into_iter().unzip();
+        times.sort();
+        Observation {
+            times,
+            wrong: wrong.into_iter().flatten().collect(),
+            peak_memory: sizes.join().expect("sizes").into_iter().max().unwrap_or(0),
+        }
+    })
+}
+
+/// Collects the results of `step` until the sender is dropped.
+fn repeat<T>(end: &Receiver<()>, interval: Duration, step: impl Fn() -> T) -> Vec<T> {
+    let mut results = Vec::new();
+    while end.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+        results.push(step());
+    }
+    results
+}
+
+/// Calls the healthy route on a new connection. Returns the time, and the response if it is wrong.
+fn call(proxy: Client) -> (Duration, Option<String>) {
+    let started = Instant::now();
+    let response = proxy.try_get("/healthy");
+    let time = started.elapsed();
+
+    let expected = json!({"text": "x".repeat(20_000), "added": "yes"});
+    let wrong = match response {
+        Some(response) if response.status == 200 && response.json() == expected => None,
+        Some(response) => Some(format!("{} {:.200}", response.status, response.text())),
+        None => Some(format!("no response after {time:?}")),
+    };
+    (time, wrong)
+}
+
+/// The memory of the node's processes that the system can't take back, in MiB.
+fn memory(node: &Node) -> usize {
+    let later = successors(node).into_iter().map(|id| id.to_string());
+    let sizes = later.chain([node.process.0.id().to_string()]).map(|id| {
+        let status = std::fs::read_to_string(format!("/proc/{id}/status")).expect("it runs");
+        let size = status
+            .lines()
+            .find_map(|line| line.strip_prefix("RssAnon:"));
+        let size = size.expect("it runs").trim().trim_end_matches(" kB");
+        size.parse::<usize>().expect("a number")
+    });
+    sizes.sum::<usize>() / 1024
+}
