@@ -338,12 +338,12 @@ fn metrics_in_dashboards_and_alerts_exist() {
         }
     }
     // all metrics of the cluster are documented
-    let page = text("docs/cluster.md");
+    let page = text("docs/cluster.md") + &text("docs/cluster-limits.md");
     for metric in cluster {
         let short = format!("`{}", metric.trim_start_matches("troop_cluster"));
         assert!(
             page.contains(&short) || page.contains(&format!("`{metric}")),
-            "docs/cluster.md does not name {metric}"
+            "the manual does not name {metric}"
         );
     }
 }

@@ -1,5 +1,8 @@
 //! Rate limits shared by nodes, without a central counter.
 //!
+//! This module has the leases, from which fast clients are served. [`sharing`] builds on them, and
+//! lets owners count the requests of slow clients one by one.
+//!
 //! Each window of a limit is owned by a live node, selected by rendezvous hashing. The owner grants
 //! quota, which is a part of the limit, to nodes, which use it without asking. The granted total
 //! never exceeds the limit, so if all nodes are connected, the limit is exact.
@@ -29,7 +32,14 @@
 //! | [`ledger`] | the quota granted for a window |
 //! | [`folding`] | how the use of former members is sent and stored |
 //! | [`overflow`] | makes room when there are too many windows |
+//! | [`placement`] | which nodes own a window |
+//! | [`sharing`] | the protocol for slow clients, and the frames that carry all messages |
+//! | [`counting`] | how an owner decides the request of a slow client |
+//! | [`table`] | the counters of slow clients |
+//! | [`count`] | how copies of such a counter are merged |
 
+mod count;
+mod counting;
 mod demand;
 mod folding;
 mod grant;
@@ -38,7 +48,10 @@ mod leaving;
 mod ledger;
 mod overflow;
 mod owner;
+mod placement;
+mod sharing;
 mod storage;
+mod table;
 #[cfg(test)]
 mod tests;
 
@@ -48,15 +61,22 @@ use bincode::{Decode, Encode};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::id::NodeId;
+pub use counting::{CountQuestion, CountVerdict};
 use demand::Review;
 pub use grant::Grant;
 use holder::{Lease, OwnerResponse};
 pub use ledger::QuotaTotals;
 use ledger::{Ledger, QuotaRequest};
-pub use storage::{decode_totals, encode_totals};
+use placement::Placement;
+pub use placement::WindowLabel;
+pub use sharing::{LimitSharing, SharingAction};
+pub use storage::{QuotaStore, StoredWindow, TakenWindows, decode_totals, encode_totals};
+use table::{CounterTable, Position};
 
-/// Maximum number of windows that a node uses, and of those that it owns. Above that, the limit
-/// with the most windows loses some.
+/// The default for the maximum number of counters on a node.
+pub const MAX_COUNTERS: usize = 1_500_000;
+/// Maximum number of windows for which a node has leases, and of those for which it has ledgers,
+/// unless it may have more than [`MAX_COUNTERS`].
 pub const MAX_WINDOWS: usize = 1 << 17;
 /// A limit is divided between nodes if it is at least this many times their number. Otherwise, the
 /// owner decides each request.
@@ -265,7 +285,8 @@ pub struct Leases {
     /// Members that have stopped normally, and whether they are gone. They have no quota.
     departed: BTreeMap<NodeId, bool>,
     /// Long windows with changes that are not stored yet.
-    unsaved: HashSet<WindowId>,
+    unsaved: BTreeSet<Position>,
+    last_saved: Position,
     /// Whether all long windows were stored before the restart.
     fully_restored: bool,
     /// Number of changes of live nodes, and the time of the last one.
@@ -277,6 +298,9 @@ pub struct Leases {
     held: HashMap<WindowId, Lease>,
     /// The windows owned by this node, and those whose owner it may become.
     ledgers: HashMap<WindowId, Ledger>,
+    /// What was counted without leases, in the same windows and in those of slow clients.
+    counters: CounterTable,
+    placement: Placement,
     /// Windows with a pending request, and with a pending recall.
     requested: HashSet<WindowId>,
     recalled: HashSet<WindowId>,
@@ -286,12 +310,14 @@ pub struct Leases {
     reviews: VecDeque<Review>,
     /// Windows whose totals must be sent.
     unsent_totals: BTreeSet<WindowId>,
+    /// Those among them that have folded rows for the first time, which all nodes must learn.
+    newly_folded: HashSet<WindowId>,
     waiting: usize,
     /// Owners with a request that they have not responded to.
     silent_owners: BTreeMap<NodeId, SilentOwner>,
     numbers: u64,
     swept_at: u64,
-    /// This is [`MAX_WINDOWS`], except in tests.
+    max_counters: usize,
     max_windows: usize,
     actions: Vec<LeaseAction>,
     stats: LeaseCounters,
@@ -351,22 +377,27 @@ impl Leases {
             has_met_others: false,
             leaving: None,
             departed: BTreeMap::new(),
-            unsaved: HashSet::new(),
+            unsaved: BTreeSet::new(),
+            last_saved: Position::default(),
             fully_restored: false,
             epoch: 0,
             changed_at: now,
             evicted_at: 0,
             held: HashMap::new(),
             ledgers: HashMap::new(),
+            counters: CounterTable::default(),
+            placement: Placement::default(),
             requested: HashSet::new(),
             recalled: HashSet::new(),
             to_report: HashSet::new(),
             reviews: VecDeque::new(),
             unsent_totals: BTreeSet::new(),
+            newly_folded: HashSet::new(),
             waiting: 0,
             silent_owners: BTreeMap::new(),
             numbers: seed >> 1,
             swept_at: now,
+            max_counters: MAX_COUNTERS,
             max_windows: MAX_WINDOWS,
             actions: Vec::new(),
             stats: LeaseCounters::default(),
@@ -430,14 +461,24 @@ impl Leases {
         }
         if live != self.live {
             self.live = live;
-            self.silent_owners.clear();
-            self.epoch += 1;
-            self.changed_at = now;
-            self.unsent_totals = self.ledgers.keys().copied().collect();
-            self.redirect_requests();
+            self.owners_changed(now);
             self.redirect_returns(&staying, now);
         }
         std::mem::take(&mut self.actions)
+    }
+
+    /// Begins a new epoch, in which owners must learn what other nodes know.
+    fn owners_changed(&mut self, now: u64) {
+        self.silent_owners.clear();
+        self.epoch += 1;
+        self.changed_at = now;
+        self.unsent_totals = self.ledgers.keys().copied().collect();
+        self.redirect_requests();
+
+        // An owner that counts without leases doesn't ask who has some.
+        let held = self.held.keys();
+        self.to_report
+            .extend(held.filter(|id| self.placement.allows_counting(**id)));
     }
 
     /// Sets when this node became a member, in milliseconds since 1970.
@@ -589,24 +630,33 @@ impl Leases {
         if has_passed(self.swept_at, SWEEP, now) {
             self.swept_at = now;
             self.sweep(|window| window.is_over(now));
+            self.drop_unused_labels();
         }
+        self.counters.drop_ended(now);
         std::mem::take(&mut self.actions)
     }
 
     /// Sends some of the pending totals to owners and successors.
     fn send_pending_totals(&mut self) {
         let mut messages: HashMap<NodeId, Vec<WindowTotals>> = HashMap::new();
-        for id in std::iter::from_fn(|| self.unsent_totals.pop_first()).take(MAX_TOTALS) {
+        let pending = std::iter::from_fn(|| self.unsent_totals.pop_first());
+        for id in Vec::from_iter(pending.take(MAX_TOTALS)) {
             let Some(ledger) = self.ledgers.get(&id) else {
                 continue;
             };
-            let (owner, successor) = owner_and_successor(id, &self.live);
+            let (owner, successor) = self.owners(id);
             let to = if owner == Some(self.node) {
                 successor
             } else {
                 owner
             };
-            if let Some(to) = to {
+
+            // Copies that haven't folded would hide the folded amount from an earlier version.
+            let everyone = self
+                .newly_folded
+                .remove(&id)
+                .then(|| others(&self.live, self.node));
+            for to in everyone.map_or_else(|| Vec::from_iter(to), Vec::from_iter) {
                 messages
                     .entry(to)
                     .or_default()
@@ -632,11 +682,12 @@ impl Leases {
         });
         self.ledgers.retain(|_, ledger| !gone(&ledger.window));
         self.requested.retain(|id| self.held.contains_key(id));
+        self.newly_folded.retain(|id| self.ledgers.contains_key(id));
     }
 
-    /// Number of windows used by this node, and of those owned by it.
+    /// The number of leases, and that of ledgers and counters.
     pub fn windows(&self) -> (usize, usize) {
-        (self.held.len(), self.ledgers.len())
+        (self.held.len(), self.ledgers.len() + self.counters.len())
     }
 
     pub fn stats(&self) -> LeaseCounters {

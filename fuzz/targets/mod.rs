@@ -11,6 +11,7 @@ mod http2;
 mod log_formats;
 mod manifests;
 mod mcp;
+mod shared_limits;
 mod tags;
 
 pub struct FuzzTarget {
@@ -30,5 +31,6 @@ pub fn all() -> impl Iterator<Item = &'static FuzzTarget> {
     let clients = clients.chain(http2::TARGETS).chain(mcp::TARGETS);
     let clients = clients.chain(log_formats::TARGETS);
     let clients = clients.chain(manifests::TARGETS).chain(tags::TARGETS);
-    clients.chain(events::TARGETS).chain(cluster::TARGETS)
+    let peers = cluster::TARGETS.iter().chain(shared_limits::TARGETS);
+    clients.chain(events::TARGETS).chain(peers)
 }

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use support::{Connection, Node, Response, Upstream, wait_for};
+use support::{Connection, Node, Response, Upstream, program, wait_for};
 
 use super::link::LinkedCluster;
+use super::replicas::Replicas;
 use super::{Cluster, command, nodes, publish, text};
 
 /// After less than this time, a node asks again whether a used up limit has anything left.
@@ -534,5 +535,104 @@ fn a_rate_limit_survives_the_restart_of_all_nodes() {
             total <= limit && (!orderly || total == limit),
             "{total} of {limit}, orderly: {orderly}"
         );
+    }
+}
+
+/// Adds a route on which each client, as named in a header, has this many requests a year.
+fn limit_each_client(node: &Node, upstream: &Upstream, name: &str, limit: u64) {
+    let config = json!({"minute": 1_000, "year": limit, "policy": "cluster",
+        "fault_tolerant": false, "limit_by": "header", "header_name": "client"});
+    let plugin = json!({"name": "rate-limiting", "config": config});
+
+    publish(node, name, upstream);
+    node.admin.add(&format!("/routes/{name}/plugins"), plugin);
+    node.admin.post("/cluster/barrier", json!({})).expect(200);
+}
+
+/// Lets the nodes decide this many requests of a client in turn. Returns how many were allowed.
+fn allowed_for(nodes: &[Node], path: &str, client: usize, requests: usize) -> usize {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nClient: {client}\r\n\r\n");
+    let mut allowed = 0;
+
+    for node in nodes.iter().cycle().skip(client).take(requests) {
+        let mut connection = Connection::open(node.proxy.address).expect("a connection");
+        wait_for("the owner decides the request", || {
+            connection.write_all(request.as_bytes()).expect("written");
+            let status = connection.response_to("GET").expect("a response").status;
+            allowed += usize::from(status == 200);
+            matches!(status, 200 | 429)
+        });
+    }
+    allowed
+}
+
+#[test]
+fn limits_are_exact_while_two_nodes_only_reach_each_other_through_a_third() {
+    let (linked, upstream) = (LinkedCluster::start(3), Upstream::start("from upstream"));
+    let nodes = &linked.cluster.nodes;
+    limit_each_client(&nodes[0], &upstream, "limit", 10);
+    linked.separate(0, 1);
+
+    for client in 0..12 {
+        assert_eq!(allowed_for(nodes, "/limit", client, 24), 10, "{client}");
+    }
+    for node in nodes {
+        let leases = node.metric("troop_cluster_limits_windows{role=\"held\"}");
+        assert_eq!(leases, 0.0, "slow clients need no leases");
+    }
+}
+
+#[test]
+fn a_full_table_spares_another_plugin_with_the_same_limit() {
+    let replicas = Replicas::start_with(program(), 3, &[("cluster_max_counters", "100")]);
+    let (nodes, upstream) = (&replicas.nodes, Upstream::start("from upstream"));
+    for name in ["quiet", "flood"] {
+        limit_each_client(&nodes[0], &upstream, name, 5);
+    }
+
+    for (path, clients, requests) in [("/quiet", 10, 1), ("/flood", 200, 2)] {
+        for client in 0..clients {
+            assert_eq!(allowed_for(nodes, path, client, requests), requests);
+        }
+    }
+
+    assert!(nodes[0].metric("troop_cluster_limits_overflow_total") > 0.0);
+    for client in 0..10 {
+        assert_eq!(allowed_for(nodes, "/quiet", client, 6), 4, "{client}");
+    }
+}
+
+/// With the path of an earlier version's program in `PREVIOUS_TROOP`, this is a rolling upgrade
+/// and a rollback. Each step has clients that keep sending, and clients that then stay idle.
+#[test]
+fn limits_keep_their_counts_at_each_step_of_a_rollout() {
+    let previous = std::env::var("PREVIOUS_TROOP").unwrap_or_else(|_| program().to_owned());
+    let (mut replicas, upstream) = (Replicas::start(&previous, 3), Upstream::start("hello"));
+    limit_each_client(&replicas.nodes[0], &upstream, "limit", 10);
+
+    let mut used = Vec::new();
+    for step in 0..6 {
+        used.extend([0; 6]);
+        for (client, used) in used.iter_mut().enumerate() {
+            if *used == 0 || client % 2 == 0 {
+                *used += allowed_for(&replicas.nodes, "/limit", client, 1);
+            }
+        }
+
+        // One of the first clients gets exactly its rest.
+        let rest = allowed_for(&replicas.nodes, "/limit", step, 11);
+        assert_eq!(used[step] + rest, 10, "step {step}");
+        used[step] = 10;
+
+        replicas.stop(step % 3);
+        let next = if step < 3 { program() } else { &previous };
+        let node = replicas.nodes.remove(step % 3).restart_program(next, &[]);
+        replicas.nodes.insert(step % 3, node);
+        replicas.until_clean();
+    }
+
+    for (client, used) in used.into_iter().enumerate() {
+        let rest = allowed_for(&replicas.nodes, "/limit", client, 11);
+        assert_eq!(used + rest, 10, "client {client}");
     }
 }

@@ -1,5 +1,6 @@
 //! The task that runs the node's state machine: passes events to it and executes its actions.
 
+mod limit_frames;
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -186,11 +187,13 @@ impl Driver {
     pub async fn run(
         mut self,
         mut calls: mpsc::Receiver<Call>,
-        mut mesh_events: mpsc::Receiver<mesh::MeshEvent>,
+        mesh_events: mpsc::Receiver<mesh::MeshEvent>,
     ) {
         let Some(mut results) = self.results.take() else {
             return;
         };
+        let mut mesh_events =
+            limit_frames::connect(self.leases.clone(), self.sender.clone(), mesh_events);
         self.start(&mut results).await;
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,21 +1,26 @@
 //! Runs the protocol of [`crate::lease`] with real time, messages and storage. It has no task of
 //! its own: in a gateway, the rate-limit actor calls it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::leases::{LeaseEvent, lock};
+use super::leases::{FramePost, LeaseEvent, lock};
 use super::quota_log::QuotaWriter;
 use super::{LeaseHandle, LeaseStats, Storage};
 use crate::id::NodeId;
-use crate::lease::{Decision, Grant, LeaseAction, LeaseMessage, Leases, QuotaWindow};
+use crate::lease::{
+    CountVerdict, Decision, Grant, LeaseMessage, LimitSharing, QuotaStore, QuotaWindow,
+    SharingAction, WindowLabel,
+};
 use crate::mesh::wall_millis;
 
 /// How long a stopping node waits for others to confirm the quota that it returns.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long it may take to hand its counters over before that.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What a request wants of a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,19 +92,22 @@ impl KeeperCell {
 
 /// The leases of a node, and the requests that wait for them.
 pub struct LeaseKeeper {
-    leases: Leases,
+    sharing: LimitSharing,
     handle: LeaseHandle,
     /// Sends a message to another node. It may be lost.
     post: Box<dyn Fn(NodeId, LeaseMessage) + Send>,
+    frame_post: Option<FramePost>,
     writer: Option<QuotaWriter>,
     /// The requests that wait for an owner, by their tickets.
     waiting: HashMap<u64, OpenQuestion>,
+    counting: BTreeMap<u64, oneshot::Sender<CountVerdict>>,
     tickets: u64,
     waited: u64,
     /// How far the cluster's time is ahead of this machine's clock, in milliseconds.
     clock_offset: i64,
     next_tick: Instant,
     leaving_since: Option<Instant>,
+    handed_over_at: Option<Instant>,
 }
 
 impl LeaseKeeper {
@@ -109,29 +117,57 @@ impl LeaseKeeper {
     /// Creates the leases of a node. It is alone until [`LeaseHandle::members`] is called.
     pub fn new(node: NodeId, post: impl Fn(NodeId, LeaseMessage) + Send + 'static) -> Self {
         Self {
-            leases: Leases::new(node, rand::random(), wall_millis()),
+            sharing: LimitSharing::new(node, rand::random(), wall_millis()),
             handle: LeaseHandle::default(),
             post: Box::new(post),
+            frame_post: None,
             writer: None,
             waiting: HashMap::new(),
+            counting: BTreeMap::new(),
             tickets: 0,
             waited: 0,
             clock_offset: 0,
             next_tick: Instant::now(),
             leaving_since: None,
+            handed_over_at: None,
         }
     }
 
-    /// Continues with the counters in this storage, and saves changes there.
-    pub(super) async fn use_storage(&mut self, storage: Arc<dyn Storage>) {
-        match storage.load_quota().await {
-            Ok((totals, complete)) => self.leases.restore(totals, complete, wall_millis()),
+    /// Counters are stored through [`Self::use_store`].
+    pub(super) async fn use_storage(&mut self, _: Arc<dyn Storage>) {}
+
+    /// Continues with the counters in this store, and saves changes there. It blocks while it reads
+    /// them, and must precede the first [`Self::advance`].
+    pub fn use_store(&mut self, store: Arc<dyn QuotaStore>, max_counters: usize) {
+        let (leases, now) = (&mut self.sharing.leases, wall_millis());
+        leases.set_max_counters(max_counters);
+
+        let mut unreadable = 0;
+        match store.load(&mut |bytes| unreadable += u64::from(!leases.restore(bytes, now))) {
+            Ok(_) if unreadable > 0 => {
+                tracing::warn!(unreadable, "skipped saved rate-limit counters");
+            }
+            Ok(true) => leases.restored_all(),
+            Ok(false) => {}
             Err(error) => tracing::error!(
                 error,
                 "cannot read saved rate-limit counters; relying on other nodes"
             ),
         }
-        self.writer = Some(QuotaWriter::new(storage));
+        self.writer = Some(QuotaWriter::new(store));
+    }
+
+    /// Starts storing the counters that have changed. Call it once per second.
+    pub fn save_changes(&mut self) {
+        let now = self.now();
+        if let Some(writer) = &mut self.writer {
+            writer.write_changes(&mut self.sharing.leases, now);
+        }
+    }
+
+    /// Says whose window this is, before [`Self::grant`] and [`Self::decide`].
+    pub fn label(&mut self, window: &QuotaWindow, label: WindowLabel) {
+        self.sharing.leases.label(window.id, label);
     }
 
     pub fn handle(&self) -> LeaseHandle {
@@ -141,7 +177,7 @@ impl LeaseKeeper {
     /// The grant of a window, from which requests can spend without asking. `None` if there are too
     /// many windows.
     pub fn grant(&mut self, window: &QuotaWindow) -> Option<Arc<Grant>> {
-        self.leases.grant(window, self.now())
+        self.sharing.leases.grant(window, self.now())
     }
 
     /// Replies at once if this node can decide, and otherwise when the window's owner has
@@ -155,42 +191,46 @@ impl LeaseKeeper {
         self.tickets += 1;
         let (ticket, now) = (self.tickets, self.now());
         let (decision, actions) = match question {
-            LeaseQuestion::Spend(cost) => self.leases.spend(ticket, window, cost, false, now),
-            LeaseQuestion::Check => self.leases.spend(ticket, window, 1, true, now),
-            LeaseQuestion::Count => self.leases.count(ticket, window, now),
+            LeaseQuestion::Spend(cost) => {
+                self.sharing.leases.spend(ticket, window, cost, false, now)
+            }
+            LeaseQuestion::Check => self.sharing.leases.spend(ticket, window, 1, true, now),
+            LeaseQuestion::Count => self.sharing.leases.count(ticket, window, now),
         };
         tracing::debug!(window = %window.id, ?question, ?decision, "a request needs quota");
 
         self.waited += u64::from(decision == Decision::Wait);
-        self.execute(actions);
+        self.sharing.forward(actions);
 
-        let grant = self.leases.existing_grant(window.id);
+        self.publish();
+
+        let grant = self.sharing.leases.existing_grant(window.id);
         let open = OpenQuestion { grant, reply_to };
         match (decision, question) {
             (Decision::Wait, _) => drop(self.waiting.insert(ticket, open)),
             (Decision::Allowed, LeaseQuestion::Spend(cost)) => open.reply(decision, cost),
             _ => open.reply(decision, 0),
         }
+        self.execute(now);
     }
 
     /// Reads the news, and does the work that is due. Call it before each decision, after
     /// [`LeaseHandle::woken`], and at least twice a second.
     pub fn advance(&mut self) {
-        self.read_news();
+        let now = self.read_news();
 
         if self.next_tick <= Instant::now() {
             self.next_tick = Instant::now() + Self::TICK;
             self.forget_abandoned();
-            let actions = self.leases.tick(self.now());
-            self.execute(actions);
-            self.save();
+            self.sharing.tick(now);
+            self.finish_leaving(now);
         }
+        self.execute(now);
     }
 
     /// Whether nothing needs a call of [`Self::advance`] in every [`Self::TICK`].
     pub fn is_at_rest(&self) -> bool {
-        let has_unsaved = self.writer.is_some() && self.leases.has_unsaved();
-        let is_busy = has_unsaved || self.leaving_since.is_some() || !self.leases.is_at_rest();
+        let is_busy = self.leaving_since.is_some() || !self.sharing.is_at_rest();
         !is_busy || self.handle.has_stopped()
     }
 
@@ -199,86 +239,122 @@ impl LeaseKeeper {
         wall_millis().saturating_add_signed(self.clock_offset)
     }
 
-    fn read_news(&mut self) {
+    /// Returns the time, which the news may have corrected.
+    fn read_news(&mut self) -> u64 {
         let news = self.handle.take_news();
         if let Some(offset) = news.clock_offset {
-            self.leases.clock_corrected(offset - self.clock_offset);
+            self.sharing
+                .leases
+                .clock_corrected(offset - self.clock_offset);
             self.clock_offset = offset;
         }
         if let Some(at) = news.joined {
-            self.leases.joined(at);
+            self.sharing.leases.joined(at);
+        }
+        if let Some(post) = news.frame_post {
+            self.frame_post = Some(post);
+            self.sharing.use_frames();
         }
 
-        // Costs come first, so that responses to other nodes include them.
         let now = self.now();
+        self.sharing.wake(now);
+
+        // Costs come first, so that responses to other nodes include them.
         for grant in news.unsettled {
-            let actions = self.leases.settle(&grant, now);
-            self.execute(actions);
+            let actions = self.sharing.leases.settle(&grant, now);
+            self.sharing.forward(actions);
         }
 
         for event in news.events {
-            let actions = match event {
-                LeaseEvent::Received { from, message } => self.leases.received(from, message, now),
-                LeaseEvent::Members { live, members } => self.leases.members(live, members, now),
-            };
-            self.execute(actions);
+            match event {
+                LeaseEvent::Received { from, message } => self.sharing.received(from, message, now),
+                LeaseEvent::Frame { from, frame } => {
+                    if !self.sharing.received_frame(from, &frame, now) {
+                        tracing::debug!(%from, "cannot decode a frame about limits");
+                    }
+                }
+                LeaseEvent::Declined(node) => self.sharing.declined(node, now),
+                LeaseEvent::Members { live, members } => self.sharing.members(live, members, now),
+            }
+        }
+
+        for (question, reply_to) in news.questions {
+            self.tickets += 1;
+            self.waited += 1;
+            self.counting.insert(self.tickets, reply_to);
+            self.sharing.ask(self.tickets, question, now);
         }
 
         if news.is_leaving {
             self.leaving_since = Some(Instant::now());
-            let actions = self.leases.leave(now);
-            self.execute(actions);
+            self.sharing.leave(now);
         }
+        now
     }
 
     /// Stops asking owners on behalf of requests that have timed out or were canceled.
     fn forget_abandoned(&mut self) {
         for (ticket, open) in self.waiting.extract_if(|_, open| open.reply_to.is_closed()) {
             if let Some(grant) = open.grant {
-                self.leases.give_up(grant.window.id, ticket);
+                self.sharing.leases.give_up(grant.window.id, ticket);
             }
         }
     }
 
-    fn save(&mut self) {
-        // The final counters include what other nodes return until this one has left.
-        let has_left = self
-            .leaving_since
-            .is_some_and(|since| self.leases.has_left() || since.elapsed() >= LEAVE_TIMEOUT);
-        let now = self.now();
-        let writer = self.writer.as_mut();
+    /// Stores the final counters, which include what other nodes return until this one has left.
+    fn finish_leaving(&mut self, now: u64) {
+        let Some(since) = self.leaving_since else {
+            return;
+        };
+        if !self.sharing.has_handed_over() && since.elapsed() < HANDOVER_TIMEOUT {
+            return;
+        }
 
-        if has_left {
-            if writer.is_none_or(|writer| writer.close(&mut self.leases, now)) {
-                self.handle.set_stopped();
-            }
-        } else if let Some(writer) = writer {
-            writer.write_changes(&mut self.leases, now);
+        let waited = self
+            .handed_over_at
+            .get_or_insert_with(Instant::now)
+            .elapsed();
+        let (leases, writer) = (&mut self.sharing.leases, self.writer.as_mut());
+        if (leases.has_left() || waited >= LEAVE_TIMEOUT)
+            && writer.is_none_or(|writer| writer.close(leases, now))
+        {
+            self.handle.set_stopped();
         }
     }
 
-    fn execute(&mut self, actions: Vec<LeaseAction>) {
-        // Whoever sees the effect of an action also finds it in the metrics.
-        let (held, owned) = self.leases.windows();
+    fn publish(&self) {
+        let (held, owned) = self.sharing.leases.windows();
         let stats = LeaseStats {
-            leases: self.leases.stats(),
+            leases: self.sharing.leases.stats(),
             held,
             owned,
             waited: self.waited,
             ..LeaseStats::default()
         };
-        self.handle.publish(stats, self.leases.nodes());
+        let nodes = self.sharing.leases.nodes();
+        self.handle
+            .publish(stats, nodes, self.sharing.counts_by_client());
+    }
 
+    fn execute(&mut self, now: u64) {
+        // Whoever sees the effect of an action also finds it in the metrics.
+        let actions = self.sharing.take_actions(now);
+        self.publish();
+
+        let mut has_refunds = false;
         for action in actions {
             match action {
-                LeaseAction::Send { to, message } => (self.post)(to, message),
-                LeaseAction::Decide {
+                SharingAction::Message { to, message } => (self.post)(to, message),
+                SharingAction::Frame { to, frame } => {
+                    if let Some(post) = &self.frame_post {
+                        post(to, frame);
+                    }
+                }
+                SharingAction::Decide {
                     ticket,
-                    id,
                     spent,
                     allowed,
                 } => {
-                    tracing::debug!(window = %id, allowed, "decided a waiting request");
                     let decision = match allowed {
                         true => Decision::Allowed,
                         false => Decision::Rejected,
@@ -287,7 +363,23 @@ impl LeaseKeeper {
                         open.reply(decision, spent);
                     }
                 }
+                SharingAction::Verdict {
+                    ticket,
+                    question,
+                    verdict,
+                } => {
+                    if let Some(reply_to) = self.counting.remove(&ticket)
+                        && let Err(CountVerdict::Counted(_)) = reply_to.send(verdict)
+                    {
+                        self.sharing.refund(question, now);
+                        has_refunds = true;
+                    }
+                }
             }
+        }
+
+        if has_refunds {
+            self.execute(now);
         }
     }
 }

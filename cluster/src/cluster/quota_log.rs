@@ -1,46 +1,38 @@
 //! Stores the counters of rate limits with long windows. Only the node's shutdown waits for it.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use tokio::runtime;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::Storage;
-use crate::lease::{Leases, WindowTotals};
+use crate::lease::{Leases, QuotaStore, TakenWindows};
 
-/// How often changed counters are stored. Later changes are lost if all nodes are killed at once.
-const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of windows to store at once while the node is running.
-const MAX_WINDOWS: usize = 4_096;
+/// Maximum number of windows to store at once while the node is running, and while it stops.
+const MAX_WINDOWS: usize = 8_192;
+const MAX_FINAL_WINDOWS: usize = 65_536;
 
 pub(super) struct QuotaWriter {
-    storage: Arc<dyn Storage>,
-    /// The runtime in which the node uses its storage.
-    runtime: runtime::Handle,
-    /// A write in progress. It sends its totals back if it fails, and nothing if it succeeds.
-    writing: Option<oneshot::Receiver<Vec<WindowTotals>>>,
-    next: Instant,
-    /// The final counters are being stored.
-    closed: bool,
+    store: Arc<dyn QuotaStore>,
+    /// A write in progress. It sends its windows back if it fails, and nothing if it succeeds.
+    writing: Option<oneshot::Receiver<TakenWindows>>,
+    /// Whether the final counters are being stored, and whether no further write may start.
+    is_closing: bool,
+    is_closed: bool,
 }
 
 impl QuotaWriter {
-    pub fn new(storage: Arc<dyn Storage>) -> Self {
+    pub fn new(store: Arc<dyn QuotaStore>) -> Self {
         Self {
-            storage,
-            runtime: runtime::Handle::current(),
+            store,
             writing: None,
-            next: Instant::now() + SAVE_INTERVAL,
-            closed: false,
+            is_closing: false,
+            is_closed: false,
         }
     }
 
-    /// Starts storing the changed counters, if that is due.
+    /// Starts storing changed counters, unless the previous ones are still being stored.
     pub fn write_changes(&mut self, leases: &mut Leases, now: u64) {
-        if !self.is_busy(leases) && self.next <= Instant::now() && leases.has_unsaved() {
-            self.next = Instant::now() + SAVE_INTERVAL;
-            self.write(leases.take_unsaved(MAX_WINDOWS, now), false);
+        if !self.is_closing && !self.is_busy(leases) && leases.has_unsaved() {
+            self.write(leases, MAX_WINDOWS, now);
         }
     }
 
@@ -49,23 +41,27 @@ impl QuotaWriter {
         if self.is_busy(leases) {
             return false;
         }
-        if !std::mem::replace(&mut self.closed, true) {
-            self.write(leases.take_unsaved(usize::MAX, now), true);
-            return false;
+        if self.is_closed {
+            return true;
         }
-        true
+
+        self.is_closing = true;
+        self.write(leases, MAX_FINAL_WINDOWS, now);
+        false
     }
 
-    fn write(&mut self, totals: Vec<WindowTotals>, complete: bool) {
-        let storage = Arc::clone(&self.storage);
+    fn write(&mut self, leases: &mut Leases, max: usize, now: u64) {
+        let (windows, taken) = leases.take_unsaved(max, now);
+        self.is_closed = self.is_closing && !leases.has_unsaved();
+
+        let (store, complete) = (Arc::clone(&self.store), self.is_closed);
         let (send_back, writing) = oneshot::channel();
         self.writing = Some(writing);
 
-        self.runtime.spawn(async move {
-            let now = crate::mesh::wall_millis();
-            if let Err(reason) = storage.store_quota(&totals, now, complete).await {
+        tokio::task::spawn_blocking(move || {
+            if let Err(reason) = store.save(&windows, now, complete) {
                 tracing::debug!(reason, "cannot save rate-limit counters yet");
-                let _ = send_back.send(totals);
+                let _ = send_back.send(taken);
             }
         });
     }
@@ -73,7 +69,10 @@ impl QuotaWriter {
     fn is_busy(&mut self, leases: &mut Leases) -> bool {
         match self.writing.as_mut().map(oneshot::Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return true,
-            Some(Ok(unsaved)) => leases.restore_unsaved(&unsaved),
+            Some(Ok(unsaved)) => {
+                leases.restore_unsaved(unsaved);
+                self.is_closed = self.is_closing;
+            }
             Some(Err(TryRecvError::Closed)) | None => {}
         }
         self.writing = None;

@@ -16,8 +16,29 @@ const SUM_GRANTED: NodeId = NodeId(u128::MAX - 1);
 const SUM_RETURNED: NodeId = NodeId(u128::MAX - 2);
 /// This row has the folded amount. Only earlier versions use it, as they add up all rows.
 const FOLDED: NodeId = NodeId(u128::MAX - 3);
+/// This row has what owners have counted without leases. It isn't part of the sums.
+pub(super) const COUNTED: NodeId = NodeId(u128::MAX - 4);
 
-pub(super) const RESERVED_IDS: [NodeId; 3] = [SUM_GRANTED, SUM_RETURNED, FOLDED];
+pub(super) const RESERVED_IDS: [NodeId; 4] = [SUM_GRANTED, SUM_RETURNED, FOLDED, COUNTED];
+
+/// Whether these rows are those of a ledger that has folded some.
+pub(super) fn has_folded(rows: &[(NodeId, QuotaTotals)]) -> bool {
+    rows.iter().any(|(node, _)| *node == FOLDED)
+}
+
+/// Adds or raises the row of what was counted without leases.
+pub(super) fn add_counted(rows: &mut Vec<(NodeId, QuotaTotals)>, counted: QuotaTotals) {
+    let counted = take_counted(rows).at_least(counted);
+    if counted != QuotaTotals::default() {
+        rows.insert(0, (COUNTED, counted));
+    }
+}
+
+/// Removes that row, and returns its totals.
+pub(super) fn take_counted(rows: &mut Vec<(NodeId, QuotaTotals)>) -> QuotaTotals {
+    let at = rows.iter().position(|(node, _)| *node == COUNTED);
+    at.map_or_else(QuotaTotals::default, |at| rows.remove(at).1)
+}
 
 fn sum_of(rows: &[(NodeId, QuotaTotals)]) -> QuotaTotals {
     let totals = rows.iter().map(|(_, totals)| *totals);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::ledger::QuotaTotals;
 use super::{
     Decision, Grant, LeaseAction, LeaseMessage, Leases, MAX_TOTALS, MAX_WAITING, PROBE_EVERY,
-    QuotaWindow, RESEND_AFTER, SILENT_AFTER, SilentOwner, WindowId, WindowTotals, has_passed,
-    owner_and_successor, weight,
+    QuotaWindow, RESEND_AFTER, SILENT_AFTER, SilentOwner, WindowId, WindowTotals, folding,
+    has_passed, weight,
 };
 use crate::id::NodeId;
 
@@ -129,14 +129,18 @@ impl Leases {
             .and_then(|ledger| ledger.row(self.node));
         let part = window.initial_share(self.members.len());
         let older = self.is_older(window);
-        let share = if older || before.is_some() || self.leaving.is_some() {
+        // An owner that counts without leases wouldn't know that a share is in use.
+        let has_shares = !self.placement.allows_counting(window.id);
+        let share = if !has_shares || older || before.is_some() || self.leaving.is_some() {
             0
         } else {
             part
         };
         // before the restart, the initial share may have been used without notifying anyone
         let had_part = share > 0
-            || (!self.fully_restored && self.joined.is_some_and(|joined| joined <= window.start));
+            || (has_shares
+                && !self.fully_restored
+                && self.joined.is_some_and(|joined| joined <= window.start));
         let totals = before.unwrap_or(QuotaTotals {
             granted: part,
             returned: if had_part { 0 } else { part },
@@ -223,7 +227,7 @@ impl Leases {
         waiting: WaitingRequest,
         now: u64,
     ) -> (Decision, Vec<LeaseAction>) {
-        let owner = owner_and_successor(window.id, &self.live).0;
+        let owner = self.owners(window.id).0;
         if self.waiting >= MAX_WAITING || self.leaving.is_some() || self.is_silent(owner, now) {
             return (Decision::Unanswered, Vec::new());
         }
@@ -247,7 +251,7 @@ impl Leases {
     }
 
     /// Whether requests don't wait for this owner, because it has not responded to earlier ones.
-    fn is_silent(&mut self, owner: Option<NodeId>, now: u64) -> bool {
+    pub(super) fn is_silent(&mut self, owner: Option<NodeId>, now: u64) -> bool {
         let Some(silence) = owner.and_then(|owner| self.silent_owners.get_mut(&owner)) else {
             return false;
         };
@@ -311,7 +315,7 @@ impl Leases {
             window: lease.window,
             totals: lease.totals,
         };
-        let owner = owner_and_successor(id, &self.live).0.unwrap_or(self.node);
+        let owner = self.owners(id).0.unwrap_or(self.node);
         self.send(owner, message, now);
     }
 
@@ -320,7 +324,7 @@ impl Leases {
         let mut reports: HashMap<NodeId, Vec<WindowTotals>> = HashMap::new();
         for id in std::mem::take(&mut self.to_report) {
             if let Some(lease) = self.held.get(&id) {
-                let owner = owner_and_successor(id, &self.live).0.unwrap_or(self.node);
+                let owner = self.owners(id).0.unwrap_or(self.node);
                 let totals = (lease.window, vec![(self.node, lease.totals)]);
                 reports.entry(owner).or_default().push(totals);
             }
@@ -448,7 +452,7 @@ impl Leases {
             is_count: request.is_count,
             totals: lease.totals,
         };
-        let owner = owner_and_successor(id, &self.live).0.unwrap_or(self.node);
+        let owner = self.owners(id).0.unwrap_or(self.node);
         if owner != self.node {
             self.silent_owners.entry(owner).or_insert(SilentOwner {
                 since: now,
@@ -570,16 +574,22 @@ impl Leases {
             lease.refund();
             lease.totals
         });
-        self.changed(&window);
+        if totals.is_some() {
+            self.changed(&window);
+        }
+
         let mut rows = Vec::new();
         if let Some(ledger) = self.ledgers.get_mut(&window.id) {
             rows = ledger.rows();
             // Another node owns the window, but this one does not see it yet. Grant nothing until
             // then.
-            if from != self.node && weight(window.id, from) > weight(window.id, self.node) {
+            let place = self.placement.place(window.id);
+            if from != self.node && weight(place, from) > weight(place, self.node) {
                 ledger.yielded_at = Some(now);
             }
         }
+        folding::add_counted(&mut rows, self.counters.totals(&window));
+
         self.send(
             from,
             LeaseMessage::Return {

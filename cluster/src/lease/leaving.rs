@@ -49,7 +49,8 @@ impl Leases {
         if self.leaving.is_some() && !staying.is_empty() && staying != *before {
             let mut windows = self.known_windows();
             windows.retain(|id| {
-                owner_and_successor(*id, before).0 != owner_and_successor(*id, &staying).0
+                let place = self.placement.place(*id);
+                owner_and_successor(place, before).0 != owner_and_successor(place, &staying).0
             });
             self.return_quota(windows, now);
         }
@@ -57,13 +58,13 @@ impl Leases {
 
     /// Gives up the unused quota of a window, and returns all totals that this node knows.
     fn final_totals(&mut self, id: WindowId) -> Option<WindowTotals> {
+        let owned = self.owners(id).0 == Some(self.node);
         let ledger = self.ledgers.get(&id);
         let Some(lease) = self.held.get_mut(&id) else {
             return ledger.map(|ledger| (ledger.window, ledger.rows()));
         };
         lease.request = None;
         lease.refund();
-        let owned = owner_and_successor(id, &self.live).0 == Some(self.node);
         if let Some(ledger) = ledger.filter(|_| owned) {
             // without a portion that it granted to itself, but that was not confirmed
             let own = ledger.row(self.node).filter(|_| lease.unreported.is_none());
@@ -92,7 +93,7 @@ impl Leases {
         for id in windows {
             if let Some((window, rows)) = self.final_totals(id)
                 && !window.is_over(now)
-                && let Some(to) = owner_and_successor(id, &next).0
+                && let Some(to) = owner_and_successor(self.placement.place(id), &next).0
             {
                 returned.entry(to).or_default().push((window, rows));
             }
@@ -104,7 +105,7 @@ impl Leases {
         }
     }
 
-    fn send_leave(&mut self, to: NodeId, windows: Vec<WindowTotals>) {
+    pub(super) fn send_leave(&mut self, to: NodeId, windows: Vec<WindowTotals>) {
         self.numbers += 1;
         self.leaving.get_or_insert_default().insert(self.numbers);
         self.actions.push(LeaseAction::Send {

@@ -86,8 +86,12 @@ pub(super) struct Ledger {
     rows: Vec<LedgerRow>,
     /// The sum of the totals of former members that no longer have a row.
     folded: QuotaTotals,
+    /// Whether this copy or another one has ever folded rows.
+    pub has_folded: bool,
+    /// What owners have counted without leases.
+    pub counted: QuotaTotals,
     /// What was used when this node first decided with the members that are missing now.
-    used_before_outage: Option<u64>,
+    pub used_before_outage: Option<u64>,
     pub requests: VecDeque<QuotaRequest>,
     recall: Option<Recall>,
     /// When all live nodes were last asked.
@@ -109,6 +113,12 @@ fn share_of_live(rest: u64, live: usize, members: usize) -> u64 {
     share.min(rest.into()) as u64
 }
 
+/// The count up to which the live members may go, if `used` was used when the others went missing.
+pub(super) fn cap_during_outage(limit: u64, used: u64, live: usize, members: usize) -> u64 {
+    let used = used.min(limit);
+    used + share_of_live(limit - used, live, members)
+}
+
 impl Ledger {
     pub fn new(window: QuotaWindow) -> Self {
         let (rows, requests) = (Vec::new(), VecDeque::new());
@@ -116,6 +126,8 @@ impl Ledger {
             window,
             rows,
             folded: QuotaTotals::default(),
+            has_folded: false,
+            counted: QuotaTotals::default(),
             used_before_outage: None,
             requests,
             recall: None,
@@ -151,11 +163,16 @@ impl Ledger {
 
     /// Adds what another copy of this ledger knows. Returns whether anything has changed.
     pub fn merge(&mut self, mut rows: Vec<(NodeId, QuotaTotals)>, live: &BTreeSet<NodeId>) -> bool {
+        let counted = self.counted.at_least(folding::take_counted(&mut rows));
+        let mut has_changed = std::mem::replace(&mut self.counted, counted) != counted;
+        if !self.has_folded && folding::has_folded(&rows) {
+            (self.has_folded, has_changed) = (true, true);
+        }
+
         let before = self.sum();
         let mut own_sum = before;
         let mut other_sum = folding::take_sum(&mut rows);
 
-        let mut has_changed = false;
         for (node, totals) in rows {
             // If both copies have a row for a live node, the difference is missing from one sum.
             // Any other difference may be part of what that copy has folded.
@@ -173,12 +190,17 @@ impl Ledger {
     }
 
     /// Deletes the empty rows of former members. If the ledger is full, it also deletes their other
-    /// rows, and what they have used stays in the count.
-    pub fn fold_former_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
-        let is_full = self.rows.len() >= FOLD_AT;
-        if is_full {
-            tracing::debug!(window = %self.window.id, "folding the counts of former members");
-        }
+    /// rows, and what they have used stays in the count. Returns whether that has happened.
+    ///
+    /// From then on it folds them at once, so that all copies agree on the folded amount if the
+    /// cluster is rolled back. That must wait while a node of an earlier version keeps the rows.
+    pub fn fold_former_members(
+        &mut self,
+        is_member: impl Fn(NodeId) -> bool,
+        has_earlier_version: bool,
+    ) -> bool {
+        let is_full = self.rows.len() >= FOLD_AT || (self.has_folded && !has_earlier_version);
+        let before = self.folded;
 
         let is_needless = |row: &mut LedgerRow| {
             (is_full || row.totals == QuotaTotals::default())
@@ -188,6 +210,12 @@ impl Ledger {
         for row in self.rows.extract_if(.., is_needless) {
             self.folded = self.folded.plus(row.totals);
         }
+
+        if self.folded != before {
+            tracing::debug!(window = %self.window.id, "folded the counts of former members");
+            self.has_folded = true;
+        }
+        self.folded != before
     }
 
     /// The totals of all nodes that have ever used the window.
@@ -226,8 +254,8 @@ impl Ledger {
 
         if live.len() < members.len() {
             let outstanding = u64::try_from(self.outstanding(members)).unwrap_or(0);
-            let used = cap.min(*self.used_before_outage.get_or_insert(outstanding));
-            cap = used + share_of_live(cap - used, live.len(), members.len());
+            let used = *self.used_before_outage.get_or_insert(outstanding);
+            cap = cap_during_outage(cap, used, live.len(), members.len());
         }
 
         i64::try_from(cap).unwrap_or(i64::MAX)
@@ -251,7 +279,7 @@ impl Ledger {
             .iter()
             .map(|row| row.totals.outstanding())
             .fold(initial, i64::saturating_add)
-            .saturating_add(self.folded.outstanding())
+            .saturating_add(self.folded.plus(self.counted).outstanding())
     }
 
     /// Notes that a node asks for quota. Returns how much it should get in advance.
@@ -283,6 +311,7 @@ impl Ledger {
     pub fn rows(&self) -> Vec<(NodeId, QuotaTotals)> {
         let mut rows = self.rows.iter().map(|row| (row.node, row.totals)).collect();
         folding::add_sum(&mut rows, self.folded);
+        folding::add_counted(&mut rows, self.counted);
         rows
     }
 
@@ -291,6 +320,7 @@ impl Ledger {
         let mut copy = Self {
             rows: self.rows.clone(),
             folded: self.folded,
+            counted: self.counted,
             ..Self::new(self.window)
         };
         copy.update_totals(node, totals);

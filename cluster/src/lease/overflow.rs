@@ -1,31 +1,74 @@
-//! Makes room in a full table. The limit with the most windows gives way, starting with those that
+//! Makes room in a full table. The plugin with the most windows gives way, starting with those that
 //! have counted the least.
 
 use std::collections::HashMap;
 
 use troop_base::eviction::{self, EvictionCandidate};
 
-use super::{Leases, QuotaWindow, WindowId};
+use super::table::Position;
+use super::{Leases, MAX_COUNTERS, MAX_WINDOWS, QuotaWindow, WindowId};
 
-/// Neither messages nor stored counters name a plugin, so limits are told apart by their amount and
-/// by the length of their windows.
-fn candidate(window: &QuotaWindow, weight: i64) -> EvictionCandidate<WindowId, (u64, u64)> {
-    EvictionCandidate {
-        key: window.id,
-        group: (window.limit, window.end.saturating_sub(window.start)),
-        weight,
-    }
+/// The windows that give way together.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum WindowGroup {
+    Plugin(u32),
+    /// Earlier versions don't name the plugin, which leaves the amount and the window's length.
+    Unlabeled(u64, u64),
 }
 
 impl Leases {
+    /// Sets the maximum number of counters. Leases and ledgers take far more memory, so they have
+    /// a lower maximum, which grows in proportion beyond the default.
+    pub fn set_max_counters(&mut self, max: usize) {
+        self.max_counters = max.max(1);
+        let in_proportion = max.saturating_mul(MAX_WINDOWS) / MAX_COUNTERS;
+        self.max_windows = in_proportion.max(MAX_WINDOWS).min(self.max_counters);
+    }
+
+    fn candidate(
+        &self,
+        window: &QuotaWindow,
+        weight: i64,
+    ) -> EvictionCandidate<WindowId, WindowGroup> {
+        let group = match self.placement.labels.get(&window.id) {
+            Some(label) => WindowGroup::Plugin(label.group),
+            None => WindowGroup::Unlabeled(window.limit, window.end.saturating_sub(window.start)),
+        };
+        EvictionCandidate {
+            key: window.id,
+            group,
+            weight,
+        }
+    }
+
+    /// Drops some of the counters of slow clients, unless enough room was found in other ways.
+    pub(super) fn evict_counters(&mut self) {
+        // With less room than this, the table would have to be searched again too soon.
+        if self.counters.len() + self.max_counters / 64 < self.max_counters {
+            return;
+        }
+
+        let excess = eviction::excess(self.counters.len(), self.max_counters);
+        let dropped = self.counters.evict(excess);
+        self.stats.overflow += dropped.len() as u64;
+        tracing::warn!(
+            dropped = dropped.len(),
+            cluster_max_counters = self.max_counters,
+            "too many rate-limit counters; dropping the least used"
+        );
+
+        self.changed_all(dropped);
+        self.limit_unsaved();
+    }
+
     /// Drops some of the windows that this node uses. Their owners still have their counts.
     pub(super) fn evict_leases(&mut self, now: u64) {
         self.sweep(|window| window.is_over(now));
 
         let idle = self.held.values().filter(|lease| lease.waiting.is_empty());
         let candidates = idle.map(|lease| match lease.request {
-            Some(_) => candidate(&lease.window, i64::MAX),
-            None => candidate(&lease.window, lease.used()),
+            Some(_) => self.candidate(&lease.window, i64::MAX),
+            None => self.candidate(&lease.window, lease.used()),
         });
         let excess = eviction::excess(self.held.len(), self.max_windows);
         let chosen = eviction::choose(candidates, excess);
@@ -57,7 +100,7 @@ impl Leases {
                 true => ledger.outstanding(&self.members),
                 false => i64::MAX,
             };
-            candidate(&ledger.window, weight)
+            self.candidate(&ledger.window, weight)
         });
         let excess = eviction::excess(self.ledgers.len(), self.max_windows);
         let chosen = eviction::choose(candidates, excess);
@@ -70,11 +113,11 @@ impl Leases {
         self.finish_eviction(&windows);
     }
 
-    /// Counts and logs the windows that were dropped, and no longer plans to store them.
+    /// Counts and logs the windows that were dropped, and plans to delete them from the disk.
     fn finish_eviction(&mut self, windows: &[QuotaWindow]) {
         self.stats.overflow += windows.len() as u64;
-        self.unsaved
-            .retain(|id| self.held.contains_key(id) || self.ledgers.contains_key(id));
+        self.changed_all(windows.iter().map(Position::of));
+        self.limit_unsaved();
 
         let mut by_limit = HashMap::<u64, usize>::new();
         for window in windows {

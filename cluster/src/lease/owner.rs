@@ -6,7 +6,7 @@ use super::holder::OwnerResponse;
 use super::ledger::{Ledger, QuotaRequest, QuotaTotals};
 use super::{
     ALONE_GRACE, LeaseMessage, Leases, MAX_TOTALS, QuotaWindow, RECALL_TIMEOUT, WindowId,
-    WindowTotals, YIELD_FOR, has_passed, others, owner_and_successor,
+    WindowTotals, YIELD_FOR, has_passed, others,
 };
 use crate::id::NodeId;
 
@@ -51,7 +51,7 @@ impl Leases {
         self.changed(&window);
 
         // The successor must know what was returned or overspent, in case this node dies.
-        if let (Some(owner), Some(_)) = owner_and_successor(window.id, &self.live)
+        if let (Some(owner), Some(_)) = self.owners(window.id)
             && owner == self.node
         {
             self.unsent_totals.insert(window.id);
@@ -61,12 +61,18 @@ impl Leases {
     /// Keeps a ledger from growing with the nodes that have come and gone.
     pub(super) fn fold_former_members(&mut self, id: WindowId) {
         // Until this node has joined, it doesn't know who the members are.
-        if self.joined.is_some()
-            && let Some(ledger) = self.ledgers.get_mut(&id)
-        {
-            ledger.fold_former_members(|node| {
-                self.members.contains(&node) || self.departed.contains_key(&node)
-            });
+        let Some(ledger) = self.ledgers.get_mut(&id).filter(|_| self.joined.is_some()) else {
+            return;
+        };
+
+        let (window, had_folded) = (ledger.window, ledger.has_folded);
+        let is_member = |node| self.members.contains(&node) || self.departed.contains_key(&node);
+        if ledger.fold_former_members(is_member, !self.placement.is_by_client) {
+            self.changed(&window);
+            if !had_folded && self.placement.is_by_client {
+                self.newly_folded.insert(id);
+                self.unsent_totals.insert(id);
+            }
         }
     }
 
@@ -79,7 +85,7 @@ impl Leases {
 
     /// Whether other members may know more about a window, because this node was restarted and sees
     /// none of them yet.
-    fn is_alone(&self, window: &QuotaWindow, now: u64) -> bool {
+    pub(super) fn is_alone(&self, window: &QuotaWindow, now: u64) -> bool {
         let waits = self
             .others_known_at
             .is_some_and(|known_at| !has_passed(known_at, ALONE_GRACE, now));
@@ -94,7 +100,7 @@ impl Leases {
         now: u64,
     ) {
         // the node may not know about recent changes; it will ask again
-        if owner_and_successor(window.id, &self.live).0 != Some(self.node)
+        if self.owners(window.id).0 != Some(self.node)
             || window.is_over(now)
             || self.leaving.is_some()
         {
@@ -109,7 +115,11 @@ impl Leases {
 
     /// Responds to pending requests if there is quota, or if it is known to be used up.
     pub(super) fn grant_requests(&mut self, id: WindowId, now: u64) {
-        let (owner, successor) = owner_and_successor(id, &self.live);
+        if let Some(window) = self.ledgers.get(&id).map(|ledger| ledger.window) {
+            self.update_counted(&window);
+        }
+
+        let (owner, successor) = self.owners(id);
         if self.leaving.is_some()
             || self
                 .ledgers

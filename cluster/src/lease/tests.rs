@@ -53,6 +53,13 @@ fn ids(numbers: impl IntoIterator<Item = usize>) -> BTreeSet<NodeId> {
     numbers.into_iter().map(id).collect()
 }
 
+impl Leases {
+    fn restore_all(&mut self, stored: Vec<StoredWindow>, is_complete: bool, now: u64) {
+        assert!(stored.iter().all(|(.., bytes)| self.restore(bytes, now)));
+        self.fully_restored = is_complete;
+    }
+}
+
 impl LeaseSimulation {
     /// Starts nodes that know each other before any window starts.
     fn new(nodes: usize, seed: u64) -> Self {

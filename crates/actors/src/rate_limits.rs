@@ -2,7 +2,8 @@
 //!
 //! In a cluster, this actor alone deals with the leases. It asks other nodes for quota, responds to
 //! their requests, returns what is spare, and saves the counts. It publishes the quota as
-//! allowances from which the workers spend, and decides each request that doesn't fit.
+//! allowances from which the workers spend, and decides each request that doesn't fit. It also
+//! counts the requests of the slow clients that the node owns, and asks other owners to do so.
 //!
 //! A local limit is this node's alone, so workers count it directly. The actor deletes its expired
 //! counters, one part of the table at a time.
@@ -12,9 +13,10 @@ use std::time::{Duration, SystemTime};
 
 use actix::{Actor, AsyncContext, Context, Handler, Message};
 use actix_rt::ArbiterHandle;
+use cluster::lease::WindowLabel;
 use cluster::{KeeperCell, LeaseKeeper};
-use futures_util::stream;
-use troop_authority::replication::{AllowanceNeeded, SharedLimits};
+use futures_util::{FutureExt, stream};
+use troop_authority::replication::{AllowanceNeeded, LabeledAllowanceNeeded, SharedLimits};
 use troop_runtime::services::counters::{Counters, GenerationRetired, Moment};
 
 use troop_supervise::{Supervised, supervise};
@@ -25,6 +27,8 @@ pub const MAILBOX: usize = 16;
 pub const CLUSTER_MAILBOX: usize = 1_024;
 /// Pause between two parts. The whole table takes 16 s.
 const PAUSE: Duration = Duration::from_millis(500);
+/// How often shared counters are stored. Later changes are lost if all nodes are killed at once.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct RateLimits {
     counters: Arc<Counters>,
@@ -41,7 +45,8 @@ pub struct ClusterCounters {
     pub allowances: Arc<SharedLimits>,
 }
 
-/// Says that another node has sent something, or that an allowance runs low or is overspent.
+/// Says that another node has sent something, that a slow client has a request, or that an
+/// allowance runs low or is overspent.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct LeasesHaveNews;
@@ -89,6 +94,29 @@ impl RateLimits {
         }
     }
 
+    fn decide(
+        &mut self,
+        request: AllowanceNeeded,
+        label: Option<WindowLabel>,
+        context: &mut Context<Self>,
+    ) {
+        if let Some(cluster) = &self.cluster {
+            // The decision must include the costs of earlier requests.
+            let mut leases = cluster.leases.lock();
+            leases.advance();
+            if let Some(label) = label {
+                leases.label(&request.window, label);
+            }
+
+            // The allowance comes first, as the request may correct its cost right after the reply.
+            if let Some(grant) = leases.grant(&request.window) {
+                cluster.allowances.publish(request.key, grant);
+            }
+            leases.decide(&request.window, request.question, request.reply_to);
+        }
+        self.schedule_tick(context);
+    }
+
     fn schedule_tick(&mut self, context: &mut Context<Self>) {
         let is_at_rest = |cluster: &ClusterCounters| cluster.leases.lock().is_at_rest();
         if self.has_tick || self.cluster.as_ref().is_none_or(is_at_rest) {
@@ -113,12 +141,20 @@ impl Actor for RateLimits {
         if let Some(cluster) = &self.cluster {
             let recipient = context.address().recipient();
             cluster.allowances.actor.connect(recipient);
+            let recipient = context.address().recipient();
+            cluster.allowances.labeled_actor.connect(recipient);
+
+            let keeper = cluster.leases.clone();
+            context.run_interval(SAVE_INTERVAL, move |_, _| keeper.lock().save_changes());
 
             let leases = cluster.leases.lock().handle();
             context.add_message_stream(stream::unfold(leases, |leases| async move {
-                // Constant news must not keep the actor from its mailbox.
-                tokio::task::yield_now().await;
-                leases.woken().await;
+                // Constant news must not keep the thread from the mailbox and the connections.
+                // Yielding costs a system call, so it only happens if news is already waiting.
+                match leases.woken().now_or_never() {
+                    Some(()) => tokio::task::yield_now().await,
+                    None => leases.woken().await,
+                }
                 Some((LeasesHaveNews, leases))
             }));
         }
@@ -144,18 +180,15 @@ impl Handler<AllowanceNeeded> for RateLimits {
     type Result = ();
 
     fn handle(&mut self, request: AllowanceNeeded, context: &mut Self::Context) {
-        if let Some(cluster) = &self.cluster {
-            // The decision must include the costs of earlier requests.
-            let mut leases = cluster.leases.lock();
-            leases.advance();
+        self.decide(request, None, context);
+    }
+}
 
-            // The allowance comes first, as the request may correct its cost right after the reply.
-            if let Some(grant) = leases.grant(&request.window) {
-                cluster.allowances.publish(request.key, grant);
-            }
-            leases.decide(&request.window, request.question, request.reply_to);
-        }
-        self.schedule_tick(context);
+impl Handler<LabeledAllowanceNeeded> for RateLimits {
+    type Result = ();
+
+    fn handle(&mut self, labeled: LabeledAllowanceNeeded, context: &mut Self::Context) {
+        self.decide(labeled.request, Some(labeled.label), context);
     }
 }
 

@@ -564,6 +564,10 @@ settings! {
     /// Expected number of nodes, up to 64. With more than 16, nodes exchange their status less
     /// often.
     cluster_size_hint: u32 = "3";
+    /// Maximum number of counters for shared rate limits on this node; at least 100. A client has
+    /// one for each window of its limit, on two nodes, and each takes about 120 bytes. Above the
+    /// maximum, the plugin with the most counters loses its lowest counts, and an alert opens.
+    cluster_max_counters: u32 = "1500000";
 
     // Kubernetes.
     /// Whether to serve the Ingresses of a Kubernetes cluster. All nodes with the same

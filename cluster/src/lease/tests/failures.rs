@@ -425,17 +425,17 @@ fn long_windows_survive_a_restart_of_all_nodes() {
             }
             world.settle();
         }
-        let windows: Vec<Vec<WindowTotals>> = world
+        let windows: Vec<Vec<StoredWindow>> = world
             .nodes
             .iter_mut()
             .flatten()
-            .map(|node| node.take_unsaved(usize::MAX, now))
+            .map(|node| node.take_unsaved(usize::MAX, now).0)
             .collect();
         assert!(
             windows
                 .iter()
                 .flatten()
-                .all(|book| decode_totals(&encode_totals(book)).as_ref() == Some(book))
+                .all(|(.., bytes)| encode_totals(&decode_totals(bytes).expect("totals")) == *bytes)
         );
         world.future.clear();
         for (number, windows) in windows.into_iter().enumerate() {
@@ -444,7 +444,7 @@ fn long_windows_survive_a_restart_of_all_nodes() {
             world.nodes[number]
                 .as_mut()
                 .expect("a node")
-                .restore(windows, orderly, now);
+                .restore_all(windows, orderly, now);
         }
         world.see(0..3, 0..3);
         world.exhaust(&window);

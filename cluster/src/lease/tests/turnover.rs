@@ -55,21 +55,21 @@ impl LeaseSimulation {
     }
 
     /// Stops a node normally, and returns what it has stored.
-    fn stop_and_save(&mut self, number: usize) -> Vec<WindowTotals> {
+    fn stop_and_save(&mut self, number: usize) -> Vec<StoredWindow> {
         let actions = self.nodes[number].as_mut().expect("a node").leave(self.now);
         self.act(number, actions);
         self.wait(15);
 
         let mut node = self.nodes[number].take().expect("a node");
-        node.take_unsaved(usize::MAX, self.now)
+        node.take_unsaved(usize::MAX, self.now).0
     }
 
     /// Like a real node, it reads its disk before it knows that it is a member.
-    fn start_from(&mut self, number: usize, saved: Vec<WindowTotals>) {
+    fn start_from(&mut self, number: usize, saved: Vec<StoredWindow>) {
         self.start(number);
         let node = self.nodes[number].as_mut().expect("a node");
         node.joined = None;
-        node.restore(saved, true, self.now);
+        node.restore_all(saved, true, self.now);
         node.joined(0);
     }
 }

@@ -1,7 +1,10 @@
 //! The workers' side of limits that a cluster shares.
 //!
-//! The rate-limit actor publishes this node's allowance for each window here. A request that fits
-//! the allowance only changes an atomic. Any other sends [`AllowanceNeeded`] to the actor.
+//! The request of a slow client is passed to the rate-limit actor, which lets its owner count it.
+//! For other clients, the actor publishes this node's allowance for each window here. A request
+//! that fits the allowance only changes an atomic. Any other sends [`AllowanceNeeded`].
+
+mod recent;
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -10,19 +13,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use actix::Message;
-use cluster::lease::{Decision, Grant, QuotaWindow, WindowId};
+use cluster::lease::{
+    CountQuestion, CountVerdict, Decision, Grant, QuotaWindow, WindowId, WindowLabel,
+};
 use cluster::{LeaseHandle, LeaseQuestion, LeaseReply, LeaseStats};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use troop_runtime::services::counters::{CounterKey, KeyHasher, Moment};
 use troop_runtime::services::mailbox::Mailbox;
-use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome};
+use troop_runtime::services::quota::{
+    CountFuture, CountOutcome, LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome,
+};
+
+use recent::{ClientSpeeds, UsedUpWindows};
 
 /// Number of shards: enough to avoid contention.
 const SHARDS: usize = 64;
-/// A shard with this many windows drops those that the leases have evicted. That makes room,
-/// because all shards together hold twice as many as the leases do.
-const MAX_WINDOWS: usize = 2 * cluster::lease::MAX_WINDOWS / SHARDS;
 /// Pause before a request asks again, while the actor's mailbox is full or the actor is restarting.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 /// Minimum time between two log messages about the same problem.
@@ -40,10 +46,23 @@ pub struct AllowanceNeeded {
     pub reply_to: oneshot::Sender<LeaseReply>,
 }
 
+/// An [`AllowanceNeeded`] that says whose window it is about.
+#[derive(Message)]
+#[rtype(result = "()")]
+#[non_exhaustive]
+pub struct LabeledAllowanceNeeded {
+    pub label: WindowLabel,
+    pub request: AllowanceNeeded,
+}
+
 /// The allowances of this node, by the plugins' keys.
 pub struct SharedLimits {
     pub actor: Mailbox<AllowanceNeeded>,
+    /// The same actor, as the workers reach it.
+    pub labeled_actor: Mailbox<LabeledAllowanceNeeded>,
     leases: LeaseHandle,
+    speeds: ClientSpeeds,
+    used_up: UsedUpWindows,
     grants: Box<[RwLock<GrantShard>]>,
     locally_counted: AtomicU64,
     owner_timeouts: Mutex<RepeatedProblem>,
@@ -84,7 +103,10 @@ impl SharedLimits {
         let grants = (0..SHARDS).map(|_| RwLock::default()).collect();
         Self {
             actor: Mailbox::default(),
+            labeled_actor: Mailbox::default(),
             leases,
+            speeds: ClientSpeeds::default(),
+            used_up: UsedUpWindows::default(),
             grants,
             locally_counted: AtomicU64::new(0),
             owner_timeouts: Mutex::default(),
@@ -105,14 +127,23 @@ impl SharedLimits {
         }
 
         let mut shard = shard.write();
-        if shard.len() >= MAX_WINDOWS {
+        if shard.len() == shard.capacity() {
+            // Before a shard grows, it drops the allowances that the leases have evicted.
             shard.retain(|_, grant| Arc::strong_count(grant) > 1);
+            let room = shard.len() / 4;
+            shard.reserve(room);
         }
         shard.insert(key, grant);
     }
 
     /// Asks the actor until it replies.
-    async fn ask(&self, key: CounterKey, window: QuotaWindow, action: QuotaAction) -> LeaseReply {
+    async fn ask(
+        &self,
+        label: WindowLabel,
+        key: CounterKey,
+        window: QuotaWindow,
+        action: QuotaAction,
+    ) -> LeaseReply {
         let question = match action {
             QuotaAction::Spend(cost) => LeaseQuestion::Spend(cost.unsigned_abs()),
             QuotaAction::Check => LeaseQuestion::Check,
@@ -121,12 +152,14 @@ impl SharedLimits {
 
         loop {
             let (reply_to, reply) = oneshot::channel();
-            self.actor.notify(AllowanceNeeded {
+            let request = AllowanceNeeded {
                 key,
                 window,
                 question,
                 reply_to,
-            });
+            };
+            self.labeled_actor
+                .notify(LabeledAllowanceNeeded { label, request });
             if let Ok(reply) = reply.await {
                 return reply;
             }
@@ -158,15 +191,76 @@ impl SharedLimits {
 
     /// The outcome of a request that the owner hasn't decided in time. A limit that it had reported
     /// as used up stays so. Otherwise, the client would get this node's share on top of it.
-    fn without_owner(&self, key: CounterKey, action: QuotaAction) -> QuotaOutcome {
+    fn without_owner(
+        &self,
+        key: CounterKey,
+        window: &LimitWindow,
+        action: QuotaAction,
+    ) -> QuotaOutcome {
         let unknown = self.undecided(Decision::Unanswered);
         if matches!(action, QuotaAction::Count { .. }) {
             return unknown;
         }
 
-        match self.left(key) {
+        match self.last_known(key, window) {
             Some(left) if left < action.needed() => QuotaOutcome::UsedUp(left),
             _ => unknown,
+        }
+    }
+
+    /// What was left of a window when its owner last said so, if this node remembers.
+    fn last_known(&self, key: CounterKey, window: &LimitWindow) -> Option<i64> {
+        match self.used_up.contains(window) {
+            true => Some(0),
+            false => self.left(key),
+        }
+    }
+
+    /// Like [`Self::without_owner`], for all windows of a slow client.
+    fn count_without_owner(&self, windows: &[(CounterKey, LimitWindow)]) -> CountOutcome {
+        self.undecided(Decision::Unanswered);
+
+        let left = Vec::from_iter(windows.iter().map(|(key, window)| {
+            let whole = i64::try_from(window.limit).unwrap_or(i64::MAX);
+            self.last_known(*key, window).unwrap_or(whole)
+        }));
+        match left.iter().any(|left| *left < 1) {
+            true => CountOutcome::Rejected(left),
+            false => CountOutcome::Unknown,
+        }
+    }
+
+    /// Decides a request that the allowance doesn't cover.
+    async fn request_lease(
+        &self,
+        label: WindowLabel,
+        key: CounterKey,
+        window: LimitWindow,
+        action: QuotaAction,
+        timeout: Duration,
+    ) -> QuotaOutcome {
+        let reply = self.ask(label, key, quota_window(window), action);
+        let Ok(reply) = tokio::time::timeout(timeout, reply).await else {
+            return self.without_owner(key, &window, action);
+        };
+        let (decision, Some(grant)) = reply.accept() else {
+            return self.undecided(Decision::Full);
+        };
+
+        match decision {
+            Decision::Allowed if matches!(action, QuotaAction::Count { .. }) => {
+                last_count(&grant, Moment(0))
+            }
+            Decision::Allowed => {
+                QuotaOutcome::Left(grant.left().max(if action == QuotaAction::Check {
+                    1
+                } else {
+                    0
+                }))
+            }
+            Decision::Rejected => QuotaOutcome::UsedUp(grant.left().min(action.needed() - 1)),
+            Decision::Wait | Decision::Unanswered => self.without_owner(key, &window, action),
+            Decision::Full => self.undecided(decision),
         }
     }
 
@@ -196,6 +290,14 @@ fn quota_window(window: LimitWindow) -> QuotaWindow {
         limit: window.limit,
         start: window.since.0,
         end: window.until.0,
+    }
+}
+
+fn client_label(key: CounterKey, client: u32) -> WindowLabel {
+    // A label with 0 would say that the window has no client.
+    WindowLabel {
+        group: key.group(),
+        client: client.max(1),
     }
 }
 
@@ -244,29 +346,56 @@ impl Quota for SharedLimits {
         action: QuotaAction,
         timeout: Duration,
     ) -> QuotaFuture<'_> {
+        let label = WindowLabel {
+            group: key.group(),
+            client: 0,
+        };
+        Box::pin(self.request_lease(label, key, window, action, timeout))
+    }
+
+    fn request_for(
+        &self,
+        client: u32,
+        key: CounterKey,
+        window: LimitWindow,
+        action: QuotaAction,
+        timeout: Duration,
+    ) -> QuotaFuture<'_> {
+        Box::pin(self.request_lease(client_label(key, client), key, window, action, timeout))
+    }
+
+    fn is_slow(&self, key: CounterKey, now: Moment) -> bool {
+        self.leases.counts_by_client() && !self.speeds.note_request(key, now)
+    }
+
+    fn count<'a>(
+        &'a self,
+        client: u32,
+        windows: &'a [(CounterKey, LimitWindow)],
+        timeout: Duration,
+    ) -> CountFuture<'a> {
         Box::pin(async move {
-            let reply = self.ask(key, quota_window(window), action);
-            let Ok(reply) = tokio::time::timeout(timeout, reply).await else {
-                return self.without_owner(key, action);
+            let Some((key, _)) = windows.first() else {
+                return CountOutcome::Counted(Vec::new());
             };
-            let (decision, Some(grant)) = reply.accept() else {
-                return self.undecided(Decision::Full);
+            let reply = self.leases.ask_owner(CountQuestion {
+                label: client_label(*key, client),
+                windows: windows.iter().map(|(_, it)| quota_window(*it)).collect(),
+            });
+            let Ok(Ok(verdict)) = tokio::time::timeout(timeout, reply).await else {
+                return self.count_without_owner(windows);
             };
 
-            match decision {
-                Decision::Allowed if matches!(action, QuotaAction::Count { .. }) => {
-                    last_count(&grant, Moment(0))
+            if let CountVerdict::Counted(left) | CountVerdict::Rejected(left) = &verdict {
+                for ((_, window), left) in windows.iter().zip(left) {
+                    self.used_up.set(window, *left < 1);
                 }
-                Decision::Allowed => {
-                    QuotaOutcome::Left(grant.left().max(if action == QuotaAction::Check {
-                        1
-                    } else {
-                        0
-                    }))
-                }
-                Decision::Rejected => QuotaOutcome::UsedUp(grant.left().min(action.needed() - 1)),
-                Decision::Wait | Decision::Unanswered => self.without_owner(key, action),
-                Decision::Full => self.undecided(decision),
+            }
+            match verdict {
+                CountVerdict::Counted(left) => CountOutcome::Counted(left),
+                CountVerdict::Rejected(left) => CountOutcome::Rejected(left),
+                CountVerdict::UseLeases => CountOutcome::SpendEach,
+                CountVerdict::Undecided => self.count_without_owner(windows),
             }
         })
     }

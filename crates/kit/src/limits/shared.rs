@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use troop_runtime::services::counters::{
     CounterKey, Counters, Moment, Period, Periods, TakeResult,
 };
-use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaOutcome};
+use troop_runtime::services::quota::{CountOutcome, LimitWindow, Quota, QuotaAction, QuotaOutcome};
 
 use crate::limits::{CounterScope, Identifier};
 
@@ -67,6 +67,12 @@ impl ClusterLimits<'_> {
         self.scope.key(self.identifier, self.name)
     }
 
+    /// The hash by which all nodes find the owner of this client's windows.
+    fn client(&self) -> u32 {
+        self.scope
+            .shared_name(self.identifier, self.name, Period::Second, Moment(0)) as u32
+    }
+
     /// The window of this period. Its name is the same on all nodes.
     fn window(&self, period: Period, limit: f64, now: Moment) -> LimitWindow {
         let (since, until) = (now.start(period), now.end(period));
@@ -92,10 +98,45 @@ impl ClusterLimits<'_> {
     ) -> QuotaOutcome {
         let (period, limit) = of;
         let key = key.within(period, now.start(period));
-        decide(quota, key, round_up(limit), action, now, end, || {
-            self.window(period, limit, now)
-        })
-        .await
+        match quota.attempt(key, round_up(limit), action, now) {
+            QuotaOutcome::Unknown => {
+                let (window, timeout) = (self.window(period, limit, now), time_left(end));
+                quota
+                    .request_for(self.client(), key, window, action, timeout)
+                    .await
+            }
+            known => known,
+        }
+    }
+
+    /// Decides all windows with one question. Returns `None` if each must be decided in turn.
+    async fn count_at_owner(
+        &self,
+        quota: &dyn Quota,
+        key: CounterKey,
+        limits: &Periods<Option<f64>>,
+        now: Moment,
+        timeout: Duration,
+    ) -> Result<Option<TakeResult>, OwnerTimeout> {
+        let windows = Vec::from_iter(limited_periods(limits).map(|(period, limit)| {
+            let window = self.window(period, limit, now);
+            (key.within(period, window.since), window)
+        }));
+        let (left, is_counted) = match quota.count(self.client(), &windows, timeout).await {
+            CountOutcome::Counted(left) => (left, true),
+            CountOutcome::Rejected(left) => (left, false),
+            CountOutcome::SpendEach => return Ok(None),
+            _ => return Err(OwnerTimeout),
+        };
+
+        let mut before = [0; 6];
+        for ((period, limit), left) in limited_periods(limits).zip(left) {
+            before[period as usize] = counted(limit, left) - i64::from(is_counted);
+        }
+        Ok(Some(TakeResult {
+            before,
+            counted: is_counted,
+        }))
     }
 
     /// Counts a request in all windows that have a limit, or in none if a limit is reached.
@@ -107,6 +148,13 @@ impl ClusterLimits<'_> {
         now: Moment,
     ) -> Result<TakeResult, OwnerTimeout> {
         let (key, mut end) = (self.key(), None);
+        if quota.is_slow(key, now) {
+            let asking = self.count_at_owner(quota, key, limits, now, time_left(&mut end));
+            if let Some(taken) = asking.await? {
+                return Ok(taken);
+            }
+        }
+
         let mut taken = TakeResult {
             before: [0; 6],
             counted: true,
@@ -214,6 +262,12 @@ impl ClusterLimits<'_> {
             QuotaOutcome::TooManyWindows => Ok(None),
         }
     }
+}
+
+/// The periods that have a limit, each with that limit.
+fn limited_periods(limits: &Periods<Option<f64>>) -> impl Iterator<Item = (Period, f64)> {
+    let periods = Period::ALL.into_iter();
+    periods.filter_map(|period| Some((period, limits[period as usize]?)))
 }
 
 /// This node's share of limits that are counted locally.

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use actix_rt::Arbiter;
+use cluster::lease::{QuotaStore, StoredWindow};
 use troop_admin_core::context::TROOP_VERSION;
 use troop_authority::entity_writer::PluginChanges;
 use troop_authority::replication::{Commands, Replication};
 use troop_authority::{Authority, Dbless};
 use troop_settings::Settings;
+use troop_store::EmbeddedStore;
 
 use crate::StartError;
 use crate::saved_limits::SavedLimits;
@@ -15,6 +18,9 @@ use crate::start::storage::Storage;
 use troop_actors::database_limits::DatabaseLimits;
 use troop_actors::rate_limits::{ClusterCounters, RateLimits};
 use troop_actors::vaults::SecretAuthority;
+
+/// A smaller table would drop counts all the time, and 0 could be mistaken for no maximum.
+const MIN_COUNTERS: usize = 100;
 
 pub struct ChosenAuthority {
     /// For changes through the Admin API.
@@ -57,6 +63,7 @@ pub async fn choose(
             )
             .await;
             let replication = replication.map_err(|error| StartError::Cluster(reasons(&error)))?;
+            restore_counters(settings, storage, &replication).await?;
             let _ = services
                 .quota
                 .set(Arc::clone(replication.limits()) as Arc<_>);
@@ -90,17 +97,53 @@ pub async fn choose(
     })
 }
 
+/// The counters of a cluster's limits in the node's store.
+struct StoredCounters(Arc<EmbeddedStore>);
+
+impl QuotaStore for StoredCounters {
+    fn load(&self, restore: &mut dyn FnMut(&[u8])) -> Result<bool, String> {
+        self.0
+            .read_windows(restore)
+            .map_err(|error| reasons(&error))
+    }
+
+    fn save(&self, windows: &[StoredWindow], now: u64, complete: bool) -> Result<(), String> {
+        let saved = self.0.save_windows(windows, now, complete);
+        saved.map_err(|error| reasons(&error))
+    }
+}
+
+async fn restore_counters(
+    settings: &Settings,
+    storage: &Storage,
+    replication: &Replication,
+) -> Result<(), StartError> {
+    let store = Arc::new(StoredCounters(Arc::clone(&storage.store)));
+    let max_counters = settings.cluster_max_counters as usize;
+    if max_counters < MIN_COUNTERS {
+        let reason = format!("cluster_max_counters must be at least {MIN_COUNTERS}");
+        return Err(StartError::Cluster(reason));
+    }
+
+    let keeper = replication.lease_keeper();
+    tokio::task::spawn_blocking(move || keeper.lock().use_store(store, max_counters))
+        .await
+        .map_err(|error| StartError::Cluster(reasons(&error)))
+}
+
 fn start_rate_limits(actors: &Actors, replication: Option<&Replication>) {
     let cluster = replication.map(|replication| ClusterCounters {
         leases: replication.lease_keeper(),
         allowances: Arc::clone(replication.limits()),
     });
-    let thread = actors.limits_thread.as_ref().unwrap_or(&actors.thread);
-    RateLimits::start_with(
-        Arc::clone(&actors.services.counters),
-        cluster,
-        &thread.handle(),
-    );
+
+    // In a cluster, the actor runs beside the connections to other nodes, which were started on
+    // this thread. On any other, each question to an owner would wake four more threads.
+    let thread = match cluster {
+        Some(_) => Arbiter::current(),
+        None => actors.thread.handle(),
+    };
+    RateLimits::start_with(Arc::clone(&actors.services.counters), cluster, &thread);
 }
 
 /// An error and its causes.

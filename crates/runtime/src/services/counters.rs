@@ -139,7 +139,7 @@ impl CounterKey {
     /// These bits come from the salt. They select neither the shard nor the place in it.
     const GROUP_BITS: u128 = (u32::MAX as u128) << 64;
 
-    /// A number that all keys with the same [`Salt`] have in common.
+    /// A number that all keys with the same [`Salt`] have in common, on all nodes.
     pub fn group(self) -> u32 {
         (self.0 >> 64) as u32
     }
@@ -157,17 +157,23 @@ impl CounterKey {
 
 /// The common part of all keys of a configuration, hashed once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Salt(u64);
+pub struct Salt {
+    seed: u64,
+    group: u32,
+}
 
 impl Salt {
     pub fn new(parts: &[&[u8]]) -> Self {
-        Self(hashed(parts, |bytes| xxh3_64_with_seed(bytes, *SEED)))
+        hashed(parts, |bytes| Self {
+            seed: xxh3_64_with_seed(bytes, *SEED),
+            group: xxh3_64_with_seed(bytes, 0) as u32,
+        })
     }
 
     /// A key for these parts. Their order and boundaries matter.
     pub fn key(self, parts: &[&[u8]]) -> CounterKey {
-        let hash = hashed(parts, |bytes| xxh3_128_with_seed(bytes, self.0));
-        let group = (u128::from(self.0) << 64) & CounterKey::GROUP_BITS;
+        let hash = hashed(parts, |bytes| xxh3_128_with_seed(bytes, self.seed));
+        let group = u128::from(self.group) << 64;
         CounterKey((hash & !CounterKey::GROUP_BITS) | group)
     }
 }

@@ -57,6 +57,20 @@ pub enum QuotaOutcome {
 
 pub type QuotaFuture<'a> = Pin<Box<dyn Future<Output = QuotaOutcome> + Send + 'a>>;
 
+/// The result of [`Quota::count`]. Its numbers say what is left of each window afterwards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CountOutcome {
+    Counted(Vec<i64>),
+    Rejected(Vec<i64>),
+    /// Nothing was counted, and the request must spend from each window in turn.
+    SpendEach,
+    /// The owner has not responded.
+    Unknown,
+}
+
+pub type CountFuture<'a> = Pin<Box<dyn Future<Output = CountOutcome> + Send + 'a>>;
+
 /// The limits shared by nodes, as seen by this node.
 pub trait Quota: Send + Sync {
     /// Uses this node's portion of the window with this key, if the limit has not changed. Never
@@ -78,6 +92,35 @@ pub trait Quota: Send + Sync {
         action: QuotaAction,
         timeout: Duration,
     ) -> QuotaFuture<'_>;
+
+    /// Like [`Quota::request`], for a window that [`Quota::count`] may be used with too. `client`
+    /// is a hash that is the same for all windows of the client, on all nodes.
+    fn request_for(
+        &self,
+        _client: u32,
+        key: CounterKey,
+        window: LimitWindow,
+        action: QuotaAction,
+        timeout: Duration,
+    ) -> QuotaFuture<'_> {
+        self.request(key, window, action, timeout)
+    }
+
+    /// Notes a request of the client with this key. Returns whether it sends so few that
+    /// [`Quota::count`] is cheaper than keeping portions for it.
+    fn is_slow(&self, _key: CounterKey, _now: Moment) -> bool {
+        false
+    }
+
+    /// Lets the client's owner count a request in all of these windows, or in none.
+    fn count<'a>(
+        &'a self,
+        _client: u32,
+        _windows: &'a [(CounterKey, LimitWindow)],
+        _timeout: Duration,
+    ) -> CountFuture<'a> {
+        Box::pin(async { CountOutcome::SpendEach })
+    }
 
     /// Returns the cost of a counted request.
     fn refund(&self, key: CounterKey, cost: i64);

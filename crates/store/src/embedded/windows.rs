@@ -17,31 +17,38 @@ impl EmbeddedStore {
     /// Loads the counters and returns whether they are complete. Marks them as incomplete from now
     /// on.
     pub fn load_windows(&self) -> Result<(Vec<Vec<u8>>, bool), StoreError> {
-        let loaded = self.with(|database| {
+        let mut windows = Vec::new();
+        let complete = self.read_windows(&mut |window| windows.push(window.to_vec()))?;
+        Ok((windows, complete))
+    }
+
+    /// Like [`Self::load_windows`], but passes the counters on one by one.
+    pub fn read_windows(&self, each: &mut dyn FnMut(&[u8])) -> Result<bool, StoreError> {
+        let complete = self.with(|database| {
             let read = database.begin_read()?;
             let complete = read
                 .open_table(METADATA)?
                 .get(COMPLETE)?
                 .is_some_and(|fact| fact.value() == 1);
             match read.open_table(WINDOWS) {
-                Err(TableError::TableDoesNotExist(_)) => Ok((Vec::new(), complete)),
+                Err(TableError::TableDoesNotExist(_)) => Ok(complete),
                 Err(error) => Err(error.into()),
                 Ok(windows) => {
-                    let windows = windows
-                        .iter()?
-                        .map(|entry| entry.map(|(_, window)| window.value().to_vec()));
-                    Ok((windows.collect::<Result<_, _>>()?, complete))
+                    for entry in windows.iter()? {
+                        each(entry?.1.value());
+                    }
+                    Ok(complete)
                 }
             }
         })?;
-        if loaded.1 {
+        if complete {
             self.save_windows(&[], 0, false)?;
         }
-        Ok(loaded)
+        Ok(complete)
     }
 
     /// Saves counters, replaces older ones of the same windows, and deletes windows that ended
-    /// before `now`.
+    /// before `now` or are given without counters.
     pub fn save_windows(
         &self,
         windows: &[SavedWindow],
@@ -54,7 +61,11 @@ impl EmbeddedStore {
                 let mut table = write.open_table(WINDOWS)?;
                 table.retain_in(..(now, 0), |_, _| false)?;
                 for (end, name, window) in windows {
-                    table.insert((*end, *name), window.as_slice())?;
+                    if window.is_empty() {
+                        table.remove((*end, *name))?;
+                    } else {
+                        table.insert((*end, *name), window.as_slice())?;
+                    }
                 }
                 write
                     .open_table(METADATA)?

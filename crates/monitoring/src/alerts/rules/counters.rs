@@ -35,11 +35,14 @@ fn alert(node: &NodeLabel, policy: &str, round: &AlertRound) -> Alert {
 
     let name = &node.name;
     alert.message = format!("{name} has too many rate-limit counters with the policy {policy}");
-    alert.detail = Some(
+    let remedy = match policy {
+        "cluster" => "raise cluster_max_counters",
+        _ => "in Redis",
+    };
+    alert.detail = Some(format!(
         "the limit with the most clients loses its lowest counts, so these clients can exceed it; \
-        count that limit by consumer, or in Redis"
-            .to_owned(),
-    );
+        count that limit by consumer, or {remedy}"
+    ));
     alert
 }
 

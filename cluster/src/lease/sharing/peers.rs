@@ -1,0 +1,171 @@
+//! The nodes that share limits with this one, and the notes that wait for them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::SharingAction;
+use super::notes::{self, FrameRoute, Note, SharingStatus};
+use crate::id::NodeId;
+use crate::lease::table::CounterCopy;
+use crate::lease::{LeaseMessage, MAX_TOTALS, WindowId, WindowTotals, folding};
+use crate::lease::{has_passed, owner_and_successor};
+use crate::wire::CHUNK;
+
+/// How long a copy waits for a frame that is sent anyway, in milliseconds.
+const COPY_DELAY: u64 = 400;
+
+#[derive(Debug, Default)]
+pub(super) struct SharingPeer {
+    /// The node that passes frames on, if there is no connection.
+    pub via: Option<NodeId>,
+    /// See [`SharingStatus::session`].
+    pub session: u64,
+    pub status: Option<SharingStatus>,
+    pub sent_status: Option<SharingStatus>,
+    /// Whether it is of version 0.2.0 or earlier, and only understands messages about leases.
+    pub is_earlier_version: bool,
+    /// The counters in its recent verdicts, with their times. Its successor may not have them yet.
+    pub receipts: VecDeque<(u64, CounterCopy)>,
+}
+
+impl SharingPeer {
+    pub fn is_leaving(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.is_leaving)
+    }
+
+    /// Drops the receipts that are at least this many milliseconds old.
+    pub fn drop_receipts(&mut self, age: u64, now: u64) {
+        let is_old = |(at, _): &mut (u64, CounterCopy)| has_passed(*at, age, now);
+        while self.receipts.pop_front_if(is_old).is_some() {}
+    }
+
+    /// A number that changes whenever the peer may have missed or lost something.
+    pub fn link(&self) -> u64 {
+        let other = self.status.as_ref().map_or(0, |status| status.session);
+        xxhash_rust::xxh3::xxh3_64_with_seed(&other.to_le_bytes(), self.session)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Outbox {
+    notes: Vec<u8>,
+    /// The copies for a node of an earlier version.
+    totals: Vec<WindowTotals>,
+}
+
+/// The owner of a counter and its successor.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Keepers {
+    pub nodes: [Option<NodeId>; 2],
+    /// A hash of the links to them, which is never 0.
+    pub links: u32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SharingPeers {
+    /// The connected nodes, and their neighbors.
+    pub all: BTreeMap<NodeId, SharingPeer>,
+    /// The live nodes that aren't stopping, usually including this one.
+    pub owners: BTreeSet<NodeId>,
+    outboxes: BTreeMap<NodeId, Outbox>,
+    /// The nodes with notes that must not wait.
+    urgent: Vec<NodeId>,
+    /// The nodes that have got a frame since waiting copies were last sent, and when that was.
+    served: Vec<NodeId>,
+    copies_sent_at: u64,
+    pub actions: Vec<SharingAction>,
+}
+
+impl SharingPeers {
+    pub fn keepers(&self, place: WindowId) -> Keepers {
+        let nodes = <[_; 2]>::from(owner_and_successor(place, &self.owners));
+        let peers = nodes.iter().flatten().filter_map(|node| self.all.get(node));
+        let links = peers.fold(0, |links, peer| links ^ peer.link()) as u32 | 1;
+        Keepers { nodes, links }
+    }
+
+    /// Whether a node can be reached, and hasn't turned out to be of an earlier version.
+    pub fn takes_frames(&self, node: NodeId) -> bool {
+        let peer = self.all.get(&node);
+        peer.is_some_and(|peer| !peer.is_earlier_version)
+    }
+
+    /// Adds a note to the frame that is sent when the current work is done.
+    pub fn send(&mut self, to: NodeId, note: &Note) {
+        self.enqueue(to, note);
+        if !self.urgent.contains(&to) {
+            self.urgent.push(to);
+        }
+    }
+
+    /// Lets a copy travel with the next frame. Does nothing if `to` is this node.
+    pub fn send_copy(&mut self, to: NodeId, copy: CounterCopy) {
+        if self.takes_frames(to) {
+            self.enqueue(to, &Note::Copy(copy));
+        } else if self.all.contains_key(&to) {
+            let totals = &mut self.outboxes.entry(to).or_default().totals;
+            totals.push((copy.window, vec![(folding::COUNTED, copy.count.totals())]));
+            if totals.len() >= MAX_TOTALS {
+                self.flush(to);
+            }
+        }
+    }
+
+    fn enqueue(&mut self, to: NodeId, note: &Note) {
+        let outbox = self.outboxes.entry(to).or_default();
+        notes::append(note, &mut outbox.notes);
+        if outbox.notes.len() >= CHUNK {
+            self.flush(to);
+        }
+    }
+
+    /// Sends a message in the form that all versions understand, after whatever is waiting.
+    pub fn send_plain(&mut self, to: NodeId, message: LeaseMessage) {
+        self.flush(to);
+        self.actions.push(SharingAction::Message { to, message });
+    }
+
+    pub fn flush_urgent(&mut self) {
+        while let Some(node) = self.urgent.pop() {
+            self.flush(node);
+            if !self.served.contains(&node) {
+                self.served.push(node);
+            }
+        }
+    }
+
+    /// Sends the copies for nodes that have got no frame for a while.
+    pub fn flush_overdue(&mut self, now: u64) {
+        if has_passed(self.copies_sent_at, COPY_DELAY, now) {
+            self.copies_sent_at = now;
+            let served = std::mem::take(&mut self.served);
+            self.flush_except(&served);
+        }
+    }
+
+    pub fn flush_except(&mut self, skipped: &[NodeId]) {
+        for node in Vec::from_iter(self.outboxes.keys().copied()) {
+            if !skipped.contains(&node) {
+                self.flush(node);
+            }
+        }
+    }
+
+    fn flush(&mut self, to: NodeId) {
+        let (Some(outbox), Some(peer)) = (self.outboxes.remove(&to), self.all.get(&to)) else {
+            return;
+        };
+
+        if !outbox.totals.is_empty() {
+            let message = LeaseMessage::BulkTotals(outbox.totals);
+            self.actions.push(SharingAction::Message { to, message });
+        }
+        if !outbox.notes.is_empty() {
+            let (to, route) = match peer.via {
+                Some(via) => (via, FrameRoute::PassOnTo(to)),
+                None => (to, FrameRoute::Direct),
+            };
+            let frame = notes::frame(route, &outbox.notes);
+            self.actions.push(SharingAction::Frame { to, frame });
+        }
+    }
+}

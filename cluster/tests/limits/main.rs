@@ -1,0 +1,281 @@
+//! Shared limits in a simulated cluster. The leases alone are tested beside their code.
+
+mod rules;
+mod world;
+
+use cluster::id::NodeId;
+use cluster::lease::{CountQuestion, CountVerdict, WindowId, decode_totals, owner_and_successor};
+use rand::RngExt;
+
+use world::Version::{Current, Earlier};
+use world::{HOP, World};
+
+fn owner(world: &World, client: &CountQuestion) -> NodeId {
+    let place = WindowId(client.label.client.into());
+    owner_and_successor(place, &world.members)
+        .0
+        .expect("a node")
+}
+
+fn all_but(world: &World, node: NodeId) -> Vec<NodeId> {
+    world.ids().into_iter().filter(|id| *id != node).collect()
+}
+
+#[test]
+fn a_request_takes_one_round_trip_and_leaves_no_lease() {
+    for nodes in [3, 10] {
+        let mut world = World::new(1).with_nodes(nodes, Current);
+        for _ in 0..50 {
+            let (client, began) = (world.client(1, &[100, 5_000]), world.now);
+            assert_eq!(world.serve(&client, 2), 2);
+            assert_eq!(world.now - began, 2 * 2 * HOP, "{nodes} nodes");
+        }
+
+        // Each of the 100 windows ends up on two nodes.
+        world.wait(1_000);
+        let windows = world
+            .nodes
+            .values()
+            .map(|node| node.sharing.leases.windows());
+        let sums = windows.fold((0, 0), |sums, node| (sums.0 + node.0, sums.1 + node.1));
+        assert_eq!(sums, (0, 200));
+
+        world.frames.clear();
+        world.wait(1_500);
+        assert!(world.frames.is_empty(), "idle nodes send nothing");
+    }
+}
+
+#[test]
+fn simultaneous_requests_count_in_all_windows_or_in_none() {
+    let mut world = World::new(1).with_nodes(3, Current);
+    let client = world.client(1, &[100, 7]);
+    let nodes = world.ids().into_iter().cycle().take(30);
+    let tickets = Vec::from_iter(nodes.map(|node| world.ask(node, &client)));
+
+    let verdicts = tickets.into_iter().map(|ticket| world.verdict(ticket));
+    let rejected = verdicts.filter(|verdict| *verdict == CountVerdict::Rejected(vec![93, 0]));
+    assert_eq!(rejected.count(), 23);
+}
+
+#[test]
+fn a_changed_limit_applies_at_once_and_keeps_its_count() {
+    let mut world = World::new(1).with_nodes(3, Current);
+    let mut client = world.client(1, &[10]);
+    for (limit, allowed) in [(10, 10), (5, 0), (15, 5)] {
+        client.windows[0].limit = limit;
+        assert_eq!(world.serve(&client, 12), allowed);
+    }
+}
+
+#[test]
+fn a_client_that_is_fast_on_one_node_and_slow_on_others_gets_its_limit() {
+    for seed in 0..8 {
+        let mut world = World::new(seed).with_nodes(3, Current);
+        let (mut client, fast) = (world.client(1, &[300]), world.any_node());
+        world.wait(2_000);
+        if seed % 2 == 0 {
+            // Nodes would have initial shares of such a window.
+            (client.windows[0].start, client.windows[0].end) = (world.now, world.now + 60_000);
+        }
+
+        let mut allowed = world.serve(&client, 20);
+        for _ in 0..1 + seed * 20 {
+            allowed += u64::from(world.request_with_lease(fast, &client));
+        }
+        assert_eq!(allowed + world.serve(&client, 300), 300, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_new_node_that_has_only_met_one_member_allows_all_that_is_left() {
+    for seed in 0..10 {
+        let mut world = World::new(seed).with_nodes(3, Current);
+        let (client, members) = (world.client(1, &[70]), world.ids());
+        world.serve(&client, 5);
+
+        let new = world.join(Current);
+        world.cut(new, members[0]);
+        world.cut(new, members[1]);
+        let allowed = (0..70).filter(|_| world.request(new, &client));
+        assert_eq!(allowed.count(), 65, "seed {seed}");
+    }
+}
+
+#[test]
+fn leases_have_one_owner_if_two_nodes_cannot_reach_each_other() {
+    let mut world = World::new(1).with_nodes(3, Current);
+    let nodes = world.ids();
+    world.cut(nodes[0], nodes[1]);
+    world.wait(100);
+
+    for _ in 0..6 {
+        let mut client = world.client(1, &[100]);
+        client.label.client = 0;
+        let allowed = (0..150).filter(|n| world.request_with_lease(nodes[n % 3], &client));
+        assert_eq!(allowed.count(), 100);
+    }
+}
+
+#[test]
+fn the_counts_of_both_sides_add_up_after_a_partition() {
+    let mut world = World::new(1).with_nodes(3, Current);
+    let (client, nodes) = (world.client(1, &[30]), world.ids());
+    world.serve(&client, 3);
+    world.cut(nodes[0], nodes[1]);
+    world.cut(nodes[0], nodes[2]);
+    world.wait(100);
+
+    assert!((0..10).all(|n| world.request(nodes[n % 2], &client)));
+    world.mend();
+    world.wait(100);
+    assert_eq!(world.serve(&client, 30), 17);
+}
+
+#[test]
+fn a_request_that_its_owner_counts_too_late_is_refunded() {
+    let mut world = World::new(1).with_nodes(3, Current);
+    let client = world.client(1, &[5]);
+    let owner = owner(&world, &client);
+
+    world.pause(owner, true);
+    assert!(!world.request(all_but(&world, owner)[0], &client));
+    world.pause(owner, false);
+    world.wait(50);
+    assert_eq!(world.serve(&client, 9), 5);
+}
+
+#[test]
+fn a_count_stays_exact_and_small_while_all_nodes_are_replaced_again_and_again() {
+    let mut world = World::new(1).with_nodes(3, Current);
+    let (active, idle) = (world.client(1, &[200]), world.client(1, &[10]));
+    world.serve(&idle, 4);
+
+    for _ in 0..135 {
+        let leaving = owner(&world, &active);
+        assert_eq!(world.serve(&active, 1), 1);
+        world.join(Current);
+        world.stop(&[leaving]);
+        world.remove(leaving);
+        world.wait(50);
+    }
+
+    let disk = world.save(owner(&world, &active));
+    assert!(disk[&active.windows[0].id.0].len() < 200);
+    assert_eq!((world.serve(&active, 90), world.serve(&idle, 10)), (65, 6));
+}
+
+#[test]
+fn upgrades_and_rollbacks_keep_all_counts() {
+    for seed in 0..6 {
+        let mut world = World::new(seed).with_nodes(3, Earlier);
+        let mut clients = Vec::new();
+
+        for version in [Current, Earlier, Current] {
+            for node in world.ids() {
+                let mut disk = world.stop(&[node]).remove(&node).expect("a disk");
+                if seed % 2 == 0 {
+                    disk.clear();
+                }
+                world.start(node, version, disk);
+                world.wait(300);
+
+                // Half of the clients stay idle after their first request.
+                clients.extend([0, 0].map(|used| (world.client(1, &[15]), used)));
+                for (number, (client, used)) in clients.iter_mut().enumerate() {
+                    if *used == 0 || number % 2 == 0 {
+                        *used += world.serve(client, 1);
+                    }
+                }
+            }
+        }
+
+        for (number, (client, used)) in clients.iter().enumerate() {
+            assert_eq!(
+                used + world.serve(client, 16),
+                15,
+                "seed {seed}, client {number}"
+            );
+        }
+    }
+}
+
+/// Version 0.2.0 merges the copies of all disks row by row, and adds the rows up.
+#[test]
+fn all_disks_agree_on_folded_leases_for_a_rollback() {
+    let mut world = World::new(1).with_nodes(3, Current);
+    let mut clients = [0; 6].map(|_| world.client(1, &[200]));
+    clients
+        .iter_mut()
+        .for_each(|client| client.label.client = 0);
+
+    for _ in 0..135 {
+        let node = world.join(Current);
+        world.wait(60);
+        assert!(
+            clients
+                .iter()
+                .all(|client| world.request_with_lease(node, client))
+        );
+
+        // While a member restarts, the others get copies that they later have no use for.
+        let restarting = world.rng.random_bool(0.1).then(|| world.any_node());
+        for (member, disk) in world.stop(restarting.as_slice()) {
+            world.start(member, Current, disk);
+            world.wait(100);
+        }
+        world.stop(&[node]);
+        world.remove(node);
+    }
+    world.wait(100);
+
+    let disks = Vec::from_iter(world.ids().into_iter().map(|node| world.save(node)));
+    for client in clients {
+        let mut rows = std::collections::BTreeMap::<NodeId, (u64, u64)>::new();
+        let copies = disks
+            .iter()
+            .filter_map(|disk| disk.get(&client.windows[0].id.0));
+        for (node, totals) in copies.flat_map(|bytes| decode_totals(bytes).expect("totals").1) {
+            let row = rows.entry(node).or_default();
+            *row = (row.0.max(totals.granted), row.1.max(totals.returned));
+        }
+        assert!(rows.len() <= 128);
+        assert_eq!(rows.values().map(|row| row.0 - row.1).sum::<u64>(), 135);
+    }
+}
+
+#[test]
+fn a_flood_of_leases_spares_another_plugin_with_the_same_limit() {
+    let mut world = World::new(1);
+    world.max_counters = 100;
+    let mut world = world.with_nodes(3, Current);
+    let (quiet, node) = (world.client(1, &[5]), world.any_node());
+    assert!(world.request_with_lease(node, &quiet));
+
+    for _ in 0..400 {
+        let client = world.client(2, &[5]);
+        assert!((0..2).all(|_| world.request_with_lease(node, &client)));
+    }
+    assert!(world.node(node).sharing.leases.stats().overflow > 0);
+    assert_eq!(world.serve(&quiet, 9), 4);
+}
+
+#[test]
+fn damaged_frames_cause_no_panic() {
+    let mut world = World::new(1).with_nodes(3, Current);
+    let (client, nodes) = (world.client(1, &[100]), world.ids());
+    world.serve(&client, 10);
+    world.request_with_lease(nodes[0], &client);
+
+    let (frames, now, mut decoded) = (world.frames.clone(), world.now, 0);
+    for mut frame in frames.into_iter().cycle().take(3_000) {
+        let at = world.rng.random_range(0..frame.len());
+        frame[at] = world.rng.random();
+
+        let sharing = &mut world.node(nodes[0]).sharing;
+        decoded += u32::from(sharing.received_frame(nodes[1], &frame, now));
+        sharing.tick(now);
+        sharing.take_actions(now);
+    }
+    assert!((1..3_000).contains(&decoded));
+}
