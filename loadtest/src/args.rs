@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 
 use crate::bench::Effort;
+use crate::shared_limits::LimitCostOptions;
 
 /// Compares Troop with other gateways: CPU per request, requests per second, latency, memory.
 ///
@@ -55,6 +56,15 @@ pub struct LoadtestArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum LoadtestCommand {
+    /// Compares the CPU per request of a cluster's rate limits with that of limits in Redis.
+    ClusterLimits(LimitCostOptions),
+    /// Checks that three nodes limit many clients exactly, and measures their memory.
+    ManyClients {
+        /// Number of clients. Each sends two requests.
+        #[arg(long, default_value_t = 1_000_000)]
+        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+        clients: u64,
+    },
     /// Counts the instructions per request with callgrind.
     Instructions {
         /// Fails if a count differs from the committed one by more than 3 %.

@@ -15,6 +15,7 @@
 //! | [`admin`] | calls of the Admin API |
 //! | [`cpu`], [`usage`], [`machine`] | CPUs, what processes use, where this runs |
 //! | [`instructions`] | the gate on instructions for each request |
+//! | [`shared_limits`] | the cost of rate limits in a cluster |
 //! | [`report`], [`chart`] | the page |
 
 mod admin;
@@ -33,6 +34,7 @@ mod peers;
 mod report;
 mod scenarios;
 mod service;
+mod shared_limits;
 mod troop;
 mod usage;
 
@@ -82,6 +84,15 @@ async fn run(args: &LoadtestArgs) -> Result<()> {
         return list();
     }
     raise_open_files()?;
+    if let Some(LoadtestCommand::ClusterLimits(options)) = &args.command {
+        let place = TestBed::prepare(Cpus::at_least_one()?).await?;
+        return shared_limits::compare_with_redis(&place, &binary(args, "release")?, options).await;
+    }
+    if let Some(LoadtestCommand::ManyClients { clients }) = &args.command {
+        let place = TestBed::prepare(Cpus::at_least_one()?).await?;
+        return shared_limits::count_many_clients(&place, &binary(args, "release")?, *clients)
+            .await;
+    }
     if let Some(LoadtestCommand::Instructions {
         check,
         write,

@@ -64,6 +64,23 @@ pub fn resident_mb(root: u32) -> f64 {
     })
 }
 
+/// The most resident memory that a process and each of its descendants have had, in MB.
+pub fn peak_resident_mb(root: u32) -> f64 {
+    total_mb(root, |pid| {
+        sum_kb(&proc_file(pid, "status"), &["VmHWM:"]).unwrap_or(0)
+    })
+}
+
+/// How often the running threads of a process have got a CPU: the third number in `schedstat`.
+pub fn context_switches(pid: u32) -> u64 {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
+    let counts = tasks.flatten().flatten().filter_map(|task| {
+        let text = fs::read_to_string(task.path().join("schedstat")).ok()?;
+        text.split_ascii_whitespace().nth(2)?.parse::<u64>().ok()
+    });
+    counts.sum()
+}
+
 /// The memory of a process and its descendants that no file on a disk backs, in MB: heaps, stacks
 /// and shared memory. Unlike resident memory, it doesn't depend on how the program was linked.
 pub fn anonymous_mb(root: u32) -> f64 {
