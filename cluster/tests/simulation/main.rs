@@ -176,9 +176,9 @@ fn tombstones_are_purged_after_a_member_was_removed() {
     world.forget();
 }
 
-/// With `--nocapture`, this prints the figures in docs/performance.md. Times are simulated.
+/// With `--nocapture`, this prints the costs. Times are simulated.
 #[test]
-#[expect(clippy::print_stderr, reason = "the figures are for the documentation")]
+#[expect(clippy::print_stderr, reason = "the figures help to compare designs")]
 fn a_write_costs_four_messages_per_peer_in_clusters_of_any_size() {
     for nodes in [3, 10, 50] {
         let mut world = Simulation::with_nodes(nodes);

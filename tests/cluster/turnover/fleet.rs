@@ -187,15 +187,21 @@ impl Fleet {
         }
     }
 
+    /// How many bytes the running nodes have sent to other nodes.
+    pub fn sent_bytes(&self) -> f64 {
+        let machines = self.machines.iter();
+        machines
+            .map(|machine| machine.metric("troop_cluster_sent_bytes_total"))
+            .sum()
+    }
+
     /// Measures how many bytes a node sends to the others in a second, on average.
     pub fn idle_traffic(&self) -> f64 {
-        let sent_by = |machine: &Machine| machine.metric("troop_cluster_sent_bytes_total");
-        let sent = || self.machines.iter().map(sent_by).sum::<f64>();
-        let (before, started) = (sent(), Instant::now());
+        let (before, started) = (self.sent_bytes(), Instant::now());
 
         // This is the period that is measured. It has one round of the queries for alerts.
         std::thread::sleep(Duration::from_secs(5));
-        (sent() - before) / started.elapsed().as_secs_f64() / self.machines.len() as f64
+        (self.sent_bytes() - before) / started.elapsed().as_secs_f64() / self.machines.len() as f64
     }
 }
 

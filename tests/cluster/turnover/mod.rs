@@ -13,6 +13,7 @@
 //! the seed, `TURNOVER_NODES` the number of nodes to start, and `TURNOVER_TROOP` the program.
 
 mod balancer;
+mod costs;
 mod fleet;
 mod machine;
 mod network;
@@ -196,6 +197,12 @@ fn a_cluster_survives_a_minute_of_autoscaling() {
 
 mod long {
     use super::{Deployment, trial};
+
+    #[test]
+    #[ignore = "takes minutes, needs namespaces"]
+    fn each_change_reaches_all_of_up_to_thirty_nodes() {
+        support::run_in_namespaces(super::costs::measure);
+    }
 
     #[test]
     #[ignore = "takes minutes, needs namespaces"]
