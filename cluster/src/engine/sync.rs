@@ -313,8 +313,13 @@ impl Engine {
     pub(super) fn ask_barriers(&mut self, now: Now) {
         let mut questions = Vec::new();
         let mut over = Vec::new();
+
+        // What a silent node has sent before may still be on its way into effect here.
+        let is_idle = self.inflight.is_none() && self.queue.len() == 0 && self.arrivals.is_empty();
         for (ticket, barrier) in &mut self.barriers {
-            barrier.skip_silent_minority(now);
+            if is_idle {
+                barrier.skip_silent_minority(now);
+            }
             if barrier.missing.is_empty() || barrier.deadline <= now.mono {
                 over.push(*ticket);
             } else if barrier.ask_at <= now.mono {

@@ -1,6 +1,7 @@
 //! Sends each request to the next node, as a round-robin load balancer does.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use support::{JSON, Response};
@@ -8,6 +9,10 @@ use support::{JSON, Response};
 use super::fleet::Fleet;
 use super::machine::Endpoints;
 use super::report::{note, until};
+
+/// After this time, a node says 404 without a minority that hasn't responded. That only happens on
+/// a very busy machine, or beside a frozen node.
+const SILENT_AFTER: Duration = Duration::from_secs(1);
 
 pub struct Target {
     pub name: String,
@@ -66,7 +71,7 @@ impl Balancer {
         until(&format!("a node accepts {method} {path}"), || {
             attempts += 1;
             let target = self.pick();
-            let admin = target.endpoints.admin;
+            let (admin, sent) = (target.endpoints.admin, Instant::now());
             last = admin.try_send(method, path, JSON, body.to_string());
             let Some(response) = &last else {
                 note(format!("{method} {path} on {}: no response", target.name));
@@ -80,6 +85,7 @@ impl Balancer {
             ));
             match status {
                 200..300 => !target.is_victim || copies > victims,
+                404 => sent.elapsed() < SILENT_AFTER,
                 _ => status != 503,
             }
         });

@@ -110,7 +110,8 @@ impl Fleet {
     }
 
     /// The settings of `deploy/helm`, `docker-compose.cluster.yml` or `deploy/aws`. All timeouts
-    /// have their defaults, as they do there. Only the table of counters is smaller.
+    /// have their defaults, as they do there. The table of counters is smaller, so that it can be
+    /// filled, and so is the history, as copying it would take most of a new node's time.
     fn settings(&self, name: &str) -> Vec<(&'static str, String)> {
         let with_port = |host: &str| format!("{host}:8005");
         let seeds: Vec<String> = match self.deployment {
@@ -129,6 +130,7 @@ impl Fleet {
             ("cluster_name", "trial/turnover".to_owned()),
             ("cluster_secret", crate::replicas::SECRET.to_owned()),
             ("cluster_max_counters", MAX_COUNTERS.to_string()),
+            ("change_history_size", "32k".to_owned()),
             ("cluster_seeds", seeds.join(",")),
             ("cluster_seeds_complete", switch(has_complete_seeds)),
             ("cluster_ephemeral", switch(self.is_ephemeral(name))),

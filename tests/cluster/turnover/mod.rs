@@ -97,7 +97,7 @@ impl Trial {
         let (balancer, before) = (self.balancer(), self.script.undisputed_pairs);
         until("all nodes confirm two simultaneous edits", || {
             self.script.take_step(&balancer);
-            self.script.check_edits(&self.fleet.machines[0]);
+            self.script.check_edits(&self.fleet.machines);
             self.script.undisputed_pairs > before
         });
         self.until_settled();

@@ -187,7 +187,7 @@ impl Trial {
         });
 
         self.until_settled();
-        self.script.check_edits(&self.fleet.machines[0]);
+        self.script.check_edits(&self.fleet.machines);
     }
 
     /// Kills a node and restarts all others at once, as a package update after a failure does.

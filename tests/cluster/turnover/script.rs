@@ -154,8 +154,8 @@ impl Script {
 
     /// Checks the last step's edits. If a response has said that nodes were silent, one edit may
     /// have replaced the other.
-    pub fn check_edits(&self, machine: &Machine) {
-        let admin = machine.endpoints.admin;
+    pub fn check_edits(&self, machines: &[Machine]) {
+        let admin = machines[0].endpoints.admin;
         let required = if self.has_both_edits { 2 } else { 1 };
         let is_complete = || {
             let service = admin.get("/services/edited").json();
@@ -163,13 +163,24 @@ impl Script {
             edited.count() >= required
         };
 
-        let mut has_edits = false;
-        until("the nodes have the same records", || {
-            let is_final = !is_complete() && crate::agree(&machine.nodes_with("alive"));
-            has_edits = is_complete();
-            has_edits || is_final
-        });
-        if !has_edits {
+        if is_complete() {
+            return;
+        }
+
+        for machine in machines {
+            until(
+                &format!("all nodes have the changes of {}", machine.name),
+                || {
+                    machine
+                        .endpoints
+                        .admin
+                        .post("/cluster/barrier", json!({}))
+                        .status
+                        == 200
+                },
+            );
+        }
+        if !is_complete() {
             let (step, service) = (self.step, admin.get("/services/edited").text());
             violation(format!("rule 3: an edit of step {step} is lost: {service}"));
         }

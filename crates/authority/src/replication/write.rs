@@ -26,9 +26,9 @@ const MAX_ATTEMPTS: u32 = 20;
 /// How long to wait for changes of other nodes before an entity counts as missing. Longer than it
 /// takes to notice that a node is gone.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a minority that doesn't respond at all. A change doesn't wait longer for
-/// such nodes either.
-const SILENT_AFTER: Duration = Duration::from_millis(500);
+/// How long to wait for a minority that doesn't respond at all. This is twice as long as a change
+/// waits for them, so that a node that is only busy still counts.
+const SILENT_AFTER: Duration = Duration::from_secs(1);
 /// Pause between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The pauses double up to this, so that they outlast the write of another node that has claimed
@@ -131,7 +131,7 @@ impl Replication {
     }
 
     /// Waits for the changes that live nodes had at this time, unless that has already been done.
-    /// It only waits half a second for a minority that doesn't respond.
+    /// It only waits a second for a minority that doesn't respond.
     pub async fn catch_up_to(&self, time: Instant) -> Result<(), WriteError> {
         if *self.caught_up_to.lock() >= Some(time) {
             return Ok(());
