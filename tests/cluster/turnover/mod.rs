@@ -13,6 +13,7 @@
 //! the seed, `TURNOVER_NODES` the number of nodes to start, and `TURNOVER_TROOP` the program.
 
 mod balancer;
+mod costs;
 mod fleet;
 mod machine;
 mod network;
@@ -96,7 +97,7 @@ impl Trial {
         let (balancer, before) = (self.balancer(), self.script.undisputed_pairs);
         until("all nodes confirm two simultaneous edits", || {
             self.script.take_step(&balancer);
-            self.script.check_edits(&self.fleet.machines[0]);
+            self.script.check_edits(&self.fleet.machines);
             self.script.undisputed_pairs > before
         });
         self.until_settled();
@@ -196,6 +197,12 @@ fn a_cluster_survives_a_minute_of_autoscaling() {
 
 mod long {
     use super::{Deployment, trial};
+
+    #[test]
+    #[ignore = "takes minutes, needs namespaces"]
+    fn each_change_reaches_all_of_up_to_thirty_nodes() {
+        support::run_in_namespaces(super::costs::measure);
+    }
 
     #[test]
     #[ignore = "takes minutes, needs namespaces"]
