@@ -33,7 +33,30 @@ fn nodes_converge_and_lose_no_confirmed_write() {
     check_schedules(100);
 }
 
+#[test]
+fn the_rules_hold_while_nodes_come_and_go() {
+    check_autoscaling(4, 15);
+}
+
+fn check_autoscaling(default_schedules: u64, nodes: usize) {
+    let first = setting("CLUSTER_SEED").unwrap_or(0);
+    let schedules = setting("CLUSTER_SCHEDULES").unwrap_or(default_schedules);
+    let failures = Vec::from_iter((first..first + schedules).filter_map(|seed| {
+        let failure = Simulation::autoscale(seed, nodes).err()?;
+        Some(format!(
+            "CLUSTER_SEED={seed} CLUSTER_SCHEDULES=1: {failure}"
+        ))
+    }));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
 mod long {
+    #[test]
+    #[ignore = "takes minutes"]
+    fn the_rules_hold_while_hundreds_of_nodes_come_and_go() {
+        super::check_autoscaling(8, 200);
+    }
+
     #[test]
     #[ignore = "takes minutes"]
     fn nodes_converge_in_many_more_schedules() {
@@ -153,9 +176,9 @@ fn tombstones_are_purged_after_a_member_was_removed() {
     world.forget();
 }
 
-/// With `--nocapture`, this prints the figures in docs/performance.md. Times are simulated.
+/// With `--nocapture`, this prints the costs. Times are simulated.
 #[test]
-#[expect(clippy::print_stderr, reason = "the figures are for the documentation")]
+#[expect(clippy::print_stderr, reason = "the figures help to compare designs")]
 fn a_write_costs_four_messages_per_peer_in_clusters_of_any_size() {
     for nodes in [3, 10, 50] {
         let mut world = Simulation::with_nodes(nodes);
