@@ -68,10 +68,11 @@ impl ConnectionLimit {
     /// for another one, and this service already holds its share.
     #[inline]
     pub(crate) fn transfer(&self, permit: &mut ConnectionPermit, to: &Arc<ServiceAccount>) -> bool {
-        if permit.charge.as_ref().is_some_and(|own| own.is_for(to)) {
-            return true;
-        }
+        permit.charge.as_ref().is_some_and(|own| own.is_for(to)) || self.charge_other(permit, to)
+    }
 
+    #[inline(never)]
+    fn charge_other(&self, permit: &mut ConnectionPermit, to: &Arc<ServiceAccount>) -> bool {
         let is_allowed = self.allows(to);
         if is_allowed {
             permit.charge = Some(UpstreamCharge::new(to));

@@ -84,7 +84,7 @@ impl ProxyEngine {
 
     /// Counts the client's connection for the route's service until the exchange ends, or rejects
     /// the request.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admit(
         &self,
         x: &mut Exchange,

@@ -218,6 +218,10 @@ impl ProxyEngine {
 
 #[inline]
 fn retry_budget(x: &Exchange) -> Option<&RetryBudget> {
+    // This saves plain requests the search.
+    if x.plugins.is_empty() {
+        return None;
+    }
     x.find_shared::<AppliedBudget>()?.as_deref()
 }
 

@@ -244,6 +244,7 @@ impl WorkerStats {
     }
 
     /// Counts a connection that has become evictable, or has stopped being so.
+    #[cold]
     pub(super) fn count_evictable(&self, is_evictable: bool) {
         match is_evictable {
             true => self.shared.evictable.fetch_add(1, Ordering::Relaxed),
