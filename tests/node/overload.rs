@@ -99,7 +99,8 @@ fn a_hanging_service_gets_most_client_connections_but_not_the_last() {
 
 #[test]
 fn a_rejected_client_gets_503_and_an_alert_names_the_service() {
-    let (node, upstream) = start(&[]);
+    // A single worker accepts connections in their order.
+    let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
     let _connections = hang(&node, &upstream, node.proxy);
 
     // These take what was left of the service's share, in case some is.
