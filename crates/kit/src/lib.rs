@@ -16,6 +16,7 @@
 //! | [`redis_options`] | `redis` options of Kong Gateway Enterprise |
 //! | [`replace_response`] | replaces responses in header filters |
 //! | [`request_json`] | headers and parameters as JSON |
+//! | [`request_variables`] | texts with variables such as `$host` |
 //! | [`seal`] | encrypts what clients carry from node to node |
 //! | [`tracing`] | tracing plugins: headers, servers |
 //! | [`transform`] | transformer plugins: changes to headers, parameters and fields of bodies |
@@ -38,6 +39,7 @@ pub mod pattern;
 pub mod redis_options;
 pub mod replace_response;
 pub mod request_json;
+pub mod request_variables;
 pub mod seal;
 pub mod tracing;
 pub mod transform;

@@ -2,8 +2,9 @@
 
 use schema::{Record, Value};
 use serde::Deserialize;
+use troop_http::HopByHop;
 use troop_http::syntax::{is_token, is_value};
-use troop_http::{Headers, HopByHop};
+use troop_kit::request_variables;
 use troop_kit::transform::headers as request_headers;
 use troop_plugin::Exchange;
 use troop_plugin::forwarded::{forwarded_headers, is_forwarded};
@@ -11,12 +12,15 @@ use troop_plugin::forwarded::{forwarded_headers, is_forwarded};
 /// Headers that the gateway writes itself, in addition to hop-by-hop headers.
 const GATEWAYS_OWN: [&str; 3] = ["content-length", "via", "x-kong-request-id"];
 
-/// Changes of headers. They are made in the order `remove`, `set`, `add`.
+/// Changes of headers. They are made in the order `remove`, `set`, `set_from_request`, `add`.
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct HeaderFilter {
     /// Headers that replace those with the same name.
     #[field(optional, default = [], len_max(64))]
     set: Vec<LiteralHeader>,
+    /// Like `set`, with variables in the values. A header whose value turns out empty is removed.
+    #[field(len_max(64))]
+    set_from_request: Option<Vec<VariableHeader>>,
     /// Headers that are added after those with the same name.
     #[field(optional, default = [], len_max(64))]
     add: Vec<LiteralHeader>,
@@ -35,6 +39,22 @@ struct LiteralHeader {
     /// The header's value, as plain text.
     #[field(len_max(8192), check("header_value", check_value))]
     value: String,
+}
+
+/// A header whose value depends on the request.
+#[derive(Clone, Debug, Deserialize, Record)]
+struct VariableHeader {
+    /// The header's name.
+    #[field(check("header_name", check_name))]
+    name: String,
+    /// The header's value, with variables such as `$host`.
+    #[field(len_max(8192), check("variables", check_variables))]
+    value: String,
+}
+
+fn check_variables(value: &Value) -> Result<(), String> {
+    check_value(value)?;
+    request_variables::check(value.as_str().unwrap_or_default())
 }
 
 fn check_name(name: &Value) -> Result<(), String> {
@@ -60,12 +80,34 @@ fn check_value(value: &Value) -> Result<(), String> {
 }
 
 impl HeaderFilter {
-    pub fn apply_to_response(&self, headers: &mut Headers) {
+    /// The names and values of `set_from_request`, for the request as it is before this filter.
+    fn expanded(&self, x: &Exchange) -> Vec<(&str, String)> {
+        let headers = self.set_from_request.iter().flatten();
+        headers
+            .map(|header| {
+                (
+                    header.name.as_str(),
+                    request_variables::expand(&header.value, x),
+                )
+            })
+            .collect()
+    }
+
+    pub fn apply_to_response(&self, x: &mut Exchange) {
+        let expanded = self.expanded(x);
+        let headers = &mut x.response.headers;
+
         for name in &self.remove {
             headers.remove(name);
         }
         for header in &self.set {
             headers.set(&header.name, &header.value);
+        }
+        for (name, value) in expanded {
+            headers.remove(name);
+            if !value.is_empty() {
+                headers.append(name, value);
+            }
         }
         for header in &self.add {
             headers.append(&header.name, &header.value);
@@ -75,24 +117,18 @@ impl HeaderFilter {
     /// The gateway writes Host and the headers about the client from other parts of the exchange,
     /// so these are changed there.
     pub fn apply_to_request(&self, x: &mut Exchange) {
-        for name in &self.remove {
-            if is_host(name) {
-                // A request needs one, so it gets that of the service.
-                x.upstream.host_header = None;
-            } else if is_forwarded(name.as_bytes()) {
-                set_forwarded(x, name, "");
-            } else {
-                request_headers::remove(&mut x.request.headers, name);
-            }
-        }
+        let expanded = self.expanded(x);
 
+        for name in &self.remove {
+            remove_from_request(x, name);
+        }
         for LiteralHeader { name, value } in &self.set {
-            if is_host(name) {
-                x.upstream.set_host_header(value);
-            } else if is_forwarded(name.as_bytes()) {
-                set_forwarded(x, name, value);
-            } else {
-                request_headers::set(&mut x.request.headers, name, value);
+            set_in_request(x, name, value);
+        }
+        for (name, value) in expanded {
+            match value.as_str() {
+                "" => remove_from_request(x, name),
+                value => set_in_request(x, name, value),
             }
         }
 
@@ -109,6 +145,27 @@ impl HeaderFilter {
                 x.request.headers.append(name, value);
             }
         }
+    }
+}
+
+fn remove_from_request(x: &mut Exchange, name: &str) {
+    if is_host(name) {
+        // A request needs one, so it gets that of the service.
+        x.upstream.host_header = None;
+    } else if is_forwarded(name.as_bytes()) {
+        set_forwarded(x, name, "");
+    } else {
+        request_headers::remove(&mut x.request.headers, name);
+    }
+}
+
+fn set_in_request(x: &mut Exchange, name: &str, value: &str) {
+    if is_host(name) {
+        x.upstream.set_host_header(value);
+    } else if is_forwarded(name.as_bytes()) {
+        set_forwarded(x, name, value);
+    } else {
+        request_headers::set(&mut x.request.headers, name, value);
     }
 }
 

@@ -24,8 +24,9 @@
 //!             add: [{name: Cache-Control, value: no-transform}]
 //! ```
 //!
-//! Values are plain text, never templates or references to vaults. The plugin runs after
-//! authentication and limits, and before the transformers, which can be on the same route.
+//! The values of `set` and `add` are plain text, never templates or references to vaults. The
+//! plugin runs after authentication and limits, and before the transformers, which can be on the
+//! same route.
 //!
 //! A `prefix` is compared by whole segments, and slashes are neither doubled nor lost. With the
 //! example, `/shop` becomes `/v2`, `/shop/cart` becomes `/v2/cart`, and `/shopping` stays as it is.
@@ -38,6 +39,20 @@
 //! `Host` and `X-Forwarded-*` can be set. Headers that describe the connection or the length of the
 //! body can't be changed, and neither can `Via` and `X-Kong-Request-Id`.
 //!
+//! # Variables
+//! A `path_template` such as `/v2/$1` has the groups that the route's regular expression has
+//! captured, from `$1` to `$9`. The values of `set_from_request` can also have the following
+//! variables. Write `${host}` if a letter follows the name.
+//!
+//! | Variable | Value |
+//! |---|---|
+//! | `$scheme`, `$request_method` | The client's scheme and method |
+//! | `$host` | The request's host, in lower case and without a port |
+//! | `$request_uri` | The path that was used for routing, with the query |
+//! | `$escaped_request_uri` | The same, encoded as the value of a parameter |
+//! | `$http_NAME` | A header of the request, such as `$http_user_agent` |
+//! | `$remote_addr`, `$request_id` | The client's IP address, and the request's ID |
+//!
 //! # Scope
 //! Route.
 //!
@@ -46,10 +61,12 @@
 //! |---|---|
 //! | `status_code` | A filter redirects |
 //! | 400 | A redirect needs the request's host, but there is none |
+//! | 400 | The captures in a `path_template` would make a segment such as `..` |
 
 mod headers;
 mod url;
 
+use schema::check::Condition;
 use schema::{Check, Record, Violations};
 use serde::Deserialize;
 use troop_plugin::listing::Listing;
@@ -74,11 +91,20 @@ pub struct Config {
 #[record(check(Check::only_one_of(
     &["request_headers", "response_headers", "rewrite", "redirect"]
 )))]
+#[record(check(Check::conditional(
+    "response_statuses",
+    Condition::Required,
+    "response_headers",
+    Condition::Required
+)))]
 struct RouteFilter {
     /// Changes the headers of the request.
     request_headers: Option<HeaderFilter>,
     /// Changes the headers of the response, also of the gateway's own.
     response_headers: Option<HeaderFilter>,
+    /// The statuses of the responses that `response_headers` changes. Unset: all.
+    #[field(len_min(1), len_max(64))]
+    response_statuses: Option<Vec<u16>>,
     /// Changes the host or the path that the upstream gets.
     rewrite: Option<RewriteFilter>,
     /// Responds with a redirect.
@@ -115,7 +141,7 @@ impl Plugin for RouteFilters {
                 headers.apply_to_request(x);
             }
             if let Some(rewrite) = &filter.rewrite {
-                rewrite.apply(x);
+                rewrite.apply(x)?;
             }
             if let Some(redirect) = &filter.redirect {
                 return Err(redirect.reply(x));
@@ -126,8 +152,11 @@ impl Plugin for RouteFilters {
 
     fn header_filter(&self, x: &mut Exchange) {
         for filter in &self.0 {
-            if let Some(headers) = &filter.response_headers {
-                headers.apply_to_response(&mut x.response.headers);
+            let statuses = filter.response_statuses.as_ref();
+            if let Some(headers) = &filter.response_headers
+                && statuses.is_none_or(|statuses| statuses.contains(&x.response.status))
+            {
+                headers.apply_to_response(x);
             }
         }
     }

@@ -100,3 +100,30 @@ fn filters_that_could_not_work_are_rejected() {
         assert!(validated::<RouteFilters>(config).is_err(), "{filter}");
     }
 }
+
+#[test]
+fn captures_stay_below_the_path_of_their_template() {
+    let plugin = with(json!({"rewrite": {"path_template": "/public/$1$2"}}));
+    let rewritten = |capture: &str| {
+        let mut x = exchange("GET", "/files?a=1", &[]);
+        x.captures.numbered = vec![Some(capture.to_owned())];
+        let outcome = run(plugin.access(&mut x)).map_err(|reply| reply.status);
+        outcome.map(|()| String::from(&*x.upstream.target))
+    };
+    assert_eq!(rewritten("b c%2Fd").as_deref(), Ok("/public/b%20c%2Fd?a=1"));
+    assert_eq!(rewritten("../private"), Err(400));
+}
+
+#[test]
+fn headers_can_depend_on_the_request_and_the_status() {
+    let header = json!({"name": "X-Seen", "value": "${scheme}_$host $http_x_sent"});
+    let changes = json!({"set_from_request": [header]});
+    let plugin = with(json!({"response_headers": changes, "response_statuses": [200]}));
+
+    for (status, expected) in [(200, vec!["http_a.test $host"]), (404, vec![])] {
+        let mut x = exchange("GET", "/", &[("Host", "A.test:80"), ("X-Sent", "$host")]);
+        x.response.status = status;
+        plugin.header_filter(&mut x);
+        assert_eq!(values(&x.response.headers, "x-seen"), expected);
+    }
+}

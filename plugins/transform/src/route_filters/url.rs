@@ -1,22 +1,27 @@
 //! Rewrites and redirects.
 
-use schema::{Record, Value};
+use schema::{Check, Record, Value};
 use serde::Deserialize;
 use troop_http::host::split_port;
-use troop_http::path::{escape, normalize};
+use troop_http::path::{Ambiguity, escape, normalize};
 use troop_http::syntax::is_host;
+use troop_kit::request_variables::{self, TextPart};
 use troop_plugin::exchange::host_with_port;
 use troop_plugin::forwarded::is_forwarded_tls;
-use troop_plugin::{Exchange, Reply};
+use troop_plugin::{Exchange, PhaseResult, Reply};
 
 /// Another host or path for the upstream.
 #[derive(Clone, Debug, Deserialize, Record)]
+#[record(check(Check::mutually_exclusive(&["path", "path_template"])))]
 pub struct RewriteFilter {
     /// The Host header that the upstream gets.
     #[field(check("hostname", check_hostname))]
     hostname: Option<String>,
     /// Changes the path.
     path: Option<PathChange>,
+    /// The whole new path, in which `$1` to `$9` are the captures of the route's path.
+    #[field(check("path_template", check_path_template))]
+    path_template: Option<String>,
 }
 
 /// A redirect to a URL that is derived from the request's.
@@ -65,6 +70,37 @@ fn check_path(path: &Value) -> Result<(), String> {
     }
 }
 
+fn check_path_template(template: &Value) -> Result<(), String> {
+    let template = template.as_str().unwrap_or_default();
+    let has_only_captures = request_variables::parts(template)
+        .all(|part| matches!(part, TextPart::Literal(_) | TextPart::Capture(_)));
+
+    if !template.starts_with(['/', '$']) || template.contains(['?', '#']) {
+        Err("expected a path that starts with '/' or a capture, and has no query".to_owned())
+    } else if !has_only_captures {
+        Err("the only variables in a path are $1 to $9".to_owned())
+    } else if Ambiguity::of(template).traversal {
+        Err("must not have segments such as '..'".to_owned())
+    } else {
+        Ok(())
+    }
+}
+
+/// The encoded path that a template gives for a request.
+fn expand_path(template: &str, x: &Exchange) -> Result<String, Reply> {
+    let mut path = String::new();
+    escape(&request_variables::expand(template, x), &mut path);
+    if !path.starts_with('/') {
+        path.insert(0, '/');
+    }
+
+    // With `/files(.*)` and `/public/$1`, the harmless `/files../a` would leave `/public`.
+    if Ambiguity::of(&path).traversal && !Ambiguity::of(&x.path).traversal {
+        return Err(Reply::error(400, "the rewritten path would be ambiguous"));
+    }
+    Ok(path)
+}
+
 impl PathChange {
     /// The encoded result for a normalized path. `None` if the path lacks the prefix.
     fn apply(&self, path: &str) -> Option<String> {
@@ -90,18 +126,23 @@ impl PathChange {
 }
 
 impl RewriteFilter {
-    pub fn apply(&self, x: &mut Exchange) {
+    pub fn apply(&self, x: &mut Exchange) -> PhaseResult {
         if let Some(hostname) = &self.hostname {
             x.upstream.set_host_header(hostname);
         }
 
-        if let Some(mut path) = self.path.as_ref().and_then(|change| change.apply(&x.path)) {
+        let changed = match &self.path_template {
+            Some(template) => Some(expand_path(template, x)?),
+            None => self.path.as_ref().and_then(|change| change.apply(&x.path)),
+        };
+        if let Some(mut path) = changed {
             if let Some(base) = x.service.as_ref().and_then(|own| own.path.as_deref()) {
                 path.insert_str(0, base.trim_end_matches('/'));
             }
             tracing::debug!(request_id = x.request_id.as_str(), path, "path rewritten");
             x.set_path(&path);
         }
+        Ok(())
     }
 }
 
