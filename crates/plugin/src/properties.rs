@@ -11,6 +11,7 @@ use serde_json::Value;
 pub struct PluginProperties {
     is_copyable: bool,
     pub(crate) credential: Option<ConsumerCredential>,
+    own_users_option: Option<&'static str>,
     never_denies_groups: bool,
     has_origin_patterns: bool,
     models: Option<fn(&Value) -> Vec<&Value>>,
@@ -37,6 +38,7 @@ impl PluginProperties {
         Self {
             is_copyable: false,
             credential: None,
+            own_users_option: None,
             never_denies_groups: false,
             has_origin_patterns: false,
             models: None,
@@ -71,6 +73,12 @@ impl PluginProperties {
             entity,
             required_fields,
         });
+        self
+    }
+
+    /// If this option is set, the plugin accepts the users in it, and no consumer's credential.
+    pub const fn with_own_users_in(mut self, option: &'static str) -> Self {
+        self.own_users_option = Some(option);
         self
     }
 
@@ -125,6 +133,12 @@ impl PluginProperties {
     /// See [`Self::with_credential`].
     pub fn credential(&self) -> Option<ConsumerCredential> {
         self.credential
+    }
+
+    /// Whether a valid configuration lists its users: see [`Self::with_own_users_in`].
+    pub fn has_own_users(&self, config: &Value) -> bool {
+        self.own_users_option
+            .is_some_and(|option| !config[option].is_null())
     }
 
     /// See [`Self::denying_no_groups`].

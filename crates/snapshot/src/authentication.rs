@@ -56,7 +56,7 @@ pub(super) fn may_satisfy_acl(row: &PluginRow, plugin: &Descriptor, catalog: &Ca
     let found = (plugin.identification)(&row.config);
     let has_rows = |entity: &str| catalog.rows(entity).next().is_some();
     // the entities of authentication plugins are credentials, which belong to consumers
-    let identifies = !plugin.entities.is_empty()
+    let identifies = !plugin.entities.is_empty() && !plugin.properties.has_own_users(&row.config)
         || found.maps_consumers
         || found.provides_groups
         || found.accepts_tokens_of.is_some_and(has_rows);

@@ -22,6 +22,13 @@
 //! Clients can send credentials in `Authorization` or `Proxy-Authorization`. Passwords are stored
 //! as hashes.
 //!
+//! # Users of an htpasswd file
+//! With `htpasswd`, the plugin accepts the users of that text, and no consumer's credentials. They
+//! must be sent in `Authorization`. The service gets the user's name in `X-Credential-Identifier`.
+//!
+//! Create a line with `htpasswd -nB anna`. Hashes can be those of bcrypt with a cost of up to 14,
+//! of MD5 (`$apr1$` and `$1$`), or of SHA-1 (`{SHA}`).
+//!
 //! # Scope
 //! Global, service or route.
 //!
@@ -45,12 +52,17 @@ use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_kit::worker_cache::{WorkerCache, WorkerResults};
 use troop_model::hex;
 use troop_plugin::enterprise::{EnterpriseOptions, PRINCIPALS};
-use troop_plugin::exchange::CredentialLocation;
+use troop_plugin::exchange::{Credential, CredentialLocation};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
-use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
+use troop_plugin::{
+    AccessPreview, Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services,
+};
+
+use crate::htpasswd::PasswordFile;
 
 thread_local! {
+    static VERIFIED_IN_FILES: WorkerResults<()> = WorkerResults::default();
     static VERIFIED: WorkerResults<Arc<BasicAuthCredential>> = WorkerResults::default();
 }
 
@@ -59,6 +71,8 @@ pub struct BasicAuth {
     challenge: String,
     /// Verified headers, with the credential that was used.
     verified: WorkerCache<Arc<BasicAuthCredential>>,
+    /// The users of `htpasswd`, and the headers that were verified for them.
+    file: Option<(PasswordFile, WorkerCache<()>)>,
     services: Arc<Services>,
     credential_locations: Arc<[CredentialLocation]>,
 }
@@ -75,6 +89,13 @@ pub struct Config {
     /// `realm` in the `WWW-Authenticate` response header.
     #[field(default = "service")]
     realm: String,
+    /// The lines of an htpasswd file. Only its users are accepted, instead of consumers.
+    #[field(extension, encrypted, check("htpasswd", check_htpasswd))]
+    htpasswd: Option<String>,
+}
+
+fn check_htpasswd(text: &Value) -> Result<(), String> {
+    PasswordFile::parse(text.as_str().unwrap_or_default()).map(drop)
 }
 
 /// A username and password of a consumer.
@@ -148,6 +169,7 @@ impl Plugin for BasicAuth {
     };
     const PROPERTIES: PluginProperties = PluginProperties::new()
         .copyable()
+        .with_own_users_in("htpasswd")
         .with_credential(BasicAuthCredential::entity, &["username", "password"]);
     type Config = Config;
 
@@ -157,8 +179,17 @@ impl Plugin for BasicAuth {
             "Authorization".to_owned(),
             "basic".into(),
         )]);
+
+        let file = config
+            .htpasswd
+            .as_deref()
+            .map(PasswordFile::parse)
+            .transpose();
+        let file = file.map_err(|error| Violations::field("htpasswd", error))?;
+
         Ok(Self {
             config,
+            file: file.map(|file| (file, WorkerCache::new(&VERIFIED_IN_FILES))),
             challenge,
             verified: WorkerCache::new(&VERIFIED),
             services: Arc::clone(&env.services),
@@ -166,12 +197,25 @@ impl Plugin for BasicAuth {
         })
     }
 
+    /// An explanation can't wait for the thread that checks the password of a file.
+    fn preview(config: &Object, x: &mut Exchange) -> AccessPreview {
+        let has_file = config.get("htpasswd").is_some_and(Value::is_string);
+        match has_file && x.request.headers.contains("authorization") {
+            true => AccessPreview::Unknown,
+            false => AccessPreview::Run,
+        }
+    }
+
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let anonymous = self.config.anonymous.as_deref();
         if auth::already_authenticated(x, anonymous, &self.credential_locations) {
             return Ok(());
         }
-        let outcome = self.verify(x);
+        let outcome = match &self.file {
+            None => self.verify(x),
+            // The box keeps the future small for configurations without a file.
+            Some((file, verified)) => Box::pin(self.verify_in_file(x, file, verified)).await,
+        };
         auth::finish_authentication(
             x,
             &self.services,
@@ -183,6 +227,46 @@ impl Plugin for BasicAuth {
 }
 
 impl BasicAuth {
+    fn unauthorized(&self) -> Reply {
+        Reply::error(401, "Unauthorized").header("WWW-Authenticate", &self.challenge)
+    }
+
+    async fn verify_in_file(
+        &self,
+        x: &mut Exchange,
+        file: &PasswordFile,
+        verified: &WorkerCache<()>,
+    ) -> Result<AuthenticatedClient, AuthFailure> {
+        let header = x.request.headers.get("authorization");
+        let header = header.unwrap_or_default().to_vec();
+        let Some((user, password)) = user_and_password(&header, "basic") else {
+            return Err(AuthFailure::Missing(self.unauthorized()));
+        };
+        if self.config.hide_credentials {
+            x.request.headers.remove("authorization");
+        }
+
+        if verified.get(&header).is_none() {
+            auth::reject_if_blocked(x, &self.services)?;
+            if !file.accepts(&user, password).await {
+                let reason = "htpasswd has no such user and password";
+                return Err(self.unauthorized().because(reason).into());
+            }
+            verified.put(&header, ());
+        }
+
+        // The prefix keeps a user's name from being taken for the ID of a stored credential.
+        let credential = Credential {
+            id: format!("htpasswd:{user}"),
+            consumer: None,
+        };
+        Ok(AuthenticatedClient {
+            consumer: None,
+            credential,
+            identifier: user,
+        })
+    }
+
     fn verify(&self, x: &mut Exchange) -> Result<AuthenticatedClient, AuthFailure> {
         let mut missing = true;
         for name in HEADERS {
@@ -221,7 +305,7 @@ impl BasicAuth {
                 .iter()
                 .for_each(|location| location.clear(x, false));
         }
-        let reply = Reply::error(401, "Unauthorized").header("WWW-Authenticate", &self.challenge);
+        let reply = self.unauthorized();
         Err(if missing {
             AuthFailure::Missing(reply)
         } else {

@@ -1,8 +1,10 @@
 //! Plugins that check keys, passwords, signatures and client certificates.
 
 mod basic_auth;
+mod forward_auth;
 mod header_cert_auth;
 mod hmac_auth;
+mod htpasswd;
 mod jwt;
 mod key_auth;
 mod key_auth_enc;
@@ -18,6 +20,7 @@ use troop_plugin::Descriptor;
 #[rustfmt::skip] // one a line
 pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<basic_auth::BasicAuth>(),
+    Descriptor::of::<forward_auth::ForwardAuth>(),
     Descriptor::of::<header_cert_auth::HeaderCertAuth>(),
     Descriptor::of::<hmac_auth::HmacAuth>(),
     Descriptor::of::<jwt::Jwt>(),

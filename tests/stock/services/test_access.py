@@ -71,6 +71,7 @@ RESTRICTING = [
     Case("ai-mcp-proxy", {"mode": "passthrough-listener", "default_acl": [{"allow": ["staff"]}]}, CALL, MCP_HEADERS),
     Case("ai-prompt-guard", {"deny_patterns": ["secret"]}, CHAT),
     Case("bot-detection", {"deny": ["crawler"]}, headers={"User-Agent": "crawler"}),
+    Case("forward-auth"),
     Case("ip-restriction", {"deny": ["127.0.0.1"]}),
     Case("opa", {"opa_host": "127.0.0.1", "opa_path": "/v1/data/allow"}),
 ]
@@ -101,6 +102,9 @@ OTHERS = """
 
 def respond(received: Received) -> Reply:
     """One server is the service, the model, the MCP server and the policy server."""
+    if received.path == "/denied":
+        return Reply(status=403)
+
     usage = {"choices": [], "usage": {"prompt_tokens": 10, "completion_tokens": 90}}
     body = {"jsonrpc": "2.0", "id": 1, "result": {"content": []}} if b"tools/call" in received.body else {"result": False, **usage}
     return Reply(body, headers={"Content-Type": "application/json", "X-Kong-Limit": "video=1"})
@@ -116,6 +120,7 @@ class Site:
 
     def serve(self, case: Case, *more: Config) -> None:
         config = case.config | ({"opa_port": self.server.port} if case.plugin == "opa" else {})
+        config |= {"url": f"{self.server.url}/denied"} if case.plugin == "forward-auth" else {}
         plugins = [{"name": case.plugin, "config": config}, *more]
         if case.calls_model:
             plugins.append(self.model())

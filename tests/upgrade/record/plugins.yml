@@ -27,6 +27,7 @@ datadog: &closed {host: 127.0.0.1, port: 9}
 degraphql: {}
 exit-transformer: {functions: ["return function(status, body, headers) return status, body, headers end"]}
 file-log: {path: /dev/null}
+forward-auth: {url: "http://127.0.0.1:9/"}
 forward-proxy: {http_proxy_host: 127.0.0.1, http_proxy_port: 9}
 graphql-proxy-cache-advanced: {strategy: memory}
 graphql-rate-limiting-advanced: {limit: [1000], window_size: [60], sync_rate: -1}

@@ -132,6 +132,8 @@ fn identifies(
         .is_some_and(|entity| has(entity) || user.is_some_and(|user| !user.may_read(entity)));
     if !may_run(plugin, user) {
         Some(ConsumerAdmission::Conditional)
+    } else if plugin.properties.has_own_users(&row.config) {
+        None
     } else if has_credential {
         Some(ConsumerAdmission::Allowed)
     } else if found.maps_consumers || may_have_token {
