@@ -73,8 +73,42 @@ pub fn parse_with(
     values: usize,
     plain: PlainScalars,
 ) -> Result<LoadedYaml, YamlError> {
+    parse_within(text, &mut YamlAllowance::new(mappings, values), plain)
+}
+
+/// What is left of the limits that several documents share.
+#[derive(Clone, Copy, Debug)]
+pub struct YamlAllowance {
+    mappings: usize,
+    values: usize,
+    /// Memory added by aliases so far, in bytes.
+    copied: usize,
+}
+
+impl YamlAllowance {
+    pub fn new(mappings: usize, values: usize) -> Self {
+        Self {
+            mappings,
+            values,
+            copied: 0,
+        }
+    }
+
+    /// Whether one of the limits has been reached.
+    pub fn is_spent(&self) -> bool {
+        self.mappings == 0 || self.values == 0 || self.copied > MAX_COPIED
+    }
+}
+
+/// Like [`parse_with`], and takes what it has read from the allowance, even if the text is invalid.
+pub fn parse_within(
+    text: &str,
+    allowance: &mut YamlAllowance,
+    plain: PlainScalars,
+) -> Result<LoadedYaml, YamlError> {
+    let before = *allowance;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let read = |events| {
+    let mut read = |events| {
         let mut reader = Reader {
             text,
             events,
@@ -82,12 +116,18 @@ pub fn parse_with(
             place: (1, 1),
             stopped: None,
             anchors: HashMap::new(),
-            copied: 0,
-            mappings,
-            values,
+            copied: before.copied,
+            mappings: before.mappings,
+            values: before.values,
             warnings: Vec::new(),
         };
-        (reader.document(), reader.stopped)
+        let loaded = reader.document();
+
+        // A text that both parsers read counts once.
+        allowance.mappings = allowance.mappings.min(reader.mappings);
+        allowance.values = allowance.values.min(reader.values);
+        allowance.copied = allowance.copied.max(reader.copied);
+        (loaded, reader.stopped)
     };
 
     // Only a mistake in the syntax is a reason to ask libyaml. The limits are the same for both.

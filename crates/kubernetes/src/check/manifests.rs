@@ -6,16 +6,21 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use serde_json::Value;
-use troop_base::yaml;
+use troop_base::yaml::{self, YamlAllowance};
 
 use super::Finding;
 use crate::{Kind, Object, ObjectRef, Objects, Reason};
 
 /// Maximum size of a file, in bytes.
 const MAX_FILE_SIZE: u64 = 256 << 20;
+/// Maximum numbers of values and mappings in all files together. An Ingress and its Service have
+/// about 80 values and 20 mappings, which take far more memory than their text.
+const MAX_VALUES: usize = 2_000_000;
+const MAX_MAPPINGS: usize = 500_000;
+/// Maximum number of findings about files. An invalid document may have no value that would count.
+const MAX_FINDINGS: usize = 100_000;
 
 /// The objects of some files.
-#[derive(Default)]
 pub struct Manifests {
     pub objects: Objects,
     /// The file and line of each object.
@@ -24,13 +29,18 @@ pub struct Manifests {
     pub findings: Vec<Finding>,
     /// For objects that have none.
     namespace: String,
+    /// `None` once the files have exceeded a limit, after which nothing more is read.
+    allowance: Option<YamlAllowance>,
 }
 
 impl Manifests {
     pub fn new(namespace: &str) -> Self {
         Self {
             namespace: namespace.to_owned(),
-            ..Self::default()
+            objects: Objects::default(),
+            places: BTreeMap::new(),
+            findings: Vec::new(),
+            allowance: Some(YamlAllowance::new(MAX_MAPPINGS, MAX_VALUES)),
         }
     }
 
@@ -68,7 +78,15 @@ impl Manifests {
     /// Reads all documents of a text. `file` is its name in findings.
     pub fn read_text(&mut self, file: &str, text: &str) {
         for (first_line, document) in documents(text) {
-            match yaml::parse(document, usize::MAX, usize::MAX) {
+            let Some(allowance) = &mut self.allowance else {
+                return;
+            };
+            let parsed = yaml::parse_within(document, allowance, yaml::scalar::plain);
+            if allowance.is_spent() || self.findings.len() >= MAX_FINDINGS {
+                return self.stop_reading(&format!("{file}:{first_line}"));
+            }
+
+            match parsed {
                 Ok(loaded) => {
                     let place = format!("{file}:{first_line}");
                     self.add(&place, loaded.value);
@@ -93,6 +111,15 @@ impl Manifests {
                 }
             }
         }
+    }
+
+    fn stop_reading(&mut self, place: &str) {
+        let message = format!(
+            "the manifests have too many values, aliases or mistakes, so the rest isn't read; \
+             check fewer at a time, with at most {MAX_VALUES} values and {MAX_MAPPINGS} mappings"
+        );
+        self.note(place, "", Reason::Invalid, &message);
+        self.allowance = None;
     }
 
     /// Adds an object, or the items of a list. Other kinds and other documents are left alone.
@@ -180,18 +207,24 @@ fn limited_text(reader: impl Read) -> io::Result<String> {
 /// The documents of a YAML stream, each with the number of its first line. They are parsed one by
 /// one, so that a mistake in one doesn't hide the others. YAML allows no other `---` at the start
 /// of a line.
-fn documents(text: &str) -> Vec<(usize, &str)> {
-    let mut documents = Vec::new();
-    let (mut start, mut first_line, mut offset) = (0, 1, 0);
+fn documents(mut text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let is_marker = |line: &str| {
+        let after = line.strip_prefix("---");
+        after.is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace))
+    };
 
-    for (index, line) in text.split_inclusive('\n').enumerate() {
-        let after_marker = line.strip_prefix("---");
-        if after_marker.is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace)) {
-            documents.push((first_line, &text[start..offset]));
-            (start, first_line) = (offset, index + 1);
+    let mut next_line = 1;
+    std::iter::from_fn(move || {
+        let mut lines = text.split_inclusive('\n');
+        let (first_line, mut length) = (next_line, lines.next()?.len());
+        next_line += 1;
+        for line in lines.take_while(|line| !is_marker(line)) {
+            length += line.len();
+            next_line += 1;
         }
-        offset += line.len();
-    }
-    documents.push((first_line, &text[start..]));
-    documents
+
+        let (document, rest) = text.split_at(length);
+        text = rest;
+        Some((first_line, document))
+    })
 }
