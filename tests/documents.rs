@@ -415,6 +415,18 @@ fn the_page_and_the_consoles_list_of_tags_are_up_to_date() {
     ]));
 }
 
+#[test]
+fn the_annotations_of_ingress_nginx_are_up_to_date() {
+    let path = "docs/ingress-nginx.md";
+    let page = std::fs::read_to_string(root().join(path)).expect("the page");
+    let (written, _) = page
+        .split_once("### Followed\n")
+        .expect("the start of the lists");
+
+    let page = written.to_owned() + &troop_kubernetes::nginx_annotation_lists();
+    compare(&BTreeMap::from([(path.into(), page)]));
+}
+
 /// The head of docs/tags.md.
 const TAGS: &str = "# Tags that configure Troop
 

@@ -21,6 +21,7 @@ fn manifests(input: &[u8]) -> bool {
         class: "kong".to_owned(),
         default_class: false,
         trusted_namespaces: Vec::new(),
+        nginx_annotations: text.contains("nginx.ingress"),
         require_secrets: true,
         strict: false,
         json: false,

@@ -29,4 +29,5 @@ pub use controller::{ControllerNode, IngressController};
 pub use objects::{Kind, Object, ObjectRef, Objects};
 pub use owner::{ENDPOINTS_TAG, OWNER_TAG, owner_of};
 pub use problem::{Problem, Reason};
+pub use translate::nginx::table::nginx_annotation_lists;
 pub use translate::{Options, Translation, Translator};

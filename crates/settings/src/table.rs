@@ -583,6 +583,9 @@ settings! {
     /// Namespaces whose objects may run Lua, name files and vaults, and reach other namespaces and
     /// Troop's own ports. `*` stands for all.
     ingress_trusted_namespaces: Vec<String> = "";
+    /// Whether Ingresses are read as ingress-nginx reads them: with its annotations, and with a
+    /// redirect to HTTPS for hosts that have TLS.
+    ingress_nginx_annotations: bool = "off";
     /// The name of the proxy's Service, in Troop's own namespace. Ingresses show its address, and
     /// its endpoints tell Troop which pods are its own.
     ingress_publish_service: Option<String> = "";

@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 use troop_catalog::{Catalog, Row, Schemas};
 use troop_model::{EXPRESSIONS, LISTENERS, PluginRow, Route};
 
-use crate::{Kind, Object, Options, Reason, Translator, owner_of};
+use crate::translate::nginx;
+use crate::{Kind, Object, Objects, Options, Reason, Translation, Translator, owner_of};
 use manifests::Manifests;
 
 /// The options of the command.
@@ -37,6 +38,9 @@ pub struct CheckOptions {
     /// As the setting `ingress_trusted_namespaces`: names, or `*` for all.
     #[arg(long, value_delimiter = ',', value_name = "NAMESPACES")]
     pub trusted_namespaces: Vec<String>,
+    /// As the setting `ingress_nginx_annotations`: follow the annotations of ingress-nginx.
+    #[arg(long)]
+    pub nginx_annotations: bool,
     /// Refuse what needs a Secret that isn't among the manifests, instead of assuming it exists.
     #[arg(long)]
     pub require_secrets: bool,
@@ -113,13 +117,17 @@ impl CheckReport {
         let allowed = Options {
             class: options.class.clone(),
             trusted_namespaces: options.trusted_namespaces.clone(),
+            nginx_annotations: options.nginx_annotations,
             ..Options::default()
         };
         let mut translator = Translator::new(allowed, schemas).assuming_gateways();
         if !options.require_secrets {
             translator = translator.assuming_secrets();
         }
-        let translation = translator.translate(&manifests.objects, &Catalog::default());
+        let mut translation = translator.translate(&manifests.objects, &Catalog::default());
+        if !options.nginx_annotations {
+            add_nginx_losses(&mut translation, &manifests.objects, &options.class);
+        }
 
         let catalog = Catalog::of(translation.rows);
         let mut routes = route_summaries(&catalog);
@@ -258,6 +266,24 @@ impl Finding {
         let parts = parts.into_iter().filter(|part| !part.is_empty());
         Vec::from_iter(parts.map(String::as_str)).join(": ")
     }
+}
+
+/// Reports what would no longer work as it did with ingress-nginx, in place of the controller's
+/// warnings about the same annotations.
+fn add_nginx_losses(translation: &mut Translation, objects: &Objects, class: &str) {
+    let mut losses = Vec::new();
+    for object in translation.ours.iter().filter_map(|id| objects.get(id)) {
+        let faults = nginx::losses_without_setting(object, class).into_iter();
+        losses.extend(faults.map(|fault| fault.of(&object.id)));
+    }
+
+    let replaced = BTreeSet::from_iter(losses.iter().map(|loss| (&loss.object, &loss.field)));
+    let problems = &mut translation.problems;
+    problems.retain(|problem| {
+        problem.reason.is_error() || !replaced.contains(&(&problem.object, &problem.field))
+    });
+    problems.extend(losses);
+    problems.sort();
 }
 
 fn route_summaries(catalog: &Catalog) -> Vec<RouteSummary> {

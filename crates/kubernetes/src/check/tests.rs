@@ -156,3 +156,40 @@ fn folders_are_read_with_their_subfolders() {
     let error = check(&options(&[missing.to_str().unwrap()]), schemas()).err();
     assert!(error.unwrap().to_string().contains("missing.yaml"));
 }
+
+#[test]
+fn a_check_fails_while_another_path_or_protocol_is_not_followed() {
+    for annotation in [
+        "rewrite-target: /a",
+        "backend-protocol: HTTPS",
+        "force-ssl-redirect: 'true'",
+    ] {
+        let annotation = format!("nginx.ingress.kubernetes.io/{annotation}");
+        let text = SHOP.replace("konghq.com/plugins: keys", &annotation);
+        assert!(report(&text, &[]).has_failed(), "{annotation}");
+        assert!(!report(&text, &["--nginx-annotations"]).has_failed());
+    }
+}
+
+#[test]
+fn a_check_mentions_the_missing_redirect_to_https() {
+    let text = SHOP.replace("ClassName: kong", "ClassName: nginx");
+    let findings = report(&text, &["--class", "nginx"]).findings;
+    assert!(findings.iter().any(|finding| finding.field == "spec.tls"));
+}
+
+#[test]
+fn all_files_share_the_limit_for_aliases() {
+    let text = format!(
+        "a: &a {}\nb: [{}]\n",
+        "x".repeat(10_000),
+        "*a, ".repeat(1000)
+    );
+    let mut manifests = Manifests::new("shop");
+    for number in 1..=200 {
+        manifests.read_text(&format!("{number}.yaml"), &text);
+    }
+
+    let places = Vec::from_iter(manifests.findings.iter().map(|finding| &*finding.place));
+    assert_eq!(places, ["4.yaml:1"]);
+}

@@ -172,6 +172,7 @@ impl ControllerContext {
                 listeners.iter().map(|(_, listen)| listen.address.port()),
             ),
             trusted_namespaces: settings.ingress_trusted_namespaces.clone(),
+            nginx_annotations: settings.ingress_nginx_annotations,
             listener_ports: settings
                 .listener_ports
                 .map(|range| range.first..=range.last),

@@ -3,6 +3,7 @@
 use schema::{Value, closest, json};
 use troop_snapshot::weighted_routes::{SPLIT_TAG, WEIGHT_TAG};
 
+use super::nginx;
 use crate::objects::prefixes;
 use crate::problem::Fault;
 use crate::{ENDPOINTS_TAG, Kind, OWNER_TAG, Object, Reason};
@@ -18,7 +19,6 @@ pub const CLIENT_CERTIFICATE: &str = "konghq.com/client-cert";
 pub const CA_CERTIFICATES: &str = "konghq.com/ca-certificates-secrets";
 pub const UPSTREAM_POLICY: &str = "konghq.com/upstream-policy";
 pub const SERVICE_UPSTREAM: &str = "ingress.kubernetes.io/service-upstream";
-pub const NGINX_CANARY: &str = "nginx.ingress.kubernetes.io/canary";
 pub const TAGS: &str = "konghq.com/tags";
 const HEADERS: &str = "konghq.com/headers.";
 const HEADERS_SEPARATOR: &str = "konghq.com/headers-separator";
@@ -196,7 +196,7 @@ fn is_usable_tag(tag: &str) -> bool {
 
 /// Finds the annotations that Troop doesn't follow. Those that may be meant to restrict access are
 /// errors, and the others are warnings.
-pub fn faults_in_names(object: &Object) -> Vec<Fault> {
+pub fn faults_in_names(object: &Object, follows_nginx: bool) -> Vec<Fault> {
     let kind = object.id.kind;
     let mut faults = Vec::new();
 
@@ -208,11 +208,15 @@ pub fn faults_in_names(object: &Object) -> Vec<Fault> {
         let found = if prefixes::is_for_kong(name) {
             Some(unknown_kong_annotation(kind, name))
         } else if kind == Kind::Ingress {
-            foreign_annotation(name, value)
+            foreign_annotation(name, value, follows_nginx)
         } else {
             None
         };
         faults.extend(found.map(|(reason, message)| Fault::new(field(name), reason, message)));
+    }
+
+    for (name, value) in &object.labels {
+        faults.extend(misplaced_annotation(object, name, value));
     }
 
     for tag in list(object, TAGS) {
@@ -230,10 +234,7 @@ fn unknown_kong_annotation(kind: Kind, name: &str) -> (Reason, String) {
     let short_names = supported(kind).filter_map(|known| known.strip_prefix(PREFIX));
     let similar = closest(short_name, short_names);
 
-    // Without a slash, the word can be anywhere, as in `plugins.konghq.com`.
-    let mut words = short_name.split('.');
-    let means_plugins =
-        !name.starts_with(HEADERS) && words.any(|word| closest(word, ["plugins"]).is_some());
+    let means_plugins = means_plugins(name);
     if means_plugins && supported(kind).any(|known| known == PLUGINS) {
         let message = format!("unknown annotation; did you mean '{PLUGINS}'?");
         return (Reason::Invalid, message);
@@ -265,22 +266,84 @@ fn unknown_kong_annotation(kind: Kind, name: &str) -> (Reason, String) {
     (Reason::Ignored, message)
 }
 
-/// Judges an Ingress's annotation that is meant for another controller.
-fn foreign_annotation(name: &str, value: &str) -> Option<(Reason, String)> {
-    let short_name = prefixes::of_other_controller(name)?;
-    let restricts = RESTRICTIONS.iter().any(|part| short_name.contains(part))
-        // Pomerium has all its rules in this one.
-        || short_name == "policy"
+/// Whether a name of Kong's is that of the annotation for plugins, or a misspelling of it.
+fn means_plugins(name: &str) -> bool {
+    // Without a slash, the word can be anywhere, as in `plugins.konghq.com`.
+    let mut words = name.rsplit('/').next().unwrap_or(name).split('.');
+    !name.starts_with(HEADERS) && words.any(|word| closest(word, ["plugins"]).is_some())
+}
+
+/// Whether an annotation of another controller may restrict access.
+fn is_foreign_guard(name: &str, value: &str) -> bool {
+    let Some(short_name) = prefixes::of_other_controller(name) else {
+        return false;
+    };
+    let looks_like_one = RESTRICTIONS.iter().any(|part| short_name.contains(part));
+
+    let restricts = if name.starts_with(nginx::PREFIX) {
         // Without its conditions, a canary would get all requests.
-        || name == NGINX_CANARY;
-    Some(if restricts && !matches!(value, "" | "false" | "none") {
-        let message = "may restrict access, but is meant for another controller; replace it with \
-                       a KongPlugin";
-        (Reason::Unsupported, message.to_owned())
+        (looks_like_one || short_name == "canary")
+            && nginx::concern_of(short_name, value).is_guard()
     } else {
-        let message = "has no effect, as it is meant for another controller";
-        (Reason::Ignored, message.to_owned())
+        // CORS only allows more. Pomerium has all its rules in `policy`.
+        looks_like_one && !short_name.starts_with("cors-") || short_name == "policy"
+    };
+    restricts && !matches!(value, "" | "false" | "none")
+}
+
+fn is_guard(name: &str, value: &str) -> bool {
+    prefixes::is_for_kong(name) && means_plugins(name) || is_foreign_guard(name, value)
+}
+
+/// Whether the author of an Ingress may have meant to keep some requests from its paths.
+pub fn may_guard(ingress: &Object) -> bool {
+    let mut entries = ingress.annotations.iter().chain(&ingress.labels);
+    entries.any(|(name, value)| is_guard(name, value))
+}
+
+/// Judges an Ingress's annotation that is meant for another controller.
+fn foreign_annotation(name: &str, value: &str, follows_nginx: bool) -> Option<(Reason, String)> {
+    prefixes::of_other_controller(name)?;
+    let of_nginx = name.strip_prefix(nginx::PREFIX);
+    if let Some(short_name) = of_nginx.filter(|_| follows_nginx) {
+        return nginx::judge(short_name, value);
+    }
+
+    let advice = of_nginx.and_then(nginx::advice_on_setting);
+    Some(if is_foreign_guard(name, value) {
+        let why = advice.unwrap_or("is meant for another controller; replace it with a KongPlugin");
+        (
+            Reason::Unsupported,
+            format!("may restrict access, but {why}"),
+        )
+    } else {
+        let why = advice.unwrap_or("is meant for another controller");
+        (Reason::Ignored, format!("has no effect, as it {why}"))
     })
+}
+
+/// Judges a label that was probably meant to be an annotation.
+fn misplaced_annotation(object: &Object, name: &str, value: &str) -> Option<Fault> {
+    let kind = object.id.kind;
+    let is_for_kind = |name: &str| supported(kind).any(|known| known == name);
+    let is_foreign = prefixes::of_other_controller(name).is_some();
+    let can_be_guarded = kind == Kind::Ingress || !is_foreign && is_for_kind(PLUGINS);
+
+    let reason = if object.annotation(name) == Some(value) {
+        return None;
+    } else if can_be_guarded && is_guard(name, value) {
+        Reason::Invalid
+    } else if is_for_kind(name) || kind == Kind::Ingress && name.starts_with(nginx::PREFIX) {
+        Reason::Ignored
+    } else {
+        return None;
+    };
+    let message = "has no effect as a label; move it to metadata.annotations";
+    Some(Fault::new(
+        format!("metadata.labels[{name}]"),
+        reason,
+        message,
+    ))
 }
 
 /// Reads annotations as fields. A value of the wrong type stays a text, which validation rejects.

@@ -25,12 +25,35 @@ const POLICY_VERIFY_DEPTH: u8 = 8;
 /// What the names of the gateway's container ports start with, other than the proxy's.
 const PROTECTED_PORT_NAMES: [&str; 4] = ["admin", "cluster", "manager", "status"];
 
+/// How an Ingress wants to reach a Service, where that differs from the Service's annotations.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct BackendVariant {
+    pub protocol: Option<&'static str>,
+    pub cookie: Option<SessionCookie>,
+}
+
+/// The cookie that keeps a client on its pod.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SessionCookie {
+    pub name: String,
+    pub path: String,
+}
+
+impl SessionCookie {
+    /// Tells the upstream with this cookie from the Service's other upstreams.
+    fn label(&self, service: &Object, port: &ServicePort) -> String {
+        let hash = row_id(&service.id, &format!("{};{}", self.name, self.path));
+        format!("sticky-{}-{:08x}", port.port, hash.as_fields().0)
+    }
+}
+
 impl<'a> Pass<'a> {
     /// The ID of the service for a backend of `user`. The caller knows the field of a fault.
     pub(super) fn backend(
         &mut self,
         user: &Object,
         backend: &IngressBackend,
+        variant: &BackendVariant,
     ) -> Result<Uuid, Fault> {
         let Some(backend) = &backend.service else {
             let message = "only a Service can be a backend";
@@ -51,14 +74,50 @@ impl<'a> Pass<'a> {
             Fault::new("", Reason::NotFound, message)
         })?;
 
+        // The variants of a port share its upstream, and several Ingresses can share a variant.
+        let allowed_repeats = std::mem::replace(&mut self.rows.allows_repeats, true);
         let key = (&service.id, port.port);
-        if !self.backends.contains_key(&key) {
+        let added = if *variant != BackendVariant::default() {
+            self.add_ingress_variant(service, spec, &port, variant)
+        } else if let Some(known) = self.backends.get(&key) {
+            known.clone()
+        } else {
             let fields = Value::Object(annotations::service_fields(service));
             let added = self.add_service_variant(service, spec, &port, "", fields);
-            self.backends.insert(key, added);
+            self.backends.insert(key, added.clone());
+            added
+        };
+        self.rows.allows_repeats = allowed_repeats;
+
+        added.map_err(|faults| Fault::depends_on("", &id, &faults))
+    }
+
+    /// Adds a service for the Ingresses that ask for a variant, so that others aren't affected.
+    fn add_ingress_variant(
+        &mut self,
+        service: &'a Object,
+        spec: &ServiceSpec,
+        port: &ServicePort,
+        variant: &BackendVariant,
+    ) -> Checked<Uuid> {
+        let mut fields = annotations::service_fields(service);
+        let mut suffix = String::new();
+
+        let annotated = fields
+            .get("protocol")
+            .and_then(Value::as_str)
+            .unwrap_or("http");
+        if let Some(protocol) = variant.protocol.filter(|protocol| *protocol != annotated) {
+            suffix = format!(".as-{protocol}");
+            fields.insert("protocol".to_owned(), protocol.into());
         }
-        let added = self.backends[&key].as_ref().copied();
-        added.map_err(|faults| Fault::depends_on("", &id, faults))
+
+        if let Some(cookie) = &variant.cookie {
+            suffix += &format!(".{}", cookie.label(service, port));
+            let upstream = self.add_upstream_with(service, spec, port, Some(cookie))?;
+            fields.insert("host".to_owned(), upstream.into());
+        }
+        self.add_service_variant(service, spec, port, &suffix, Value::Object(fields))
     }
 
     /// Adds a service with these fields for a Service's port, or else reports the Service's faults.
@@ -95,9 +154,12 @@ impl<'a> Pass<'a> {
         let mut faults = self.begin(service);
         let plugins = self.plugins_of(service, &mut faults);
 
-        match self.add_upstream(service, spec, port) {
-            Ok(upstream) => fields["host"] = upstream.into(),
-            Err(found) => faults.extend(found),
+        // A variant may have an upstream of its own.
+        if fields["host"].is_null() {
+            match self.add_upstream(service, spec, port) {
+                Ok(upstream) => fields["host"] = upstream.into(),
+                Err(found) => faults.extend(found),
+            }
         }
 
         // The certificates that a variant has chosen come before those of the annotations.
@@ -137,16 +199,31 @@ impl<'a> Pass<'a> {
         spec: &ServiceSpec,
         port: &ServicePort,
     ) -> Checked<String> {
+        self.add_upstream_with(service, spec, port, None)
+    }
+
+    fn add_upstream_with(
+        &mut self,
+        service: &Object,
+        spec: &ServiceSpec,
+        port: &ServicePort,
+        cookie: Option<&SessionCookie>,
+    ) -> Checked<String> {
         // A Service can have the same number for TCP and for UDP.
         let ObjectRef {
             namespace, name, ..
         } = &service.id;
-        let (label, name) = match (port.protocol.as_str(), port.port) {
-            ("UDP", number) => (
+        let (label, name) = match (cookie, port.protocol.as_str(), port.port) {
+            (Some(cookie), ..) => {
+                let label = cookie.label(service, port);
+                let name = format!("{label}.{name}.{namespace}.svc");
+                (label, name)
+            }
+            (None, "UDP", number) => (
                 format!("udp-{number}"),
                 format!("udp-{number}.{name}.{namespace}.svc"),
             ),
-            (_, number) => (
+            (None, _, number) => (
                 number.to_string(),
                 format!("{name}.{namespace}.{number}.svc"),
             ),
@@ -160,6 +237,11 @@ impl<'a> Pass<'a> {
             upstream = Value::Object(fields.clone());
         }
         upstream["name"] = name.as_str().into();
+        if let Some(cookie) = cookie {
+            upstream["algorithm"] = "sticky-sessions".into();
+            upstream["sticky_sessions_cookie"] = cookie.name.as_str().into();
+            upstream["sticky_sessions_cookie_path"] = cookie.path.as_str().into();
+        }
 
         // The Service's tags are also those of its services, where the reserved ones belong.
         let mut tags = annotations::tags(service);
@@ -177,6 +259,9 @@ impl<'a> Pass<'a> {
             let faults = rejection.faults(|field| match field {
                 "name" => "metadata.name".to_owned(),
                 "host_header" => annotations::field(HOST_HEADER),
+                "sticky_sessions_cookie" | "sticky_sessions_cookie_path" if cookie.is_some() => {
+                    "the Ingress's session-cookie-name or session-cookie-path".to_owned()
+                }
                 field => upstream_policy::field_for(field),
             });
             let is_of_policy = |fault: &Fault| fault.field.starts_with("spec");

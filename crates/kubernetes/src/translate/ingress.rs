@@ -2,7 +2,20 @@
 //!
 //! As in Kong, the paths of an Ingress that have the same host and backend share a route. A refused
 //! path gets a route of its own, which responds with 503.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`annotated_plugins`] | the plugins that annotations add to a route |
+//! | [`default_backends`] | the routes for the requests that no rule matches |
+//! | [`nginx_routes`] | applies the annotations of ingress-nginx |
+//! | [`refusals`] | the routes of refused paths |
 
+mod annotated_plugins;
+mod default_backends;
+mod nginx_routes;
+mod refusals;
+
+use std::cell::OnceCell;
 use std::rc::Rc;
 
 use ahash::{AHashMap, AHashSet};
@@ -10,6 +23,9 @@ use schema::{Value, json};
 use uuid::Uuid;
 
 use super::annotations::{self, RouteFields};
+use super::nginx::NginxAnnotations;
+use super::nginx::effects::NginxEffects;
+use super::nginx::hosts::NginxHost;
 use super::path_claims::PathClaim;
 use super::plugin_config::PluginConfig;
 use super::rows::{Rejection, row_id};
@@ -29,8 +45,21 @@ const CHALLENGE_SERVICE: &str = "cm-acme-http-solver-";
 pub struct RouteState<'a> {
     /// The Ingresses of which at least one path is served.
     served: AHashSet<&'a ObjectRef>,
-    /// The refused paths whose conditions are unusable: Ingress, host and a plain path.
-    approximations: Vec<(&'a Object, &'a str, String)>,
+    /// The refused paths whose conditions are unusable.
+    approximations: Vec<refusals::Approximation<'a>>,
+    /// The rules of each host, with the oldest Ingress first.
+    rules: AHashMap<&'a str, Vec<HostRule<'a>>>,
+    /// Empty unless the annotations of ingress-nginx are followed.
+    nginx_hosts: AHashMap<&'a str, NginxHost<'a>>,
+    plugin_uses: OnceCell<annotated_plugins::PluginUses<'a>>,
+}
+
+/// A rule of an Ingress, whether or not it is served.
+pub struct HostRule<'a> {
+    pub ingress: &'a Object,
+    pub paths: &'a [IngressPath],
+    /// Whether the Ingress has `spec.tls`, for whichever hosts.
+    pub has_tls: bool,
 }
 
 impl RouteState<'_> {
@@ -48,6 +77,8 @@ struct Source<'a> {
     /// See [`PathClaim::other_conditions`].
     other_conditions: Rc<str>,
     plugins: Vec<Rc<PluginConfig<'a>>>,
+    /// `None` unless the annotations of ingress-nginx are followed.
+    nginx: Option<NginxEffects>,
     /// Whether all paths are refused.
     is_refused: bool,
     /// The hosts whose TLS Secret is missing or invalid.
@@ -60,6 +91,8 @@ enum Precedence {
     Default,
     Ordinary,
     Exact,
+    /// A path of a host on which ingress-nginx would try regular expressions, with its rank.
+    Ranked(i64),
     /// cert-manager's response to a challenge. It is served whatever the Ingress's annotations and
     /// Secrets are, or the missing certificate could never be issued.
     Challenge,
@@ -70,6 +103,8 @@ struct Draft<'a> {
     host: &'a str,
     backend: &'a IngressBackend,
     precedence: Precedence,
+    /// Whether an earlier route has the same name, from which this one only differs by its rank.
+    is_further: bool,
     paths: Vec<DraftPath<'a>>,
 }
 
@@ -92,6 +127,12 @@ impl DraftPath<'_> {
 }
 
 impl Source<'_> {
+    fn nginx_for(&self, draft: &Draft) -> Option<&NginxEffects> {
+        self.nginx
+            .as_ref()
+            .filter(|_| draft.precedence != Precedence::Challenge)
+    }
+
     /// The annotation is doubled, which leaves room for `Exact` to win among equals.
     fn regex_priority(&self, precedence: Precedence) -> i64 {
         let annotated = self.fields.handling.get("regex_priority");
@@ -99,6 +140,7 @@ impl Source<'_> {
         match precedence {
             Precedence::Default | Precedence::Ordinary => doubled,
             Precedence::Exact => doubled + 1,
+            Precedence::Ranked(rank) => rank,
             Precedence::Challenge => i32::MAX.into(),
         }
     }
@@ -147,8 +189,11 @@ impl Source<'_> {
 
 impl<'a> Pass<'a> {
     pub(super) fn add_ingresses(&mut self) {
+        let ingresses = self.of_our_class(Kind::Ingress);
+        self.survey_hosts(&ingresses);
+
         let mut default_backends = Vec::new();
-        for object in self.of_our_class(Kind::Ingress) {
+        for object in ingresses {
             let faults = self.begin(object);
             let Body::Ingress(spec) = &object.body else {
                 self.report(object, faults);
@@ -159,17 +204,47 @@ impl<'a> Pass<'a> {
             for draft in self.drafts(&source, spec) {
                 self.add_draft(&source, &draft);
             }
-            if let Some(backend) = &spec.default_backend {
-                default_backends.push((source, backend));
+            if let Some(backend) = &spec.default_backend
+                && !NginxAnnotations(object).is_canary()
+            {
+                default_backends.push((source, spec, backend));
             }
         }
 
         // These only get the requests that no rule has claimed.
-        for (source, backend) in default_backends {
-            self.add_default_backend(&source, backend);
+        for refused in std::mem::take(&mut self.routes.approximations) {
+            self.add_approximation(&refused);
         }
-        for (ingress, host, path) in std::mem::take(&mut self.routes.approximations) {
-            self.add_approximation(ingress, host, path);
+        for (source, spec, backend) in default_backends {
+            self.add_default_backend(&source, spec, backend);
+        }
+
+        // A default backend can be refused too.
+        for refused in std::mem::take(&mut self.routes.approximations) {
+            self.add_approximation(&refused);
+        }
+    }
+
+    /// Notes the rules of each host, before any of them is translated.
+    fn survey_hosts(&mut self, ingresses: &[&'a Object]) {
+        for &ingress in ingresses {
+            let Body::Ingress(spec) = &ingress.body else {
+                continue;
+            };
+            for rule in &spec.rules {
+                let rules = self.routes.rules.entry(&rule.host).or_default();
+                rules.push(HostRule {
+                    ingress,
+                    paths: &rule.http.paths,
+                    has_tls: !spec.tls.is_empty(),
+                });
+            }
+        }
+
+        if self.options.nginx_annotations {
+            let hosts = self.routes.rules.iter();
+            let hosts = hosts.map(|(host, rules)| (*host, NginxHost::of(rules)));
+            self.routes.nginx_hosts = hosts.collect();
         }
     }
 
@@ -190,13 +265,12 @@ impl<'a> Pass<'a> {
         }
 
         let aliases = annotations::list(object, annotations::HOST_ALIASES);
-        let other_conditions = if aliases.is_empty() && fields.conditions.is_empty() {
-            Rc::default()
-        } else {
-            json!([aliases, fields.conditions]).to_string().into()
-        };
+        let other_conditions = describe_conditions(&aliases, &fields.conditions);
         let regex_prefix = object.annotation(annotations::REGEX_PREFIX);
         let regex_prefix = regex_prefix.filter(|prefix| !prefix.is_empty());
+
+        let follows_nginx = self.options.nginx_annotations;
+        let nginx = follows_nginx.then(|| self.read_nginx_effects(object, &mut faults));
 
         let is_refused = !faults.is_empty();
         self.report(object, faults);
@@ -207,6 +281,7 @@ impl<'a> Pass<'a> {
             regex_prefix: regex_prefix.unwrap_or(paths::DEFAULT_REGEX_PREFIX),
             other_conditions,
             plugins,
+            nginx,
             is_refused,
             uncertified_hosts: self.add_ingress_certificates(object, spec),
         }
@@ -216,15 +291,11 @@ impl<'a> Pass<'a> {
     fn drafts(&mut self, source: &Source<'a>, spec: &'a IngressSpec) -> Vec<Draft<'a>> {
         let mut drafts: Vec<Draft> = Vec::new();
         let mut draft_indexes = AHashMap::new();
+        let mut plainly_named = AHashSet::new();
 
         for (rule_index, rule) in spec.rules.iter().enumerate() {
             for (path_index, written) in rule.http.paths.iter().enumerate() {
-                let precedence = precedence_of(written);
-                let route_paths = match precedence {
-                    // A plain path would lose against any regular expression.
-                    Precedence::Challenge => vec![paths::exactly(&written.path)],
-                    _ => paths::route_paths(written, source.regex_prefix),
-                };
+                let (route_paths, precedence) = self.route_paths(source, &rule.host, written);
                 let mut path = DraftPath {
                     origin: Some((rule_index, path_index, written)),
                     route_paths,
@@ -236,10 +307,14 @@ impl<'a> Pass<'a> {
                 let key = (&rule.host, &written.backend, precedence);
                 let index = *draft_indexes.entry(key).or_insert(drafts.len());
                 if index == drafts.len() {
+                    let is_further = source.nginx.is_some()
+                        && matches!(precedence, Precedence::Ordinary | Precedence::Ranked(_))
+                        && !plainly_named.insert((&rule.host, &written.backend));
                     drafts.push(Draft {
                         host: &rule.host,
                         backend: &written.backend,
                         precedence,
+                        is_further,
                         paths: Vec::new(),
                     });
                 }
@@ -247,6 +322,28 @@ impl<'a> Pass<'a> {
             }
         }
         drafts
+    }
+
+    /// The paths that a route needs for a path of an Ingress.
+    fn route_paths(
+        &self,
+        source: &Source,
+        host: &str,
+        written: &IngressPath,
+    ) -> (Vec<String>, Precedence) {
+        let precedence = precedence_of(written);
+        if precedence == Precedence::Challenge {
+            // A plain path would lose against any regular expression.
+            return (vec![paths::exactly(&written.path)], precedence);
+        }
+
+        if let Some(host) = self.routes.nginx_hosts.get(host)
+            && paths::pattern(written, source.regex_prefix).is_none()
+            && let Some((patterns, rank)) = host.ranked_paths(source.object, written)
+        {
+            return (patterns, Precedence::Ranked(rank));
+        }
+        (paths::route_paths(written, source.regex_prefix), precedence)
     }
 
     /// Removes the route paths that are taken, and takes the others. Returns whether any are left.
@@ -260,18 +357,21 @@ impl<'a> Pass<'a> {
         let ingress = source.object;
         if let Some((.., written)) = path.origin {
             // A canary of ingress-nginx repeats the paths of another Ingress, which must keep them.
-            if ingress.annotation(annotations::NGINX_CANARY) == Some("true") {
-                self.approximate(source, host, path);
+            if NginxAnnotations(ingress).is_canary() {
+                self.approximate(source, host, precedence, path);
                 return false;
             }
-            if paths::is_mistaken_for_pattern(written, source.regex_prefix) {
+            let nginx_host = self.routes.nginx_hosts.get(host);
+            if paths::is_mistaken_for_pattern(written, source.regex_prefix)
+                && !nginx_host.is_some_and(|host| host.has_patterns_for(ingress))
+            {
                 let message = "is matched literally; a regular expression starts with '/~' and has \
                                the type ImplementationSpecific";
                 self.warn(ingress, &path.field("path"), message);
             }
         }
 
-        let mut older = None;
+        let (mut older, mut lost) = (None, Vec::new());
         path.route_paths.retain(|route_path| {
             let claimed = self.claim_route_path(&PathClaim {
                 ingress: &ingress.id,
@@ -282,34 +382,28 @@ impl<'a> Pass<'a> {
                 other_conditions: &source.other_conditions,
             });
             older = claimed.err().or(older);
+            lost.extend(claimed.is_err().then(|| route_path.clone()));
             claimed.is_ok()
         });
 
         if let Some(older) = older {
-            let reason = match *older == ingress.id || precedence == Precedence::Default {
+            let reason = match *older == ingress.id {
                 true => Reason::Ignored,
                 false => Reason::Conflict,
             };
             let message = format!("{older} already gets these requests");
             self.report(ingress, [Fault::new(path.field("path"), reason, message)]);
+
+            // Another namespace may have only one of the hosts. The others must not be left open.
+            if older.namespace != ingress.id.namespace && !source.aliases.is_empty() {
+                let lost = DraftPath {
+                    origin: path.origin,
+                    route_paths: lost,
+                };
+                self.approximate(source, host, precedence, &lost);
+            }
         }
         !path.route_paths.is_empty()
-    }
-
-    fn add_default_backend(&mut self, source: &Source<'a>, backend: &'a IngressBackend) {
-        let mut path = DraftPath {
-            origin: None,
-            route_paths: vec!["/".to_owned()],
-        };
-        if self.claim_path(source, "", Precedence::Default, &mut path) {
-            let draft = Draft {
-                host: "",
-                backend,
-                precedence: Precedence::Default,
-                paths: vec![path],
-            };
-            self.add_draft(source, &draft);
-        }
     }
 
     fn add_draft(&mut self, source: &Source<'a>, draft: &Draft<'a>) {
@@ -317,7 +411,8 @@ impl<'a> Pass<'a> {
         let is_open = !is_refused || draft.precedence == Precedence::Challenge;
 
         // A refused route is translated too, so that all its faults are reported at once.
-        let backend = match self.backend(source.object, draft.backend) {
+        let variant = self.backend_variant(source, draft);
+        let backend = match self.backend(source.object, draft.backend, &variant) {
             Ok(service) => Some(service),
             Err(fault) => {
                 let field = draft.paths[0].field("backend");
@@ -357,6 +452,7 @@ impl<'a> Pass<'a> {
                 route.entry(name).or_insert_with(|| value.clone());
             }
         }
+        self.apply_https_redirect(source, draft, &mut route);
         if let Some(service) = service {
             route["service"] = json!({"id": service});
         }
@@ -370,18 +466,8 @@ impl<'a> Pass<'a> {
         }
 
         self.attach_to_traffic(ingress, &source.plugins, ("route", id))?;
-        if let Some(rewrite) = ingress.annotation(annotations::REWRITE) {
-            let plugin = json!({
-                "name": "request-transformer",
-                "route": {"id": id},
-                "config": {"replace": {"uri": annotations::rewrite_template(rewrite)?}},
-            });
-            let plugin_id = row_id(&ingress.id, &format!("rewrite/{id}"));
-            let added = self.rows.add(&ingress.id, "plugins", plugin_id, plugin);
-            let field = annotations::field(annotations::REWRITE);
-            added.map_err(|rejection| super::plugins::duplicate_or(rejection, &field))?;
-        }
-        Ok(())
+        self.add_rewrite(source, id)?;
+        self.add_nginx_plugins(source, draft, id)
     }
 
     /// Adds a route. Names with dots can be ambiguous, which is no reason to refuse a route.
@@ -402,60 +488,14 @@ impl<'a> Pass<'a> {
         };
         self.rows.add(&ingress.id, "routes", id, route).map(drop)
     }
+}
 
-    fn refuse_path(&mut self, source: &Source<'a>, draft: &Draft<'a>, path: &DraftPath<'a>) {
-        let route = source.conditions(draft, std::slice::from_ref(path));
-        let is_literal = path.origin.is_none_or(|(.., written)| {
-            !paths::is_mistaken_for_pattern(written, source.regex_prefix)
-        });
-        if self.add_refusing_route(source.object, route).is_err() || !is_literal {
-            self.approximate(source, draft.host, path);
-        }
+/// See [`PathClaim::other_conditions`].
+fn describe_conditions(aliases: &[&str], conditions: &schema::Object) -> Rc<str> {
+    if aliases.is_empty() && conditions.is_empty() {
+        return Rc::default();
     }
-
-    /// Notes a refused path whose conditions don't say which requests were meant.
-    fn approximate(&mut self, source: &Source<'a>, host: &'a str, path: &DraftPath) {
-        let start = match path.origin {
-            Some((.., written)) => paths::literal_start(written, source.regex_prefix),
-            None => "/".to_owned(),
-        };
-        let approximation = (source.object, host, start);
-        self.routes.approximations.push(approximation);
-    }
-
-    /// Rejects the requests below a plain path, unless a valid rule has the same one.
-    fn add_approximation(&mut self, ingress: &'a Object, host: &'a str, path: String) {
-        let mut route = json!({"paths": [path]});
-        if !host.is_empty() {
-            route["hosts"] = json!([host]);
-        }
-        let claimed = self.claim_route_path(&PathClaim {
-            ingress: &ingress.id,
-            host,
-            aliases: &[],
-            route_path: &path,
-            regex_priority: 0,
-            other_conditions: &Rc::default(),
-        });
-
-        if claimed.err().is_none_or(|holder| *holder == ingress.id) {
-            // This fails if the route exists, or for an invalid host, which no request has.
-            let _ = self.add_refusing_route(ingress, route);
-        }
-    }
-
-    /// Adds a route without a service. Its ID differs from that of the served route, so that a
-    /// global cache has none of that route's responses for it.
-    fn add_refusing_route(&mut self, ingress: &Object, route: Value) -> Result<(), Rejection> {
-        let id = row_id(&ingress.id, &format!("refused/{route}"));
-        let ObjectRef {
-            namespace, name, ..
-        } = &ingress.id;
-        let name = format!("{namespace}.{name}.refused.{:08x}", id.as_fields().0);
-        self.add_named_route(ingress, id, name, route)?;
-        self.reject_requests(&ingress.id, Some(("route", id)));
-        Ok(())
-    }
+    json!([aliases, conditions]).to_string().into()
 }
 
 fn precedence_of(written: &IngressPath) -> Precedence {
@@ -476,6 +516,7 @@ fn precedence_of(written: &IngressPath) -> Precedence {
 fn route_name(ingress: &ObjectRef, draft: &Draft) -> Vec<String> {
     let mut parts = vec![ingress.namespace.clone(), ingress.name.clone()];
     if draft.precedence == Precedence::Default {
+        parts.extend((!draft.host.is_empty()).then(|| draft.host.to_owned()));
         return parts;
     }
 
@@ -489,7 +530,13 @@ fn route_name(ingress: &ObjectRef, draft: &Draft) -> Vec<String> {
     match draft.precedence {
         Precedence::Exact => parts.push("exact".to_owned()),
         Precedence::Challenge => parts.push("challenge".to_owned()),
-        Precedence::Default | Precedence::Ordinary => {}
+        Precedence::Default | Precedence::Ordinary | Precedence::Ranked(_) => {}
+    }
+    if let Some((.., written)) = draft.paths[0].origin.filter(|_| draft.is_further) {
+        parts.push(format!(
+            "{:08x}",
+            row_id(ingress, &written.path).as_fields().0
+        ));
     }
     parts
 }

@@ -14,6 +14,7 @@
 //! | [`ingress`] | the routes of Ingresses |
 //! | [`isolation`] | keeps objects within their namespace |
 //! | [`lookups`] | notes which objects a part of the translation has read |
+//! | [`nginx`] | what the annotations of ingress-nginx mean |
 //! | [`path_claims`] | which Ingress gets a host and path that several have |
 //! | [`paths`] | the path types of Ingresses, as paths of routes |
 //! | [`plugin_config`] | the configuration of a plugin, with values from Secrets |
@@ -29,6 +30,7 @@ pub(crate) mod gateway;
 mod ingress;
 mod isolation;
 mod lookups;
+pub(crate) mod nginx;
 mod path_claims;
 mod paths;
 mod plugin_config;
@@ -71,6 +73,8 @@ pub struct Options {
     /// The namespaces whose objects may run Lua code, name files and vaults, and reach other
     /// namespaces and protected ports. `*` stands for all.
     pub trusted_namespaces: Vec<String>,
+    /// Whether Ingresses are read as ingress-nginx reads them.
+    pub nginx_annotations: bool,
     /// The ports of the pods that the listeners of Gateways can get. `None` turns Gateway API off.
     pub listener_ports: Option<RangeInclusive<u16>>,
     /// Whether the load balancers of Gateways send the PROXY protocol.
@@ -87,6 +91,7 @@ impl Default for Options {
             own_namespace: String::new(),
             protected_ports: vec![8001, 8002, 8444, 8445],
             trusted_namespaces: Vec::new(),
+            nginx_annotations: false,
             listener_ports: Some(20_000..=29_999),
             gateway_proxy_protocol: false,
             assumes_gateway_class: true,
@@ -326,7 +331,10 @@ impl<'a> Pass<'a> {
         }
 
         let all = object.fault.iter().cloned();
-        let all = all.chain(annotations::faults_in_names(object));
+        let all = all.chain(annotations::faults_in_names(
+            object,
+            self.options.nginx_annotations,
+        ));
         let (errors, warnings): (Vec<_>, Vec<_>) = all.partition(|fault| fault.reason.is_error());
         self.report(object, warnings);
         errors

@@ -20,12 +20,16 @@ pub fn route_paths(written: &IngressPath, regex_prefix: &str) -> Vec<String> {
         return match written.path_type {
             PathType::Prefix => {
                 let pattern = pattern.trim_end_matches('/');
-                vec![format!("~{pattern}/"), format!("~{pattern}$")]
+                // The first that matches provides the captures, and `(.*)/` would lose a segment.
+                vec![format!("~{pattern}$"), format!("~{pattern}/")]
             }
             _ => vec![format!("~{pattern}")],
         };
     }
+    plain_paths(written)
+}
 
+fn plain_paths(written: &IngressPath) -> Vec<String> {
     let path = normalized(&written.path);
     match (written.path_type, path.trim_end_matches('/')) {
         (PathType::Exact, _) => vec![exactly(&path)],
@@ -35,7 +39,7 @@ pub fn route_paths(written: &IngressPath, regex_prefix: &str) -> Vec<String> {
 }
 
 /// The regular expression, if the path is one.
-fn pattern<'p>(written: &'p IngressPath, regex_prefix: &str) -> Option<&'p str> {
+pub fn pattern<'p>(written: &'p IngressPath, regex_prefix: &str) -> Option<&'p str> {
     let pattern = written.path.strip_prefix(regex_prefix)?;
     match written.path_type {
         PathType::Exact => None,
@@ -56,15 +60,59 @@ fn normalized(path: &str) -> String {
 
 /// A regular expression that only matches this path.
 pub fn exactly(path: &str) -> String {
-    let mut pattern = String::from("~");
+    format!("~{}$", escaped(path))
+}
+
+/// A text as a part of a regular expression.
+pub fn escaped(path: &str) -> String {
+    let mut pattern = String::with_capacity(path.len());
     for character in path.chars() {
         if SPECIAL.contains(character) {
             pattern.push('\\');
         }
         pattern.push(character);
     }
-    pattern.push('$');
     pattern
+}
+
+/// The route's path for a regular expression of ingress-nginx. It must start with `~/`, so the flag
+/// comes after that slash. If the slash has a quantifier, as in `/?(.*)`, an unused one is added.
+pub fn ignoring_case(pattern: &str) -> String {
+    match pattern.strip_prefix('/') {
+        Some(rest) if !rest.starts_with(['?', '*', '+', '{']) => format!("~/(?i){rest}"),
+        _ => format!("~/{{0}}(?i){pattern}"),
+    }
+}
+
+/// Regular expressions for exactly the requests of a plain path, which can then have a priority.
+/// Their flag has no effect, but tells claims that they stand for a plain path.
+pub fn as_patterns(written: &IngressPath) -> Vec<String> {
+    let patterns = plain_paths(written)
+        .into_iter()
+        .map(|path| match path.strip_prefix('/') {
+            Some(rest) => format!("~/(?-i){}", escaped(rest)),
+            None => path,
+        });
+    patterns.collect()
+}
+
+/// Removes groups such as `(?!public)`, which most routers reject. The rest matches at least as much.
+pub fn without_lookaround(pattern: &str) -> String {
+    const STARTS: [&str; 4] = ["(?=", "(?!", "(?<=", "(?<!"];
+
+    let mut kept = String::new();
+    let (mut depth, mut is_escaped) = (0_usize, false);
+    for (at, character) in pattern.char_indices() {
+        let starts_group = || STARTS.iter().any(|start| pattern[at..].starts_with(start));
+        match character {
+            '(' if !is_escaped && (depth > 0 || starts_group()) => depth += 1,
+            ')' if !is_escaped && depth > 0 => depth -= 1,
+            _ if depth == 0 => kept.push(character),
+            _ => {}
+        }
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    if depth == 0 { kept } else { pattern.to_owned() }
 }
 
 /// Whether a path is matched literally, although its author probably meant a pattern.

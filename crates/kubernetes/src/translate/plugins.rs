@@ -70,7 +70,7 @@ impl PluginState<'_> {
 
 impl<'a> Pass<'a> {
     /// The KongPlugin with this name, or else the KongClusterPlugin.
-    fn find_plugin(&self, namespace: &str, name: &str) -> Result<&'a Object, Fault> {
+    pub(super) fn find_plugin(&self, namespace: &str, name: &str) -> Result<&'a Object, Fault> {
         let field = || annotations::field(PLUGINS);
         if name.contains(':') {
             let message = format!("'{name}' is in another namespace; use a KongClusterPlugin");

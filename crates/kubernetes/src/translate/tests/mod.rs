@@ -5,8 +5,10 @@ mod consumers;
 mod gateway;
 mod http_rules;
 mod isolation;
+mod nginx;
 mod plugins;
 mod properties;
+mod refusals;
 mod routes;
 mod tenants;
 

@@ -1,0 +1,404 @@
+//! Turns the values of annotations into configurations of plugins, which validate them later.
+
+use schema::url::Url;
+use schema::{Value, json};
+use troop_http::syntax::is_token;
+
+use super::table::{ANNOTATIONS, Concern, Handling};
+use super::{NginxAnnotations, field};
+use crate::problem::Fault;
+use crate::translate::backends::{BackendVariant, SessionCookie};
+use crate::{Object, Reason};
+
+/// The plugin that several annotations share, each with its own filters.
+pub const FILTERS: &str = "route-filters";
+
+const DEFAULT_BURST_MULTIPLIER: u32 = 5;
+const DEFAULT_COOKIE: &str = "INGRESSCOOKIE";
+const DEFAULT_CORS_METHODS: &str = "GET,PUT,POST,DELETE,PATCH,OPTIONS";
+const DEFAULT_CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,\
+                                    Cache-Control,Content-Type,Range,Authorization";
+const DEFAULT_CORS_MAX_AGE: u32 = 1_728_000;
+/// The longest timeout that Troop has, in milliseconds.
+const MAX_TIMEOUT: u32 = 2_147_483_646;
+
+/// Reads a group of annotations, of which the Ingress has at least one.
+pub type AnnotationReader = fn(NginxAnnotations, &mut NginxEffects) -> PluginOptions;
+
+/// The configuration of the group's plugin. `None` if the group needs no row of its own.
+pub type PluginOptions = Result<Option<Value>, Fault>;
+
+/// What the annotations of an Ingress ask for.
+#[derive(Default)]
+pub struct NginxEffects {
+    pub https_redirect: HttpsRedirect,
+    pub backend: BackendVariant,
+    pub plugins: Vec<AnnotatedPlugin>,
+    /// Filters for [`FILTERS`], each with the name of its annotation.
+    pub filters: Vec<(&'static str, Value)>,
+    /// Errors and warnings.
+    pub faults: Vec<Fault>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum HttpsRedirect {
+    Never,
+    #[default]
+    ForHostsWithTls,
+    Always,
+}
+
+/// A plugin for each route of an Ingress.
+pub struct AnnotatedPlugin {
+    pub name: &'static str,
+    /// The annotation that its faults are reported for.
+    pub annotation: &'static str,
+    pub concern: Concern,
+    pub config: Value,
+}
+
+impl NginxEffects {
+    pub fn of(ingress: &Object) -> Self {
+        let nginx = NginxAnnotations(ingress);
+        let mut effects = Self::default();
+
+        for group in ANNOTATIONS {
+            let Handling::Followed { plugin, read, .. } = group.handling else {
+                continue;
+            };
+            let mut names = group.names.iter().copied();
+            let Some(annotation) = names.find(|name| nginx.text(name).is_some()) else {
+                continue;
+            };
+
+            match (read(nginx, &mut effects), plugin) {
+                (Ok(Some(config)), Some(name)) => effects.plugins.push(AnnotatedPlugin {
+                    name,
+                    annotation,
+                    concern: group.concern,
+                    config,
+                }),
+                (Ok(_), _) => {}
+                (Err(fault), _) => effects.faults.push(fault),
+            }
+        }
+        effects
+    }
+
+    fn warn(&mut self, name: &str, message: impl Into<String>) {
+        self.faults
+            .push(Fault::new(field(name), Reason::Ignored, message));
+    }
+
+    /// Warns about the other annotations of a group whose main one is missing.
+    fn lacks(&mut self, nginx: NginxAnnotations, main: &str) -> PluginOptions {
+        let names = super::table::find(main).map(|group| group.names);
+        for name in names.unwrap_or_default() {
+            if nginx.text(name).is_some() {
+                self.warn(
+                    name,
+                    format!("has no effect without {main}, as in ingress-nginx"),
+                );
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn unsupported(name: &str, message: impl Into<String>) -> Fault {
+    Fault::new(field(name), Reason::Unsupported, message)
+}
+
+pub fn https_redirect(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    let is_forced = nginx.flag("force-ssl-redirect")?;
+    effects.https_redirect = match (is_forced, nginx.flag("ssl-redirect")?) {
+        (Some(true), _) => HttpsRedirect::Always,
+        (_, Some(false)) => HttpsRedirect::Never,
+        _ => HttpsRedirect::ForHostsWithTls,
+    };
+    Ok(None)
+}
+
+/// Only validates the annotation, as its effect depends on the host's other Ingresses.
+pub fn patterns(nginx: NginxAnnotations, _: &mut NginxEffects) -> PluginOptions {
+    nginx.flag("use-regex").map(|_| None)
+}
+
+/// Only validates the annotation, as each path gets its own filter.
+pub fn rewrite(nginx: NginxAnnotations, _: &mut NginxEffects) -> PluginOptions {
+    if nginx
+        .text("rewrite-target")
+        .is_some_and(|target| target.contains("://"))
+    {
+        let message = "a URL is not supported; use the plugin redirect";
+        return Err(unsupported("rewrite-target", message));
+    }
+    Ok(None)
+}
+
+pub fn backend_protocol(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    let written = nginx.text("backend-protocol").unwrap_or_default();
+    let mut known = ["http", "https", "grpc", "grpcs"].into_iter();
+    let Some(protocol) = known.find(|protocol| protocol.eq_ignore_ascii_case(written)) else {
+        let message = "expected one of: HTTP, HTTPS, GRPC, GRPCS";
+        return Err(unsupported("backend-protocol", message));
+    };
+    effects.backend.protocol = Some(protocol);
+    Ok(None)
+}
+
+pub fn upstream_host(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    let host = nginx.text("upstream-vhost").unwrap_or_default();
+    let filter = json!({"request_headers": super::snippet::replacement("Host", host)});
+    effects.filters.push(("upstream-vhost", filter));
+    Ok(None)
+}
+
+pub fn snippet(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    const NAME: &str = "configuration-snippet";
+
+    let filters = super::snippet::filters(nginx.text(NAME).unwrap_or_default());
+    for filter in filters.map_err(|message| unsupported(NAME, message))? {
+        effects.filters.push((NAME, filter));
+    }
+    Ok(None)
+}
+
+pub fn body_size(nginx: NginxAnnotations, _: &mut NginxEffects) -> PluginOptions {
+    let size = nginx
+        .text("proxy-body-size")
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let mut units = [('k', 1 << 10), ('m', 1 << 20), ('g', 1 << 30)].into_iter();
+    let with_unit = units.find_map(|(unit, bytes)| Some((size.strip_suffix(unit)?, bytes)));
+    let (digits, unit) = with_unit.unwrap_or((&size, 1));
+
+    match digits
+        .parse::<u64>()
+        .ok()
+        .and_then(|number| number.checked_mul(unit))
+    {
+        Some(0) => Ok(None),
+        Some(bytes) => Ok(Some(
+            json!({"allowed_payload_size": bytes, "size_unit": "bytes"}),
+        )),
+        None => {
+            let message = "expected a size such as 512k, 8m or 1g";
+            Err(Fault::invalid(field("proxy-body-size"), message))
+        }
+    }
+}
+
+pub fn timeouts(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    let mut config = schema::Object::new();
+    for step in ["connect", "send", "read"] {
+        let name = format!("proxy-{step}-timeout");
+        match nginx.number(&name) {
+            Ok(None) => {}
+            Ok(Some(seconds @ 1..)) => {
+                let milliseconds = seconds.saturating_mul(1000).min(MAX_TIMEOUT);
+                config.insert(format!("{step}_timeout"), milliseconds.into());
+            }
+            // ingress-nginx also uses its default for a value such as `60s`.
+            _ => effects.warn(
+                &name,
+                "has no effect; expected seconds above 0, without a unit",
+            ),
+        }
+    }
+    Ok((!config.is_empty()).then_some(Value::Object(config)))
+}
+
+pub fn affinity(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    match nginx.text("affinity") {
+        None => return effects.lacks(nginx, "affinity"),
+        Some("cookie") => {
+            let name = nginx.text("session-cookie-name").unwrap_or(DEFAULT_COOKIE);
+            let path = nginx.text("session-cookie-path").unwrap_or("/");
+            effects.backend.cookie = Some(SessionCookie {
+                name: name.to_owned(),
+                path: path.to_owned(),
+            });
+        }
+        Some(_) => effects.warn("affinity", "has no effect unless it is 'cookie'"),
+    }
+    Ok(None)
+}
+
+pub fn cors(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    match nginx.flag("enable-cors")? {
+        None => return effects.lacks(nginx, "enable-cors"),
+        Some(false) => return Ok(None),
+        Some(true) => {}
+    }
+
+    let listed = nginx.list("cors-allow-origin");
+    let allows_all = nginx.text("cors-allow-origin").is_none() || listed.contains(&"*");
+    let origins = match allows_all {
+        true => vec!["*".to_owned()],
+        false => origin_patterns(&listed, effects),
+    };
+    // The plugin would take an empty list for all origins.
+    if origins.is_empty() {
+        return Ok(None);
+    }
+
+    let mut names = |annotation: &str, default: &'static str| {
+        let listed = nginx.list(annotation);
+        let is_valid = listed
+            .iter()
+            .all(|name| is_token(name.as_bytes()) && *name != "*");
+        if !is_valid {
+            effects.warn(annotation, "isn't a list of names, so the default applies");
+        }
+        match is_valid && !listed.is_empty() {
+            true => listed,
+            false => default.split(',').collect(),
+        }
+    };
+    let methods = names("cors-allow-methods", DEFAULT_CORS_METHODS);
+    let headers = names("cors-allow-headers", DEFAULT_CORS_HEADERS);
+
+    // ingress-nginx responds with a literal `*`, with which browsers use no credentials. The plugin
+    // would repeat the origin instead, and so let any website act for a user who is logged in.
+    let credentials = nginx.flag("cors-allow-credentials")?.unwrap_or(true) && !allows_all;
+    Ok(Some(json!({
+        "origins": origins,
+        "methods": Vec::from_iter(methods.into_iter().map(str::to_uppercase)),
+        "headers": headers,
+        "exposed_headers": nginx.list("cors-expose-headers"),
+        "credentials": credentials,
+        "max_age": nginx.number("cors-max-age")?.unwrap_or(DEFAULT_CORS_MAX_AGE),
+    })))
+}
+
+/// Origins as regular expressions for `cors`. A wildcard stands for one label of a name.
+fn origin_patterns(listed: &[&str], effects: &mut NginxEffects) -> Vec<String> {
+    let is_plain = |text: &str| {
+        !text.is_empty()
+            && text
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || ".:-".contains(c))
+    };
+
+    let mut patterns = Vec::new();
+    for origin in listed {
+        let is_valid = origin.split_once("://").is_some_and(|(scheme, host)| {
+            is_plain(scheme) && is_plain(host.strip_prefix("*.").unwrap_or(host))
+        });
+        if is_valid {
+            let escaped = origin.to_ascii_lowercase().replace('.', r"\.");
+            patterns.push(escaped.replace('*', "[a-z0-9-]+"));
+        } else {
+            let message =
+                format!("'{origin}' is left out; expected scheme://host or scheme://host:port");
+            effects.warn("cors-allow-origin", message);
+        }
+    }
+    patterns
+}
+
+pub fn source_ranges(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    let [newer, older] = ["allowlist-source-range", "whitelist-source-range"];
+    let name = if nginx.text(newer).is_some() {
+        newer
+    } else {
+        older
+    };
+    if nginx.text(older).is_some() && nginx.list(older) != nginx.list(name) {
+        effects.warn(older, format!("has no effect beside {newer}"));
+    }
+
+    match nginx.list(name).as_slice() {
+        [] => Err(Fault::invalid(
+            field(name),
+            "expected addresses or networks",
+        )),
+        ranges => Ok(Some(json!({"allow": ranges}))),
+    }
+}
+
+/// The name under which the routes of an Ingress count together. The names of an untrusted
+/// namespace's KongPlugins start with that namespace, so none of another one can equal it.
+fn counter_name(NginxAnnotations(ingress): NginxAnnotations) -> String {
+    format!("{}.ingress.{}", ingress.id.namespace, ingress.id.name)
+}
+
+/// nginx allows a burst of several seconds' requests, which browsers need to load a page. A sliding
+/// window of that length allows the same burst and the same lasting rate.
+pub fn request_rate(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    let rate = match nginx.number("limit-rps")? {
+        None => return effects.lacks(nginx, "limit-rps"),
+        Some(0) => return Ok(None),
+        Some(rate) => rate,
+    };
+    let seconds = nginx.number("limit-burst-multiplier")?;
+    let seconds = seconds.unwrap_or(DEFAULT_BURST_MULTIPLIER).max(1);
+
+    Ok(Some(json!({
+        "limit": [rate.saturating_mul(seconds)],
+        "window_size": [seconds],
+        "identifier": "ip",
+        "namespace": counter_name(nginx),
+        "disable_penalty": true,
+        "hide_client_headers": true,
+        "error_code": 503,
+    })))
+}
+
+pub fn concurrency(nginx: NginxAnnotations, _: &mut NginxEffects) -> PluginOptions {
+    let limit = nginx
+        .number("limit-connections")?
+        .filter(|limit| *limit > 0);
+    let namespace = counter_name(nginx);
+    Ok(limit.map(|limit| json!({"limit": limit, "limit_by": "ip", "namespace": namespace})))
+}
+
+/// The configuration has no users yet. The caller reads them from the Secret.
+pub fn passwords(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    match (nginx.text("auth-type"), nginx.text("auth-secret")) {
+        (Some("basic"), Some(_)) => {}
+        (None, None) => return effects.lacks(nginx, "auth-type"),
+        (None, Some(_)) => return Err(Fault::invalid(field("auth-secret"), "needs auth-type")),
+        (Some("basic"), None) => {
+            return Err(Fault::invalid(field("auth-type"), "needs auth-secret"));
+        }
+        (Some(_), _) => return Err(unsupported("auth-type", "only 'basic' is supported")),
+    }
+
+    let mut config = json!({"htpasswd": "# There are no users.", "hide_credentials": true});
+    if let Some(realm) = nginx.text("auth-realm") {
+        config["realm"] = realm.replace('\\', r"\\").replace('"', "\\\"").into();
+    }
+    Ok(Some(config))
+}
+
+pub fn login_server(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    let signin = nginx.text("auth-signin");
+    let url = match nginx.text("auth-url") {
+        Some(url) => url,
+        None if signin.is_none() => return effects.lacks(nginx, "auth-url"),
+        None => return Err(Fault::invalid(field("auth-signin"), "needs auth-url")),
+    };
+
+    Ok(Some(json!({
+        "url": url,
+        "signin_redirect": signin.map(with_return_address),
+        "upstream_headers": nginx.list("auth-response-headers"),
+        // nginx has this timeout, and verifies no certificate.
+        "timeout": 60_000,
+        "ssl_verify": false,
+    })))
+}
+
+/// Tells a login page where the user came from, unless its URL does that already.
+fn with_return_address(signin: &str) -> String {
+    let separator = match Url::parse(signin).query {
+        Some(query) if query.split('&').any(|pair| pair.starts_with("rd=")) => {
+            return signin.to_owned();
+        }
+        Some(_) => '&',
+        None => '?',
+    };
+    format!("{signin}{separator}rd=$scheme://$http_host$escaped_request_uri")
+}

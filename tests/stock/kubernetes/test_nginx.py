@@ -1,0 +1,141 @@
+"""Ingresses for ingress-nginx, with real requests, and with a real oauth2-proxy behind forward-auth."""
+
+import base64
+import hashlib
+import secrets
+import subprocess
+from pathlib import Path
+from urllib.parse import parse_qs, urlencode, urlsplit
+
+from harness import Gateway, free_port, wait_for
+from mock_server import MockServer, Received, Reply
+from team import SERVICE_PORT, Team, get, wait_for_status
+
+POD = "10.1.0.1"
+HOST = "shop.test"
+
+
+def echo(received: Received) -> Reply:
+    headers = {name.lower(): value for name, value in received.headers.items()}
+    return Reply({"path": received.path, **headers}, headers={"X-Powered-By": "PHP"})
+
+
+def add_ingress(team: Team, name: str, path: str, annotations: dict[str, str], port: int | None = None, **spec: object) -> None:
+    """Adds an Ingress with its own Service. Without a port, its pod responds with what it has received."""
+    team.service(name)
+    team.endpoints(POD, service=name, port=port or MockServer(team.lab, echo, POD).port)
+
+    backend = {"service": {"name": name, "port": {"number": SERVICE_PORT}}}
+    rule = {"host": HOST, "http": {"paths": [{"path": path, "pathType": "ImplementationSpecific", "backend": backend}]}}
+    prefixed = {f"nginx.ingress.kubernetes.io/{key}": value for key, value in annotations.items()}
+    team.apply("Ingress", name, prefixed, spec={"ingressClassName": "kong", "rules": [rule], **spec})
+
+
+def start_gateway(team: Team) -> Gateway:
+    return team.gateway(ingress_nginx_annotations="on")
+
+
+def start_oauth2_proxy(team: Team, *, uses_tls: bool = False) -> int:
+    """Starts a server at which anna can log in with a form, and returns its port. Its provider is never called."""
+    folder, port = team.lab.new_folder(), free_port()
+    digest = hashlib.sha1(b"secret", usedforsecurity=False).digest()
+    (folder / "users").write_text(f"anna:{{SHA}}{base64.b64encode(digest).decode()}\n")
+
+    options: dict[str, str | Path] = {
+        "provider": "keycloak",
+        **dict.fromkeys(["login-url", "redeem-url", "validate-url"], "http://127.0.0.1:1"),
+        **dict.fromkeys(["client-id", "client-secret", "cookie-secret"], secrets.token_hex(16)),
+        "htpasswd-file": folder / "users",
+        "cookie-secure": "false",
+        "set-xauthrequest": "true",
+        "whitelist-domain": HOST,
+        "http-address": f":{port}",
+    }
+    if uses_tls:
+        command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=login -keyout key -out cert"
+        subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+        options |= {"https-address": f":{port}", "tls-cert-file": folder / "cert", "tls-key-file": folder / "key"}
+
+    team.lab.start("oauth2-proxy", *(f"--{name}={value}" for name, value in options.items()), port=port)
+    return port
+
+
+def test_annotations_change_requests_and_responses(team: Team) -> None:
+    snippet = 'more_set_headers "X-Frame-Options: DENY";\nproxy_hide_header X-Powered-By;\nproxy_set_header X-Asked $request_uri;'
+    annotations = {
+        "rewrite-target": "/$2",
+        "upstream-vhost": "users.internal",
+        "configuration-snippet": snippet,
+        "proxy-body-size": "1k",
+        "affinity": "cookie",
+        "enable-cors": "true",
+        "cors-allow-origin": "https://*.shop.test",
+        "whitelist-source-range": "127.0.0.0/8, 192.0.2.1",
+        "limit-connections": "10",
+        "ssl-redirect": "false",
+    }
+    add_ingress(team, "users", "/users(/|$)(.*)", annotations)
+    add_ingress(team, "site", "/", {}, tls=[{"hosts": [HOST]}])
+    gateway = start_gateway(team)
+    wait_for_status(gateway, 200, "/users", Host=HOST)
+
+    response = get(gateway, "/Users/a%20b?c=1", Host=HOST, Origin="https://app.shop.test")
+    assert [response.json()[name] for name in ["path", "host", "x-asked"]] == ["/a%20b?c=1", "users.internal", "/Users/a%20b?c=1"]
+    assert [response.headers[name] for name in ["X-Frame-Options", "X-Powered-By"]] == ["DENY", None]
+    assert response.headers["Set-Cookie"].startswith("INGRESSCOOKIE=")
+    assert response.headers["Access-Control-Allow-Origin"] == "https://app.shop.test"
+    assert "Access-Control-Allow-Origin" not in get(gateway, "/users", Host=HOST, Origin="https://app-shop.test").headers
+    assert [gateway.request("POST", "/users", b"x" * size, {"Host": HOST}).status for size in [1024, 1025]] == [200, 413]
+
+    redirect = get(gateway, "/page?a=1", Host=HOST)
+    assert (redirect.status, redirect.headers["Location"]) == (308, "https://shop.test/page?a=1")
+
+
+def test_a_password_and_a_limit_guard_an_ingress(team: Team) -> None:
+    hashed = subprocess.run(["openssl", "passwd", "-apr1", "secret"], check=True, capture_output=True, text=True).stdout
+    team.apply("Secret", "users", stringData={"auth": f"anna:{hashed}"})
+    add_ingress(team, "web", "/", {"auth-type": "basic", "auth-secret": "users", "auth-realm": "Staff only", "limit-rps": "1"})
+    gateway = start_gateway(team)
+
+    login = {"Host": HOST, "Authorization": f"Basic {base64.b64encode(b'anna:secret').decode()}"}
+    wait_for_status(gateway, 200, "/", **login)
+    assert get(gateway, Host=HOST).headers["WWW-Authenticate"] == 'Basic realm="Staff only"'
+    wait_for("the limit is reached", lambda: b"rate limit" in get(gateway, "/", **login).body)
+
+
+def test_a_user_logs_in_with_oauth2_proxy(team: Team) -> None:
+    port = start_oauth2_proxy(team)
+    annotations = {
+        "auth-url": f"http://{POD}:{port}/oauth2/auth",
+        "auth-signin": "http://$host/oauth2/sign_in",
+        "auth-response-headers": "X-Auth-Request-User",
+    }
+    add_ingress(team, "web", "/", annotations)
+    add_ingress(team, "login", "/oauth2", {}, port)
+    gateway = start_gateway(team)
+    wait_for_status(gateway, 200, "/oauth2/sign_in", Host=HOST)
+
+    page = urlsplit(get(gateway, "/orders?a=1&b=2", Host=HOST).headers["Location"])
+    form = urlencode({"username": "anna", "password": "secret", "rd": parse_qs(page.query)["rd"][0]})
+    login = gateway.request("POST", page.path, form, {"Host": HOST, "Content-Type": "application/x-www-form-urlencoded"})
+    assert login.headers["Location"] == "http://shop.test/orders?a=1&b=2"
+
+    headers = {"Host": HOST, "Cookie": login.headers["Set-Cookie"].split(";")[0], "X-Auth-Request-User": "ben"}
+    assert gateway.request("POST", "/orders", b"an order", headers).json()["x-auth-request-user"] == "anna"
+    assert get(gateway, Host=HOST, Cookie="_oauth2_proxy=wrong").status == 302
+
+
+def test_only_the_plugin_verifies_certificates_by_default(team: Team) -> None:
+    port = start_oauth2_proxy(team, uses_tls=True)
+    url = f"https://{POD}:{port}/oauth2/auth"
+    add_ingress(team, "login", "/oauth2", {"backend-protocol": "HTTPS"}, port)
+    add_ingress(team, "other", "/", {"auth-url": url})
+    team.apply("KongPlugin", "login", plugin="forward-auth", config={"url": url})
+    team.application(plugins="login")
+    gateway = start_gateway(team)
+
+    wait_for_status(gateway, 200, "/oauth2/sign_in", Host=HOST)
+    assert [get(gateway, Host=HOST).status, get(gateway).status] == [401, 500]
+
+    team.apply("KongPlugin", "login", plugin="forward-auth", config={"url": url, "ssl_verify": False})
+    wait_for_status(gateway, 401)
