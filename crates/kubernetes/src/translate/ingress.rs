@@ -380,6 +380,7 @@ impl<'a> Pass<'a> {
                 route_path,
                 regex_priority: source.regex_priority(precedence),
                 other_conditions: &source.other_conditions,
+                is_fallback: precedence == Precedence::Default,
             });
             older = claimed.err().or(older);
             lost.extend(claimed.is_err().then(|| route_path.clone()));
