@@ -211,15 +211,18 @@ impl<'a> Pass<'a> {
             }
         }
 
-        // These only get the requests that no rule has claimed.
-        for refused in std::mem::take(&mut self.routes.approximations) {
+        // These only get the requests that no rule has claimed. A refused guard comes before the
+        // default backends, which would serve its requests without it.
+        let guards = self
+            .routes
+            .approximations
+            .extract_if(.., |refused| refused.is_guard);
+        for refused in Vec::from_iter(guards) {
             self.add_approximation(&refused);
         }
         for (source, spec, backend) in default_backends {
             self.add_default_backend(&source, spec, backend);
         }
-
-        // A default backend can be refused too.
         for refused in std::mem::take(&mut self.routes.approximations) {
             self.add_approximation(&refused);
         }
@@ -380,7 +383,7 @@ impl<'a> Pass<'a> {
                 route_path,
                 regex_priority: source.regex_priority(precedence),
                 other_conditions: &source.other_conditions,
-                is_fallback: precedence == Precedence::Default,
+                is_fallback: false,
             });
             older = claimed.err().or(older);
             lost.extend(claimed.is_err().then(|| route_path.clone()));

@@ -68,6 +68,7 @@ impl<'a> Pass<'a> {
             route_path: "/",
             regex_priority: 0,
             other_conditions: &source.other_conditions,
+            is_fallback: true,
         })?;
 
         let path = DraftPath {

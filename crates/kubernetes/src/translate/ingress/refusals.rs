@@ -21,6 +21,9 @@ use crate::{Object, ObjectRef};
 pub struct Approximation<'a> {
     ingress: &'a Object,
     host: &'a str,
+    /// Whether the Ingress may have been meant to keep requests out. Only then is more closed than
+    /// it has clearly asked for.
+    pub is_guard: bool,
     /// The conditions in annotations, which may be invalid.
     conditions: schema::Object,
     /// The paths of its route, which may be invalid too.
@@ -68,13 +71,15 @@ impl<'a> Pass<'a> {
             true => Vec::new(),
             false => path.route_paths.clone(),
         };
-        let guarded = pattern.filter(|_| !is_canary && annotations::may_guard(ingress));
+        let is_guard = !is_canary && annotations::may_guard(ingress);
+        let guarded = pattern.filter(|_| is_guard);
 
         let own_host = Some(host).filter(|host| !host.is_empty() || source.aliases.is_empty());
         for host in source.aliases.iter().copied().chain(own_host) {
             self.routes.approximations.push(Approximation {
                 ingress,
                 host,
+                is_guard,
                 conditions: source.fields.conditions.clone(),
                 route_paths: route_paths.clone(),
                 regex_priority: source.regex_priority(precedence),
@@ -91,7 +96,7 @@ impl<'a> Pass<'a> {
         let mut is_covered = !refused.route_paths.is_empty();
         for path in &refused.route_paths {
             is_covered &= self.close(refused, path, refused.regex_priority)
-                || annotations::may_guard(ingress) && self.close_widely(refused, path);
+                || refused.is_guard && self.close_widely(refused, path);
         }
         if let Some(pattern) = &refused.intended_pattern {
             is_covered = self.close_widely(refused, pattern);
@@ -144,7 +149,7 @@ impl<'a> Pass<'a> {
         let texts = listed.into_iter().flatten().filter_map(Value::as_str);
         let words = texts.flat_map(|text| text.split(|c: char| !c.is_ascii_alphabetic()));
         let methods = BTreeSet::from_iter(words.filter(|word| !word.is_empty()));
-        if !methods.is_empty() && annotations::may_guard(refused.ingress) {
+        if !methods.is_empty() && refused.is_guard {
             let mut conditions = refused.conditions.clone();
             conditions.insert("methods".to_owned(), json!(methods));
             self.close_with(refused, path, priority, conditions);
@@ -171,6 +176,7 @@ impl<'a> Pass<'a> {
             route_path: path,
             regex_priority,
             other_conditions: &other_conditions,
+            is_fallback: true,
         });
         if claimed.is_err_and(|holder| *holder != ingress.id) {
             return true;

@@ -109,8 +109,8 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         Concern::Routing,
         None,
         effects::backend_protocol,
-        "Can be `HTTP`, `HTTPS`, `GRPC` or `GRPCS`. The backend's certificate is only verified if \
-         its Service has `konghq.com/tls-verify`.",
+        "Can be `HTTP`, `HTTPS`, `GRPC` or `GRPCS`. The backend's certificate isn't verified by \
+         default.",
     ),
     followed(
         &["upstream-vhost"],
