@@ -15,6 +15,7 @@
 //! | [`connections`] | limits connections and closes slow ones |
 //! | [`consistency`] | headers for clients of a cluster |
 //! | [`context`] | the node, as endpoints see it |
+//! | [`controller_obstacles`] | what keeps the ingress controller from following its cluster |
 //! | [`declaration`] | the summary, parameters and roles of an endpoint |
 //! | [`input`] | reads entities from request bodies |
 //! | [`last_use`] | asks nodes when credentials, consumers and routes were last used |
@@ -44,6 +45,7 @@ pub mod conflicts;
 pub mod connections;
 pub mod consistency;
 pub mod context;
+pub mod controller_obstacles;
 pub mod declaration;
 pub mod input;
 pub mod last_use;

@@ -29,7 +29,7 @@ pub enum Reason {
     Invalid,
     /// The field names an object that doesn't exist.
     NotFound,
-    /// An older object, or an entity that no object owns, has the same unique value.
+    /// Another object, or an entity that no object owns, has the same unique value.
     Conflict,
     /// The value reaches beyond the object's namespace.
     NotAllowed,

@@ -33,7 +33,7 @@
   resources: [kongplugins, kongconsumers, kongconsumergroups, kongupstreampolicies]
   verbs: [list, watch]
 - apiGroups: [configuration.konghq.com]
-  resources: [kongconsumers/status, kongconsumergroups/status]
+  resources: [kongplugins/status, kongconsumers/status, kongconsumergroups/status]
   verbs: [patch]
 # The controller reads the following kinds to report that it doesn't support them.
 - apiGroups: [configuration.konghq.com]
@@ -71,6 +71,9 @@
 - apiGroups: [configuration.konghq.com]
   resources: [kongclusterplugins, kongvaults, konglicenses]
   verbs: [list, watch]
+- apiGroups: [configuration.konghq.com]
+  resources: [kongclusterplugins/status]
+  verbs: [patch]
 {{- end -}}
 
 {{/* What it may do in its own namespace: elect the pod that writes, find its own address and pods, and give Gateways their Services. */}}

@@ -3,7 +3,7 @@
 import pytest
 from api_server import path_of
 from harness import free_port, wait_for
-from team import POD_PORT, changes, get, traffic, wait_for_pods, wait_for_status
+from team import POD_PORT, Team, changes, get, traffic, wait_for_pods, wait_for_status
 
 
 def test_requests_follow_the_pods_without_a_change_of_the_configuration(team):
@@ -34,6 +34,18 @@ def test_the_last_pod_of_a_service_is_forgotten_too(team):
     wait_for_status(gateway, 503)
     team.endpoints("10.1.0.2")
     wait_for_pods(gateway, "10.1.0.2")
+
+
+def test_a_terminating_pod_serves_while_no_other_is_ready(team: Team) -> None:
+    team.application()
+    gateway = team.gateway()
+    starting = {"addresses": ["10.1.0.3"], "conditions": {"ready": False}}
+    conditions = {"ready": False, "serving": True, "terminating": True}
+
+    team.endpoints(starting, {"addresses": ["10.1.0.2"], "conditions": conditions})
+    wait_for_pods(gateway, "10.1.0.2")
+    team.endpoints(starting, {"addresses": ["10.1.0.2"], "conditions": conditions | {"serving": False}})
+    wait_for_status(gateway, 503)
 
 
 @pytest.mark.parametrize("pod", ["10.0.0.1", "10.2.0.1"], ids=["this pod", "another pod"])

@@ -6,6 +6,7 @@ import socket
 from api_server import Manifest, path_of
 from gateways import HTTP, GatewayTeam
 from harness import Gateway, wait_for
+from team import CONTROLLER
 
 MERGE = "application/merge-patch+json"
 TEMPLATE = {
@@ -81,6 +82,48 @@ def test_a_service_follows_its_gateway_and_keeps_what_others_have_added(gateway_
     patch_service(team, {"spec": {"selector": {"app": "other"}}})
     wait_for("the selector is restored", lambda: service_of(team)["spec"]["selector"] == {"app": "kong"}, 30)
     team.delete("Gateway", "main")
+    wait_for("the Service is deleted", lambda: not find_service(team, "main"), 30)
+
+
+def test_a_mistake_leaves_a_gateway_its_load_balancer(gateway_team: GatewayTeam) -> None:
+    def apply_class(name: str, **fields: object) -> None:
+        team.api.apply({"kind": "GatewayClass", "metadata": {"name": name}, "spec": {"controllerName": CONTROLLER, **fields}})
+        team.lab.callback(team.api.request, "DELETE", path_of("GatewayClass", name=name))
+
+    def correct() -> None:
+        apply_class(team.namespace)
+        team.apply("Gateway", "main", spec=spec)
+
+    team = gateway_team
+    node = start(team)
+    second = {"name": "second", "port": 81, "protocol": "HTTP"}
+    spec = {"gatewayClassName": team.namespace, "listeners": [HTTP, second]}
+    correct()
+    assign_address(team, "192.0.2.26")
+    wait_until_programmed(team, "True")
+    before = service_of(team)
+
+    for mistake in [
+        lambda: team.apply("Gateway", "main", {"konghq.com/plugins": "keys"}, spec=spec),
+        lambda: apply_gateway(team, **spec, addresses=[{"type": "Hostname", "value": "shop.test"}]),
+        lambda: apply_gateway(team, gatewayClassName="misspelled"),
+        lambda: apply_class(team.namespace, parametersRef={"group": "", "kind": "ConfigMap", "name": "options"}),
+        lambda: team.api.call("DELETE", path_of("GatewayClass", name=team.namespace)),
+    ]:
+        mistake()
+        wait_until_programmed(team, "False", reason="Invalid")
+        assert node.admin("GET", "/listeners")["data"] == []
+        assert team.read("Gateway", "main")["status"]["addresses"][0]["value"] == "192.0.2.26"
+        correct()
+        wait_until_programmed(team, "True")
+
+    # A single refused listener keeps its node port.
+    apply_gateway(team, listeners=[HTTP, second | {"protocol": "HTPP"}])
+    wait_until_programmed(team, "True")
+    assert service_of(team) == before
+
+    apply_class(f"{team.namespace}-foreign", controllerName="example.com/other")
+    apply_gateway(team, gatewayClassName=f"{team.namespace}-foreign")
     wait_for("the Service is deleted", lambda: not find_service(team, "main"), 30)
 
 

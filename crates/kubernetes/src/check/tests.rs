@@ -131,7 +131,7 @@ fn a_broken_document_hides_no_other_one() {
 fn lists_are_read_and_foreign_kinds_are_named() {
     let list = r#"{"apiVersion": "v1", "kind": "List", "items": [
         {"apiVersion": "extensions/v1beta1", "kind": "Ingress", "metadata": {"name": "a"}},
-        {"apiVersion": "gateway.networking.k8s.io/v1alpha2", "kind": "TCPRoute",
+        {"apiVersion": "gateway.networking.k8s.io/v1alpha1", "kind": "TCPRoute",
             "metadata": {"name": "b"}},
         {"apiVersion": "configuration.konghq.com/v1", "kind": "KongCredential",
             "metadata": {"name": "c"}},

@@ -220,6 +220,11 @@ pub fn collection_path(api_version: &str, namespace: &str, plural: &str) -> Stri
     }
 }
 
+/// Puts another version of a kind into one of its paths.
+pub fn with_version(path: &str, kind: crate::Kind, version: &str) -> String {
+    path.replacen(&format!("/{}/", kind.version()), &format!("/{version}/"), 1)
+}
+
 /// The path of an object. Returns `None` for a name that no object can have: references come from
 /// manifests, and must not lead to other paths.
 pub fn object_path(id: &crate::ObjectRef) -> Option<String> {

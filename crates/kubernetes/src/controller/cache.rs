@@ -10,18 +10,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use serde_json::Value;
+use troop_admin_core::controller_obstacles::Obstacle;
 
 use super::api::metadata;
 use super::barrier::Confirmation;
 use super::watch::{ObjectName, WatchEvent, covers};
 use crate::interner::Interner;
+use crate::translate::Frozen;
 use crate::translate::gateway::status::WantedStatuses;
 use crate::translate::gateway::wanted::{ServiceState, WantedPort, WantedService};
 use crate::{Kind, Object, ObjectRef, Objects, Problem};
 
 /// The kinds whose status the controller writes, apart from routes.
-const WITH_STATUS: [Kind; 7] = [
+const WITH_STATUS: [Kind; 9] = [
     Kind::Ingress,
+    Kind::KongPlugin,
+    Kind::KongClusterPlugin,
     Kind::KongConsumer,
     Kind::KongConsumerGroup,
     Kind::GatewayClass,
@@ -37,6 +41,12 @@ pub struct ObjectCache {
     pub revision: u64,
     /// The kinds and namespaces whose objects may be incomplete or outdated.
     pub unlisted: BTreeSet<(Kind, String)>,
+    /// Those of `unlisted` that Troop has no right to read, if they are of a single namespace.
+    denied: BTreeSet<(Kind, String)>,
+    /// The named Secrets that Troop has no right to read.
+    denied_secrets: BTreeMap<ObjectRef, Obstacle>,
+    /// The version in which each kind of Gateway API is read.
+    versions: BTreeMap<Kind, String>,
     pub statuses: BTreeMap<ObjectRef, ObservedStatus>,
     /// The addresses that Ingresses should show, once they are known.
     pub addresses: Option<Value>,
@@ -83,7 +93,11 @@ pub struct AppliedObjects {
     pub accepted: BTreeSet<ObjectRef>,
     pub ours: BTreeSet<ObjectRef>,
     pub services: Vec<WantedService>,
+    /// The Gateways that keep their Service as it is, although they aren't in `services`.
+    pub idle_gateways: BTreeSet<ObjectRef>,
     pub statuses: WantedStatuses,
+    /// The objects that weren't translated. Their status and their Services stay as they are.
+    pub frozen: Frozen,
 }
 
 struct NamedSecret {
@@ -105,6 +119,15 @@ impl ObjectCache {
     /// anything new for the leader.
     pub fn apply(&mut self, kind: Kind, scope: &str, event: WatchEvent<'_>) -> bool {
         match event {
+            WatchEvent::Version(version) => {
+                let has_changed = self.version_of(kind) != version;
+                if has_changed {
+                    tracing::info!(kind = kind.name(), version, "reading another version");
+                    self.versions.insert(kind, version.to_owned());
+                    self.revision += 1;
+                }
+                has_changed
+            }
             WatchEvent::Changed(object) if kind.is_read_by_name() => {
                 let secret = Object::read(kind, object);
                 let is_new = secret.is_ca_certificate() && self.add_secret(&secret.id);
@@ -115,17 +138,62 @@ impl ObjectCache {
             WatchEvent::Deleted(object) => self.remove(&id_of(kind, object)),
             WatchEvent::Listed(names) => {
                 let has_removed = self.keep_only(kind, scope, names);
-                self.unlisted.remove(&(kind, scope.to_owned())) || has_removed
+                let watch = (kind, scope.to_owned());
+                self.revision += u64::from(self.denied.remove(&watch));
+                self.unlisted.remove(&watch) || has_removed
             }
             // Kinds that are never served can't make the configuration wrong.
-            WatchEvent::Interrupted => {
-                kind.is_supported() && self.unlisted.insert((kind, scope.to_owned()))
+            WatchEvent::Interrupted | WatchEvent::Denied if !kind.is_supported() => false,
+            WatchEvent::Denied if !scope.is_empty() => {
+                self.unlisted.insert((kind, scope.to_owned()));
+                let is_new = self.denied.insert((kind, scope.to_owned()));
+                self.revision += u64::from(is_new);
+                is_new
+            }
+            WatchEvent::Interrupted | WatchEvent::Denied => {
+                self.unlisted.insert((kind, scope.to_owned()))
             }
         }
     }
 
+    /// The namespaces in which Troop lacks a right to read.
+    pub fn denied_namespaces(&self) -> BTreeSet<String> {
+        let of_watches = self.denied.iter().map(|(_, namespace)| namespace);
+        let of_secrets = self.denied_secrets.keys().map(|id| &id.namespace);
+        of_watches.chain(of_secrets).cloned().collect()
+    }
+
+    /// Whether all objects are known, apart from those of the denied namespaces.
+    pub fn is_current(&self) -> bool {
+        let denied = self.denied_namespaces();
+        self.unlisted
+            .iter()
+            .all(|(_, scope)| denied.contains(scope))
+    }
+
+    pub fn version_of(&self, kind: Kind) -> &str {
+        self.versions
+            .get(&kind)
+            .map_or(kind.version(), String::as_str)
+    }
+
+    /// Says so if the cluster has a kind in no version that Troop knows.
+    pub fn version_problem(&self, kind: Kind) -> Option<String> {
+        let (name, version) = (kind.name(), self.version_of(kind));
+        (!kind.knows_version(version)).then(|| {
+            format!(
+                "the cluster has {name} in version {version}; Troop needs Gateway API 1.2 to 1.6"
+            )
+        })
+    }
+
     fn insert(&mut self, kind: Kind, object: &Value) -> bool {
-        let has_changed = self.objects.insert(Object::read(kind, object));
+        let mut read = Object::read(kind, object);
+        if let Some(problem) = self.version_problem(kind) {
+            read = read.rejected(problem);
+        }
+
+        let has_changed = self.objects.insert(read);
         self.revision += u64::from(has_changed);
         if !WITH_STATUS.contains(&kind) && !kind.is_route() {
             return has_changed;
@@ -211,7 +279,8 @@ impl ObjectCache {
     pub fn keep_secrets(&mut self, named: &BTreeSet<ObjectRef>) {
         self.secrets.retain(|id, secret| {
             let is_authority = self.objects.get(id).is_some_and(Object::is_ca_certificate);
-            let is_needed = named.contains(id) || is_authority || secret.needs_fetch;
+            let is_awaited = secret.needs_fetch || self.denied_secrets.contains_key(id);
+            let is_needed = named.contains(id) || is_authority || is_awaited;
             if !is_needed {
                 self.objects.remove(id);
             }
@@ -235,8 +304,23 @@ impl ObjectCache {
         self.notice_secret(id, None);
     }
 
+    /// Notes that Troop has no right to read a Secret. Returns whether this is news.
+    pub fn deny_secret(&mut self, id: &ObjectRef, obstacle: Obstacle) -> bool {
+        let is_new = !self.denied_secrets.contains_key(id);
+        self.denied_secrets.entry(id.clone()).or_insert(obstacle);
+        is_new
+    }
+
+    /// Has the denied Secrets fetched again, as no watch announces a new right.
+    pub fn retry_denied_secrets(&mut self) {
+        for id in Vec::from_iter(self.denied_secrets.keys().cloned()) {
+            self.fetch_secret_again(&id);
+        }
+    }
+
     /// Stores a fetched Secret, or that it doesn't exist.
     pub fn set_secret(&mut self, id: &ObjectRef, fetched: Option<&Value>) {
+        self.denied_secrets.remove(id);
         if let Some(secret) = self.secrets.get_mut(id) {
             let version = fetched.map(|object| metadata(object, "resourceVersion"));
             secret.resource_version = version.map(str::to_owned);

@@ -82,7 +82,7 @@ impl ServiceAddresses {
                 services.retain(|name, _| !covers(scope, &name.0) || names.contains(name));
                 true
             }
-            WatchEvent::Interrupted => false,
+            WatchEvent::Version(_) | WatchEvent::Interrupted | WatchEvent::Denied => false,
         }
     }
 

@@ -28,7 +28,7 @@ const MAX_ADDRESSES: usize = 16;
 /// Whether clients can reach a Gateway's listeners.
 #[derive(Clone, Copy, Hash)]
 pub enum Readiness<'a> {
-    /// The Gateway has no port, and so no Service.
+    /// The Gateway has no port. If it has a Service from before, that leads nowhere.
     WithoutService,
     /// The Service is being updated, or some nodes haven't confirmed the configuration.
     Unknown,
@@ -126,11 +126,12 @@ impl StatusMerger<'_> {
                 .take(MAX_ADDRESSES)
                 .map(|value| address(value))
                 .collect(),
-            // DNS records may depend on the addresses, so they stay while the Service changes.
-            Readiness::Unknown | Readiness::Known(ServiceState::Pending(_)) => {
-                items(&shown["addresses"]).into()
-            }
-            Readiness::WithoutService | Readiness::Known(ServiceState::AddressNotUsable(_)) => {
+            // DNS records may depend on the addresses, so they stay while the Service changes,
+            // and while the Gateway is refused.
+            Readiness::Unknown
+            | Readiness::WithoutService
+            | Readiness::Known(ServiceState::Pending(_)) => items(&shown["addresses"]).into(),
+            Readiness::Known(ServiceState::AddressNotUsable(_)) => {
                 json!([])
             }
         };

@@ -1,7 +1,8 @@
 //! What the leader does: it watches the objects, and keeps the configuration in line with them.
 //!
 //! Each update translates all objects, and writes the difference. There is no update while a watch
-//! is interrupted, as a missing object could be mistaken for a deleted one.
+//! is interrupted, as a missing object could be mistaken for a deleted one. But a namespace that
+//! Troop has no right to read only holds up its own changes.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
@@ -23,6 +24,7 @@ use super::cache::{AppliedObjects, ObjectCache};
 use super::steps::{WriteStep, batches, steps};
 use super::watch::{self, WatchEvent, WatchNeed, WatchedCollection};
 use super::{ControllerContext, events, services, status};
+use crate::objects::gateway::GROUP;
 use crate::{Kind, ObjectRef, Objects, Translation, Translator};
 
 /// Objects that are applied together arrive through different watches, so an update waits this long
@@ -86,6 +88,7 @@ pub async fn lead(context: &ControllerContext) -> String {
     let background = async {
         tokio::join!(
             join_all(watches),
+            term.retry_denied_secrets(),
             services::reconcile(term),
             status::report(term),
             events::report(term)
@@ -107,6 +110,7 @@ impl LeaderTerm<'_> {
     async fn watch(&self, kind: Kind, scope: String) {
         let mut collection = WatchedCollection {
             path: collection_path(&kind.api_version(), &scope, kind.plural()),
+            versioned_kind: (kind.group() == GROUP).then_some(kind),
             ..WatchedCollection::default()
         };
         match kind {
@@ -126,6 +130,13 @@ impl LeaderTerm<'_> {
             }
         };
         watch::follow(self.context, collection, &apply).await;
+    }
+
+    async fn retry_denied_secrets(&self) {
+        loop {
+            sleep(self.context.retry_pause()).await;
+            self.cache.borrow_mut().retry_denied_secrets();
+        }
     }
 
     /// Fetches the named Secrets that are new or have changed.
@@ -149,6 +160,13 @@ impl LeaderTerm<'_> {
                 let mut cache = self.cache.borrow_mut();
                 match fetched {
                     Ok(secret) => cache.set_secret(id, secret.as_ref()),
+                    Err(error) if error.status() == Some(403) => {
+                        let failure = watch::unreadable_namespace(&id.namespace);
+                        if cache.deny_secret(id, self.context.obstacle(failure, &error)) {
+                            tracing::warn!(object = %id, %error, "cannot read an object; its \
+                                namespace keeps its last state");
+                        }
+                    }
                     Err(error) => {
                         cache.fetch_secret_again(id);
                         failure.replace(Some(UpdateError::Secret(id.clone(), error)));
@@ -194,11 +212,15 @@ impl ConfigWriter<'_> {
             match self.update().await {
                 Ok(()) => {
                     failing_since = None;
+                    *context.failing_update.lock() = None;
                     // Objects that change all the time must leave the processor to requests.
                     sleep(started.elapsed().min(CHECK_INTERVAL) / 2).await;
                 }
                 Err(error) => {
                     context.metrics.write_failures.inc();
+                    context.failing_update.lock().get_or_insert_with(|| {
+                        context.obstacle("can't update the configuration", &error)
+                    });
                     if failing_since.get_or_insert(started).elapsed() > context.failover_timeout {
                         return error;
                     }
@@ -216,7 +238,7 @@ impl ConfigWriter<'_> {
 
     fn is_update_due(&self) -> bool {
         let cache = self.term.cache.borrow();
-        cache.unlisted.is_empty()
+        cache.is_current()
             && self.last.as_ref().is_none_or(|last| {
                 last.revision != cache.revision
                     || cache.has_secrets_to_fetch()
@@ -282,7 +304,7 @@ impl ConfigWriter<'_> {
     /// The objects to translate and their revision, unless a watch is interrupted.
     fn objects(&self, rejected: &BTreeMap<ObjectRef, String>) -> Option<(u64, Objects)> {
         let cache = self.term.cache.borrow();
-        if !cache.unlisted.is_empty() {
+        if !cache.is_current() {
             return None;
         }
 
@@ -306,7 +328,14 @@ impl ConfigWriter<'_> {
             Translator::new(context.options.clone(), context.node.admin.schemas.clone())
                 .without_listing_routes()
         });
-        translator.service_ports = self.term.cache.borrow().service_ports.clone();
+        {
+            let cache = self.term.cache.borrow();
+            translator.service_ports = cache.service_ports.clone();
+            translator.denied_namespaces = cache.denied_namespaces();
+            translator.version_problem = Kind::ALL
+                .iter()
+                .find_map(|kind| cache.version_problem(*kind));
+        }
 
         let translated = tokio::task::spawn_blocking(move || {
             let translation = translator.translate(&objects, &present);
@@ -385,7 +414,9 @@ impl ConfigWriter<'_> {
             ours,
             secrets,
             services,
+            idle_gateways,
             statuses,
+            frozen,
             translated_routes,
             ..
         } = translation;
@@ -406,7 +437,9 @@ impl ConfigWriter<'_> {
             accepted,
             ours,
             services,
+            idle_gateways,
             statuses,
+            frozen,
         }));
         self.term.news.send_replace(());
     }

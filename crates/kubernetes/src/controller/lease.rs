@@ -48,7 +48,7 @@ impl<'a> Election<'a> {
 
     /// Waits until this node holds the Lease.
     pub async fn win(&mut self) {
-        let mut is_failing = false;
+        let mut obstacle = None;
         loop {
             // A node that lacks part of the configuration can't tell what to change.
             if let Some(reason) = self.context.node.admin.running.outdated() {
@@ -59,9 +59,14 @@ impl<'a> Election<'a> {
 
             match self.claim().await {
                 Ok(true) => return,
-                Ok(false) => is_failing = false,
+                Ok(false) => {
+                    // Another node leads, so updates no longer depend on this one.
+                    obstacle = None;
+                    *self.context.failing_update.lock() = None;
+                }
                 Err(error) => {
-                    if !std::mem::replace(&mut is_failing, true) {
+                    if obstacle.is_none() {
+                        obstacle = Some(self.context.obstacle("can't use its Lease", &error));
                         tracing::warn!(%error, "cannot use the Lease; will retry");
                     }
                     self.context.stop_awaiting_routes();

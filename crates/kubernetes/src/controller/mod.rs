@@ -35,14 +35,17 @@ mod status;
 mod steps;
 mod watch;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix_rt::Arbiter;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use troop_admin_core::context::AdminContext;
+use troop_admin_core::controller_obstacles::{ControllerObstacles, Obstacle};
 use troop_authority::owners::OWNER_TAG;
 use troop_runtime::services::tasks::Tasks;
 use troop_settings::Settings;
@@ -93,6 +96,8 @@ struct ControllerContext {
     gateway_services: Option<ServiceTemplate>,
     lease_name: String,
     failover_timeout: Duration,
+    /// Is set while updates fail. It outlasts the term that this ends, until another node leads.
+    failing_update: Mutex<Option<Obstacle>>,
     resign: Notify,
     has_resigned: Notify,
 }
@@ -200,6 +205,7 @@ impl ControllerContext {
             gateway_services: ServiceTemplate::of(settings),
             lease_name: settings.ingress_lease.clone(),
             failover_timeout: settings.ingress_failover_timeout.0,
+            failing_update: Mutex::default(),
             resign: Notify::new(),
             has_resigned: Notify::new(),
         })
@@ -209,6 +215,12 @@ impl ControllerContext {
         self.namespaces
             .iter()
             .any(|scope| watch::covers(scope, namespace))
+    }
+
+    /// Raises an alert if the result still exists after the time that a failover may take.
+    fn obstacle(&self, failure: impl Into<String>, cause: &dyn Display) -> Obstacle {
+        let obstacles = ControllerObstacles::of(&self.node.admin.services);
+        obstacles.add(failure.into(), cause.to_string(), self.failover_timeout)
     }
 
     /// The longest pause before something that has failed is attempted again.

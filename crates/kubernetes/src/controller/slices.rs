@@ -11,7 +11,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use troop_routing::balancer::BalancerTarget;
 use troop_routing::balancer::endpoints::{EndpointSource, KnownEndpoints};
+use uuid::Uuid;
 
 use super::ControllerContext;
 use super::api::{collection_path, items, metadata};
@@ -24,6 +26,9 @@ const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const GATHER_FOR: Duration = Duration::from_millis(5);
 /// How often to look for watches that have been interrupted for too long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a target and the slices of its Service may disagree about the name of a port. This
+/// leaves time for a change of the leader, which writes the target.
+const RENAME_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The EndpointSlices of the watched namespaces.
 pub struct SliceIndex {
@@ -42,6 +47,8 @@ struct IndexedSlices {
     by_service: HashMap<ObjectName, HashMap<String, EndpointSlice>>,
     /// The Service of each slice.
     services: HashMap<ObjectName, ObjectName>,
+    /// For each Service, the ports that its targets have last used, by the IDs of these.
+    used_ports: HashMap<ObjectName, HashMap<Uuid, UsedPorts>>,
     /// The state of each watch that has listed, by its namespace.
     watches: HashMap<String, SliceWatch>,
     /// The Services whose changes the balancers haven't been told yet.
@@ -62,7 +69,35 @@ struct EndpointSlice {
     /// The name and the number of each port.
     ports: Vec<(String, u16)>,
     /// The address of each pod, and whether it may get new requests.
-    pods: Vec<(IpAddr, bool)>,
+    pods: Vec<(IpAddr, PodState)>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum PodState {
+    Ready,
+    /// The pod terminates, but still responds. As with kube-proxy, it only gets requests while no
+    /// pod is ready.
+    Draining,
+    Unready,
+}
+
+impl PodState {
+    fn of(conditions: &Value) -> Self {
+        // With `publishNotReadyAddresses`, a pod stays ready while it terminates.
+        match conditions["terminating"] == true {
+            false if conditions["ready"] != false => Self::Ready,
+            true if conditions["serving"] != false => Self::Draining,
+            _ => Self::Unready,
+        }
+    }
+}
+
+/// The numbers that the name of a target's port has last stood for.
+#[derive(Default)]
+struct UsedPorts {
+    numbers: Vec<u16>,
+    /// Since when no slice has a port with the target's name for it.
+    missing_since: Option<Instant>,
 }
 
 impl EndpointSlice {
@@ -75,10 +110,10 @@ impl EndpointSlice {
         let pods = items(&slice["endpoints"]).iter().filter_map(|endpoint| {
             // Kubernetes gives no meaning to further addresses.
             let address: IpAddr = endpoint["addresses"][0].as_str()?.parse().ok()?;
-            // With `publishNotReadyAddresses`, a pod stays ready while it terminates.
-            let conditions = &endpoint["conditions"];
-            let is_ready = conditions["ready"] != false && conditions["terminating"] != true;
-            Some((address.to_canonical(), is_ready))
+            Some((
+                address.to_canonical(),
+                PodState::of(&endpoint["conditions"]),
+            ))
         });
 
         Self {
@@ -116,9 +151,39 @@ impl IndexedSlices {
             slices.remove(&name.1);
             if slices.is_empty() {
                 self.by_service.remove(&service);
+                self.used_ports.remove(&service);
             }
         }
         self.changed.insert(service);
+    }
+
+    /// The numbers that stand in for a target's port while it is being renamed. The target and the
+    /// slices get the new name at different moments, in either order.
+    fn renamed_ports(&mut self, service: &ObjectName, target: Uuid, port_name: &str) -> Vec<u16> {
+        if !self.by_service.contains_key(service) {
+            return Vec::new();
+        }
+        let ports = self.slices_of(service).flat_map(|slice| &slice.ports);
+        let named = ports.filter(|(name, _)| name == port_name);
+        let numbers = Vec::from_iter(named.map(|(_, number)| *number));
+
+        let targets = self.used_ports.entry(service.clone()).or_default();
+        let used = targets.entry(target).or_default();
+        if !numbers.is_empty() {
+            (used.numbers, used.missing_since) = (numbers, None);
+            return Vec::new();
+        }
+
+        if used
+            .missing_since
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            > RENAME_TIMEOUT
+        {
+            used.numbers.clear();
+        }
+        tracing::debug!(?service, port_name, instead = ?used.numbers, "no endpoint has the port");
+        used.numbers.clone()
     }
 
     fn slices_of(&self, service: &ObjectName) -> impl Iterator<Item = &EndpointSlice> {
@@ -155,7 +220,8 @@ impl SliceIndex {
                 state.watches.insert(scope.to_owned(), SliceWatch::Current);
                 state.has_all_changed = true;
             }
-            WatchEvent::Interrupted => {
+            WatchEvent::Version(_) => {}
+            WatchEvent::Interrupted | WatchEvent::Denied => {
                 if let Some(watch @ SliceWatch::Current) = state.watches.get_mut(scope) {
                     *watch = SliceWatch::InterruptedSince(Instant::now());
                 }
@@ -253,23 +319,38 @@ impl SliceIndex {
         (ip.is_loopback() || ip.is_unspecified() || is_link_local || is_own_port)
             && !self.options.trusts(namespace)
     }
-}
 
-impl EndpointSource for SliceIndex {
-    fn endpoints(&self, host: &str, port_name: &str) -> Option<KnownEndpoints> {
+    /// The pods of a Service that get new requests, each with the port of this name.
+    fn find(&self, host: &str, port_name: &str, target: Option<Uuid>) -> Option<KnownEndpoints> {
         let service = service_of(host)?;
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        let renamed = target.map(|target| state.renamed_ports(&service, target, port_name));
+        let renamed = renamed.unwrap_or_default();
         let watch = state
             .watches
             .get(&service.0)
             .or_else(|| state.watches.get(""))?;
 
-        let mut addresses = Vec::new();
+        let (mut ready, mut draining) = (Vec::new(), Vec::new());
         for slice in state.slices_of(&service) {
-            if let Some((_, port)) = slice.ports.iter().find(|(name, _)| name == port_name) {
-                let ready = slice.pods.iter().filter(|(_, is_ready)| *is_ready);
-                addresses.extend(ready.map(|(ip, _)| SocketAddr::new(*ip, *port)));
+            let mut ports = slice.ports.iter();
+            let port = ports.find(|(name, number)| name == port_name || renamed.contains(number));
+            let Some((_, port)) = port else {
+                continue;
+            };
+            for (ip, pod) in &slice.pods {
+                match pod {
+                    PodState::Ready => ready.push(SocketAddr::new(*ip, *port)),
+                    PodState::Draining => draining.push(SocketAddr::new(*ip, *port)),
+                    PodState::Unready => {}
+                }
             }
+        }
+
+        let mut addresses = ready;
+        if addresses.is_empty() && !draining.is_empty() {
+            tracing::debug!(host, "no pod is ready; using those that are terminating");
+            addresses = draining;
         }
         addresses.retain(|address| !self.is_forbidden(&state, &service.0, *address));
 
@@ -284,6 +365,16 @@ impl EndpointSource for SliceIndex {
             addresses,
             is_current: *watch != SliceWatch::Outdated,
         })
+    }
+}
+
+impl EndpointSource for SliceIndex {
+    fn endpoints(&self, host: &str, port_name: &str) -> Option<KnownEndpoints> {
+        self.find(host, port_name, None)
+    }
+
+    fn endpoints_of(&self, target: &BalancerTarget, port_name: &str) -> Option<KnownEndpoints> {
+        self.find(&target.host, port_name, Some(target.id))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Writes the address of Ingresses, the condition `Programmed` of consumers and their groups, and
-//! the status of the objects of Gateway API.
+//! Writes the address of Ingresses, the condition `Programmed` of plugins, consumers and their
+//! groups, and the status of the objects of Gateway API.
 //!
 //! A status is only written after the configuration, and only if it differs. It is left as it is
 //! when the leader changes or stops.
@@ -18,7 +18,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::api::{ApiError, collection_path, items, object_path};
+use super::api::{ApiError, collection_path, items, object_path, with_version};
 use super::barrier;
 use super::cache::{AppliedObjects, ObjectCache, ObservedStatus};
 use super::gateway_status::{Readiness, StatusMerger};
@@ -108,7 +108,8 @@ pub fn addresses_of(service: &Value) -> Vec<&str> {
 
 #[derive(Default)]
 struct StatusWriter {
-    /// The Ingresses that show Troop's address. It is removed if they move to another class.
+    /// The objects that show Troop's address or condition. It is removed if they move to another
+    /// class, or if nothing uses a plugin anymore.
     published: BTreeSet<ObjectRef>,
     /// The hash of what was last sent for the object with this UID, and when it may be sent again.
     sent: BTreeMap<Box<str>, (u64, Instant)>,
@@ -176,7 +177,7 @@ impl StatusWriter {
         let mut updates = Vec::new();
         for (id, observed) in &cache.statuses {
             // An object that has changed since the last update gets its status after the next.
-            if observed.revision > applied.revision {
+            if observed.revision > applied.revision || applied.frozen.contains(id) {
                 continue;
             }
             let change = match id.kind {
@@ -185,8 +186,12 @@ impl StatusWriter {
                     let change = self.address_change(id, observed, applied, addresses);
                     change.map(|change| self.hashed(change))
                 }
-                Kind::KongConsumer | Kind::KongConsumerGroup => {
-                    condition_change(id, observed, applied).map(|change| self.hashed(change))
+                Kind::KongPlugin
+                | Kind::KongClusterPlugin
+                | Kind::KongConsumer
+                | Kind::KongConsumerGroup => {
+                    let change = self.programmed_change(id, observed, applied);
+                    change.map(|change| self.hashed(change))
                 }
                 _ => self.gateway_change(id, observed, (cache, applied), controller),
             };
@@ -258,6 +263,35 @@ impl StatusWriter {
         Some((hash, status?))
     }
 
+    /// Like [`condition_change`], but removes the condition from an object that is no longer ours.
+    fn programmed_change(
+        &mut self,
+        id: &ObjectRef,
+        observed: &ObservedStatus,
+        applied: &AppliedObjects,
+    ) -> Option<(Value, Value)> {
+        if applied.ours.contains(id) {
+            if !self.published.contains(id) {
+                self.published.insert(id.clone());
+            }
+            return condition_change(id, observed, applied);
+        }
+        if !self.published.contains(id) {
+            return None;
+        }
+
+        let mut conditions = items(&observed.status()["conditions"]).to_vec();
+        let Some(at) = conditions
+            .iter()
+            .position(|each| each["type"] == "Programmed")
+        else {
+            self.published.remove(id);
+            return None;
+        };
+        conditions.remove(at);
+        Some((Value::Null, json!({"conditions": conditions})))
+    }
+
     /// The addresses that an Ingress should show and its new status, unless it already has them.
     fn address_change(
         &mut self,
@@ -293,9 +327,6 @@ fn condition_change(
     observed: &ObservedStatus,
     applied: &AppliedObjects,
 ) -> Option<(Value, Value)> {
-    if !applied.ours.contains(id) {
-        return None;
-    }
     let (status, reason, message) = match applied.accepted.contains(id) {
         true => ("True", "Programmed", "The object is in effect"),
         false => (
@@ -339,6 +370,9 @@ async fn send(term: &LeaderTerm<'_>, update: &StatusUpdate) -> Result<(), ApiErr
         return Ok(());
     };
     tracing::debug!(object = %update.id, status = %update.patch["status"], "writing the status");
+
+    let kind = update.id.kind;
+    let path = with_version(&path, kind, term.cache.borrow().version_of(kind));
     let path = format!("{path}/status");
     term.context
         .api

@@ -12,9 +12,11 @@ use prometheus::IntGauge;
 use rand::RngExt;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use troop_admin_core::controller_obstacles::Obstacle;
 
 use super::ControllerContext;
-use super::api::{ApiError, JSON, items, metadata};
+use super::api::{ApiError, JSON, items, metadata, with_version};
+use crate::Kind;
 
 /// Number of objects in a page of a list.
 const PAGE_SIZE: usize = 250;
@@ -48,6 +50,11 @@ pub fn covers(scope: &str, namespace: &str) -> bool {
     scope.is_empty() || scope == namespace
 }
 
+/// What an alert says about a namespace of which something can't be read.
+pub fn unreadable_namespace(namespace: &str) -> String {
+    format!("can't read the namespace {namespace}")
+}
+
 /// What to watch.
 #[derive(Default)]
 pub struct WatchedCollection {
@@ -55,6 +62,8 @@ pub struct WatchedCollection {
     pub field_selector: String,
     pub only_metadata: bool,
     pub need: WatchNeed,
+    /// The kind, if the cluster may serve it in another version than the one in `path`.
+    pub versioned_kind: Option<Kind>,
     /// Replaces [`WATCH_DURATION`], to notice a dead connection sooner. It has whole seconds.
     pub duration: Option<Duration>,
 }
@@ -72,6 +81,8 @@ pub enum WatchNeed {
 }
 
 pub enum WatchEvent<'a> {
+    /// The following objects have this version. It is only reported for a `versioned_kind`.
+    Version(&'a str),
     /// An object is new, or may have changed.
     Changed(&'a Value),
     Deleted(&'a Value),
@@ -79,14 +90,19 @@ pub enum WatchEvent<'a> {
     Listed(&'a HashSet<ObjectName>),
     /// Changes aren't reported until the next `Listed`. Repeated after each failed attempt.
     Interrupted,
+    /// Like `Interrupted`, but because Troop lacks the right to read the collection.
+    Denied,
 }
 
 /// Counts a watch as failing until it is dropped.
-struct FailingWatch(IntGauge);
+struct FailingWatch {
+    gauge: IntGauge,
+    _obstacle: Obstacle,
+}
 
 impl Drop for FailingWatch {
     fn drop(&mut self) {
-        self.0.dec();
+        self.gauge.dec();
     }
 }
 
@@ -96,9 +112,10 @@ pub async fn follow(
     collection: WatchedCollection,
     report: &dyn Fn(WatchEvent<'_>),
 ) {
-    let watch = CollectionWatch {
+    let mut watch = CollectionWatch {
         context,
         collection: &collection,
+        api_version: None,
         report,
     };
     let path = collection.path.as_str();
@@ -106,11 +123,12 @@ pub async fn follow(
 
     loop {
         let started = Instant::now();
-        let error = match watch.list().await {
+        let error = match watch.list_served_version().await {
             Ok(version) => watch.changes_since(version, &mut failing).await,
             Err(error) if collection.is_absent(&error) => {
                 tracing::debug!(path, %error, "kind is not available; will check again");
                 failing = None;
+                watch.report_version();
                 report(WatchEvent::Listed(&HashSet::new()));
                 let rounds = if collection.need == WatchNeed::Optional {
                     12
@@ -122,7 +140,10 @@ pub async fn follow(
             }
             Err(error) => error,
         };
-        report(WatchEvent::Interrupted);
+        report(match error.status() {
+            Some(403) => WatchEvent::Denied,
+            _ => WatchEvent::Interrupted,
+        });
 
         // It is normal that the API server has forgotten old changes, and responds with 410.
         if failing.is_some() || error.status() == Some(410) {
@@ -130,7 +151,10 @@ pub async fn follow(
         } else {
             tracing::warn!(path, %error, "cannot watch Kubernetes objects; will retry");
             context.metrics.failing_watches.inc();
-            failing = Some(FailingWatch(context.metrics.failing_watches.clone()));
+            failing = Some(FailingWatch {
+                gauge: context.metrics.failing_watches.clone(),
+                _obstacle: context.obstacle(collection.failure(), &error),
+            });
         }
 
         if started.elapsed() > WATCH_DURATION {
@@ -151,6 +175,15 @@ impl WatchedCollection {
         }
     }
 
+    /// What an alert says if the watch fails. The watches of a namespace all say the same.
+    fn failure(&self) -> String {
+        let scoped = self.path.split_once("/namespaces/");
+        match scoped.and_then(|(_, rest)| rest.split_once('/')) {
+            Some((namespace, _)) => unreadable_namespace(namespace),
+            None => "can't watch the cluster's objects".to_owned(),
+        }
+    }
+
     /// The path with the field selector and these parameters.
     fn address(&self, parameters: &[(&str, &str)]) -> String {
         let selector = [("fieldSelector", self.field_selector.as_str())];
@@ -168,10 +201,65 @@ impl WatchedCollection {
 struct CollectionWatch<'a> {
     context: &'a ControllerContext,
     collection: &'a WatchedCollection,
+    /// The version of the kind, if it isn't the one in the collection's path.
+    api_version: Option<String>,
     report: &'a dyn Fn(WatchEvent<'_>),
 }
 
 impl CollectionWatch<'_> {
+    /// Like [`Self::list`], in the first version of the kind that the cluster serves.
+    async fn list_served_version(&mut self) -> Result<String, ApiError> {
+        self.api_version = None;
+        let (kind, not_found) = match (self.collection.versioned_kind, self.list().await) {
+            (Some(kind), Err(error)) if error.status() == Some(404) => (kind, error),
+            (_, listed) => return listed,
+        };
+
+        for version in self.other_versions(kind).await? {
+            tracing::debug!(kind = kind.name(), version, "trying another version");
+            self.api_version = Some(version);
+            match self.list().await {
+                Err(error) if error.status() == Some(404) => {}
+                listed => return listed,
+            }
+        }
+        self.api_version = None;
+        Err(not_found)
+    }
+
+    /// The versions that Troop knows, and then the others of the kind's group. An object of those
+    /// can't be served, but it may say which requests must not be served without it.
+    async fn other_versions(&self, kind: Kind) -> Result<Vec<String>, ApiError> {
+        let group = self
+            .context
+            .api
+            .get(&format!("/apis/{}", kind.group()))
+            .await?;
+        let group = group.unwrap_or_default();
+        let served = items(&group["versions"]).iter();
+        let unknown = served
+            .filter_map(|entry| entry["version"].as_str())
+            .filter(|version| !kind.knows_version(version));
+
+        let known = kind.other_versions().iter().copied();
+        Ok(known.chain(unknown).map(str::to_owned).collect())
+    }
+
+    fn report_version(&self) {
+        if let Some(kind) = self.collection.versioned_kind {
+            let version = self.api_version.as_deref().unwrap_or(kind.version());
+            (self.report)(WatchEvent::Version(version));
+        }
+    }
+
+    fn address(&self, parameters: &[(&str, &str)]) -> String {
+        let address = self.collection.address(parameters);
+        match (self.collection.versioned_kind, &self.api_version) {
+            (Some(kind), Some(version)) => with_version(&address, kind, version),
+            _ => address,
+        }
+    }
+
     /// Reports all objects. Returns the version of the list.
     async fn list(&self) -> Result<String, ApiError> {
         let accept = if self.collection.only_metadata {
@@ -183,9 +271,7 @@ impl CollectionWatch<'_> {
         let (mut names, mut next) = (HashSet::new(), String::new());
 
         loop {
-            let address = self
-                .collection
-                .address(&[("limit", limit.as_str()), ("continue", next.as_str())]);
+            let address = self.address(&[("limit", limit.as_str()), ("continue", next.as_str())]);
             let page = self
                 .context
                 .api
@@ -198,6 +284,7 @@ impl CollectionWatch<'_> {
                 return Err(ApiError::Failed("the response is not a list".to_owned()));
             }
 
+            self.report_version();
             for object in items(&page["items"]) {
                 names.insert(name_of(object));
                 (self.report)(WatchEvent::Changed(object));
@@ -237,7 +324,7 @@ impl CollectionWatch<'_> {
             JSON
         };
         let duration = self.collection.duration.unwrap_or(WATCH_DURATION);
-        let address = self.collection.address(&[
+        let address = self.address(&[
             ("watch", "true"),
             ("allowWatchBookmarks", "true"),
             ("timeoutSeconds", duration.as_secs().to_string().as_str()),

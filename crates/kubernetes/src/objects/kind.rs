@@ -124,14 +124,24 @@ impl Kind {
 
     /// Whether manifests can have this `apiVersion`. The API server converts between versions.
     fn has_version(self, api_version: &str) -> bool {
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        group == self.group() && self.knows_version(version)
+    }
+
+    /// Whether Troop knows what the fields of this version mean.
+    pub(crate) fn knows_version(self, version: &str) -> bool {
+        version == self.version() || self.other_versions().contains(&version)
+    }
+
+    /// The versions beside [`Self::version`] that Gateway API 1.2 to 1.6 have, with the same fields.
+    pub(crate) fn other_versions(self) -> &'static [&'static str] {
         match self {
-            Self::GatewayClass | Self::Gateway | Self::HttpRoute | Self::ReferenceGrant => {
-                matches!(
-                    api_version.split_once('/'),
-                    Some((GATEWAY, "v1" | "v1beta1"))
-                )
-            }
-            _ => self.api_version() == api_version,
+            Self::GatewayClass | Self::Gateway | Self::HttpRoute => &["v1beta1"],
+            Self::ReferenceGrant => &["v1"],
+            Self::BackendTlsPolicy => &["v1alpha3"],
+            Self::TlsRoute => &["v1alpha2", "v1alpha3"],
+            Self::TcpRoute | Self::UdpRoute => &["v1alpha2"],
+            _ => &[],
         }
     }
 

@@ -118,7 +118,7 @@ impl Object {
         let annotations = relevant_entries(metadata, "annotations", &mut fault);
         let body = read_body(kind, manifest).unwrap_or_else(|unreadable| {
             fault = Some(unreadable);
-            read_responsibility(kind, &manifest["spec"]).unwrap_or(Body::Empty)
+            read_responsibility(kind, manifest).unwrap_or(Body::Empty)
         });
 
         Self {
@@ -242,13 +242,20 @@ fn route<R: DeserializeOwned>(spec: Value, rules: fn(Vec<R>) -> RouteRules) -> R
 }
 
 /// Reads those fields of an unreadable object that say whose business it is to report the fault,
-/// and which traffic must not be served without the object.
-fn read_responsibility(kind: Kind, spec: &Value) -> Option<Body> {
+/// which traffic must not be served without the object, and which names and keys it still wants.
+fn read_responsibility(kind: Kind, manifest: &Value) -> Option<Body> {
     fn field<T: DeserializeOwned>(spec: &Value, name: &str) -> Option<T> {
         serde_json::from_value(without_nulls(&spec[name])).ok()
     }
 
+    let spec = &manifest["spec"];
     Some(match kind {
+        Kind::KongConsumer => Body::Consumer(ConsumerSpec {
+            username: field(manifest, "username").unwrap_or_default(),
+            custom_id: field(manifest, "custom_id").unwrap_or_default(),
+            credentials: field(manifest, "credentials").unwrap_or_default(),
+            ..ConsumerSpec::default()
+        }),
         Kind::Ingress => Body::Ingress(IngressSpec {
             ingress_class_name: Some(field(spec, "ingressClassName")?),
             ..IngressSpec::default()
@@ -262,7 +269,9 @@ fn read_responsibility(kind: Kind, spec: &Value) -> Option<Body> {
             listeners: Vec::new(),
         })),
         Kind::BackendTlsPolicy => Body::BackendTlsPolicy(Box::new(BackendTlsPolicySpec {
-            target_refs: field(spec, "targetRefs")?,
+            // Before Gateway API 1.1, a policy had a single target.
+            target_refs: field(spec, "targetRefs")
+                .or_else(|| Some(vec![field(spec, "targetRef")?]))?,
             ..BackendTlsPolicySpec::default()
         })),
         _ if kind.is_route() => Body::Route(RouteSpec {

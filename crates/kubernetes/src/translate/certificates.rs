@@ -1,5 +1,7 @@
 //! Certificates, SNIs and CA certificates, all from Secrets.
 
+use std::collections::BTreeMap;
+
 use schema::references::contains_reference;
 use schema::{Value, json};
 use uuid::{Builder, Uuid, Version};
@@ -14,12 +16,22 @@ use crate::{Kind, Object, ObjectRef, Reason, owner_of};
 
 const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
 
+/// A host in the `spec.tls` of an Ingress.
+pub struct WantedServerName<'a> {
+    ingress: &'a Object,
+    /// The index of its entry in `spec.tls`.
+    index: usize,
+    host: &'a str,
+    /// `None` if the Secret can't be used.
+    certificate: Option<Uuid>,
+}
+
 impl<'a> Pass<'a> {
-    /// Adds the certificates and SNIs of an Ingress. Returns the hosts of its rules whose Secret is
-    /// missing or invalid.
+    /// Adds the certificates of an Ingress, and notes their hosts. Returns the hosts of its rules
+    /// whose Secret is missing or invalid.
     pub(super) fn add_ingress_certificates(
         &mut self,
-        ingress: &Object,
+        ingress: &'a Object,
         spec: &'a IngressSpec,
     ) -> Vec<&'a str> {
         let rule_hosts = || spec.rules.iter().map(|rule| rule.host.as_str());
@@ -37,28 +49,56 @@ impl<'a> Pass<'a> {
 
             let field = format!("spec.tls[{index}].secretName");
             let namespace = &ingress.id.namespace;
-            match self.certificate(ingress, &field, namespace, &tls.secret_name) {
-                Ok(None) => {}
-                Ok(Some(certificate)) => {
-                    let field = format!("spec.tls[{index}].hosts");
-                    for host in hosts.into_iter().filter(|host| !host.is_empty()) {
-                        self.add_sni(ingress, &field, host, certificate);
-                    }
-                }
-                Err(faults) => {
-                    self.report(ingress, faults);
-                    let is_covered = |host: &&str| hosts.iter().any(|name| covers(name, host));
-                    uncertified.extend(rule_hosts().filter(is_covered));
-                }
+            let certificate = self.certificate(ingress, &field, namespace, &tls.secret_name);
+            let certificate = certificate.unwrap_or_else(|faults| {
+                self.report(ingress, faults);
+                let is_covered = |host: &&str| hosts.iter().any(|name| covers(name, host));
+                uncertified.extend(rule_hosts().filter(is_covered));
+                None
+            });
+
+            for host in hosts.into_iter().filter(|host| !host.is_empty()) {
+                self.server_names.push(WantedServerName {
+                    ingress,
+                    index,
+                    host,
+                    certificate,
+                });
             }
         }
         uncertified
     }
 
-    fn add_sni(&mut self, ingress: &Object, field: &str, host: &str, certificate: Uuid) {
-        let id = row_id(&ingress.id, &format!("sni/{host}"));
+    /// Adds an SNI for each host that Ingresses have a certificate for.
+    pub(super) fn add_server_names(&mut self) {
+        let mut by_host: BTreeMap<&str, Vec<WantedServerName>> = BTreeMap::new();
+        for wanted in std::mem::take(&mut self.server_names) {
+            by_host.entry(wanted.host).or_default().push(wanted);
+        }
+
+        for (host, mut claimants) in by_host {
+            if claimants.len() > 1 {
+                let present = self.rows.present.find("snis", "name", host);
+                let holder = present.and_then(|row| owner_of(row));
+                claimants.sort_by_key(|wanted| Some(&wanted.ingress.id) != holder.as_ref());
+            }
+
+            // While the holder lacks its Secret, its row has the certificate of the next Ingress.
+            // So the name is still its own when the Secret is back.
+            let holder = &claimants[0].ingress.id;
+            for wanted in &claimants {
+                if let Some(certificate) = wanted.certificate {
+                    self.add_sni(holder, wanted, certificate);
+                }
+            }
+        }
+    }
+
+    fn add_sni(&mut self, owner: &ObjectRef, wanted: &WantedServerName, certificate: Uuid) {
+        let (ingress, host) = (wanted.ingress, wanted.host);
+        let id = row_id(owner, &format!("sni/{host}"));
         let sni = json!({"name": host, "certificate": {"id": certificate}});
-        let Err(rejection) = self.rows.add(&ingress.id, "snis", id, sni) else {
+        let Err(rejection) = self.rows.add(owner, "snis", id, sni) else {
             return;
         };
 
@@ -70,7 +110,9 @@ impl<'a> Pass<'a> {
                 return;
             }
         }
-        let faults = rejection.faults(|_| field.to_owned()).into_iter();
+
+        let field = format!("spec.tls[{}].hosts", wanted.index);
+        let faults = rejection.faults(|_| field.clone()).into_iter();
         let faults = faults.map(|fault| Fault {
             message: format!("the certificate isn't used for {host}: {}", fault.message),
             ..fault

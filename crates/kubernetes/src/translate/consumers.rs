@@ -3,7 +3,9 @@
 //! A consumer whose plugin or group is refused keeps its name, but loses its credentials and gets
 //! 503. Plugins such as `openid-connect` can identify it without a credential of its own.
 
-use ahash::AHashMap;
+use std::collections::hash_map::Entry;
+
+use ahash::{AHashMap, AHashSet};
 use schema::{EntitySchema, Value, json};
 use troop_plugin::registry;
 use uuid::Uuid;
@@ -14,7 +16,7 @@ use super::{Pass, Secret, annotations, redact};
 use crate::objects::Body;
 use crate::objects::spec::ConsumerSpec;
 use crate::problem::{Checked, Fault, require_none};
-use crate::{Kind, Object, ObjectRef, Reason, owner_of};
+use crate::{Kind, OWNER_TAG, Object, ObjectRef, Reason, owner_of};
 
 const TYPE_LABEL: &str = "konghq.com/credential";
 
@@ -27,13 +29,45 @@ impl<'a> Pass<'a> {
         for group in self.of_our_class(Kind::KongConsumerGroup) {
             self.survey_plugins_of(group);
         }
-        for consumer in self.of_our_class(Kind::KongConsumer) {
+        for consumer in self.consumers_by_precedence() {
             self.survey_plugins_of(consumer);
-            if let Body::Consumer(spec) = &consumer.body {
-                let home = self.consumer_namespaces.entry(&spec.username);
-                home.or_insert(&consumer.id.namespace);
+            let Body::Consumer(spec) = &consumer.body else {
+                continue;
+            };
+
+            match self.consumer_namespaces.entry(&spec.username) {
+                Entry::Vacant(home) => {
+                    home.insert(&consumer.id.namespace);
+                }
+                Entry::Occupied(mut home) => {
+                    let holder = self
+                        .rows
+                        .present
+                        .find("consumers", "username", &spec.username);
+                    if holder.is_some_and(|row| row.id == row_id(&consumer.id, "consumer")) {
+                        home.insert(&consumer.id.namespace);
+                    }
+                }
             }
         }
+    }
+
+    /// Our consumers, in the order in which they get the keys that no row has. Those that are
+    /// refused at present come first, as their keys have no rows although they are still theirs.
+    fn consumers_by_precedence(&self) -> Vec<&'a Object> {
+        let mut consumers = self.of_our_class(Kind::KongConsumer);
+        if consumers.len() < 2 {
+            return consumers;
+        }
+
+        // The only plugin that a consumer owns is the one that rejects its requests.
+        let tag = format!("{OWNER_TAG}{}:", Kind::KongConsumer.name());
+        let plugins = self.rows.present.rows("plugins");
+        let rejections = plugins.filter(|row| row.text().contains(&tag));
+        let refused = AHashSet::from_iter(rejections.filter_map(|row| owner_of(row)));
+
+        consumers.sort_by_key(|consumer| !refused.contains(&consumer.id));
+        consumers
     }
 
     pub(super) fn add_consumers(&mut self) {
@@ -45,7 +79,7 @@ impl<'a> Pass<'a> {
         }
 
         let has_deny_lists = self.has_deny_lists();
-        for consumer in self.of_our_class(Kind::KongConsumer) {
+        for consumer in self.consumers_by_precedence() {
             let added = self.add_consumer(consumer, &groups, has_deny_lists);
             self.report(consumer, added.err().unwrap_or_default());
         }
@@ -83,14 +117,18 @@ impl<'a> Pass<'a> {
         };
 
         let id = row_id(&consumer.id, "consumer");
+        let names = [("username", &spec.username), ("custom_id", &spec.custom_id)];
+        let names = Vec::from_iter(names.into_iter().filter(|(_, name)| !name.is_empty()));
         let mut fields = json!({"tags": annotations::tags(consumer)});
-        for (field, value) in [("username", &spec.username), ("custom_id", &spec.custom_id)] {
-            if !value.is_empty() {
-                fields[field] = value.as_str().into();
+        for &(field, name) in &names {
+            fields[field] = name.as_str().into();
+        }
+        if let Err(rejection) = self.rows.add(&consumer.id, "consumers", id, fields) {
+            faults.extend(rejection.faults(str::to_owned));
+            if !self.keep_consumer(&consumer.id, id, &names) {
+                return Err(faults);
             }
         }
-        let added = self.rows.add(&consumer.id, "consumers", id, fields);
-        added.map_err(|rejection| rejection.faults(str::to_owned))?;
 
         let checkpoint = self.rows.checkpoint();
         let plugins = self.plugins_of(consumer, &mut faults);
@@ -129,6 +167,19 @@ impl<'a> Pass<'a> {
             self.reject_requests(&consumer.id, Some(("consumer", id)));
         }
         require_none(faults)
+    }
+
+    /// Keeps an existing consumer whose new row is rejected, under a name that it can have, or else
+    /// under its ID. Deleting it would free its keys, and delete what the Admin API has added to
+    /// it. Returns whether it has a row.
+    fn keep_consumer(&mut self, owner: &ObjectRef, id: Uuid, names: &[(&str, &String)]) -> bool {
+        if self.rows.present.get("consumers", &id).is_none() {
+            return false;
+        }
+
+        let single_names = names.iter().map(|&(field, name)| json!({field: name}));
+        let mut candidates = single_names.chain([json!({"custom_id": id})]);
+        candidates.any(|fields| self.rows.add(owner, "consumers", id, fields).is_ok())
     }
 
     fn add_memberships(

@@ -1,6 +1,7 @@
 //! Turns objects into rows and problems.
 //!
-//! Objects are translated from the oldest to the newest, so the older one wins a conflict. What
+//! In a conflict, the object that has the host, name or key in the present configuration keeps it.
+//! Otherwise the older one wins, as objects are translated from the oldest to the newest. What
 //! can't be translated is refused: it gets rows that reject its requests, so that they are neither
 //! served without a plugin nor by a broader route.
 //!
@@ -9,7 +10,9 @@
 //! | [`annotations`] | which annotations there are, and the fields that they set |
 //! | [`backends`] | services, upstreams and targets |
 //! | [`certificates`] | certificates, SNIs and CA certificates |
+//! | [`claims`] | lets the object that gets some requests keep them |
 //! | [`consumers`] | consumers, their credentials and groups |
+//! | [`frozen`] | keeps the last state of namespaces that can't be read |
 //! | [`gateway`] | the kinds of Gateway API |
 //! | [`ingress`] | the routes of Ingresses |
 //! | [`isolation`] | keeps objects within their namespace |
@@ -18,13 +21,16 @@
 //! | [`paths`] | the path types of Ingresses, as paths of routes |
 //! | [`plugin_config`] | the configuration of a plugin, with values from Secrets |
 //! | [`plugins`] | applies plugins to routes, services, consumers and groups |
+//! | [`present_routes`] | which requests an object gets at present |
 //! | [`rows`] | validates rows, and keeps their unique values apart |
 //! | [`upstream_policy`] | KongUpstreamPolicy, as fields of an upstream |
 
 mod annotations;
 mod backends;
 mod certificates;
+mod claims;
 mod consumers;
+mod frozen;
 pub(crate) mod gateway;
 mod ingress;
 mod isolation;
@@ -33,6 +39,7 @@ mod path_claims;
 mod paths;
 mod plugin_config;
 mod plugins;
+mod present_routes;
 mod rows;
 mod upstream_policy;
 
@@ -49,6 +56,9 @@ use crate::objects::Body;
 use crate::objects::spec::SecretData;
 use crate::problem::{Checked, Fault};
 use crate::{Kind, Object, ObjectRef, Objects, Problem, Reason, owner_of};
+use claims::{Claims, Reservations};
+pub(crate) use frozen::Frozen;
+use frozen::FrozenState;
 use gateway::wanted::WantedPort;
 use gateway::{GatewayState, RouteMemos, WantedService, WantedStatuses};
 use lookups::TrackedObjects;
@@ -118,6 +128,10 @@ pub struct Translation {
     pub secrets: BTreeSet<ObjectRef>,
     /// The Services that Gateways need.
     pub(crate) services: Vec<WantedService>,
+    /// The Gateways that need no Service at the moment, but keep the one that they have.
+    pub(crate) idle_gateways: BTreeSet<ObjectRef>,
+    /// The objects that have kept their rows instead of being translated.
+    pub(crate) frozen: Frozen,
     /// What the status of our objects of Gateway API should say.
     pub(crate) statuses: WantedStatuses,
     /// How many routes of Gateways couldn't be skipped.
@@ -156,6 +170,11 @@ pub struct Translator {
     lists_routes: bool,
     cache: RowCache,
     memos: RouteMemos,
+    reservations: Reservations,
+    /// The namespaces that Troop has no right to read.
+    pub(crate) denied_namespaces: BTreeSet<String>,
+    /// Why the cluster's version of Gateway API isn't supported.
+    pub(crate) version_problem: Option<String>,
     /// The ports that the existing Services of Gateways have.
     pub(crate) service_ports: Vec<(ObjectRef, WantedPort)>,
 }
@@ -170,6 +189,9 @@ impl Translator {
             lists_routes: true,
             cache: RowCache::default(),
             memos: RouteMemos::default(),
+            reservations: Reservations::default(),
+            denied_namespaces: BTreeSet::new(),
+            version_problem: None,
             service_ports: Vec::new(),
         }
     }
@@ -197,7 +219,27 @@ impl Translator {
 
     /// Translates all objects. `present` is the configuration that the rows will become part of.
     pub fn translate(&mut self, objects: &Objects, present: &Catalog) -> Translation {
-        let objects = &TrackedObjects::new(objects.clone());
+        let mut objects = objects.clone();
+        let frozen = FrozenState::split_off(&self.denied_namespaces, &mut objects, present);
+        let objects = TrackedObjects::new(objects);
+
+        self.reservations.begin_translation();
+        self.cache.begin_translation();
+        loop {
+            if let Some(translation) = self.run_pass(&objects, &frozen, present) {
+                return translation;
+            }
+        }
+    }
+
+    /// Returns `None` if the pass has found that somebody holds more or less than it assumed. The
+    /// next one knows better.
+    fn run_pass(
+        &mut self,
+        objects: &TrackedObjects,
+        frozen: &FrozenState,
+        present: &Catalog,
+    ) -> Option<Translation> {
         let mut pass = Pass {
             options: &self.options,
             objects,
@@ -211,20 +253,30 @@ impl Translator {
             consumer_namespaces: AHashMap::new(),
             plugins: plugins::PluginState::default(),
             routes: ingress::RouteState::default(),
-            path_claims: path_claims::PathClaims::default(),
+            claims: Claims::new(&mut self.reservations, &objects.all, present),
+            server_names: Vec::new(),
+            frozen,
+            version_problem: self.version_problem.as_deref(),
             gateways: GatewayState::default(),
         };
 
+        pass.keep_frozen_rows();
         if pass.read_class() {
             pass.report_unsupported_kinds();
             pass.add_labelled_authorities();
             pass.survey_consumers();
             pass.add_global_plugins();
             pass.add_ingresses();
+            pass.add_server_names();
             pass.add_gateway_api(&mut self.memos, &self.service_ports);
             pass.add_consumers();
         }
-        pass.finish()
+        pass.keep_rows_for_frozen();
+        pass.find_idle_gateways();
+
+        let are_claims_settled = pass.claims.settle();
+        let are_rows_settled = pass.rows.settle();
+        (are_claims_settled && are_rows_settled).then(|| pass.finish())
     }
 }
 
@@ -241,11 +293,14 @@ struct Pass<'a> {
     result: Translation,
     /// The service of each Service's port that was translated, or why there is none.
     backends: AHashMap<(&'a ObjectRef, u16), Checked<Uuid>>,
-    /// The namespace of the oldest consumer with each username.
+    /// The namespace of the consumer that gets each username.
     consumer_namespaces: AHashMap<&'a str, &'a str>,
     plugins: plugins::PluginState<'a>,
     routes: ingress::RouteState<'a>,
-    path_claims: path_claims::PathClaims<'a>,
+    claims: Claims<'a>,
+    server_names: Vec<certificates::WantedServerName<'a>>,
+    frozen: &'a FrozenState,
+    version_problem: Option<&'a str>,
     gateways: GatewayState<'a>,
 }
 
@@ -378,6 +433,7 @@ impl<'a> Pass<'a> {
     fn finish(self) -> Translation {
         let mut result = self.result;
         result.rows = self.rows.finish();
+        result.frozen = self.frozen.objects.clone();
         result.problems.sort();
         result.problems.dedup();
 

@@ -1,11 +1,11 @@
 //! Decides which Ingress gets a host and path that several have.
 
-use std::collections::hash_map::Entry;
+use std::borrow::Cow;
 use std::rc::Rc;
 
-use ahash::AHashMap;
-
 use super::Pass;
+use super::claims::Evidence;
+use super::present_routes::PresentRoute;
 use crate::ObjectRef;
 
 /// The requests that one path of a route would get.
@@ -24,34 +24,54 @@ pub struct PathClaim<'a, 'c> {
     pub is_fallback: bool,
 }
 
-/// The claims that have succeeded so far.
-#[derive(Default)]
-pub struct PathClaims<'a> {
-    /// The Ingress that gets the requests with these conditions.
-    holders: AHashMap<PathConditions<'a>, &'a ObjectRef>,
-    /// The first Ingress with each host and path, whatever its other conditions are.
-    first_users: AHashMap<HostAndPath, &'a ObjectRef>,
+/// A host and a route's path, without the differences that leave the same requests matching.
+#[derive(Hash)]
+struct HostAndPath<'c> {
+    host: String,
+    path: Cow<'c, str>,
 }
 
-/// A host and a route's path, without the differences that leave the same requests matching.
-#[derive(PartialEq, Eq, Hash)]
-struct HostAndPath(String, String);
+impl<'c> HostAndPath<'c> {
+    fn new(host: &str, path: &'c str) -> Self {
+        Self {
+            host: bare_host(host).to_ascii_lowercase(),
+            path: bare_path(path),
+        }
+    }
 
-impl HostAndPath {
-    fn new(host: &str, path: &str) -> Self {
-        let name = host.split(':').next().unwrap_or_default();
-        let name = name.trim_end_matches('.').to_ascii_lowercase();
-        Self(name, path.trim_end_matches('/').to_owned())
+    fn evidence_in(&self, route: &PresentRoute) -> Evidence {
+        let has_host = match route.hosts.as_deref().unwrap_or_default() {
+            [] => self.host.is_empty(),
+            hosts => hosts
+                .iter()
+                .any(|host| bare_host(host).eq_ignore_ascii_case(&self.host)),
+        };
+
+        let mut paths = route.paths.iter().flatten();
+        if !has_host {
+            Evidence::None
+        } else if paths.any(|path| bare_path(path) == self.path) {
+            Evidence::SameRequests
+        } else {
+            Evidence::SameHost
+        }
     }
 }
 
-/// Everything that the router looks at. Between equal conditions, it could only pick one.
-#[derive(PartialEq, Eq, Hash)]
-struct PathConditions<'a> {
-    host: &'a str,
-    path: String,
-    regex_priority: i64,
-    others: Rc<str>,
+fn bare_path(path: &str) -> Cow<'_, str> {
+    // With the annotations of ingress-nginx, a plain path can be written as a pattern with a flag.
+    match path.strip_prefix("~/(?i)").or(path.strip_prefix("~/(?-i)")) {
+        Some(rest) => {
+            let plain = format!("/{}", rest.replace('\\', ""));
+            plain.trim_end_matches('/').to_owned().into()
+        }
+        None => path.trim_end_matches('/').into(),
+    }
+}
+
+fn bare_host(host: &str) -> &str {
+    let name = host.split(':').next().unwrap_or_default();
+    name.trim_end_matches('.')
 }
 
 impl<'a> Pass<'a> {
@@ -61,37 +81,84 @@ impl<'a> Pass<'a> {
         &mut self,
         claim: &PathClaim<'a, '_>,
     ) -> Result<(), &'a ObjectRef> {
-        let (ingress, claims) = (claim.ingress, &mut self.path_claims);
         let host = Some(claim.host).filter(|host| !host.is_empty() || claim.aliases.is_empty());
-        let hosts = claim.aliases.iter().copied().chain(host);
+        let hosts = host.into_iter().chain(claim.aliases.iter().copied());
         let places = Vec::from_iter(hosts.map(|host| HostAndPath::new(host, claim.route_path)));
 
-        // With one more condition, a rule would take the requests of another namespace's rule.
-        let mut users = places.iter().filter_map(|at| claims.first_users.get(at));
-        if !self.options.trusts(&ingress.namespace)
-            && let Some(rival) = users.find(|user| user.namespace != ingress.namespace)
-        {
-            return Err(*rival);
-        }
+        self.claim_for_namespace(claim, &places)?;
+        self.claim_conditions(claim, &places[0])
+    }
+
+    /// A host and path belong to one namespace, whatever the other conditions are. With one more
+    /// condition, a rule would otherwise take the requests of another namespace's rule.
+    fn claim_for_namespace(
+        &mut self,
+        claim: &PathClaim<'a, '_>,
+        places: &[HostAndPath],
+    ) -> Result<(), &'a ObjectRef> {
+        let (ingress, claims) = (claim.ingress, &mut self.claims);
+        let is_trusted = self.options.trusts(&ingress.namespace);
+
+        let mut keys = Vec::with_capacity(places.len());
         for place in places {
-            claims.first_users.entry(place).or_insert(ingress);
+            let mut key = claims.key(place);
+            // A fallback for all hosts gives way to the rules of any namespace.
+            if claim.is_fallback && place.host.is_empty() {
+                match claims.winner(key) {
+                    Some(rule) if !is_trusted && rule.namespace != ingress.namespace => {
+                        return Err(rule);
+                    }
+                    _ => key = claims.key(("fallback", key)),
+                }
+            }
+
+            let evidence = |route: &PresentRoute| place.evidence_in(route);
+            if let Some(rival) = claims.rival(key, ingress, &evidence)
+                && !is_trusted
+            {
+                // A trusted namespace may join the holder, but that doesn't make it the holder.
+                if self.options.trusts(&rival.namespace)
+                    && claims.evidence_for(ingress, &evidence) == Evidence::SameRequests
+                {
+                    claims.reserve(key, ingress);
+                }
+                return Err(rival);
+            }
+            keys.push(key);
         }
 
-        let conditions = PathConditions {
-            host: claim.host,
-            path: claim.route_path.to_owned(),
-            regex_priority: match claim.route_path.starts_with('~') {
-                true => claim.regex_priority,
-                false => 0,
-            },
-            others: Rc::clone(claim.other_conditions),
-        };
-        match claims.holders.entry(conditions) {
-            Entry::Occupied(holder) => Err(*holder.get()),
-            Entry::Vacant(place) => {
-                place.insert(ingress);
-                Ok(())
-            }
+        for key in keys {
+            claims.share(key, ingress);
         }
+        Ok(())
+    }
+
+    /// Between routes whose conditions are all equal, the router could only pick one.
+    fn claim_conditions(
+        &mut self,
+        claim: &PathClaim<'a, '_>,
+        place: &HostAndPath,
+    ) -> Result<(), &'a ObjectRef> {
+        let (ingress, claims) = (claim.ingress, &mut self.claims);
+        let priority = claim
+            .route_path
+            .starts_with('~')
+            .then_some(claim.regex_priority);
+        let mut key = claims.key((
+            claim.host,
+            claim.route_path,
+            priority,
+            claim.other_conditions,
+        ));
+
+        if claim.is_fallback {
+            if let Some(rule) = claims.winner(key) {
+                return Err(rule);
+            }
+            key = claims.key(("fallback", key));
+        }
+        claims.take(key, ingress).inspect_err(|winner| {
+            claims.challenge(key, ingress, winner, &|route| place.evidence_in(route));
+        })
     }
 }

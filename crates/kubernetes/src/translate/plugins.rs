@@ -371,6 +371,18 @@ impl<'a> Pass<'a> {
             }
         }
 
+        for plugin in objects.of_kind(Kind::KongClusterPlugin) {
+            let has_class = plugin
+                .annotation(CLASS_ANNOTATION)
+                .is_some_and(|class| !class.is_empty());
+            if is_labelled_global(plugin) && !has_class && !self.is_default_class {
+                let class = &self.options.class;
+                let message = format!("is missing, so the plugin has no effect; set it to {class}");
+                let field = format!("metadata.annotations[{CLASS_ANNOTATION}]");
+                self.report(plugin, [Fault::invalid(field, message)]);
+            }
+        }
+
         for plugin in self.of_our_class(Kind::KongClusterPlugin) {
             if !is_labelled_global(plugin) {
                 continue;
@@ -388,10 +400,13 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Makes sure that no request is served without a global plugin that is refused.
+    /// Makes sure that no request is served without a global guard that is refused.
     fn replace_global_plugin(&mut self, plugin: &'a Object, faults: &[Fault]) {
         // Another configuration of the same plugin is in effect.
-        if faults.iter().all(|fault| fault.reason == Reason::Conflict) {
+        if faults
+            .iter()
+            .all(|fault| fault.reason == Reason::Conflict && fault.field == "plugin")
+        {
             return;
         }
 
@@ -404,14 +419,13 @@ impl<'a> Pass<'a> {
             return;
         }
 
-        let is_dispensable = match &plugin.body {
-            Body::Plugin(spec) => {
-                let listing = registry::plugin(&spec.plugin).map(|plugin| plugin.listing);
-                spec.disabled || matches!(listing, Some(Listing::Observability(_)))
-            }
-            _ => false,
-        };
-        if !is_dispensable && self.plugins.refused_global.is_none() {
+        if guards_nothing(plugin) {
+            self.warn(
+                plugin,
+                "",
+                "it guards nothing, so requests are served without it",
+            );
+        } else if self.plugins.refused_global.is_none() {
             let mut fault = Fault::depends_on("", &plugin.id, faults);
             fault.message = format!("the global {}", fault.message);
             self.plugins.global_fault = Some(fault);
@@ -451,6 +465,33 @@ fn enabled_plugin_name(plugin: &Object) -> Option<&str> {
     match &plugin.body {
         Body::Plugin(spec) if !spec.disabled => Some(&spec.plugin),
         _ => None,
+    }
+}
+
+/// Whether it is certain that a plugin keeps no client out, and withholds nothing from anyone.
+fn guards_nothing(plugin: &Object) -> bool {
+    /// These only allow or add something, however they are configured.
+    const HARMLESS: [&str; 4] = ["correlation-id", "cors", "grpc-gateway", "grpc-web"];
+    const ADDING_OPTIONS: [&str; 2] = ["add", "append"];
+
+    let Body::Plugin(spec) = &plugin.body else {
+        return false;
+    };
+    if spec.disabled || HARMLESS.contains(&spec.plugin.as_str()) {
+        return true;
+    }
+
+    match registry::plugin(&spec.plugin).map(|plugin| plugin.listing) {
+        Some(Listing::Observability(_) | Listing::Caching(_)) => true,
+        // With other options, it may remove a forged header or a confidential field.
+        Some(Listing::Transformation(_)) if spec.config_from.is_none() => {
+            let written = spec.config.iter().flat_map(|config| config.keys());
+            let patches = spec.config_patches.iter();
+            let patched = patches.map(|patch| patch.path.split('/').nth(1).unwrap_or_default());
+            let options = Vec::from_iter(written.map(String::as_str).chain(patched));
+            !options.is_empty() && options.iter().all(|option| ADDING_OPTIONS.contains(option))
+        }
+        _ => false,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use ahash::{AHashMap, RandomState};
+use ahash::{AHashMap, AHashSet, RandomState};
 use schema::references::is_credential;
 use schema::{Value, Violations, located, validate};
 use troop_catalog::row::automatic_fields;
@@ -35,6 +35,14 @@ pub struct RowCache {
     hasher: RandomState,
     /// Counts translations, to notice the rows that are no longer needed.
     pass: u64,
+    /// The unique values that their holders have given up in this translation.
+    released: AHashSet<UniqueValue>,
+}
+
+impl RowCache {
+    pub fn begin_translation(&mut self) {
+        self.released.clear();
+    }
 }
 
 struct CachedRow {
@@ -121,6 +129,8 @@ pub struct Rows<'a> {
     added: Vec<AddedRow>,
     by_id: AHashMap<(&'static str, Uuid), Arc<ValidRow>>,
     claims: AHashMap<UniqueValue, Arc<Row>>,
+    /// The values that were denied to a row, because another object has them at present.
+    withheld: Vec<UniqueValue>,
     /// Whether adding a row again with the same input shares it, instead of being a conflict.
     pub allows_repeats: bool,
     /// Counts the rows that were rejected because of other rows.
@@ -138,6 +148,7 @@ impl<'a> Rows<'a> {
             added: Vec::with_capacity(expected),
             by_id: AHashMap::with_capacity(expected),
             claims: AHashMap::with_capacity(expected),
+            withheld: Vec::new(),
             allows_repeats: false,
             conflicts: 0,
         }
@@ -263,6 +274,24 @@ impl<'a> Rows<'a> {
             .map_err(|violations| Rejection::Invalid(invalid_fields(&violations)))
     }
 
+    /// Releases the withheld values that their holders no longer want. Returns false if there are
+    /// any, as the pass must then be repeated.
+    pub fn settle(&mut self) -> bool {
+        let mut is_settled = true;
+        for value in self.withheld.drain(..) {
+            if !self.claims.contains_key(&value) {
+                tracing::debug!(
+                    entity = value.0,
+                    field = value.1,
+                    "a value changes its holder"
+                );
+                self.cache.released.insert(value);
+                is_settled = false;
+            }
+        }
+        is_settled
+    }
+
     /// All rows, parents before children.
     pub fn finish(self) -> Vec<Arc<Row>> {
         let pass = self.cache.pass;
@@ -346,10 +375,19 @@ impl<'a> Rows<'a> {
             }
             let conflicting = self.present.all_conflicting(row);
             if let Some(holder) = conflicting.iter().find(|row| owner_of(row).is_none()) {
-                let held = unique_values(holder.schema, &holder.indexed());
-                let mut own = valid.unique_values.iter();
-                let shared = own.find(|own| held.contains(&(own.1, own.2.clone())));
+                let shared = valid.shared_with(holder).next();
                 return Err(taken(shared.map_or("id", |value| value.1), holder));
+            }
+
+            // Another object keeps what it has, unless an earlier pass has seen it give that up.
+            for holder in conflicting.iter().filter(|holder| keeps_its_values(holder)) {
+                let mut shared = valid.shared_with(holder);
+                if let Some(value) = shared.find(|value| !self.cache.released.contains(*value))
+                    && owner_of(holder) != owner_of(row)
+                {
+                    self.withheld.push(Arc::clone(value));
+                    return Err(taken(value.1, holder));
+                }
             }
         }
 
@@ -368,7 +406,24 @@ impl<'a> Rows<'a> {
     }
 }
 
+/// Whether a row's unique values stay with its object against older objects. Routes and SNIs have
+/// rules of their own, and the other names derive from that of their object.
+fn keeps_its_values(row: &Row) -> bool {
+    match row.schema.name {
+        "consumers" | "consumer_groups" => true,
+        "plugins" => row.parents().is_empty(),
+        _ => is_credential(row.schema),
+    }
+}
+
 impl ValidRow {
+    /// The unique values that another row has too.
+    fn shared_with(&self, other: &Row) -> impl Iterator<Item = &UniqueValue> {
+        let held = unique_values(other.schema, &other.indexed());
+        let values = self.unique_values.iter();
+        values.filter(move |value| held.contains(&(value.1, value.2.clone())))
+    }
+
     fn of(row: Arc<Row>, ignored: Vec<&'static str>, input_hash: u64) -> Self {
         let values = unique_values(row.schema, &row.indexed()).into_iter();
         let values = values.map(|(field, value)| Arc::new((row.schema.name, field, value)));

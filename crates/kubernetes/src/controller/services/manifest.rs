@@ -63,10 +63,6 @@ impl ServiceTemplate {
     pub fn ports_of(&self, existing: &ExistingServices) -> Vec<(ObjectRef, WantedPort)> {
         let mut ports = Vec::new();
         for service in existing.values().filter(|service| self.owns(service)) {
-            let gateway = service["metadata"]["annotations"][GATEWAY_ANNOTATION].as_str();
-            let gateway = gateway.and_then(|gateway| gateway.split_once('/'));
-            let (namespace, name) = gateway.unwrap_or_default();
-
             ports.extend(items(&service["spec"]["ports"]).iter().filter_map(|port| {
                 let number = |field: &str| u16::try_from(port[field].as_u64()?).ok();
                 let port = WantedPort {
@@ -74,7 +70,7 @@ impl ServiceTemplate {
                     is_udp: port["protocol"] == "UDP",
                     pod_port: number("targetPort")?,
                 };
-                Some((ObjectRef::new(Kind::Gateway, namespace, name), port))
+                Some((gateway_of(service), port))
             }));
         }
         ports
@@ -213,6 +209,14 @@ impl ServiceTemplate {
         let digest = digest(&manifest.to_string());
         manifest["metadata"]["annotations"][DIGEST_ANNOTATION] = digest.into();
     }
+}
+
+/// The Gateway for which this controller has made a Service.
+pub fn gateway_of(service: &Value) -> ObjectRef {
+    let gateway = service["metadata"]["annotations"][GATEWAY_ANNOTATION].as_str();
+    let gateway = gateway.and_then(|gateway| gateway.split_once('/'));
+    let (namespace, name) = gateway.unwrap_or_default();
+    ObjectRef::new(Kind::Gateway, namespace, name)
 }
 
 /// Asks the load balancer for the Gateway's address. Fails if the Gateway can't have it, and leaves

@@ -3,6 +3,9 @@
 //! A Service can only select pods of its own namespace, so all of them are in Troop's. They are
 //! written with server-side apply, which keeps node ports and whatever other controllers add.
 //!
+//! A cloud releases the address of a load balancer with its Service. So a Service is only deleted
+//! when its Gateway is gone, or belongs to another controller.
+//!
 //! | module | contents |
 //! |---|---|
 //! | [`manifest`] | what a Service should look like |
@@ -24,7 +27,7 @@ use super::watch::{self, WatchEvent, WatchedCollection};
 use crate::Kind;
 use crate::translate::gateway::wanted::{ServiceState, WantedService};
 pub use manifest::ServiceTemplate;
-use manifest::{ExistingServices, PlannedService, contains, digest_of, state_of};
+use manifest::{ExistingServices, PlannedService, contains, digest_of, gateway_of, state_of};
 
 /// The pause between two rounds, each of which looks at all Services.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -55,8 +58,8 @@ pub async fn reconcile(term: &LeaderTerm<'_>) {
             remember(&mut existing, &event);
             match event {
                 WatchEvent::Listed(_) => is_listed.set(true),
-                WatchEvent::Interrupted => is_listed.set(false),
-                WatchEvent::Changed(_) | WatchEvent::Deleted(_) => {}
+                WatchEvent::Interrupted | WatchEvent::Denied => is_listed.set(false),
+                WatchEvent::Version(_) | WatchEvent::Changed(_) | WatchEvent::Deleted(_) => {}
             }
             if is_listed.get() {
                 // A port that has become free may be the one that a Gateway waits for.
@@ -109,7 +112,7 @@ fn remember(existing: &mut ExistingServices, event: &WatchEvent<'_>) {
         WatchEvent::Listed(names) => {
             existing.retain(|_, service| names.contains(&watch::name_of(service)));
         }
-        WatchEvent::Interrupted => {}
+        WatchEvent::Version(_) | WatchEvent::Interrupted | WatchEvent::Denied => {}
     }
 }
 
@@ -167,7 +170,12 @@ impl ServiceWriter<'_> {
         for (name, service) in existing {
             let template = context.gateway_services.as_ref();
             let is_own = template.is_some_and(|template| template.owns(service));
-            if is_own && !needed.contains(name) && !is_being_deleted(service) {
+            if !is_own || needed.contains(name) || is_being_deleted(service) {
+                continue;
+            }
+
+            let gateway = gateway_of(service);
+            if !applied.idle_gateways.contains(&gateway) && !applied.frozen.contains(&gateway) {
                 let uid = metadata(service, "uid").to_owned();
                 writes.push(ServiceWrite {
                     name: name.clone(),

@@ -1,9 +1,12 @@
 //! Finds the listeners of a Gateway that can't share their port.
 //!
 //! The Gateway's own listeners win against those of ListenerSets, and older ListenerSets against
-//! newer ones. Between the listeners of one object, Gateway API allows no winner.
+//! newer ones. But no ListenerSet takes what one of another namespace has at present. Between the
+//! listeners of one object, Gateway API allows no winner.
 
 use ahash::{AHashMap, AHashSet};
+use troop_catalog::Catalog;
+use troop_model::Listener;
 
 use super::attached::ListenerProtocol;
 use super::hostnames;
@@ -63,7 +66,7 @@ impl<'a> PortClaims<'a> {
     pub fn settle(&mut self, listeners: &mut [GatewayListener<'a>]) {
         let mut remaining = Vec::new();
         for (index, listener) in listeners.iter_mut().enumerate() {
-            if let Some(claim) = Claim::of(listener) {
+            if let Some(claim) = Claim::of(listener).filter(|_| listener.conflict.is_none()) {
                 listener.conflict = self.conflict_with(claim, &listener.field);
                 if listener.conflict.is_none() {
                     remaining.push((index, claim));
@@ -105,6 +108,37 @@ impl<'a> PortClaims<'a> {
         let message = format!("another listener on port {} has {what}", claim.port.0);
         let fault = Fault::new(field, Reason::Conflict, message);
         Some(Objection::new(reason, fault))
+    }
+}
+
+/// Marks the listeners of a Gateway's ListenerSets that want what another namespace holds.
+pub fn protect_holders<'l, 'a: 'l>(
+    listeners: impl Iterator<Item = &'l mut GatewayListener<'a>>,
+    present: &Catalog,
+) {
+    let (holders, newcomers): (Vec<_>, Vec<_>) = listeners.partition(|listener| {
+        let row = present.get("listeners", &listener.id);
+        row.and_then(|row| row.typed::<Listener>())
+            .is_some_and(|row| {
+                row.external_port == Some(listener.spec.port)
+                    && row.hostname.as_deref().unwrap_or_default() == listener.hostname()
+                    && listener
+                        .protocol
+                        .is_some_and(|protocol| protocol.name() == row.protocol)
+            })
+    });
+
+    for newcomer in newcomers {
+        let mut held = PortClaims::default();
+        for holder in &holders {
+            if holder.owner.id.namespace != newcomer.owner.id.namespace
+                && let Some(claim) = Claim::of(holder)
+            {
+                held.add(claim);
+            }
+        }
+        let claim = Claim::of(newcomer);
+        newcomer.conflict = claim.and_then(|claim| held.conflict_with(claim, &newcomer.field));
     }
 }
 

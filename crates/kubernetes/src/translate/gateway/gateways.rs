@@ -4,14 +4,15 @@ use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
+use troop_model::Listener;
 
 use super::attached::ClientCertificate;
-use super::conflicts::{PortClaims, mark_overlaps};
+use super::conflicts::{PortClaims, mark_overlaps, protect_holders};
 use super::listeners::GatewayListener;
 use super::pod_ports::PodPorts;
 use super::status::{Condition, ConditionType, ListenersStatus, Objection, WantedStatus};
-use super::wanted::WantedService;
+use super::wanted::{WantedPort, WantedService};
 use crate::objects::Body;
 use crate::objects::gateway::{
     FromNamespaces, GatewaySpec, ListenerSetSpec, ListenerSpec, ValidationMode,
@@ -168,12 +169,50 @@ impl<'a> Pass<'a> {
         }
 
         for gateway in oldest_first(objects.of_kind(Kind::Gateway)) {
-            if let Body::Gateway(spec) = &gateway.body
-                && let Some(&is_class_accepted) = classes.get(spec.gateway_class_name.as_str())
-            {
+            let Body::Gateway(spec) = &gateway.body else {
+                continue;
+            };
+
+            // A Gateway that has lost its class is still ours, so its status says what is wrong.
+            let has_lost_class = !self.options.assumes_gateway_class
+                && !self.has_foreign_class(spec)
+                && pod_ports.published_ports(&gateway.id).next().is_some();
+            let class = classes.get(spec.gateway_class_name.as_str()).copied();
+            if let Some(is_class_accepted) = class.or(has_lost_class.then_some(false)) {
                 let sets = sets_by_gateway.remove(&gateway.id).unwrap_or_default();
                 self.add_gateway((gateway, spec), is_class_accepted, &sets, pod_ports);
             }
+        }
+    }
+
+    /// Finds the Gateways that have no port, but aren't known to belong to another controller.
+    pub(in crate::translate) fn find_idle_gateways(&mut self) {
+        let served = AHashSet::from_iter(self.result.services.iter().map(|each| &each.gateway));
+        for gateway in self.objects.of_kind(Kind::Gateway) {
+            let is_foreign =
+                matches!(&gateway.body, Body::Gateway(spec) if self.has_foreign_class(spec));
+            if !is_foreign && !served.contains(&gateway.id) {
+                tracing::debug!(gateway = %gateway.id, "a Gateway without ports keeps any Service");
+                self.result.idle_gateways.insert(gateway.id.clone());
+            }
+        }
+    }
+
+    fn has_foreign_class(&self, spec: &GatewaySpec) -> bool {
+        let id = ObjectRef::new(Kind::GatewayClass, "", &spec.gateway_class_name);
+        self.objects
+            .get(&id)
+            .is_some_and(|class| self.is_foreign_class(class))
+    }
+
+    /// Whether a GatewayClass says that it belongs to another controller.
+    fn is_foreign_class(&self, class: &Object) -> bool {
+        let Body::GatewayClass(spec) = &class.body else {
+            return false;
+        };
+        match self.options.controller.as_str() {
+            "" => class.id.name != self.options.class,
+            controller => spec.controller_name != controller,
         }
     }
 
@@ -189,11 +228,7 @@ impl<'a> Pass<'a> {
             let Body::GatewayClass(spec) = &class.body else {
                 continue;
             };
-            let is_ours = match options.controller.as_str() {
-                "" => class.id.name == options.class,
-                controller => spec.controller_name == controller,
-            };
-            if !is_ours {
+            if self.is_foreign_class(class) {
                 classes.remove(class.id.name.as_str());
                 continue;
             }
@@ -202,8 +237,17 @@ impl<'a> Pass<'a> {
             let refusal = self.begin_parent(class);
             let refusal =
                 refusal.or(parameters.map(|_| unsupported_parameters("spec.parametersRef")));
-            let status =
-                WantedStatus::Class(vec![ConditionType::Accepted.unless(refusal.as_ref())]);
+            let accepted = ConditionType::Accepted.unless(refusal.as_ref());
+            let unsupported = self.version_problem.map(|problem| {
+                Objection::new(
+                    "UnsupportedVersion",
+                    Fault::new("", Reason::Unsupported, problem),
+                )
+            });
+            let version = ConditionType::SupportedVersion.unless(unsupported.as_ref());
+            self.report(class, unsupported.map(|objection| objection.fault));
+
+            let status = WantedStatus::Class(vec![accepted, version]);
             self.result
                 .statuses
                 .insert(class.id.clone(), Arc::new(status));
@@ -231,10 +275,14 @@ impl<'a> Pass<'a> {
         gateway.refusal = addresses.as_ref().err().cloned();
         self.read_client_certificate(&mut gateway, spec);
 
-        let sets = sets
+        let read_sets = sets
             .iter()
             .map(|set| self.read_listener_set(*set, &gateway, spec));
-        let mut parents = Vec::from_iter(sets);
+        let mut parents = Vec::from_iter(read_sets);
+        protect_holders(
+            parents.iter_mut().flat_map(|set| &mut set.listeners),
+            self.rows.present,
+        );
         parents.insert(0, gateway);
 
         let (mut claims, mut ports) = (PortClaims::default(), Vec::new());
@@ -248,6 +296,17 @@ impl<'a> Pass<'a> {
         mark_overlaps(listeners.filter(|listener| listener.is_served));
         parents[0].attached_listener_sets =
             parents[1..].iter().filter(|set| set.serves_any()).count();
+
+        if addresses.is_ok() {
+            ports.extend(self.keep_frozen_listeners(&object.id));
+        }
+        // The port of a refused listener stays in the Service, or it would lose its node port.
+        let of_sets = sets.iter().flat_map(|(_, set)| &set.listeners);
+        let written = spec.listeners.iter().chain(of_sets);
+        ports.extend(pod_ports.published_ports(&object.id).filter(|port| {
+            let mut listeners = written.clone();
+            listeners.any(|each| each.port == port.port && (each.protocol == "UDP") == port.is_udp)
+        }));
 
         ports.sort_by_key(|wanted| (wanted.port, wanted.is_udp));
         ports.dedup();
@@ -273,6 +332,24 @@ impl<'a> Pass<'a> {
         }
     }
 
+    /// Keeps the listeners that frozen ListenerSets have added to a Gateway. Returns their ports.
+    fn keep_frozen_listeners(&mut self, gateway: &ObjectRef) -> Vec<WantedPort> {
+        let mut ports = Vec::new();
+        for (owner, row) in &self.frozen.listeners {
+            if owner == gateway
+                && let Some(listener) = row.typed::<Listener>()
+                && self.rows.keep(row).is_ok()
+            {
+                ports.extend(listener.external_port.map(|port| WantedPort {
+                    port,
+                    is_udp: listener.protocol == "udp",
+                    pod_port: listener.port,
+                }));
+            }
+        }
+        ports
+    }
+
     /// Returns the addresses that a Gateway asks for, or why it is refused as a whole.
     fn check_gateway(
         &mut self,
@@ -284,7 +361,8 @@ impl<'a> Pass<'a> {
             return Err(refusal);
         }
         if !is_class_accepted {
-            let fault = Fault::invalid("spec.gatewayClassName", "the GatewayClass isn't accepted");
+            let message = "the GatewayClass doesn't exist, or isn't accepted";
+            let fault = Fault::invalid("spec.gatewayClassName", message);
             return Err(Objection::new("InvalidParameters", fault));
         }
         if spec.infrastructure.parameters_ref.is_some() {

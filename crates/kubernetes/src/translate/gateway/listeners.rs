@@ -165,6 +165,11 @@ impl<'a> GatewayListener<'a> {
     }
 }
 
+/// The namespace of the Gateway or ListenerSet that has the listener with this name of a row.
+pub fn namespace_of_listener(row_name: &str) -> &str {
+    row_name.split('.').next().unwrap_or_default()
+}
+
 fn protocol_of(spec: &ListenerSpec) -> Option<ListenerProtocol> {
     Some(match (spec.protocol.as_str(), spec.tls.mode) {
         ("HTTP", _) => ListenerProtocol::Http,

@@ -13,6 +13,7 @@ use ahash::{AHashMap, AHashSet, RandomState};
 use super::routes::RouteVerdict;
 use super::status::WantedStatus;
 use crate::interner::Interner;
+use crate::translate::claims::ClaimKey;
 use crate::translate::lookups::Lookup;
 use crate::translate::rows::RowReceipt;
 use crate::translate::{Pass, oldest_first};
@@ -35,6 +36,7 @@ pub struct RouteMemos {
 struct RouteMemo {
     lookups: Box<[Lookup]>,
     rows: Box<[RowReceipt]>,
+    claims: Box<[ClaimKey]>,
     problems: Box<[Problem]>,
     /// The objects that the route has added to `Translation::ours` and `Translation::secrets`.
     ours: Box<[ObjectRef]>,
@@ -105,6 +107,7 @@ impl<'a> Pass<'a> {
         let (checkpoint, conflicts) = (self.rows.checkpoint(), self.rows.conflicts);
         let earlier_problems = self.result.problems.len();
 
+        self.claims.of_route.clear();
         self.objects.start_noting();
         let mut verdict = self.add_gateway_route(route);
         let lookups = self.objects.stop_noting();
@@ -120,6 +123,7 @@ impl<'a> Pass<'a> {
         Some(RouteMemo {
             lookups,
             rows: self.rows.receipts_since(checkpoint),
+            claims: self.claims.of_route.as_slice().into(),
             problems: self.result.problems[earlier_problems..].into(),
             ours,
             secrets,
@@ -127,10 +131,18 @@ impl<'a> Pass<'a> {
         })
     }
 
-    /// Adds the results in a memo. Returns false, and adds nothing, if its rows can't be added.
-    fn repeat(&mut self, route: &Object, memo: &RouteMemo) -> bool {
-        if !self.rows.add_again(&memo.rows) {
+    /// Adds the results in a memo. Returns false, and adds nothing, if its rows can't be added or
+    /// another namespace wants its requests.
+    fn repeat(&mut self, route: &'a Object, memo: &RouteMemo) -> bool {
+        let is_contested = (memo.claims.iter())
+            .filter_map(|key| self.claims.winner(*key))
+            .any(|winner| winner.namespace != route.id.namespace);
+        if is_contested || !self.rows.add_again(&memo.rows) {
             return false;
+        }
+
+        for key in &memo.claims {
+            self.claims.share(*key, &route.id);
         }
         self.result.problems.extend_from_slice(&memo.problems);
         self.add_to_result(route, &memo.ours, &memo.secrets, memo.verdict.as_ref());

@@ -36,7 +36,6 @@ mod streams;
 pub(crate) mod wanted;
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
 use ahash::AHashMap;
 use uuid::Uuid;
@@ -44,6 +43,7 @@ use uuid::Uuid;
 use super::Pass;
 use crate::ObjectRef;
 use gateways::Parent;
+pub(super) use listeners::namespace_of_listener;
 pub(super) use memos::RouteMemos;
 use pod_ports::PodPorts;
 use status::Condition;
@@ -58,8 +58,6 @@ pub(super) struct GatewayState<'a> {
     parents: AHashMap<&'a ObjectRef, Parent<'a>>,
     /// The number of accepted routes, by the ID of their listener.
     attached_routes: AHashMap<Uuid, usize>,
-    /// The stream route that gets the connections to a listener with a host name.
-    stream_holders: AHashMap<(Rc<str>, &'a str), &'a ObjectRef>,
     /// The BackendTLSPolicies of the current route's backends, with their conditions.
     met_policies: Vec<(ObjectRef, Vec<Condition>)>,
     /// The conditions of each BackendTLSPolicy, for each Gateway that it affects.

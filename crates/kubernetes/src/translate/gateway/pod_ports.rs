@@ -14,6 +14,8 @@ use crate::translate::rows::row_id;
 use crate::{ObjectRef, owner_of};
 
 pub struct PodPorts {
+    /// The ports that the existing Service of each Gateway has.
+    published: AHashMap<ObjectRef, Vec<WantedPort>>,
     range: RangeInclusive<u16>,
     /// The pod port of each Gateway's port, which is for UDP or for TCP.
     assigned: AHashMap<(ObjectRef, u16, bool), u16>,
@@ -48,17 +50,30 @@ impl PodPorts {
         }
 
         // A Service can outlast the rows of its Gateway, and its clients must not reach another.
+        let mut published: AHashMap<ObjectRef, Vec<WantedPort>> = AHashMap::new();
         for (gateway, port) in service_ports {
+            published.entry(gateway.clone()).or_default().push(*port);
             if taken.insert(port.pod_port) && range.contains(&port.pod_port) {
                 let key = (gateway.clone(), port.port, port.is_udp);
                 assigned.entry(key).or_insert(port.pod_port);
             }
         }
         Self {
+            published,
             range,
             assigned,
             taken,
         }
+    }
+
+    /// The ports of a Gateway's existing Service, unless they lead to a port that isn't its own.
+    pub fn published_ports(&self, gateway: &ObjectRef) -> impl Iterator<Item = WantedPort> {
+        let published = self.published.get(gateway).into_iter().flatten();
+        published.copied().filter(move |port| {
+            self.assigned
+                .get(&(gateway.clone(), port.port, port.is_udp))
+                == Some(&port.pod_port)
+        })
     }
 
     /// Returns `None` if all ports are taken.

@@ -76,10 +76,11 @@ pub enum ConditionType {
     PartiallyInvalid,
     OverlappingTlsConfig,
     InsecureFrontendValidationMode,
+    SupportedVersion,
 }
 
 impl ConditionType {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Accepted,
         Self::Programmed,
         Self::ResolvedRefs,
@@ -87,6 +88,7 @@ impl ConditionType {
         Self::PartiallyInvalid,
         Self::OverlappingTlsConfig,
         Self::InsecureFrontendValidationMode,
+        Self::SupportedVersion,
     ];
 
     pub fn name(self) -> &'static str {
@@ -98,6 +100,7 @@ impl ConditionType {
             Self::PartiallyInvalid => "PartiallyInvalid",
             Self::OverlappingTlsConfig => "OverlappingTLSConfig",
             Self::InsecureFrontendValidationMode => "InsecureFrontendValidationMode",
+            Self::SupportedVersion => "SupportedVersion",
         }
     }
 

@@ -18,7 +18,9 @@ use super::hostnames;
 use crate::objects::gateway::{BackendRef, StreamRule};
 use crate::problem::{Checked, Fault, require_none};
 use crate::translate::backends::apply_tls_policy;
+use crate::translate::claims::Evidence;
 use crate::translate::plugin_config::PluginConfig;
+use crate::translate::present_routes::PresentRoute;
 use crate::translate::rows::row_id;
 use crate::translate::{Pass, annotations};
 use crate::{Kind, Object};
@@ -39,17 +41,20 @@ struct Traffic<'a> {
 }
 
 impl Traffic<'_> {
-    /// The fields of a route that decide which connections it gets.
-    fn conditions(&self, listeners: &[Rc<str>]) -> Value {
-        let (expression, priority) = match self.hostname.strip_prefix('*') {
+    fn expression_and_priority(&self) -> (String, usize) {
+        match self.hostname.strip_prefix('*') {
             Some(suffix) => (format!("lower(tls.sni) =^ {}", json!(suffix)), suffix.len()),
             None if self.hostname.is_empty() => ("net.dst.port > 0".to_owned(), 0),
             None => {
                 let expression = format!("lower(tls.sni) == {}", json!(self.hostname));
                 (expression, EXACT_HOST_PRIORITY)
             }
-        };
+        }
+    }
 
+    /// The fields of a route that decide which connections it gets.
+    fn conditions(&self, listeners: &[Rc<str>]) -> Value {
+        let (expression, priority) = self.expression_and_priority();
         json!({
             "protocols": [self.protocol.name()],
             "listeners": Vec::from_iter(listeners.iter().map(|name| &**name)),
@@ -66,7 +71,7 @@ impl<'a> Pass<'a> {
         route_hostnames: &'a [String],
         rules: &'a [StreamRule],
     ) -> RulesOutcome {
-        // Older routes decide which connections are left for this one.
+        // Other routes decide which connections are left for this one.
         self.objects.note_other_input();
 
         let mut plugin_faults = Vec::new();
@@ -127,7 +132,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// The connections of a route that no older route gets, with the names of their listeners.
+    /// The connections of a route that no other route gets, with the names of their listeners.
     fn claim_traffic(
         &mut self,
         route: &AttachedRoute<'a>,
@@ -147,20 +152,27 @@ impl<'a> Pass<'a> {
                 name.is_empty() || served.any(|host| hostnames::intersection(name, host).is_some())
             };
             for hostname in names.iter().copied().filter(is_on_listener) {
-                let key = (Rc::clone(&attachment.listener), hostname);
-                let holders = &mut self.gateways.stream_holders;
-                let holder = *holders.entry(key).or_insert(&route.object.id);
-                if *holder != route.object.id {
-                    let message = format!("{holder} is older, and gets the same connections");
-                    self.warn(route.object, "spec.parentRefs", message);
-                    continue;
-                }
-
                 let traffic = Traffic {
                     hostname,
                     protocol: attachment.protocol,
                     client_certificate: attachment.client_certificate,
                 };
+                let (id, listener) = (&route.object.id, &attachment.listener);
+                let (expression, priority) = traffic.expression_and_priority();
+                let evidence = |present: &PresentRoute| {
+                    let found = present.expression_on(listener, priority as u64);
+                    Evidence::exactly_if(found == Some(&expression))
+                };
+
+                // Within a namespace the oldest route wins, as Gateway API prescribes.
+                let key = self.claims.key(("stream", listener, hostname));
+                let rival = self.claims.rival(key, id, &evidence);
+                if let Some(winner) = rival.or_else(|| self.claims.take(key, id).err()) {
+                    let message = format!("{winner} already gets these connections");
+                    self.warn(route.object, "spec.parentRefs", message);
+                    continue;
+                }
+
                 claimed
                     .entry(traffic)
                     .or_default()

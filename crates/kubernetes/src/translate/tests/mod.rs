@@ -2,13 +2,16 @@
 
 mod backends;
 mod consumers;
+mod frozen;
 mod gateway;
+mod holders;
 mod http_rules;
 mod isolation;
 mod plugins;
 mod properties;
 mod routes;
 mod tenants;
+mod undo;
 
 use std::sync::Arc;
 
@@ -87,8 +90,16 @@ impl Cluster {
 
     /// Replaces the translator, as a new leader does.
     fn restart(&mut self) -> &mut Self {
-        self.translator = Translator::new(self.options.clone(), schemas());
+        self.translator = self.new_translator();
         self
+    }
+
+    /// A translator that only knows what the API server would tell it.
+    fn new_translator(&self) -> Translator {
+        let mut translator = Translator::new(self.options.clone(), schemas());
+        translator.service_ports = self.translator.service_ports.clone();
+        translator.denied_namespaces = self.translator.denied_namespaces.clone();
+        translator
     }
 
     /// Also checks that the rows are consistent, and that translating again changes nothing, with
@@ -104,7 +115,7 @@ impl Cluster {
                 assert!(self.catalog.get(entity, &id).is_some(), "{}", row.text());
             }
         }
-        let mut fresh = Translator::new(self.options.clone(), schemas()).without_listing_routes();
+        let mut fresh = self.new_translator().without_listing_routes();
         for translator in [&mut self.translator, &mut fresh] {
             let again = translator.translate(&self.objects, &self.catalog);
             let edits = again.edits(&self.catalog);

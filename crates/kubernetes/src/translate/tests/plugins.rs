@@ -187,6 +187,62 @@ fn a_global_plugin_that_only_observes_or_comes_second_fails_alone() {
 }
 
 #[test]
+fn a_typo_in_a_new_global_plugin_only_stops_traffic_if_it_may_be_a_guard() {
+    for (name, config, expected) in [
+        (
+            "response-transformer",
+            json!({"add": {"header": ["a:b"]}}),
+            "a",
+        ),
+        ("correlation-id", json!({"header": "X-Id"}), "a"),
+        (
+            "request-transformer",
+            json!({"remove": {"header": ["X-User"]}}),
+            "503",
+        ),
+        (
+            "request-transformer",
+            json!({"remov": {"headers": ["X-User"]}}),
+            "503",
+        ),
+        ("ip-restriction", json!({"alow": ["192.0.2.1"]}), "503"),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.apply([
+            ingress("web", &["Prefix x/ a"]),
+            global("typo", name, config),
+        ]);
+        assert_eq!(cluster.get("x/"), expected, "{name}");
+        assert!(!cluster.is_accepted("KongClusterPlugin typo"), "{name}");
+    }
+}
+
+#[test]
+fn a_global_guard_is_not_left_out_because_its_instance_name_is_taken() {
+    let named = |name| global(name, name, json!({})).set("instance_name", json!("all"));
+    let mut cluster = Cluster::new();
+    cluster.apply([
+        ingress("web", &["Prefix x/ a"]),
+        named("cors"),
+        named("key-auth"),
+    ]);
+    assert_eq!(cluster.get("x/"), "503");
+}
+
+#[test]
+fn a_global_plugin_without_a_class_is_reported() {
+    let keys = global("keys", "key-auth", json!({}));
+    let mut cluster = Cluster::new();
+    cluster.apply([keys.clone().set("metadata.annotations", json!({}))]);
+    let field = "metadata.annotations[kubernetes.io/ingress.class]";
+    cluster.assert_problem("KongClusterPlugin keys", field, Reason::Invalid);
+
+    cluster
+        .apply([keys.with("kubernetes.io/ingress.class", "other")])
+        .assert_no_problems();
+}
+
+#[test]
 fn generated_values_survive_a_new_translator() {
     let mut cluster = Cluster::trusting(&["*"]);
     cluster

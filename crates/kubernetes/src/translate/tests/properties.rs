@@ -5,7 +5,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 
 /// Replaces a value somewhere in a manifest with one that is probably wrong there.
-fn damage(value: &mut Value, random: &mut StdRng) {
+pub fn damage(value: &mut Value, random: &mut StdRng) {
     let mut children: Vec<&mut Value> = match value {
         Value::Object(fields) => fields.values_mut().collect(),
         Value::Array(items) => items.iter_mut().collect(),

@@ -12,11 +12,13 @@
 //! | [`changes`] | the changes that can have caused a problem |
 //! | [`scan`] | reads the relevant rows of recent changes |
 //! | [`remote`] | the edits that only other nodes know of |
+//! | [`controller`] | whether an ingress controller is stuck |
 //! | [`expiry`] | the certificates and credentials in use |
 //! | [`counters`] | whether rate-limit counters were dropped |
 
 pub mod callers;
 pub mod changes;
+pub mod controller;
 pub mod counters;
 pub mod expiry;
 pub mod misrouted;
@@ -70,6 +72,7 @@ pub fn queries(table: &mut EndpointTable) {
     table.answer::<onset::OnsetQuery>();
     table.answer::<pause::PauseQuery>();
     table.answer::<callers::CallerQuery>();
+    table.answer::<controller::ControllerQuery>();
     table.answer::<remote::EditQuery>();
     table.answer::<misrouted::StrayQuery>();
     table.answer::<counters::CounterOverflowQuery>();
@@ -103,6 +106,7 @@ pub async fn evaluate(
     alerts.extend(memory.lost_logs.alerts(&round));
     alerts.extend(vaults(context, &round).await);
     alerts.extend(lags(context, &mut memory.unreachable, &round).await);
+    alerts.extend(controller::alerts(context, &round).await);
     let unusable = rules::certificate::alerts(&round);
     let mut expiring = rules::expiry::alerts(memory.expiry.rows(context).await, &round);
     expiring.retain(|alert| unusable.iter().all(|other| other.id != alert.id));

@@ -6,6 +6,7 @@
 //! | [`certificate`] | certificates that nodes can't load |
 //! | [`client_errors`] | routes whose upstream has returned 4xx or is too slow since a change |
 //! | [`conflict`] | entities that were changed on several nodes at the same time |
+//! | [`controller`] | nodes whose ingress controller is stuck |
 //! | [`counters`] | nodes that have no room for all rate-limit counters |
 //! | [`draining`] | nodes that want no requests |
 //! | [`expiry`] | certificates and credentials that expire or are invalid |
@@ -27,6 +28,7 @@ pub mod canary;
 pub mod certificate;
 pub mod client_errors;
 pub mod conflict;
+pub mod controller;
 pub mod counters;
 pub mod draining;
 pub mod expiry;

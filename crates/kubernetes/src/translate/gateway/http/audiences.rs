@@ -14,7 +14,7 @@ const EXACT_HOST: u8 = u8::MAX;
 pub struct Audience<'a> {
     pub listeners: Vec<Rc<str>>,
     /// Empty for all hosts.
-    hostnames: Vec<&'a str>,
+    pub hostnames: Vec<&'a str>,
     /// The precedence of the host names: 0 for all hosts, and the length of a wildcard.
     pub host_rank: u8,
     pub client_certificate: ClientCertificate,
@@ -60,17 +60,18 @@ fn rank(hostname: &str) -> u8 {
     }
 }
 
+/// The condition for one host name, which can have a wildcard.
+pub fn host_term(name: &str) -> String {
+    match name.strip_prefix('*') {
+        Some(suffix) => format!("http.host =^ {}", quoted(suffix)),
+        None => format!("http.host == {}", quoted(name)),
+    }
+}
+
 impl Audience<'_> {
     /// The condition for the request's host, unless all hosts match.
     pub fn host_condition(&self) -> Option<String> {
-        let alternatives = self
-            .hostnames
-            .iter()
-            .map(|name| match name.strip_prefix('*') {
-                Some(suffix) => format!("http.host =^ {}", quoted(suffix)),
-                None => format!("http.host == {}", quoted(name)),
-            });
-
+        let alternatives = self.hostnames.iter().map(|name| host_term(name));
         let mut alternatives = Vec::from_iter(alternatives);
         match alternatives.len() {
             0 | 1 => alternatives.pop(),

@@ -129,8 +129,16 @@ impl Match for GrpcMatch {
 
 impl Conditions {
     pub fn expression(&self, audience: &Audience, is_grpc: bool) -> String {
-        let mut terms = Vec::from_iter(audience.host_condition());
-        terms.extend_from_slice(&self.terms);
+        let for_any_host = self.expression_for_any_host(is_grpc);
+        match audience.host_condition() {
+            Some(hosts) if for_any_host.is_empty() => hosts,
+            Some(hosts) => format!("{hosts} && {for_any_host}"),
+            None => for_any_host,
+        }
+    }
+
+    pub fn expression_for_any_host(&self, is_grpc: bool) -> String {
+        let mut terms = self.terms.clone();
         if is_grpc {
             // Other requests are left to the HTTPRoutes of the same host.
             terms.push(r#"http.headers.content_type ^= "application/grpc""#.to_owned());

@@ -5,6 +5,7 @@ use troop_plugin::registry;
 use troop_snapshot::weighted_routes::{SPLIT_TAG, WEIGHT_TAG};
 use uuid::Uuid;
 
+use super::audiences::Audience;
 use super::filters::Filters;
 use super::matches::Conditions;
 use super::{RuleDraft, RuleSource, unresolved};
@@ -33,11 +34,11 @@ struct Destination<'d, 'a> {
 
 /// The indexes that tell an object's routes apart.
 #[derive(Clone, Copy)]
-struct RoutePlace {
-    rule: usize,
-    r#match: usize,
-    audience: usize,
-    backend: usize,
+pub(super) struct RoutePlace {
+    pub rule: usize,
+    pub r#match: usize,
+    pub audience: usize,
+    pub backend: usize,
 }
 
 impl RuleSource<'_> {
@@ -61,8 +62,7 @@ impl RuleSource<'_> {
     }
 
     /// The fields of a route that decide which requests it gets.
-    fn route_conditions(&self, place: RoutePlace, conditions: &Conditions) -> Value {
-        let audience = &self.audiences[place.audience];
+    fn route_conditions(&self, audience: &Audience, conditions: &Conditions) -> Value {
         let listeners = Vec::from_iter(audience.listeners.iter().map(|name| &**name));
         let mut route = json!({
             "listeners": listeners,
@@ -96,7 +96,10 @@ impl<'a> Pass<'a> {
                         audience,
                         backend: destination.index,
                     };
-                    let added = self.add_match(source, rule, place, conditions, &destination);
+                    let parts = self.claim_match(source, place, conditions);
+                    let added = parts.into_iter().try_for_each(|part| {
+                        self.add_match(source, rule, part, conditions, &destination)
+                    });
                     if let Err(mut rejected) = added {
                         faults.append(&mut rejected);
                         self.rows.roll_back(checkpoint);
@@ -161,12 +164,12 @@ impl<'a> Pass<'a> {
         &mut self,
         source: &RuleSource<'a>,
         rule: &RuleDraft<'a>,
-        place: RoutePlace,
+        (place, audience): (RoutePlace, Audience),
         conditions: &Conditions,
         destination: &Destination<'_, 'a>,
     ) -> Result<(), Vec<RouteFault>> {
         let owner = &source.object.id;
-        let mut route = source.route_conditions(place, conditions);
+        let mut route = source.route_conditions(&audience, conditions);
         for (name, value) in &source.handling {
             route[name] = value.clone();
         }
@@ -317,15 +320,26 @@ impl<'a> Pass<'a> {
                     backend: 0,
                 };
 
-                let route = source.route_conditions(place, conditions);
-                if self.add_rejecting_route(source, place, route).is_err() {
+                if self.refuse_match(source, place, conditions).is_err() {
                     // The expression is too large. The path alone is as close as a route can get.
-                    let route = source.route_conditions(place, &conditions.approximation());
-                    let added = self.add_rejecting_route(source, place, route);
+                    let added = self.refuse_match(source, place, &conditions.approximation());
                     self.report(source.object, added.err().unwrap_or_default());
                 }
             }
         }
+    }
+
+    fn refuse_match(
+        &mut self,
+        source: &RuleSource<'a>,
+        place: RoutePlace,
+        conditions: &Conditions,
+    ) -> Checked<()> {
+        for (place, audience) in self.claim_match(source, place, conditions) {
+            let route = source.route_conditions(&audience, conditions);
+            self.add_rejecting_route(source, place, route)?;
+        }
+        Ok(())
     }
 
     /// Adds a route without a service. Its ID differs from that of the served route, so that a
