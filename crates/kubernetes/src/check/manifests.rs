@@ -81,6 +81,10 @@ impl Manifests {
             let Some(allowance) = &mut self.allowance else {
                 return;
             };
+            if has_too_much_punctuation(document) {
+                return self.stop_reading(&format!("{file}:{first_line}"));
+            }
+
             let parsed = yaml::parse_within(document, allowance, yaml::scalar::plain);
             if allowance.is_spent() || self.findings.len() >= MAX_FINDINGS {
                 return self.stop_reading(&format!("{file}:{first_line}"));
@@ -192,6 +196,13 @@ fn why_unsupported(api_version: &str, kind: &str) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// The parser keeps all tokens within brackets, and so those of a whole JSON text, before it
+/// returns the first value. The allowance would come too late for them, so they are estimated.
+fn has_too_much_punctuation(document: &str) -> bool {
+    let mut marks = document.bytes().filter(|byte| b",:[{".contains(byte));
+    marks.nth(MAX_VALUES).is_some()
 }
 
 fn limited_text(reader: impl Read) -> io::Result<String> {

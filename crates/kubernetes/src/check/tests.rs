@@ -193,3 +193,10 @@ fn all_files_share_the_limit_for_aliases() {
     let places = Vec::from_iter(manifests.findings.iter().map(|finding| &*finding.place));
     assert_eq!(places, ["4.yaml:1"]);
 }
+
+#[test]
+fn a_huge_json_list_is_not_parsed() {
+    let report = report(&format!("[{}1]\n---\n{SHOP}", "1,".repeat(2_000_000)), &[]);
+    assert!(report.findings[0].message.contains("too many values"));
+    assert!(report.routes.is_empty());
+}

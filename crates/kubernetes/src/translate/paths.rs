@@ -96,7 +96,7 @@ pub fn as_patterns(written: &IngressPath) -> Vec<String> {
     patterns.collect()
 }
 
-/// Removes groups such as `(?!public)`, which most routers reject. The rest matches at least as much.
+/// Removes groups such as `(?!public)`, which most routers reject. The rest matches no less.
 pub fn without_lookaround(pattern: &str) -> String {
     const STARTS: [&str; 4] = ["(?=", "(?!", "(?<=", "(?<!"];
 

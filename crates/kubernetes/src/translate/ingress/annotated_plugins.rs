@@ -74,9 +74,11 @@ impl<'a> Pass<'a> {
     pub(super) fn is_inherited(&self, plugin: &str, service: Option<&Object>) -> bool {
         let is_of_service = service.is_some_and(|service| {
             let names = annotations::list(service, annotations::PLUGINS).into_iter();
-            let mut named = names.filter_map(|name| self.find_plugin(&service.id.namespace, name).ok());
-            named.any(|object| {
-                matches!(&object.body, Body::Plugin(spec) if spec.plugin == plugin && !spec.disabled)
+            let mut named =
+                names.filter_map(|name| self.find_plugin(&service.id.namespace, name).ok());
+            named.any(|object| match &object.body {
+                Body::Plugin(spec) => spec.plugin == plugin && !spec.disabled,
+                _ => false,
             })
         });
         is_of_service || self.plugin_uses().global.contains(plugin)

@@ -91,7 +91,7 @@ impl<'a> Pass<'a> {
 
     pub(super) fn add_approximation(&mut self, refused: &Approximation<'a>) {
         let (ingress, host) = (refused.ingress, refused.host);
-        tracing::debug!(ingress = %ingress.id, host, path = refused.start, "refusal is approximated");
+        tracing::debug!(ingress = %ingress.id, host, path = refused.start, "refusal approximated");
 
         let mut is_covered = !refused.route_paths.is_empty();
         for path in &refused.route_paths {
