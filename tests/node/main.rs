@@ -8,6 +8,7 @@
 mod acknowledgements;
 mod actors;
 mod background;
+mod bad_day;
 mod certificates;
 mod cli;
 #[path = "../conformance/mod.rs"]
@@ -18,15 +19,18 @@ mod content_length;
 mod descriptors;
 mod durability;
 mod grpc;
+mod handover;
 mod health_checks;
 mod host_names;
 mod http2;
+mod http2_upstreams;
 mod kong_database;
 mod logs;
 mod lost_prefix;
 mod metrics;
 mod missing_plugins;
 mod next_steps;
+mod overload;
 mod ownership;
 mod paths;
 mod postgres;

@@ -133,7 +133,7 @@ impl Kind {
         version == self.version() || self.other_versions().contains(&version)
     }
 
-    /// The versions beside [`Self::version`] that Gateway API 1.2 to 1.6 have, with the same fields.
+    /// The further versions that Gateway API 1.2 to 1.6 have. Their fields are the same.
     pub(crate) fn other_versions(self) -> &'static [&'static str] {
         match self {
             Self::GatewayClass | Self::Gateway | Self::HttpRoute => &["v1beta1"],

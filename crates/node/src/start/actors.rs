@@ -14,6 +14,7 @@ use troop_model::listen::PortRange;
 use troop_plugin::entities::ENTITIES;
 use troop_plugin::{Descriptor, Services};
 use troop_proxy::listeners::ListenerSockets;
+use troop_proxy::server::BoundListener;
 use troop_runtime::services::NodeInfo;
 use troop_runtime::services::delivery::Deliveries;
 use troop_runtime::services::disk_cache::DiskCache;
@@ -22,6 +23,7 @@ use troop_runtime::services::http::HttpClient;
 use troop_runtime::services::network::Network;
 use troop_runtime::services::tasks::Tasks;
 use troop_runtime::services::traffic::TrafficHistory;
+use troop_runtime::services::upstream_limits::UpstreamLimits;
 use troop_settings::Settings;
 use troop_snapshot::instance::check_global;
 use troop_snapshot::{ServiceDefaults, Snapshot, SnapshotBuilder};
@@ -32,6 +34,7 @@ use troop_actors::cache::CacheActor;
 use troop_actors::catalog::{BuildSnapshot, CatalogHandle, PublishSnapshot};
 use troop_actors::circuit_breakers::CircuitBreakers;
 use troop_actors::resolver;
+use troop_actors::upstream_limits::UpstreamLimitsActor;
 use troop_actors::upstreams::Upstreams;
 use troop_actors::vaults::SecretCache;
 use troop_redis::RedisConnections;
@@ -69,6 +72,7 @@ impl Actors {
         enabled: &[&'static Descriptor],
         schemas: Schemas,
         catalog: Catalog,
+        inherited_sockets: Vec<BoundListener>,
     ) -> Result<Self, StartError> {
         let thread = Arbiter::with_tokio_rt(allocator::runtime_with_shrinking_pool);
         let arbiter = thread.handle();
@@ -104,6 +108,9 @@ impl Actors {
         let services = new_services(settings, log, &arbiter, node, network, &redis);
         let _ = CircuitBreakers::start(Arc::clone(&services.circuits), &arbiter);
         let _ = CacheActor::start(Cache::of(&services), &arbiter);
+        let _ = UpstreamLimitsActor::start(UpstreamLimits::of(&services), &arbiter);
+        troop_runtime::metrics::accounts::register(&services);
+        troop_proxy::http2::set_memory_limit(settings.http2_buffer_memory.0);
         services.encoder.start(&services.tasks);
         let recent = &services.recent_requests;
         recent.start(&services.tasks, &services.metrics);
@@ -142,6 +149,7 @@ impl Actors {
         let listener_sockets = settings.listener_ports.map(|_| {
             let addresses = settings.listener_addresses.clone();
             let sockets = ListenerSockets::start(addresses, settings.workers(), &services.metrics);
+            sockets.inherit(inherited_sockets);
             sockets.follow(snapshot.load().listeners());
             sockets
         });
