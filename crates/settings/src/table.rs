@@ -361,6 +361,9 @@ settings! {
     /// An HTTP/2 connection to an upstream gets a ping if requests wait and nothing arrives for
     /// this time. Without a response in twice this time, it is closed. 0 disables pings.
     upstream_http2_ping_interval: TimeSpan = "10s" [live];
+    /// Memory that all HTTP/2 connections share for large windows, stalled uploads and large
+    /// headers. The default is at most a sixteenth of `memory_limit`.
+    http2_buffer_memory: Size = "64m";
     /// Maximum size of an upstream's response headers. With larger ones, the client gets 502.
     nginx_proxy_proxy_buffer_size: HeadSize = "64k" = nginx_http_proxy_buffer_size [live];
     /// Number of requests after which a client connection is closed. 0 closes connections after
@@ -399,12 +402,19 @@ settings! {
     lua_max_uri_args: u32 = "100" [unused];
     /// Maximum number of form arguments that plugins can read.
     lua_max_post_args: u32 = "100" [unused];
+    /// The memory that the node has, which lowers the defaults of its budgets. If it is unset, this
+    /// is the limit of the container or systemd unit, or else the machine's memory.
+    memory_limit: Option<Size> = "";
     /// Memory for responses cached by `proxy-cache`, for all its instances on this node. A single
-    /// response can use up to a sixteenth of it.
+    /// response can use up to a sixteenth of it. The default is at most an eighth of
+    /// `memory_limit`.
     mem_cache_size: Size = "128m";
-    /// Memory for request bodies that are read before they are proxied. When it is full, requests
-    /// whose body a plugin needs get 503. `request_buffering` of routes uses up to half of it;
-    /// other bodies are then streamed.
+    /// Memory for the JSON documents that take more than 16 MiB when plugins parse them. The
+    /// default is at most an eighth of `memory_limit`.
+    json_parsing_memory: Size = "256m";
+    /// Memory for the bodies of requests and responses that are buffered, or that plugins fetch or
+    /// produce. When it runs short, the service that holds the most gets 503 for requests that
+    /// need more. The default is at most a quarter of `memory_limit`.
     request_buffer_memory: Size = "256m" [live];
     /// Dictionaries for `ngx.shared` in Lua code, with their sizes: `tokens 1m; counters 64k`. Also
     /// allows any `dictionary_name` in `proxy-cache`, which always uses `mem_cache_size`.
@@ -564,6 +574,10 @@ settings! {
     /// Expected number of nodes, up to 64. With more than 16, nodes exchange their status less
     /// often.
     cluster_size_hint: u32 = "3";
+    /// Maximum number of counters for shared rate limits on this node; at least 100. A client has
+    /// one for each window of its limit, on two nodes, and each takes about 120 bytes. Above the
+    /// maximum, the plugin with the most counters loses its lowest counts, and an alert opens.
+    cluster_max_counters: u32 = "1500000";
 
     // Kubernetes.
     /// Whether to serve the Ingresses of a Kubernetes cluster. All nodes with the same

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use troop_runtime::services::accounts::{Resource, ServiceAccount, Supply, UpstreamCharge};
+
 /// The limit for all workers.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimit(Arc<PermitCount>);
@@ -12,28 +14,95 @@ pub struct ConnectionLimit(Arc<PermitCount>);
 struct PermitCount {
     max: u64,
     used: AtomicU64,
+    idle_places: AtomicU64,
+}
+
+/// Lets a connection stay in its pool although the limit is nearly reached.
+pub(crate) struct IdlePlace(Arc<PermitCount>);
+
+impl Drop for IdlePlace {
+    fn drop(&mut self) {
+        self.0.idle_places.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// A permit for one connection. Released when dropped.
 #[derive(Debug)]
-pub struct ConnectionPermit(Arc<PermitCount>);
+pub struct ConnectionPermit {
+    count: Arc<PermitCount>,
+    charge: Option<UpstreamCharge>,
+}
 
 impl ConnectionLimit {
     pub fn new(max: u64) -> Self {
         Self(Arc::new(PermitCount {
             max,
             used: AtomicU64::new(0),
+            idle_places: AtomicU64::new(0),
         }))
     }
 
     /// A permit for another connection, unless the limit is reached.
     pub fn acquire(&self) -> Option<ConnectionPermit> {
-        let permit = ConnectionPermit(Arc::clone(&self.0));
+        let permit = ConnectionPermit {
+            count: Arc::clone(&self.0),
+            charge: None,
+        };
         // if the limit was exceeded, dropping the permit corrects the count
         (self.0.used.fetch_add(1, Ordering::Relaxed) < self.0.max).then_some(permit)
     }
 
-    /// Whether idle connections should be closed: less than a quarter of the permits is available.
+    /// A permit that counts for this service. There is none if permits are short and the service
+    /// already holds its share of them.
+    pub(crate) fn acquire_for(&self, account: &Arc<ServiceAccount>) -> Option<ConnectionPermit> {
+        if !self.allows(account) {
+            return None;
+        }
+
+        let mut permit = self.acquire()?;
+        permit.charge = Some(UpstreamCharge::new(account));
+        Some(permit)
+    }
+
+    /// Counts an idle connection for the service that wants to use it. Returns false if it counts
+    /// for another one, and this service already holds its share.
+    #[inline]
+    pub(crate) fn transfer(&self, permit: &mut ConnectionPermit, to: &Arc<ServiceAccount>) -> bool {
+        if permit.charge.as_ref().is_some_and(|own| own.is_for(to)) {
+            return true;
+        }
+
+        let is_allowed = self.allows(to);
+        if is_allowed {
+            permit.charge = Some(UpstreamCharge::new(to));
+        }
+        is_allowed
+    }
+
+    /// Whether this service may have another connection.
+    #[inline]
+    fn allows(&self, account: &ServiceAccount) -> bool {
+        let held = account.held(Resource::UpstreamConnections);
+        self.supply().allows(held)
+    }
+
+    #[inline]
+    pub(crate) fn supply(&self) -> Supply {
+        let limit = self.0.max;
+        let free = limit.saturating_sub(self.0.used.load(Ordering::Relaxed));
+        Supply { limit, free }
+    }
+
+    /// A few connections may always be idle. Without them, healthy services would have to connect
+    /// for each request while another one hangs.
+    #[cold]
+    pub(crate) fn idle_place(&self) -> Option<IdlePlace> {
+        let place = IdlePlace(Arc::clone(&self.0));
+        let taken = self.0.idle_places.fetch_add(1, Ordering::Relaxed);
+        (taken < self.supply().reserve() / 2).then_some(place)
+    }
+
+    /// Whether most idle connections should be closed: less than a quarter of the permits is free.
     pub fn is_nearly_reached(&self) -> bool {
         self.0.used.load(Ordering::Relaxed) > self.0.max / 4 * 3
     }
@@ -41,7 +110,7 @@ impl ConnectionLimit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.0.used.fetch_sub(1, Ordering::Relaxed);
+        self.count.used.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
