@@ -1,5 +1,6 @@
 //! The scenarios, and the figures that each of them has in the report's summary.
 
+use crate::bench::changes::{CONSUMER_CHANGE, GLOBAL_CHANGE, ROUTE_CHANGE};
 use crate::load::Protocol;
 use crate::measure::{MainFigure, Metric};
 
@@ -521,6 +522,10 @@ pub static SCENARIOS: &[Scenario] = &[
             MEMORY_RETURNS,
             figure("CPU of a change, Admin API and store included, ms", Metric::ChangeCpu),
             figure("p99 until a change is in effect, ms", Metric::ChangeP99),
+            MainFigure { subject: GLOBAL_CHANGE, ..over(ROUTE_CHANGE,
+                figure("CPU to change a global plugin, of a route", Metric::ChangeCpu)) },
+            MainFigure { subject: CONSUMER_CHANGE, ..over(ROUTE_CHANGE,
+                figure("CPU to change a consumer's plugin, of a route", Metric::ChangeCpu)) },
         ], ..SCENARIO },
     Scenario { name: "reloads", title: "1,000 documents with 100 routes through POST /config",
         kind: ScenarioKind::Reloaded, setup: GatewaySetup { routes: 100, ..ONE_KEY },
