@@ -10,6 +10,7 @@ mod bodies;
 mod body_memory;
 mod callouts;
 mod client_certificates;
+mod concurrency;
 mod cors;
 mod credentials;
 mod custom_plugins;

@@ -17,6 +17,7 @@
 //! | [`memory`] | the node's limit of memory, and the defaults that follow it |
 //! | [`check`] | validates combinations of settings |
 //! | [`ingress`] | validates the settings of the ingress controller |
+//! | [`inherited`] | the settings that a process passes to its successor in an upgrade |
 //! | [`files`] | files that settings refer to or that a node creates |
 
 mod admin_api;
@@ -28,6 +29,7 @@ pub mod files;
 pub mod headers;
 pub mod ignored;
 mod ingress;
+pub mod inherited;
 pub mod listen;
 mod log_formats;
 mod memory;

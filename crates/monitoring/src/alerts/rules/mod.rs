@@ -6,6 +6,7 @@
 //! | [`certificate`] | certificates that nodes can't load |
 //! | [`client_errors`] | routes whose upstream has returned 4xx or is too slow since a change |
 //! | [`conflict`] | entities that were changed on several nodes at the same time |
+//! | [`controller`] | nodes whose ingress controller is stuck |
 //! | [`counters`] | nodes that have no room for all rate-limit counters |
 //! | [`draining`] | nodes that want no requests |
 //! | [`expiry`] | certificates and credentials that expire or are invalid |
@@ -13,6 +14,7 @@
 //! | [`logs`] | nodes that have lost log records, metrics or spans |
 //! | [`lost_requests`] | routes that have lost their requests in a change |
 //! | [`mcp`] | MCP servers that fail, change their tools or have the same names |
+//! | [`overload`] | services that hold too many connections or too much memory |
 //! | [`quarantine`] | nodes with quarantined entities |
 //! | [`redis`] | nodes that can't use a Redis server |
 //! | [`reload`] | nodes whose last reload has failed |
@@ -27,6 +29,7 @@ pub mod canary;
 pub mod certificate;
 pub mod client_errors;
 pub mod conflict;
+pub mod controller;
 pub mod counters;
 pub mod draining;
 pub mod expiry;
@@ -34,6 +37,7 @@ pub mod lag;
 pub mod logs;
 pub mod lost_requests;
 pub mod mcp;
+pub mod overload;
 pub mod quarantine;
 pub mod redis;
 pub mod reload;
@@ -61,7 +65,7 @@ pub enum AlertRule {
     LostRequests,
     /// Since a change, the upstream of a route returns 4xx for nearly all requests.
     ClientErrors,
-    /// The gateway rejects more requests to a route than usual.
+    /// The gateway rejects more requests to a route than usual, or those of an overloaded service.
     Rejections,
     /// A canary release was rolled back.
     Canary,
