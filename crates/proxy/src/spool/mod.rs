@@ -188,7 +188,11 @@ impl SpooledBody {
             options,
             descriptors,
         } = &*self.spool;
-        if self.file.is_none() && !descriptors.is_nearly_reached() {
+
+        // A body that can't be streamed gets a file even while another service holds most
+        // descriptors.
+        let may_open = self.need == Need::Required || !descriptors.is_nearly_reached();
+        if self.file.is_none() && may_open {
             let directory = Arc::clone(&options.directory);
             let descriptor = descriptors.acquire_for(&self.account);
             self.file = descriptor.map(|permit| Rc::new(TempFile::new(directory, permit)));
