@@ -222,3 +222,17 @@ fn a_cached_response_does_not_count_for_each_of_its_clients() {
     http2::run(async { assert_eq!(stall_downloads(&node, "/").await.len(), 30) });
     assert_eq!(upstream.count(), 1);
 }
+
+#[test]
+fn the_memory_for_parsing_follows_the_limit() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[("memory_limit", "160m")]);
+    let config = json!({"route_type": "llm/v1/chat", "max_request_body_size": 1 << 20,
+        "auth": {"header_name": "Authorization", "header_value": "Bearer unused"},
+        "model": {"provider": "openai", "name": "a", "options": {"upstream_url": upstream.url()}}});
+    node.add_plugin("ai-proxy", config);
+
+    let request = json!({"messages": [], "metadata": vec![json!({}); 40_000]});
+    let error = node.proxy.post("/", request).expect(413).to_string();
+    assert!(error.contains("20 MiB"), "{error}");
+}
