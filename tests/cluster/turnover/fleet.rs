@@ -110,7 +110,8 @@ impl Fleet {
     }
 
     /// The settings of `deploy/helm`, `docker-compose.cluster.yml` or `deploy/aws`. All timeouts
-    /// have their defaults, as they do there. Only the table of counters is smaller.
+    /// have their defaults, as they do there. The table of counters is smaller, so that it can be
+    /// filled, and so is the history, as copying it would take most of a new node's time.
     fn settings(&self, name: &str) -> Vec<(&'static str, String)> {
         let with_port = |host: &str| format!("{host}:8005");
         let seeds: Vec<String> = match self.deployment {
@@ -129,6 +130,7 @@ impl Fleet {
             ("cluster_name", "trial/turnover".to_owned()),
             ("cluster_secret", crate::replicas::SECRET.to_owned()),
             ("cluster_max_counters", MAX_COUNTERS.to_string()),
+            ("change_history_size", "32k".to_owned()),
             ("cluster_seeds", seeds.join(",")),
             ("cluster_seeds_complete", switch(has_complete_seeds)),
             ("cluster_ephemeral", switch(self.is_ephemeral(name))),
@@ -187,15 +189,21 @@ impl Fleet {
         }
     }
 
+    /// How many bytes the running nodes have sent to other nodes.
+    pub fn sent_bytes(&self) -> f64 {
+        let machines = self.machines.iter();
+        machines
+            .map(|machine| machine.metric("troop_cluster_sent_bytes_total"))
+            .sum()
+    }
+
     /// Measures how many bytes a node sends to the others in a second, on average.
     pub fn idle_traffic(&self) -> f64 {
-        let sent_by = |machine: &Machine| machine.metric("troop_cluster_sent_bytes_total");
-        let sent = || self.machines.iter().map(sent_by).sum::<f64>();
-        let (before, started) = (sent(), Instant::now());
+        let (before, started) = (self.sent_bytes(), Instant::now());
 
         // This is the period that is measured. It has one round of the queries for alerts.
         std::thread::sleep(Duration::from_secs(5));
-        (sent() - before) / started.elapsed().as_secs_f64() / self.machines.len() as f64
+        (self.sent_bytes() - before) / started.elapsed().as_secs_f64() / self.machines.len() as f64
     }
 }
 
