@@ -68,7 +68,7 @@ impl EmbeddedStore {
         let read = self.with(|database| Ok(database.begin_read()?));
         let done = read.and_then(|read| guarded(&self.path, || if_saved(work(&read))));
         done.map_err(|error| {
-            if !matches!(error, StoreError::Closed { .. }) {
+            if !matches!(error, StoreError::Closed { .. }) && !self.is_released() {
                 tracing::error!(%error, "cannot read the history of changes");
             }
             WriteError::unavailable("cannot read the history of changes; the log has the reason")
