@@ -75,9 +75,6 @@ impl Node {
         actix_rt::spawn(return_free_memory_of_pool());
         self.actors.spawn(return_free_memory());
         self.actors.spawn(return_free_memory_of_pool());
-        if let Some(thread) = &self.limits_thread {
-            thread.spawn(return_free_memory());
-        }
         for api in admin.iter().chain(&status) {
             api.thread().spawn(return_free_memory());
         }
@@ -194,9 +191,6 @@ impl Node {
             replication.stop().await;
         }
         self.actors.stop();
-        if let Some(thread) = &self.limits_thread {
-            thread.stop();
-        }
         // other threads still refer to it; unfinished work could hold it for a long time
         if ended {
             self.store.close();

@@ -103,8 +103,6 @@ pub struct Node {
     _crash: Crash,
     /// The actors' thread. Runs as long as the node.
     pub(super) actors: Arbiter,
-    /// The thread of the rate-limit actor, if it has its own.
-    pub(super) limits_thread: Option<Arbiter>,
     pub(super) admin: Arc<AdminContext>,
     pub(super) configuration: CatalogHandle,
     pub(super) upstreams: Arc<Upstreams>,

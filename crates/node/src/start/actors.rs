@@ -47,8 +47,6 @@ const APPLY_BUCKETS: &[f64] = &[
 /// The running actors, and what they maintain.
 pub struct Actors {
     pub thread: Arbiter,
-    /// In a cluster, requests wait for the rate-limit actor, so other work must not delay it.
-    pub limits_thread: Option<Arbiter>,
     pub identity: NodeIdentity,
     pub services: Arc<Services>,
     pub upstreams: Arc<Upstreams>,
@@ -161,7 +159,6 @@ impl Actors {
         secrets.follow(&configuration);
         Ok(Self {
             thread,
-            limits_thread: storage.membership.is_some().then(Arbiter::new),
             identity,
             services,
             upstreams,

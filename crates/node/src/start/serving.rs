@@ -203,7 +203,6 @@ impl StartingNode {
             first_copy: self.first_copy,
             _crash: storage.crash,
             actors: actors.thread,
-            limits_thread: actors.limits_thread,
             admin: context,
             configuration: actors.configuration,
             upstreams: actors.upstreams,
