@@ -7,15 +7,19 @@
 
 mod acme;
 mod bodies;
+mod body_memory;
 mod callouts;
 mod client_certificates;
+mod concurrency;
 mod cors;
 mod credentials;
 mod custom_plugins;
 mod failed_bodies;
+mod forward_auth;
 mod forward_proxy;
 mod functions;
 mod graphql;
+mod htpasswd;
 mod identity;
 mod in_files;
 mod introspection;
@@ -24,6 +28,7 @@ mod language_models;
 mod ldap;
 mod ldap_advanced;
 mod log_servers;
+mod long_requests;
 mod lua;
 mod mirrors;
 mod oauth2;

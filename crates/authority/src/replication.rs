@@ -42,7 +42,7 @@ mod write;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use cluster::engine::{Acks, Draft, MEMBER, RecordStatus};
@@ -62,7 +62,7 @@ use crate::{ChangeOrigin, ChangeSource};
 pub use commands::{Commands, is_command};
 pub use inactive::in_time;
 pub use load::{MeasuredChange, NodeLoad};
-pub use quota::{AllowanceNeeded, LimitStats, SharedLimits};
+pub use quota::{AllowanceNeeded, LabeledAllowanceNeeded, LimitStats, SharedLimits};
 pub use unsupported::stored_rows;
 
 /// How often to update the status for metrics.
@@ -95,6 +95,8 @@ pub struct Replication {
     first_join: Option<watch::Receiver<bool>>,
     limits: Arc<SharedLimits>,
     load: NodeLoad,
+    /// When the latest successful catch-up began.
+    caught_up_to: parking_lot::Mutex<Option<Instant>>,
     /// See [`storage::ClusterStorage`].
     own: Arc<ArcSwapOption<Catalog>>,
 }
@@ -150,6 +152,7 @@ impl Replication {
             first_join: (!clustered).then_some(has_joined),
             limits,
             load: NodeLoad::default(),
+            caught_up_to: parking_lot::Mutex::default(),
             own,
         });
         if !clustered {
