@@ -35,8 +35,9 @@ impl Frozen {
         self.namespaces.contains(&id.namespace) || self.dependents.contains(id)
     }
 
-    /// Whether a route or ListenerSet is attached to a frozen object.
-    fn has_parent_of(&self, object: &Object) -> bool {
+    /// Whether a route or ListenerSet is attached to a frozen object, or a Gateway names one in
+    /// its `spec.tls`.
+    fn is_needed_by(&self, object: &Object) -> bool {
         match &object.body {
             Body::Route(spec) => (spec.parent_refs.iter())
                 .filter_map(|parent| parent.target(&object.id))
@@ -44,6 +45,16 @@ impl Frozen {
             Body::ListenerSet(spec) => {
                 let parent = spec.parent_ref.target(&object.id, &[Kind::Gateway]);
                 parent.is_some_and(|parent| self.contains(&parent))
+            }
+            Body::Gateway(spec) => {
+                let frontend = &spec.tls.frontend;
+                let ports = frontend.per_port.iter().map(|entry| &entry.tls);
+                (ports.chain([&frontend.default]))
+                    .flat_map(|tls| &tls.validation)
+                    .flat_map(|validation| &validation.ca_certificate_refs)
+                    .chain(&spec.tls.backend.client_certificate_ref)
+                    .filter_map(|named| named.target(&object.id, &[Kind::Secret, Kind::ConfigMap]))
+                    .any(|named| self.contains(&named))
             }
             _ => false,
         }
@@ -120,9 +131,9 @@ impl FrozenState {
             }
         }
 
-        // ListenerSets come before routes, whose parents they can be.
+        // In this order of kinds, parents come before what is attached to them.
         for object in Kind::ALL.iter().flat_map(|kind| objects.of_kind(*kind)) {
-            if !frozen.contains(&object.id) && frozen.has_parent_of(object) {
+            if !frozen.contains(&object.id) && frozen.is_needed_by(object) {
                 frozen.dependents.insert(object.id.clone());
             }
         }

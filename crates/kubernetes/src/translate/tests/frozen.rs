@@ -1,6 +1,6 @@
 //! A namespace that can't be read keeps its last state, and holds up nothing else.
 
-use super::gateway::{grant, http_route, listener_set};
+use super::gateway::{authority, gateway, grant, http_route, listener_set};
 use super::holders::shared_gateway;
 use super::*;
 
@@ -97,4 +97,21 @@ fn what_crosses_the_border_of_the_namespace_stays_too() {
         };
         cluster.assert_problem(dependent, "", Reason::NotFound);
     }
+}
+
+#[test]
+fn a_gateway_keeps_trusting_the_ca_of_the_namespace() {
+    let named = json!([{"group": "", "kind": "ConfigMap", "namespace": "depot", "name": "ca"}]);
+    let field = "spec.tls.frontend.default.validation.caCertificateRefs";
+    let mut cluster = Cluster::new();
+    cluster.apply([
+        tls_secret("web"),
+        authority("ca").namespace("depot"),
+        grant(Kind::Gateway, Kind::ConfigMap),
+        gateway("edge", &["web HTTPS 443"]).set(field, named),
+    ]);
+    cluster.assert_no_problems();
+
+    cluster.deny("depot");
+    cluster.assert_problem("Gateway shop/edge", "", Reason::NotFound);
 }

@@ -225,3 +225,11 @@ fn within_a_namespace_the_oldest_http_route_wins() {
     cluster.apply([site("old", "a", "shop.test")]);
     assert_eq!(cluster.get_at("edge", "shop.test/"), "a");
 }
+
+#[test]
+fn an_empty_host_name_does_not_stand_for_all_hosts() {
+    let site = http_route("site", "a").set("spec.hostnames", json!([""]));
+    let mut cluster = Cluster::new();
+    cluster.apply([gateway("edge", &["web HTTP 80"]), site]);
+    assert_eq!(cluster.get_at("edge", "shop.test/"), "404");
+}

@@ -17,8 +17,8 @@ use crate::translate::present_routes::PresentRoute;
 #[derive(Hash)]
 struct MatchClaim<'c> {
     listener: &'c str,
-    /// Empty for all hosts.
-    hostname: &'c str,
+    /// `None` for all hosts.
+    hostname: Option<&'c str>,
     /// The expression without the host.
     expression: &'c str,
     priority: u64,
@@ -29,8 +29,8 @@ impl MatchClaim<'_> {
         let expression = route.expression_on(self.listener, self.priority);
         let hosts = expression.and_then(|whole| whole.strip_suffix(self.expression));
         Evidence::exactly_if(hosts.is_some_and(|hosts| match self.hostname {
-            "" => hosts.is_empty(),
-            name => hosts.contains(&host_term(name)),
+            None => hosts.is_empty(),
+            Some(name) => hosts.contains(&host_term(name)),
         }))
     }
 }
@@ -50,11 +50,11 @@ impl<'a> Pass<'a> {
 
         let mut parts: Vec<(RoutePlace, Audience)> = Vec::new();
         for listener in &whole.listeners {
-            let mut hostnames = whole.hostnames.clone();
+            let mut hostnames = Vec::from_iter(whole.hostnames.iter().copied().map(Some));
             if hostnames.is_empty() {
-                hostnames.push("");
+                hostnames.push(None);
             }
-            hostnames.retain(|hostname| {
+            hostnames.retain(|&hostname| {
                 let claim = MatchClaim {
                     listener,
                     hostname,
@@ -68,7 +68,7 @@ impl<'a> Pass<'a> {
             }
 
             // Listeners on which the same hosts are left share a route.
-            hostnames.retain(|hostname| !hostname.is_empty());
+            let hostnames = Vec::from_iter(hostnames.into_iter().flatten());
             if let Some((_, part)) = parts
                 .iter_mut()
                 .find(|(_, part)| part.hostnames == hostnames)
@@ -108,8 +108,8 @@ impl<'a> Pass<'a> {
         self.objects.note_other_input();
         let field = format!("spec.rules[{}].matches[{}]", place.rule, place.r#match);
         let message = match claim.hostname {
-            "" => format!("{rival} already gets these requests"),
-            host => format!("{rival} already gets these requests for {host}"),
+            None => format!("{rival} already gets these requests"),
+            Some(host) => format!("{rival} already gets these requests for {host}"),
         };
         self.warn(route, &field, message);
         false
