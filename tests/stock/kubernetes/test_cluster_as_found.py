@@ -14,20 +14,39 @@ def controller_alerts(gateway: Gateway) -> list[str]:
     return [alert["message"] for alert in gateway.admin("GET", "/alerts")["data"] if alert["id"].endswith(":ingress-controller")]
 
 
-def test_a_namespace_that_cannot_be_read_holds_up_no_other(team: Team) -> None:
-    def grant(namespace: str, rules: list[Manifest]) -> None:
-        metadata = {"namespace": namespace, "name": team.namespace}
-        role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": team.namespace}
-        account = {"kind": "ServiceAccount", "namespace": team.namespace, "name": "narrow"}
-        team.api.apply({"kind": "Role", "metadata": metadata, "rules": rules})
-        team.api.apply({"kind": "RoleBinding", "metadata": metadata, "roleRef": role, "subjects": [account]})
+def grant(team: Team, namespace: str, rules: list[Manifest]) -> None:
+    """Gives the team's account `narrow` these rights in a namespace."""
+    metadata = {"namespace": namespace, "name": team.namespace}
+    role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": team.namespace}
+    account = {"kind": "ServiceAccount", "namespace": team.namespace, "name": "narrow"}
+    team.api.apply({"kind": "Role", "metadata": metadata, "rules": rules})
+    team.api.apply({"kind": "RoleBinding", "metadata": metadata, "roleRef": role, "subjects": [account]})
 
+
+def test_a_secret_that_cannot_be_read_only_matters_while_it_is_named(team: Team) -> None:
+    roles = {manifest["metadata"]["name"]: manifest["rules"] for manifest in team.api.chart if "rules" in manifest}
+    team.apply("ServiceAccount", "narrow")
+    grant(team, "kong", roles[LEASE])
+    grant(team, team.namespace, [rule | {"verbs": [verb for verb in rule["verbs"] if verb != "get"]} for rule in roles["troop:kong:kong-kong"]])
+    team.application()
+    gateway = team.gateway(token=team.api.token_of(team.namespace, "narrow"), ingress_watch_cluster_objects="off", **IMPATIENT)
+    wait_for_status(gateway, 200)
+
+    team.ingress("new", tls=[{"hosts": ["shop.test"], "secretName": "forbidden"}])
+    gateway.wait_for_log("its namespace keeps its last state")
+    assert [get(gateway).status, get(gateway, "/new").status] == [200, 404]
+
+    team.ingress("new")
+    wait_for_status(gateway, 200, "/new")
+
+
+def test_a_namespace_that_cannot_be_read_holds_up_no_other(team: Team) -> None:
     old = Team(team.api, team.lab, f"{team.namespace}-old")
     roles = {manifest["metadata"]["name"]: manifest["rules"] for manifest in team.api.chart if "rules" in manifest}
     team.apply("ServiceAccount", "narrow")
-    grant("kong", roles[LEASE])
+    grant(team, "kong", roles[LEASE])
     for each, path, consumers in (team, "web", ["anna", "ben"]), (old, "old", ["otto"]):
-        grant(each.namespace, roles["troop:kong:kong-kong"])
+        grant(team, each.namespace, roles["troop:kong:kong-kong"])
         each.apply("KongPlugin", "keys", plugin="key-auth")
         each.service()
         each.endpoints("10.1.0.1")
@@ -55,7 +74,7 @@ def test_a_namespace_that_cannot_be_read_holds_up_no_other(team: Team) -> None:
     wait_for_status(gateway, 401, apikey="ben")
     assert [get(gateway, "/old").status, get(gateway, apikey="otto").status] == [401, 200]
 
-    grant(old.namespace, roles["troop:kong:kong-kong"])
+    grant(team, old.namespace, roles["troop:kong:kong-kong"])
     wait_for_status(gateway, 200, "/old", apikey="changed")
     wait_for("the alert ends", lambda: not controller_alerts(gateway), 30)
 

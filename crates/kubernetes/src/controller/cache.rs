@@ -45,6 +45,9 @@ pub struct ObjectCache {
     denied: BTreeSet<(Kind, String)>,
     /// The named Secrets that Troop has no right to read.
     denied_secrets: BTreeMap<ObjectRef, Obstacle>,
+    /// Those of `denied_secrets` that may no longer be named. They freeze nothing in the next
+    /// translation, as only a translation of their namespace can tell.
+    doubted_secrets: BTreeSet<ObjectRef>,
     /// The version in which each kind of Gateway API is read.
     versions: BTreeMap<Kind, String>,
     pub statuses: BTreeMap<ObjectRef, ObservedStatus>,
@@ -104,6 +107,8 @@ struct NamedSecret {
     /// `None` if the Secret doesn't exist, or hasn't been fetched yet.
     resource_version: Option<String>,
     needs_fetch: bool,
+    /// Whether it is labelled as a CA certificate, which is needed although no object names it.
+    is_authority: bool,
 }
 
 fn id_of(kind: Kind, object: &Value) -> ObjectRef {
@@ -131,6 +136,10 @@ impl ObjectCache {
             WatchEvent::Changed(object) if kind.is_read_by_name() => {
                 let secret = Object::read(kind, object);
                 let is_new = secret.is_ca_certificate() && self.add_secret(&secret.id);
+                if let Some(named) = self.secrets.get_mut(&secret.id) {
+                    named.is_authority = secret.is_ca_certificate();
+                }
+
                 let version = metadata(object, "resourceVersion");
                 self.notice_secret(&secret.id, Some(version)) || is_new
             }
@@ -159,7 +168,9 @@ impl ObjectCache {
     /// The namespaces in which Troop lacks a right to read.
     pub fn denied_namespaces(&self) -> BTreeSet<String> {
         let of_watches = self.denied.iter().map(|(_, namespace)| namespace);
-        let of_secrets = self.denied_secrets.keys().map(|id| &id.namespace);
+        let of_secrets = (self.denied_secrets.keys())
+            .filter(|id| !self.doubted_secrets.contains(*id))
+            .map(|id| &id.namespace);
         of_watches.chain(of_secrets).cloned().collect()
     }
 
@@ -254,13 +265,26 @@ impl ObjectCache {
         true
     }
 
-    /// Adds Secrets that objects name. Returns whether any of them is new, and must be fetched.
+    /// Adds Secrets that objects name. Returns whether the translation must be repeated, because
+    /// one of them is new and must be fetched, or is still denied.
     pub fn add_secrets(&mut self, named: &BTreeSet<ObjectRef>) -> bool {
-        let mut has_new = false;
-        for id in named {
-            has_new |= self.add_secret(id);
+        let mut is_outdated = false;
+        for id in std::mem::take(&mut self.doubted_secrets) {
+            let secret = self.secrets.get(&id);
+            if named.contains(&id) || secret.is_some_and(|secret| secret.is_authority) {
+                is_outdated = true;
+            } else {
+                tracing::debug!(object = %id, "an object that can't be read is no longer needed");
+                self.denied_secrets.remove(&id);
+                self.secrets.remove(&id);
+                self.objects.remove(&id);
+            }
         }
-        has_new
+
+        for id in named {
+            is_outdated |= self.add_secret(id);
+        }
+        is_outdated
     }
 
     fn add_secret(&mut self, id: &ObjectRef) -> bool {
@@ -269,6 +293,7 @@ impl ObjectCache {
             let secret = NamedSecret {
                 resource_version: None,
                 needs_fetch: true,
+                is_authority: false,
             };
             self.secrets.insert(id.clone(), secret);
         }
@@ -307,7 +332,11 @@ impl ObjectCache {
     /// Notes that Troop has no right to read a Secret. Returns whether this is news.
     pub fn deny_secret(&mut self, id: &ObjectRef, obstacle: Obstacle) -> bool {
         let is_new = !self.denied_secrets.contains_key(id);
-        self.denied_secrets.entry(id.clone()).or_insert(obstacle);
+        if is_new {
+            self.denied_secrets.insert(id.clone(), obstacle);
+        } else {
+            self.doubted_secrets.insert(id.clone());
+        }
         is_new
     }
 
@@ -321,6 +350,7 @@ impl ObjectCache {
     /// Stores a fetched Secret, or that it doesn't exist.
     pub fn set_secret(&mut self, id: &ObjectRef, fetched: Option<&Value>) {
         self.denied_secrets.remove(id);
+        self.doubted_secrets.remove(id);
         if let Some(secret) = self.secrets.get_mut(id) {
             let version = fetched.map(|object| metadata(object, "resourceVersion"));
             secret.resource_version = version.map(str::to_owned);
