@@ -26,7 +26,8 @@
 //!
 //! Each node counts for itself. Requests in progress still count after you change the limit. As
 //! with all plugins, only the most specific configuration applies to a request, so a route with a
-//! limit of its own doesn't count toward that of its service.
+//! limit of its own doesn't count toward that of its service. Configurations that share a
+//! `namespace` also share their queue, so give them the same `limit` and `queue_size`.
 //!
 //! You don't need this plugin to protect services from each other. Troop
 //! [does that by default](../upstreams.md#overload).

@@ -12,6 +12,8 @@ use crate::services::config_view::CurrentConfig;
 
 const HELD: &str = "troop_service_resources_held";
 const HELD_HELP: &str = "Connections and bytes of memory that a service holds";
+const NOTABLE_CONNECTIONS: u64 = 32;
+const NOTABLE_BYTES: u64 = 1 << 20;
 
 pub fn register(services: &Services) {
     let description = Desc::new(HELD.into(), HELD_HELP.into(), vec![], Default::default());
@@ -19,6 +21,18 @@ pub fn register(services: &Services) {
         description: description.expect("the name is valid"),
         configuration: services.configuration.clone(),
     }));
+}
+
+/// Whether to show what a service holds. Nearly every service has a few idle connections, and a
+/// series for each would burden Prometheus without saying anything.
+fn is_notable(account: &ServiceAccount) -> bool {
+    Resource::ALL.into_iter().any(|resource| {
+        let threshold = match resource {
+            Resource::ClientConnections | Resource::UpstreamConnections => NOTABLE_CONNECTIONS,
+            Resource::Memory => NOTABLE_BYTES,
+        };
+        account.held(resource) >= threshold || account.rejections(resource) > 0
+    })
 }
 
 struct AccountMetrics {
@@ -49,9 +63,10 @@ impl Collector for AccountMetrics {
         let (mut held, mut rejections, mut retries) = (Vec::new(), Vec::new(), Vec::new());
         for account in ServiceAccount::all() {
             let service = std::cell::LazyCell::new(|| self.label(account.service()));
+            let shows_held = is_notable(&account);
             for resource in Resource::ALL {
                 let labels = || [("resource", resource.name()), ("service", service.as_str())];
-                if let amount @ 1.. = account.held(resource) {
+                if shows_held && let amount @ 1.. = account.held(resource) {
                     held.push(gauge_sample(&labels(), amount as f64));
                 }
                 if let count @ 1.. = account.rejections(resource) {
