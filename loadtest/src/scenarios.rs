@@ -627,6 +627,7 @@ mod tests {
             for row in scenario.figures {
                 let there = match row.over {
                     None | Some(QUIET | TWO_PROCESSES) => true,
+                    Some(ROUTE_CHANGE) => scenario.kind == ScenarioKind::Reconfigured,
                     Some(NGINX | HAPROXY | ENVOY) => scenario.beside != PeerLoad::Nothing,
                     Some(other) => scenario.reference.is_some_and(|r| r.name == other),
                 };

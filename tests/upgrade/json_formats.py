@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 # Types that can be encoded and decoded, but never reach another version.
-LOCAL = {"DecoratorMessage", "NodeLabel"}
+LOCAL = {"DecoratorMessage", "NodeLabel", "SupervisedNode"}
 # Parts of a plugin's configuration, which are only encoded for the Admin API or for clients.
 LOCAL |= {"AclAttribute", "LimitConfig", "LimitIdentifier", "Pinning", "ProxyMode", "ToolAnnotations"}
 # Tests, and crates that declare no formats.
@@ -111,6 +111,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
         # they have no place for a version, so they can only be extended
         "cookies-and-redis.1": [*cookies, "StoredHead"],
         "mcp-login.1": logins,
+        "upgrade.1": ["UpgradeOffer", "SuccessorReply", "DataReleased", "LimitCounts"],
     }
     return {name: with_types(lines) for name, lines in roots.items()}
 

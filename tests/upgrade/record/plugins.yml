@@ -19,6 +19,7 @@ basic-auth: {}
 bot-detection: {deny: [crawler]}
 canary: {percentage: 0, upstream_host: 127.0.0.1, upstream_port: 9}
 circuit-breaker: {}
+concurrency-limiting: {limit: 100}
 correlation-id: {echo_downstream: true}
 cors: {origins: ["*"]}
 cors-filter: {origins: ["https://*.example.com"]}
@@ -79,6 +80,7 @@ request-validator: {body_schema: '[{"query": {"type": "string", "required": true
 response-ratelimiting: {limits: {video: {hour: 1000}}}
 response-transformer: *add
 response-transformer-advanced: *add
+retry-budget: {}
 route-by-header: {rules: [{upstream_name: pool, condition: {X-Region: east}}]}
 route-filters: {filters: [{request_headers: {remove: [Cookie]}}]}
 route-transformer-advanced: {path: /other}
