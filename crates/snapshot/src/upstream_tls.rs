@@ -137,7 +137,7 @@ impl UpstreamTls {
             let config = Arc::make_mut(&mut config);
             config.client_auth_cert_resolver = Arc::clone(identity);
 
-            // Other clients use the same store of sessions, and must not resume one with this identity.
+            // Other clients share the stored sessions, and must not resume one with this identity.
             config.resumption = Resumption::disabled();
         }
 
