@@ -11,7 +11,7 @@ use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_plugin::Descriptor;
 use troop_plugin::endpoint::{
-    EndpointHandler, EndpointRequest, EndpointResponse, IS_ABANDONED, PluginEndpoints,
+    EndpointHandler, EndpointRequest, EndpointResponse, PluginEndpoints, with_abandonment_flag,
 };
 
 /// Adds the endpoints of the enabled plugins.
@@ -51,7 +51,7 @@ async fn respond(
         params: call.params.clone(),
         sender: Box::new(move |message| Box::pin(send(Rc::clone(&sending), plugin, message))),
     };
-    let handling = IS_ABANDONED.scope(Arc::clone(&call.is_abandoned), handle(request));
+    let handling = with_abandonment_flag(Arc::clone(&call.is_abandoned), handle(request));
     handling.await.map(answer).map_err(answer)
 }
 

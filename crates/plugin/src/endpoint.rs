@@ -11,9 +11,18 @@ use troop_runtime::services::Services;
 use troop_runtime::services::config_view::ConfigView;
 
 tokio::task_local! {
-    /// Whether the client of the current request has left. Its handler isn't canceled then, because
-    /// a change must be completed, so one that only computes something has to look here.
-    pub static IS_ABANDONED: Arc<AtomicBool>;
+    static IS_ABANDONED: Arc<AtomicBool>;
+}
+
+/// Runs a handler, which can get this flag from [`abandonment_flag`].
+pub async fn with_abandonment_flag<F: Future>(flag: Arc<AtomicBool>, handling: F) -> F::Output {
+    IS_ABANDONED.scope(flag, handling).await
+}
+
+/// A flag that is set when the client of the current request has left. Its handler isn't canceled
+/// then, because a change must be completed, so one that only computes something has to look here.
+pub fn abandonment_flag() -> Arc<AtomicBool> {
+    IS_ABANDONED.try_with(Arc::clone).unwrap_or_default()
 }
 
 /// The endpoints of a plugin.

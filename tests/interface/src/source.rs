@@ -12,7 +12,13 @@ use crate::macros;
 use crate::names::{Binding, Namespace, Target};
 
 /// Macros of other projects that declare nothing public, unless their input has a plain `pub`.
-const FOREIGN_MACROS: &[&str] = &["collect", "scoped_thread_local", "submit", "thread_local"];
+const FOREIGN_MACROS: &[&str] = &[
+    "collect",
+    "scoped_thread_local",
+    "submit",
+    "task_local",
+    "thread_local",
+];
 
 /// An index into [`Workspace::modules`].
 pub type ModuleId = usize;

@@ -1,11 +1,9 @@
 //! `POST /ai-mcp-proxy/openapi` converts the description in the field `spec`, and stores nothing.
 
-use std::sync::Arc;
-
 use schema::{Value, json};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
-use troop_plugin::endpoint::{EndpointRequest, EndpointResponse, EndpointResult, IS_ABANDONED};
+use troop_plugin::endpoint::{EndpointRequest, EndpointResponse, EndpointResult, abandonment_flag};
 use troop_runtime::services::tasks::run_limited;
 
 use super::work::{MAX_TIME, WorkLimit};
@@ -24,7 +22,7 @@ pub async fn respond(request: EndpointRequest) -> EndpointResult {
         .map_err(|error| EndpointResponse::message(400, &error.to_string()))?;
 
     // A large description takes seconds, for which other requests shouldn't wait.
-    let is_abandoned = IS_ABANDONED.try_with(Arc::clone).unwrap_or_default();
+    let is_abandoned = abandonment_flag();
     let converting = run_limited(&CONVERSIONS, move || {
         let work = WorkLimit::new(MAX_TIME, is_abandoned);
         match convert_within(&text, &options, &work) {
