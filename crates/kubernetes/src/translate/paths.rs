@@ -78,6 +78,7 @@ pub fn escaped(path: &str) -> String {
 /// The route's path for a regular expression of ingress-nginx. It must start with `~/`, so the flag
 /// comes after that slash. If the slash has a quantifier, as in `/?(.*)`, an unused one is added.
 pub fn ignoring_case(pattern: &str) -> String {
+    let pattern = if pattern.is_empty() { "/" } else { pattern };
     match pattern.strip_prefix('/') {
         Some(rest) if !rest.starts_with(['?', '*', '+', '{']) => format!("~/(?i){rest}"),
         _ => format!("~/{{0}}(?i){pattern}"),
