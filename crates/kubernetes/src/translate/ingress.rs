@@ -36,7 +36,7 @@ use crate::problem::{Checked, Fault};
 use crate::{Kind, Object, ObjectRef, Reason};
 
 /// Where certificate authorities fetch the responses to ACME's HTTP challenge (RFC 8555).
-const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 /// What the names of the Services start with that cert-manager creates for that challenge.
 const CHALLENGE_SERVICE: &str = "cm-acme-http-solver-";
 
@@ -159,8 +159,15 @@ impl Source<'_> {
         if !hosts.is_empty() {
             route["hosts"] = hosts.into();
         }
-        let route_paths = paths.iter().flat_map(|path| &path.route_paths);
-        route["paths"] = route_paths.map(String::as_str).collect();
+
+        let written = || paths.iter().flat_map(|path| &path.route_paths);
+        let mut route_paths = Vec::from_iter(written().cloned());
+        // nginx decodes `%2F` before it matches, so its guard for `/admin` covers `/admin%2Fusers`.
+        if self.nginx_for(draft).is_some() && NginxAnnotations(self.object).has_guard() {
+            route_paths.extend(written().filter_map(|path| paths::with_encoded_slashes(path)));
+        }
+        route["paths"] = route_paths.into();
+
         route["regex_priority"] = self.regex_priority(draft.precedence).into();
         // The router prefers the older of two routes that match equally well.
         if let Some(created) = self.object.created {

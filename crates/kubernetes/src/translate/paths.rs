@@ -97,6 +97,28 @@ pub fn as_patterns(written: &IngressPath) -> Vec<String> {
     patterns.collect()
 }
 
+/// A route's regular expression that also accepts `%2F` for each slash after the first. `None` for
+/// a plain path, and if there is no such slash.
+pub fn with_encoded_slashes(route_path: &str) -> Option<String> {
+    const ANY_SLASH: &str = "(?:(?:/|%2F)+)";
+
+    let mut rest = route_path.strip_prefix("~/")?.chars();
+    let mut widened = String::from("~/");
+    let mut is_in_class = false;
+    while let Some(character) = rest.next() {
+        let escaped = if character == '\\' { rest.next() } else { None };
+        is_in_class = character == '[' || is_in_class && character != ']';
+
+        if escaped.unwrap_or(character) == '/' && !is_in_class {
+            widened.push_str(ANY_SLASH);
+        } else {
+            widened.push(character);
+            widened.extend(escaped);
+        }
+    }
+    (widened != route_path).then_some(widened)
+}
+
 /// Removes groups such as `(?!public)`, which most routers reject. The rest matches no less.
 pub fn without_lookaround(pattern: &str) -> String {
     const STARTS: [&str; 4] = ["(?=", "(?!", "(?<=", "(?<!"];

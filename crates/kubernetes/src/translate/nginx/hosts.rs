@@ -11,7 +11,7 @@ use ahash::{AHashMap, AHashSet};
 use super::table::Concern;
 use super::{NginxAnnotations, concern_of};
 use crate::objects::spec::{IngressBackend, IngressPath, PathType};
-use crate::translate::ingress::HostRule;
+use crate::translate::ingress::{CHALLENGE_PATH, HostRule};
 use crate::translate::paths;
 use crate::{Object, ObjectRef};
 
@@ -41,6 +41,7 @@ impl<'a> NginxHost<'a> {
     pub fn of(rules: &[HostRule<'a>]) -> Self {
         let mut host = Self::default();
         let mut locations = AHashMap::new();
+        let mut has_guarded_part = false;
 
         for rule in rules {
             let (nginx, id) = (NginxAnnotations(rule.ingress), &rule.ingress.id);
@@ -62,6 +63,8 @@ impl<'a> NginxHost<'a> {
 
             for written in rule.paths {
                 let path = written.path.as_str();
+                has_guarded_part |=
+                    path.len() > 1 && !path.starts_with(CHALLENGE_PATH) && nginx.has_guard();
                 if nginx.text("affinity") == Some("cookie") {
                     host.sticky_backends
                         .insert((&id.namespace, &written.backend));
@@ -78,14 +81,15 @@ impl<'a> NginxHost<'a> {
             }
         }
 
-        if host.has_patterns() {
+        // A guard needs a regular expression to cover the encoded forms of its path.
+        if has_guarded_part || !host.pattern_namespaces.is_empty() {
             host.ranks = ranks(&locations);
         }
         host
     }
 
     pub fn has_patterns(&self) -> bool {
-        !self.pattern_namespaces.is_empty()
+        !self.ranks.is_empty()
     }
 
     /// Whether the paths of this Ingress are read as regular expressions.

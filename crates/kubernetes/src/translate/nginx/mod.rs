@@ -64,6 +64,11 @@ impl<'a> NginxAnnotations<'a> {
         self.flag("canary") == Ok(Some(true))
     }
 
+    pub fn has_guard(self) -> bool {
+        self.all()
+            .any(|(name, value)| concern_of(name, value).is_guard())
+    }
+
     /// What a path of the Ingress is rewritten to. A target that equals the path has no effect, so
     /// `/` leaves all requests of the path `/` as they are.
     pub fn rewrite_of(self, path: &str) -> Option<&'a str> {

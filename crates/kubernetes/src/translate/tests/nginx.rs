@@ -262,3 +262,25 @@ fn the_challenge_of_cert_manager_has_no_annotations() {
     let cluster = following([web, service("cm-acme-http-solver-x")]);
     assert_eq!(cluster.forwarded(url).0, url[1..]);
 }
+
+#[test]
+fn a_guard_covers_its_path_with_encoded_slashes() {
+    for (rule, is_pattern) in [
+        ("Prefix x/a/b b", "false"),
+        ("Specific x/a/b(/|$) b", "true"),
+    ] {
+        let guarded = ingress("guarded", &[rule]).nginx("use-regex", is_pattern);
+        let cluster = following([
+            ingress("site", &["Prefix x/ a", "Prefix x/a/b/public a"]),
+            guarded.nginx("whitelist-source-range", "192.0.2.1"),
+        ]);
+        cluster.assert_no_problems();
+
+        for url in ["x/a/b", "x/a%2Fb", "x/a/b%2Fc", "x/a/%2Fb/c"] {
+            assert_eq!(cluster.get(url), "403", "{rule}: {url}");
+        }
+        for url in ["x/a/bc", "x/a%2Fc", "x/a/b/public/c"] {
+            assert_eq!(cluster.get(url), "a", "{rule}: {url}");
+        }
+    }
+}
