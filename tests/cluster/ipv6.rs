@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use support::{Folder, Node, run_in_namespaces, shell, troop, wait_for};
 
 use super::replicas::SECRET;
-use super::{agree, nodes};
+use super::{agree, nodes, ready};
 
 #[test]
 #[ignore = "needs namespaces"]
@@ -52,17 +52,21 @@ fn nodes_can_listen_and_find_each_other_on_ipv4_alone() {
 
         // The IPv6 seed would make the second node advertise its IPv6 address.
         let settings = [
-            (8005, 8002, "10.0.0.5:8005, 10.0.0.5:8006"),
+            (8005, 8002, "10.0.0.5:8005"),
             (8006, 8003, "[fd00::5]:8005, 10.0.0.5:8005"),
         ];
         let cluster = settings.map(|(port, console, seeds)| {
-            Node::start(&[
+            let node = Node::start(&[
                 ("cluster", "on"),
                 ("cluster_secret", SECRET),
                 ("cluster_listen", &format!("0.0.0.0:{port} ipv4only")),
                 ("cluster_seeds", seeds),
                 ("admin_gui_listen", &format!("0.0.0.0:{console}")),
-            ])
+            ]);
+
+            // A node with a silent seed can join a cluster, but not found one.
+            wait_for("the node is ready", || ready(&node));
+            node
         });
 
         wait_for("the nodes agree", || {
