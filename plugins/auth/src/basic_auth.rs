@@ -59,7 +59,7 @@ use troop_plugin::{
     AccessPreview, Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services,
 };
 
-use crate::htpasswd::PasswordFile;
+use crate::kit::htpasswd::PasswordFile;
 
 thread_local! {
     static VERIFIED_IN_FILES: WorkerResults<()> = WorkerResults::default();

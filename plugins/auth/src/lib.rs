@@ -4,7 +4,6 @@ mod basic_auth;
 mod forward_auth;
 mod header_cert_auth;
 mod hmac_auth;
-mod htpasswd;
 mod jwt;
 mod key_auth;
 mod key_auth_enc;

@@ -79,8 +79,8 @@ def test_annotations_change_requests_and_responses(team: Team) -> None:
     gateway = start_gateway(team)
     wait_for_status(gateway, 200, "/users", Host=HOST)
 
-    response = get(gateway, "/Users/a%20b?c=1", Host=HOST, Origin="https://app.shop.test")
-    assert [response.json()[name] for name in ["path", "host", "x-asked"]] == ["/a%20b?c=1", "users.internal", "/Users/a%20b?c=1"]
+    response = get(gateway, "/USERS/a%20b?c=1", Host=HOST, Origin="https://app.shop.test")
+    assert [response.json()[name] for name in ["path", "host", "x-asked"]] == ["/a%20b?c=1", "users.internal", "/USERS/a%20b?c=1"]
     assert [response.headers[name] for name in ["X-Frame-Options", "X-Powered-By"]] == ["DENY", None]
     assert response.headers["Set-Cookie"].startswith("INGRESSCOOKIE=")
     assert response.headers["Access-Control-Allow-Origin"] == "https://app.shop.test"

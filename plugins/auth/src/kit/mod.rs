@@ -2,4 +2,5 @@
 
 pub mod api_key;
 pub mod client_certificate;
+pub(crate) mod htpasswd;
 pub mod ldap;

@@ -86,17 +86,21 @@ pub struct Config {
     filters: Vec<RouteFilter>,
 }
 
+fn statuses_need_headers() -> Check {
+    Check::conditional(
+        "response_statuses",
+        Condition::Required,
+        "response_headers",
+        Condition::Required,
+    )
+}
+
 /// One change of the request or the response.
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(check(Check::only_one_of(
     &["request_headers", "response_headers", "rewrite", "redirect"]
 )))]
-#[record(check(Check::conditional(
-    "response_statuses",
-    Condition::Required,
-    "response_headers",
-    Condition::Required
-)))]
+#[record(check(statuses_need_headers()))]
 struct RouteFilter {
     /// Changes the headers of the request.
     request_headers: Option<HeaderFilter>,

@@ -1,5 +1,7 @@
 //! Requests that an author has meant for one Ingress don't end up with another.
 
+use futures_util::FutureExt;
+
 use super::*;
 
 const SOURCE_RANGE: &str = "nginx.ingress.kubernetes.io/whitelist-source-range";
@@ -17,8 +19,12 @@ impl Cluster {
 
         let found = snapshot.find_route(&x).expect("a route");
         x.captures = found.captures;
-        let trial = snapshot.try_plugins(&mut x, found.entry, &[], |_| true);
-        assert!(trial.reply.is_none(), "{url}");
+        for planned in &found.entry.plan.plugins {
+            let instance = planned.pick(None, &[]).expect("a plugin for all clients");
+            let result = instance.access(&mut x).now_or_never();
+            assert!(matches!(result, Some(Ok(()))), "{url}");
+        }
+
         (
             String::from(&*x.upstream.target),
             x.request.headers.contains("x-user"),
