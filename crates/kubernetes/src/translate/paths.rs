@@ -78,6 +78,7 @@ pub fn escaped(path: &str) -> String {
 /// The route's path for a regular expression of ingress-nginx. It must start with `~/`, so the flag
 /// comes after that slash. If the slash has a quantifier, as in `/?(.*)`, an unused one is added.
 pub fn ignoring_case(pattern: &str) -> String {
+    let pattern = if pattern.is_empty() { "/" } else { pattern };
     match pattern.strip_prefix('/') {
         Some(rest) if !rest.starts_with(['?', '*', '+', '{']) => format!("~/(?i){rest}"),
         _ => format!("~/{{0}}(?i){pattern}"),
@@ -94,6 +95,28 @@ pub fn as_patterns(written: &IngressPath) -> Vec<String> {
             None => path,
         });
     patterns.collect()
+}
+
+/// A route's regular expression that also accepts `%2F` for each slash after the first. `None` for
+/// a plain path, and if there is no such slash.
+pub fn with_encoded_slashes(route_path: &str) -> Option<String> {
+    const ANY_SLASH: &str = "(?:(?:/|%2F)+)";
+
+    let mut rest = route_path.strip_prefix("~/")?.chars();
+    let mut widened = String::from("~/");
+    let mut is_in_class = false;
+    while let Some(character) = rest.next() {
+        let escaped = if character == '\\' { rest.next() } else { None };
+        is_in_class = character == '[' || is_in_class && character != ']';
+
+        if escaped.unwrap_or(character) == '/' && !is_in_class {
+            widened.push_str(ANY_SLASH);
+        } else {
+            widened.push(character);
+            widened.extend(escaped);
+        }
+    }
+    (widened != route_path).then_some(widened)
 }
 
 /// Removes groups such as `(?!public)`, which most routers reject. The rest matches no less.
