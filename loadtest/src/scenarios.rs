@@ -24,6 +24,8 @@ pub enum ScenarioKind {
     Listed,
     /// Writes to a cluster of three nodes, one after the other.
     Replicated,
+    /// Requests at a constant rate, with and without another service that hangs.
+    Hanging,
     /// A gateway without requests.
     Idle,
 }
@@ -375,6 +377,13 @@ pub static SCENARIOS: &[Scenario] = &[
         setup: serving(SpecialService::Grpc),
         asks: RequestProfile { protocol: Protocol::GrpcStream(16), ..GRPC }, figures: BEST_PEER,
         ..SCENARIO },
+    Scenario { name: "hanging", kind: ScenarioKind::Hanging,
+        title: "2,000 requests a second beside 2,200 that hang, with 4,096 file descriptors",
+        asks: RequestProfile { connections: 16, ..PLAIN },
+        figures: &[
+            figure("healthy requests that succeed, %", Metric::Succeeded),
+            figure("p99, of the quiet one", Metric::P99OfQuiet),
+        ], ..SCENARIO },
     Scenario { name: "tcp-1m", title: "1 MB through a TCP route",
         setup: serving(SpecialService::Tcp),
         asks: RequestProfile { protocol: Protocol::Tcp, connections: 16,
@@ -426,6 +435,12 @@ pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "request-transformer", title: "request-transformer: a field and an argument \
         added, a field removed",
         setup: with(0, &["request-transformer"]), ..PLUGIN },
+    Scenario { name: "eight-plugins", title: "8 plugins on one route: jwt, rate-limiting, cors, \
+        request-transformer, request-validator, ip-restriction, prometheus, file-log",
+        setup: with(1, &["jwt", "rate-limiting", "cors", "request-transformer",
+            "request-validator", "ip-restriction", "prometheus", "file-log"]),
+        asks: RequestProfile { credential: CredentialKind::Jwt, ..PLAIN },
+        figures: &[cpu("CPU, of nginx's plain")], needs_many_rounds: true, ..PLUGIN },
     Scenario { name: "log-plugins", title: "5 log and metric plugins: prometheus, file-log, \
         http-log, udp-log, statsd",
         setup: GatewaySetup { lenient: true, ..with(0,

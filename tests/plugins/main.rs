@@ -7,8 +7,10 @@
 
 mod acme;
 mod bodies;
+mod body_memory;
 mod callouts;
 mod client_certificates;
+mod concurrency;
 mod cors;
 mod credentials;
 mod custom_plugins;
@@ -24,6 +26,7 @@ mod language_models;
 mod ldap;
 mod ldap_advanced;
 mod log_servers;
+mod long_requests;
 mod lua;
 mod mirrors;
 mod oauth2;
