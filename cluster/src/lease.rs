@@ -310,8 +310,8 @@ pub struct Leases {
     reviews: VecDeque<Review>,
     /// Windows whose totals must be sent.
     unsent_totals: BTreeSet<WindowId>,
-    /// Those among them that have folded rows for the first time, which all nodes must learn.
-    newly_folded: HashSet<WindowId>,
+    /// Those among them whose totals go to all live nodes.
+    unsent_to_all: HashSet<WindowId>,
     waiting: usize,
     /// Owners with a request that they have not responded to.
     silent_owners: BTreeMap<NodeId, SilentOwner>,
@@ -392,7 +392,7 @@ impl Leases {
             to_report: HashSet::new(),
             reviews: VecDeque::new(),
             unsent_totals: BTreeSet::new(),
-            newly_folded: HashSet::new(),
+            unsent_to_all: HashSet::new(),
             waiting: 0,
             silent_owners: BTreeMap::new(),
             numbers: seed >> 1,
@@ -651,9 +651,8 @@ impl Leases {
                 owner
             };
 
-            // Copies that haven't folded would hide the folded amount from an earlier version.
             let everyone = self
-                .newly_folded
+                .unsent_to_all
                 .remove(&id)
                 .then(|| others(&self.live, self.node));
             for to in everyone.map_or_else(|| Vec::from_iter(to), Vec::from_iter) {
@@ -682,7 +681,8 @@ impl Leases {
         });
         self.ledgers.retain(|_, ledger| !gone(&ledger.window));
         self.requested.retain(|id| self.held.contains_key(id));
-        self.newly_folded.retain(|id| self.ledgers.contains_key(id));
+        self.unsent_to_all
+            .retain(|id| self.ledgers.contains_key(id));
     }
 
     /// The number of leases, and that of ledgers and counters.

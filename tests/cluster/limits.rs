@@ -540,7 +540,7 @@ fn a_rate_limit_survives_the_restart_of_all_nodes() {
 
 /// Adds a route on which each client, as named in a header, has this many requests a year.
 fn limit_each_client(node: &Node, upstream: &Upstream, name: &str, limit: u64) {
-    let config = json!({"minute": 1_000, "year": limit, "policy": "cluster",
+    let config = json!({"hour": limit, "year": limit, "policy": "cluster",
         "fault_tolerant": false, "limit_by": "header", "header_name": "client"});
     let plugin = json!({"name": "rate-limiting", "config": config});
 

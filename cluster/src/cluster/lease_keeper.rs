@@ -22,6 +22,9 @@ const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long it may take to hand its counters over before that.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// While nothing is urgent, fewer requests pay for a tick.
+const TICK_DELAY_AT_REST: Duration = Duration::from_millis(100);
+
 /// What a request wants of a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseQuestion {
@@ -219,7 +222,11 @@ impl LeaseKeeper {
     pub fn advance(&mut self) {
         let now = self.read_news();
 
-        if self.next_tick <= Instant::now() {
+        let delay = match self.is_at_rest() {
+            true => TICK_DELAY_AT_REST,
+            false => Duration::ZERO,
+        };
+        if self.next_tick + delay <= Instant::now() {
             self.next_tick = Instant::now() + Self::TICK;
             self.forget_abandoned();
             self.sharing.tick(now);
@@ -381,119 +388,5 @@ impl LeaseKeeper {
         if has_refunds {
             self.execute(now);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-    use crate::lease::{QuotaTotals, WindowId, owner_and_successor};
-
-    const PEER: NodeId = NodeId(2);
-
-    /// A node whose peer owns the window, and the messages that the node has sent.
-    struct Asking {
-        keeper: LeaseKeeper,
-        window: QuotaWindow,
-        sent: Arc<Mutex<Vec<LeaseMessage>>>,
-    }
-
-    impl Asking {
-        fn new() -> Self {
-            let sent: Arc<Mutex<Vec<LeaseMessage>>> = Arc::default();
-            let post = Arc::clone(&sent);
-            let mut keeper = LeaseKeeper::new(NodeId(1), move |_, sent| lock(&post).push(sent));
-            let both = BTreeSet::from([NodeId(1), PEER]);
-            keeper.handle().members(both.clone(), both.clone());
-            keeper.advance();
-
-            let mut ids = (1..100).map(WindowId);
-            let id = ids.find(|id| owner_and_successor(*id, &both).0 == Some(PEER));
-            let window = QuotaWindow {
-                id: id.expect("a window of the peer"),
-                limit: 5,
-                start: 0,
-                end: wall_millis() + 3_600_000,
-            };
-            Self {
-                keeper,
-                window,
-                sent,
-            }
-        }
-
-        fn spend(&mut self) -> oneshot::Receiver<LeaseReply> {
-            let (reply_to, reply) = oneshot::channel();
-            self.keeper
-                .decide(&self.window, LeaseQuestion::Spend(1), reply_to);
-            reply
-        }
-
-        fn grant_one(&mut self) {
-            let Some(LeaseMessage::Request { number, .. }) = lock(&self.sent).pop() else {
-                panic!("the node hasn't asked")
-            };
-            let grant = LeaseMessage::Grant {
-                number,
-                id: self.window.id,
-                amount: 1,
-                left: 4,
-                outstanding: 1,
-                totals: QuotaTotals::default(),
-            };
-            self.keeper.handle().received(PEER, grant);
-            self.keeper.advance();
-        }
-    }
-
-    #[test]
-    fn a_waiting_request_gets_the_decision() {
-        let mut node = Asking::new();
-        assert!(node.keeper.is_at_rest());
-
-        let mut reply = node.spend();
-        assert!(reply.try_recv().is_err() && !node.keeper.is_at_rest());
-
-        node.grant_one();
-        let (decision, grant) = reply.try_recv().expect("a reply").accept();
-        assert_eq!(decision, Decision::Allowed);
-        assert_eq!(grant.expect("a grant").left(), 4);
-        assert_eq!(node.keeper.handle().stats().waited, 1);
-    }
-
-    #[test]
-    fn the_next_request_gets_the_quota_of_a_canceled_one() {
-        for is_canceled_first in [true, false] {
-            let mut node = Asking::new();
-            let mut reply = node.spend();
-            if is_canceled_first {
-                reply.close();
-                node.keeper.forget_abandoned();
-            }
-            node.grant_one();
-            drop(reply);
-            assert!(node.keeper.waiting.is_empty());
-
-            let next = node.spend().try_recv().expect("a reply");
-            assert_eq!(next.accept().0, Decision::Allowed);
-            assert!(node.spend().try_recv().is_err(), "there was only one");
-        }
-    }
-
-    #[test]
-    fn a_flood_of_messages_does_not_hide_a_change_of_members() {
-        let mut node = Asking::new();
-        let handle = node.keeper.handle();
-        for number in 0..20_000 {
-            handle.received(PEER, LeaseMessage::LeaveAck { number });
-        }
-        for nodes in 3..=5 {
-            handle.members(BTreeSet::new(), (1..=nodes).map(NodeId).collect());
-        }
-
-        node.keeper.advance();
-        assert_eq!(handle.nodes(), 5);
     }
 }

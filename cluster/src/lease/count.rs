@@ -33,6 +33,12 @@ impl CountPart {
         }
     }
 
+    fn continues(&self, earlier: &Self) -> bool {
+        (self.since, self.writer) == (earlier.since, earlier.writer)
+            && self.counted >= earlier.counted
+            && self.refunded >= earlier.refunded
+    }
+
     fn totals(&self) -> QuotaTotals {
         QuotaTotals {
             granted: self.counted.into(),
@@ -68,8 +74,12 @@ impl Count {
 
     /// Adds what another copy knows. Returns whether this one has changed.
     pub fn merge(&mut self, other: &Self) -> bool {
-        if self == other {
-            return false;
+        // Usually, the other copy is a later state of the same parts.
+        let pairs = || self.0.iter().zip(&other.0);
+        if self.0.len() == other.0.len() && pairs().all(|(own, other)| other.continues(own)) {
+            let has_changed = self != other;
+            self.0.copy_from_slice(&other.0);
+            return has_changed;
         }
 
         // Folded parts can only be compared if they cover the same time.

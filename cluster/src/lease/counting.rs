@@ -121,7 +121,9 @@ impl Leases {
         let ledger = self.ledgers.get_mut(&window.id)?;
         ledger.window.limit = window.limit;
         let cap = ledger.cap(&self.members, &self.live);
-        Some(cap.saturating_sub(ledger.outstanding(&self.members)))
+
+        // Nodes take no initial share of a window in which the owner counts.
+        Some(cap.saturating_sub(ledger.outstanding_with(0, &self.members)))
     }
 
     /// Tells the ledger of a window what its counter has.

@@ -269,7 +269,7 @@ impl Ledger {
     }
 
     /// What all nodes hold or have used, and this share for each of these nodes that has no row.
-    fn outstanding_with(&self, share: u64, nodes: &BTreeSet<NodeId>) -> i64 {
+    pub fn outstanding_with(&self, share: u64, nodes: &BTreeSet<NodeId>) -> i64 {
         let initial = nodes
             .iter()
             .filter(|node| self.row(**node).is_none())

@@ -69,8 +69,10 @@ impl Leases {
         let is_member = |node| self.members.contains(&node) || self.departed.contains_key(&node);
         if ledger.fold_former_members(is_member, !self.placement.is_by_client) {
             self.changed(&window);
+
+            // Copies that haven't folded would hide the folded amount from an earlier version.
             if !had_folded && self.placement.is_by_client {
-                self.newly_folded.insert(id);
+                self.unsent_to_all.insert(id);
                 self.unsent_totals.insert(id);
             }
         }
@@ -141,7 +143,7 @@ impl Leases {
         let (me, members) = (self.node, self.members.len());
         let share = ledger.window.initial_share(members);
         let mut messages = Vec::new();
-        let (mut collected, mut changed) = (false, false);
+        let (mut collected, mut changed, mut has_granted) = (false, false, false);
         while let Some(request) = ledger.requests.front().copied() {
             if ledger.is_recalling() {
                 if !ledger.is_recall_over(now) {
@@ -219,6 +221,7 @@ impl Leases {
                     tracing::debug!(window = %id, %to, need, amount, pool, cap, "granted quota");
                     ledger.record_grant(request.from, request.number, amount);
                     self.stats.granted += u64::from(amount > 0);
+                    has_granted |= amount > 0;
                     amount
                 }
             };
@@ -274,6 +277,12 @@ impl Leases {
                     rows: ledger.rows(),
                 },
             ));
+        }
+
+        let used = ledger.outstanding(&self.members);
+        if has_granted && self.concerns_all(&window, used) {
+            self.unsent_to_all.insert(id);
+            self.unsent_totals.insert(id);
         }
         if changed {
             self.changed(&window);

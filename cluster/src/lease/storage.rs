@@ -10,7 +10,7 @@ use super::table::Position;
 use super::{Leases, QuotaWindow, WindowId, WindowLabel, WindowTotals, folding};
 
 /// Minimum length of stored windows, in milliseconds. Shorter ones end soon after a restart.
-const MIN_STORED: u64 = 3_600_000;
+pub(super) const MIN_STORED: u64 = 3_600_000;
 
 /// The end of a window, its ID, and what to store for it. Without bytes, it is deleted.
 pub type StoredWindow = (u64, u128, Vec<u8>);

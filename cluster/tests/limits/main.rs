@@ -1,5 +1,6 @@
 //! Shared limits in a simulated cluster. The leases alone are tested beside their code.
 
+mod keeper;
 mod rules;
 mod world;
 
@@ -83,6 +84,21 @@ fn a_client_that_is_fast_on_one_node_and_slow_on_others_gets_its_limit() {
         for _ in 0..1 + seed * 20 {
             allowed += u64::from(world.request_with_lease(fast, &client));
         }
+
+        // Only what the fast node still holds is missing from the rest that slow requests see.
+        world.wait(100);
+        let grant = world
+            .node(fast)
+            .sharing
+            .leases
+            .existing_grant(client.windows[0].id)
+            .expect("a grant");
+        let held = (1..300).take_while(|amount| grant.has(*amount)).count() as i64;
+        let ticket = world.ask(fast, &client);
+        allowed += 1;
+        let left = 300 - allowed as i64 - held;
+        assert_eq!(world.verdict(ticket), CountVerdict::Counted(vec![left]));
+
         assert_eq!(allowed + world.serve(&client, 300), 300, "seed {seed}");
     }
 }
@@ -258,6 +274,59 @@ fn a_flood_of_leases_spares_another_plugin_with_the_same_limit() {
     }
     assert!(world.node(node).sharing.leases.stats().overflow > 0);
     assert_eq!(world.serve(&quiet, 9), 4);
+}
+
+#[test]
+fn a_used_up_limit_stays_so_on_a_node_that_starts_alone() {
+    let mut world = World::new(1).with_nodes(3, Current);
+    let (clients, nodes) = ([0; 20].map(|_| world.client(1, &[9])), world.ids());
+    let (slow, fast) = clients.split_at(10);
+    assert!(slow.iter().all(|client| world.serve(client, 9) == 9));
+    for client in fast {
+        assert!((0..9).all(|n| world.request_with_lease(nodes[n % 3], client)));
+    }
+    world.wait(1_000);
+
+    let disk = world.save(nodes[0]);
+    world.stop(&nodes);
+    world.start(nodes[0], Current, disk);
+    world.wait(1_000);
+
+    let newcomer = world.client(1, &[9]);
+    assert!(world.request(nodes[0], &newcomer));
+    assert!(
+        clients
+            .iter()
+            .all(|client| !world.request(nodes[0], client))
+    );
+}
+
+#[test]
+fn after_an_upgrade_a_silent_node_only_fails_the_clients_that_it_owns() {
+    let mut world = World::new(1).with_nodes(3, Earlier);
+    let (clients, nodes) = ([0; 12].map(|_| world.client(1, &[3])), world.ids());
+    assert!(
+        clients[..6]
+            .iter()
+            .all(|client| world.serve(client, 3) == 3)
+    );
+    for node in &nodes {
+        let disk = world.stop(&[*node]).remove(node).expect("a disk");
+        world.start(*node, Current, disk);
+        world.wait(300);
+    }
+
+    world.pause(nodes[0], true);
+    for (number, client) in clients.iter().enumerate() {
+        if owner(&world, client) != nodes[0] {
+            let ticket = world.ask(nodes[1], client);
+            let expected = match number < 6 {
+                true => CountVerdict::UseLeases,
+                false => CountVerdict::Counted(vec![2]),
+            };
+            assert_eq!(world.verdict(ticket), expected, "client {number}");
+        }
+    }
 }
 
 #[test]

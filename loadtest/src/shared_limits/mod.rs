@@ -177,7 +177,7 @@ pub async fn count_many_clients(place: &TestBed, binary: &Path, clients: u64) ->
     let mut cluster = LimitedCluster::start(place, binary, 3).await?;
 
     // Like the guide's limit, this takes a short counter and a stored one for each client.
-    let config = json!({"minute": 100, "year": 1, "policy": "cluster"});
+    let config = json!({"minute": 1, "year": 1, "policy": "cluster"});
     cluster.add_limit("many", config).await?;
 
     let mut is_exact = true;
@@ -199,6 +199,11 @@ pub async fn count_many_clients(place: &TestBed, binary: &Path, clients: u64) ->
         "peak resident MB of a node: {}",
         summary(peaks, 0)
     ));
+
+    let dropped = cluster
+        .metrics(&["troop_cluster_limits_overflow_total"])
+        .await?;
+    ensure!(dropped == 0.0, "the nodes have dropped {dropped} counters");
     ensure!(is_exact, "not all of the {clients} limits were exact");
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::lease::{
 
 /// After this many milliseconds, the request has stopped waiting, so its question isn't repeated.
 const QUESTION_TIMEOUT: u64 = 1_000;
-/// After this many milliseconds, an owner that has a copy decides without one silent node.
+/// After this many milliseconds, an owner decides without one silent node.
 const FETCH_TIMEOUT: u64 = 250;
 /// An owner that still sends frames this many milliseconds after a verdict has copied its counts.
 pub(super) const RECEIPT_NEEDED_FOR: u64 = 3_000;
@@ -284,6 +284,8 @@ impl LimitSharing {
 
         self.leases.stats.granted += 1;
         let (copies, successor) = self.add(question, ONE_REQUEST, is_checked, now);
+        self.spread_used_up(&copies);
+
         match successor.filter(|_| from == self.leases.node) {
             Some(successor) => self.hold(HeldQuestion {
                 from,
@@ -293,6 +295,19 @@ impl LimitSharing {
                 stage: HeldStage::Copying(verdict),
             }),
             None => self.respond(from, number, verdict, copies, now),
+        }
+    }
+
+    fn spread_used_up(&mut self, copies: &[CounterCopy]) {
+        for copy in copies {
+            if self
+                .leases
+                .concerns_all(&copy.window, copy.count.totals().outstanding())
+            {
+                for node in &self.live {
+                    self.peers.send_copy(*node, copy.clone());
+                }
+            }
         }
     }
 
@@ -369,10 +384,15 @@ impl LimitSharing {
         let verdict = match held.stage {
             HeldStage::Copying(verdict) => verdict,
             HeldStage::Fetching(question, epoch) => {
-                // Two nodes have each count, so one may be silent if the other has sent it.
-                let is_known = |it: &QuotaWindow| self.leases.counters.totals(it).granted > 0;
+                // Two nodes have each count, so one may be silent unless the other is missing.
+                let leases = &self.leases;
+                let is_known = |window: &QuotaWindow| {
+                    leases.counters.totals(window).granted > 0
+                        || leases.ledgers.contains_key(&window.id)
+                };
                 let oldest = question.windows.iter().min_by_key(|window| window.start);
-                let is_enough = silent == 0 || (silent == 1 && oldest.is_some_and(is_known));
+                let has_other = leases.live == leases.members || oldest.is_some_and(is_known);
+                let is_enough = silent == 0 || (silent == 1 && has_other);
 
                 if is_enough && epoch == self.leases.epoch {
                     return self.decide(from, number, &question, silent == 0, now);
