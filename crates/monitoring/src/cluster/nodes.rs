@@ -62,7 +62,8 @@ impl NodeQuery for NodeLoadQuery {
             "connections": context.running.connections().active,
             "round_trip_ms": round_trips,
             "shared_limits": {
-                "counters": limits.leases.held,
+                // A window with an allowance can be in both numbers, so they aren't added up.
+                "counters": limits.leases.held.max(limits.leases.owned),
                 "waited": limits.leases.waited,
                 "unanswered": limits.leases.unanswered,
                 "local_only": limits.locally_counted,
