@@ -22,7 +22,6 @@ use crate::engine::{
     self, Acks, Commit, Draft, EngineResponse, NodeStatus, RecordStatus, Rejection, StoredState,
 };
 use crate::id::{NodeId, RecordKey};
-use crate::lease::WindowTotals;
 use crate::membership::Member;
 use crate::mesh::{self, Mesh, MeshError};
 use crate::record::{Record, RecordVersion};
@@ -56,24 +55,6 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Appends conflicts to the log and deletes those before `first`.
     async fn store_conflicts(&self, news: Vec<(u64, Conflict)>, first: u64) -> Result<(), String>;
-
-    /// The stored rate-limit counters, and whether they were complete when the node stopped.
-    /// Without these, limits start again after a restart of all nodes.
-    async fn load_quota(&self) -> Result<(Vec<WindowTotals>, bool), String> {
-        Ok((Vec::new(), false))
-    }
-
-    /// Stores rate-limit counters and replaces older ones of the same windows. Windows that ended
-    /// before `now` can be deleted. Called about once per second if there are changes, and with
-    /// `complete` when the node stops normally.
-    async fn store_quota(
-        &self,
-        _totals: &[WindowTotals],
-        _now: u64,
-        _complete: bool,
-    ) -> Result<(), String> {
-        Ok(())
-    }
 
     /// A number that is greater than all previous ones, also across restarts.
     async fn next_generation(&self) -> Result<u64, String>;
@@ -265,10 +246,9 @@ pub async fn start(
     let ready = driver::ReadinessSenders::default();
     let (changes, _) = broadcast::channel(MAX_BEHIND);
     let sender = mesh.sender();
-    let mut lease_keeper = LeaseKeeper::new(config.mesh.node, move |to, message| {
+    let lease_keeper = LeaseKeeper::new(config.mesh.node, move |to, message| {
         sender.message(to, &Message::Lease(message));
     });
-    lease_keeper.use_storage(Arc::clone(&storage)).await;
     let leases = lease_keeper.handle();
     let queries = QueryHandle::new(mesh.sender());
     let handle = Handle {

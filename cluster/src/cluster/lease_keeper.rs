@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::leases::{FramePost, LeaseEvent, lock};
 use super::quota_log::QuotaWriter;
-use super::{LeaseHandle, LeaseStats, Storage};
+use super::{LeaseHandle, LeaseStats};
 use crate::id::NodeId;
 use crate::lease::{
     CountVerdict, Decision, Grant, LeaseMessage, LimitSharing, QuotaStore, QuotaWindow,
@@ -135,9 +135,6 @@ impl LeaseKeeper {
             handed_over_at: None,
         }
     }
-
-    /// Counters are stored through [`Self::use_store`].
-    pub(super) async fn use_storage(&mut self, _: Arc<dyn Storage>) {}
 
     /// Continues with the counters in this store, and saves changes there. It blocks while it reads
     /// them, and must precede the first [`Self::advance`].

@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use cluster::Storage;
 use cluster::engine::{Commit, Meta, StoredState};
 use cluster::id::RecordKey;
-use cluster::lease::{self, WindowTotals};
 use cluster::record::Record;
 use cluster::replica::{Conflict, RecordChange};
 use tokio::sync::watch;
@@ -213,28 +212,6 @@ impl Storage for ClusterStorage {
             store.save_conflicts(&news, first)
         })
         .await
-    }
-
-    async fn load_quota(&self) -> Result<(Vec<WindowTotals>, bool), String> {
-        let (loaded, complete) = self.blocking(EmbeddedStore::load_windows).await?;
-        let totals = loaded
-            .iter()
-            .filter_map(|bytes| lease::decode_totals(bytes));
-        Ok((totals.collect(), complete))
-    }
-
-    async fn store_quota(
-        &self,
-        totals: &[WindowTotals],
-        now: u64,
-        complete: bool,
-    ) -> Result<(), String> {
-        let totals: Vec<_> = totals
-            .iter()
-            .map(|totals| (totals.0.end, totals.0.id.0, lease::encode_totals(totals)))
-            .collect();
-        self.blocking(move |store| store.save_windows(&totals, now, complete))
-            .await
     }
 
     async fn next_generation(&self) -> Result<u64, String> {
