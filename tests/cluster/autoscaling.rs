@@ -204,7 +204,9 @@ fn the_survivor_of_a_killed_majority_opens_after_its_restart() {
 
     survivor.signal(Signal::SIGTERM);
     assert_eq!(survivor.exit_code(), Some(0));
-    let survivor = survivor.restart();
+
+    // On AWS, each start gets the instances that exist then as its seeds.
+    let survivor = survivor.restart_with(&[("cluster_seeds", group.addresses[0].to_string())]);
     wait_for("the node serves", || proxies(&survivor, "/first"));
 }
 

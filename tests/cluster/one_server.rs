@@ -2,8 +2,9 @@
 
 use std::sync::Barrier;
 
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use support::{Client, JSON, Response};
+use support::{Client, JSON, Response, wait_for};
 
 use super::Cluster;
 use super::link::LinkedCluster;
@@ -66,6 +67,70 @@ fn a_node_that_is_behind_does_not_undo_an_edit_of_another_field() {
         assert_eq!(tagged.expect(200)["config"]["deny"], deny);
         true
     });
+}
+
+#[test]
+fn a_node_that_is_behind_deletes_the_entity_that_has_the_name_now() {
+    let (linked, ahead, behind) = separated();
+    confirmed_rounds(2, |round| {
+        let path = format!("/consumers/anna-{round}");
+        let responses = [
+            linked.cluster.nodes[0].admin.put(&path, json!({})),
+            ahead.delete(&path),
+            ahead.put(&path, json!({})),
+            behind.delete(&path),
+        ];
+        if !responses.iter().all(is_confirmed) {
+            return false;
+        }
+
+        linked.cluster.nodes[0].admin.get(&path).expect(404);
+        true
+    });
+}
+
+#[test]
+fn a_node_that_is_behind_accepts_what_another_has_just_made_valid() {
+    let (linked, ahead, behind) = separated();
+    confirmed_rounds(2, |round| {
+        let path = format!("/services/s{round}");
+        linked.cluster.nodes[0]
+            .admin
+            .put(&path, json!({"host": "h"}))
+            .expect(200);
+        if !is_confirmed(&ahead.patch(&path, json!({"protocol": "https"}))) {
+            return false;
+        }
+
+        behind.patch(&path, json!({"tls_verify": true})).expect(200);
+        true
+    });
+}
+
+#[test]
+fn a_node_that_was_paused_catches_up_before_it_edits() {
+    let cluster = Cluster::start(2);
+    let (running, paused) = (&cluster.nodes[0], &cluster.nodes[1]);
+    paused
+        .admin
+        .add("/services", json!({"name": "s", "host": "h"}));
+    cluster.meet();
+
+    paused.signal(Signal::SIGSTOP);
+    wait_for("the node is missing", || super::alive(running) == 1);
+    running
+        .admin
+        .patch("/services/s", json!({"retries": 1}))
+        .expect(200);
+
+    let mut waiting = paused.admin.connect();
+    waiting.send(
+        paused
+            .admin
+            .request("PATCH", "/services/s", JSON, br#"{"port": 81}"#),
+    );
+    paused.signal(Signal::SIGCONT);
+    assert_eq!(waiting.response().expect(200)["retries"], 1);
 }
 
 fn in_batch(admin: Client, method: &str, path: &str, body: Value) -> Response {

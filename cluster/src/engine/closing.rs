@@ -277,17 +277,11 @@ impl Engine {
     /// Whether this node is connected to all nodes that its seeds lead to. A seed without an
     /// address is a pod that doesn't exist. It gets some time, as it may be about to start.
     fn reaches_all_running(&self, now: Now) -> bool {
-        let Some(seeds) = &self.seeds else {
-            return false;
-        };
-
-        // A closed port may be a firewall. That only changes nothing for a node that was already
-        // serving without any peer.
-        let is_vacant = |failure| failure == SeedFailure::PortClosed && self.closing.left_last;
-        let has_addresses = !seeds.found.is_empty() || !seeds.failed.is_empty();
-        has_addresses
-            && seeds.failed.values().copied().all(is_vacant)
-            && self.reaches_found(seeds)
-            && (seeds.all_resolved || self.up_for(now) >= self.config.alone_after)
+        self.seeds.as_ref().is_some_and(|seeds| {
+            let has_waited = self.up_for(now) >= self.config.alone_after;
+            self.reaches_all_of(seeds)
+                && !seeds.found.is_empty()
+                && (seeds.all_resolved || has_waited)
+        })
     }
 }

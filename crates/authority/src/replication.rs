@@ -13,6 +13,7 @@
 //! | [`quarantine`] | what replaces entities that have crashed the node |
 //! | [`quota`] | limits shared by nodes |
 //! | [`orphans`] | health overrides of deleted targets |
+//! | [`pause`] | waits for peers after the process was paused |
 //! | [`scrub`] | compares the configuration in effect with the records |
 //! | [`unsupported`] | records that need a later version |
 //! | [`write`](mod@write) | decides changes together with the other nodes |
@@ -30,6 +31,7 @@ mod load;
 pub mod local_catalog;
 mod migrate;
 mod orphans;
+mod pause;
 mod quarantine;
 mod quota;
 pub mod records;
@@ -95,6 +97,7 @@ pub struct Replication {
     first_join: Option<watch::Receiver<bool>>,
     limits: Arc<SharedLimits>,
     load: NodeLoad,
+    pauses: pause::PauseWatch,
     /// When the latest successful catch-up began.
     caught_up_to: parking_lot::Mutex<Option<Instant>>,
     /// See [`storage::ClusterStorage`].
@@ -152,6 +155,7 @@ impl Replication {
             first_join: (!clustered).then_some(has_joined),
             limits,
             load: NodeLoad::default(),
+            pauses: pause::PauseWatch::default(),
             caught_up_to: parking_lot::Mutex::default(),
             own,
         });
@@ -297,6 +301,8 @@ impl Replication {
                 _ = tick.tick() => {}
                 Ok(()) = readiness.changed() => {}
             }
+            self.pauses.check();
+
             match self.handle.status().await {
                 Ok(overview) => {
                     let behind = overview.status.applied_offset;

@@ -225,11 +225,11 @@ fn a_node_that_had_left_is_closed_until_the_operator_resumes_it() {
 }
 
 #[test]
-fn an_ephemeral_node_only_opens_alone_if_it_left_last_and_no_seed_is_silent() {
+fn an_ephemeral_node_only_opens_alone_if_it_left_last_and_reaches_all_seeds() {
     let closed = Some(Closure::Behind);
     for (is_last, failure, expected) in [
         (true, None, None),
-        (true, Some(SeedFailure::PortClosed), None),
+        (true, Some(SeedFailure::PortClosed), closed),
         (true, Some(SeedFailure::Silent), closed),
         (false, None, closed),
         (false, Some(SeedFailure::PortClosed), closed),

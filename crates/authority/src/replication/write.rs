@@ -72,19 +72,30 @@ impl Authority for Replication {
                 "the node is still merging its configuration into the cluster; try again later",
             ));
         }
+
+        // Requests to the proxy wait for other nodes as little as possible.
+        let may_wait = origin.source != ChangeSource::Plugin;
+        if may_wait {
+            self.recover_from_pause().await;
+        }
+
         let deletes = matches!(change, Change::Delete { .. });
         let (mut caught_up, mut delay) = (false, RETRY_DELAY);
         for _ in 0..MAX_ATTEMPTS {
             let attempt = self.attempt(change.clone(), &origin, concern).await;
-            // Another node may have created the entity, or freed its name, a moment ago.
-            let missing = match &attempt {
+
+            // Another node may have created the entity, freed its name, or made the change valid in
+            // another way, a moment ago.
+            let may_be_behind = match &attempt {
                 Ok((_, receipt)) => deletes && receipt.is_none(),
                 Err(AttemptError::Rejected(error)) => {
-                    error.may_be_outdated() || error.is_unique_violation()
+                    error.may_be_outdated()
+                        || error.is_unique_violation()
+                        || (may_wait && error.status() == 400)
                 }
                 Err(AttemptError::Conflict) => false,
             };
-            if missing && !std::mem::replace(&mut caught_up, true) {
+            if may_be_behind && !std::mem::replace(&mut caught_up, true) {
                 // A deletion that finds nothing succeeds, so it must hear from every live node.
                 self.catch_up_with_patience((!deletes).then_some(SILENT_AFTER))
                     .await?;
@@ -102,7 +113,7 @@ impl Authority for Replication {
                 Err(AttemptError::Rejected(error)) => return Err(error),
                 Err(AttemptError::Conflict) => tokio::time::sleep(delay).await,
             }
-            if claimed_entity(&change).is_some() || origin.source != ChangeSource::Plugin {
+            if claimed_entity(&change).is_some() || may_wait {
                 delay = MAX_RETRY_DELAY.min(delay * 2);
             }
         }
@@ -140,6 +151,8 @@ impl Replication {
     }
 
     async fn catch_up_with_patience(&self, patience: Option<Duration>) -> Result<(), WriteError> {
+        self.recover_from_pause().await;
+
         let began = Instant::now();
         let catching_up = self
             .handle
@@ -412,17 +425,17 @@ impl Replication {
     }
 }
 
-/// Whether a draft replaces a row whose current version the live nodes must confirm. A record has
-/// the whole row, so an edit that started from an older version would undo the edits since.
-/// Clients' requests write sessions and tokens, and don't wait for this.
+/// Whether a draft edits or deletes a row whose current version the live nodes must confirm. An
+/// edit that started from an older version would undo the edits since, and a deletion could have
+/// found the row by a name that another has now. Clients' requests write sessions and tokens, and
+/// don't wait for this.
 fn replaces_configuration(draft: &Draft) -> bool {
-    draft.body.is_some()
-        && draft.expect.is_some_and(|version| version.is_alive())
+    draft.expect.is_some_and(|version| version.is_alive())
         && records::named(&draft.key).is_some_and(|(entity, _)| entity.is_configuration())
 }
 
-/// The kind of row whose version the live nodes must confirm even if the change creates or deletes
-/// it, because the result depends on what was there.
+/// The kind of row whose version the live nodes must confirm in any case, such as when a PUT
+/// creates it, because the result depends on what was there.
 fn claimed_entity(change: &Change) -> Option<&'static EntitySchema> {
     match change {
         Change::Update { entity, .. } | Change::Upsert { entity, .. } => {
