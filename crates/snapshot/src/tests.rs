@@ -302,6 +302,8 @@ fn a_new_route_does_not_rebuild_the_others() {
     let mut builder = builder();
     let catalog = Catalog::of(rows.clone());
     let before = builder.build(Arc::new(catalog.clone()), Arc::default());
+    // A route only has an entry once it has been used.
+    assert_eq!(before.served_routes().count(), rows.len());
 
     let change = Change::Import(vec![route(301, "/new")]);
     let plan = catalog

@@ -25,10 +25,26 @@ fn changed_body(content_type: &str, body: &str, source: &str) -> String {
 }
 
 #[test]
-fn a_response_fails_if_its_held_chunks_are_lost() {
+fn the_chunks_that_get_raw_body_holds_survive_a_reset_of_lua() {
     let _time = ExtraTime::grant();
     let mut x = exchange("GET", "/", &[]);
     let whole = code(LuaPhase::BodyFilter, "kong.response.get_raw_body()");
+    whole.body_filter(&mut x, &mut Bytes::from("head"), false);
+    let leak = "kept = {} for i = 1, 35 do kept[i] = ('x'):rep(1e6) .. i end";
+    assert_eq!(response(&mut exchange("GET", "/", &[]), leak).0, 0);
+
+    let mut last = Bytes::from("tail");
+    whole.body_filter(&mut x, &mut last, true);
+    assert_eq!(x.failed_body_filter, None);
+    assert_eq!(last, "headtail");
+}
+
+#[test]
+fn a_response_fails_if_its_held_chunks_are_lost() {
+    let _time = ExtraTime::grant();
+    let mut x = exchange("GET", "/", &[]);
+    let hold = "ngx.ctx.held = (ngx.ctx.held or '') .. ngx.arg[1] ngx.arg[1] = ''";
+    let whole = code(LuaPhase::BodyFilter, hold);
     whole.body_filter(&mut x, &mut Bytes::from("head"), false);
     let leak = "kept = {} for i = 1, 35 do kept[i] = ('x'):rep(1e6) .. i end";
     assert_eq!(response(&mut exchange("GET", "/", &[]), leak).0, 0);
