@@ -149,7 +149,7 @@ fn upgrades_refuse_no_connection_and_keep_streams() {
     let second = first_successor(&node);
     wait_for("the second ends", || command_line(second).is_empty());
     node.reload();
-    assert!(node.run(&["health"]).success);
+    assert!(node.run(&["reload"]).success);
     assert!(node.run(&["stop"]).success);
     assert_eq!(node.exit_code(), Some(0));
     assert!(!node.log().contains("ERROR"));

@@ -277,7 +277,13 @@ impl Node {
         // Background work, such as the search for alerts, ends with the context of the Admin API.
         drop((self.admin, self.orders, self.upgrades));
         drop((self.admin_sockets, self.status_sockets));
-        let control = apis.control.as_ref().map(|(_, server)| server.stop(true));
+
+        let control = apis.control.map(|(socket_file, server)| {
+            // The file is recognized by its inode. Once the server has closed it, the socket of a
+            // later process can get the same number, and would be removed in its place.
+            drop(socket_file);
+            server.stop(true)
+        });
         let control = OptionFuture::from(control);
         tokio::join!(successor.send_counts(), stop_gently(apis.status), control);
 
