@@ -39,7 +39,7 @@ fn the_service_only_gets_the_identity_that_the_server_has_sent() {
         ("X-User", "ben"),
         ("X_User", "ben"),
         ("X-Groups", "staff"),
-        ("Connection", "X-User"),
+        ("Connection", "close, X-User"),
     ];
     assert_eq!(node.proxy.send("GET", "/", &sent, "").text(), "hello");
 
