@@ -29,6 +29,12 @@ spec:
           annotations:
             summary: "{{ $labels.instance }} cannot use {{ $labels.plugin }}"
             description: Requests that the plugin applies to are rejected, or handled without it if it only writes logs. GET /status lists the plugins and reasons.
+        - alert: TroopServiceOverloaded
+          expr: max by (job, name) (troop_alerts{job="troop",rule="rejections",kind="services"}) == 1
+          labels: {severity: critical}
+          annotations:
+            summary: The service {{ $labels.name }} has used up its share of connections or memory
+            description: Its further requests get 503, so that other services keep working. Check whether its upstream hangs.
         - alert: TroopVaultFails
           expr: max by (job, name) (troop_alerts{job="troop",rule="vault"}) == 1
           for: 5m
@@ -138,6 +144,30 @@ spec:
           annotations:
             summary: "{{ $labels.instance }} cannot reach Redis"
             description: Rate limits with policy redis are not enforced, or requests fail, depending on fault_tolerant.
+
+    - name: troop-ingress
+      rules:
+        - alert: TroopIngressWatchesFail
+          expr: troop_ingress_watches_failing{job="troop"} > 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.instance }} can't watch some Kubernetes objects"
+            description: Their changes, such as deleted keys, don't take effect. GET /alerts names the namespace and the cause.
+        - alert: TroopIngressUpdatesFail
+          expr: rate(troop_ingress_write_failures_total{job="troop"}[2m]) > 0
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.instance }} can't apply the changes of Kubernetes objects"
+            description: Its log has the reason.
+        - alert: TroopIngressHasNoLeader
+          expr: max by (namespace) (troop_ingress_leader{job="troop"}) == 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: No pod leads the ingress controller
+            description: Changes of Kubernetes objects don't take effect. Check that the pods can reach the API server, and may use their Lease.
 
     - name: troop-cluster
       rules:
