@@ -163,6 +163,7 @@ fn config(plugin: &str) -> Value {
         "ai-mcp-oauth2" => {
             json!({"resource": "https://a.test/", "authorization_servers": ["https://id.test"]})
         }
+        "forward-auth" => json!({"url": "http://127.0.0.1:1/auth"}),
         "opa" => json!({"opa_path": "/v1/data/a"}),
         "openid-connect" => json!({"issuer": "https://id.test"}),
         "opentelemetry" => json!({"traces_endpoint": "http://traces.test/"}),
@@ -199,6 +200,7 @@ fn config(plugin: &str) -> Value {
             json!({"callouts": [{"name": "c", "request": {"url": "http://a.test/"}}]})
         }
         "mocking" => json!({"api_specification": "{\"openapi\": \"3.0.0\", \"paths\": {}}"}),
+        "concurrency-limiting" => json!({"limit": 1}),
         "request-deadline" => json!({"request_timeout": 1}),
         "request-mirror" => json!({"mirrors": [{"service": Uuid::from_u128(4)}]}),
         "route-filters" => json!({"filters": [{"redirect": {"path": {"replacement": "/"}}}]}),
