@@ -118,10 +118,17 @@ impl Simulation {
     fn check_catching_up(&mut self) -> Result<(), String> {
         let (nodes, key) = (self.existing(), RecordKey::new("service", "missed"));
         let (ahead, behind) = (nodes[0], nodes[SIZE - 1]);
-        self.cut.insert((ahead, behind));
         let ticket = self.append(ahead, &key, Acks::None);
         self.response_to(ticket);
-        self.cut.clear();
+
+        // Only the push is dropped, as by a full queue. A session that lost a message would hang
+        // until its timeout, whereas a real connection would break and end it.
+        self.future.retain(|Reverse(event)| match &event.what {
+            SimulatedEvent::Deliver { to, message, .. } => {
+                *to != behind || !matches!(message, Message::Push { .. })
+            }
+            _ => true,
+        });
 
         let ticket = self.append(behind, &key, Acks::None);
         if self.response_to(ticket) != EngineResponse::Rejected(Rejection::Conflict(key.clone())) {
