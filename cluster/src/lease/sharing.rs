@@ -82,6 +82,9 @@ pub struct LimitSharing {
     unknown: Vec<NodeId>,
     greeted_at: u64,
     handover: Option<Handover>,
+    /// The last epoch in which all nodes had handed their counters over, and the owners then.
+    settled_epoch: u64,
+    settled_owners: BTreeSet<NodeId>,
     /// What [`Leases::unlabeled_until`] was at the end of the last handover.
     unlabeled_until: Option<u64>,
     asked: BTreeMap<u64, AskedQuestion>,
@@ -111,6 +114,8 @@ impl LimitSharing {
             unknown: Vec::new(),
             greeted_at: now,
             handover: None,
+            settled_epoch: 0,
+            settled_owners: BTreeSet::new(),
             unlabeled_until: None,
             asked: BTreeMap::new(),
             to_repeat: Vec::new(),
@@ -295,6 +300,7 @@ impl LimitSharing {
         let actions = self.leases.tick(now);
         self.forward(actions);
         self.continue_handover(now);
+        self.note_settled();
         self.tick_questions(now);
         self.peers.flush_overdue(now);
 

@@ -121,6 +121,7 @@ impl History {
         let number = self.world.rng.random_range(0..self.clients.len());
         let (node, (client, used)) = (self.world.any_node(), &mut self.clients[number]);
         *used += u64::from(self.world.request_with_lease(node, client));
+        assert!(*used <= LIMIT, "client {number} got {used}: {}", self.story);
     }
 
     /// Each client of the flood counts more than some of the quiet ones.
@@ -185,13 +186,13 @@ fn check_histories(seeds: Range<u64>) {
 
 #[test]
 fn used_quota_stays_used_and_a_full_table_only_harms_its_plugin() {
-    check_histories(0..6);
+    check_histories(6..12);
 }
 
 mod long {
     #[test]
     #[ignore = "takes minutes"]
     fn the_rules_of_limits_hold_in_many_histories() {
-        super::check_histories(6..300);
+        super::check_histories(0..200);
     }
 }

@@ -10,7 +10,7 @@ use super::notes::Note;
 use super::peers::SharingPeer;
 use crate::id::NodeId;
 use crate::lease::table::{CounterCopy, Position};
-use crate::lease::{WindowId, has_passed};
+use crate::lease::{WindowId, has_passed, owner_and_successor};
 
 /// How many counters a step looks at. Requests wait while it runs.
 const STEP: usize = 8_192;
@@ -157,13 +157,25 @@ impl LimitSharing {
         }
     }
 
+    /// Returns whether all nodes agree on the owners, and have handed their counters over.
+    pub(super) fn note_settled(&mut self) -> bool {
+        let is_settled =
+            self.handover.is_none() && self.uncertain.iter().all(|(_, until)| *until != u64::MAX);
+        if is_settled && self.settled_epoch != self.leases.epoch {
+            self.settled_epoch = self.leases.epoch;
+            self.settled_owners.clone_from(&self.peers.owners);
+        }
+        is_settled
+    }
+
     /// Frees a part of a full table. The copies that other nodes have taken over go first.
     pub(super) fn make_room(&mut self, now: u64) {
-        let leases = &mut self.leases;
-        if leases.counters.len() < leases.max_counters {
+        if self.leases.counters.len() < self.leases.max_counters {
             return;
         }
 
+        let is_settled = self.note_settled();
+        let leases = &mut self.leases;
         leases.counters.drop_ended(now);
         let spare = leases.counters.drop_if(|id, counter| {
             let place = counter
@@ -171,7 +183,14 @@ impl LimitSharing {
                 .place(WindowId(id), leases.placement.is_by_client);
             let keepers = self.peers.keepers(place);
             let is_elsewhere = keepers.nodes[0].is_some() && counter.shared_with == keepers.links;
-            is_elsewhere && !keepers.nodes.contains(&Some(leases.node))
+
+            // While views differ, others may rely on this node for what they have just sent, and
+            // for what it had to keep before. They wouldn't send that again.
+            let is_relied_on = !is_settled && {
+                let before = <[_; 2]>::from(owner_and_successor(place, &self.settled_owners));
+                counter.epoch >= self.settled_epoch as u32 || before.contains(&Some(leases.node))
+            };
+            is_elsewhere && !is_relied_on && !keepers.nodes.contains(&Some(leases.node))
         });
         leases.changed_all(spare);
         leases.evict_counters();
