@@ -167,7 +167,7 @@ pub struct Salt {
 impl Salt {
     pub fn new(parts: &[&[u8]]) -> Self {
         hashed(parts, |bytes| Self {
-            seed: xxh3_64_with_seed(bytes, *SEED),
+            seed: xxh3_64_with_seed(bytes, transfer::seed()),
             group: xxh3_64_with_seed(bytes, 0) as u32,
         })
     }
@@ -201,9 +201,6 @@ fn hashed<T>(parts: &[&[u8]], hash: impl FnOnce(&[u8]) -> T) -> T {
     }
     hash(&buffer[..end])
 }
-
-/// Random, so that clients cannot cause collisions.
-static SEED: std::sync::LazyLock<u64> = std::sync::LazyLock::new(transfer::seed);
 
 /// Uses the lower half of the key as its hash.
 #[derive(Default)]
