@@ -645,17 +645,15 @@ impl Leases {
                 continue;
             };
             let (owner, successor) = self.owners(id);
-            let to = if owner == Some(self.node) {
-                successor
+            let receivers = if self.unsent_to_all.remove(&id) {
+                Vec::from_iter(others(&self.live, self.node))
+            } else if owner == Some(self.node) {
+                Vec::from_iter(successor)
             } else {
-                owner
+                Vec::from_iter(owner)
             };
 
-            let everyone = self
-                .unsent_to_all
-                .remove(&id)
-                .then(|| others(&self.live, self.node));
-            for to in everyone.map_or_else(|| Vec::from_iter(to), Vec::from_iter) {
+            for to in receivers {
                 messages
                     .entry(to)
                     .or_default()
