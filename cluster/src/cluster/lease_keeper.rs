@@ -22,7 +22,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long it may take to hand its counters over before that.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// While nothing is urgent, fewer requests pay for a tick.
+/// How much later a tick is due while nothing is urgent, so that fewer requests wait for one.
 const TICK_DELAY_AT_REST: Duration = Duration::from_millis(100);
 
 /// What a request wants of a window.
@@ -103,6 +103,7 @@ pub struct LeaseKeeper {
     writer: Option<QuotaWriter>,
     /// The requests that wait for an owner, by their tickets.
     waiting: HashMap<u64, OpenQuestion>,
+    /// The requests of slow clients that wait for a verdict, by their tickets.
     counting: BTreeMap<u64, oneshot::Sender<CountVerdict>>,
     tickets: u64,
     waited: u64,
@@ -202,6 +203,7 @@ impl LeaseKeeper {
         self.waited += u64::from(decision == Decision::Wait);
         self.sharing.forward(actions);
 
+        // The reply below precedes `execute`, and its receiver must find it in the metrics.
         self.publish();
 
         let grant = self.sharing.leases.existing_grant(window.id);
