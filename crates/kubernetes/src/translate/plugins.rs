@@ -378,7 +378,7 @@ impl<'a> Pass<'a> {
             if is_labelled_global(plugin) && !has_class && !self.is_default_class {
                 let class = &self.options.class;
                 let message = format!("is missing, so the plugin has no effect; set it to {class}");
-                let field = format!("metadata.annotations[{CLASS_ANNOTATION}]");
+                let field = annotations::field(CLASS_ANNOTATION);
                 self.report(plugin, [Fault::invalid(field, message)]);
             }
         }
