@@ -381,7 +381,7 @@ impl<'a> Pass<'a> {
             }
         }
 
-        let (mut older, mut lost) = (None, Vec::new());
+        let (mut holder, mut lost) = (None, Vec::new());
         path.route_paths.retain(|route_path| {
             let claimed = self.claim_route_path(&PathClaim {
                 ingress: &ingress.id,
@@ -392,21 +392,21 @@ impl<'a> Pass<'a> {
                 other_conditions: &source.other_conditions,
                 is_fallback: false,
             });
-            older = claimed.err().or(older);
+            holder = claimed.err().or(holder);
             lost.extend(claimed.is_err().then(|| route_path.clone()));
             claimed.is_ok()
         });
 
-        if let Some(older) = older {
-            let reason = match *older == ingress.id {
+        if let Some(holder) = holder {
+            let reason = match *holder == ingress.id {
                 true => Reason::Ignored,
                 false => Reason::Conflict,
             };
-            let message = format!("{older} already gets these requests");
+            let message = format!("{holder} already gets these requests");
             self.report(ingress, [Fault::new(path.field("path"), reason, message)]);
 
             // Another namespace may have only one of the hosts. The others must not be left open.
-            if older.namespace != ingress.id.namespace && !source.aliases.is_empty() {
+            if holder.namespace != ingress.id.namespace && !source.aliases.is_empty() {
                 let lost = DraftPath {
                     origin: path.origin,
                     route_paths: lost,
