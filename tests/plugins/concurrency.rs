@@ -14,11 +14,11 @@ struct Limited {
 }
 
 impl Limited {
-    fn start(name: &str, mut config: Value) -> Self {
+    fn start(mut config: Value) -> Self {
         let (upstream, arrivals) = Upstream::manual();
         let node = Node::with_route_to(&upstream, &[("trusted_ips", "127.0.0.1")]);
         config["namespace"] = "n".into();
-        let plugin = node.add_plugin(name, config);
+        let plugin = node.add_plugin("concurrency-limiting", config);
         Self {
             node,
             upstream,
@@ -50,7 +50,7 @@ fn finish(mut upstream: Connection) {
 #[test]
 fn requests_beyond_the_limit_wait_in_order_until_the_queue_is_full() {
     let config = json!({"limit": 1, "queue_size": 2, "queue_timeout": 60_000});
-    let limited = Limited::start("concurrency-limiting", config);
+    let limited = Limited::start(config);
     let first = limited.send("/", "");
     limited.wait_until("active", 1);
     let second = limited.send("/", "");
@@ -74,7 +74,7 @@ fn requests_beyond_the_limit_wait_in_order_until_the_queue_is_full() {
 #[test]
 fn a_response_counts_until_its_end_and_waiting_has_a_timeout() {
     let config = json!({"limit": 1, "queue_size": 1, "queue_timeout": 20, "error_code": 429});
-    let limited = Limited::start("concurrency-limiting", config);
+    let limited = Limited::start(config);
     let mut client = limited.send("/", "");
     let mut stream = limited.arrival();
     stream.send("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n");
@@ -88,7 +88,7 @@ fn a_response_counts_until_its_end_and_waiting_has_a_timeout() {
 #[test]
 fn clients_that_leave_free_their_slots_and_their_places_in_the_queue() {
     let config = json!({"limit": 1, "queue_size": 1, "queue_timeout": 60_000});
-    let limited = Limited::start("concurrency-limiting", config);
+    let limited = Limited::start(config);
     let (active, _request) = (limited.send("/", ""), limited.arrival());
     let queued = limited.send("/", "");
     limited.wait_until("queued", 1);
@@ -103,10 +103,7 @@ fn clients_that_leave_free_their_slots_and_their_places_in_the_queue() {
 
 #[test]
 fn requests_in_progress_count_after_a_change_and_a_reload() {
-    let limited = Limited::start(
-        "concurrency-limiting",
-        json!({"limit": 1, "namespace": "n"}),
-    );
+    let limited = Limited::start(json!({"limit": 1}));
     let _first = (limited.send("/", ""), limited.arrival());
     let change = json!({"config": {"limit": 2}});
     limited
@@ -122,7 +119,7 @@ fn requests_in_progress_count_after_a_change_and_a_reload() {
 
 #[test]
 fn each_service_route_or_client_has_a_limit_of_its_own() {
-    let limited = Limited::start("concurrency-limiting", json!({"limit": 1}));
+    let limited = Limited::start(json!({"limit": 1}));
     let admin = limited.node.admin;
     admin.add(
         "/services",
