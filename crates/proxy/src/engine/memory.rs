@@ -1,7 +1,8 @@
 //! Charges bodies to their service, and rejects the requests for which there is no memory.
 //!
 //! Plugins run in a [`MemoryScope`]. If one is refused memory, its request fails with 503 whatever
-//! the plugin has made of that. So a lack of memory never skips a plugin, and always has one name.
+//! the plugin has made of that. So a lack of memory never skips a plugin, and is always reported
+//! with the same reason.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -35,7 +36,8 @@ pub(super) fn share(x: &Exchange) -> Arc<MemoryShare> {
     Arc::clone(account(x).map_or_else(|| &*WITHOUT_SERVICE, |account| &account.memory))
 }
 
-/// Like [`share`], without writing to a counter that all workers use.
+/// Like [`share`], but borrows the share. A clone would write to its reference count, which all
+/// workers use.
 #[inline]
 pub(super) fn share_of_route(entry: Option<&RouteEntry>) -> &Arc<MemoryShare> {
     match entry.and_then(|entry| entry.service.as_ref()) {
@@ -112,7 +114,7 @@ pub(super) fn reject(x: &mut Exchange, plugin: Option<&'static str>) -> Reply {
     reply()
 }
 
-/// The same, if this plugin has lacked the memory.
+/// Like [`reject`], and attributes the response to the plugin that has lacked the memory.
 #[cold]
 pub(super) fn reject_for(x: &mut Exchange, instance: &Instance) -> ErrorReply {
     ErrorReply::of_plugin(reject(x, Some(instance.descriptor.name)), instance)
