@@ -9,6 +9,10 @@ use troop_plugin::registry::{self, UnavailablePlugin};
 use crate::value::{ClientVerification, Database, Role};
 use crate::{Listen, Settings, enterprise, ingress, source};
 
+/// The lowest `cluster_max_counters`. Fewer would drop counts all the time, and 0 could be
+/// mistaken for no maximum.
+const MIN_COUNTERS: u32 = 100;
+
 const DNS_TYPES: &[&str] = &["LAST", "SRV", "A", "AAAA", "CNAME"];
 
 const TRACING: &[&str] = &[
@@ -121,6 +125,11 @@ fn cluster(settings: &Settings, errors: &mut Vec<String>) {
             database to embedded"
                 .into(),
         );
+    }
+    if settings.cluster_max_counters < MIN_COUNTERS {
+        errors.push(format!(
+            "cluster_max_counters must be at least {MIN_COUNTERS}"
+        ));
     }
     if settings.cluster_listen.len() != 1 {
         errors.push(

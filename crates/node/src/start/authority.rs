@@ -19,9 +19,6 @@ use troop_actors::database_limits::DatabaseLimits;
 use troop_actors::rate_limits::{ClusterCounters, RateLimits};
 use troop_actors::vaults::SecretAuthority;
 
-/// A smaller table would drop counts all the time, and 0 could be mistaken for no maximum.
-const MIN_COUNTERS: usize = 100;
-
 pub struct ChosenAuthority {
     /// For changes through the Admin API.
     pub authority: Arc<dyn Authority>,
@@ -120,10 +117,6 @@ async fn restore_counters(
 ) -> Result<(), StartError> {
     let store = Arc::new(StoredCounters(Arc::clone(&storage.store)));
     let max_counters = settings.cluster_max_counters as usize;
-    if max_counters < MIN_COUNTERS {
-        let reason = format!("cluster_max_counters must be at least {MIN_COUNTERS}");
-        return Err(StartError::Cluster(reason));
-    }
 
     let keeper = replication.lease_keeper();
     tokio::task::spawn_blocking(move || keeper.lock().use_store(store, max_counters))
