@@ -7,7 +7,7 @@ use troop_model::{VaultKind, pem};
 use troop_plugin::registry::{self, UnavailablePlugin};
 
 use crate::value::{ClientVerification, Database, Role};
-use crate::{Listen, Settings, enterprise, ingress, source};
+use crate::{Listen, Settings, enterprise, ingress, memory, source};
 
 /// The lowest `cluster_max_counters`. Fewer would drop counts all the time, and 0 could be
 /// mistaken for no maximum.
@@ -51,6 +51,7 @@ pub fn all(settings: &Settings, errors: &mut Vec<String>) {
     directives(settings, errors);
     enterprise::check(settings, errors);
     ingress::check(settings, errors);
+    memory::check(settings, errors);
 }
 
 /// nginx directives that restrict access. Ignoring them would expose what the operator has

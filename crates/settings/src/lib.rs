@@ -186,7 +186,6 @@ impl Settings {
         let mut errors = SettingsError(errors);
         let mut violations = Vec::new();
         check::all(&settings, &mut violations);
-        memory::check(&settings, &mut violations);
         errors.add(violations);
         // values that were not fetched can't be checked
         errors
