@@ -36,6 +36,8 @@ const API_GRACE: Duration = Duration::from_millis(250);
 const REQUEST_GRACE: Duration = Duration::from_secs(1);
 /// How long clients of a cluster node wait for the new process before the old one serves them.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// How long a replaced process waits for the regular exchange that takes its counts to PostgreSQL.
+const POSTGRES_GRACE: Duration = Duration::from_secs(1);
 /// The shortest and the longest time between two messages with counts. It doubles with each.
 const COUNTS_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 
@@ -313,12 +315,13 @@ impl Node {
 
         let forced = next_stop(&mut self.signals, &self.services);
         self.proxy.stop(limit, forced).await;
+
+        let postgres = self.running.postgres.as_ref();
         tokio::join!(
             successor.send_counts(),
             self.redis.flush(),
             self.services.flush_logs(Duration::ZERO),
-            // Counts reach PostgreSQL with its next regular exchange.
-            OptionFuture::from(self.running.postgres.as_ref().map(|_| sleep(REQUEST_GRACE))),
+            OptionFuture::from(postgres.map(|_| sleep(POSTGRES_GRACE))),
         );
         tracing::info!("all requests from before the upgrade have ended");
 
