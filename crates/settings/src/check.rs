@@ -7,7 +7,11 @@ use troop_model::{VaultKind, pem};
 use troop_plugin::registry::{self, UnavailablePlugin};
 
 use crate::value::{ClientVerification, Database, Role};
-use crate::{Listen, Settings, enterprise, ingress, source};
+use crate::{Listen, Settings, enterprise, ingress, memory, source};
+
+/// The lowest `cluster_max_counters`. Fewer would drop counts all the time, and 0 could be
+/// mistaken for no maximum.
+const MIN_COUNTERS: u32 = 100;
 
 const DNS_TYPES: &[&str] = &["LAST", "SRV", "A", "AAAA", "CNAME"];
 
@@ -47,6 +51,7 @@ pub fn all(settings: &Settings, errors: &mut Vec<String>) {
     directives(settings, errors);
     enterprise::check(settings, errors);
     ingress::check(settings, errors);
+    memory::check(settings, errors);
 }
 
 /// nginx directives that restrict access. Ignoring them would expose what the operator has
@@ -121,6 +126,11 @@ fn cluster(settings: &Settings, errors: &mut Vec<String>) {
             database to embedded"
                 .into(),
         );
+    }
+    if settings.cluster_max_counters < MIN_COUNTERS {
+        errors.push(format!(
+            "cluster_max_counters must be at least {MIN_COUNTERS}"
+        ));
     }
     if settings.cluster_listen.len() != 1 {
         errors.push(
