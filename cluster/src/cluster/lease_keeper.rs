@@ -240,6 +240,11 @@ impl LeaseKeeper {
         !is_busy || self.handle.has_stopped()
     }
 
+    /// Whether a request is waiting for an allowance.
+    pub fn has_waiting_requests(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// The cluster's time, in milliseconds since 1970.
     fn now(&self) -> u64 {
         wall_millis().saturating_add_signed(self.clock_offset)

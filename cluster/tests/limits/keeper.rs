@@ -107,6 +107,7 @@ fn the_next_request_gets_the_quota_of_a_canceled_one() {
         }
         node.grant_one();
         drop(reply);
+        assert!(!node.keeper.has_waiting_requests());
         assert!(node.keeper.is_at_rest());
 
         let next = node.spend().try_recv().expect("a reply");

@@ -186,13 +186,13 @@ fn check_histories(seeds: Range<u64>) {
 
 #[test]
 fn used_quota_stays_used_and_a_full_table_only_harms_its_plugin() {
-    check_histories(6..12);
+    check_histories(0..12);
 }
 
 mod long {
     #[test]
     #[ignore = "takes minutes"]
     fn the_rules_of_limits_hold_in_many_histories() {
-        super::check_histories(0..200);
+        super::check_histories(12..300);
     }
 }
