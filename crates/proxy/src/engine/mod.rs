@@ -505,7 +505,8 @@ impl RequestHandler for ProxyEngine {
 
     fn filter(&self, x: &mut Exchange, chunk: &mut Bytes, last: bool) {
         if last && x.source == ResponseSource::Upstream {
-            x.timing.upstream_finished = Some(clock::now());
+            // A body that plugins have held back was complete before the client began to read it.
+            x.timing.upstream_finished.get_or_insert_with(clock::now);
         }
         if x.plugins.is_empty() && self.options.gzip.is_none() {
             return;
