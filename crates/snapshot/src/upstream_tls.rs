@@ -131,8 +131,12 @@ impl UpstreamTls {
             return self;
         }
 
-        let mut config = Arc::clone(&verifying.config);
         let identity = &self.config.client_auth_cert_resolver;
+        if self.server_name.is_none() && !identity.has_certs() {
+            return Arc::clone(verifying);
+        }
+
+        let mut config = Arc::clone(&verifying.config);
         if identity.has_certs() {
             let config = Arc::make_mut(&mut config);
             config.client_auth_cert_resolver = Arc::clone(identity);
