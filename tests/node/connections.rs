@@ -66,7 +66,10 @@ fn websockets_survive_reloads_and_are_closed_when_the_node_stops() {
     wait_for("the log has the number of connections", || {
         node.log().contains("connections=5")
     });
-    assert_eq!(node.threads(), threads, "a reload leaves no threads behind");
+    // Threads for blocking work start when they are needed, and end after an idle second.
+    wait_for("a reload leaves no threads behind", || {
+        node.threads() <= threads
+    });
     assert_eq!(node.metric("troop_connections_finishing"), 5.0);
     for (client, upstream) in &mut pairs {
         client.send(b"\x81\x82\0\0\0\0hi");
