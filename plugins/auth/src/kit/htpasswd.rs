@@ -20,7 +20,11 @@ const CRYPT_DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefgh
 static VERIFICATIONS: Semaphore = Semaphore::const_new(2);
 
 /// The hash of each user's password.
-pub struct PasswordFile(HashMap<String, Arc<PasswordHash>>);
+pub struct PasswordFile {
+    users: HashMap<String, Arc<PasswordHash>>,
+    /// A file has one check at a time, so that guesses at its passwords don't delay other files.
+    turn: Arc<Semaphore>,
+}
 
 enum PasswordHash {
     Bcrypt(String),
@@ -55,16 +59,27 @@ impl PasswordFile {
             // As in nginx, the first line of a user counts.
             users.entry(user.to_owned()).or_insert(Arc::new(hash));
         }
-        Ok(Self(users))
+
+        let turn = Arc::new(Semaphore::new(1));
+        Ok(Self { users, turn })
     }
 
     /// Whether this is the user's password. The hash is calculated on another thread.
     pub async fn accepts(&self, user: &str, password: String) -> bool {
-        let hash = self.0.get(user).filter(|_| password.len() <= MAX_PASSWORD);
+        let hash = self
+            .users
+            .get(user)
+            .filter(|_| password.len() <= MAX_PASSWORD);
         let Some(hash) = hash.cloned() else {
             return false;
         };
-        let verified = run_limited(&VERIFICATIONS, move || hash.is_of(password.as_bytes()));
+
+        // The turn lasts as long as the calculation, which goes on if the client disconnects.
+        let turn = Arc::clone(&self.turn).acquire_owned().await;
+        let verified = run_limited(&VERIFICATIONS, move || {
+            let _turn = turn;
+            hash.is_of(password.as_bytes())
+        });
         verified.await.unwrap_or(false)
     }
 }
@@ -150,9 +165,32 @@ fn crypt_digits(hash: [u8; 16]) -> [u8; 22] {
 
 #[cfg(test)]
 mod tests {
+    use std::task::{Context, Waker};
+
     use troop_plugin::testing::mutations;
 
     use super::*;
+
+    #[tokio::test]
+    async fn guesses_that_wait_for_one_file_leave_room_for_another() {
+        let line = format!(
+            "dora:{{SHA}}{}",
+            BASE64_STANDARD.encode(Sha1::digest("right"))
+        );
+        let [flooded, quiet] = [(); 2].map(|()| PasswordFile::parse(&line).unwrap());
+
+        // Each guess takes its place in the queue, and is then never polled again.
+        let guesses = (0..10).map(|_| Box::pin(flooded.accepts("dora", "wrong".to_owned())));
+        let mut guesses = Vec::from_iter(guesses);
+        let all_permits = VERIFICATIONS.acquire_many(2).await;
+        for guess in &mut guesses {
+            let mut context = Context::from_waker(Waker::noop());
+            assert!(guess.as_mut().poll(&mut context).is_pending());
+        }
+        drop(all_permits);
+
+        assert!(quiet.accepts("dora", "right".to_owned()).await);
+    }
 
     #[test]
     fn a_damaged_line_never_accepts_an_empty_password() {
@@ -162,7 +200,7 @@ mod tests {
         ];
         for bytes in mutations(&lines, 200) {
             if let Ok(file) = PasswordFile::parse(&String::from_utf8_lossy(&bytes)) {
-                assert!(!file.0.values().any(|hash| hash.is_of(b"")));
+                assert!(!file.users.values().any(|hash| hash.is_of(b"")));
             }
         }
     }
