@@ -19,6 +19,7 @@ const SHOW_SKIPPED_FOR: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(super) struct PeerInfo {
     pub live: bool,
+    pub times_lost: u64,
     pub state: Option<NodeState>,
     /// Since when its digest has been different from this node's.
     pub differs_since: Option<u64>,
@@ -42,6 +43,7 @@ impl PeerInfo {
         PeerStatus {
             node,
             live: self.live,
+            times_lost: self.times_lost,
             state: self.state,
             differs_for: self
                 .differs_since
@@ -78,6 +80,7 @@ impl Engine {
     pub(super) fn peer_down(&mut self, node: NodeId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.live = false;
+            peer.times_lost += 1;
             // its state may be different when it returns
             peer.state = None;
             peer.differs_since = None;

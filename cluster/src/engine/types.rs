@@ -575,6 +575,8 @@ pub struct EngineCounters {
 pub struct PeerStatus {
     pub node: NodeId,
     pub live: bool,
+    /// How often it has stopped being live, which reveals an interruption between two statuses.
+    pub times_lost: u64,
     pub state: Option<NodeState>,
     /// For how long its records have been different, in milliseconds.
     pub differs_for: Option<u64>,

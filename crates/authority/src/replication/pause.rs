@@ -45,7 +45,8 @@ impl Replication {
 
         let recovering = async {
             loop {
-                // Catching up also ends when the old connections are found to be dead.
+                // Catching up also ends when the old connections are found to be dead, so it
+                // only counts if a peer has stayed connected throughout.
                 let before = self.live_peers().await?;
                 self.handle.catch_up(RECONNECT_WITHIN).await.ok()?;
                 if !before.is_disjoint(&self.live_peers().await?) {
@@ -60,11 +61,12 @@ impl Replication {
         tracing::debug!(has_caught_up, "waited for peers after a pause");
     }
 
-    /// Returns `None` if the node has stopped, or has no other members to wait for.
-    async fn live_peers(&self) -> Option<BTreeSet<NodeId>> {
+    /// The live peers, and how often each has been lost. Returns `None` if the node has stopped, or
+    /// has no other members to wait for.
+    async fn live_peers(&self) -> Option<BTreeSet<(NodeId, u64)>> {
         let status = self.handle.status().await.ok()?.status;
         let live = status.peers.iter().filter(|peer| peer.live);
-        let live = BTreeSet::from_iter(live.map(|peer| peer.node));
+        let live = BTreeSet::from_iter(live.map(|peer| (peer.node, peer.times_lost)));
         (status.alone || !live.is_empty()).then_some(live)
     }
 }
