@@ -141,7 +141,7 @@ impl Engine {
         let live: BTreeSet<NodeId> = self.live().collect();
         let due = self.removal.absent.extract_if(.., |node, absent| {
             let is_left_behind = (absent.is_replaced && absent.is_overdue(now))
-                || (is_leaving && (absent.was_live || absent.is_overdue(now)));
+                || (is_leaving && (absent.was_live || absent.is_witnessed));
             let has_expired = absent.since + limit <= now.mono;
             !live.contains(node) && ((may_hurry && is_left_behind) || (may_remove && has_expired))
         });

@@ -121,6 +121,19 @@ fn a_leaving_node_only_takes_unreachable_members_along_if_it_has_a_majority() {
 }
 
 #[test]
+fn a_short_lived_node_takes_along_a_member_that_failed_before_its_time() {
+    for (lifetime, remaining) in [(2, &[2, 3, 4][..]), (10, &[2, 3])] {
+        let mut node = cluster(3, |_| ());
+        node.engine.replica.apply(membership(4));
+        node.engine.count_others();
+
+        node.pass(lifetime);
+        node.give(Event::Leave { ticket: 1 });
+        assert_eq!(node.members(), remaining);
+    }
+}
+
+#[test]
 fn a_newcomer_does_not_end_the_wait_for_changes_that_could_not_be_decoded() {
     let mut node = cluster(3, |_| ());
     node.peers_respond = false;
