@@ -8,6 +8,8 @@ use serde_json::json;
 use support::http2::{self, Frames, GOAWAY, HEADERS};
 use support::{Client, Connection, HTTP2, Node, Response, Upstream, free_ports, wait_for};
 
+use crate::handover::EventStream;
+
 const CLIENTS: &str = "client_connections";
 const UPSTREAMS: &str = "upstream_connections";
 /// This is more than a node with 512 descriptors has connections.
@@ -97,6 +99,31 @@ fn a_hanging_service_gets_most_client_connections_but_not_the_last() {
     });
 }
 
+/// Opens streams to another service, which need more connections than were left free.
+fn assert_streams_find_room(node: &Node, resource: &str) {
+    let (events, requests) = Upstream::manual();
+    node.admin
+        .add("/services", json!({"name": "events", "url": events.url()}));
+    node.admin
+        .add("/services/events/routes", json!({"paths": ["/events"]}));
+
+    let before = held(node, resource);
+    let streams = (0..before / 7).map(|_| EventStream::open(node, &requests));
+    for mut stream in Vec::from_iter(streams) {
+        stream.check();
+    }
+
+    assert!((before * 3 / 4..before).contains(&held(node, resource)));
+    assert_healthy(node);
+}
+
+#[test]
+fn a_hanging_service_gives_back_the_client_connections_that_streams_need() {
+    let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
+    let _connections = hang(&node, &upstream, node.proxy);
+    assert_streams_find_room(&node, CLIENTS);
+}
+
 #[test]
 fn a_rejected_client_gets_503_and_an_alert_names_the_service() {
     // A single worker accepts connections in their order.
@@ -171,6 +198,8 @@ fn http2_streams_to_a_hanging_service_leave_upstream_connections() {
             assert_eq!(node.proxy.get("/hanging").status, 503);
         }
         assert!(peers.len() < 20, "connections are reused");
+
+        assert_streams_find_room(&node, UPSTREAMS);
     });
 }
 

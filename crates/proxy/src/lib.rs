@@ -12,6 +12,7 @@
 //! | [`workers`] | the threads that run all this |
 //! | [`listeners`] | ports that the configuration opens and closes |
 //! | [`server`] | the HTTP servers for clients |
+//! | [`shortage`] | asks large services to give up connections |
 //! | [`socket`] | a connection with or without TLS |
 //! | [`spool`] | buffers bodies in temporary files |
 //! | [`streams`] | TCP, TLS and UDP routes |
@@ -26,6 +27,7 @@ pub mod handler;
 pub mod http2;
 pub mod listeners;
 pub mod server;
+mod shortage;
 pub mod socket;
 pub mod spool;
 pub mod streams;

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use troop_runtime::services::accounts::{Resource, ServiceAccount, Supply, UpstreamCharge};
 
+use crate::shortage;
+
 /// The limit for all workers.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimit(Arc<PermitCount>);
@@ -55,9 +57,11 @@ impl ConnectionLimit {
     /// A permit that counts for this service. There is none if permits are short and the service
     /// already holds its share of them.
     pub(crate) fn acquire_for(&self, account: &Arc<ServiceAccount>) -> Option<ConnectionPermit> {
-        if !self.allows(account) {
+        let supply = self.supply();
+        if !supply.allows(account.held(Resource::UpstreamConnections)) {
             return None;
         }
+        shortage::OF_UPSTREAMS.note_use(supply);
 
         let mut permit = self.acquire()?;
         permit.charge = Some(UpstreamCharge::new(account));
@@ -85,6 +89,11 @@ impl ConnectionLimit {
     fn allows(&self, account: &ServiceAccount) -> bool {
         let held = account.held(Resource::UpstreamConnections);
         self.supply().allows(held)
+    }
+
+    #[inline]
+    pub(crate) fn max(&self) -> u64 {
+        self.0.max
     }
 
     #[inline]

@@ -246,7 +246,7 @@ pub struct UpstreamClient {
     limits: PoolLimits,
     pool: ConnectionPool,
     http2: Http2Pool,
-    connection_limit: ConnectionLimit,
+    pub(crate) connection_limit: ConnectionLimit,
     /// See [`Self::with_private_pool`].
     private: RefCell<Vec<Weak<Self>>>,
 }

@@ -23,7 +23,7 @@ type ChargeKey = (SocketAddr, u16, Uuid);
 
 pub(super) struct Admission {
     /// An engine without this admits all requests.
-    connections: OnceCell<Arc<ConnectionCounters>>,
+    pub connections: OnceCell<Arc<ConnectionCounters>>,
     /// The routes that have no service share this account.
     without_service: Arc<ServiceAccount>,
     /// An HTTP/2 connection counts once for a service, however many streams it has to it.

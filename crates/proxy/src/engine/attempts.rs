@@ -13,6 +13,7 @@ use troop_runtime::services::upstream_limits::retries::{AppliedBudget, RetryBudg
 use troop_snapshot::{AddressSelection, RouteEntry, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::client::{ResendableBody, UpstreamError};
+use crate::engine::displacement::give_way;
 use crate::engine::send::{Outgoing, UpstreamProtocol, is_repeatable};
 use crate::engine::{
     ErrorReply, ProxyEngine, calls, failures, hooks, mirror, protocols, request_headers,
@@ -104,6 +105,12 @@ impl ProxyEngine {
                 error: None,
             });
             let attempted = match x.hooks.as_ref().and_then(|hooks| hooks.deadlines) {
+                _ if self.may_be_displaced(service.account()) => {
+                    let (own, selected, outgoing) = (&mut *x, &selected, &mut outgoing);
+                    out_of_line(move || self.attempt_unless_displaced(own, selected, outgoing))
+                        .await
+                        .map_err(|resource| give_way(x, service.account(), resource))?
+                }
                 None => self.attempt(x, &selected, &mut outgoing).await,
                 Some(deadlines) => {
                     let (x, selected, outgoing) = (&mut *x, &selected, &mut outgoing);

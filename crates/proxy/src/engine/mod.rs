@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`access`] | the access phase |
 //! | [`admission`] | shares the connections of clients between services |
+//! | [`displacement`] | takes connections back from a service that holds too many |
 //! | [`response_headers`] | response headers |
 //! | [`response_phase`] | the `response` phase |
 //! | [`filters`] | header filters and body filters |
@@ -43,6 +44,7 @@ mod calls;
 mod compression;
 mod config_refs;
 mod deadlines;
+mod displacement;
 pub mod error_body;
 mod failures;
 mod filters;

@@ -10,6 +10,8 @@ use tokio::sync::futures::Notified;
 use troop_plugin::Exchange;
 use troop_runtime::services::accounts::Supply;
 
+use crate::shortage;
+
 /// The value of `idle_since` if a worker has no idle connection.
 pub const NONE_IDLE: u64 = u64::MAX;
 
@@ -132,20 +134,38 @@ impl ConnectionCounters {
     #[inline]
     pub(crate) fn allows(&self, held: u64) -> bool {
         let open = self.shared.open.load(Ordering::Relaxed);
-        !self.supply(open).is_short() || self.allows_when_crowded(open, held)
+        !self.supply(open).is_short() || self.allows_when_crowded(held)
     }
 
     #[cold]
-    fn allows_when_crowded(&self, open: u64, held: u64) -> bool {
-        let evictable = self.shared.evictable.load(Ordering::Relaxed);
-        if self.supply(open.saturating_sub(evictable)).allows(held) {
+    fn allows_when_crowded(&self, held: u64) -> bool {
+        let supply = self.supply(self.not_evictable());
+        if supply.allows(held) && !shortage::is_critical(supply) {
             return true;
         }
 
         // Connections that are new or between two requests only hold back a large service.
         // Otherwise, anyone could make all services fail by opening connections.
-        held <= self.shared.max / LARGE_SERVICE_DIVISOR
-            && self.supply(self.totals().writing).allows(held)
+        if held > self.shared.max / LARGE_SERVICE_DIVISOR {
+            return false;
+        }
+
+        let supply = self.supply_for_requests();
+        let is_allowed = supply.allows(held);
+        if is_allowed {
+            shortage::OF_CLIENTS.note_use(supply);
+        }
+        is_allowed
+    }
+
+    fn not_evictable(&self) -> u64 {
+        let open = self.shared.open.load(Ordering::Relaxed);
+        open.saturating_sub(self.shared.evictable.load(Ordering::Relaxed))
+    }
+
+    /// The supply in which connections without a request count as free.
+    pub(crate) fn supply_for_requests(&self) -> Supply {
+        self.supply(self.not_evictable().min(self.totals().writing))
     }
 
     #[inline]

@@ -1,0 +1,88 @@
+//! Ends attempts of a large service, when others need their connections: see [`shortage`].
+
+use troop_http::Version;
+use troop_plugin::{Exchange, Reply};
+use troop_runtime::services::accounts::{Resource, ServiceAccount};
+use troop_snapshot::SelectedAddress;
+
+use crate::client::UpstreamError;
+use crate::engine::send::{Outgoing, UpstreamProtocol};
+use crate::engine::{ErrorReply, ProxyEngine};
+use crate::server::counters::TurnedAway;
+use crate::shortage::{self, OF_CLIENTS, OF_UPSTREAMS};
+
+impl ProxyEngine {
+    /// Whether an attempt that this service starts now may have to give way later.
+    #[inline]
+    pub(super) fn may_be_displaced(&self, account: &ServiceAccount) -> bool {
+        let is_large = |resource, limit| shortage::is_large(account.held(resource), limit);
+        let clients = self.admission.connections.get();
+
+        is_large(
+            Resource::UpstreamConnections,
+            self.client.connection_limit.max(),
+        ) || clients.is_some_and(|all| is_large(Resource::ClientConnections, all.max()))
+    }
+
+    /// Returns the result of the attempt, or the resource for which it was ended.
+    pub(super) async fn attempt_unless_displaced(
+        &self,
+        x: &mut Exchange,
+        selected: &SelectedAddress,
+        outgoing: &mut Outgoing<'_>,
+    ) -> Result<Result<(), UpstreamError>, Resource> {
+        let account = outgoing.service.account();
+
+        // Ending an HTTP/2 stream frees no connection.
+        let frees_client = x.request.version != Version::Http2;
+        let frees_upstream = outgoing.protocol == UpstreamProtocol::Http1;
+
+        let for_client = async {
+            let all = self.admission.connections.get()?;
+            let state = || {
+                (
+                    account.held(Resource::ClientConnections),
+                    all.supply_for_requests(),
+                )
+            };
+            OF_CLIENTS.until_displaced(state).await;
+            Some(())
+        };
+        let for_upstream = OF_UPSTREAMS.until_displaced(|| {
+            let held = account.held(Resource::UpstreamConnections);
+            (held, self.client.connection_limit.supply())
+        });
+
+        let attempt = async {
+            match x.hooks.as_ref().and_then(|hooks| hooks.deadlines) {
+                Some(deadlines) => self.attempt_within(deadlines, x, selected, outgoing).await,
+                None => self.attempt(x, selected, outgoing).await,
+            }
+        };
+        tokio::select! {
+            biased;
+            result = attempt => Ok(result),
+            Some(()) = for_client, if frees_client => Err(Resource::ClientConnections),
+            () = for_upstream, if frees_upstream => Err(Resource::UpstreamConnections),
+        }
+    }
+}
+
+/// The response to a request that has given way. It isn't 503, which clients may take as a promise
+/// that the upstream hasn't seen the request.
+#[cold]
+pub(super) fn give_way(
+    x: &mut Exchange,
+    account: &ServiceAccount,
+    resource: Resource,
+) -> ErrorReply {
+    account.count_rejection(resource);
+    x.upstream.inconclusive = true;
+    if resource == Resource::ClientConnections {
+        x.shared::<TurnedAway>();
+    }
+
+    Reply::error(504, "The service has too many requests in progress")
+        .because("stopped waiting for the upstream, as other services need the connection")
+        .into()
+}
