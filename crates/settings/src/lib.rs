@@ -18,6 +18,7 @@
 //! | [`check`] | validates combinations of settings |
 //! | [`ingress`] | validates the settings of the ingress controller |
 //! | [`inherited`] | the settings that a process passes to its successor in an upgrade |
+//! | [`losses`] | parts of a Kong installation that Troop can't carry over |
 //! | [`files`] | files that settings refer to or that a node creates |
 
 mod admin_api;
@@ -32,6 +33,7 @@ mod ingress;
 pub mod inherited;
 pub mod listen;
 mod log_formats;
+pub mod losses;
 mod memory;
 pub mod source;
 pub mod table;

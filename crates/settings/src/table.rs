@@ -145,6 +145,10 @@ settings! {
     /// Put before the names of variables in `{vault://env/...}`: with `APP_`, the reference
     /// `{vault://env/key}` reads `APP_KEY`. Vault entities have their own prefix.
     vault_env_prefix: String = "";
+    /// Parts of your Kong installation that Troop may leave out, such as `workspace:team`. A node
+    /// doesn't start if it can't carry something over that isn't named here. `troop check` lists
+    /// the names.
+    accept_losses: Vec<String> = "";
 
     // Listeners.
     /// Addresses and ports of the proxy, or `off`. Each can be followed by flags: `ssl`, `http2`,
