@@ -1,4 +1,4 @@
-//! Runs the commands of the pages in `docs/how-to`. `run.py` says how.
+//! Runs the commands of the tutorial, the concepts and the how-tos. `run.py` says how.
 
 use std::process::Command;
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Runs the commands of the how-tos, and compares what they print with what the pages show.
+"""Runs the commands of the tutorial, the concepts and the how-tos, and compares what they print with what the pages show.
 
-Usage: ./test with tests/how_to/run.py PROGRAM [docs/how-to/PAGE.md...]
+Usage: ./test with tests/how_to/run.py PROGRAM [PAGE.md...]
 
 Each page gets one shell, with its own network, processes and directory. Every `sh` block must
 succeed. A `text` block after it is its whole output, in which `...` stands for any text and
@@ -14,10 +14,13 @@ white space is ignored. Comments in the page say the rest:
 
 `run` may provide what the page says that the reader has, wait for a server, or check a result.
 Any other step belongs in an `sh` block, where the reader sees it.
+
+The shell starts in a directory that stands for the reader's clone. A page must leave no keys there.
 """
 
 import os
 import re
+import stat
 import subprocess
 import sys
 import tempfile
@@ -28,6 +31,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
+PAGES = ["docs/how-to/*.md", "docs/tutorial.md", "docs/concepts/*.md"]
 PART = re.compile(r"^<!-- test: (\w+) ?([^\n]*?) -->$|^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 SHELL = ["unshare", "--map-root-user", "--net", "--uts", "--pid", "--mount-proc", "--kill-child", "bash"]
 PAGE_SECONDS = 150
@@ -88,18 +92,36 @@ def run_step(shell: subprocess.Popen[bytes], step: Step, script: Path) -> tuple[
         time.sleep(0.25)
 
 
+def keys_in(clone: Path) -> list[str]:
+    """Returns the files that have a private key, or that others may not read because they are secret."""
+    found = []
+    for folder, subfolders, names in os.walk(clone):
+        subfolders[:] = [name for name in subfolders if name != "outside"]
+        for path in (Path(folder, name) for name in names):
+            # The files of the steps have the page's commands and what these have printed on the terminal.
+            if path.is_symlink() or not path.is_file() or path.name.startswith("step-"):
+                continue
+            if not path.stat().st_mode & stat.S_IROTH or b"PRIVATE KEY-----" in path.read_bytes():
+                found.append(str(path.relative_to(clone)))
+    return found
+
+
 def run_steps(shell: subprocess.Popen[bytes], page: Path, directory: Path) -> bool:
     started = time.monotonic()
     for number, step in enumerate(read_steps(page)):
         worked, output = run_step(shell, step, directory / f"step-{number}.sh")
         if not worked:
-            logs = (f"--- {log.name}\n{log.read_text()[-1500:]}" for log in directory.glob("*.log"))
+            logs = (f"--- {log.name}\n{log.read_text()[-1500:]}" for log in directory.rglob("*.log"))
             print(
                 f"FAIL: {page.name} after {time.monotonic() - started:.0f} of {PAGE_SECONDS} s\n"
                 f"{step.commands}\n--- shown\n{step.shown or ''}"
                 f"--- printed\n{output}\n{''.join(logs)}"
             )
             return False
+
+    if keys := keys_in(directory):
+        print(f"FAIL: {page.name} leaves keys in the clone; let it work in `mktemp -d` or below `~`: {keys}")
+        return False
     print(f"ok: {page.name} ({time.monotonic() - started:.0f} s)")
     return True
 
@@ -111,7 +133,7 @@ def run_page(program: Path, page: Path) -> bool:
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory,
         subprocess.Popen(
-            SHELL, bufsize=0, cwd=directory, env=environment, stdin=pipe, stdout=pipe
+            SHELL, bufsize=0, cwd=directory, env=environment, umask=0o022, stdin=pipe, stdout=pipe
         ) as shell,
     ):
         # All processes of the page end with its shell.
@@ -127,7 +149,7 @@ def main() -> None:
     if len(sys.argv) < 2:
         sys.exit(__doc__)
     program, *pages = (Path(argument).resolve(strict=True) for argument in sys.argv[1:])
-    pages = pages or sorted((PROJECT / "docs/how-to").iterdir())
+    pages = pages or [page for pattern in PAGES for page in sorted(PROJECT.glob(pattern))]
     pages = [page for page in pages if "<!-- test: needs Kubernetes -->" not in page.read_text()]
     with ThreadPoolExecutor(3) as pool:
         results = list(pool.map(lambda page: run_page(program, page), pages))

@@ -9,7 +9,11 @@ mkdir bin
 ln -s "$PROGRAM" bin/troop
 ln -s "$PROJECT/config" config
 ln -s "$PROJECT/tests" tests
-export PATH=$PWD/bin:$PATH TROOP_PREFIX=$PWD/prefix
+export PATH=$PWD/bin:$PATH
+
+# The current directory stands for the reader's clone, and this one for the rest of the machine.
+mkdir outside
+export HOME=$PWD/outside TMPDIR=$PWD/outside TROOP_PREFIX=$PWD/outside/prefix
 
 # Requests to an Admin API must succeed. As on a terminal, there is no progress meter.
 curl() {
@@ -53,7 +57,7 @@ connect_machines() {
 }
 
 # on MACHINE COMMAND...
-on() { TROOP_PREFIX=$PWD/$1 TROOP_NODE_NAME=$1 nsenter "--net=/run/netns/$1" "${@:2}"; }
+on() { TROOP_PREFIX=$HOME/$1 TROOP_NODE_NAME=$1 nsenter "--net=/run/netns/$1" "${@:2}"; }
 
 provider=$PROJECT/tests/plugins/openid_connect/certified
 
@@ -67,6 +71,7 @@ log_in_with_a_browser() { node "$provider/how-to.js" log-in "$1"; }
 
 # Kong's settings, and its tables with a protected route.
 start_kong_database() {
+  cd "$HOME" || return
   printf '%s\n' 'database = postgres' 'pg_host = kong-db' "prefix = $PWD/kong" \
     'proxy_listen = 0.0.0.0:8000' 'anonymous_reports = off' > kong.conf
   # Readers don't have this variable, and it would override the prefix in the page's settings file.
