@@ -1,5 +1,8 @@
-//! Documents that are generated from the code: the pages of plugins and settings, and the
-//! configuration file. `UPDATE_GOLDEN=1` updates them.
+//! Documents that are generated from the code: the pages of plugins, entities, commands and
+//! settings, and the configuration file. `UPDATE_GOLDEN=1` updates them.
+
+mod commands;
+mod entities;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

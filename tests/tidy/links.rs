@@ -10,7 +10,13 @@ use super::files::Files;
 
 /// All documents that people read.
 fn documents(files: &Files) -> BTreeMap<PathBuf, &str> {
-    let places = ["docs/", "README.md", "CONTRIBUTING.md", "CHANGELOG.md"];
+    let places = [
+        "docs/",
+        "README.md",
+        "CONTRIBUTING.md",
+        "CHANGELOG.md",
+        "SECURITY.md",
+    ];
     let all = files.within(&places, ".md").into_iter();
     all.map(|(path, text)| (path.into(), text)).collect()
 }
@@ -23,6 +29,12 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
         in_block ^= fence;
         !in_block && !fence
     })
+}
+
+/// The addresses of the links in a line.
+fn links(line: &str) -> impl Iterator<Item = &str> {
+    let rests = line.split("](").skip(1);
+    rests.filter_map(|rest| rest.split(')').next())
 }
 
 /// The file that a link points to, relative to the root of the project, and its anchor. `None` for
@@ -75,10 +87,7 @@ fn broken_links(files: &Files) -> Vec<String> {
         let Some(text) = unseen.remove(&path) else {
             continue;
         };
-        for link in prose(text)
-            .flat_map(|line| line.split("](").skip(1))
-            .filter_map(|rest| rest.split(')').next())
-        {
+        for link in prose(text).flat_map(links) {
             let Some((to, anchor)) = target(&path, link) else {
                 continue;
             };
@@ -107,6 +116,43 @@ fn links_in_documents_work() {
             ("docs/README.md", "[a](../README.md#gone)"),
             ("docs/new.md", "# New"),
         ],
+    );
+}
+
+/// The manual's table of contents. Each item of its lists links to a page.
+const CONTENTS: &str = "docs/README.md";
+
+fn pages_missing_from_contents(files: &Files) -> Vec<String> {
+    let documents = documents(files);
+    let items = prose(files.text(CONTENTS)).filter(|line| line.starts_with("- ["));
+    let pages = items.filter_map(|item| target(Path::new(CONTENTS), links(item).next()?));
+    let mut listed: BTreeSet<PathBuf> = pages.map(|(page, _)| page).collect();
+
+    // The README of a folder, such as that of the plugins, lists the pages beside it.
+    for page in listed.clone() {
+        if let Some(text) = documents.get(&page)
+            && page.ends_with("README.md")
+        {
+            let linked = prose(text).flat_map(links);
+            let linked = linked.filter_map(|link| Some(target(&page, link)?.0));
+            listed.extend(linked.filter(|other| other.parent() == page.parent()));
+        }
+    }
+
+    let mut problems = Vec::new();
+    for (path, _) in files.within(&["docs/"], ".md") {
+        if path != CONTENTS && !listed.contains(Path::new(path)) {
+            problems.push(format!("{path}: add this page to a list in {CONTENTS}"));
+        }
+    }
+    problems
+}
+
+#[test]
+fn the_table_of_contents_has_every_page() {
+    check(
+        pages_missing_from_contents,
+        &[("docs/new.md", "# New"), ("docs/adr/new.md", "# New")],
     );
 }
 
