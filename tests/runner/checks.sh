@@ -26,7 +26,7 @@ check_workflows() { actionlint; }
 check_python() {
     ruff check --quiet --no-cache --config .config/ruff.toml
     mypy --strict --cache-dir /dev/null loadtest/growth.py tests/conformance/recordings.py \
-        tests/runner/{report,rust_tests,test_runners}.py
+        tests/runner/{report,rust_tests,test_runners}.py docs/site/build.py
     python3 -m unittest --quiet tests/runner/test_report.py
 }
 
@@ -74,6 +74,11 @@ check_console() {
 check_deployments() {
     tests/helm/validate.sh
     tests/aws/validate.sh
+}
+
+check_manual() {
+    python3 -m unittest discover --quiet docs/site
+    docs/site/build.py
 }
 
 check_licences() { cargo deny --log-level error check licenses bans sources; }
