@@ -66,6 +66,7 @@ use troop_plugin::{Env, Reply};
 pub use current::LuaOwner;
 pub use native::changed_files;
 pub use process::configure;
+pub use worker::garbage::collect_garbage;
 
 thread_local! {
     /// Only parses code.

@@ -1,5 +1,7 @@
 //! The Lua state of a worker, in which the code of all plugins runs.
 
+pub mod garbage;
+
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::{self, Rc};

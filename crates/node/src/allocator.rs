@@ -56,9 +56,10 @@ unsafe impl GlobalAlloc for Allocator {
 
 /// Keeps returning free pages to the system. By itself, mimalloc only does so while memory is
 /// allocated and freed, which plain requests don't do. Pages that another thread owns are only
-/// returned if this runs there too.
+/// returned if this runs there too, and the same goes for the garbage of its Lua code.
 pub(super) async fn return_free_memory() {
     loop {
+        troop_lua::collect_garbage().await;
         mi_collect(true);
         tokio::time::sleep(RETURN_EVERY).await;
     }

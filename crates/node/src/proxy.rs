@@ -16,6 +16,7 @@ use troop_proxy::workers::{MayServe, Threads, WorkerParts, Workers};
 use troop_settings::Settings;
 use troop_snapshot::Snapshot;
 
+use crate::allocator::return_free_memory;
 use crate::{StartError, listeners, options};
 
 /// When to log the number of remaining connections after a reload. Idle ones are closed by then.
@@ -322,7 +323,12 @@ fn start(
     let resized = listener_sockets
         .iter()
         .try_for_each(|sockets| sockets.resize(count));
+    let earlier_threads = threads.arbiters().len();
     let workers = resized.and_then(|()| threads.serve(count, &parts, sockets));
+    for new_thread in &threads.arbiters()[earlier_threads..] {
+        new_thread.spawn(return_free_memory());
+    }
+
     workers.map(Arc::new).map_err(|error| StartError::Io {
         what: "cannot start the workers",
         error,

@@ -76,6 +76,13 @@ pub fn release_sent(output: &mut Vec<u8>) {
     }
 }
 
+/// Frees the unused buffers. After a busy time they are scattered over the allocator's pages, and
+/// each keeps a whole page from being returned to the system.
+pub(crate) fn free_spare() {
+    FOR_READING.with_borrow_mut(Vec::clear);
+    FOR_WRITING.with_borrow_mut(Vec::clear);
+}
+
 fn keep<T>(spare: &mut Vec<T>, limit: usize, buffer: T) {
     if spare.len() < limit {
         spare.push(buffer);

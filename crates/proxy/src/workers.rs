@@ -98,6 +98,11 @@ impl Threads {
         Ok(Workers { draining, stage })
     }
 
+    /// The threads that were started so far, with the oldest first.
+    pub fn arbiters(&self) -> &[Arbiter] {
+        &self.0
+    }
+
     /// Stops the threads after all workers have ended.
     pub async fn end(self) {
         for arbiter in self.0 {
@@ -225,7 +230,10 @@ async fn work(
     let mut sweep = tokio::time::interval(SWEEP);
     loop {
         tokio::select! {
-            _ = sweep.tick() => client.sweep(),
+            _ = sweep.tick() => {
+                client.sweep();
+                crate::buffers::free_spare();
+            }
             _ = stages.wait_for(|stage| *stage > ShutdownStage::Serving) => break,
         }
     }

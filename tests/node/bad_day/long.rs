@@ -14,15 +14,16 @@ use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
-use support::{Client, Folder, HTTP2, Node, PATIENCE, Response, Upstream, wait_for};
+use support::{Client, Folder, HTTP2, Node, Response, Upstream, wait_for};
 
+use super::memory;
 use super::troubles::{Troubles, start_conversion};
-use crate::handover::{EventStream, successors, wait_until_only_supervising};
+use crate::handover::{EventStream, wait_until_only_supervising};
 
 /// The limit for all processes of the node together, in MiB.
 const MEMORY_LIMIT: usize = 512;
-/// What may remain at the end, in MiB: the history of traffic, spare buffers and partly used pages.
-const MEMORY_TOLERANCE: usize = 32;
+/// What may remain at the end, in MiB: the history of traffic, Lua's states and partly used pages.
+const MEMORY_TOLERANCE: usize = 24;
 const ROUTES: usize = 5_000;
 const WAVE: Duration = Duration::from_secs(20);
 const CHANGE_INTERVAL: Duration = Duration::from_secs(2);
@@ -88,16 +89,25 @@ fn a_healthy_route_does_not_notice_the_bad_day_of_all_others() {
     wait_for("no body is counted any more", || {
         node.metric("troop_request_buffer_bytes") == 0.0
     });
-    let calm_since = Instant::now();
-    while memory(&node) > at_start + MEMORY_TOLERANCE && calm_since.elapsed() < PATIENCE {
-        sleep(CHANGE_INTERVAL);
-    }
-    let at_end = memory(&node);
+    let at_end = settled_memory(&node);
     println!("memory: {at_start} MiB at the start, {at_end} MiB at the end");
 
     assert!(quiet.wrong.is_empty() && troubled.wrong.is_empty());
     assert!(troubled.peak_memory <= MEMORY_LIMIT);
     assert!(at_end <= at_start + MEMORY_TOLERANCE);
+}
+
+/// The node's memory once it has stopped shrinking, in MiB.
+fn settled_memory(node: &Node) -> usize {
+    let mut before = memory(node);
+    loop {
+        sleep(SETTLING);
+        let now = memory(node);
+        if now >= before {
+            return before;
+        }
+        before = now;
+    }
 }
 
 fn start_node(troubles: &Troubles, healthy: &Upstream, events: &Upstream) -> Node {
@@ -190,18 +200,4 @@ fn call(proxy: Client) -> (Duration, Option<String>) {
         None => Some(format!("no response after {time:?}")),
     };
     (time, wrong)
-}
-
-/// The memory of the node's processes that the system can't take back, in MiB.
-fn memory(node: &Node) -> usize {
-    let later = successors(node).into_iter().map(|id| id.to_string());
-    let sizes = later.chain([node.process.0.id().to_string()]).map(|id| {
-        let status = std::fs::read_to_string(format!("/proc/{id}/status")).expect("it runs");
-        let size = status
-            .lines()
-            .find_map(|line| line.strip_prefix("RssAnon:"));
-        let size = size.expect("it runs").trim().trim_end_matches(" kB");
-        size.parse::<usize>().expect("a number")
-    });
-    sizes.sum::<usize>() / 1024
 }

@@ -60,6 +60,8 @@ local function serve(code, request)
       state.share_groups()
       state.record_spans()
     end
+    -- An idle coroutine must not keep the tables of its last request alive.
+    request = nil -- luacheck: ignore 311
     code, request = yield(done)
   end
 end
