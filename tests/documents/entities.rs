@@ -51,7 +51,7 @@ fn collections(entity: &EntitySchema, endpoints: &[&str]) -> Vec<String> {
 fn description(field: &Field) -> String {
     let mut text = field.doc.trim().replace('\n', " ").replace('|', "\\|");
 
-    if field.unique {
+    if field.unique && !text.contains("unique") {
         text += " Must be unique.";
     }
     if field.immutable {
@@ -79,8 +79,20 @@ fn description(field: &Field) -> String {
     text.trim().to_owned()
 }
 
+/// Whether the kind of plugin or vault provides the field's default.
+fn depends_on_name(entity: &EntitySchema, field: &Field) -> bool {
+    matches!(field.kind, FieldKind::Subschema)
+        || (entity.name, field.name) == ("plugins", "protocols")
+}
+
 /// Writes a table's row for each field. The record's `defaults` replace those of its fields.
-fn write_fields(page: &mut String, record: &RecordSchema, prefix: &str, defaults: &Value) {
+fn write_fields(
+    page: &mut String,
+    entity: &EntitySchema,
+    record: &RecordSchema,
+    prefix: &str,
+    defaults: &Value,
+) {
     for field in &record.fields {
         let name = format!("{prefix}{}", field.name);
         if COMMON_FIELDS.contains(&name.as_str()) {
@@ -90,7 +102,7 @@ fn write_fields(page: &mut String, record: &RecordSchema, prefix: &str, defaults
         let default = defaults.get(field.name).or(field.default.as_ref());
         if let FieldKind::Record(inner) = &field.kind {
             let defaults = default.unwrap_or(&Value::Null);
-            write_fields(page, inner, &format!("{name}."), defaults);
+            write_fields(page, entity, inner, &format!("{name}."), defaults);
             continue;
         }
 
@@ -100,6 +112,7 @@ fn write_fields(page: &mut String, record: &RecordSchema, prefix: &str, defaults
         };
         let default = match default.filter(|value| !value.is_null()) {
             Some(value) => format!("`{value}`"),
+            None if depends_on_name(entity, field) => "depends on `name`".to_owned(),
             None if field.auto => "generated".to_owned(),
             None if field.required => "required".to_owned(),
             None => String::new(),
@@ -136,7 +149,11 @@ fn write_entity(page: &mut String, entity: &EntitySchema, endpoints: &[&str]) {
     }
 
     page.push_str("\n| Field | Type | Default | Description |\n|---|---|---|---|\n");
-    write_fields(page, entity.record, "", &Value::Null);
+    write_fields(page, entity, entity.record, "", &Value::Null);
+
+    if entity.name == "services" {
+        page.push_str("\nYou can set `protocol`, `host`, `port` and `path` at once with `url`.\n");
+    }
 }
 
 #[test]
@@ -146,7 +163,7 @@ fn the_reference_of_entities_is_up_to_date() {
     let listed = listed["data"].as_array().expect("a list");
     let endpoints: Vec<&str> = listed.iter().filter_map(Value::as_str).collect();
 
-    // Sessions and tokens are left out, because Troop creates them itself.
+    // Tokens and internal records are left out, because Troop creates them itself.
     let mut entities: Vec<&EntitySchema> = ENTITIES.iter().copied().collect();
     entities.retain(|entity| {
         !entity.issued && (entity.exported || !collections(entity, &endpoints).is_empty())
