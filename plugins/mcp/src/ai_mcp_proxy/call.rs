@@ -7,12 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use schema::{Value, json};
 use sha2::{Digest, Sha256};
+use smallvec::SmallVec;
 use troop_kit::logs::fields::{self, FieldMode};
 use troop_kit::mcp_call::{McpCall, McpFailure};
-use troop_plugin::Exchange;
+use troop_plugin::{Exchange, Instance};
 
 use super::editor::{CallOutcome, ResponseEditor};
-use super::listener::cleanup::ServerCall;
+use super::listener::session::ServerLink;
+use super::listener::sources::Source;
 use super::policy::{Admission, Policy};
 use super::revocation::StreamRights;
 use super::rights::Caller;
@@ -51,6 +53,18 @@ pub struct CallState {
     pub audit: Option<Vec<Value>>,
     /// `Some` with `log_payloads`: the start of the request and of the response.
     pub payloads: Option<(String, Vec<u8>)>,
+}
+
+/// A client's request that was passed on to a legacy server.
+pub struct ServerCall {
+    pub source: Arc<Source>,
+    pub link: ServerLink,
+    /// The request's ID as the server knows it, as JSON. `None` if the request was turned down.
+    pub id: Option<String>,
+    /// Whether the link's session was opened for this request alone.
+    pub is_single_use: bool,
+    /// The plugins that the client has passed. The log phase can't see them in the exchange.
+    pub passed_plugins: SmallVec<[Instance; 2]>,
 }
 
 /// The state between phases, in `x.shared`.

@@ -14,6 +14,7 @@ use crate::kit::VERSIONS;
 use crate::kit::list::Primitive;
 use crate::kit::uri::MAX_URI;
 
+pub const PLUGIN_NAME: &str = "ai-mcp-proxy";
 /// In milliseconds.
 pub const DEFAULT_TIMEOUT: u32 = 10_000;
 const MODES: &[&str] = &[

@@ -13,8 +13,9 @@ use troop_plugin::inspection::{InspectedRoutes, RouteInspection, RouteProblem, R
 use uuid::Uuid;
 
 use super::config::{Pinning, ProxyMode};
+use super::discovery::{self, policy_of};
 use super::limits;
-use super::listener::sources::{self, Source, plain_host, plain_path, policy_of};
+use super::listener::sources::{Source, plain_host, plain_path};
 use super::policy::{Policy, Rules};
 use super::rights::Caller;
 use super::unmatched::{self, Mismatch};
@@ -118,7 +119,7 @@ fn find(node: &InspectedRoutes, id: Uuid) -> Option<&PluginRoute> {
 }
 
 fn sources_of(node: &InspectedRoutes, route: &PluginRoute) -> Vec<Arc<Source>> {
-    sources::of(route, &node.routes, &*node.configuration)
+    discovery::sources_of(route, &node.routes, &*node.configuration)
 }
 
 /// The reports of a route's sources, by the IDs of their routes.

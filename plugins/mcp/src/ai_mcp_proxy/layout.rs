@@ -10,7 +10,8 @@ use troop_plugin::{ConfigView, Purpose, registry};
 use uuid::Uuid;
 
 use super::config::ProxyMode;
-use super::listener::sources::{self, Source, policy_of};
+use super::discovery::{policy_of, sources_of};
+use super::listener::sources::Source;
 use super::policy::Policy;
 
 /// The routes that a plugin is configured for.
@@ -56,7 +57,7 @@ pub fn mistakes(
             continue;
         };
 
-        let sources = sources::of(route, routes, configuration);
+        let sources = sources_of(route, routes, configuration);
         if sources.is_empty() {
             let tag = listener.config.server.tag.as_deref().unwrap_or_default();
             mistakes.push((listener.id, without_sources(tag)));

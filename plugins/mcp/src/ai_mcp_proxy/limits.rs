@@ -8,10 +8,9 @@ use troop_kit::limits::budget::{Budget, BudgetOptions, ReservedCost};
 use troop_kit::limits::owner::counter_owner;
 use troop_kit::limits::store::CounterStore;
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
-use troop_plugin::{Env, Exchange, Plugin, Services, now};
+use troop_plugin::{Env, Exchange, Services, now};
 
-use super::AiMcpProxy;
-use super::config::{LimitConfig, LimitIdentifier};
+use super::config::{LimitConfig, LimitIdentifier, PLUGIN_NAME};
 use super::rights::Caller;
 use crate::kit::error::{RpcError, RpcResult};
 
@@ -65,7 +64,7 @@ impl CallLimit {
     pub fn new(config: &LimitConfig, env: &Env) -> Self {
         let namespace = format!("{} {}", counter_owner(env).plugin, config.counter_name());
         let options = BudgetOptions {
-            plugin: AiMcpProxy::NAME,
+            plugin: PLUGIN_NAME,
             namespace: &namespace,
             store: CounterStore::Cluster(Arc::clone(&env.services)),
             limit: config.limit,

@@ -251,7 +251,9 @@
 mod call;
 mod config;
 mod decision;
+mod discovery;
 mod editor;
+mod gateway_error;
 mod handles;
 mod input;
 mod inspection;
@@ -301,7 +303,7 @@ use crate::kit::message::ClientMessage;
 use call::{CallState, MAX_PAYLOAD, OpenCall, SavedCall};
 use config::{Config, ProxyMode};
 use listener::McpListener;
-use listener::sources::SourceTable;
+use listener::table::SourceTable;
 use policy::Policy;
 use revocation::StreamRights;
 
@@ -319,7 +321,7 @@ pub struct AiMcpProxy {
 }
 
 impl Plugin for AiMcpProxy {
-    const NAME: &'static str = "ai-mcp-proxy";
+    const NAME: &'static str = config::PLUGIN_NAME;
     const LISTING: Listing = Listing::LanguageModels("MCP servers and their tools");
     const KEYWORDS: &'static str = "model context protocol agent";
     const PRIORITY: i32 = 820;
@@ -389,7 +391,7 @@ impl Plugin for AiMcpProxy {
         );
         Ok(Self {
             policy: Arc::new(Policy::new(config, env)?),
-            sources: SourceTable::default(),
+            sources: SourceTable::new(env.id, discovery::sources_of),
             listener: is_server.then(|| McpListener::new(&env.services)),
         })
     }
@@ -529,7 +531,7 @@ impl AiMcpProxy {
         }
         if x.request.method == Method::Get || state.call.method == "subscriptions/listen" {
             state.is_endless = true;
-            let sources = self.sources.get(&self.policy, x)?;
+            let sources = self.sources.get(x)?;
             state.rights = Some(StreamRights::of(&self.policy, x, &sources)?);
             let service = x.service.clone();
             stream::allow_silence(x, service.as_deref());
@@ -539,7 +541,7 @@ impl AiMcpProxy {
             passthrough::access(&self.policy, &self.sources, x, message, subject, state).await?;
             return Ok(None);
         };
-        let sources = self.sources.get(&self.policy, x)?;
+        let sources = self.sources.get(x)?;
         // boxed to keep the future small for requests that pass through
         Box::pin(listener.serve(&self.policy, &sources, x, message, subject, state))
             .await

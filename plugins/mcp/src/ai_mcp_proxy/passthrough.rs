@@ -14,7 +14,7 @@ use super::call::CallState;
 use super::config::Pinning;
 use super::editor::ResponseEditor;
 use super::handles::{Handles, invalid_handle, send_to, session_replica};
-use super::listener::sources::SourceTable;
+use super::listener::table::SourceTable;
 use super::policy::{Policy, Rules};
 use super::rights::{Caller, seal_owner};
 use super::screen::{LogFilter, NotificationScreen};

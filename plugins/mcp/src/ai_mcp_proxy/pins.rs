@@ -17,7 +17,8 @@ use super::config::Pinning;
 use super::handles::send_to;
 use super::listener::client::{ServerFault, in_time, own_message, read_result};
 use super::listener::lists::fetch_pages;
-use super::listener::sources::{Source, SourceTable};
+use super::listener::sources::Source;
+use super::listener::table::SourceTable;
 use super::policy::Rules;
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::json::{JsonFields, quoted};
@@ -37,7 +38,7 @@ pub async fn is_approved(
     replica: &mut Option<Replica>,
 ) -> RpcResult<bool> {
     let (policy, tool) = (rules.policy, rules.name);
-    let sources = sources.get(policy, x)?;
+    let sources = sources.get(x)?;
     let (Some(_), Some(source)) = (rules.pin(), sources.first()) else {
         return Ok(false);
     };

@@ -4,18 +4,19 @@ use troop_http::{Body, Method};
 use troop_kit::mcp_call::McpFailure;
 use troop_kit::replace_response::replace_response;
 use troop_plugin::exchange::{GatewayError, ResponseSource};
-use troop_plugin::reply::{ReplyBody, default_message};
-use troop_plugin::{Exchange, Plugin, Reply};
-use troop_runtime::services::recent_requests::FailureKind;
+use troop_plugin::reply::ReplyBody;
+use troop_plugin::{Exchange, Reply};
 
 use super::call::CallState;
+use super::config::PLUGIN_NAME;
+use super::gateway_error::{error_text, is_replica_gone};
 use super::policy::Policy;
 use super::stream::ResponseStream;
-use super::{AiMcpProxy, input, passthrough};
+use super::{input, passthrough};
 use crate::kit::SESSION_HEADER;
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::events::{BodyFormat, BodyScanner};
-use crate::kit::json::{self, ValueEditor};
+use crate::kit::json::ValueEditor;
 use crate::kit::message::ClientMessage;
 use crate::kit::scan::ScanError;
 
@@ -43,7 +44,7 @@ pub fn filter(policy: &Policy, x: &mut Exchange, state: &mut CallState) {
         x.source = ResponseSource::Gateway;
         x.error = Some(GatewayError {
             status: error.status,
-            plugin: Some(AiMcpProxy::NAME),
+            plugin: Some(PLUGIN_NAME),
             message: ReplyBody::Message(error.message.clone()),
             reason: None,
         });
@@ -88,44 +89,6 @@ fn foreign_error(x: &Exchange, state: &mut CallState) -> RpcError {
         true => RpcError::no_session(),
         false => RpcError::new(x.original_status(), error_text(x)),
     }
-}
-
-/// See [`send_to`](super::handles::send_to).
-pub fn is_replica_gone(x: &Exchange) -> bool {
-    x.error
-        .as_ref()
-        .is_some_and(|error| error.status == 404 && error.plugin.is_none())
-}
-
-/// Why the proxy got no response from the server. Clients read this, so it names no address.
-fn connection_failure(x: &Exchange) -> Option<&'static str> {
-    x.error.as_ref().filter(|error| error.plugin.is_none())?;
-    match x.failure()? {
-        FailureKind::Connect | FailureKind::ConnectTimeout => Some("Can't connect to the server"),
-        FailureKind::Tls => Some("The TLS handshake with the server has failed"),
-        FailureKind::Closed => Some("The server has closed the connection without a response"),
-        _ => None,
-    }
-}
-
-/// What a client would have read in the gateway's error, or a more precise reason.
-pub fn error_text(x: &Exchange) -> String {
-    if let Some(text) = connection_failure(x) {
-        return text.to_owned();
-    }
-
-    let text = match (
-        x.error.as_ref().map(|error| &error.message),
-        &x.response.body,
-    ) {
-        (Some(ReplyBody::Message(message)), _) => Some(message.clone()),
-        (_, Body::Bytes(body)) => json::parse(body).ok().and_then(|body| {
-            let message = body.get("message").or(body.get("error_description"))?;
-            message.as_str().map(str::to_owned)
-        }),
-        _ => None,
-    };
-    text.unwrap_or_else(|| default_message(x.original_status()))
 }
 
 fn scan(policy: &Policy, x: &mut Exchange, state: &mut CallState) -> RpcResult<()> {

@@ -14,11 +14,11 @@ use troop_kit::auth::acl_group::AclGroup;
 use troop_model::{Consumer, ConsumerGroup, PluginRow};
 use troop_plugin::entities::ENTITIES;
 use troop_plugin::inner::{self, InnerSender, RouteHandle};
-use troop_plugin::{ConfigView, Exchange, Plugin};
+use troop_plugin::{ConfigView, Exchange};
 use troop_runtime::services::config_view::CurrentConfig;
 use uuid::Uuid;
 
-use super::AiMcpProxy;
+use super::config::PLUGIN_NAME;
 use super::listener::sources::Source;
 use super::policy::Policy;
 use crate::kit::error::RpcResult;
@@ -46,7 +46,7 @@ impl RouteIndex {
         }
 
         let x = Exchange::empty(Arc::clone(configuration));
-        let routes = engine.routes_with(&x, AiMcpProxy::NAME).into_iter();
+        let routes = engine.routes_with(&x, PLUGIN_NAME).into_iter();
         let found = Arc::new(IndexedRoutes {
             configuration: Arc::downgrade(configuration),
             by_id: routes
@@ -131,7 +131,7 @@ impl StreamRights {
             }
 
             for plugin in plugins {
-                let is_mcp = plugin.descriptor.name == AiMcpProxy::NAME;
+                let is_mcp = plugin.descriptor.name == PLUGIN_NAME;
                 if (is_mcp || plugin.descriptor.guards_route())
                     && let Some(row) = configuration.get::<PluginRow>(plugin.id)
                 {

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use schema::Value;
 use serde::Deserialize;
 use troop_model::{ConsumerGroup, PluginRow, Route, grouped};
-use troop_plugin::{AccessTerms, ConfigView, Plugin, Purpose, RouteClient, registry, summary};
+use troop_plugin::{AccessTerms, ConfigView, Purpose, RouteClient, registry, summary};
 use troop_runtime::services::counters::Period;
 use uuid::Uuid;
 
-use super::AiMcpProxy;
-use super::config::LimitConfig;
+use super::config::{LimitConfig, PLUGIN_NAME};
 
 /// What is the same for all clients.
 pub fn of(config: &Value, configuration: &(dyn ConfigView + 'static)) -> AccessTerms {
@@ -166,7 +165,7 @@ fn is_source(row: &PluginRow, tag: &str) -> bool {
     let mode = row.config["mode"].as_str().unwrap_or_default();
     let mut tags = row.tags.iter().flat_map(|tags| tags.iter());
     row.enabled
-        && row.name == AiMcpProxy::NAME
+        && row.name == PLUGIN_NAME
         && !matches!(mode, "listener" | "passthrough-listener")
         && tags.any(|own| own.0 == tag)
 }

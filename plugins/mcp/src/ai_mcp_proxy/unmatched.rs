@@ -12,8 +12,9 @@ use troop_plugin::{ConfigView, Env, Services, registry};
 use uuid::Uuid;
 
 use super::config::{ConsumerIdentifier, ProxyMode};
+use super::discovery::{policy_of, sources_of};
 use super::layout::{self, PluginScope};
-use super::listener::sources::{self, Source, policy_of};
+use super::listener::sources::Source;
 use super::policy::Policy;
 use super::rights::AclNames;
 use crate::kit::list::Primitive;
@@ -124,7 +125,7 @@ pub fn find(
     for route in routes {
         if let Some(policy) = policy_of(route).filter(|policy| policy.config.mode.serves_clients())
         {
-            search.check_endpoint(policy, &route.0, &sources::of(route, routes, configuration));
+            search.check_endpoint(policy, &route.0, &sources_of(route, routes, configuration));
         }
     }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use troop_plugin::{Services, now, unix_now};
 use uuid::Uuid;
 
-use super::listener::gather::Lateness;
+use super::listener::lateness::Lateness;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::shortened;
 use crate::kit::list::{ListEntry, ListKind, MAX_ENTRIES};

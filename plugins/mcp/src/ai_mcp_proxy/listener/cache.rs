@@ -1,10 +1,9 @@
 //! What the listeners of a node remember: links with servers, their lists, and tokens.
 
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -14,11 +13,11 @@ use troop_http::syntax::same;
 use troop_plugin::{Exchange, Services};
 use troop_runtime::shared_results::SharedResults;
 
+use super::server_list::ServerList;
 use super::session::ServerLink;
 use crate::ai_mcp_proxy::policy::Policy;
-use crate::ai_mcp_proxy::watch::SeenDefinition;
 use crate::kit::error::RpcError;
-use crate::kit::list::{ListEntry, ListKind};
+use crate::kit::list::ListKind;
 use crate::kit::message::is_mcp_header;
 
 /// Maximum number of links, of lists, of ended sessions, and of notes about late servers.
@@ -47,29 +46,6 @@ pub type PendingLink = Arc<OnceCell<ServerLink>>;
 pub type ListOwner = (u64, u64);
 /// A source's revision, and the owner unless the list is public.
 pub type ListKey = (u64, ListKind, Option<ListOwner>);
-
-/// All pages of a list.
-#[derive(Default)]
-pub struct ServerList {
-    /// By name, with the definition of a server's tool.
-    pub entries: BTreeMap<String, (ListEntry, Option<Arc<SeenDefinition>>)>,
-    pub is_public: bool,
-    pub ttl: Duration,
-    /// Approximate memory.
-    pub bytes: usize,
-}
-
-impl ServerList {
-    pub fn of_rest_tools(policy: &Policy) -> Self {
-        let tools = policy.tools.values().filter_map(|tool| tool.rest.as_ref());
-        let entries = tools.map(|tool| (tool.entry.name.clone(), (tool.entry.clone(), None)));
-        Self {
-            entries: entries.collect(),
-            is_public: true,
-            ..Self::default()
-        }
-    }
-}
 
 #[derive(Clone)]
 pub struct CachedList {

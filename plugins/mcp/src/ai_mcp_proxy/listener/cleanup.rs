@@ -3,29 +3,16 @@
 
 use std::sync::Arc;
 
-use smallvec::SmallVec;
 use tokio::task::spawn_local;
-use troop_plugin::{Exchange, Instance};
+use troop_plugin::Exchange;
 
 use super::McpListener;
 use super::client::{Visit, in_time};
 use super::detached::DetachedVisit;
-use super::session::{ClientSession, ServerLink};
-use super::sources::Source;
+use super::session::ClientSession;
+use crate::ai_mcp_proxy::call::ServerCall;
 use crate::ai_mcp_proxy::editor::CallOutcome;
 use crate::ai_mcp_proxy::policy::Policy;
-
-/// A client's request that was passed on to a legacy server.
-pub struct ServerCall {
-    pub source: Arc<Source>,
-    pub link: ServerLink,
-    /// The request's ID as the server knows it, as JSON. `None` if the request was turned down.
-    pub id: Option<String>,
-    /// Whether the link's session was opened for this request alone.
-    pub is_single_use: bool,
-    /// The plugins that the client has passed. The log phase can't see them in the exchange.
-    pub passed_plugins: SmallVec<[Instance; 2]>,
-}
 
 impl McpListener {
     /// Runs in the log phase, so also after a timeout, and if the client has left.

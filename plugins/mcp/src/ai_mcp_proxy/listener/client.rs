@@ -21,9 +21,9 @@ use super::cache::ListenerCache;
 use super::credentials;
 use super::session::{ClientSession, ServerLink};
 use super::sources::{Source, plain_host, plain_path};
+use crate::ai_mcp_proxy::gateway_error::{error_text, is_replica_gone};
 use crate::ai_mcp_proxy::handles::send_to;
 use crate::ai_mcp_proxy::policy::Policy;
-use crate::ai_mcp_proxy::response::{error_text, is_replica_gone};
 use crate::ai_mcp_proxy::stream::allow_silence;
 use crate::kit::error::{
     ErrorForm, HEADER_MISMATCH, INVALID_PARAMS, METHOD_NOT_FOUND, MISSING_CAPABILITY, RpcError,

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::cache::ServerList;
 use super::client::Visit;
-use super::lists::Freshness;
+use super::lists::{Freshness, is_closed_to_caller, keeps_name};
+use super::server_list::ServerList;
 use super::sources::Source;
 use crate::ai_mcp_proxy::resources::is_within_template;
 use crate::kit::error::{RpcError, RpcResult};
@@ -197,26 +197,4 @@ fn look_up<'n>(
             Ok(None)
         }
     }
-}
-
-/// Whether a name stays with a source whose list has failed: this node has last seen it there, or
-/// has seen no list and the source has an ACL for it. Another server would act on other data, and
-/// under other rules.
-pub fn keeps_name(source: &Source, kind: ListKind, own: &str, failure: &RpcError) -> bool {
-    let is_listed = match kind {
-        ListKind::Tools => source.watch.has_tool(own),
-        _ => source.watch.names(kind).map(|names| names.contains(own)),
-    };
-    let has_acl = || {
-        source
-            .policy
-            .rules_with_own_acl(kind.primitive(), own)
-            .is_some()
-    };
-    !is_closed_to_caller(failure) && is_listed.unwrap_or_else(has_acl)
-}
-
-/// Whether a plugin of the source's route rejects the caller, for whom it then has no names.
-fn is_closed_to_caller(failure: &RpcError) -> bool {
-    matches!(failure.status, 401 | 403)
 }

@@ -9,15 +9,14 @@ use troop_kit::mcp_call::{BodyTraceParent, McpFailure};
 use troop_plugin::inner::{self, InnerResponse};
 use troop_plugin::{Exchange, PhaseResult, Reply};
 
-use super::ListenerAnswer;
-use super::cleanup::ServerCall;
+use super::answer::ListenerAnswer;
 use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time};
 use super::find::{Found, MissingList};
 use super::links::OnLoss;
 use super::relay::{Relay, mirror_arguments, translated, wrapped_id};
 use super::session::ServerLink;
 use super::sources::Source;
-use crate::ai_mcp_proxy::call::CallState;
+use crate::ai_mcp_proxy::call::{CallState, ServerCall};
 use crate::ai_mcp_proxy::config::Pinning;
 use crate::ai_mcp_proxy::editor::ResponseEditor;
 use crate::ai_mcp_proxy::handles::{Handles, invalid_handle, send_to};

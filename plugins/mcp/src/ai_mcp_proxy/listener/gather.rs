@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, join_all, select};
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
@@ -28,24 +27,6 @@ const PATIENCE_IF_LATE: Duration = Duration::from_millis(50);
 const LATENESS_LASTS: Duration = Duration::from_secs(300);
 /// How long a slow success makes all callers more patient with its server.
 const SLOWNESS_LASTS: Duration = Duration::from_secs(3600);
-/// Maximum number of requests to one server that continue in the background. Others are canceled.
-const MAX_IN_BACKGROUND: usize = 16;
-
-/// What a node knows about the late responses of a server.
-pub struct Lateness {
-    /// When the last slow success has started, and how long it has taken.
-    slow_success: Mutex<Option<(Instant, Duration)>>,
-    background: Arc<Semaphore>,
-}
-
-impl Default for Lateness {
-    fn default() -> Self {
-        Self {
-            slow_success: Mutex::new(None),
-            background: Arc::new(Semaphore::new(MAX_IN_BACKGROUND)),
-        }
-    }
-}
 
 impl Visit<'_> {
     /// Does `work`, which must have a timeout, for each server. Late ones count as broken.

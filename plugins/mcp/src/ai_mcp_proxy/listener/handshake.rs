@@ -10,11 +10,11 @@ use schema::{Value, json};
 use troop_kit::seal::SealKind;
 use troop_plugin::{now, unix_now};
 
+use super::answer::{ListenerAnswer, cache_fields};
 use super::client::{ServerFault, Visit, for_all_servers, in_time};
 use super::links::Greeting;
 use super::session::ClientSession;
 use super::sources::Source;
-use super::{ListenerAnswer, cache_fields};
 use crate::ai_mcp_proxy::call::CallState;
 use crate::ai_mcp_proxy::config::Pinning;
 use crate::ai_mcp_proxy::input;

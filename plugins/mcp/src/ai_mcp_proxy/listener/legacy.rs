@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use troop_http::Method;
 
-use super::ListenerAnswer;
+use super::answer::ListenerAnswer;
 use super::client::{ServerResult, Visit, for_all_servers, in_time};
 use super::notifications::Interest;
 use super::relay::is_id;

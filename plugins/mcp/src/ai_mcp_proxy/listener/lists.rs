@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use schema::{Value, json};
 use troop_plugin::now;
 
-use super::cache::{CachedList, ListOwner, ServerList};
+use super::cache::{CachedList, ListOwner};
 use super::client::{ServerFault, ServerResult, Visit, in_time};
-use super::find::keeps_name;
 use super::links::OnLoss;
 use super::list_auth;
+use super::server_list::ServerList;
 use super::session::ServerLink;
 use super::sources::Source;
 use crate::ai_mcp_proxy::config::Pinning;
@@ -336,6 +336,28 @@ impl Visit<'_> {
             fetched => fetched,
         }
     }
+}
+
+/// Whether a name stays with a source whose list has failed: this node has last seen it there, or
+/// has seen no list and the source has an ACL for it. Another server would act on other data, and
+/// under other rules.
+pub fn keeps_name(source: &Source, kind: ListKind, own: &str, failure: &RpcError) -> bool {
+    let is_listed = match kind {
+        ListKind::Tools => source.watch.has_tool(own),
+        _ => source.watch.names(kind).map(|names| names.contains(own)),
+    };
+    let has_acl = || {
+        source
+            .policy
+            .rules_with_own_acl(kind.primitive(), own)
+            .is_some()
+    };
+    !is_closed_to_caller(failure) && is_listed.unwrap_or_else(has_acl)
+}
+
+/// Whether a plugin of the source's route rejects the caller, for whom it then has no names.
+pub fn is_closed_to_caller(failure: &RpcError) -> bool {
+    matches!(failure.status, 401 | 403)
 }
 
 /// Follows the cursors of a list. `ask` sends a request with these parameters, and returns its

@@ -12,11 +12,15 @@
 //! | module | contents |
 //! |---|---|
 //! | [`sources`] | the routes whose tools it serves |
+//! | [`table`] | remembers them until the configuration changes |
+//! | [`answer`] | its response to a client |
 //! | [`session`] | what the ID of a legacy client holds |
 //! | [`legacy`] | what only legacy clients do |
 //! | [`handshake`] | `initialize` and `server/discover` |
 //! | [`gather`] | asks several servers, without waiting for one that hangs |
+//! | [`lateness`] | what a node knows about a server's late responses |
 //! | [`lists`] | fetches and joins lists |
+//! | [`server_list`] | the list of one source |
 //! | [`find`] | finds the source of a name |
 //! | [`forward`] | passes a request on to one source |
 //! | [`unlisted`] | calls of MCP Apps, and resources that no list has |
@@ -31,15 +35,17 @@
 //! | [`list_auth`] | tokens for fetching lists |
 //! | [`cache`] | what a node remembers |
 
+mod answer;
 mod cache;
-pub mod cleanup;
+mod cleanup;
 pub mod client;
 pub mod credentials;
 mod detached;
 mod find;
 mod forward;
-pub mod gather;
+mod gather;
 mod handshake;
+pub mod lateness;
 mod legacy;
 mod links;
 mod list_auth;
@@ -47,29 +53,30 @@ pub mod lists;
 mod notifications;
 mod peek;
 pub mod relay;
-mod session;
+mod server_list;
+pub mod session;
 pub mod sources;
+pub mod table;
 mod unlisted;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use schema::{Value, json};
-use troop_http::Body;
+use schema::json;
 use troop_kit::seal::SealKind;
 use troop_plugin::{Exchange, Reply, Services, inner};
 
 use super::call::CallState;
-use super::config::CacheHint;
 use super::input;
 use super::policy::Policy;
 use super::rights::{Caller, seal_owner};
-use crate::kit::error::{ErrorForm, RpcError, RpcResult, response};
+use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::events::BodyFormat;
 use crate::kit::list::ListKind;
 use crate::kit::message::{ClientMessage, Subject, invalid_params};
 use crate::kit::outline::Place;
-use crate::kit::{CAPABILITIES_KEY, OLDEST, SESSION_HEADER, VERSION_HEADER, VERSION_KEY};
+use crate::kit::{CAPABILITIES_KEY, OLDEST, VERSION_HEADER, VERSION_KEY};
+use answer::{ListenerAnswer, cache_fields};
 use cache::ListenerCache;
 use client::Visit;
 pub use forward::check_again;
@@ -79,14 +86,6 @@ use sources::Source;
 
 pub struct McpListener {
     cache: Arc<ListenerCache>,
-}
-
-pub enum ListenerAnswer {
-    /// A response that only has this status.
-    Empty(u16),
-    /// The result of the client's request.
-    Result(Value),
-    Body(BodyFormat, Body),
 }
 
 impl McpListener {
@@ -196,41 +195,6 @@ impl McpListener {
     }
 }
 
-impl ListenerAnswer {
-    fn into_reply(self, x: &mut Exchange, state: &CallState) -> Reply {
-        match self {
-            Self::Empty(status) => Reply::empty(status),
-            Self::Result(result) => {
-                let body = response(
-                    state.call.id.as_deref().unwrap_or("null"),
-                    result,
-                    state.is_modern,
-                );
-                let reply = Reply::bytes(200, "application/json", body);
-                match state
-                    .session
-                    .as_ref()
-                    .filter(|_| state.call.method == "initialize")
-                {
-                    Some(id) => reply.header(SESSION_HEADER, id),
-                    None => reply,
-                }
-            }
-            Self::Body(format, body) => {
-                let headers = &mut x.response.headers;
-                if format == BodyFormat::Events {
-                    headers.set_checked(b"Content-Type", b"text/event-stream");
-                    headers.set_checked(b"Cache-Control", b"no-cache, no-transform");
-                } else {
-                    headers.set_checked(b"Content-Type", b"application/json");
-                }
-                (x.response.status, x.response.body) = (200, body);
-                Reply::in_place(x)
-            }
-        }
-    }
-}
-
 impl Visit<'_> {
     /// A message that isn't about one tool, prompt or resource.
     async fn other(
@@ -323,15 +287,4 @@ impl Visit<'_> {
             Bytes::from(body).into(),
         ))
     }
-}
-
-/// The values of `ttlMs` and `cacheScope` in a result.
-fn cache_fields(hint: Option<&CacheHint>, may_be_public: bool) -> (u64, &str) {
-    let scope = hint
-        .and_then(|hint| hint.cache_scope.as_deref())
-        .filter(|_| may_be_public);
-    (
-        hint.and_then(|hint| hint.ttl_ms).unwrap_or(0),
-        scope.unwrap_or("private"),
-    )
 }

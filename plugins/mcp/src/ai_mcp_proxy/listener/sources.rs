@@ -4,26 +4,19 @@
 //! source may rename it and adds its prefix, which gives the *joined* name, which the listener's
 //! rules use. The listener may rename that again, which gives the name that clients see.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use ahash::AHashMap;
-use arc_swap::ArcSwapOption;
 use smallvec::SmallVec;
-use troop_model::PluginRow;
-use troop_plugin::inner::{self, PluginRoute, RouteHandle};
-use troop_plugin::{ConfigView, Exchange, Plugin};
-use uuid::Uuid;
+use troop_plugin::inner::RouteHandle;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cache::ServerList;
-use crate::ai_mcp_proxy::AiMcpProxy;
-use crate::ai_mcp_proxy::config::{DEFAULT_TIMEOUT, ProxyMode, plain_name};
+use super::server_list::ServerList;
+use crate::ai_mcp_proxy::config::{DEFAULT_TIMEOUT, plain_name};
 use crate::ai_mcp_proxy::decision::Rights;
 use crate::ai_mcp_proxy::policy::{Policy, Rules};
 use crate::ai_mcp_proxy::resources::ResourceRule;
 use crate::ai_mcp_proxy::watch::RouteWatch;
-use crate::kit::error::{RpcError, RpcResult};
 use crate::kit::list::{ListKind, Primitive};
 
 /// An MCP server, or a route with REST tools.
@@ -54,96 +47,8 @@ pub struct Source {
     pub rest_tools: Option<Arc<ServerList>>,
 }
 
-/// Remembers the sources of a plugin's routes until the configuration changes.
-#[derive(Default)]
-pub struct SourceTable(ArcSwapOption<SourcesByRoute>);
-
-struct SourcesByRoute {
-    configuration: Weak<dyn ConfigView>,
-    routes: AHashMap<Uuid, Arc<[Arc<Source>]>>,
-}
-
-impl SourceTable {
-    /// The sources of the request's route.
-    pub fn get(&self, policy: &Policy, x: &Exchange) -> RpcResult<Arc<[Arc<Source>]>> {
-        if let Some(known) = &*self.0.load()
-            && std::ptr::addr_eq(known.configuration.as_ptr(), Arc::as_ptr(&x.configuration))
-        {
-            return known.get(x);
-        }
-
-        let all = inner::sender(x)?.routes_with(x, AiMcpProxy::NAME);
-        let routes = all.iter().filter(|(_, instance)| instance.id == policy.id);
-        let routes =
-            routes.map(|route| (route.0.route.id, of(route, &all, &*x.configuration).into()));
-        let found = Arc::new(SourcesByRoute {
-            configuration: Arc::downgrade(&x.configuration),
-            routes: routes.collect(),
-        });
-        self.0.store(Some(Arc::clone(&found)));
-        found.get(x)
-    }
-}
-
-impl SourcesByRoute {
-    fn get(&self, x: &Exchange) -> RpcResult<Arc<[Arc<Source>]>> {
-        let sources = x
-            .route
-            .as_ref()
-            .and_then(|route| self.routes.get(&route.id));
-        sources
-            .cloned()
-            .ok_or_else(|| RpcError::new(500, "The listener has no route"))
-    }
-}
-
-pub fn policy_of(route: &PluginRoute) -> Option<&Arc<Policy>> {
-    Some(&route.1.plugin::<AiMcpProxy>()?.policy)
-}
-
-/// The sources of a route, by name. Unless it is a `listener`, that is only the route itself.
-pub fn of(
-    own: &PluginRoute,
-    all: &[PluginRoute],
-    configuration: &(dyn ConfigView + 'static),
-) -> Vec<Arc<Source>> {
-    let Some(listener) = policy_of(own) else {
-        return Vec::new();
-    };
-    if listener.config.mode != ProxyMode::Listener {
-        return vec![Arc::new(Source::new(&own.0, listener, listener))];
-    }
-    let tagged = all.iter().filter_map(|route| {
-        let (policy, wanted) = (policy_of(route)?, listener.config.server.tag.as_ref()?);
-        let row = configuration.get::<PluginRow>(policy.id)?;
-        let mode = policy.config.mode;
-        let is_source = mode.has_rest_tools() || mode == ProxyMode::UpstreamServer;
-        let has_tag = row.tags.as_ref()?.iter().any(|tag| tag.0 == *wanted);
-        (is_source && has_tag).then(|| Source::new(&route.0, policy, listener))
-    });
-
-    let mut sources = Vec::from_iter(tagged);
-    sources.sort_by_cached_key(|source| {
-        let route = &source.route.route;
-        (source.name.clone(), route.name.clone(), route.id)
-    });
-
-    // A service's plugin runs on each of its routes, but the service is one source.
-    let mut distinct = Vec::<Source>::new();
-    for mut source in sources {
-        match distinct.iter_mut().find(|first| first.key == source.key) {
-            Some(first) => {
-                source.watch = Arc::clone(&first.watch);
-                first.on_other_routes.push(source);
-            }
-            None => distinct.push(source),
-        }
-    }
-    distinct.into_iter().map(Arc::new).collect()
-}
-
 impl Source {
-    fn new(route: &RouteHandle, policy: &Arc<Policy>, listener: &Policy) -> Self {
+    pub fn new(route: &RouteHandle, policy: &Arc<Policy>, listener: &Policy) -> Self {
         let (of_source, of_listener) = (&policy.config.server, &listener.config.server);
 
         let service = route.service.as_deref();
@@ -191,7 +96,7 @@ impl Source {
                 .then(|| Duration::from_millis(timeout as u64)),
             forwards_headers: of_source.forward_client_headers
                 && of_listener.forward_client_headers,
-            rest_tools: is_rest.then(|| Arc::new(ServerList::of_rest_tools(policy))),
+            rest_tools: is_rest.then(|| Arc::new(list_of_rest_tools(policy))),
         }
     }
 
@@ -300,6 +205,16 @@ impl Source {
             }
         }
         found
+    }
+}
+
+fn list_of_rest_tools(policy: &Policy) -> ServerList {
+    let tools = policy.tools.values().filter_map(|tool| tool.rest.as_ref());
+    let entries = tools.map(|tool| (tool.entry.name.clone(), (tool.entry.clone(), None)));
+    ServerList {
+        entries: entries.collect(),
+        is_public: true,
+        ..ServerList::default()
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::ListenerAnswer;
+use super::answer::ListenerAnswer;
 use super::client::{ServerFault, ServerResult, Visit, in_time, outcome_of, read_result};
 use super::find::Found;
 use super::forward::{Forwarded, InnerSubject};

@@ -1,0 +1,46 @@
+//! Reads an error with which the proxy or another plugin has responded in place of a server.
+
+use troop_http::Body;
+use troop_plugin::Exchange;
+use troop_plugin::reply::{ReplyBody, default_message};
+use troop_runtime::services::recent_requests::FailureKind;
+
+use crate::kit::json;
+
+/// See [`send_to`](super::handles::send_to).
+pub fn is_replica_gone(x: &Exchange) -> bool {
+    x.error
+        .as_ref()
+        .is_some_and(|error| error.status == 404 && error.plugin.is_none())
+}
+
+/// Why the proxy got no response from the server. Clients read this, so it names no address.
+fn connection_failure(x: &Exchange) -> Option<&'static str> {
+    x.error.as_ref().filter(|error| error.plugin.is_none())?;
+    match x.failure()? {
+        FailureKind::Connect | FailureKind::ConnectTimeout => Some("Can't connect to the server"),
+        FailureKind::Tls => Some("The TLS handshake with the server has failed"),
+        FailureKind::Closed => Some("The server has closed the connection without a response"),
+        _ => None,
+    }
+}
+
+/// What a client would have read in the gateway's error, or a more precise reason.
+pub fn error_text(x: &Exchange) -> String {
+    if let Some(text) = connection_failure(x) {
+        return text.to_owned();
+    }
+
+    let text = match (
+        x.error.as_ref().map(|error| &error.message),
+        &x.response.body,
+    ) {
+        (Some(ReplyBody::Message(message)), _) => Some(message.clone()),
+        (_, Body::Bytes(body)) => json::parse(body).ok().and_then(|body| {
+            let message = body.get("message").or(body.get("error_description"))?;
+            message.as_str().map(str::to_owned)
+        }),
+        _ => None,
+    };
+    text.unwrap_or_else(|| default_message(x.original_status()))
+}
