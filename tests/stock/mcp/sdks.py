@@ -25,6 +25,8 @@ class CallFailed(Exception):
 class StockClient:
     """A client in another process. It gets lines of JSON on a connection of its own: its options, then calls of its methods.
 
+    Only TypeScript's clients can have a `root`, which they offer to servers.
+
     It responds with `result` or `error`. Before that, it can report `progress`, or ask to open the page `authorize`.
     """
 
@@ -36,6 +38,7 @@ class StockClient:
         key: str = "",
         user: str = "",
         nodes: Sequence[str] = (),
+        root: str = "",
         registration: dict = REGISTRATION,
         browser: Callable[[str, str], str] | None = None,
     ) -> None:
@@ -46,7 +49,7 @@ class StockClient:
         with socket.create_connection(("127.0.0.1", port), timeout=120) as connection:
             self.lines = connection.makefile("rw")
         headers, registration = {"apikey": key} if key else {}, registration if user else None
-        self.version = self.exchange(sdk=sdk, url=url, headers=headers, registration=registration, nodes=nodes)["version"]
+        self.version = self.exchange(sdk=sdk, url=url, headers=headers, registration=registration, nodes=nodes, root=root)["version"]
 
     def exchange(self, **message: object) -> dict:
         print(json.dumps(message), file=self.lines, flush=True)

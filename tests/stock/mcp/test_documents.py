@@ -23,7 +23,7 @@ def documented(lab: Lab, servers: Ports, provider: Provider, scripted: ScriptedS
     ports |= {"wiki:8000": servers["typescript2"][0], "shop:8080": scripted.port}
 
     def load(heading: str) -> str:
-        text = re.search(rf"## {heading}\n\n```yaml\n(.*?)```", (REPOSITORY / "docs/mcp.md").read_text(), re.DOTALL)[1]
+        text = re.search(rf"## {heading}\n.*?```yaml\n(.*?)```", (REPOSITORY / "docs/mcp.md").read_text(), re.DOTALL)[1]
         text = text.replace("https://mcp.example.com", gateway.url).replace("https://id.example.com/realms/staff", provider.url)
         for address, port in ports.items():
             text = text.replace(address, f"127.0.0.1:{port}")
@@ -72,6 +72,11 @@ def test_browsers(documented: Documented) -> None:
 def test_several_servers(documented: Documented, connect: Connect) -> None:
     client = connect("typescript2", documented("Offer several servers as one"))
     assert [client.call(name, text="a") for name in ("notes_search", "wiki_search")] == ["python1 found a", "typescript2 found a"]
+
+
+def test_a_server_with_its_own_login(documented: Documented, connect: Connect) -> None:
+    client = connect("typescript2", documented("Use a server that has its own login"), key="replace-this-key")
+    assert client.call("wiki_search", text="a") == "typescript2 found a"
 
 
 def test_rest_routes(documented: Documented, connect: Connect) -> None:

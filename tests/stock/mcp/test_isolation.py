@@ -128,6 +128,56 @@ def test_an_accepted_credential_reaches_no_source(route: NewRoute, scripted: Scr
     assert seen == {(None, "kept", listener.name)}
 
 
+@pytest.mark.parametrize("era", [LEGACY, MODERN])
+@pytest.mark.parametrize("asks_with", ["option", "option alone", "plugin"])
+def test_a_token_only_reaches_the_server_that_asks_for_it(
+    route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, era: str, asks_with: str
+) -> None:
+    listener = route().listener().plugin("key-auth")
+    add_consumer(listener)
+    other, wiki = route([scripted.port]).behind(listener), route([second.port])
+    if asks_with == "plugin":
+        wiki.behind(listener).plugin("jwt", cookie_names=["t"])
+    else:
+        wiki.behind(listener, server={"forward_client_credentials": True, "forward_client_headers": asks_with == "option"})
+
+    sent = {"Authorization": f"Bearer {token(iss=listener.name)}", "Cookie": "wiki=1; b=2"}
+    client = WireClient(listener.url, era, apikey=listener.name, **sent).initialize()
+    assert [client.succeeds(f"{source.name}_search") for source in (other, wiki)] == [True, True]
+    if era == LEGACY:
+        client.open("DELETE").close()
+    wait_for("the sessions have ended", lambda: all(server.received[-1].method == "DELETE" for server in (scripted, second)))
+
+    def seen(server: ScriptedServer) -> set[tuple]:
+        return {tuple(each.headers[name] for name in ("Authorization", "Cookie", "apikey")) for each in server.received}
+
+    assert (seen(scripted), seen(second)) == ({(None, None, None)}, {(*sent.values(), None)})
+
+
+def test_a_source_that_asks_for_tokens_does_not_get_the_listeners(route: NewRoute, scripted: ScriptedServer) -> None:
+    listener = route().listener(SAME_NAMES).plugin("jwt")
+    add_consumer(listener)
+    route([scripted.port]).behind(listener, server={"forward_client_credentials": True})
+    assert WireClient(listener.url, Authorization=f"Bearer {token(iss=listener.name)}").initialize().succeeds("search")
+    assert {each.headers["Authorization"] for each in scripted.received} == {None}
+
+
+def test_a_rest_tool_gets_the_gateways_credentials_without_the_clients(route: NewRoute, scripted: ScriptedServer) -> None:
+    listener = route().listener()
+    rest = {"name": "rest", "description": "A tool", "parameters": [{"in": "cookie", "name": "c"}]}
+    shop = route([scripted.port], path="/v1").behind(listener, "conversion-only", tools=[rest])
+    shop.plugin("request-transformer", add={"headers": ["Authorization:Bearer of-the-shop"]})
+    assert WireClient(listener.url, Authorization="Bearer of-the-wiki", Cookie="wiki=1").succeeds("rest", cookie_c="2")
+    assert [scripted.received[0].headers.get_all(name) for name in ("Authorization", "Cookie")] == [["Bearer of-the-shop"], ["c=2"]]
+
+
+def test_a_credential_that_the_listeners_route_adds_reaches_its_servers(route: NewRoute, scripted: ScriptedServer) -> None:
+    listener = route().listener(SAME_NAMES).plugin("request-transformer", add={"headers": ["Authorization:Bearer shared"]})
+    route([scripted.port]).behind(listener)
+    assert WireClient(listener.url, Cookie="wiki=1").initialize().succeeds("search")
+    assert {(each.headers["Authorization"], each.headers["Cookie"]) for each in scripted.received} == {("Bearer shared", None)}
+
+
 def test_a_servers_own_credential_replaces_the_clients(route: NewRoute, scripted: ScriptedServer, second: ScriptedServer) -> None:
     listener = route().listener().plugin("key-auth")
     route([scripted.port]).behind(listener).plugin("request-transformer", add={"headers": ["apikey:of-the-server"]})

@@ -40,14 +40,6 @@ def test_a_session_ends_by_delete_or_with_time(route: NewRoute, scripted: Script
     wait_for("the session's end", lambda: client.send("ping").status == 404)
 
 
-def test_a_legacy_client_learns_that_a_server_has_lost_its_session(route: NewRoute, scripted: ScriptedServer) -> None:
-    client = caller(single(route, scripted), LEGACY)
-    lost = scripted.received[-1].headers["Mcp-Session-Id"]
-    scripted.results["tools/call"] = lambda _: 404 if scripted.received[-1].headers["Mcp-Session-Id"] == lost else {"content": []}
-    assert (client.call("search").status, len(scripted.calls())) == (404, 1)
-    assert client.succeeds("search")
-
-
 def test_sessions_and_headers_can_be_turned_off(route: NewRoute, scripted: ScriptedServer) -> None:
     client = caller(single(route, scripted, {"session": {"managed": False}, "forward_client_headers": False}), LEGACY)
     assert client.succeeds("search")

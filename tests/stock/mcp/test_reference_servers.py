@@ -5,12 +5,13 @@ import gzip
 import os
 import re
 import secrets
+import time
 from pathlib import Path
 
 import pytest
-from harness import REPOSITORY, Lab, free_port
-from routes import Route
-from sdks import PROGRAMS, CallFailed, Connect
+from harness import REPOSITORY, Lab, Process, free_port, wait_for
+from routes import NewRoute, Route
+from sdks import PROGRAMS, CallFailed, Connect, StockClient
 from wire import LEGACY, ScriptedServer, WireClient
 
 BIN = Path(__file__).parent / "node_modules/.bin"
@@ -28,6 +29,12 @@ def bridge(shared_lab: Lab) -> int:
     return port
 
 
+@pytest.fixture(scope="module")
+def everything_server(shared_lab: Lab) -> Process:
+    port = free_port()
+    return shared_lab.start(*NODE, BIN / "mcp-server-everything", "streamableHttp", port=port, env={"PORT": port})
+
+
 def test_the_configuration_for_compose(lab: Lab, bridge: int, connect: Connect) -> None:
     config = (EXAMPLE / "kong.yml").read_text().replace("memory:8090", f"127.0.0.1:{bridge}")
     gateway = lab.gateway(config, env={"MCP_SECRET": secrets.token_hex(32)})
@@ -35,9 +42,10 @@ def test_the_configuration_for_compose(lab: Lab, bridge: int, connect: Connect) 
     assert client.result("memory_search_nodes", query="nothing")["structuredContent"] == {"entities": [], "relations": []}
 
 
-def test_they_work_as_one_on_three_nodes(lab: Lab, bridge: int, scripted: ScriptedServer, connect: Connect) -> None:
-    ports = {"everything": free_port(), "browser": free_port(), "memory": bridge}
-    lab.start(*NODE, BIN / "mcp-server-everything", "streamableHttp", port=ports["everything"], env={"PORT": ports["everything"]})
+def test_they_work_as_one_on_three_nodes(
+    lab: Lab, bridge: int, everything_server: Process, scripted: ScriptedServer, connect: Connect
+) -> None:
+    ports = {"everything": everything_server.port, "browser": free_port(), "memory": bridge}
     options = ["--headless", "--isolated", "--no-sandbox", "--executable-path", os.environ["CHROMIUM"], "--allowed-hosts", "*"]
     lab.start("node", BIN / "playwright-mcp", *options, "--host", "127.0.0.1", "--port", ports["browser"], port=ports["browser"])
 
@@ -82,3 +90,54 @@ def test_they_work_as_one_on_three_nodes(lab: Lab, bridge: int, scripted: Script
     assert client.result("resources/read", uri=f"{documents}/features.md")["contents"]
     assert client.send("resources/read", uri=f"{documents}/startup.md").status == 403
     assert client.send("resources/read", uri=denied).json()["error"]["message"] == "Resource not found"
+
+
+def test_a_clients_roots_work_as_they_do_directly(
+    route: NewRoute, everything_server: Process, scripted: ScriptedServer, connect: Connect
+) -> None:
+    listener = route().listener({"timeout": 60_000, "preserve_upstream_tool_names": True})
+    for port in (everything_server.port, scripted.port):
+        route([port]).behind(listener)
+
+    # The other server starts slowly. server-everything asks 350 ms after it has heard that its client is ready.
+    greet, scripted.tools = scripted.results["initialize"], []
+    scripted.results["initialize"] = lambda params: time.sleep(0.6) or greet(params)
+
+    def start_clients() -> list[StockClient]:
+        urls = (f"http://127.0.0.1:{everything_server.port}/mcp", listener.url)
+        direct, merged = clients = [connect("typescript1", url, root="file:///project") for url in urls]
+        wait_for("both are asked for their roots", lambda: all(each.send("count_root_requests")["count"] for each in clients))
+        assert "get-roots-list" in direct.names()
+        assert merged.names() == direct.names()
+        assert all("file:///project" in each.call("get-roots-list") for each in clients)
+        return clients
+
+    clients = start_clients()
+    everything_server.restart()
+    for client in clients:
+        with pytest.raises(CallFailed, match="(?i)session"):
+            client.names()
+        with pytest.raises(CallFailed, match="(?i)session"):
+            client.call("echo", message="a")
+    start_clients()
+
+
+@pytest.mark.parametrize("rule_on", ["passthrough", "listener", "source"])
+def test_a_prompt_does_not_hand_out_a_denied_resource(route: NewRoute, everything_server: Process, connect: Connect, rule_on: str) -> None:
+    rules = {"resources": [{"uri": "demo://resource/dynamic/text/{+p}", "acl": {"deny": ["staff-1"]}}]}
+    if rule_on == "passthrough":
+        front = route([everything_server.port]).mcp(**rules)
+    else:
+        front = route().listener({"timeout": 60_000, "preserve_upstream_tool_names": True}, **(rules if rule_on == "listener" else {}))
+        route([everything_server.port]).behind(front, **(rules if rule_on == "source" else {}))
+    front.plugin("key-auth")
+    denied, allowed = (connect("typescript1", front.url, key=key) for key in ("staff-1", "staff-2"))
+
+    def blocks(client: StockClient, kind: str) -> list[dict]:
+        prompt = client.send("get_prompt", name="resource-prompt", arguments={"resourceType": kind, "resourceId": "1"})
+        return [message["content"] for message in prompt["messages"]]
+
+    introduction, embedded = blocks(allowed, "Text")
+    assert embedded["resource"]["uri"] == "demo://resource/dynamic/text/1"
+    assert blocks(denied, "Text") == [introduction, {"type": "text", "text": "You are not allowed to use this resource"}]
+    assert blocks(denied, "Blob")[1]["resource"]["uri"] == "demo://resource/dynamic/blob/1"

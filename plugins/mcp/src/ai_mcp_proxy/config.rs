@@ -236,9 +236,13 @@ pub struct ServerConfig {
     /// value, a listener also applies it to that silence.
     #[field(optional, default = DEFAULT_TIMEOUT, between(1, 86_400_000))]
     pub timeout: f64,
-    /// Whether a listener passes on the client's headers, apart from credentials that it accepts.
+    /// Whether a listener passes on the client's headers, apart from [credentials](#credentials).
     #[field(optional, default = true)]
     pub forward_client_headers: bool,
+    /// Whether this source gets the client's `Authorization` and `Cookie` from a listener. It never
+    /// gets the credential that the listener's route has accepted. Unset: it doesn't.
+    #[field(extension)]
+    pub forward_client_credentials: Option<bool>,
     /// Leaves out the service's name before those of tools and prompts.
     #[field(optional, default = false)]
     pub preserve_upstream_tool_names: bool,

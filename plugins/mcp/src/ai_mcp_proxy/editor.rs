@@ -5,14 +5,19 @@ use std::sync::atomic::Ordering;
 
 use troop_kit::mcp_call::McpFailure;
 
+use super::decision::Rights;
 use super::handles::Handles;
 use super::listener::relay::Relay;
 use super::policy::Policy;
 use super::rights::Caller;
 use super::watch::RouteWatch;
-use crate::kit::json::{ValueEditor, quoted, unquoted};
+use crate::kit::json::{ValueEditor, field, fields, quoted, unquoted};
 use crate::kit::list::{ListEntry, ListKind};
 use crate::kit::scan::{MessageEditor, ScanError, Spot};
+
+/// Takes the place of a resource that a prompt embeds, and that the caller may not read.
+const DENIED_RESOURCE: &str =
+    r#"{"type":"text","text":"You are not allowed to use this resource"}"#;
 
 /// How a request has ended, as far as its response has passed.
 #[derive(Clone, Copy, Default)]
@@ -33,6 +38,8 @@ pub struct ResponseEditor {
     pub handles: Option<Handles>,
     /// Set if a listener passes the messages on.
     pub relay: Option<Relay>,
+    /// The plugin of the server's route, if it or the client's route has ACLs for resources.
+    pub resource_source: Option<Arc<Policy>>,
     /// The entries in the response, while it may be the only page of the list that was asked for.
     pub whole_list: Option<(ListKind, Vec<ListEntry>)>,
     pub outcome: CallOutcome,
@@ -46,9 +53,27 @@ impl ResponseEditor {
             caller: Caller::default(),
             handles: None,
             relay: None,
+            resource_source: None,
             whole_list: None,
             outcome: CallOutcome::default(),
         }
+    }
+
+    /// Whether a block in a prompt embeds a resource that the caller may not read.
+    fn embeds_denied_resource(&self, block: &str) -> bool {
+        let Some(source) = &self.resource_source else {
+            return false;
+        };
+        let may_read = |resource: &str| {
+            let uri = field(resource, "uri");
+            unquoted(&uri).is_some_and(|uri| {
+                Rights::of_resource(&self.policy, source, &uri).allow(&self.caller)
+            })
+        };
+
+        let block = fields(block);
+        let mut resources = block.values("resource").filter(|value| *value != "null");
+        !resources.all(may_read)
     }
 
     /// Any stream can have a list: a resumed one, or that of another request with the same ID.
@@ -108,6 +133,7 @@ impl ValueEditor<Spot> for ResponseEditor {
             Spot::RequestState | Spot::TaskId => self.handles.is_some(),
             Spot::Id | Spot::RequestId | Spot::Method | Spot::ResultType => self.relay.is_some(),
             Spot::Meta => self.relay.as_ref().is_some_and(Relay::completes_results),
+            Spot::PromptContent => self.resource_source.is_some(),
             _ => false,
         }
     }
@@ -124,6 +150,10 @@ impl ValueEditor<Spot> for ResponseEditor {
                 return Ok(
                     handle.map(|(handles, own)| quoted(&handles.seal(&self.policy.keys, &own)))
                 );
+            }
+            Spot::PromptContent if self.embeds_denied_resource(raw) => {
+                tracing::debug!("removed a resource from an MCP prompt: an ACL denies the caller");
+                return Ok(Some(DENIED_RESOURCE.to_owned()));
             }
             Spot::Method if raw.ends_with("/list_changed\"") => {
                 self.watch.changes.fetch_add(1, Ordering::Relaxed);

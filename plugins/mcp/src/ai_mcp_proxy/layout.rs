@@ -124,7 +124,7 @@ fn login_behind_listener(source: &str) -> Mistake {
     Mistake {
         rule: "mcp-source-authentication",
         problem: format!("has no authentication, but its source '{source}' has"),
-        reason: "lists can't follow that source's ACLs, and other sources get the credential",
+        reason: "lists can't follow that source's ACLs, and other sources may get the credential",
         fix: "put the authentication plugin on the listener's route".to_owned(),
     }
 }

@@ -156,6 +156,11 @@ pub fn unused_options(config: &Config) -> impl Iterator<Item = &'static str> {
             !is_passthrough,
         ),
         (
+            "server.forward_client_credentials",
+            server.forward_client_credentials.is_some(),
+            is_upstream || mode.has_rest_tools(),
+        ),
+        (
             "server.preserve_upstream_tool_names",
             server.preserve_upstream_tool_names,
             joins_servers,

@@ -94,8 +94,12 @@
 //!
 //! Troop can't know of other names that a server has for a resource, such as symbolic links, or
 //! `/01` for the numeric ID `/1`. To be safe from those, deny by default and allow single
-//! resources. Rules don't apply to what a tool returns, or to the values that a server suggests for
-//! an allowed template.
+//! resources.
+//!
+//! If a prompt embeds a resource that the caller may not read, a text that says so takes its place.
+//! With rules for resources, each message of a prompt can therefore have at most 8 MiB. Rules don't
+//! apply to what a tool returns, to what a prompt quotes as plain text, or to the values that a
+//! server suggests for an allowed template.
 //!
 //! # Names
 //! `exposed_name` and `exposed_description` change what clients see of a server's tool. If the
@@ -134,11 +138,6 @@
 //! plugins of its own route, whatever their priority. So other global plugins run for both
 //! requests.
 //!
-//! A credential that a `listener`'s route has accepted doesn't reach its sources' services, unless
-//! `ai-mcp-oauth2` has `passthrough_credentials`, or a REST tool's route has its own plugin that
-//! accepts it too. This covers headers and cookies. For a key in the body, set `hide_credentials`.
-//! Lua code that authenticates clients must remove their credentials itself.
-//!
 //! Once one source has responded to a handshake or list, the others get a fifth of
 //! `server.timeout`. After that, the client gets its response without them, or with their last
 //! list. A server that has succeeded more slowly within the last hour gets that time in addition.
@@ -167,6 +166,21 @@
 //! offering the server's cached lists for five minutes. Lists are cached separately for each caller
 //! and session, unless the server marks them as `public`, and take at most 64 MiB on a node.
 //!
+//! # Credentials
+//! A credential that a `listener`'s route has accepted doesn't reach its sources' services, unless
+//! a REST tool's route has its own plugin that accepts it too. This covers headers and cookies. For
+//! a key in the body, set `hide_credentials`. Lua code that authenticates clients must remove their
+//! credentials itself.
+//!
+//! Anything else that a client sends in `Authorization` or `Cookie` only reaches the sources that
+//! ask for it. A source does that with `server.forward_client_credentials`, or with an
+//! authentication plugin on its own route that reads this header. All other headers reach all
+//! sources, unless you turn off `server.forward_client_headers`.
+//!
+//! All sources get a credential that a plugin on the listener's route adds or passes on, as
+//! `ai-mcp-oauth2` does with `token_exchange` or `passthrough_credentials`. If it is only for one
+//! server, put that plugin on the server's route.
+//!
 //! # Names and options behind a listener
 //! A listener offers a server's tools and prompts as `<service>_<name>`. Resources keep their URIs.
 //! An MCP App can call a tool without the prefix, if only one server with an app has a tool of that
@@ -182,15 +196,31 @@
 //! own.
 //!
 //! # Sessions behind a listener
-//! A legacy client's session ID holds its sessions with all servers, in up to 4 kB. If a session
-//! doesn't fit, or a server has missed the client's `initialize`, each node opens its own session
-//! with that server for the client. A node also opens sessions to fetch lists, one for each caller
-//! or IP address. It keeps 10,000 of the sessions that it has opened.
+//! A legacy client has one session with each server, with its own capabilities and through all
+//! nodes. Its session ID holds them in up to 4 kB, which is enough for about 45 servers. The calls
+//! to further servers with sessions fail. DELETE ends all of the client's sessions.
 //!
-//! If a server has lost a client's session, for example in a restart, the node opens a new one. The
-//! call that discovers the loss gets 404, which tells the client that its state is gone and that it
-//! should start a new session. If the client keeps using its ID instead, its later calls use the
-//! session that the node has opened.
+//! Troop never replaces one of these sessions. A client that needs a new one gets 404, which tells
+//! it to start again, and its call doesn't run:
+//!
+//! | The server | Lists | Calls to it |
+//! |---|---|---|
+//! | Has lost the client's session, as in a restart | 404 | 404 |
+//! | Was down, late or not yet added when the client started | Have its entries | 404 |
+//! | Is down now | Have its last entries, if any | Fail with status 200 |
+//!
+//! Calls to other servers keep working with the old ID, and so does a new server that has no
+//! sessions. Before a client gets 404, Troop checks that starting again would help: it opens a
+//! session with the server, and ends it at once. Such a session also provides the lists of a server
+//! that the client has no session with. A client that starts again should send DELETE for its old
+//! ID, or else the other servers keep its sessions until they expire.
+//!
+//! An open stream announces changed lists within 15 s after a source is added. If that is a server,
+//! the stream then ends, and the client opens one that includes it. A stream also announces a
+//! server that the client has started without, within a minute after that server is back.
+//!
+//! For clients without a session, and for `tools_list_auth`, a node opens sessions to fetch lists:
+//! one for each caller or IP address. It keeps 10,000 of them.
 //!
 //! Modern clients have no session. So if a server needs one, or is unreachable and not known to be
 //! modern, `server/discover` tells clients to use the legacy era. If a client calls such a server
@@ -315,7 +345,7 @@ const UNUSED_REDIS: &str = r#"{"host": "127.0.0.1", "port": 6379, "database": 0,
 
 pub struct AiMcpProxy {
     policy: Arc<Policy>,
-    sources: SourceTable,
+    sources: Arc<SourceTable>,
     /// For the modes in which the gateway is the server.
     listener: Option<McpListener>,
 }
@@ -389,10 +419,11 @@ impl Plugin for AiMcpProxy {
             config.mode,
             ProxyMode::Listener | ProxyMode::ConversionListener
         );
+        let sources = Arc::new(SourceTable::new(env.id, discovery::sources_of));
         Ok(Self {
             policy: Arc::new(Policy::new(config, env)?),
-            sources: SourceTable::new(env.id, discovery::sources_of),
-            listener: is_server.then(|| McpListener::new(&env.services)),
+            listener: is_server.then(|| McpListener::new(&env.services, &sources)),
+            sources,
         })
     }
 
@@ -406,7 +437,10 @@ impl Plugin for AiMcpProxy {
         }
 
         let later_plugins = match self.policy.config.mode {
-            ProxyMode::Listener => LaterPlugins::Run,
+            ProxyMode::Listener => {
+                listener::credentials::note_sent(x);
+                LaterPlugins::Run
+            }
             // These plugins are meant for REST requests, and get the inner request of a tool.
             ProxyMode::ConversionListener => LaterPlugins::Skip,
             _ => return self.handle(x).await,

@@ -45,6 +45,7 @@ pub async fn access(
     let mut editor = Box::new(ResponseEditor::new(policy, watch));
     if policy.has_acls || !policy.limits.is_empty() {
         editor.caller = Caller::of(x);
+        editor.resource_source = policy.guards_resources().then(|| Arc::clone(policy));
     }
     let mut replica = open_session(policy, x, state)?;
     if let Some(Replica {

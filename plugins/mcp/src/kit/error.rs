@@ -79,7 +79,7 @@ impl RpcError {
 
     /// Whether this is [`RpcError::no_session`].
     pub fn is_no_session(&self) -> bool {
-        self.code == 404
+        self.code == 404 && self.form == ErrorForm::Status
     }
 
     /// For a status with which a server has turned down a request. Says what to do about the common

@@ -28,6 +28,10 @@ pub enum Spot {
     Tasks,
     TaskId,
     TaskIds,
+    PromptMessages,
+    PromptMessage,
+    /// A block of text, an image or a resource in a prompt's message.
+    PromptContent,
     Other,
 }
 
@@ -52,6 +56,7 @@ const IN_RESULT: &[(&str, Spot)] = &[
     list(ListKind::Prompts),
     list(ListKind::Resources),
     list(ListKind::Templates),
+    ("messages", Spot::PromptMessages),
 ];
 
 impl JsonPlace for Spot {
@@ -79,6 +84,7 @@ impl JsonPlace for Spot {
             Self::Meta => &[(RELATED_TASK_KEY, Self::Task)],
             Self::Task => &[("taskId", Self::TaskId)],
             Self::Notifications => &[("taskIds", Self::TaskIds)],
+            Self::PromptMessage => &[("content", Self::PromptContent)],
             _ => &[],
         }
     }
@@ -94,6 +100,9 @@ impl ScannedPlace for Spot {
             Self::Batch => Some(Self::Message),
             Self::Tasks => Some(Self::Task),
             Self::TaskIds => Some(Self::TaskId),
+            Self::PromptMessages => Some(Self::PromptMessage),
+            // The specification has one block here, but a lenient client could read a list.
+            Self::PromptContent => Some(Self::PromptContent),
             _ => None,
         }
     }

@@ -5,9 +5,16 @@ import { createInterface } from "node:readline";
 import * as v2 from "@modelcontextprotocol/client";
 import { Client } from "@modelcontextprotocol/sdk/client/index.js";
 import { StreamableHTTPClientTransport } from "@modelcontextprotocol/sdk/client/streamableHttp.js";
-import { ElicitRequestSchema } from "@modelcontextprotocol/sdk/types.js";
+import { ElicitRequestSchema, ListRootsRequestSchema } from "@modelcontextprotocol/sdk/types.js";
 
-type Options = { sdk: string; url: string; headers: Record<string, string>; registration: v2.OAuthClientMetadata | null; nodes: string[] };
+type Options = {
+  sdk: string;
+  url: string;
+  headers: Record<string, string>;
+  registration: v2.OAuthClientMetadata | null;
+  nodes: string[];
+  root: string;
+};
 type Command = { method: string; params: { name: string; uri: string } };
 
 const ABOUT = { name: "test", version: "1" };
@@ -39,6 +46,7 @@ async function control(socket: Socket): Promise<void> {
   const { sdk, headers, registration, nodes } = options;
   const url = new URL(options.url);
   let turn = 0;
+  let rootRequests = 0;
   let node: string | undefined, authorize: URL | undefined;
   let client!: Client | v2.Client, transport: StreamableHTTPClientTransport | v2.StreamableHTTPClientTransport;
 
@@ -62,14 +70,17 @@ async function control(socket: Socket): Promise<void> {
   const settings = { authProvider, fetch: balance, requestInit: { headers } };
 
   async function connect(): Promise<object> {
-    const capabilities = { elicitation: {} };
+    const capabilities = { elicitation: {}, ...(options?.root && { roots: {} }) };
+    const listRoots = () => (rootRequests++, { roots: [{ uri: options?.root ?? "" }] });
     if (sdk === "typescript1") {
       client = new Client(ABOUT, { capabilities });
       client.setRequestHandler(ElicitRequestSchema, answer);
+      if (options?.root) client.setRequestHandler(ListRootsRequestSchema, listRoots);
       await client.connect((transport = new StreamableHTTPClientTransport(url, settings)));
     } else {
       client = new v2.Client(ABOUT, { capabilities, versionNegotiation: { mode: "auto" } });
       client.setRequestHandler("elicitation/create", answer);
+      if (options?.root) client.setRequestHandler("roots/list", listRoots);
       await client.connect((transport = new v2.StreamableHTTPClientTransport(url, settings)));
     }
     return { version: transport.protocolVersion };
@@ -84,6 +95,7 @@ async function control(socket: Socket): Promise<void> {
       list_resources: () => client.listResources(),
       get_prompt: () => client.getPrompt(params),
       read_resource: () => client.readResource(params),
+      count_root_requests: async () => ({ count: rootRequests }),
     };
     return methods[method]();
   }

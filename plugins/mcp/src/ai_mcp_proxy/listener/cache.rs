@@ -20,7 +20,7 @@ use crate::kit::error::RpcError;
 use crate::kit::list::ListKind;
 use crate::kit::message::is_mcp_header;
 
-/// Maximum number of links, of lists, of ended sessions, and of notes about late servers.
+/// Maximum number of links, of lists, and of each kind of note about sessions and servers.
 const CAPACITY: NonZeroUsize = NonZeroUsize::new(10_000).unwrap();
 const MAX_TOKENS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 const MAX_LIST_BYTES: usize = 64 << 20;
@@ -39,13 +39,23 @@ const USUAL_HEADERS: &[&str] = &[
 ];
 
 type Recent<K, V> = LruCache<K, V, ahash::RandomState>;
-/// A source's revision, a caller, the number of its session, and whether it has `tools_list_auth`.
-pub type LinkKey = (u64, u64, u64, bool);
+/// A source's revision, a caller, and who uses the link.
+pub type LinkKey = (u64, u64, LinkUsers);
 pub type PendingLink = Arc<OnceCell<ServerLink>>;
 /// A caller and the number of its session, as a server can list other things in each session.
 pub type ListOwner = (u64, u64);
 /// A source's revision, and the owner unless the list is public.
 pub type ListKey = (u64, ListKind, Option<ListOwner>);
+
+/// Who uses a link that a node keeps.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub enum LinkUsers {
+    ClientsWithoutSession,
+    /// Such a link never has a session, as these clients only use their own.
+    ClientsWithSession,
+    /// The listener itself, which fetches lists with `tools_list_auth`.
+    ListAuth,
+}
 
 #[derive(Clone)]
 pub struct CachedList {
@@ -69,6 +79,9 @@ pub struct ListenerCache {
     lists: Mutex<(Recent<ListKey, CachedList>, usize)>,
     /// Numbers of the sessions that were ended here. Other nodes learn it from the servers.
     pub ended: Mutex<Recent<u64, ()>>,
+    /// The clients that were told to start a new session, by the key of the source that needs it
+    /// and the number of their session.
+    pub told: Mutex<Recent<(u64, u64), ()>>,
     /// When a server was last late, by its source's revision and the caller.
     pub late: Mutex<Recent<(u64, u64), Instant>>,
     pub tokens: SharedResults<Result<Headers, String>>,
@@ -85,6 +98,7 @@ impl ListenerCache {
             links: Mutex::new(recent()),
             lists: Mutex::new((recent(), 0)),
             ended: Mutex::new(recent()),
+            told: Mutex::new(recent()),
             late: Mutex::new(recent()),
             tokens: SharedResults::new(MAX_TOKENS),
         })

@@ -76,6 +76,8 @@ pub enum ServerFault {
     Rejected,
     /// The replica of the session is gone.
     Gone,
+    /// The client must start a new session to use this server.
+    NeedsSession,
     Status(u16),
     /// The error is meant for the client as it is.
     Answer,
@@ -98,6 +100,13 @@ impl From<InnerError> for RpcError {
 }
 
 impl ServerFailure {
+    pub fn needs_session() -> Self {
+        Self {
+            kind: ServerFault::NeedsSession,
+            error: RpcError::no_session(),
+        }
+    }
+
     /// Reports a failure that the client won't hear of.
     pub fn into_fault(self, source: &Source) -> ServerFault {
         let kind = self.kind;
@@ -116,7 +125,7 @@ impl ServerFailure {
         );
 
         match self.kind {
-            ServerFault::Answer => return self.error,
+            ServerFault::Answer | ServerFault::NeedsSession => return self.error,
             ServerFault::Rejected | ServerFault::Status(400) => {}
             _ => source.watch.note_failure(&self.error.message),
         }
@@ -207,6 +216,7 @@ impl<'a> Visit<'a> {
                     || is_forwarded(name)
                     || name.eq_ignore_ascii_case(b"host")
                     || name.eq_ignore_ascii_case(b"traceparent")
+                    || credentials::is_requested(&source.policy, name)
             }
         });
         for name in NOT_FORWARDED {
@@ -243,7 +253,7 @@ impl<'a> Visit<'a> {
         let headers = &mut request.request.headers;
         headers.append_checked(b"Accept", b"application/json, text/event-stream");
         headers.append(VERSION_HEADER, link.version);
-        if !link.session.is_empty() {
+        if link.has_session() {
             headers.append(SESSION_HEADER, &link.session);
         }
         for (name, value) in self.credentials.into_iter().flat_map(Headers::iter) {

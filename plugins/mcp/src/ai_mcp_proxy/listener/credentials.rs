@@ -1,27 +1,90 @@
-//! Keeps the credentials that a listener's route has accepted from its sources.
+//! Keeps a client's credentials from the sources that they aren't for.
 //!
-//! They stay in an inner request until the source's `ai-mcp-proxy` runs. So authentication on the
+//! There are two kinds. Those that the listener's route has accepted are for no source. Anything
+//! else in `Authorization` or `Cookie` is for a source that asks for it, with the option
+//! `server.forward_client_credentials` or with authentication on its own route.
+//!
+//! Both stay in an inner request until the source's `ai-mcp-proxy` runs. So authentication on the
 //! source's route can still read them, and `request-transformer` can add others in their place.
 
+use std::sync::Arc;
+
+use ahash::AHashSet;
 use smallvec::SmallVec;
-use troop_http::syntax::same_variable;
+use troop_http::syntax::{same, same_variable};
+use troop_http::{Headers, cookie};
+use troop_kit::auth::grant::AccessGrant;
 use troop_plugin::exchange::{AcceptedCredential, CredentialLocation};
 use troop_plugin::{Exchange, Purpose};
 
 use crate::ai_mcp_proxy::policy::Policy;
 
+const AUTHORIZATION: &str = "authorization";
+const COOKIE: &str = "cookie";
+
+/// The client's own `Authorization` and `Cookie`, if it has sent any. It is kept in `x.shared`.
+#[derive(Clone, Default)]
+pub struct SentCredentials(Option<Arc<Headers>>);
+
 /// The credentials to remove from an inner request. It is kept in `x.shared`.
 #[derive(Default)]
-struct ListenerCredentials(SmallVec<[AcceptedCredential; 1]>);
+struct ListenerCredentials {
+    accepted: SmallVec<[AcceptedCredential; 1]>,
+    sent: SentCredentials,
+}
+
+/// Notes the credentials in a request to a listener, before later plugins add the gateway's own.
+#[inline]
+pub fn note_sent(x: &mut Exchange) {
+    let headers = &x.request.headers;
+    let has_token = headers.contains(AUTHORIZATION)
+        && !headers.was_set_since(AUTHORIZATION, x.received_headers)
+        && !has_mcp_login(x);
+    if !has_token && !headers.contains(COOKIE) {
+        return;
+    }
+
+    let mut sent = Headers::new();
+    for name in has_token
+        .then_some(AUTHORIZATION)
+        .into_iter()
+        .chain([COOKIE])
+    {
+        for value in headers.get_all(name) {
+            sent.append(name, value);
+        }
+    }
+    x.shared::<SentCredentials>().0 = Some(Arc::new(sent));
+}
+
+/// Whether a source with this policy has the option that asks for this header.
+pub fn is_requested(source: &Policy, name: &[u8]) -> bool {
+    asks_for_credentials(source)
+        && (same(name, AUTHORIZATION.as_bytes()) || same(name, COOKIE.as_bytes()))
+}
+
+fn asks_for_credentials(source: &Policy) -> bool {
+    source.config.server.forward_client_credentials == Some(true)
+}
+
+/// Whether an OAuth resource server has verified the token. It then decides what becomes of
+/// `Authorization`, as with `passthrough_credentials` of `ai-mcp-oauth2`.
+fn has_mcp_login(x: &Exchange) -> bool {
+    AccessGrant::of(x).is_some_and(|grant| grant.resource_metadata.is_some())
+}
 
 /// Marks the credentials of `parent` in an inner request that has a copy of its headers.
 pub fn mark(parent: &Exchange, request: &mut Exchange) {
     let accepted = &parent.authenticated.accepted;
-    if !accepted.is_empty() {
-        request
-            .shared::<ListenerCredentials>()
-            .0
-            .clone_from(accepted);
+    let sent = parent.find_shared::<SentCredentials>();
+    if accepted.is_empty() && sent.is_none() {
+        return;
+    }
+
+    let marked = request.shared::<ListenerCredentials>();
+    marked.accepted.clone_from(accepted);
+    if let Some(sent) = sent {
+        marked.sent.clone_from(sent);
     }
 }
 
@@ -31,14 +94,20 @@ pub fn withhold(source: &Policy, x: &mut Exchange) {
         return;
     };
 
+    if let Some(sent) = &marked.sent.0
+        && !asks_for_credentials(source)
+    {
+        withhold_sent(sent, x);
+    }
+
     for AcceptedCredential {
         locations,
         headers_size,
-    } in &marked.0
+    } in &marked.accepted
     {
         for location in locations.iter() {
             // The service of a REST route gets that route's credential from all other clients too.
-            if source.config.mode.has_rest_tools() && is_accepted_by_route(x, location) {
+            if source.config.mode.has_rest_tools() && is_read_by_route(x, |own| own == location) {
                 tracing::debug!(
                     ?location,
                     "a REST tool's own route has accepted the credential"
@@ -51,12 +120,42 @@ pub fn withhold(source: &Policy, x: &mut Exchange) {
     tracing::debug!(plugin = %source.id, "withheld the client's credentials from an MCP source");
 }
 
-/// Whether authentication has run for the inner request itself, and has read this location.
-fn is_accepted_by_route(x: &Exchange, location: &CredentialLocation) -> bool {
+/// Removes what the client has `sent`, unless authentication on the source's route reads it.
+/// Values that the gateway has added stay, such as the cookie argument of a REST tool.
+fn withhold_sent(sent: &Headers, x: &mut Exchange) {
+    let keeps_token = is_read_by_route(x, CredentialLocation::is_authorization)
+        || has_own_authentication(x) && has_mcp_login(x);
+    if !keeps_token {
+        let headers = &mut x.request.headers;
+        headers.retain_alike(AUTHORIZATION.as_bytes(), |_, value| {
+            sent.get_all(AUTHORIZATION).all(|own| own != value)
+        });
+    }
+
+    let keeps_cookies = is_read_by_route(x, |own| matches!(own, CredentialLocation::Cookie(_)));
+    if !keeps_cookies && sent.contains(COOKIE) {
+        let headers = &mut x.request.headers;
+        let sent: AHashSet<&[u8]> = cookie::all(sent).collect();
+        let added = cookie::all(headers).filter(|cookie| !sent.contains(cookie));
+        let added = Vec::from_iter(added).join(&b"; "[..]);
+
+        headers.remove(COOKIE);
+        if !added.is_empty() {
+            headers.append("Cookie", added);
+        }
+    }
+}
+
+/// Whether authentication has run for the inner request itself.
+fn has_own_authentication(x: &Exchange) -> bool {
     let mut plugins = x.plugins.iter();
-    let mut accepted = x.authenticated.accepted.iter();
     plugins.any(|plugin| matches!(plugin.descriptor.purpose, Purpose::Authentication(_)))
-        && accepted.any(|credential| credential.locations.contains(location))
+}
+
+/// Whether such authentication has accepted the request, and reads one of these locations.
+fn is_read_by_route(x: &Exchange, is_wanted: impl Fn(&CredentialLocation) -> bool) -> bool {
+    let mut accepted = x.authenticated.accepted.iter();
+    has_own_authentication(x) && accepted.any(|own| own.locations.iter().any(&is_wanted))
 }
 
 /// Headers that plugins have set after authentication stay, such as an exchanged token.

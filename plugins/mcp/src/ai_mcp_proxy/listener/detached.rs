@@ -10,6 +10,7 @@ use troop_plugin::{ConfigView, Exchange, Instance, inner};
 
 use super::cache::ListenerCache;
 use super::client::Visit;
+use super::credentials::SentCredentials;
 use super::session::ClientSession;
 use crate::ai_mcp_proxy::policy::Policy;
 
@@ -22,6 +23,7 @@ pub struct DetachedVisit {
     configuration: Arc<dyn ConfigView>,
     authenticated: Authenticated,
     grant: Option<AccessGrant>,
+    sent_credentials: Option<SentCredentials>,
     pub passed_plugins: SmallVec<[Instance; 2]>,
     policy: Arc<Policy>,
     cache: Arc<ListenerCache>,
@@ -39,6 +41,7 @@ impl DetachedVisit {
             configuration: Arc::clone(&x.configuration),
             authenticated: x.authenticated.clone(),
             grant: AccessGrant::of(x).cloned(),
+            sent_credentials: x.find_shared::<SentCredentials>().cloned(),
             passed_plugins: inner::passed_plugins(x).into(),
             policy: Arc::clone(visit.policy),
             cache: Arc::clone(visit.cache),
@@ -69,6 +72,9 @@ impl DetachedVisit {
         x.plugins.extend(self.passed_plugins.iter().cloned());
         if let Some(grant) = &self.grant {
             x.shared::<AccessGrant>().clone_from(grant);
+        }
+        if let Some(sent) = &self.sent_credentials {
+            x.shared::<SentCredentials>().clone_from(sent);
         }
         x
     }

@@ -12,7 +12,7 @@ use troop_plugin::{Exchange, PhaseResult, Reply};
 use super::answer::ListenerAnswer;
 use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time};
 use super::find::{Found, MissingList};
-use super::links::OnLoss;
+use super::links::LinkUse;
 use super::relay::{Relay, mirror_arguments, translated, wrapped_id};
 use super::session::ServerLink;
 use super::sources::Source;
@@ -325,12 +325,13 @@ impl Visit<'_> {
         tracing::debug!(server = source.name, "resuming an MCP server's stream");
         state.screen = self.screen(source, LogFilter::LeftToServer);
 
-        let mut request = self.request(source, link, Method::Get)?;
-        request.request.headers.set("Last-Event-ID", event);
-        let response = self
-            .send(source, link, request)
-            .await
-            .map_err(|failure| failure.error)?;
+        let resume = async |link: &ServerLink| {
+            let mut request = self.request(source, link, Method::Get)?;
+            request.request.headers.set("Last-Event-ID", event);
+            self.send(source, link, request).await
+        };
+        let resumed = self.with_link(source, LinkUse::Call, resume).await;
+        let response = resumed.map_err(|failure| failure.error)?;
         self.relay(
             source,
             response,
@@ -349,7 +350,7 @@ impl Visit<'_> {
         let call = &state.server_call;
         let attempt = async |link: &ServerLink| self.attempt(source, link, &request, call).await;
         let sent = {
-            let sending = std::pin::pin!(self.with_link(source, OnLoss::Tell, attempt));
+            let sending = std::pin::pin!(self.with_link(source, LinkUse::Call, attempt));
             match source.call_timeout {
                 None => sending.await,
                 Some(time) => timeout(time, sending)
@@ -382,15 +383,19 @@ impl Visit<'_> {
     ) -> ServerResult<(Box<dyn InnerResponse>, Relay)> {
         // The clients of one caller can't be told apart if they have no session. They share the
         // node's session for lists, but a call there would show its state to the others.
-        let is_single_use = !self.session.exists() && !link.session.is_empty();
-        let greeting;
+        let is_single_use = !self.session.exists() && link.has_session();
+        let opened;
         let link = if is_single_use {
             tracing::debug!(
                 server = source.name,
                 "opening an MCP session for a single call"
             );
-            greeting = Box::pin(in_time(source, self.open(source, link.version, "{}"))).await?;
-            &greeting.link
+            let handshake = async {
+                let greeting = self.open(source, link.version, "{}").await?;
+                self.complete(source, greeting).await
+            };
+            opened = Box::pin(in_time(source, handshake)).await?;
+            &opened
         } else {
             link
         };
@@ -435,7 +440,7 @@ impl Visit<'_> {
     pub fn id_for(&self, link: &ServerLink, id: &str) -> String {
         if !link.is_own {
             wrapped_id(self.x.request_id.as_str(), id)
-        } else if link.session.is_empty() {
+        } else if !link.has_session() {
             wrapped_id(&format!("{:x}", self.session.number), id)
         } else {
             wrapped_id("", id)
@@ -551,6 +556,10 @@ impl Visit<'_> {
         handles.note_responder(inner);
         let mut editor = ResponseEditor::new(self.policy, Arc::clone(&source.watch));
         (editor.relay, editor.handles) = (Some(relay), Some(handles));
+        if self.policy.guards_resources() || source.policy.guards_resources() {
+            editor.resource_source = Some(Arc::clone(&source.policy));
+            editor.caller = Caller::of(self.x);
+        }
         editor
     }
 }

@@ -66,7 +66,8 @@ impl Visit<'_> {
         noted_at.is_some_and(|time| time.elapsed() < LATENESS_LASTS)
     }
 
-    fn note_success(&self, source: &Source, started: Instant) {
+    /// Notes that the server has responded to a request that has `started` then.
+    pub fn note_success(&self, source: &Source, started: Instant) {
         let key = (source.revision, self.caller_key);
         self.cache.late.lock().pop(&key);
 

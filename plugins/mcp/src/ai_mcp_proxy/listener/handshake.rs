@@ -12,7 +12,7 @@ use troop_plugin::{now, unix_now};
 
 use super::answer::{ListenerAnswer, cache_fields};
 use super::client::{ServerFault, Visit, for_all_servers, in_time};
-use super::links::Greeting;
+use super::connect::Greeting;
 use super::session::ClientSession;
 use super::sources::Source;
 use crate::ai_mcp_proxy::call::CallState;
@@ -44,10 +44,9 @@ impl<'a> Visit<'a> {
         let mut capabilities = fields(for_all_servers(proposed, "capabilities")?);
         // The IDs of a client's tasks couldn't be told from those of servers.
         capabilities.remove("tasks");
+        let capabilities = capabilities.to_string();
 
-        let greetings = self
-            .greet_all(capabilities.to_string(), options.managed)
-            .await;
+        let greetings = self.greet_all(capabilities.clone(), options.managed).await;
         let mut result = json!({
             "protocolVersion": version,
             "capabilities": self.capabilities(),
@@ -58,15 +57,23 @@ impl<'a> Visit<'a> {
         }
 
         if options.managed {
-            let links = greetings
-                .into_iter()
-                .filter_map(|(source, greeting)| Some((source.key, greeting.ok()?.link)));
-            let session = ClientSession {
+            let mut session = ClientSession {
                 number: rand::random::<u64>() | 1,
                 expires: unix_now().as_secs() + options.session_ttl as u64,
-                version,
-                links: links.collect(),
+                capabilities: capabilities.into(),
+                ..ClientSession::none(version)
             };
+            for (source, greeting) in greetings {
+                let Ok(Greeting { link, .. }) = greeting else {
+                    continue;
+                };
+                if session.has_room_for(&link) {
+                    session.links.push((source.key, link));
+                } else {
+                    tracing::debug!(server = source.name, "an MCP session's ID has no more room");
+                    let _ = in_time(source, self.end(source, &link)).await;
+                }
+            }
             tracing::debug!(
                 version,
                 servers = session.links.len(),
@@ -92,7 +99,7 @@ impl<'a> Visit<'a> {
         let greetings = self.greet_all("{}".to_owned(), false).await;
         for (source, greeting) in &greetings {
             let may_need_sessions = match greeting {
-                Ok(greeting) if greeting.link.session.is_empty() => false,
+                Ok(greeting) if !greeting.link.has_session() => false,
                 Ok(_) => {
                     *source.watch.needed_sessions_at.lock() = Some(now());
                     true

@@ -10,6 +10,7 @@ use super::notifications::Interest;
 use super::relay::is_id;
 use super::session::ServerLink;
 use super::sources::Source;
+use super::table::SourceTable;
 use crate::ai_mcp_proxy::call::CallState;
 use crate::ai_mcp_proxy::handles::Handles;
 use crate::ai_mcp_proxy::input::method_not_allowed;
@@ -107,7 +108,11 @@ impl<'a> Visit<'a> {
     }
 
     /// GET opens or resumes a stream, and DELETE ends the session.
-    pub async fn without_message(&self, state: &mut CallState) -> RpcResult<ListenerAnswer> {
+    pub async fn without_message(
+        &self,
+        table: &Arc<SourceTable>,
+        state: &mut CallState,
+    ) -> RpcResult<ListenerAnswer> {
         let has_streams = !self.session.is_modern() && self.servers().next().is_some();
         match self.x.request.method {
             Method::Get if has_streams => {
@@ -117,7 +122,7 @@ impl<'a> Visit<'a> {
                 }
                 Ok(ListenerAnswer::Body(
                     BodyFormat::Events,
-                    self.follow(Interest::of_legacy_client()).await,
+                    self.follow(Interest::of_legacy_client(), table).await,
                 ))
             }
             Method::Delete if self.session.exists() => {

@@ -1,49 +1,35 @@
-//! Finds a server's era, and opens and renews sessions with it.
+//! Chooses the link over which a request goes to a server.
+//!
+//! A client with a session has one session with each server: the one in its ID. No node opens
+//! another for it, because that one would lack the client's state, and other nodes wouldn't know
+//! it. If that session is lost or was never opened, the client gets 404 and starts again.
+//!
+//! Starting again costs the client its sessions with all other servers. So it only gets 404 for a
+//! request that needs this server, and only after a *trial* has shown that a new session would
+//! work. A trial is a session that is ended at once. While a server is down, its requests fail.
+
+use std::time::Instant;
 
 use schema::json;
-use troop_http::Method;
 
-use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time, read_result};
+use super::cache::LinkUsers;
+use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time};
 use super::session::ServerLink;
 use super::sources::Source;
-use crate::ai_mcp_proxy::handles::session_replica;
-use crate::kit::error::{RpcError, implementation, shortened};
-use crate::kit::json::{field, unquoted};
-use crate::kit::{MODERN, NEWEST_LEGACY, OLDEST, SESSION_HEADER, VERSION_HEADER, known_version};
+use crate::kit::error::RpcError;
 
-/// How much of a response is read only to reuse its connection, in bytes.
-const MAX_IGNORED: usize = 4096;
-/// Maximum length of a server's instructions, in bytes. The rest is cut off.
-const MAX_INSTRUCTIONS: usize = 16 * 1024;
-const INITIALIZED: &str = r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#;
-
-/// What happens if a server has lost a session that is part of the client's.
+/// What a link is needed for.
 #[derive(Clone, Copy, PartialEq)]
-pub enum OnLoss {
-    /// The client gets 404, so that it knows that its state is gone. Only until there is a
-    /// replacement, as some clients never start again.
-    Tell,
-    Replace,
+pub enum LinkUse {
+    /// A request that the client has sent for this server.
+    Call,
+    List,
+    /// The server's stream of notifications.
+    Stream,
 }
 
-/// The result of a handshake with a server.
-pub struct Greeting {
-    pub link: ServerLink,
-    pub instructions: Option<String>,
-}
-
-impl Greeting {
-    fn new(link: ServerLink, result: &str) -> Self {
-        let instructions = unquoted(&field(result, "instructions"))
-            .map(|text| shortened(text.trim(), MAX_INSTRUCTIONS).to_owned())
-            .filter(|text| !text.is_empty());
-        Self { link, instructions }
-    }
-}
-
-/// Whether the server hasn't handled the request, as it doesn't know the session or era. Some say
-/// that with 400.
-fn is_lost<T>(result: &ServerResult<T>) -> bool {
+/// Whether the server may not know the request's session or era. Some say that with 400.
+fn is_turned_down<T>(result: &ServerResult<T>) -> bool {
     let kind = result.as_ref().err().map(|failure| failure.kind);
     matches!(
         kind,
@@ -52,52 +38,54 @@ fn is_lost<T>(result: &ServerResult<T>) -> bool {
 }
 
 impl Visit<'_> {
-    /// Does something with the client's own link, or else with one that this node keeps for it.
+    /// Does something with a server. Fails with [`ServerFault::NeedsSession`] if the client must
+    /// start a new session for that.
     pub async fn with_link<T>(
         &self,
         source: &Source,
-        on_loss: OnLoss,
+        purpose: LinkUse,
         work: impl AsyncFn(&ServerLink) -> ServerResult<T>,
     ) -> ServerResult<T> {
-        let mut must_tell = false;
-        if let Some(own) = self
-            .session
-            .link(source.key)
-            .filter(|_| self.credentials.is_none())
-        {
-            let result = work(own).await;
-            if !is_lost(&result) {
-                return result;
-            }
-            tracing::debug!(
-                server = source.name,
-                "an MCP server has lost a client's session"
-            );
-            must_tell = on_loss == OnLoss::Tell && !own.session.is_empty();
+        if !self.session.exists() || self.credentials.is_some() {
+            return self.with_link_of_node(source, work).await;
         }
 
-        let key = (
-            source.revision,
-            self.caller_key,
-            self.session.number,
-            self.credentials.is_some(),
-        );
+        // Rare paths are boxed to keep the future small.
+        if let Some(own) = self.session.link(source.key) {
+            let result = work(own).await;
+            // A stream can't bring its client a 404, so there is no need to find out more.
+            if !is_turned_down(&result) || own.has_session() && purpose == LinkUse::Stream {
+                return result;
+            }
+            if own.has_session() {
+                let failure = result.err().expect("it was turned down");
+                return Err(Box::pin(self.check_for_loss(source, own, purpose, failure)).await);
+            }
+        }
+        Box::pin(self.without_own_session(source, purpose, work)).await
+    }
+
+    /// For a request that belongs to no client's session. Its link has no state that anybody relies
+    /// on, so the node renews it if the server has lost it.
+    async fn with_link_of_node<T>(
+        &self,
+        source: &Source,
+        work: impl AsyncFn(&ServerLink) -> ServerResult<T>,
+    ) -> ServerResult<T> {
+        let users = match self.credentials {
+            Some(_) => LinkUsers::ListAuth,
+            None => LinkUsers::ClientsWithoutSession,
+        };
+        let key = (source.revision, self.caller_key, users);
+
         let mut is_renewed = false;
         loop {
             let pending = self.cache.link(key);
-            must_tell &= !pending.initialized();
             let link = pending
-                .get_or_try_init(|| Box::pin(self.new_link(source)))
+                .get_or_try_init(|| Box::pin(self.new_link(source, "{}")))
                 .await?;
-            // The client is only told now: while the server is down, starting again wouldn't help.
-            if must_tell {
-                return Err(ServerFailure {
-                    kind: ServerFault::Answer,
-                    error: RpcError::no_session(),
-                });
-            }
             let result = work(link).await;
-            if is_renewed || !is_lost(&result) {
+            if is_renewed || !is_turned_down(&result) {
                 return result;
             }
 
@@ -110,131 +98,132 @@ impl Visit<'_> {
         }
     }
 
-    /// A link that isn't part of the client's session, and therefore declares no capabilities.
-    pub async fn new_link(&self, source: &Source) -> ServerResult<ServerLink> {
-        Ok(in_time(source, self.connect(source, "{}")).await?.link)
-    }
-
-    /// Tries the client's era first. A legacy server is told these capabilities of the client.
-    pub async fn connect(&self, source: &Source, capabilities: &str) -> ServerResult<Greeting> {
-        let fixed = source
-            .policy
-            .config
-            .server
-            .upstream_protocol_version
-            .as_deref()
-            .and_then(known_version);
-        let first = self
-            .open(source, fixed.unwrap_or(self.session.version), capabilities)
-            .await;
-        let greeting = match first {
-            Err(failure)
-                if fixed.is_none()
-                    && matches!(failure.kind, ServerFault::Status(_) | ServerFault::Answer) =>
-            {
-                let other = if self.session.is_modern() {
-                    NEWEST_LEGACY
-                } else {
-                    MODERN
-                };
-                tracing::debug!(
-                    server = source.name,
-                    version = other,
-                    "trying the other era with an MCP server"
-                );
-                self.open(source, other, capabilities).await
-            }
-            first => first,
-        };
-
-        let greeting = greeting.map_err(|failure| match failure.kind {
-            ServerFault::Answer | ServerFault::Status(400) => {
-                RpcError::new(502, failure.error.message).into()
-            }
-            _ => failure,
-        })?;
-
-        let link = &greeting.link;
-        let (version, has_session) = (link.version, !link.session.is_empty());
+    /// What the client gets after a server has turned down a request in the client's own session.
+    async fn check_for_loss(
+        &self,
+        source: &Source,
+        own: &ServerLink,
+        purpose: LinkUse,
+        failure: ServerFailure,
+    ) -> ServerFailure {
+        // Servers also respond with 400 to a bad request, and with 404 to a list that they lack.
+        let is_certain = purpose == LinkUse::Call && failure.kind == ServerFault::Status(404);
+        if !is_certain && !is_turned_down(&self.ping(source, own).await) {
+            return failure;
+        }
         tracing::debug!(
             server = source.name,
-            version,
-            has_session,
-            "connected to an MCP server"
+            "an MCP server has lost a client's session"
         );
-        source.watch.note_response(link.is_modern());
-        Ok(greeting)
+
+        if !self.was_told(source) {
+            let trial = async {
+                let link = self.open_trial(source).await?;
+                let pinged = self.ping(source, &link).await;
+                self.end_trial(source, &link).await;
+                pinged
+            };
+            if let Err(failure) = trial.await {
+                return failure;
+            }
+        }
+        self.tell_to_start_again(source)
     }
 
-    /// Connects to a server with this version of the protocol.
-    pub async fn open(
+    /// For a server with which the client has no session: it was down or late when the client
+    /// started, was added later, or has had no sessions so far.
+    async fn without_own_session<T>(
         &self,
         source: &Source,
-        version: &'static str,
-        capabilities: &str,
-    ) -> ServerResult<Greeting> {
-        let mut link = ServerLink::new(version);
-        if link.is_modern() {
-            let result = self
-                .ask(source, &link, "server/discover", json!({}))
-                .await?;
-            let versions =
-                serde_json::from_str::<Vec<String>>(&field(&result, "supportedVersions"));
-            if versions.is_ok_and(|versions| versions.iter().any(|version| version == MODERN)) {
-                return Ok(Greeting::new(link, &result));
+        purpose: LinkUse,
+        work: impl AsyncFn(&ServerLink) -> ServerResult<T>,
+    ) -> ServerResult<T> {
+        let users = LinkUsers::ClientsWithSession;
+        let key = (source.revision, self.caller_key, users);
+        let pending = self.cache.link(key);
+        if let Some(link) = pending.get() {
+            let result = work(link).await;
+            if !is_turned_down(&result) {
+                return result;
             }
-            let error = RpcError::new(502, "The MCP server has no supported protocol version");
-            return Err(ServerFailure {
-                kind: ServerFault::Answer,
-                error,
-            });
+            self.cache.forget_link(key, &pending);
+        }
+        if purpose != LinkUse::List && self.was_told(source) {
+            return Err(ServerFailure::needs_session());
         }
 
-        let info = implementation();
-        let params = format!(
-            r#"{{"protocolVersion":"{version}","capabilities":{capabilities},"clientInfo":{info}}}"#
-        );
-        let mut request = self.own_request(source, &link, "initialize", &params)?;
-        // An older server would reject this header, instead of choosing another version.
-        request.request.headers.remove(VERSION_HEADER);
-        let response = self.send(source, &link, request).await?;
-        if let Some(session) = response.exchange().response.headers.get(SESSION_HEADER) {
-            (link.session, link.replica) = (session.to_vec(), session_replica(response.exchange()));
+        // A server without sessions has no state that could differ between nodes.
+        let link = self.open_trial(source).await?;
+        if !link.has_session() {
+            let _ = self.cache.link(key).set(link.clone());
+            return work(&link).await;
         }
 
-        let result = read_result(response).await?;
-        let chosen =
-            unquoted(&field(&result, "protocolVersion")).and_then(|text| known_version(&*text));
-        link.version = chosen.filter(|chosen| *chosen != MODERN).unwrap_or(OLDEST);
-        self.tell(source, &link, INITIALIZED.to_owned()).await?;
-        Ok(Greeting::new(link, &result))
+        let result = match purpose {
+            _ if !self.session.has_room_for(&link) => {
+                let message = "The session IDs of all servers together exceed 4 kB";
+                Err(RpcError::new(502, message).into())
+            }
+            // The client sees what the server offers, and loses nothing until it wants to use that.
+            LinkUse::List => work(&link).await,
+            LinkUse::Stream => Err(ServerFailure::needs_session()),
+            LinkUse::Call => Err(self.tell_to_start_again(source)),
+        };
+        self.end_trial(source, &link).await;
+        result
     }
 
-    /// Ends the link's session, if it has one.
-    pub async fn end(&self, source: &Source, link: &ServerLink) -> ServerResult<()> {
-        if link.session.is_empty() {
+    /// A link that isn't part of the client's session.
+    pub async fn new_link(&self, source: &Source, capabilities: &str) -> ServerResult<ServerLink> {
+        let handshake = async {
+            let greeting = self.connect(source, capabilities).await?;
+            self.complete(source, greeting).await
+        };
+        in_time(source, handshake).await
+    }
+
+    async fn open_trial(&self, source: &Source) -> ServerResult<ServerLink> {
+        tracing::debug!(
+            server = source.name,
+            "trying whether an MCP server would give a client a session"
+        );
+        let started = Instant::now();
+        let capabilities = self.session.declared_capabilities();
+        let link = self.new_link(source, capabilities).await?;
+
+        // Otherwise, the client's next `initialize` might not wait for this server.
+        self.note_success(source, started);
+        Ok(link)
+    }
+
+    async fn end_trial(&self, source: &Source, link: &ServerLink) {
+        let _ = in_time(source, self.end(source, link)).await;
+    }
+
+    /// Succeeds if the server knows the link's session, even if it has no such method.
+    async fn ping(&self, source: &Source, link: &ServerLink) -> ServerResult<()> {
+        if !link.has_session() {
             return Ok(());
         }
-
-        tracing::debug!(server = source.name, "ending a session with an MCP server");
-        let response = self
-            .send(source, link, self.request(source, link, Method::Delete)?)
-            .await?;
-        let _ = response.into_body().collect(MAX_IGNORED).await;
-        Ok(())
+        match in_time(source, self.ask(source, link, "ping", json!({}))).await {
+            Err(failure) if failure.kind != ServerFault::Answer => Err(failure),
+            _ => Ok(()),
+        }
     }
 
-    /// Sends a legacy server a message whose response doesn't matter.
-    pub async fn tell(
-        &self,
-        source: &Source,
-        link: &ServerLink,
-        message: String,
-    ) -> ServerResult<()> {
-        let response = self
-            .send(source, link, self.post(source, link, "", message)?)
-            .await?;
-        let _ = response.into_body().collect(MAX_IGNORED).await;
-        Ok(())
+    /// Some clients never start again. Their further requests need no trial.
+    fn was_told(&self, source: &Source) -> bool {
+        let key = (source.key, self.session.number);
+        self.cache.told.lock().contains(&key)
+    }
+
+    fn tell_to_start_again(&self, source: &Source) -> ServerFailure {
+        tracing::debug!(
+            server = source.name,
+            "telling an MCP client to start a new session"
+        );
+        let key = (source.key, self.session.number);
+        self.cache.told.lock().put(key, ());
+        ServerFailure::needs_session()
     }
 }

@@ -10,7 +10,7 @@ use troop_plugin::now;
 
 use super::cache::{CachedList, ListOwner};
 use super::client::{ServerFault, ServerResult, Visit, in_time};
-use super::links::OnLoss;
+use super::links::LinkUse;
 use super::list_auth;
 use super::server_list::ServerList;
 use super::session::ServerLink;
@@ -44,7 +44,12 @@ pub enum Freshness {
 
 impl Visit<'_> {
     /// The entries that the caller gets, by name, and whether all callers get the same.
-    pub async fn joined_list(&self, kind: ListKind, caller: &Caller) -> (Vec<String>, bool) {
+    /// Fails if a server has lost the client's session.
+    pub async fn joined_list(
+        &self,
+        kind: ListKind,
+        caller: &Caller,
+    ) -> RpcResult<(Vec<String>, bool)> {
         let lists = self.all_lists(kind, Freshness::ForClients).await;
         if kind.primitive() == Primitive::Resources {
             self.complete_resource_lists().await;
@@ -55,7 +60,11 @@ impl Visit<'_> {
         let (mut collisions, mut without_list) = (Vec::new(), Vec::new());
         for (source, list) in self.sources.iter().zip(&lists) {
             if list.is_none() {
-                without_list.push((source, self.list_failure(source, kind)));
+                let failure = self.list_failure(source, kind);
+                if failure.is_no_session() {
+                    return Err(failure);
+                }
+                without_list.push((source, failure));
             }
             is_public &=
                 !source.policy.has_acls && list.as_ref().is_some_and(|list| list.is_public);
@@ -100,10 +109,8 @@ impl Visit<'_> {
             collisions.truncate(MAX_COLLISIONS);
             self.policy.watches.route(route.id).collisions.lock()[kind as usize] = collisions;
         }
-        (
-            joined.into_values().filter_map(|(_, text)| text).collect(),
-            is_public,
-        )
+        let entries = joined.into_values().filter_map(|(_, text)| text);
+        Ok((entries.collect(), is_public))
     }
 
     /// The name that clients see for a source's own.
@@ -272,6 +279,11 @@ impl Visit<'_> {
                 owner = owner.filter(|_| !list.is_public);
                 Ok(Arc::new(list))
             }
+            // The last list would hide the loss from the client.
+            Err(failure) if failure.kind == ServerFault::NeedsSession => {
+                failing_since = Some(asked);
+                Err(failure.error)
+            }
             Err(mut failure) => {
                 let is_denied = matches!(failure.kind, ServerFault::Status(401 | 403))
                     || matches!(failure.error.status, 401 | 403);
@@ -323,7 +335,7 @@ impl Visit<'_> {
             source.watch.note_response(link.is_modern());
             Ok(list)
         };
-        match visit.with_link(source, OnLoss::Replace, pages).await {
+        match visit.with_link(source, LinkUse::List, pages).await {
             Err(failure) if failure.error.code == METHOD_NOT_FOUND => {
                 tracing::debug!(
                     server = source.name,

@@ -31,7 +31,8 @@
 //! | [`credentials`] | keeps the client's credentials from sources |
 //! | [`detached`] | requests to sources that outlast the client's |
 //! | [`cleanup`] | cancels calls that nobody waits for, and ends their sessions |
-//! | [`links`] | eras of servers, and sessions with them |
+//! | [`links`] | which session a request uses, and when a client must start a new one |
+//! | [`connect`] | eras of servers, and handshakes with them |
 //! | [`list_auth`] | tokens for fetching lists |
 //! | [`cache`] | what a node remembers |
 
@@ -39,6 +40,7 @@ mod answer;
 mod cache;
 mod cleanup;
 pub mod client;
+mod connect;
 pub mod credentials;
 mod detached;
 mod find;
@@ -83,15 +85,18 @@ pub use forward::check_again;
 use relay::SERVER_INFO;
 use session::ClientSession;
 use sources::Source;
+use table::SourceTable;
 
 pub struct McpListener {
     cache: Arc<ListenerCache>,
+    table: Arc<SourceTable>,
 }
 
 impl McpListener {
-    pub fn new(services: &Services) -> Self {
+    pub fn new(services: &Services, table: &Arc<SourceTable>) -> Self {
         Self {
             cache: ListenerCache::of(services),
+            table: Arc::clone(table),
         }
     }
 
@@ -123,8 +128,10 @@ impl McpListener {
         // Rare requests are boxed to keep the future small.
         let answer = match (message, subject) {
             (Some(message), Some(subject)) => visit.call(message, subject, &caller, state).await?,
-            (Some(message), None) => Box::pin(visit.other(message, &caller, state)).await?,
-            (None, _) => Box::pin(visit.without_message(state)).await?,
+            (Some(message), None) => {
+                Box::pin(visit.other(message, &caller, &self.table, state)).await?
+            }
+            (None, _) => Box::pin(visit.without_message(&self.table, state)).await?,
         };
         Ok(answer.into_reply(x, state))
     }
@@ -201,6 +208,7 @@ impl Visit<'_> {
         &self,
         message: &ClientMessage<'_>,
         caller: &Caller,
+        table: &Arc<SourceTable>,
         state: &mut CallState,
     ) -> RpcResult<ListenerAnswer> {
         if message.named_place() == Some(Place::TaskId) {
@@ -221,7 +229,6 @@ impl Visit<'_> {
         }
         Ok(match (message.method, self.session.is_modern()) {
             ("", _) => self.answer(&message.outline).await?,
-            ("notifications/initialized", _) => ListenerAnswer::Empty(202),
             _ if message.request_id().is_none() => {
                 self.broadcast(message).await?;
                 ListenerAnswer::Empty(202)
@@ -237,7 +244,7 @@ impl Visit<'_> {
                 let interest = self
                     .interest(message, state.admission(self.x, caller))
                     .await?;
-                ListenerAnswer::Body(BodyFormat::Events, self.follow(interest).await)
+                ListenerAnswer::Body(BodyFormat::Events, self.follow(interest, table).await)
             }
             (_, is_modern) => {
                 tracing::debug!(
@@ -271,7 +278,7 @@ impl Visit<'_> {
             return Err(invalid_params("cursor").in_form(ErrorForm::Message));
         }
 
-        let (entries, is_public) = self.joined_list(kind, caller).await;
+        let (entries, is_public) = self.joined_list(kind, caller).await?;
         let mut fields = format!(r#""{}":[{}]"#, kind.field(), entries.join(","));
         if self.session.is_modern() {
             let hint = self.policy.config.server.cache.tools_list.as_ref();

@@ -17,10 +17,11 @@ use troop_http::{Body, BodyError, BodySource, Method};
 
 use super::client::{EventReader, ServerFault, ServerResult, Visit, for_all_servers};
 use super::detached::DetachedVisit;
-use super::links::OnLoss;
+use super::links::LinkUse;
 use super::relay::Relay;
 use super::session::ServerLink;
 use super::sources::Source;
+use super::table::{AddedSources, SourceTable};
 use crate::ai_mcp_proxy::decision::Rights;
 use crate::ai_mcp_proxy::editor::ResponseEditor;
 use crate::ai_mcp_proxy::handles::{Handles, OpenedHandle, send_to};
@@ -106,6 +107,16 @@ impl Interest {
             .to_string()
             .into()
     }
+
+    /// The events that tell the client to fetch its lists again.
+    fn announce_changes(&self) -> Vec<u8> {
+        let mut events = Vec::new();
+        for (_, method) in &self.changes {
+            let message = self.notification(method, json!({}));
+            write_event(Some("message"), &message, &mut events);
+        }
+        events
+    }
 }
 
 impl Visit<'_> {
@@ -157,7 +168,7 @@ impl Visit<'_> {
     }
 
     /// An endless stream of whole events.
-    pub async fn follow(&self, interest: Interest) -> Body {
+    pub async fn follow(&self, interest: Interest, table: &Arc<SourceTable>) -> Body {
         let mut first = Vec::new();
         if interest.request.is_some() {
             let params = json!({"notifications": interest.filter(None)});
@@ -176,6 +187,8 @@ impl Visit<'_> {
                 open: None,
                 // After a pause, the client is told to fetch the lists that it has missed.
                 pause: self.is_late(source).then_some(MIN_PAUSE),
+                is_new_to_client: self.session.exists() && self.session.link(source.key).is_none(),
+                has_ended: false,
             });
             let events = unfold(feed, |mut feed| async move {
                 feed.events().await.map(|events| (events, feed))
@@ -183,14 +196,17 @@ impl Visit<'_> {
             events.fuse().boxed_local()
         }));
 
-        let _ = timeout(
-            OPENING,
-            join_all(streams.iter_mut().map(|stream| stream.next())),
-        )
-        .await;
+        let openings = streams.iter_mut().map(|own| timeout(OPENING, own.next()));
+        for opened in join_all(openings).await {
+            first.extend(opened.ok().flatten().unwrap_or_default());
+        }
+
+        let current = &self.policy.services.configuration;
         Body::Stream(Box::new(JoinedFeeds {
+            subscriber,
             next: first,
-            streams: select_all(streams),
+            streams: Some(select_all(streams)),
+            added: AddedSources::since(self.x, self.sources, table, current),
         }))
     }
 }
@@ -215,6 +231,11 @@ struct ServerFeed {
     source: Arc<Source>,
     open: Option<OpenFeed>,
     pause: Option<Duration>,
+    /// Whether the client's session has started without this server, and the stream hasn't
+    /// announced its lists yet.
+    is_new_to_client: bool,
+    /// Whether the server has no stream for this client.
+    has_ended: bool,
 }
 
 impl ServerFeed {
@@ -243,42 +264,49 @@ impl ServerFeed {
     }
 
     async fn reopen(&mut self) -> Option<Vec<u8>> {
-        let (pause, mut events) = (self.pause, Vec::new());
+        if self.has_ended {
+            return None;
+        }
+        let pause = self.pause;
         if let Some(pause) = pause {
             sleep(pause).await;
         }
         self.pause = Some(pause.map_or(MIN_PAUSE, |pause| MAX_PAUSE.min(2 * pause)));
 
-        match self.subscriber.open(&self.source).await {
-            Ok(open) => self.open = Some(open),
+        let may_have_missed_changes = match self.subscriber.open(&self.source).await {
+            Ok(open) => {
+                self.open = Some(open);
+                pause.is_some()
+            }
             Err(failure) => {
-                let has_no_stream = matches!(
+                self.has_ended = matches!(
                     failure.kind,
-                    ServerFault::Answer | ServerFault::Status(400 | 404 | 405)
+                    ServerFault::Answer
+                        | ServerFault::NeedsSession
+                        | ServerFault::Status(400 | 404 | 405)
                 );
                 tracing::debug!(
                     server = self.source.name,
                     fault = ?failure.kind,
-                    will_retry = !has_no_stream,
+                    will_retry = !self.has_ended,
                     "cannot open an MCP server's stream"
                 );
-                return (!has_no_stream).then_some(events);
-            }
-        }
+                if !self.has_ended {
+                    return Some(Vec::new());
+                }
 
-        // The server's lists may have changed during the pause.
-        if pause.is_some() {
-            self.source.watch.changes.fetch_add(1, Ordering::Relaxed);
-            let interest = &self.subscriber.interest;
-            for (_, method) in &interest.changes {
-                write_event(
-                    Some("message"),
-                    &interest.notification(method, json!({})),
-                    &mut events,
-                );
+                // If the server has lost the session, an announcement makes the client list, get
+                // 404 and start again. A restart must not do that to all clients at once. But after
+                // a long outage, their lists may lack this server, so they would never call it.
+                pause == Some(MAX_PAUSE)
             }
+        };
+
+        if !std::mem::take(&mut self.is_new_to_client) && !may_have_missed_changes {
+            return Some(Vec::new());
         }
-        Some(events)
+        self.source.watch.changes.fetch_add(1, Ordering::Relaxed);
+        Some(self.subscriber.interest.announce_changes())
     }
 }
 
@@ -287,14 +315,14 @@ impl Subscriber {
         let x = self.detached.exchange();
         let visit = self.detached.visit(&x);
         let listen = async |link: &ServerLink| self.listen(&visit, source, link).await;
-        match visit.with_link(source, OnLoss::Replace, listen).await {
+        match visit.with_link(source, LinkUse::Stream, listen).await {
             // A session has only one such stream, and another client of the caller uses it.
             Err(failure) if failure.kind == ServerFault::Status(409) && !visit.session.exists() => {
                 tracing::debug!(
                     server = source.name,
                     "opening an MCP session for one stream"
                 );
-                let link = visit.new_link(source).await?;
+                let link = visit.new_link(source, "{}").await?;
                 self.listen(&visit, source, &link).await
             }
             opened => opened,
@@ -413,14 +441,38 @@ impl OpenFeed {
 }
 
 struct JoinedFeeds {
+    subscriber: Rc<Subscriber>,
     next: Vec<u8>,
-    streams: SelectAll<LocalBoxStream<'static, Vec<u8>>>,
+    /// `None` if the stream ends after `next`.
+    streams: Option<SelectAll<LocalBoxStream<'static, Vec<u8>>>>,
+    added: AddedSources,
+}
+
+impl JoinedFeeds {
+    /// A stream can only follow the servers for which its client was admitted. So it ends after it
+    /// has announced a new server, and the client opens another.
+    fn announce_added_sources(&mut self) {
+        let added = self.added.take();
+        if !added.is_empty() {
+            self.next
+                .extend(self.subscriber.interest.announce_changes());
+        }
+        if added.iter().any(|source| source.rest_tools.is_none()) {
+            tracing::debug!("ending an MCP stream: its listener has a new server");
+            self.streams = None;
+        }
+    }
 }
 
 impl BodySource for JoinedFeeds {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        self.announce_added_sources();
+
         while self.next.is_empty() {
-            match ready!(self.streams.poll_next_unpin(cx)) {
+            let Some(streams) = &mut self.streams else {
+                return Poll::Ready(None);
+            };
+            match ready!(streams.poll_next_unpin(cx)) {
                 Some(events) => self.next = events,
                 // The stream stays open without any server, or the client would connect again.
                 None => return Poll::Pending,

@@ -5,6 +5,12 @@ use troop_kit::seal::MAX_PLAIN;
 use crate::kit::replica::{Replica, take};
 use crate::kit::{MODERN, known_version};
 
+/// The client's capabilities are written like a link with this key, which no source has. Earlier
+/// versions therefore skip them.
+const CAPABILITIES_ENTRY: u64 = 0;
+/// Maximum size of the capabilities in an ID, in bytes. A client sends its ID with each request.
+const MAX_CAPABILITIES: usize = 512;
+
 /// How to talk to a server.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServerLink {
@@ -29,6 +35,18 @@ impl ServerLink {
     pub fn is_modern(&self) -> bool {
         self.version == MODERN
     }
+
+    pub fn has_session(&self) -> bool {
+        !self.session.is_empty()
+    }
+
+    fn write(&self, source: u64, out: &mut Vec<u8>) {
+        out.extend(source.to_be_bytes());
+        out.extend(self.version.bytes());
+        Replica::write(self.replica, out);
+        out.extend((self.session.len() as u16).to_be_bytes());
+        out.extend_from_slice(&self.session);
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -40,6 +58,8 @@ pub struct ClientSession {
     pub version: &'static str,
     /// By the key of their source.
     pub links: Vec<(u64, ServerLink)>,
+    /// What the client has declared, as JSON. Empty if that is nothing, or if it doesn't fit.
+    pub capabilities: Vec<u8>,
 }
 
 impl ClientSession {
@@ -49,6 +69,7 @@ impl ClientSession {
             expires: 0,
             version,
             links: Vec::new(),
+            capabilities: Vec::new(),
         }
     }
 
@@ -68,20 +89,39 @@ impl ClientSession {
             .map(|(_, link)| link)
     }
 
-    /// Leaves out links that don't fit. Nodes open their own in place of them.
+    /// The client's capabilities as a JSON object.
+    pub fn declared_capabilities(&self) -> &str {
+        let text = std::str::from_utf8(&self.capabilities).ok();
+        text.filter(|text| !text.is_empty()).unwrap_or("{}")
+    }
+
+    /// Whether the ID can also hold this link.
+    pub fn has_room_for(&self, link: &ServerLink) -> bool {
+        let mut out = self.encode_links();
+        link.write(0, &mut out);
+        out.len() <= MAX_PLAIN
+    }
+
     pub fn encode(&self) -> Vec<u8> {
+        let mut out = self.encode_links();
+        let entry = ServerLink {
+            session: self.capabilities.clone(),
+            ..ServerLink::new(self.version)
+        };
+        if self.declared_capabilities() != "{}"
+            && self.capabilities.len() <= MAX_CAPABILITIES
+            && self.has_room_for(&entry)
+        {
+            entry.write(CAPABILITIES_ENTRY, &mut out);
+        }
+        out
+    }
+
+    fn encode_links(&self) -> Vec<u8> {
         let mut out = [self.number.to_be_bytes(), self.expires.to_be_bytes()].concat();
         out.extend(self.version.bytes());
         for (source, link) in &self.links {
-            let before = out.len();
-            out.extend(source.to_be_bytes());
-            out.extend(link.version.bytes());
-            Replica::write(link.replica, &mut out);
-            out.extend((link.session.len() as u16).to_be_bytes());
-            out.extend_from_slice(&link.session);
-            if out.len() > MAX_PLAIN {
-                out.truncate(before);
-            }
+            link.write(*source, &mut out);
         }
         out
     }
@@ -92,19 +132,26 @@ impl ClientSession {
             expires: u64::from_be_bytes(take(&mut data)?),
             version: take_version(&mut data)?,
             links: Vec::new(),
+            capabilities: Vec::new(),
         };
         while let Some(source) = take::<8>(&mut data) {
             let (version, replica) = (take_version(&mut data)?, Replica::read(&mut data));
             let length = u16::from_be_bytes(take(&mut data)?);
             let (id, rest) = data.split_at_checked(length.into())?;
-            let link = ServerLink {
-                version,
-                session: id.to_vec(),
-                replica,
-                is_own: true,
-            };
-            session.links.push((u64::from_be_bytes(source), link));
             data = rest;
+
+            match u64::from_be_bytes(source) {
+                CAPABILITIES_ENTRY => session.capabilities = id.to_vec(),
+                source => {
+                    let link = ServerLink {
+                        version,
+                        session: id.to_vec(),
+                        replica,
+                        is_own: true,
+                    };
+                    session.links.push((source, link));
+                }
+            }
         }
         Some(session)
     }
@@ -117,29 +164,46 @@ fn take_version(data: &mut &[u8]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kit::OLDEST;
+
+    fn link(length: usize, address: &str) -> ServerLink {
+        let replica = Replica {
+            address: address.parse().unwrap(),
+            is_exclusive: length > 0,
+        };
+        ServerLink {
+            version: MODERN,
+            session: vec![b'a'; length],
+            replica: Some(replica),
+            is_own: true,
+        }
+    }
 
     #[test]
-    fn a_session_keeps_the_links_that_fit() {
-        let mut session = ClientSession::none(crate::kit::OLDEST);
-        for (key, length, address) in [
-            (1, 32, "10.0.0.1:80"),
-            (2, 70_000, "10.0.0.2:80"),
-            (3, 0, "[::1]:8"),
-        ] {
-            let replica = Some(Replica {
-                address: address.parse().unwrap(),
-                is_exclusive: key == 1,
-            });
-            let link = ServerLink {
-                version: MODERN,
-                session: vec![b'a'; length],
-                replica,
-                is_own: true,
-            };
-            session.links.push((key, link));
+    fn an_id_holds_links_and_capabilities() {
+        let session = ClientSession {
+            links: vec![(1, link(32, "10.0.0.1:80")), (2, link(0, "[::1]:8"))],
+            capabilities: br#"{"roots":{}}"#.to_vec(),
+            ..ClientSession::none(OLDEST)
+        };
+        assert_eq!(ClientSession::decode(&session.encode()), Some(session));
+    }
+
+    #[test]
+    fn a_full_id_has_no_room_for_links_or_capabilities() {
+        let mut session = ClientSession::none(OLDEST);
+        assert!(!session.has_room_for(&link(70_000, "10.0.0.1:80")));
+
+        let link = link(36, "10.0.0.1:80");
+        while session.has_room_for(&link) {
+            session.links.push((1, link.clone()));
         }
-        let decoded = ClientSession::decode(&session.encode());
-        session.links.remove(1);
-        assert_eq!(decoded, Some(session));
+        session.capabilities = vec![b' '; 100];
+
+        let encoded = session.encode();
+        let decoded = ClientSession::decode(&encoded).unwrap();
+        assert!(encoded.len() <= MAX_PLAIN);
+        assert_eq!(decoded.links.len(), 47);
+        assert_eq!(decoded.declared_capabilities(), "{}");
     }
 }

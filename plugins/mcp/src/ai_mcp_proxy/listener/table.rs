@@ -6,6 +6,7 @@ use ahash::AHashMap;
 use arc_swap::ArcSwapOption;
 use troop_plugin::inner::{self, PluginRoute};
 use troop_plugin::{ConfigView, Exchange};
+use troop_runtime::services::config_view::CurrentConfig;
 use uuid::Uuid;
 
 use super::sources::Source;
@@ -44,7 +45,7 @@ impl SourceTable {
     }
 
     /// The sources that a route has in the configuration of `x`.
-    pub fn of_route(&self, route: Uuid, x: &Exchange) -> RpcResult<Arc<[Arc<Source>]>> {
+    fn of_route(&self, route: Uuid, x: &Exchange) -> RpcResult<Arc<[Arc<Source>]>> {
         if let Some(known) = &*self.known.load()
             && std::ptr::addr_eq(known.configuration.as_ptr(), Arc::as_ptr(&x.configuration))
         {
@@ -70,5 +71,54 @@ impl SourcesByRoute {
     fn get(&self, route: Uuid) -> RpcResult<Arc<[Arc<Source>]>> {
         let sources = self.routes.get(&route).cloned();
         sources.ok_or_else(|| RpcError::new(500, "The listener has no route"))
+    }
+}
+
+/// Finds the sources that a route gets while a client's stream is open.
+pub struct AddedSources {
+    table: Arc<SourceTable>,
+    route: Uuid,
+    current: CurrentConfig,
+    /// The last configuration that was compared, and the keys of the route's sources in it.
+    checked: Weak<dyn ConfigView>,
+    keys: Vec<u64>,
+}
+
+impl AddedSources {
+    /// `sources` are those of the request `x`.
+    pub fn since(
+        x: &Exchange,
+        sources: &[Arc<Source>],
+        table: &Arc<SourceTable>,
+        current: &CurrentConfig,
+    ) -> Self {
+        Self {
+            table: Arc::clone(table),
+            route: x.route.as_ref().map(|route| route.id).unwrap_or_default(),
+            current: current.clone(),
+            checked: Arc::downgrade(&x.configuration),
+            keys: sources.iter().map(|source| source.key).collect(),
+        }
+    }
+
+    /// The sources that were added since the last call.
+    pub fn take(&mut self) -> Vec<Arc<Source>> {
+        let current = self.current.load();
+        let Some(current) =
+            current.filter(|now| !std::ptr::addr_eq(self.checked.as_ptr(), Arc::as_ptr(now)))
+        else {
+            return Vec::new();
+        };
+        self.checked = Arc::downgrade(&current);
+
+        let Ok(sources) = self.table.of_route(self.route, &Exchange::empty(current)) else {
+            return Vec::new();
+        };
+        let keys = sources.iter().map(|source| source.key).collect();
+        let earlier = std::mem::replace(&mut self.keys, keys);
+        let added = sources
+            .iter()
+            .filter(|source| !earlier.contains(&source.key));
+        added.cloned().collect()
     }
 }

@@ -15,7 +15,7 @@ use super::answer::ListenerAnswer;
 use super::client::{ServerFault, ServerResult, Visit, in_time, outcome_of, read_result};
 use super::find::Found;
 use super::forward::{Forwarded, InnerSubject};
-use super::links::OnLoss;
+use super::links::LinkUse;
 use super::lists::Freshness;
 use super::peek::first_message;
 use super::relay::wrapped_id;
@@ -151,9 +151,7 @@ impl<'a> Visit<'a> {
             match read {
                 Ok(Some(answer)) => return Ok(Some(answer)),
                 // The client must learn that the session with its link has ended.
-                Err(failure)
-                    if failure.kind == ServerFault::Answer && failure.error.is_no_session() =>
-                {
+                Err(failure) if failure.kind == ServerFault::NeedsSession => {
                     last_failure = Some(failure.error);
                 }
                 Err(failure) if failure.kind == ServerFault::Broken => {
@@ -214,7 +212,7 @@ impl<'a> Visit<'a> {
             let editor = self.editor(source, response.exchange(), relay, handles);
             Ok((read_result(response).await?, editor))
         };
-        let read = in_time(source, self.with_link(source, OnLoss::Tell, read)).await;
+        let read = in_time(source, self.with_link(source, LinkUse::Call, read)).await;
 
         self.finish_read(source, state).await;
 
