@@ -108,7 +108,10 @@ impl ListenerCache {
     pub fn caller_key(&self, x: &Exchange, listener: &Policy, version: &str) -> u64 {
         let (client, mut hasher) = (&x.authenticated, self.hasher.build_hasher());
         let consumer = client.consumer.as_ref().map(|consumer| consumer.id);
-        (listener.id, version, consumer).hash(&mut hasher);
+        // These have fixed lengths, so they need none of the separators that `hash` would write.
+        hasher.write(listener.id.as_bytes());
+        hasher.write(consumer.unwrap_or_default().as_bytes());
+        hasher.write(version.as_bytes());
         match &client.credential {
             Some(credential) => credential.id.hash(&mut hasher),
             None => x.client.ip.hash(&mut hasher),

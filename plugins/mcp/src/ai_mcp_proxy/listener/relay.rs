@@ -69,6 +69,11 @@ pub struct Relay {
 
 /// The ID of a request for a server, as JSON. `unique` keeps clients apart that share a session.
 pub fn wrapped_id(unique: &str, id: &str) -> String {
+    // Most clients number their requests, so there is nothing to escape.
+    let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    if is_plain(unique) && is_plain(id) {
+        return ["\"", MARK, unique, ".", id, "\""].concat();
+    }
     quoted(&[MARK, unique, ".", id].concat())
 }
 
