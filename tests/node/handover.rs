@@ -471,3 +471,26 @@ fn a_cluster_node_keeps_its_place_and_its_limits() {
     wait_for("the change arrives", || node.proxy.is_ok("/after"));
     assert_eq!(node.proxy.get("/limited").status, 429);
 }
+
+#[test]
+fn an_upgrade_does_not_exchange_the_store() {
+    let (upstream, folder) = (Upstream::start("hello"), Folder::create());
+    let node = Node::with_route_to(&upstream, &[]);
+    let file = folder.write("troop.conf", "database = off");
+
+    upgrade_fails(&node, &["-c", &file], "from embedded to off");
+    assert!(node.proxy.is_ok("/"));
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn an_upgrade_fails_if_only_the_old_process_can_use_postgres() {
+    let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
+    let (node, folder) = (server.node(&[]), Folder::create());
+    add_route(&node, "before", &upstream);
+    let file = folder.write("troop.conf", "pg_user = mistyped");
+
+    upgrade_fails(&node, &["-c", &file], "PostgreSQL");
+    add_route(&node, "after", &upstream);
+    assert!(node.proxy.is_ok("/before") && node.proxy.is_ok("/after"));
+}

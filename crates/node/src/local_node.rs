@@ -53,6 +53,13 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
+    /// Whether the node has read PostgreSQL, and still gets the changes of others from it.
+    pub(crate) fn follows_postgres(&self) -> bool {
+        self.postgres.as_ref().is_some_and(|postgres| {
+            postgres.has_caught_up() && postgres.is_reachable() && postgres.outdated().is_none()
+        })
+    }
+
     /// Why the node's configuration is incomplete, if it is.
     fn incomplete(&self) -> Option<Readiness> {
         if self.catalog.load().unsupported().is_some() {

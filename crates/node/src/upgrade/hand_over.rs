@@ -21,7 +21,7 @@ use troop_settings::inherited::InheritedSettings;
 use super::channel::ProcessChannel;
 use super::counts::NodeCounts;
 use super::first_process::{FirstProcess, NodeProcess};
-use super::messages::{DataReleased, OfferedListener, UpgradeOffer};
+use super::messages::{DataReleased, OfferedListener, UpgradeOffer, store_settings};
 use super::successor::Successor;
 use super::{DEFAULT_TIMEOUT, OWN_PROGRAM, UpgradeError, UpgradeOptions, UpgradeRequest};
 use crate::serve::{
@@ -157,6 +157,7 @@ impl Node {
         apis: &mut RunningApis,
     ) -> Result<(Successor, String), UpgradeError> {
         let mut successor = self.offer(candidate, false).await?;
+        let follows_postgres = !self.store.is_released() && self.running.follows_postgres();
         if !self.store.is_released() {
             self.release_data(apis).await;
         }
@@ -168,6 +169,7 @@ impl Node {
             channel.send(&DataReleased {
                 is_draining,
                 unusable_plugins,
+                follows_postgres,
                 counts: counts.lock().take_changes(),
             })
         };
@@ -214,6 +216,7 @@ impl Node {
             is_check,
             settings: candidate.settings.clone(),
             prefix: self.started.prefix.clone(),
+            store: store_settings(&self.started),
             of_settings: of_settings.iter().map(OfferedListener::of).collect(),
             of_entities: of_entities.iter().map(OfferedListener::of).collect(),
             cluster_port: cluster_listen.map(|listen| listen.address.port()),

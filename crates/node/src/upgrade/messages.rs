@@ -17,8 +17,19 @@ use troop_model::listen::Listen;
 use troop_proxy::server::BoundListener;
 use troop_proxy::server::listener::inherited;
 use troop_runtime::services::counters::transfer::LocalCount;
+use troop_settings::Settings;
 use troop_settings::inherited::InheritedSettings;
 use uuid::Uuid;
+
+/// The names and values of the settings that say where a node's configuration comes from.
+pub fn store_settings(settings: &Settings) -> Vec<(String, String)> {
+    let database = settings.database.as_str().to_owned();
+    let cluster = if settings.cluster { "on" } else { "off" };
+    vec![
+        ("database".to_owned(), database),
+        ("cluster".to_owned(), cluster.to_owned()),
+    ]
+}
 
 #[derive(Deserialize, Serialize)]
 pub struct UpgradeOffer {
@@ -26,6 +37,9 @@ pub struct UpgradeOffer {
     pub is_check: bool,
     pub settings: InheritedSettings,
     pub prefix: PathBuf,
+    /// The [`store_settings`] with which the old process has started.
+    #[serde(default)]
+    pub store: Vec<(String, String)>,
     /// The listeners that settings have opened.
     pub of_settings: Vec<OfferedListener>,
     /// The listeners that entities have opened.
@@ -84,6 +98,9 @@ pub struct DataReleased {
     pub is_draining: bool,
     /// The plugins that the old process can't use either.
     pub unusable_plugins: BTreeSet<Uuid>,
+    /// Whether the old process gets the changes that other nodes write to PostgreSQL.
+    #[serde(default)]
+    pub follows_postgres: bool,
     pub counts: LimitCounts,
 }
 

@@ -15,15 +15,17 @@ use troop_settings::{Settings, Sources};
 use super::channel::ProcessChannel;
 use super::counts::NodeCounts;
 use super::first_process::{Lifelines, NodeProcess};
-use super::messages::{DataReleased, OfferedListener, SuccessorReply, UpgradeOffer};
+use super::messages::{
+    DataReleased, OfferedListener, SuccessorReply, UpgradeOffer, store_settings,
+};
 use super::restore_process_name;
 use crate::local_node::LocalNode;
 use crate::saved_limits::SavedLimits;
 use crate::start::StartMode;
 use crate::{StartError, commit};
 
-/// How long plugins may wait for their secrets after the start.
-const SECRETS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the node may wait for PostgreSQL and for the secrets of plugins after its start.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The process that has started this one, and what it has handed over so far.
@@ -98,6 +100,17 @@ impl Predecessor {
                 settings.prefix.display()
             )));
         }
+
+        // With another store, the node would lack its routes, its users or the changes of others.
+        for (name, new) in store_settings(&settings) {
+            let old = self.offer.store.iter().find(|(known, _)| *known == name);
+            if let Some((_, old)) = old.filter(|(_, old)| *old != new) {
+                return Err(StartError::Settings(format!(
+                    "{name}: an upgrade can't change it from {old} to {new}; if you mean to, \
+                     restart the node"
+                )));
+            }
+        }
         Ok(settings)
     }
 
@@ -144,18 +157,27 @@ impl Predecessor {
             node.first_copy.wait().await;
         }
 
-        let deadline = Instant::now() + SECRETS_TIMEOUT;
-        loop {
-            let (problems, known) = (node.plugin_problems(), &self.released.unusable_plugins);
-            let Some((id, problem)) = problems.iter().find(|(id, _)| !known.contains(id)) else {
-                return Ok(());
-            };
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while let Some(reason) = self.shortcoming(node) {
             if Instant::now() >= deadline {
-                let reason = format!("cannot use the plugin {id}: {}", problem.reason);
                 return Err(StartError::Settings(reason));
             }
             sleep(CHECK_INTERVAL).await;
         }
+        Ok(())
+    }
+
+    /// Something that the old process can do, and this one can't.
+    fn shortcoming(&self, node: &LocalNode) -> Option<String> {
+        if self.released.follows_postgres && !node.follows_postgres() {
+            let problem = node.store_problem().or_else(|| node.outdated());
+            let problem = problem.unwrap_or_else(|| "the log has the reason".to_owned());
+            return Some(format!("cannot follow PostgreSQL: {problem}"));
+        }
+
+        let (problems, known) = (node.plugin_problems(), &self.released.unusable_plugins);
+        let (id, problem) = problems.iter().find(|(id, _)| !known.contains(id))?;
+        Some(format!("cannot use the plugin {id}: {}", problem.reason))
     }
 
     /// Tells the old process to stop accepting connections.
