@@ -118,6 +118,37 @@ fn requests_in_progress_count_after_a_change_and_a_reload() {
 }
 
 #[test]
+fn a_higher_limit_applies_while_the_queue_is_full() {
+    let limited = Limited::start(json!({"limit": 1, "queue_size": 1, "queue_timeout": 60_000}));
+    let _active = (limited.send("/", ""), limited.arrival());
+    let _queued = limited.send("/", "");
+    limited.wait_until("queued", 1);
+
+    let change = json!({"config": {"limit": 3}});
+    limited
+        .node
+        .admin
+        .patch(&limited.plugin, change)
+        .expect(200);
+    let _next = limited.send("/", "");
+    limited.wait_until("active", 3);
+}
+
+#[test]
+fn a_client_that_waits_for_each_response_is_never_rejected() {
+    for size in [10, 100_000] {
+        let upstream = Upstream::respond(move |_| Response::ok("x".repeat(size)));
+        let node = Node::with_route_to(&upstream, &[("nginx_worker_processes", "4")]);
+        node.add_plugin("concurrency-limiting", json!({"limit": 1}));
+
+        // Each request has a new connection, so it may reach another worker than the last one.
+        for _ in 0..300 {
+            assert_eq!(node.proxy.get("/").status, 200, "{size} bytes");
+        }
+    }
+}
+
+#[test]
 fn each_service_route_or_client_has_a_limit_of_its_own() {
     let limited = Limited::start(json!({"limit": 1}));
     let admin = limited.node.admin;

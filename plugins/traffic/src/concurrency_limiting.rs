@@ -22,11 +22,14 @@
 //! A request counts from when it has passed authentication and rate limits until its response is
 //! complete or its client leaves. So a WebSocket or a stream of events counts for as long as it is
 //! open, and so does a slow upload. Each stream of an HTTP/2 connection is a request, and so is
-//! each request that an MCP listener sends to a route. The limit applies before caches.
+//! each request that an MCP listener sends to a route. The limit applies before caches. If a client
+//! leaves while its upload is in the queue, Troop may only notice when the wait is over.
 //!
-//! Each node counts for itself. Requests in progress still count after you change the limit. As
-//! with all plugins, only the most specific configuration applies to a request, so a route with a
-//! limit of its own doesn't count toward that of its service. Configurations that share a
+//! Each node counts for itself. Requests in progress still count after you change the limit, but
+//! not those that the old process finishes after `troop upgrade`.
+//!
+//! As with all plugins, only the most specific configuration applies to a request, so a route with
+//! a limit of its own doesn't count toward that of its service. Configurations that share a
 //! `namespace` also share their queue, so give them the same `limit` and `queue_size`.
 //!
 //! You don't need this plugin to protect services from each other. Troop
@@ -56,11 +59,11 @@ use serde::Deserialize;
 use troop_kit::limits::owner::counter_owner;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
-use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Services};
+use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Services};
 use troop_runtime::metrics::family::gauge;
 use troop_runtime::services::upstream_limits::UpstreamLimits;
 use troop_runtime::services::upstream_limits::concurrency::{
-    ConcurrencyKey, ConcurrencyPolicy, ConcurrencySlot, LimitSubject, NoSlot,
+    ConcurrencyKey, ConcurrencyPolicy, HeldSlot, LimitSubject, NoSlot,
 };
 use uuid::Uuid;
 
@@ -76,8 +79,6 @@ pub struct ConcurrencyLimiting {
     status: u16,
     limits: Arc<UpstreamLimits>,
     rejected: IntCounterVec,
-    /// The slot is freed with the exchange, however the request ends.
-    slot: RequestState<ConcurrencySlot>,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -158,7 +159,6 @@ impl Plugin for ConcurrencyLimiting {
                 "Requests rejected by a concurrency limit",
                 &["namespace"],
             ),
-            slot: RequestState::new(env.id),
         })
     }
 
@@ -172,7 +172,7 @@ impl Plugin for ConcurrencyLimiting {
             subject: self.subject(x),
         };
         let entered = self.limits.enter(key, self.policy).await;
-        self.slot.set(x, entered.map_err(|why| self.reject(why))?);
+        *x.shared::<HeldSlot>() = Some(entered.map_err(|why| self.reject(why))?);
         Ok(())
     }
 }

@@ -89,6 +89,7 @@ use troop_plugin::variables::VariableSource;
 use troop_plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply};
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use troop_runtime::services::config_view::EmptyConfig;
+use troop_runtime::services::upstream_limits::concurrency::HeldSlot;
 use troop_snapshot::Snapshot;
 use troop_snapshot::listeners::NoListener;
 
@@ -514,6 +515,9 @@ impl RequestHandler for ProxyEngine {
             return;
         }
         filters::filter_chunk(x, chunk, last);
+        if last {
+            x.take_shared::<HeldSlot>();
+        }
         if self.options.gzip.is_some() {
             compression::filter(x, chunk, last);
         }
@@ -531,6 +535,8 @@ impl RequestHandler for ProxyEngine {
         }
         if let Body::Stream(_) = x.response.body {
             self.buffer_response(x);
+        } else if !x.plugins.is_empty() && !long_requests::may_send_long(x) {
+            x.take_shared::<HeldSlot>();
         }
     }
 

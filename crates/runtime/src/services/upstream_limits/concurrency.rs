@@ -87,6 +87,10 @@ pub struct ConcurrencyCount {
 /// Counts a request as active until it is dropped.
 pub struct ConcurrencySlot(Arc<ConcurrencyCount>);
 
+/// How a request keeps its slot among the values that plugins share. The engine frees it just before
+/// the end of the response, because the client may send its next request to another worker at once.
+pub type HeldSlot = Option<ConcurrencySlot>;
+
 /// Counts a request as queued until it is dropped, which also happens if its client leaves.
 struct QueuePlace<'a>(&'a ConcurrencyCount);
 
@@ -99,13 +103,18 @@ impl UpstreamLimits {
     ) -> Result<ConcurrencySlot, NoSlot> {
         // A new request must not overtake those that wait.
         let count = self.count_of(key);
-        if count.queued() == 0
+        if (count.queued() == 0 || policy.queue_size == 0)
             && let Some(slot) = count.take_slot(policy.limit)
         {
             return Ok(slot);
         }
+        if policy.queue_size == 0 {
+            return Err(NoSlot::QueueFull);
+        }
 
-        if !increment_below(&count.queued, policy.queue_size) {
+        // Free slots are about to go to those that wait, for example after the limit was raised.
+        let free_slots = policy.limit.saturating_sub(count.active());
+        if !increment_below(&count.queued, policy.queue_size + free_slots) {
             return Err(NoSlot::QueueFull);
         }
         let _place = QueuePlace(&count);
