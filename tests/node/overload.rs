@@ -226,3 +226,49 @@ fn an_http2_client_that_is_turned_away_is_asked_to_leave() {
         assert_healthy(&node);
     });
 }
+
+#[test]
+fn a_login_server_that_hangs_counts_for_its_service() {
+    let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
+    let config = json!({"url": upstream.url(), "timeout": 600_000});
+    let plugin = json!({"name": "forward-auth", "config": config});
+    node.admin.add("/services/hanging/plugins", plugin);
+
+    http2::run(async {
+        let mut connections = Vec::new();
+        for _ in 0..6 {
+            let mut connection = Frames::open(node.proxy.address).await;
+            for stream in 0..100 {
+                let request = http2::get(2 * stream + 1, "/hanging");
+                connection.send(request).await;
+            }
+            connections.push(connection);
+        }
+        wait_for("each request waits or is rejected", || {
+            upstream.count() + rejected(&node, UPSTREAMS) == 600
+        });
+
+        assert!(upstream.count() < MANY, "{}", upstream.count());
+        assert_healthy(&node);
+    });
+    wait_for("all is released", || held(&node, UPSTREAMS) == 0);
+}
+
+#[test]
+fn rejected_uploads_make_room_for_other_clients() {
+    let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
+    let _connections = hang(&node, &upstream, node.proxy);
+    let _others: Vec<_> = (0..10).map(|_| node.proxy.connect()).collect();
+
+    // Each of these leaves its connection open, and never sends its body.
+    let mut uploads = Vec::new();
+    for _ in 0..100 {
+        let mut upload = node.proxy.connect();
+        upload.send("POST /hanging HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\n");
+        assert_eq!(upload.response().status, 503);
+        uploads.push(upload);
+    }
+
+    assert_healthy(&node);
+    assert!(!node.log().contains("new clients wait"));
+}

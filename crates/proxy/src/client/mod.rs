@@ -306,7 +306,7 @@ impl UpstreamClient {
     }
 
     /// A permit for a new connection. Closes idle connections if necessary.
-    fn permit(
+    pub(crate) fn permit(
         &self,
         account: Option<&Arc<ServiceAccount>>,
     ) -> Result<ConnectionPermit, UpstreamError> {

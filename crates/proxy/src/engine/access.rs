@@ -1,5 +1,6 @@
 //! The access phase, which decides who gets in: for clients, inner requests and streams.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use troop_plugin::exchange::EntityRef;
 use troop_plugin::inner::{LaterPlugins, Responder, passed_plugins};
 use troop_plugin::{Exchange, Instance, Phases, Purpose, Reply, panics};
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
+use troop_runtime::services::call_scope::CallScope;
 use troop_snapshot::{RouteEntry, Snapshot};
 
 use crate::engine::{ErrorReply, ProxyEngine, memory, protocols};
@@ -100,10 +102,18 @@ impl ProxyEngine {
             }
 
             let scope = MemoryScope::new(memory::share_of_route(Some(entry)));
-            let mut result = memory::within(&scope, pin!(instance.access(x))).await;
+            let acquire = || self.permit_for_call(entry);
+            let calls = CallScope::new(&acquire);
+            let mut result = {
+                let mut access = pin!(instance.access(x));
+                poll_fn(|cx| scope.enter(|| calls.enter(|| access.as_mut().poll(cx)))).await
+            };
+
             memory::count_body(&scope, &mut x.request.body);
             if scope.was_refused() {
                 result = Err(memory::reject(x, Some(slot.name)));
+            } else if calls.was_refused() {
+                result = Err(self.reject_call(x, entry));
             }
 
             if let Some(stopwatch) = &mut stopwatch {

@@ -12,11 +12,14 @@ use ahash::AHashMap;
 use troop_http::Version;
 use troop_plugin::{Exchange, Reply};
 use troop_runtime::services::accounts::{ClientCharge, Resource, ServiceAccount};
+use troop_runtime::services::call_scope::{CallPermit, NoConnection};
 use troop_snapshot::RouteEntry;
 use uuid::Uuid;
 
 use crate::engine::{ErrorReply, ProxyEngine};
 use crate::server::counters::{ConnectionCounters, TurnedAway};
+
+const TOO_MANY_REQUESTS: &str = "The service has too many requests in progress";
 
 /// The peer and the local port of a connection, and the ID of a service.
 type ChargeKey = (SocketAddr, u16, Uuid);
@@ -50,6 +53,14 @@ impl Admission {
         charges.retain(|_, charge| charge.strong_count() > 0);
         let needed = 2 * charges.len();
         charges.shrink_to(needed);
+    }
+
+    #[inline]
+    fn account<'a>(&'a self, entry: &'a RouteEntry) -> &'a Arc<ServiceAccount> {
+        match &entry.service {
+            Some(service) => service.account(),
+            None => &self.without_service,
+        }
     }
 
     #[inline]
@@ -91,10 +102,7 @@ impl ProxyEngine {
         entry: &RouteEntry,
     ) -> Result<(), Box<ErrorReply>> {
         let admission = &self.admission;
-        let account = match &entry.service {
-            Some(service) => service.account(),
-            None => &admission.without_service,
-        };
+        let account = admission.account(entry);
 
         if x.request.version == Version::Http2 {
             if admission.admit_stream(x, account) {
@@ -106,6 +114,22 @@ impl ProxyEngine {
         }
         Err(turn_away(x, entry, account))
     }
+
+    /// A permit for a call that a plugin of this route makes to another server.
+    pub(super) fn permit_for_call(&self, entry: &RouteEntry) -> Option<CallPermit> {
+        let permit = self.client.permit(Some(self.admission.account(entry)));
+        Some(Box::new(permit.ok()?))
+    }
+
+    /// The response to a request whose plugin has got no such permit.
+    #[cold]
+    pub(super) fn reject_call(&self, x: &mut Exchange, entry: &RouteEntry) -> Reply {
+        let account = self.admission.account(entry);
+        account.count_rejection(Resource::UpstreamConnections);
+        x.upstream.inconclusive = true;
+
+        Reply::error(503, TOO_MANY_REQUESTS).because(NoConnection.to_string())
+    }
 }
 
 /// Rejects a request and has its connection closed. The plugins still filter and log the response.
@@ -115,7 +139,7 @@ fn turn_away(x: &mut Exchange, entry: &RouteEntry, account: &ServiceAccount) -> 
     entry.plan.add_remaining_plugins(x, 0);
     x.shared::<TurnedAway>();
 
-    let reply = Reply::error(503, "The service has too many requests in progress")
+    let reply = Reply::error(503, TOO_MANY_REQUESTS)
         .because("the node is short of client connections, and this service holds too many");
     Box::new(reply.into())
 }

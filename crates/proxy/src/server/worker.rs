@@ -437,6 +437,14 @@ impl ConnectionMonitor {
         }
     }
 
+    /// Lets an idle connection be closed for a new one at once, as if it had been idle the longest.
+    pub(super) fn offer_room(self: &Rc<Self>) {
+        self.since.set(0);
+        self.set_evictable(true);
+        self.shared.idle.borrow_mut().clear();
+        self.shared.stats.publish_idle(0);
+    }
+
     /// Whether the timeout in this direction has expired. The first call starts it,
     /// [`ConnectionMonitor::moved`] resets it.
     pub fn is_expired(&self, direction: Direction, limit: Duration) -> bool {

@@ -25,8 +25,8 @@ use troop_http::{BodyError, Headers, Need};
 
 use crate::services::connection_login::is_login;
 use crate::services::network::{Network, NetworkOptions};
-use crate::services::own_ports;
 use crate::services::tunnel::{self, HttpProxy};
+use crate::services::{call_scope, own_ports};
 
 /// For requests that have none. GitHub and common firewall rules reject those.
 pub const USER_AGENT: &str = concat!("troop/", env!("CARGO_PKG_VERSION"));
@@ -157,6 +157,9 @@ impl HttpClient {
         again: Option<HttpRequest>,
     ) -> LocalBoxFuture<'_, Result<HttpResponse, HttpClientError>> {
         Box::pin(async move {
+            let _permit =
+                call_scope::permit().map_err(|error| HttpClientError::Failed(error.to_string()))?;
+
             let timeout = request.timeout;
             let mut headers = request.headers.iter();
             let client = match headers.any(|(name, value)| is_login(name, value)) {
@@ -218,7 +221,7 @@ impl HttpClient {
                 proxy: self.proxy.as_ref().map(Arc::downgrade),
             })
             .rustls_0_23(Arc::clone(tls))
-            // no limit: it would be for all servers together, so a slow one would block the others
+            // A limit here would be for all servers together, so `call_scope` provides one instead.
             .limit(0)
             // `send` has its own timeout, for the whole exchange
             .timeout(Duration::MAX)

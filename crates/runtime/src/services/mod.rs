@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`accounts`] | what each service holds of the node's connections and memory |
+//! | [`call_scope`] | counts the calls of plugins for their service |
 //! | [`circuits`] | the circuits of circuit breakers |
 //! | [`config_view`] | looks up entities in the configuration |
 //! | [`connection_login`] | schemes that log in a whole connection, such as NTLM |
@@ -36,6 +37,7 @@
 //! | [`failing_secrets`] | secrets that their vault does not return |
 
 pub mod accounts;
+pub mod call_scope;
 pub mod circuits;
 pub mod config_view;
 pub mod connection_login;

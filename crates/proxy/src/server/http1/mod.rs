@@ -74,6 +74,7 @@ pub async fn serve<H: RequestHandler>(
         served: 0,
         truncated: false,
         may_send_more: false,
+        is_turned_away: false,
     };
     if server.run(http2).await {
         let io = Rc::into_inner(server.io)
@@ -100,6 +101,7 @@ pub async fn reject<H: RequestHandler>(
         served: 0,
         truncated: false,
         may_send_more: false,
+        is_turned_away: false,
     };
     server.reject(rejection).await;
     server.close().await;
@@ -114,6 +116,8 @@ struct Http1Server<'a, H> {
     truncated: bool,
     /// The client hasn't said that its last request was the final one, and wasn't turned away.
     may_send_more: bool,
+    /// The last request was rejected because other clients need the connection.
+    is_turned_away: bool,
 }
 
 impl<H: RequestHandler> Http1Server<'_, H> {
@@ -185,8 +189,8 @@ impl<H: RequestHandler> Http1Server<'_, H> {
         let mut end = self.respond(&mut exchange).await;
         let mut keep_alive = false;
         if end == ExchangeEnd::Complete {
-            // Other clients need this connection at once, so it is neither kept nor left to linger.
-            self.may_send_more &= !TurnedAway::marks(&exchange);
+            self.is_turned_away = TurnedAway::marks(&exchange);
+            self.may_send_more &= !self.is_turned_away;
             let delivery = self.start_response(&original, &mut exchange);
             keep_alive = delivery.keep_alive;
             end = match (exchange.response.tunnel.take(), delivery.framing) {
@@ -524,6 +528,10 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             io.monitor.moved(Direction::Read);
             // may be closed if other clients need the connection
             io.monitor.enter(ConnectionPhase::Waiting);
+            if self.is_turned_away {
+                // The rest of its upload is only read for as long as nobody waits for room.
+                io.monitor.offer_room();
+            }
             !self.may_send_more && io.is_read() && io.input.is_empty()
         };
         poll_fn(|cx| {
