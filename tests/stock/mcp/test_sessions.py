@@ -264,3 +264,19 @@ def test_a_server_hears_once_that_its_client_is_ready_and_not_earlier(route: New
 
     client.post('{"jsonrpc":"2.0","method":"notifications/initialized"}')
     assert [each.headers["Mcp-Session-Id"] for each in notes.calls("notifications/initialized")] == list(notes.sessions)
+
+
+@pytest.mark.parametrize(("capabilities", "reminders"), [({"roots": {}}, 1), ({"elicitation": {}}, 0)])
+def test_a_server_is_reminded_of_roots_once_it_can_ask_for_them(
+    route: NewRoute, notes: SessionServer, capabilities: dict, reminders: int
+) -> None:
+    listener, _ = merge(route, notes)
+    client = WireClient(listener.url)
+    started = client.send("initialize", protocolVersion=LEGACY, capabilities=capabilities)
+    client.headers["Mcp-Session-Id"] = started.headers["Mcp-Session-Id"]
+
+    with client.open("GET") as stream:
+        notes.events.put(event(method=CHANGED))
+        assert next(messages(stream))["method"] == CHANGED
+    assert [each.method for each in notes.received] == ["POST", "GET"] + ["POST"] * reminders
+    assert len(notes.calls("notifications/roots/list_changed")) == reminders

@@ -215,6 +215,10 @@
 //! that the client has no session with. A client that starts again should send DELETE for its old
 //! ID, or else the other servers keep its sessions until they expire.
 //!
+//! Servers get `notifications/initialized` when the client sends it. A server that then asks for
+//! the client's roots at once may have no stream for that question yet. So when a client with roots
+//! opens its stream, the servers also get `notifications/roots/list_changed`, and can ask again.
+//!
 //! An open stream announces changed lists within 15 s after a source is added. If that is a server,
 //! the stream then ends, and the client opens one that includes it. A stream also announces a
 //! server that the client has started without, within a minute after that server is back.

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use troop_http::sse::write_event;
 use troop_http::{Body, BodyError, BodySource, Method};
 
-use super::client::{EventReader, ServerFault, ServerResult, Visit, for_all_servers};
+use super::client::{EventReader, ServerFault, ServerResult, Visit, for_all_servers, in_time};
 use super::detached::DetachedVisit;
 use super::links::LinkUse;
 use super::relay::Relay;
@@ -46,6 +46,7 @@ const CHANGES: [(&str, &str); 3] = [
         "notifications/resources/list_changed",
     ),
 ];
+const ROOTS_CHANGED: &str = r#"{"jsonrpc":"2.0","method":"notifications/roots/list_changed"}"#;
 const MAX_RESOURCES: usize = 100;
 /// How long the response waits for the servers' streams, so that the client misses nothing.
 /// Not longer, as some servers send no headers before their first event.
@@ -379,6 +380,8 @@ impl Subscriber {
             super::client::read_result(response).await?;
             return Err(RpcError::new(502, "The MCP server sent no stream").into());
         }
+        repeat_question_for_roots(visit, source, link).await;
+
         Ok(OpenFeed {
             editor: visit.editor(
                 source,
@@ -390,6 +393,20 @@ impl Subscriber {
             reader: EventReader::new(response.into_body()),
             is_own: link.is_own && !link.is_modern(),
         })
+    }
+}
+
+/// Makes a server ask for the client's roots again, now that its stream is open.
+///
+/// Some servers ask as soon as they hear `notifications/initialized`, and drop the question if they
+/// have no stream yet. They then work without the limits of the roots. A client only opens its
+/// stream after all servers have heard the notification, so it can be too late for the fastest.
+async fn repeat_question_for_roots(visit: &Visit<'_>, source: &Source, link: &ServerLink) {
+    let capabilities = visit.session.declared_capabilities();
+    let has_roots = fields(capabilities).get("roots").is_some();
+    if has_roots && link.is_own && link.has_session() {
+        tracing::debug!(server = source.name, "reminding an MCP server of roots");
+        let _ = in_time(source, visit.tell(source, link, ROOTS_CHANGED.to_owned())).await;
     }
 }
 
