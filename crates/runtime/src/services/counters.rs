@@ -564,6 +564,16 @@ mod tests {
     }
 
     #[test]
+    fn a_counter_in_redis_lasts_until_a_long_month_or_a_leap_year_ends() {
+        // 1 January 2024, 00:05
+        let now = Moment(1_704_067_500_000);
+        let periods = Period::ALL.into_iter();
+        let counters = crate::services::redis_counters::RedisCounter::all("a", None, periods, now);
+        let lifetimes = Vec::from_iter(counters.iter().map(|counter| counter.lifetime));
+        assert_eq!(lifetimes, [1, 60, 3600, 86_400, 31 * 86_400, 366 * 86_400]);
+    }
+
+    #[test]
     fn windows_follow_the_calendar() {
         let starts = Period::ALL.map(|period| LEAP_DAY.start(period).0);
         assert_eq!(

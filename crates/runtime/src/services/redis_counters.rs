@@ -1,7 +1,6 @@
-//! Counters for fixed windows in Redis. They use Kong's keys and lifetimes, so that Kong and Troop
-//! can share them.
+//! Counters for fixed windows in Redis. They use Kong's keys, so that both gateways share them.
 //!
-//! A counter expires after the window's nominal length (30 days for a month) from its first use.
+//! A counter expires after the length of its window from its first use, so never before its end.
 //! Counters of several windows are updated in one round trip, but with separate commands, so that
 //! it works with clusters.
 //!
@@ -53,7 +52,7 @@ impl RedisCounter {
     ) -> Vec<Self> {
         let mut windows = Vec::new();
         for period in periods {
-            let start = now.start(period);
+            let (start, end) = (now.start(period), now.end(period));
             let key = match name {
                 Some(name) => format!("{key_prefix}:{}:{name}:{}", start.0, period.name()),
                 None => format!("{key_prefix}:{}:{}", start.0, period.name()),
@@ -61,8 +60,9 @@ impl RedisCounter {
             windows.push(Self {
                 key,
                 period,
-                end: now.end(period),
-                lifetime: period.seconds(),
+                end,
+                // Kong takes 30 days for every month, which gives a new quota on the 31st.
+                lifetime: (end.0 - start.0) / 1000,
             });
         }
         windows
