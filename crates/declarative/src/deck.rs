@@ -10,6 +10,7 @@ use serde_json::json;
 use troop_base::yaml::{Events, scalar};
 use troop_plugin::entities::ENTITIES;
 
+use super::short_booleans;
 use super::tree::children;
 
 /// Begins a variable, unless the file has an escape sequence for one of these characters.
@@ -123,7 +124,7 @@ impl FileTemplate {
                 // numbers and booleans, but not `~` or `1:30`
                 let is_simple = |byte: u8| byte.is_ascii_alphanumeric() || b"_.+-".contains(&byte);
                 if self.unquoted.contains(&text) && filled.bytes().all(is_simple) {
-                    scalar::plain(&filled)
+                    scalar::plain_as_in_kong(&filled)
                 } else {
                     Value::String(filled)
                 }
@@ -418,7 +419,7 @@ fn is_empty(value: &Value) -> bool {
 
 /// Whether passwords in a document are already hashed.
 fn has_hashes(document: &Object) -> bool {
-    document.get("_transform") == Some(&Value::Bool(false))
+    document.get("_transform").and_then(short_booleans::boolean) == Some(false)
 }
 
 /// The name or ID of a group's consumer, or of a consumer's group.

@@ -8,6 +8,7 @@
 //! | [`generated`] | options of plugins that a document leaves to the gateway |
 //! | [`load`](mod@load) | converts entities to rows, or returns all errors |
 //! | [`service_url`] | the parts of a service's `url` that Kong ignores |
+//! | [`short_booleans`] | `y` and `n` in fields that are booleans |
 //! | [`error`], [`flatten`] | errors in Kong's formats |
 //! | [`problem`], [`source_lines`] | errors for users, with names and lines |
 //! | [`export`](mod@export) | exports rows to YAML |
@@ -37,6 +38,7 @@ pub mod missing_plugins;
 pub mod problem;
 mod service_url;
 pub mod shell_variables;
+mod short_booleans;
 mod source_lines;
 mod tree;
 
@@ -49,7 +51,7 @@ use std::sync::Arc;
 use md5::{Digest, Md5};
 use schema::{Object, ValidationContext, json_value};
 use serde_json::Value;
-use troop_base::yaml;
+use troop_base::yaml::{self, LoadedYaml, YamlError};
 use troop_catalog::{Catalog, Row};
 use uuid::Uuid;
 
@@ -137,7 +139,7 @@ fn read(
     }
     let (value, mut warnings, json) = match json_value::parse(text) {
         Ok(value) => (value, Vec::new(), true),
-        Err(_) => match yaml::parse(text, most, values) {
+        Err(_) => match parse_yaml(text, most, values) {
             Ok(mut loaded) => {
                 // only a warning, as Kong accepts such files
                 let unread = loaded.unread.iter();
@@ -161,6 +163,10 @@ fn read(
     Ok(document)
 }
 
+fn parse_yaml(text: &str, mappings: usize, values: usize) -> Result<LoadedYaml, YamlError> {
+    yaml::parse_with(text, mappings, values, yaml::scalar::plain_as_in_kong)
+}
+
 /// Rejects decK variables. Unfilled, they would become keys that every reader of the file knows.
 fn reject_variables(document: &Value) -> Result<(), DeclarativeError> {
     match deck::find_variable(document) {
@@ -177,7 +183,7 @@ pub fn read_value(text: &str) -> Result<(Value, Vec<String>), DeclarativeError> 
     if let Ok(value) = json_value::parse(text) {
         return Ok((value, Vec::new()));
     }
-    let loaded = yaml::parse(text, usize::MAX, usize::MAX);
+    let loaded = parse_yaml(text, usize::MAX, usize::MAX);
     let loaded = loaded.map_err(|error| DeclarativeError::not_yaml(&error))?;
     match loaded.unread {
         Some(unread) => Err(DeclarativeError::not_yaml(&unread)),
@@ -191,7 +197,7 @@ pub fn located(text: &str, messages: Vec<(&str, usize, String)>) -> Vec<String> 
     let (value, json) = match json_value::parse(text) {
         Ok(value) => (value, true),
         Err(_) => (
-            yaml::parse(text, usize::MAX, usize::MAX)
+            parse_yaml(text, usize::MAX, usize::MAX)
                 .map(|loaded| loaded.value)
                 .unwrap_or_default(),
             false,

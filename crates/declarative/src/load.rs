@@ -21,7 +21,7 @@ use super::ids::{id_of, id_of_content};
 use super::problem::{DECK_ENTITY_FIELDS, DECK_HINT, DocumentError};
 use super::tree::{DocumentEntity, EntityPosition, Tree, similar_list};
 use crate::match_existing::hashed_secrets;
-use crate::service_url;
+use crate::{service_url, short_booleans};
 
 /// Maximum `ttl`, in seconds.
 const MAX_TTL: f64 = 100_000_000.0;
@@ -316,6 +316,7 @@ fn check(
         ..*context
     };
     let mut input = item.input.clone();
+    short_booleans::convert(item.entity, &mut input, context);
     let (mut ignored, mut wrong) = remove_enterprise_fields(item.entity, &mut input);
     if item.entity.name == "services" {
         ignored.extend(service_url::remove_ignored_parts(&mut input));

@@ -518,3 +518,23 @@ fn a_credential_with_a_wrong_reference_is_not_named_by_its_key() {
         assert!(!body.contains("top-secret"), "{body}");
     }
 }
+
+#[test]
+fn y_and_n_are_strings_unless_the_field_is_a_boolean() {
+    let text = "_format_version: '3.0'
+_transform: y
+consumers: [{custom_id: N, tags: [y]}]
+plugins: [{name: key-auth, enabled: n, config: {key_names: [Y], hide_credentials: Y}}]";
+    let document = parse(text, &context()).expect("valid");
+    let body = |entity: &str| {
+        let row = document.rows.iter().find(|row| row.schema.name == entity);
+        json!(row.expect("a row").object())
+    };
+
+    let (consumer, plugin) = (body("consumers"), body("plugins"));
+    assert_eq!(consumer["custom_id"], "N");
+    assert_eq!(consumer["tags"], json!(["y"]));
+    assert_eq!(plugin["enabled"], false);
+    assert_eq!(plugin["config"]["key_names"], json!(["Y"]));
+    assert_eq!(plugin["config"]["hide_credentials"], true);
+}

@@ -11,6 +11,7 @@ use troop_plugin::registry::PLUGINS;
 use uuid::Uuid;
 
 use super::ids::IdSalt;
+use super::short_booleans;
 
 /// Kong's top-level fields that have no effect here: there is only one workspace, and the cluster's
 /// parameters are specific to Kong.
@@ -136,11 +137,13 @@ impl Tree {
         }
         match document.remove("_transform") {
             None | Some(Value::Null) => {}
-            Some(Value::Bool(transform)) => self.transform = transform,
-            Some(_) => drop(
-                self.problems
-                    .insert("_transform".to_owned(), "expected a boolean".into()),
-            ),
+            Some(value) => match short_booleans::boolean(&value) {
+                Some(transform) => self.transform = transform,
+                None => {
+                    let problem = "expected a boolean".into();
+                    self.problems.insert("_transform".to_owned(), problem);
+                }
+            },
         }
         remove_comments(document, &mut self.problems);
     }

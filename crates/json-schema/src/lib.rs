@@ -9,6 +9,7 @@ mod official_tests;
 pub mod openapi;
 mod pattern;
 mod sample;
+mod short_booleans;
 
 pub use jsonschema::Draft;
 use jsonschema::error::ValidationErrorKind;

@@ -9,6 +9,8 @@ use troop_base::yaml;
 use troop_http::path::{normalize, without_parameters};
 use troop_http::percent;
 
+use crate::short_booleans;
+
 /// Maximum number of references to follow from one to the next.
 const MAX_REFERENCES: usize = 20;
 /// Maximum number of values in a specification.
@@ -245,9 +247,15 @@ pub struct Operation<'a> {
 }
 
 impl Specification {
-    /// Reads JSON, or YAML 1.1 like Kong's plugins, for which `required: yes` is true.
+    /// Reads JSON, or YAML 1.1 like Kong's plugins, for which `required: yes` is true, and
+    /// `enum: [Y, N]` has strings.
     pub fn parse(text: &str) -> Result<Self, String> {
-        Self::parse_with(text, yaml::scalar::plain)
+        let mut specification = Self::parse_with(text, yaml::scalar::plain_as_in_kong)?;
+        if short_booleans::may_have_any(&specification.document) {
+            let strict = Self::read(text, yaml::scalar::plain)?;
+            short_booleans::restore(&mut specification.document, &strict);
+        }
+        Ok(specification)
     }
 
     /// Reads JSON, or YAML 1.2 as OpenAPI recommends, in which the country `NO` is a string.

@@ -1,4 +1,5 @@
-//! Parses plain scalars. The default is YAML 1.1, like Kong, so that `yes` and `off` are booleans.
+//! Parses plain scalars. The default is YAML 1.1, like Kubernetes and decK, so that `yes`, `off`
+//! and `n` are booleans.
 
 use serde_json::{Number, Value};
 
@@ -15,6 +16,23 @@ pub fn plain(text: &str) -> Value {
     match number(text).filter(|_| starts_number) {
         Some(number) => Value::Number(number),
         None => Value::String(text.to_owned()),
+    }
+}
+
+/// Like [`plain`], but as in Kong's parser lyaml, for which `y` and `n` are strings.
+pub fn plain_as_in_kong(text: &str) -> Value {
+    match short_boolean(text) {
+        Some(_) => text.into(),
+        None => plain(text),
+    }
+}
+
+/// The boolean that a single letter stands for in YAML 1.1.
+pub fn short_boolean(text: &str) -> Option<bool> {
+    match text {
+        "y" | "Y" => Some(true),
+        "n" | "N" => Some(false),
+        _ => None,
     }
 }
 
@@ -43,13 +61,9 @@ fn number_1_2(text: &str) -> Option<Number> {
 
 fn boolean(text: &str) -> Option<bool> {
     match text {
-        "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
-            Some(true)
-        }
-        "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
-            Some(false)
-        }
-        _ => None,
+        "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => Some(true),
+        "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => Some(false),
+        _ => short_boolean(text),
     }
 }
 
