@@ -408,6 +408,28 @@ fn all_values_of_kongs_chart_are_accepted() {
 
 #[test]
 #[ignore = "needs helm, python"]
+fn the_chart_can_be_a_conditional_subchart() {
+    let parent = tempfile::tempdir().expect("a folder");
+    let chart = "{apiVersion: v2, name: shop, version: 1.0.0, dependencies:
+        [{name: kong, version: '*', condition: kong.enabled}]}";
+    std::fs::write(parent.path().join("Chart.yaml"), chart).expect("written");
+    let charts = parent.path().join("charts");
+    std::fs::create_dir(&charts).expect("a folder");
+    std::os::unix::fs::symlink(root().join("deploy/helm"), charts.join("kong")).expect("a link");
+
+    for enabled in [true, false] {
+        let mut helm = Command::new("helm");
+        helm.args(["template", "shop", ".", "--set"])
+            .arg(format!("kong.enabled={enabled}"))
+            .current_dir(parent.path());
+        let done = output(&mut helm);
+        assert!(done.success, "{}", done.stderr);
+        assert_eq!(done.stdout.contains("kind: StatefulSet"), enabled);
+    }
+}
+
+#[test]
+#[ignore = "needs helm, python"]
 fn unknown_and_unusable_values_are_named() {
     let error = with_values(&["proxy.htp.enabled=true"]).expect_err("a typo");
     assert!(error.contains("proxy") && error.contains("htp"), "{error}");
