@@ -1,6 +1,7 @@
 //! What code records with `kong.tracing`, for the plugin `opentelemetry`.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use schema::Object;
 use serde::Deserialize;
@@ -32,6 +33,19 @@ impl LuaTrace {
             ..*self
         }
     }
+}
+
+/// The ID of the span that covers a plugin's phase, in the request whose own span is `root`. Code
+/// needs it as a parent before `opentelemetry` creates that span, so both derive it.
+pub fn plugin_span_id(root: u64, phase: &str, plugin: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (phase, plugin).hash(&mut hasher);
+    root ^ (hasher.finish() >> 32)
+}
+
+/// Whether this ID is `root`, or one that [`plugin_span_id`] derives from it.
+pub fn is_root_or_plugin_span(root: u64, id: u64) -> bool {
+    root >> 32 == id >> 32
 }
 
 /// Times are in nanoseconds since the Unix epoch. `kind` and `status` are OpenTelemetry's numbers.

@@ -160,3 +160,12 @@ def test_inspect_shows_values_in_its_usual_format(lua: Probe) -> None:
         return inspect(value, { process = hide }), inspect({ a = { b = {} } }, { depth = 1, newline = ' ', indent = '' })"""
     whole = """<1>{ 1, "two",\n  ["a b"] = <function 1>,\n  name = { 'say "a"\\n' },\n  self = <table 1>\n}"""
     assert lua(code) == [whole, "{ a = {...} }"]
+
+
+def test_raw_headers_keep_their_case_so_that_code_can_replace_one(gateway: Gateway) -> None:
+    code = """kong.response.set_header("X-Source", "old")
+        local headers = ngx.resp.get_headers(0, true)
+        headers["X-Source"] = "new"
+        kong.response.exit(200, ngx.req.get_headers(0, true)["X-Mixed-Case"], headers)"""
+    response = gateway.request("POST", "/run", {"code": code, "variables": {}}, {"X-Mixed-Case": "kept"})
+    assert (response.headers.get_all("X-Source"), response.body) == (["new"], b"kept")

@@ -69,7 +69,7 @@ def test_the_spans_of_plugins_and_functions_are_sent(node: Gateway, collector: h
 
     spans = {span.name: span for span in collector.spans}
     assert [attribute.key for attribute in spans["of-plugin"].attributes] == ["direct"]
-    assert spans["of-function"].parent_span_id == spans["kong"].span_id
+    assert spans["of-function"].parent_span_id == spans["kong.access.plugin.post-function"].span_id
     assert "tenant" in [attribute.key for attribute in spans["kong"].attributes]
 
 
@@ -82,3 +82,31 @@ def test_all_messages_are_sent_once_with_their_level(node: Gateway, collector: h
     assert "'huge'" in sent[1][0]
     assert "more than 1 MiB" in sent[1][0]
     assert sent[2:] == [*((f"line {number}", "NOTICE", 11) for number in range(1, 151)), ("grave", "CRIT", 19)]
+
+
+def traced(lab: Lab, web: Web, endpoints: dict[str, str], phases: dict[str, list[str]], instrumentations: str) -> Gateway:
+    exporter = endpoints | {"queue": {"max_batch_size": 200, "max_coalescing_delay": 0.05}}
+    plugins = [{"name": "opentelemetry", "config": exporter}, {"name": "pre-function", "config": phases}]
+    config = {"services": [{"url": web.url, "routes": [{"paths": ["/"]}]}], "plugins": plugins}
+    return lab.gateway(config, tracing_instrumentations=instrumentations, tracing_sampling_rate=1)
+
+
+@pytest.mark.parametrize(("instrumentations", "parent"), [("all", "kong.access.plugin.pre-function"), ("request", "kong")])
+def test_a_span_belongs_to_that_of_its_plugin(
+    lab: Lab, web: Web, collector: http.server.HTTPServer, instrumentations: str, parent: str
+) -> None:
+    endpoints = {"traces_endpoint": f"http://127.0.0.1:{collector.server_port}/traces"}
+    traced(lab, web, endpoints, {"access": [FUNCTION]}, instrumentations).request("GET", "/")
+    wait_for("the spans", lambda: {parent, "of-function"} <= {span.name for span in collector.spans})
+
+    spans = {span.name: span for span in collector.spans}
+    assert spans["of-function"].parent_span_id == spans[parent].span_id
+
+
+def test_messages_of_all_phases_have_the_id_of_a_span(lab: Lab, web: Web, collector: http.server.HTTPServer) -> None:
+    endpoints = {f"{kind}_endpoint": f"http://127.0.0.1:{collector.server_port}/{kind}" for kind in ("logs", "traces")}
+    phases = {phase: [f"kong.log.notice('{phase}')"] for phase in ("access", "log")}
+    traced(lab, web, endpoints, phases, "all").request("GET", "/")
+    wait_for("the messages", lambda: set(phases) <= {record.body.string_value for record in collector.logs})
+
+    assert [len(record.span_id) for record in collector.logs if record.body.string_value in phases] == [8, 8]

@@ -131,14 +131,17 @@ pub fn one_or_list(lua: &Lua, mut values: Vec<Value>) -> mlua::Result<Value> {
 }
 
 /// All headers by name in lower case, and whether some were left out because of `limit`. Several
-/// values become a list.
-fn headers(lua: &Lua, (of_response, limit): (bool, usize)) -> mlua::Result<(Table, bool)> {
-    with(|current| table_of(lua, chosen(current, of_response), limit))
+/// values become a list. With `raw`, the names keep their case.
+fn headers(
+    lua: &Lua,
+    (of_response, limit, raw): (bool, usize, bool),
+) -> mlua::Result<(Table, bool)> {
+    with(|current| table_of(lua, chosen(current, of_response), limit, raw))
 }
 
 /// Like [`headers`], as the upstream has sent them.
 fn service_headers(lua: &Lua, limit: usize) -> mlua::Result<(Table, bool)> {
-    with(|current| table_of(lua, of_service(current.x), limit))
+    with(|current| table_of(lua, of_service(current.x), limit, false))
 }
 
 /// The response's headers before code has changed them, if they were kept.
@@ -148,13 +151,14 @@ pub fn of_service(x: &Exchange) -> &Headers {
     kept.unwrap_or(&x.response.headers)
 }
 
-fn table_of(lua: &Lua, headers: &Headers, limit: usize) -> mlua::Result<(Table, bool)> {
+fn table_of(lua: &Lua, headers: &Headers, limit: usize, raw: bool) -> mlua::Result<(Table, bool)> {
     let mut values = BTreeMap::<Vec<u8>, Vec<&[u8]>>::new();
     for (name, value) in headers.iter().take(limit) {
-        values
-            .entry(name.to_ascii_lowercase())
-            .or_default()
-            .push(value);
+        let name = match raw {
+            true => name.to_vec(),
+            false => name.to_ascii_lowercase(),
+        };
+        values.entry(name).or_default().push(value);
     }
     let table = lua.create_table()?;
     for (name, values) in values {

@@ -9,7 +9,7 @@ use mlua::{BString, Function, Lua, Table, Value};
 use super::set;
 use crate::current::with;
 use crate::json::{self, Nulls};
-use crate::spans::{LuaSpan, LuaTrace};
+use crate::spans::{self, LuaSpan, LuaTrace};
 use crate::{events, process};
 
 /// Maximum size of all spans of a request, as JSON.
@@ -29,6 +29,7 @@ pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "listen", listen)?;
     set(lua, native, "time", time)?;
     set(lua, native, "trace_ids", trace_ids)?;
+    set(lua, native, "plugin_span_id", plugin_span_id)?;
     set(lua, native, "record_span", record_span)
 }
 
@@ -64,6 +65,15 @@ fn trace_ids(_: &Lua, (): ()) -> mlua::Result<(BString, BString)> {
         let trace = current.x.shared::<LuaTrace>();
         let (id, root) = (trace.id.to_be_bytes(), trace.root.to_be_bytes());
         Ok((id.to_vec().into(), root.to_vec().into()))
+    })
+}
+
+/// The ID of the span of the running plugin's phase, as bytes.
+fn plugin_span_id(_: &Lua, (): ()) -> mlua::Result<BString> {
+    with(|current| {
+        let root = current.x.shared::<LuaTrace>().root;
+        let id = spans::plugin_span_id(root, current.phase.name(), current.owner.plugin);
+        Ok(id.to_be_bytes().to_vec().into())
     })
 }
 

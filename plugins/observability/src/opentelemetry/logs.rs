@@ -33,7 +33,8 @@ impl LogExporter {
                 .push(KeyValue::new("request.id", request_id));
             record.trace_id = trace.id.value.to_be_bytes().to_vec();
             record.flags = u32::from(trace.flags) | u32::from(trace.sampled);
-            let span = innermost(spans, record.time_unix_nano);
+            // The `log` phase comes after the end of all spans, and belongs to the request's.
+            let span = innermost(spans, record.time_unix_nano).or(spans.first());
             record.span_id = span.map(|span| span.span_id.clone()).unwrap_or_default();
             push(&self.outbox, resource, &record);
         }

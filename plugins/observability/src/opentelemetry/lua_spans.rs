@@ -1,7 +1,7 @@
 //! The spans and attributes that Lua code has recorded with `kong.tracing`.
 
 use schema::{Object, Value};
-use troop_lua::spans::LuaTrace;
+use troop_lua::spans::{LuaTrace, is_root_or_plugin_span};
 use troop_plugin::Exchange;
 
 use crate::opentelemetry::RequestTrace;
@@ -24,6 +24,11 @@ pub fn join(x: &mut Exchange, mut trace: RequestTrace, is_from_client: bool) -> 
 /// Adds to the spans of a request, of which the first is its own.
 pub fn add(spans: &mut Vec<Span>, recorded: &LuaTrace) {
     for (id, span) in &recorded.spans {
+        // `tracing_instrumentations` may leave out the span of the plugin that started this one.
+        let parent = span.parent.to_be_bytes();
+        let lacks_parent = is_root_or_plugin_span(recorded.root, span.parent)
+            && spans.iter().all(|sent| sent.span_id != parent);
+
         let Some(root) = spans.first_mut() else {
             return;
         };
@@ -53,9 +58,9 @@ pub fn add(spans: &mut Vec<Span>, recorded: &LuaTrace) {
             trace_id: root.trace_id.clone(),
             trace_state: root.trace_state.clone(),
             span_id: id.to_be_bytes().to_vec(),
-            parent_span_id: match span.parent == recorded.root {
+            parent_span_id: match lacks_parent {
                 true => root.span_id.clone(),
-                false => span.parent.to_be_bytes().to_vec(),
+                false => parent.to_vec(),
             },
             name: span.name.clone(),
             kind: span.kind,

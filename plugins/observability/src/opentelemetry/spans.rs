@@ -6,6 +6,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use troop_kit::logs::finished::FinishedRequest;
 use troop_kit::logs::record::host;
 use troop_kit::mcp_call::McpCall;
+use troop_lua::spans::plugin_span_id;
 use troop_model::Upstream;
 use troop_plugin::timed::PluginRun;
 use troop_runtime::services::TracingOptions;
@@ -32,7 +33,13 @@ pub fn of(
     for run in runs {
         if tracing.includes(&format!("plugin_{}", run.phase)) {
             let name = format!("kong.{}.plugin.{}", run.phase, run.plugin);
-            spans.push(child(x, trace, name, (run.started, run.finished)));
+            let mut span = child(x, trace, name, (run.started, run.finished));
+            let id = plugin_span_id(trace.root, run.phase, run.plugin).to_be_bytes();
+            // A plugin can run twice in a phase, but each span needs an ID of its own.
+            if spans.iter().all(|earlier| earlier.span_id != id) {
+                span.span_id = id.to_vec();
+            }
+            spans.push(span);
         }
     }
     if tracing.includes("dns_query") && resolves_name(x) {

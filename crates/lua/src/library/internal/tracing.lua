@@ -107,9 +107,13 @@ function tracer.start_span(name, options)
   end
   options = options or {}
   local spans, parent = current().spans, options.parent or current().active
+  -- In Kong, the plugin's own span is the active one until code activates another.
+  local is_of_plugin = not options.parent and parent == spans[1]
+  local parent_id = is_of_plugin and node.plugin_span_id() or parent.span_id
+
   local span = setmetatable({
     name = name, kind = options.span_kind or INTERNAL, span_id = native.random_bytes(8),
-    parent = parent, parent_id = parent.span_id, attributes = options.attributes,
+    parent = parent, parent_id = parent_id, attributes = options.attributes,
     start_time_ns = options.start_time_ns or now(), linked = #spans < MAX_SPANS,
     should_sample = parent.should_sample and options.should_sample ~= false,
   }, instance)
