@@ -23,7 +23,7 @@ use crate::response::{CacheKey, CacheStatus, CachedResponse};
 use crate::vary::{Vary, VaryHeaders};
 use crate::{Cache, CacheStorage, CacheUnavailable, ReceivedBody, conditional, stale};
 pub use troop_kit::CacheHit;
-use troop_kit::form::{self, MAX_BODY};
+use troop_kit::form;
 use troop_kit::media_type::MediaType;
 
 /// Headers that belong to a connection, a request or the cache itself. They are not stored.
@@ -214,7 +214,8 @@ impl ResponseCaching {
         let mut body = Bytes::new();
         if !x.request.body.is_empty() {
             // boxed to keep the future small for requests without a body
-            let Some(whole) = Box::pin(form::bytes(x, MAX_BODY, Need::Required)).await? else {
+            let Some(whole) = Box::pin(form::bytes(x, form::max_body(), Need::Required)).await?
+            else {
                 self.bypass(x);
                 return Ok(());
             };

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
@@ -19,12 +20,28 @@ use troop_runtime::services::tasks::run_limited;
 use crate::form_part::has_other_encoding;
 use crate::gzip::BodyCoding;
 use crate::media_type::{all_charsets, extends_ascii, is_json_type, keeps_ascii};
-use troop_json::{JsonFields, JsonTree, ParsingMemory, nested_tree_size, parsing_limit};
+use troop_json::{
+    JsonFields, JsonTree, MemoryError, ParsingMemory, nested_tree_size, parsing_limit, tree_size,
+};
 
-/// Maximum size of bodies whose fields are read.
+/// Maximum size of bodies whose fields are read. For requests, `client_body_buffer_size` can raise
+/// it.
 pub const MAX_BODY: usize = 1024 * 1024;
 /// Maximum number of fields in a form, and of parameters in a query that a plugin changes.
 const MAX_FIELDS: usize = troop_http::multipart::MAX_PARTS;
+
+static MAX_REQUEST_BODY: AtomicUsize = AtomicUsize::new(MAX_BODY);
+
+/// Applies the setting `client_body_buffer_size`.
+pub fn set_max_body(bytes: u64) {
+    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+    MAX_REQUEST_BODY.store(bytes.max(MAX_BODY), Ordering::Relaxed);
+}
+
+/// Maximum size of the request bodies that plugins read, in bytes.
+pub fn max_body() -> usize {
+    MAX_REQUEST_BODY.load(Ordering::Relaxed)
+}
 
 /// The fields of a body. JSON and URL-encoded text is parsed only as far as necessary.
 #[derive(Clone, Debug, PartialEq)]
@@ -121,8 +138,9 @@ impl FormBody {
             false => require_readable(headers),
         }
         .map_err(|text| Reply::error(415, text))?;
-        let Some(bytes) = bytes(x, MAX_BODY, Need::Required).await? else {
-            return Err(Reply::error(413, "Request body is larger than 1 MiB"));
+        let bytes = match FormKind::of(headers) {
+            Some(FormKind::Json) => parsable_body(x).await?,
+            _ => whole_body(x, max_body()).await?,
         };
         Ok(Self::new(&x.request.headers, bytes))
     }
@@ -343,6 +361,37 @@ pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<
     })
 }
 
+/// Like [`bytes`], but rejects a body that is larger than `limit`.
+pub async fn whole_body(x: &mut Exchange, limit: usize) -> Result<Bytes, Reply> {
+    let body = bytes(x, limit, Need::Required).await?;
+    body.ok_or_else(|| too_large(limit))
+}
+
+/// The response to a body of more than `limit` bytes.
+pub fn too_large(limit: usize) -> Reply {
+    let message = match limit % (1 << 20) {
+        0 => format!("Request body is larger than {} MiB", limit >> 20),
+        _ => format!("Request body is larger than {limit} bytes"),
+    };
+    Reply::error(413, message)
+}
+
+/// Reads a body of up to [`max_body`] bytes that may be parsed as JSON.
+pub async fn parsable_body(x: &mut Exchange) -> Result<Bytes, Reply> {
+    let body = whole_body(x, max_body()).await?;
+    require_parsable(&body)?;
+    Ok(body)
+}
+
+/// Fails if a body over [`MAX_BODY`] would become a tree that exceeds the memory for parsing. A
+/// tree can take over 100 times the memory of its text, so [`max_body`] alone doesn't limit that.
+pub fn require_parsable(body: &[u8]) -> Result<(), MemoryError> {
+    match body.len() > MAX_BODY && tree_size(body) > parsing_limit() {
+        true => Err(MemoryError::TooLarge),
+        false => Ok(()),
+    }
+}
+
 /// Limits concurrent checks. Each core gets several, so that a slow check doesn't delay the others.
 static CHECKS: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new(4 * std::thread::available_parallelism().map_or(1, usize::from))
@@ -353,7 +402,8 @@ static CHECKS: LazyLock<Semaphore> = LazyLock::new(|| {
 /// starts.
 ///
 /// The body may have any format, so it is never rejected for the size of its tree. A check that
-/// builds one from more than [`MAX_BODY`] bytes must use [`check_body_within`].
+/// builds one from more than [`MAX_BODY`] bytes must use [`check_body_within`] or
+/// [`require_parsable`].
 pub async fn check_body<T: Send + 'static>(
     body: Bytes,
     large: usize,

@@ -8,8 +8,6 @@ use super::limits;
 
 /// Maximum nesting depth of tables.
 const MAX_DEPTH: usize = 100;
-/// Maximum size of a converted value, in bytes. A small table can contain a large text many times.
-const MAX_SIZE: usize = 16 << 20;
 /// Arrays with up to this many elements may have any number of gaps.
 const MAX_SPARSE: usize = 10;
 /// Number of new tables between two checks of the time.
@@ -24,6 +22,11 @@ pub const ARRAY: &str = "troop.array";
 pub const ARRAY_FIELD: &str = "__array";
 /// Like [`ARRAY`], but it only affects empty tables. Also the name of that metatable's field.
 pub const EMPTY_ARRAY: &str = "__empty_array";
+
+/// Maximum size of a converted value, in bytes.
+fn max_size() -> usize {
+    limits::max_text().saturating_mul(2)
+}
 
 /// Whether JSON's null becomes `ngx.null` or is left out.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -166,7 +169,8 @@ pub fn of_lua(value: &Value) -> Result<Json, String> {
 
 /// Like [`of_lua`], but empty tables can become arrays instead of objects.
 pub fn of_lua_with(value: &Value, empty_is_array: bool) -> Result<Json, String> {
-    let mut left = MAX_SIZE;
+    // A small table can contain a large text many times.
+    let mut left = max_size();
     convert(value, empty_is_array, 0, &mut left)
 }
 
@@ -184,9 +188,12 @@ fn convert(
         Value::String(text) => text.as_bytes().len(),
         _ => size_of::<f64>(),
     };
-    *left = left
-        .checked_sub(size)
-        .ok_or("Cannot serialise value: larger than 16 MiB")?;
+    *left = left.checked_sub(size).ok_or_else(|| {
+        format!(
+            "Cannot serialise value: larger than {} MiB",
+            max_size() >> 20
+        )
+    })?;
     Ok(match value {
         Value::Nil => Json::Null,
         value if value.is_null() => Json::Null,

@@ -27,6 +27,11 @@ thread_local! {
     static STRICT: Cell<bool> = const { Cell::new(false) };
 }
 
+/// [`MAX_TEXT`], or more if code can read larger request bodies, as it must be able to check them.
+pub fn max_text() -> usize {
+    MAX_TEXT.max(troop_kit::form::max_body())
+}
+
 /// Makes LuaJIT check the time. This only works because JIT compilation is off: compiled loops
 /// don't call hooks.
 pub fn watch(lua: &Lua) -> mlua::Result<()> {

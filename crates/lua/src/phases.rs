@@ -7,7 +7,7 @@ use bytes::Bytes;
 use schema::Violations;
 use troop_http::{Body, Need};
 use troop_kit::durations;
-use troop_kit::form::{self, MAX_BODY};
+use troop_kit::form;
 use troop_kit::replace_response::{fail, replace_response};
 use troop_plugin::exchange::ClientTls;
 use troop_plugin::exchange::hooks::HoldsBackBody;
@@ -282,7 +282,7 @@ async fn keep_request_body(x: &mut Exchange) -> PhaseResult {
     let content_type = x.request.headers.get("content-type").unwrap_or_default();
     // a gRPC client may wait for responses before it ends its body
     if !content_type.starts_with(b"application/grpc") {
-        let body = form::bytes(x, MAX_BODY, Need::Required).await?;
+        let body = form::bytes(x, form::max_body(), Need::Required).await?;
         x.shared::<LuaRequest>().request_body = body;
     }
     Ok(())

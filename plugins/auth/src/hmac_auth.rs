@@ -63,7 +63,7 @@ use schema::{Entity, EntitySchema, EntityType, Record, Violations};
 use serde::Deserialize;
 use subtle::ConstantTimeEq;
 use troop_http::syntax::same_variable;
-use troop_http::{Headers, Need, Version};
+use troop_http::{Headers, Version};
 use troop_kit::auth::header_credentials::{HEADERS, after_scheme};
 use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_kit::form;
@@ -412,9 +412,7 @@ fn version(x: &Exchange) -> &'static str {
 
 /// Whether the body matches the signed digest. Without a digest, it must be empty.
 async fn body_matches(x: &mut Exchange, digest_is_signed: bool) -> Result<bool, Reply> {
-    let Some(body) = form::bytes(x, MAX_BODY, Need::Required).await? else {
-        return Err(Reply::error(413, "Request body is larger than 8 MiB"));
-    };
+    let body = form::whole_body(x, MAX_BODY.max(form::max_body())).await?;
     let Some(told) = x.request.headers.get("digest").filter(|_| digest_is_signed) else {
         return Ok(body.is_empty());
     };

@@ -31,13 +31,12 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 400 | A header or the body is missing, the request is too old, or no signature is valid |
-//! | 413 | The body is larger than 1 MiB |
+//! | 413 | The body is larger than 1 MiB by default |
 
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use schema::{Record, Violations};
 use serde::Deserialize;
-use troop_http::Need;
 use troop_kit::auth::token::decode_base64;
 use troop_kit::form;
 use troop_plugin::exchange::CredentialLocation;
@@ -93,9 +92,7 @@ impl Plugin for StandardWebhooks {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        let Some(body) = form::bytes(x, form::MAX_BODY, Need::Required).await? else {
-            return Err(Reply::error(413, "Request body is larger than 1 MiB"));
-        };
+        let body = form::whole_body(x, form::max_body()).await?;
         match self.verify(x, &body, unix_now().as_secs()) {
             Ok(()) => {
                 for name in ["webhook-id", "webhook-timestamp", "webhook-signature"] {

@@ -37,7 +37,7 @@ use serde::Deserialize;
 use troop_http::Need;
 use troop_http::host::split_port;
 use troop_http::query::{self, QueryValue};
-use troop_kit::form::{self, Form, FormBody, MAX_BODY};
+use troop_kit::form::{self, Form, FormBody};
 use troop_kit::json_value;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
@@ -142,7 +142,7 @@ impl RequestTermination {
     }
 
     async fn echo(&self, x: &mut Exchange) -> Result<Value, Reply> {
-        let body = form::bytes(x, MAX_BODY, Need::Required).await?;
+        let body = form::bytes(x, form::max_body(), Need::Required).await?;
         let named: Map<_, _> = x
             .captures
             .named
@@ -228,6 +228,7 @@ fn form_fields(x: &Exchange, body: &Bytes) -> Option<Map<String, Value>> {
             .parse()
             .ok()??
         {
+            Form::Json(_) if form::require_parsable(body).is_err() => return None,
             Form::Json(_) => match json_value::parse(body) {
                 Ok(Value::Object(fields)) => fields,
                 _ => return None,

@@ -39,8 +39,8 @@ use schema::host::HostPort;
 use schema::{Check, Object, Record, Value, Violations};
 use serde::Deserialize;
 use serde_json::json;
+use troop_http::HopByHop;
 use troop_http::syntax::is_target;
-use troop_http::{HopByHop, Need};
 use troop_kit::{cloud_functions, form};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
@@ -148,9 +148,7 @@ impl Plugin for AzureFunctions {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         cloud_functions::authorize(x, true)?;
-        let Some(body) = form::bytes(x, MAX_BODY, Need::Required).await? else {
-            return Err(Reply::error(413, "Request body is larger than 16 MiB"));
-        };
+        let body = form::whole_body(x, MAX_BODY.max(form::max_body())).await?;
         let request = HttpRequest {
             body,
             ..self.request(x)

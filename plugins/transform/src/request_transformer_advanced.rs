@@ -80,7 +80,7 @@
 //! |---|---|
 //! | 400 | The body has to be modified, but is malformed or a form with more than 1,000 fields |
 //! | 400 | The query has to be modified, and would have more than 1,000 parameters |
-//! | 413 | The body has to be modified, but is larger than 1 MiB |
+//! | 413 | The body has to be modified, but is larger than 1 MiB by default |
 //! | 415 | The body has to be modified, but is compressed or in a character set such as UTF-16 |
 //! | 415 | With `allow.body`, the body has another type |
 //! | 415 | Fields have to be removed, renamed or replaced, but the body's type is unclear |

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mlua::{Function, Lua, LuaString, Table, Value};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use troop_http::{Body, Headers, Method};
-use troop_kit::form::{self, MAX_BODY};
+use troop_kit::form;
 use troop_kit::logs::fields::{self, FieldMode, path_of};
 use troop_kit::logs::finished::FinishedRequest;
 use troop_kit::transform::buffered_body::{BufferedBody, BufferedPart};
@@ -20,7 +20,7 @@ use uuid::Uuid;
 use super::set;
 use crate::current::{CurrentRequest, LuaEvent, LuaPhase, LuaRequest, LuaWait, with};
 use crate::json::{self, Nulls, to_lua};
-use crate::limits::{MAX_MEMORY, MAX_TEXT};
+use crate::limits::{MAX_MEMORY, max_text};
 use crate::timer;
 
 /// Kong keeps bodies up to this size in memory, where `max_allowed_file_size` doesn't apply.
@@ -76,9 +76,9 @@ fn body(
     (read, max): (Option<bool>, Option<f64>),
 ) -> mlua::Result<(Option<LuaString>, Option<String>)> {
     let limit = match max {
-        Some(max) if max > 0.0 => (max as usize).clamp(SMALL_BODY, MAX_TEXT),
-        Some(0.0) => MAX_TEXT,
-        _ => MAX_BODY,
+        Some(max) if max > 0.0 => (max as usize).clamp(SMALL_BODY, max_text()),
+        Some(0.0) => max_text(),
+        _ => form::max_body(),
     };
     let too_large = || Some(format!("request body is larger than {limit} bytes"));
     with(|current| match &current.x.request.body {

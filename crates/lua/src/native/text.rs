@@ -19,7 +19,7 @@ use troop_http::{percent, query};
 
 use super::set;
 use crate::json::{self, Nulls};
-use crate::limits::MAX_TEXT;
+use crate::limits::{MAX_TEXT, max_text};
 use crate::pattern::{Group, LuaPattern};
 use crate::regular_expression::{LuaRegex, LuaRegexError};
 
@@ -32,7 +32,10 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 /// Maximum number of compiled regular expressions per worker.
 const MAX_REGEXES: NonZeroUsize = NonZeroUsize::new(256).expect("it isn't 0");
-const TOO_LARGE: &str = "the text is larger than 8 MiB";
+
+fn too_large() -> String {
+    format!("the text is larger than {} MiB", max_text() >> 20)
+}
 
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "find", find)?;
@@ -68,8 +71,8 @@ fn find(
     (text, pattern, start): (LuaString, LuaString, usize),
 ) -> mlua::Result<MultiValue> {
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    if text.len() > MAX_TEXT {
-        let error = TOO_LARGE.into_lua(lua)?;
+    if text.len() > max_text() {
+        let error = too_large().into_lua(lua)?;
         return Ok(MultiValue::from_vec(vec![Value::Boolean(false), error]));
     }
     let found = match LuaPattern::new(&pattern).and_then(|p| p.find(&text, start.saturating_sub(1)))
@@ -134,8 +137,8 @@ fn regex(
     let failure = |is_undecided, message: &str| {
         Ok((Value::Boolean(is_undecided), message.into_lua(lua)?, None))
     };
-    if text.as_bytes().len() > MAX_TEXT {
-        return failure(true, TOO_LARGE);
+    if text.as_bytes().len() > max_text() {
+        return failure(true, &too_large());
     }
     let options = options.map(|options| options.as_bytes().to_vec());
     let regex = match compiled(&pattern.as_bytes(), &options.unwrap_or_default()) {
@@ -284,9 +287,14 @@ fn encode_json(
 /// Whether the text is JSON, and its value or the error. `marks_arrays` is cjson's
 /// `decode_array_with_array_mt`.
 fn decode_json(lua: &Lua, (text, marks_arrays): (LuaString, bool)) -> mlua::Result<(bool, Value)> {
-    if text.as_bytes().len() > MAX_TEXT {
-        return Ok((false, TOO_LARGE.into_lua(lua)?));
+    if text.as_bytes().len() > max_text() {
+        return Ok((false, too_large().into_lua(lua)?));
     }
+    if text.as_bytes().len() > MAX_TEXT {
+        // This raises an error, as code may skip its checks for a body that isn't JSON.
+        troop_kit::form::require_parsable(&text.as_bytes()).map_err(mlua::Error::runtime)?;
+    }
+
     match json::parse(&text.as_bytes()) {
         Ok(value) if marks_arrays => Ok((true, json::to_lua_with_arrays(lua, &value)?)),
         Ok(value) => Ok((true, json::to_lua(lua, &value, Nulls::Kept)?)),

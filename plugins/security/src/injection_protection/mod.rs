@@ -184,9 +184,12 @@ impl Plugin for InjectionProtection {
         if !self.body || x.request.body.is_empty() {
             return Ok(());
         }
-        let Some(body) = self.response.body(x, form::MAX_BODY).await? else {
+        let Some(body) = self.response.body(x, form::max_body()).await? else {
             return Ok(());
         };
+        if form::require_parsable(&body).is_err() {
+            return self.response.handle(x, "body with too many values");
+        }
         let detector = Arc::clone(&self.detector);
         let headers = &x.request.headers;
         // Rack reads `multipart/mixed` as a form: by its parts, or without a boundary as a whole

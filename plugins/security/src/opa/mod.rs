@@ -83,7 +83,7 @@
 //! |---|---|
 //! | 400 | A JSON body that the policy needs is invalid |
 //! | 403, or `status` | The policy doesn't allow the request |
-//! | 413 | A body that the policy needs is larger than 1 MiB |
+//! | 413 | A body that the policy needs is larger than 1 MiB by default |
 //! | 415 | A body that the policy needs is compressed, in a charset such as UTF-7, or not JSON |
 //! | 500 | OPA has made no valid decision |
 
@@ -100,7 +100,7 @@ use schema::{Record, Violations};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
-use troop_http::{Headers, Need};
+use troop_http::Headers;
 use troop_kit::form::{self, FormBody, FormKind};
 use troop_kit::transform::headers::remove_other_spellings;
 use troop_kit::{json_value, request_json};
@@ -206,9 +206,7 @@ impl Opa {
         if !is_parsed && !self.config.include_body_in_opa_input {
             return Ok(body);
         }
-        let Some(bytes) = form::bytes(x, form::MAX_BODY, Need::Required).await? else {
-            return Err(Reply::error(413, "Request body is larger than 1 MiB"));
-        };
+        let bytes = form::whole_body(x, form::max_body()).await?;
         if !bytes.is_empty() {
             form::require_readable_fields(&x.request.headers, &bytes)
                 .map_err(|text| Reply::error(415, text))?;

@@ -44,7 +44,7 @@
 //! |---|---|
 //! | 401 | An `OPTIONS` request without credentials |
 //! | 404 | There is no DeGraphQL route with this path and method |
-//! | 400, 413, 415 | The body is malformed, larger than 1 MiB or compressed |
+//! | 400, 413, 415 | The body is malformed, compressed, or larger than 1 MiB by default |
 
 mod route;
 mod variables;

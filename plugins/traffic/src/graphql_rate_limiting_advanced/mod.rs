@@ -104,7 +104,7 @@
 //! |---|---|
 //! | 400 | The request isn't a valid GraphQL query, or Troop can't determine its cost |
 //! | 403 | The query costs more than `max_cost`, or more than a limit |
-//! | 413 | The body is larger than 1 MiB |
+//! | 413 | The body is larger than 1 MiB by default |
 //! | 415 | The body is compressed, or neither JSON nor GraphQL |
 //! | 429 | A limit is reached |
 

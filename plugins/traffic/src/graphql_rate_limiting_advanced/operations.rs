@@ -4,7 +4,7 @@
 //! is rejected. Otherwise clients would get an expensive query for the price of a cheap one.
 
 use serde_json::{Map, Value, json};
-use troop_http::{Headers, Need, query};
+use troop_http::{Headers, query};
 use troop_kit::form;
 use troop_kit::media_type::MediaType;
 use troop_plugin::{Exchange, Reply};
@@ -111,9 +111,7 @@ async fn body(x: &mut Exchange) -> Result<(Vec<Map<String, Value>>, bool), Reply
         let types = "application/json or application/graphql";
         Reply::error(415, format!("Content-Type must be {types}"))
     })?;
-    let Some(bytes) = form::bytes(x, form::MAX_BODY, Need::Required).await? else {
-        return Err(Reply::error(413, "Request body is larger than 1 MiB"));
-    };
+    let bytes = form::parsable_body(x).await?;
     if bytes.is_empty() {
         return Ok((Vec::new(), false));
     }

@@ -59,7 +59,7 @@
 //! | 202, 204 | With `invocation_type` `Event` and `DryRun` |
 //! | `unhandled_status` | The function has failed |
 //! | 401 | An `OPTIONS` request has skipped authentication, and may not reach the function |
-//! | 413 | The request's body is larger than 1 MiB, or 6 MiB without `skip_large_bodies` |
+//! | 413 | The request's body is over 1 MiB by default, or 6 MiB without `skip_large_bodies` |
 //! | 500 | The function can't be called. The reason is in the log. |
 //! | 502 | The function's result is not valid for `is_proxy_integration` |
 
@@ -77,7 +77,7 @@ use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use troop_http::{Headers, Need};
+use troop_http::Headers;
 use troop_kit::{cloud_functions, form, json_value};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
@@ -177,7 +177,8 @@ pub struct Config {
     awsgateway_compatible_payload_version: Option<String>,
     /// URL of an HTTP proxy for Lambda and the Security Token Service.
     proxy_url: Option<Url>,
-    /// Rejects bodies of more than 1 MiB. The limit is 6 MiB otherwise.
+    /// Rejects bodies of more than 1 MiB, or than `client_body_buffer_size` if that is larger. The
+    /// limit is 6 MiB otherwise.
     #[field(optional, default = true)]
     skip_large_bodies: bool,
     /// Encodes bodies with base64.
@@ -231,15 +232,11 @@ impl Plugin for AwsLambda {
         let has_method = self.config.awsgateway_compatible || self.config.forward_request_method;
         cloud_functions::authorize(x, has_method)?;
         let limit = if self.config.skip_large_bodies {
-            form::MAX_BODY
+            form::max_body().min(MAX_EVENT)
         } else {
             MAX_EVENT
         };
-        let Some(body) = form::bytes(x, limit, Need::Required).await? else {
-            let limit = limit >> 20;
-            let message = format!("Request body is larger than {limit} MiB");
-            return Err(Reply::error(413, message));
-        };
+        let body = form::whole_body(x, limit).await?;
         let event = event::build(x, &body, &self.config)?;
         let request = self.request(event.to_string().into()).await;
         let response = match request {

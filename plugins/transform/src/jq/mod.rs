@@ -53,7 +53,7 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 400 | The request's body is not valid JSON |
-//! | 413 | The request's body is larger than 1 MiB |
+//! | 413 | The request's body is larger than 1 MiB by default |
 //! | 415 | The request's body is compressed, but not with gzip, or in a charset such as UTF-7 |
 //! | 500 | A program has failed |
 //! | 502 | The service's response is not valid JSON, or larger than 1 MiB |
@@ -78,7 +78,7 @@ use bytes::Bytes;
 use schema::{Check, Record, Value, Violations};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
-use troop_http::{Body, Headers, Need};
+use troop_http::{Body, Headers};
 use troop_kit::form;
 use troop_kit::gzip::{self, BodyCoding};
 use troop_kit::media_type::{self, MediaType};
@@ -170,9 +170,7 @@ impl Plugin for Jq {
         let Some(program) = program.filter(|program| program.is_for(&x.request.headers)) else {
             return Ok(());
         };
-        let Some(body) = form::bytes(x, form::MAX_BODY, Need::Required).await? else {
-            return Err(Reply::error(413, "Request body is larger than 1 MiB"));
-        };
+        let body = form::parsable_body(x).await?;
         if body.is_empty() {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use schema::Violations;
 use schema::url::Url;
 use serde_json::{Map, Value, json};
-use troop_http::{HopByHop, Need};
+use troop_http::HopByHop;
 use troop_kit::transform::arguments::{Arguments, may_mean};
 use troop_kit::transform::headers::remove_other_spellings;
 use troop_kit::{form, json_value, request_json};
@@ -223,9 +223,7 @@ impl Callout {
         let config = &self.config.request.body;
         let fields = self.body.render(x, owner).await?;
         if config.forward && !config.decode && fields.is_empty() {
-            let body = form::bytes(x, form::MAX_BODY, Need::Required).await?;
-            let body =
-                body.ok_or_else(|| Reply::error(413, "Request body is larger than 1 MiB"))?;
+            let body = form::whole_body(x, form::max_body()).await?;
             return Ok((String::from_utf8_lossy(&body).into(), Some(body)));
         }
         let mut object = match config.forward && config.decode {

@@ -29,7 +29,7 @@ impl CalloutTemplate {
     pub async fn render(&self, x: &mut Exchange, owner: &LuaOwner) -> Result<String, Reply> {
         if self.reads_body {
             // expressions can't wait for it
-            form::bytes(x, form::MAX_BODY, Need::Required).await?;
+            form::bytes(x, form::max_body(), Need::Required).await?;
         }
         let text = self.template.render(x, owner);
         text.map_err(|error| failed(x, owner.plugin, &error.to_string()))

@@ -111,7 +111,7 @@
 //! |---|---|
 //! | 400 | The request doesn't match the specification, or is too complex to validate |
 //! | 406 | The response of the upstream doesn't match the specification, or is too complex |
-//! | 413 | The body of the request is larger than 1 MiB |
+//! | 413 | The body of the request is larger than 1 MiB by default |
 //! | 415 | The body of the request is compressed |
 
 mod body;
@@ -421,13 +421,13 @@ impl OasValidation {
         x: &mut Exchange,
         mut budget: ValidationBudget,
     ) -> Result<(), InvalidRequest> {
-        let bytes = form::bytes(x, form::MAX_BODY, Need::Required).await;
+        let bytes = form::bytes(x, form::max_body(), Need::Required).await;
         let bytes = bytes.map_err(|reply| InvalidRequest {
             is_broken: true,
             ..reply.into()
         })?;
         let Some(bytes) = bytes else {
-            return Err(Reply::error(413, "Request body is larger than 1 MiB").into());
+            return Err(form::too_large(form::max_body()).into());
         };
         if bytes.is_empty() {
             if rules.required {
@@ -449,6 +449,7 @@ impl OasValidation {
         }
         let result = match schema {
             BodyFormat::Json(schema) if is_json(headers) || body.is_undeclared_json(&bytes) => {
+                form::require_parsable(&bytes).map_err(Reply::from)?;
                 form::declare_json(x);
                 let schema = Arc::clone(schema);
                 let result = form::check_body(bytes, LARGE, move |body| {

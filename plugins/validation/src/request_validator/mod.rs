@@ -116,7 +116,7 @@
 //! |---|---|
 //! | 400 | The content type isn't allowed, or the body or a parameter doesn't match its schema |
 //! | 400 | The request is too complex to validate |
-//! | 413 | The body is larger than 1 MiB |
+//! | 413 | The body is larger than 1 MiB by default |
 //! | 415 | A JSON body is compressed |
 
 mod kong_schema;
@@ -131,7 +131,7 @@ use schema::types::Set;
 use schema::{Check, Record, Violations};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use troop_http::{Headers, Need};
+use troop_http::Headers;
 use troop_kit::media_type::{self, MediaType};
 use troop_kit::{form, json_value};
 use troop_model::PluginRow;
@@ -310,9 +310,7 @@ impl Plugin for RequestValidator {
         if form::is_encoded(&x.request.headers) && !x.request.body.is_empty() {
             return Err(Reply::error(415, form::ENCODED));
         }
-        let Some(body) = form::bytes(x, form::MAX_BODY, Need::Required).await? else {
-            return Err(Reply::error(413, "Request body is larger than 1 MiB"));
-        };
+        let body = form::parsable_body(x).await?;
         form::declare_json(x);
         let schema = Arc::clone(schema);
         let result = form::check_body(body, LARGE, move |body| schema.validate(body, budget));

@@ -1,5 +1,7 @@
 //! Headers and bodies, across phases.
 
+use troop_kit::form::MAX_BODY;
+
 use super::*;
 use crate::template::Template;
 
