@@ -517,9 +517,10 @@ Troop accepts these Kong settings but doesn't use them. The same applies to ngin
 (`nginx_http_*`, `nginx_proxy_*` and the like) that aren't listed above. If you set one, Troop logs
 it at startup. Some invalid values are still errors, such as `vaults = conjur`.
 
-Troop refuses to start with a setting or directive for a protection that it can't enforce, such as
-`nginx_admin_deny`. That includes `admin_gui_auth`, unless it is `basic-auth` and `enforce_rbac` is
-`on` or `both`. The console then requires a sign-in with a user's token.
+A setting or directive that may protect something, such as `nginx_admin_deny`, is a
+[loss](kong-losses.md) instead, and prevents a start until you accept it. That includes
+`admin_gui_auth`, unless it is `basic-auth` and `enforce_rbac` is `on` or `both`. The console then
+requires a sign-in with a user's token.
 
 | Reason | Settings |
 |---|---|

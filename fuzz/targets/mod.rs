@@ -11,6 +11,7 @@ mod http2;
 mod log_formats;
 mod manifests;
 mod mcp;
+mod nginx;
 mod shared_limits;
 mod tags;
 
@@ -29,7 +30,7 @@ impl FuzzTarget {
 pub fn all() -> impl Iterator<Item = &'static FuzzTarget> {
     let clients = http::TARGETS.iter().chain(bodies::TARGETS);
     let clients = clients.chain(http2::TARGETS).chain(mcp::TARGETS);
-    let clients = clients.chain(log_formats::TARGETS);
+    let clients = clients.chain(log_formats::TARGETS).chain(nginx::TARGETS);
     let clients = clients.chain(manifests::TARGETS).chain(tags::TARGETS);
     let peers = cluster::TARGETS.iter().chain(shared_limits::TARGETS);
     clients.chain(events::TARGETS).chain(peers)

@@ -9,7 +9,9 @@ pub use troop_settings::{
 };
 
 pub mod enterprise {
-    pub use troop_settings::enterprise::{ENTERPRISE, check, has};
+    #[expect(deprecated, reason = "released programs may use it")]
+    pub use troop_settings::enterprise::check;
+    pub use troop_settings::enterprise::{ENTERPRISE, has};
 }
 
 pub mod files {

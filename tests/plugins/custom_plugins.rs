@@ -235,9 +235,18 @@ fn a_plugin_with_the_name_of_an_included_one_is_used_or_reported() {
         std::fs::write(files.join("schema.lua"), schema).expect("written");
     }
     let paths = format!("{}/?.lua", folder.path().display());
+    let unused = [
+        "cors/handler",
+        "cors/schema",
+        "canary/handler",
+        "canary/schema",
+    ];
+    let losses =
+        unused.map(|file| format!("lua:{}/kong/plugins/{file}.lua", folder.path().display()));
     let settings = [
         ("plugins", "bundled,circuit-breaker,cors"),
         ("lua_package_path", &paths),
+        ("accept_losses", &losses.join(",")),
     ];
     let node = Node::with_route_to(&Upstream::start("hello"), &settings);
     node.add_plugin("cors", json!({}));
@@ -246,8 +255,8 @@ fn a_plugin_with_the_name_of_an_included_one_is_used_or_reported() {
     assert_eq!(node.proxy.get("/").text(), "our own");
     for line in [
         "a custom plugin replaces the included one",
-        "cors/handler.lua; to use yours, give it another name",
-        "canary/handler.lua; to use yours, add its name to the setting plugins",
+        "'cors' instead of this file (to use yours, give it another name)",
+        "'canary' instead of this file (to use yours, add its name to the setting plugins)",
     ] {
         wait_for(line, || node.log().contains(line));
     }

@@ -47,6 +47,9 @@ pub struct NodeLocation {
     pub prefix: Option<PathBuf>,
     #[command(flatten)]
     pub verbosity: Verbosity,
+    /// The value of `--nginx-conf`, which only some commands have.
+    #[arg(skip)]
+    pub nginx_template: Option<PathBuf>,
 }
 
 /// Which node's Admin API a command uses.
@@ -134,7 +137,7 @@ pub struct StartOptions {
 /// Kong's options for nginx.
 #[derive(Clone, Debug, Default, ClapArgs)]
 pub struct NginxOptions {
-    /// Has no effect; for compatibility with Kong.
+    /// Kong's template for nginx. It is only read to find what Troop can't carry over.
     #[arg(long)]
     pub nginx_conf: Option<PathBuf>,
     /// Has no effect; for compatibility with Kong.
@@ -221,6 +224,8 @@ pub enum Command {
         prefix: Option<PathBuf>,
         #[command(flatten)]
         verbosity: Verbosity,
+        #[command(flatten)]
+        nginx: NginxOptions,
     },
     /// Print the version, and the commit on standard error.
     Version {

@@ -26,7 +26,8 @@ const STARTED_WITHIN: Duration = Duration::from_secs(60);
 pub fn start(location: &NodeLocation, settings: &Settings, name: Program) -> CommandResult {
     // the gateway's own warnings only go to its log file
     let console = check::console_warnings(settings);
-    for warning in settings.warnings().into_iter().chain(console) {
+    let losses = troop_node::losses::find(settings).all_warnings(settings);
+    for warning in settings.warnings().into_iter().chain(losses).chain(console) {
         print_error(&format!("warning: {warning}"));
     }
     let mut log = as_owner(&settings.prefix, || open_log(settings))?;
@@ -38,6 +39,9 @@ pub fn start(location: &NodeLocation, settings: &Settings, name: Program) -> Com
     }
     if let Some(prefix) = &location.prefix {
         command.arg("--prefix").arg(prefix);
+    }
+    if let Some(template) = &location.nginx_template {
+        command.arg("--nginx-conf").arg(template);
     }
     let mut process = command
         .stdin(Stdio::null())

@@ -70,7 +70,7 @@ use nix::sys::stat::{Mode, umask};
 use troop_bundled as _;
 use troop_settings::{Overrides, Settings, SettingsError, Sources};
 
-use args::{Args, Command, NginxOptions, NodeLocation, Verbosity};
+use args::{Args, Command, NginxOptions, NodeLocation, StartOptions, Verbosity};
 use output::{print_error, print_exact, print_line, print_lines};
 use troop_node as node;
 
@@ -131,14 +131,8 @@ pub fn run() -> ExitCode {
 
 fn execute(command: Command, name: Program) -> CommandResult {
     match command {
-        Command::Start(start) => {
-            without_nginx(&start.nginx);
-            process::start(&start, name)
-        }
-        Command::DockerStart(start) => {
-            without_nginx(&start.nginx);
-            process::run(&start, name)
-        }
+        Command::Start(start) => process::start(&starting_with_template(start)?, name),
+        Command::DockerStart(start) => process::run(&starting_with_template(start)?, name),
         Command::Stop { location } => process::stop(&running_settings(&location)?, name),
         Command::Quit {
             location,
@@ -146,13 +140,9 @@ fn execute(command: Command, name: Program) -> CommandResult {
             wait,
         } => process::quit(&running_settings(&location)?, timeout, wait, name),
         Command::Reload { location, nginx } => {
-            without_nginx(&nginx);
-            process::reload(&location, name)
+            process::reload(&with_template(location, &nginx)?, name)
         }
-        Command::Restart(start) => {
-            without_nginx(&start.nginx);
-            process::restart(&start, name)
-        }
+        Command::Restart(start) => process::restart(&starting_with_template(start)?, name),
         Command::Upgrade(arguments) => upgrade::run(&arguments, name),
         Command::TakeOver => upgrade::take_over(name),
         Command::Supervise(_) => Ok(node::upgrade::supervise().map(|()| ExitCode::SUCCESS)?),
@@ -161,19 +151,23 @@ fn execute(command: Command, name: Program) -> CommandResult {
             process::drain(&running_settings(&location)?, undo, name)
         }
         Command::Prepare { location, nginx } => {
-            without_nginx(&nginx);
-            process::prepare(&settings(&location)?, name)
+            process::prepare(&settings(&with_template(location, &nginx)?)?, name)
         }
         Command::Check {
             conf,
             file,
             prefix,
             verbosity,
-        } => check(&NodeLocation {
-            conf: conf.or(file),
-            prefix,
-            verbosity,
-        }),
+            nginx,
+        } => {
+            let location = NodeLocation {
+                conf: conf.or(file),
+                prefix,
+                verbosity,
+                nginx_template: None,
+            };
+            check(&with_template(location, &nginx)?)
+        }
         Command::Version { all, .. } => {
             print_version(all, name);
             Ok(ExitCode::SUCCESS)
@@ -195,11 +189,19 @@ fn execute(command: Command, name: Program) -> CommandResult {
     }
 }
 
-/// Warns that an nginx template is not used.
-fn without_nginx(options: &NginxOptions) {
-    if options.nginx_conf.is_some() {
-        print_error("--nginx-conf has no effect: Troop does not use nginx");
-    }
+/// Adds the template of `--nginx-conf`. Its path is absolute, as a running node has another working
+/// directory.
+fn with_template(location: NodeLocation, nginx: &NginxOptions) -> anyhow::Result<NodeLocation> {
+    let template = nginx.nginx_conf.as_ref().map(std::path::absolute);
+    Ok(NodeLocation {
+        nginx_template: template.transpose()?,
+        ..location
+    })
+}
+
+fn starting_with_template(mut start: StartOptions) -> anyhow::Result<StartOptions> {
+    start.location = with_template(start.location, &start.nginx)?;
+    Ok(start)
 }
 
 fn check(location: &NodeLocation) -> CommandResult {
@@ -216,6 +218,10 @@ fn check(location: &NodeLocation) -> CommandResult {
     }
     let missing = node::check::missing_secrets(&settings).into_iter();
     warnings.extend(missing.map(|secret| secret.message));
+
+    // Losses come last, so that they hide no other error, and no error hides them.
+    let losses = node::losses::find(&settings);
+    errors.0.extend(losses.errors(&settings));
     for warning in &warnings {
         let setting = warning.split([' ', ':']).next();
         if !errors
@@ -226,6 +232,11 @@ fn check(location: &NodeLocation) -> CommandResult {
             print_error(warning);
         }
     }
+    for warning in losses.all_warnings(&settings) {
+        print_error(&warning);
+        warnings.push(warning);
+    }
+
     if !errors.0.is_empty() {
         return Err(errors.into());
     }
@@ -354,10 +365,17 @@ fn sources(location: &NodeLocation) -> Sources {
     if let Some(prefix) = &location.prefix {
         overrides.insert("prefix".into(), prefix.display().to_string());
     }
+    overrides.extend(template_setting(location));
     Sources {
         fetch_secrets: Some(node::fetch_secrets),
         ..Sources::of_process(location.conf.clone(), overrides)
     }
+}
+
+/// The setting for `--nginx-conf`, with its value.
+fn template_setting(location: &NodeLocation) -> Option<(String, String)> {
+    let path = location.nginx_template.as_ref()?;
+    Some(("nginx_template".into(), path.display().to_string()))
 }
 
 fn print_settings_file(location: &NodeLocation, sources: &Sources) {

@@ -17,7 +17,7 @@ use super::args::{NodeLocation, StartOptions};
 use super::privileges::as_owner;
 use super::{
     CommandResult, Program, advice, api, background, environment, fail, migrations, print_error,
-    print_line, print_lines, running_settings, settings, sources,
+    print_line, print_lines, running_settings, settings, sources, template_setting,
 };
 use troop_node::{self as node, check, pid_file};
 
@@ -98,6 +98,7 @@ fn startable(options: &StartOptions, name: Program) -> anyhow::Result<Settings> 
             advice::command(name, "stop", &settings)
         ));
     }
+    node::losses::require_accepted(&settings)?;
     migrations::postgres::prepare(&settings, options, name)?;
     Ok(settings)
 }
@@ -160,6 +161,7 @@ pub fn check_start(
     may_be_taken: impl Fn(&Listen) -> bool,
 ) -> anyhow::Result<()> {
     let mut problems = check::problems(next, may_be_taken, keys_in_use(running));
+    problems.extend(node::losses::find(next).errors(next));
     let missing = check::missing_secrets(next).into_iter();
     problems.extend(
         missing
@@ -272,7 +274,8 @@ pub fn reload(location: &NodeLocation, name: Program) -> CommandResult {
         .as_ref()
         .map(std::path::absolute)
         .transpose()?;
-    let environment = sources(location).in_environment()?;
+    let mut environment = sources(location).in_environment()?;
+    environment.extend(template_setting(location));
     let response = api::call(
         settings,
         "POST",
@@ -417,6 +420,7 @@ pub fn drain(settings: &Settings, undo: bool, name: Program) -> CommandResult {
 }
 
 pub fn prepare(settings: &Settings, name: Program) -> CommandResult {
+    node::losses::require_accepted(settings)?;
     for directory in ["", "pids", "logs", "ssl"] {
         if let Err(e) = as_owner(&settings.prefix, || {
             Ok(create_directory(&settings.path(directory))?)

@@ -90,6 +90,7 @@ fn what_is_imported_comes_out_again() {
         conf: Some(folder.join("troop.conf")),
         prefix: Some(folder.join("prefix")),
         verbosity: Verbosity::default(),
+        nginx_template: None,
     };
     std::fs::write(folder.join("troop.conf"), "database = embedded\n").expect("written");
     std::fs::create_dir(folder.join("prefix")).expect("a folder");

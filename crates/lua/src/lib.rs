@@ -12,6 +12,7 @@
 //! | [`body_functions`] | functions that change JSON bodies |
 //! | [`exit_functions`] | functions that change the gateway's own responses |
 //! | [`custom_plugin`] | plugins with files of their own |
+//! | [`kong_files`] | finds files that replace Kong's own modules |
 //! | [`template`] | text with `$(expression)` |
 //! | [`timer`] | functions that run later |
 //! | [`events`] | events for all workers |
@@ -41,6 +42,7 @@ mod dictionary;
 pub mod events;
 pub mod exit_functions;
 mod json;
+pub mod kong_files;
 mod library;
 mod limits;
 pub mod log;
@@ -65,7 +67,7 @@ use troop_plugin::{Env, Reply};
 
 pub use current::LuaOwner;
 pub use native::changed_files;
-pub use process::configure;
+pub use process::{configure, set_variables};
 pub use worker::garbage::collect_garbage;
 
 thread_local! {

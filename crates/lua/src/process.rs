@@ -1,14 +1,18 @@
 //! What all Lua states know about their process. Plugins need it before there is a node.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::RwLock;
 use serde_json::Value;
 
 static SETTINGS: OnceLock<Value> = OnceLock::new();
 static CONFIGURED_WORKERS: OnceLock<usize> = OnceLock::new();
 static STARTED_WORKERS: AtomicUsize = AtomicUsize::new(0);
+/// Only a start or a reload writes this.
+static VARIABLES: RwLock<BTreeMap<String, String>> = RwLock::new(BTreeMap::new());
 
 thread_local! {
     static WORKER_ID: Cell<Option<usize>> = const { Cell::new(None) };
@@ -23,6 +27,16 @@ pub fn configure(settings: schema::Object, workers: usize) {
 
 pub fn settings() -> &'static Value {
     SETTINGS.get().unwrap_or_default()
+}
+
+/// Sets the variables that nginx's `set` gives a constant, by their names in lower case.
+pub fn set_variables(variables: &BTreeMap<String, String>) {
+    VARIABLES.write().clone_from(variables);
+}
+
+/// The value with which such a variable starts in each request.
+pub fn variable(name: &str) -> Option<String> {
+    VARIABLES.read().get(name).cloned()
 }
 
 /// Gives this thread the next ID, unless it has one.

@@ -17,6 +17,7 @@
 //! | [`serve`] | runs a node until it is told to stop, and shuts it down |
 //! | [`listeners`] | sockets and their TLS configuration |
 //! | [`check`] | finds errors that would prevent a start |
+//! | [`losses`] | what a node would lose of a Kong installation's files and settings |
 //! | [`certificates`] | the node's certificates |
 //! | [`client_verifier`] | verifies the certificates of the Admin API's clients |
 //! | [`cluster`] | cluster options |
@@ -53,6 +54,7 @@ mod history_gaps;
 mod listeners;
 mod local_node;
 pub mod log;
+pub mod losses;
 mod metrics;
 mod options;
 pub mod pid_file;

@@ -75,9 +75,6 @@ pub fn ignored_settings(settings: &Settings) {
     for (setting, expired) in settings.expired_certificates() {
         tracing::warn!(setting, expired, "a certificate has expired");
     }
-    for why in troop_plugin::registry::unused_custom(&settings.lua_package_path) {
-        tracing::warn!(why, "a custom plugin is not used");
-    }
     for plugin in &settings.plugins {
         if troop_plugin::registry::is_replaced(plugin) {
             tracing::warn!(plugin, "a custom plugin replaces the included one");

@@ -46,6 +46,7 @@ impl Node {
             not_applied,
             overridden,
         } = again;
+        let losses = crate::losses::require_accepted(&next)?;
         let mut shown = Vec::new();
         for (listener, shows) in &self.certificates {
             if let Some(shows) = shows {
@@ -75,6 +76,7 @@ impl Node {
             shows.0.store(certificate);
         }
         self.log.configure(next.log_level);
+        crate::losses::apply(&losses);
         log::ignored_settings(&next);
         let mut waiting = next.waiting_for_a_restart(&self.started);
         // the content of files may have changed although their paths have not
@@ -113,6 +115,7 @@ impl Node {
         self.admin.node.configuration.store(Arc::new(shown));
         self.record_certificates(&next, &waiting);
         let mut warnings = next.warnings();
+        warnings.extend(losses.all_warnings(&next));
         for path in troop_lua::changed_files() {
             tracing::warn!(path, "Lua file changed; restart the node to apply it");
             warnings.push(format!(

@@ -124,6 +124,7 @@ impl Node {
             .map_or("none".to_owned(), |file| file.display().to_string());
         tracing::info!(version = env!("CARGO_PKG_VERSION"), commit = crate::commit::get(),
             prefix = %settings.prefix.display(), file, "starting");
+        crate::losses::apply(&crate::losses::require_accepted(&settings)?);
         log::ignored_settings(&settings);
         hide_variables(settings.secret_variables());
         set_env_prefix(&settings.vault_env_prefix);

@@ -133,6 +133,7 @@ pub fn is_replaced(name: &str) -> bool {
 }
 
 /// Warnings about plugins in `lua_package_path` that lose to an included one of the same name.
+#[deprecated(note = "a node reports these files as losses")]
 pub fn unused_custom(paths: &str) -> Vec<String> {
     let included = INCLUDED.iter().map(|plugin| plugin.name);
     let warnings = included.filter_map(|name| {

@@ -7,7 +7,7 @@ use troop_model::{VaultKind, pem};
 use troop_plugin::registry::{self, UnavailablePlugin};
 
 use crate::value::{ClientVerification, Database, Role};
-use crate::{Listen, Settings, enterprise, ingress, memory, source};
+use crate::{Listen, Settings, ingress, memory};
 
 /// The lowest `cluster_max_counters`. Fewer would drop counts all the time, and 0 could be
 /// mistaken for no maximum.
@@ -48,40 +48,8 @@ pub fn all(settings: &Settings, errors: &mut Vec<String>) {
     dns(settings, errors);
     templates(settings, errors);
     cluster(settings, errors);
-    directives(settings, errors);
-    enterprise::check(settings, errors);
     ingress::check(settings, errors);
     memory::check(settings, errors);
-}
-
-/// nginx directives that restrict access. Ignoring them would expose what the operator has
-/// protected.
-const RESTRICTING: [&str; 7] = [
-    "auth_basic",
-    "auth_request",
-    "auth_jwt",
-    "deny",
-    "limit_conn",
-    "limit_req",
-    "ssl_verify_client",
-];
-
-fn directives(settings: &Settings, errors: &mut Vec<String>) {
-    for (name, why) in settings.without_effect() {
-        let restricts =
-            source::directive(name).is_some_and(|directive| RESTRICTING.contains(&directive));
-        if restricts
-            && settings
-                .texts
-                .get(name)
-                .is_some_and(|value| !matches!(value.as_str(), "" | "off"))
-        {
-            errors.push(format!(
-                "{name} cannot restrict access: {why}; remove it, and use the \
-                listener's address, a firewall or a plugin"
-            ));
-        }
-    }
 }
 
 /// Finds conflicting addresses.

@@ -1,7 +1,8 @@
 //! Settings whose values are those of nginx directives.
 //!
 //! Kong pastes them into nginx's configuration, so they can have quotes, and further directives
-//! after a `;`. What Troop can't use is a warning, like any directive that it doesn't know.
+//! after a `;`. A value that Troop can't use is a warning. [`crate::nginx`] decides whether the
+//! other directives are losses.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +33,11 @@ const DIRECTIVES: [(&str, ReadDirective); 14] = [
     ("proxy_next_upstream_timeout", words::<TimeSpan>),
     ("proxy_next_upstream_tries", words::<u32>),
 ];
+
+/// Whether one of these settings is for this directive.
+pub fn is_supported(directive: &str) -> bool {
+    DIRECTIVES.iter().any(|(name, _)| *name == directive)
+}
 
 /// Replaces the texts of these settings by valid ones. Returns warnings about what was left out.
 pub fn normalize(texts: &mut BTreeMap<String, String>) -> Vec<String> {

@@ -1,7 +1,8 @@
-//! Settings of Kong Gateway Enterprise that Troop doesn't have: those that protect something stop
-//! the start, the others have no effect.
+//! Settings of Kong Gateway Enterprise that Troop doesn't have: those that protect something are
+//! losses, and the others have no effect.
 
 use crate::Settings;
+use crate::losses::{Loss, loss_name};
 use crate::value::RbacEnforcement;
 
 pub const ENTERPRISE: &str = "only Kong Gateway Enterprise has it";
@@ -66,8 +67,17 @@ pub fn has(name: &str) -> bool {
     PROTECTING.iter().any(|(protecting, _)| *protecting == name) || OTHER_SETTINGS.contains(&name)
 }
 
-/// Adds an error for each protection that is switched on.
+/// Adds an error for each protection that is switched on, unless its loss is accepted.
+#[deprecated(note = "a node checks this itself when it starts")]
 pub fn check(settings: &Settings, errors: &mut Vec<String>) {
+    let refused = losses(settings).into_iter();
+    let refused = refused.filter(|loss| !settings.accepts(loss));
+    errors.extend(refused.map(|loss| loss.to_string()));
+}
+
+/// A loss for each protection that is switched on.
+pub(crate) fn losses(settings: &Settings) -> Vec<Loss> {
+    let mut losses = Vec::new();
     for (name, instead) in PROTECTING {
         let value = settings.texts.get(*name).map_or("", String::as_str);
         // the console then requires a sign-in
@@ -82,9 +92,11 @@ pub fn check(settings: &Settings, errors: &mut Vec<String>) {
                 "" | "off" | "false" | "no" | "0"
             )
         {
-            errors.push(format!(
-                "{name} is not supported: {instead}. Remove the setting"
-            ));
+            losses.push(Loss {
+                name: loss_name("setting", name),
+                description: format!("{name} is not supported: {instead}"),
+            });
         }
     }
+    losses
 }

@@ -19,6 +19,7 @@
 //! | [`ingress`] | validates the settings of the ingress controller |
 //! | [`inherited`] | the settings that a process passes to its successor in an upgrade |
 //! | [`losses`] | parts of a Kong installation that Troop can't carry over |
+//! | [`nginx`] | finds such parts in nginx directives, included files and templates |
 //! | [`files`] | files that settings refer to or that a node creates |
 
 mod admin_api;
@@ -35,6 +36,7 @@ pub mod listen;
 mod log_formats;
 pub mod losses;
 mod memory;
+pub mod nginx;
 pub mod source;
 pub mod table;
 pub mod value;
@@ -294,6 +296,7 @@ impl Settings {
                     not_applied.push(format!("{name}: it takes effect when the node starts"))
                 }
                 _ => {
+                    sources.overrides.remove(name);
                     sources.reloaded.insert(name.clone(), value.clone());
                     applied.push(name.clone());
                 }
@@ -544,9 +547,6 @@ impl Settings {
                 "{name} is set more than once in the file; the last value is used"
             ));
         }
-        for warning in troop_plugin::registry::unused_custom(&self.lua_package_path) {
-            warnings.push(format!("plugins: {warning}"));
-        }
         for name in &self.plugins {
             for warning in (troop_plugin::registry::lua().handler_warnings)(name) {
                 warnings.push(format!("plugins: handler.lua of '{name}': {warning}"));
@@ -618,7 +618,7 @@ impl Settings {
                 Some(NOT_CLUSTERED)
             }
             Some(_) => None,
-            None if vaults::is_vault_setting(name) => None,
+            None if vaults::is_vault_setting(name) || nginx::is_applied(name) => None,
             None if enterprise::has(name) => Some(enterprise::ENTERPRISE),
             None if matches!(
                 source::directive(name),

@@ -148,7 +148,10 @@ settings! {
     /// Parts of your Kong installation that Troop may leave out, such as `workspace:team`. A node
     /// doesn't start if it can't carry something over that isn't named here. `troop check` lists
     /// the names.
-    accept_losses: Vec<String> = "";
+    accept_losses: Vec<String> = "" [live];
+    /// Path of your template for Kong's nginx configuration, as with `--nginx-conf`. Troop only
+    /// reads it to find losses and the variables of `set` directives.
+    nginx_template: Option<PathBuf> = "" [live];
 
     // Listeners.
     /// Addresses and ports of the proxy, or `off`. Each can be followed by flags: `ssl`, `http2`,
@@ -383,8 +386,9 @@ settings! {
     nginx_http_send_timeout: TimeSpan = "60s" [live];
     /// Maximum size of request bodies. Larger ones are rejected with 413. 0 means unlimited.
     nginx_http_client_max_body_size: Size = "0" [live];
-    /// Memory for buffering a request body.
-    client_body_buffer_size: Size = "8k" = nginx_http_client_body_buffer_size [unused];
+    /// Maximum size of a request body that plugins and Lua code can read. A value below 1m counts
+    /// as 1m.
+    client_body_buffer_size: Size = "8k" = nginx_http_client_body_buffer_size [live];
     /// Maximum size of request headers, as number and size of buffers. Each line must fit into one
     /// buffer.
     nginx_http_large_client_header_buffers: HeadBuffers = "4 8k"

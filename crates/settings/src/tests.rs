@@ -272,27 +272,12 @@ fn all_errors_at_once_in_kongs_words() {
         errors(&[("database", "mysql")]),
         ["database has an invalid value: 'mysql' (embedded, off, postgres)"]
     );
-    assert!(
-        errors(&[("nginx_admin_deny", "all")])[0]
-            .starts_with("nginx_admin_deny cannot restrict access")
-    );
-    assert_eq!(
-        errors(&[("nginx_proxy_ssl_verify_client", "off"), ("node_id", "1")]).len(),
-        1
-    );
     let error = &errors(&[("database", "cassandra")])[0];
     assert!(error.ends_with("(embedded, off, postgres)"), "{error}");
 }
 
 #[test]
-fn protections_that_only_enterprise_has_are_errors() {
-    for (name, value) in [("admin_gui_auth", "basic-auth"), ("keyring_enabled", "on")] {
-        let found = errors(&[(name, value)]);
-        assert!(
-            found.len() == 1 && found[0].starts_with(&format!("{name} is not supported: ")),
-            "{found:?}"
-        );
-    }
+fn the_sign_in_of_enterprise_is_a_loss_unless_roles_are_enforced() {
     let settings = Settings::from_pairs(&[("admin_gui_auth", ""), ("admin_gui_auth_conf", "{}")])
         .expect("closed nothing");
     assert_eq!(
@@ -302,7 +287,8 @@ fn protections_that_only_enterprise_has_are_errors() {
     assert_eq!(similar_setting("admin_gui_auth"), None);
     for (kind, is_accepted) in [("basic-auth", true), ("openid-connect", false)] {
         let settings = Settings::from_pairs(&[("admin_gui_auth", kind), ("enforce_rbac", "on")]);
-        assert_eq!(settings.is_ok(), is_accepted, "{kind}");
+        let losses = enterprise::losses(&settings.expect("valid"));
+        assert_eq!(losses.is_empty(), is_accepted, "{kind}");
     }
 }
 

@@ -96,7 +96,7 @@ def test_a_download_continues_when_its_file_is_full(lab: Lab, urls: dict[str, st
 
 
 def test_check_names_the_directives_without_effect(troop: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    ignored = ["nginx_proxy_gzip_disable", "nginx_http_sub_filter", "nginx_proxy_proxy_hide_header", "nginx_location_expires"]
+    ignored = ["nginx_proxy_gzip_disable", "nginx_http_tcp_nopush", "nginx_proxy_proxy_read_timeout", "nginx_location_expires"]
     for name in ignored:
         monkeypatch.setitem(troop.env, f"KONG_{name.upper()}", "x")
     monkeypatch.setitem(troop.env, "KONG_NGINX_PROXY_ADD_HEADER", "X-Origin $http_origin")
@@ -109,7 +109,7 @@ def test_values_written_for_nginx_never_prevent_a_start(lab: Lab, urls: dict[str
     gateway = lab.gateway(
         {"services": [service(name, url) for name, url in urls.items()]},
         nginx_http_gzip='"ON"; gzip_types application/json',
-        nginx_proxy_add_header="X-A 'a \"b\"'; proxy_hide_header X-Powered-By; add_header X-B: c",
+        nginx_proxy_add_header="X-A 'a \"b\"'; proxy_pass_header X-Powered-By; add_header X-B: c",
         nginx_proxy_proxy_next_upstream_timeout="1m 30s",
         nginx_proxy_proxy_buffering="off",
         nginx_proxy_client_body_temp_path="missing/folder 1 2",
@@ -120,5 +120,5 @@ def test_values_written_for_nginx_never_prevent_a_start(lab: Lab, urls: dict[str
     assert upload_chunked(gateway, 2 * MB).body == digest(DATA[: 2 * MB])
     check = gateway.run("check")
     assert check.returncode == 0
-    for part in "proxy_hide_header", "'X-B:'", "nginx_proxy_proxy_next_upstream_timeout has no effect", "response_buffering":
+    for part in "proxy_pass_header", "'X-B:'", "nginx_proxy_proxy_next_upstream_timeout has no effect", "response_buffering":
         assert part in check.stderr

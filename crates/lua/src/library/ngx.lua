@@ -232,15 +232,19 @@ for name, value in pairs(ngx) do
   end
 end
 
+-- With `raw`, the names keep their case, and the table only finds them in that spelling.
+local function all_headers(of_response, limit, raw)
+  local finish = raw and state.limited or state.with_any_case
+  return finish(native.headers(of_response, maximum(limit), raw))
+end
+
 ngx.req = {
   get_method = function() return native.variable("request_method") end,
   set_method = function(method)
     early("ngx.req.set_method")
     native.set_method(methods[method] or error("unsupported HTTP method", 2))
   end,
-  get_headers = function(limit)
-    return state.with_any_case(native.headers(REQUEST, maximum(limit)))
-  end,
+  get_headers = function(limit, raw) return all_headers(REQUEST, limit, raw) end,
   set_header = function(name, value)
     if value == nil then
       return native.clear_header(REQUEST, name)
@@ -286,9 +290,7 @@ ngx.req = {
 }
 
 ngx.resp = {
-  get_headers = function(limit)
-    return state.with_any_case(native.headers(RESPONSE, maximum(limit)))
-  end,
+  get_headers = function(limit, raw) return all_headers(RESPONSE, limit, raw) end,
   add_header = function(name, value)
     native.add_header(RESPONSE, name, state.header_values(value))
   end,
@@ -329,11 +331,37 @@ for _, name in ipairs({ "For", "Host", "Path", "Port", "Prefix", "Proto" }) do
   end
 end
 
+--- The value of a variable that code has set for the current request.
+function state.own_variable(name)
+  local request = rawget(state, "request")
+  return request and request.variables and request.variables[name]
+end
+
+function state.set_own_variable(name, value)
+  local request = state.request
+  request.variables = request.variables or {}
+  request.variables[name] = value ~= nil and tostring(value)
+end
+
+-- A variable that a `set` directive declares has its constant, until code changes or clears it.
+local function declared_variable(name)
+  name = tostring(name):lower()
+  local constant = native.declared_variable(name)
+  if constant and state.own_variable(name) ~= nil then
+    return state.own_variable(name) or nil
+  end
+  return constant
+end
+
 ngx.var = setmetatable({}, {
-  __index = function(_, name) return native.variable(name) end,
+  __index = function(_, name) return native.variable(name) or declared_variable(name) end,
   __newindex = function(_, name, value)
-    early("changing ngx.var")
     name = text(name):lower()
+    if native.declared_variable(name) then
+      return state.set_own_variable(name, value)
+    end
+
+    early("changing ngx.var")
     local set = variables[name] or error('variable "' .. name .. '" not changeable', 2)
     set(value and text(value))
   end,

@@ -55,7 +55,9 @@ use super::json::{ARRAY, ARRAY_FIELD, EMPTY_ARRAY};
 use super::{library, limits};
 pub use client::db_entity;
 pub use headers::apply_early;
-pub use modules::{absolute, any_file, changed_files, files, find as find_module, is_penlight};
+pub use modules::{
+    absolute, any_file, changed_files, files, find as find_module, is_penlight, search_paths,
+};
 
 /// All functions in a table.
 pub fn table(lua: &Lua) -> mlua::Result<Table> {

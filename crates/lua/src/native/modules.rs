@@ -74,6 +74,11 @@ pub fn absolute(paths: &str) -> String {
     paths.collect::<Vec<_>>().join(";")
 }
 
+/// All places where modules are searched, with `?` for the name. `paths` is `lua_package_path`.
+pub fn search_paths(paths: &str) -> impl Iterator<Item = &str> {
+    templates(paths).chain(templates(DEFAULT_PATHS.as_str()))
+}
+
 fn templates(paths: &str) -> impl Iterator<Item = &str> {
     paths
         .split(';')
@@ -95,10 +100,7 @@ pub fn find(name: &str, paths: &str) -> Result<(String, Arc<[u8]>), String> {
     };
     let name = name.replace('.', "/");
     let mut tried = Vec::new();
-    for template in [paths, DEFAULT_PATHS.as_str(), packaged]
-        .into_iter()
-        .flat_map(templates)
-    {
+    for template in search_paths(paths).chain(templates(packaged)) {
         let path = template.replace('?', &name);
         let known = FILES.lock().get(&path).cloned();
         if let Some(source) = known {

@@ -16,10 +16,14 @@ use super::headers::{chosen, of_service, one_or_list, spelling};
 use super::messages::kept_body;
 use super::set;
 use crate::current::{CurrentRequest, with};
+use crate::process;
 
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "argument", argument)?;
     set(lua, native, "capture", capture)?;
+    set(lua, native, "declared_variable", |_, name: LuaString| {
+        Ok(process::variable(&name.to_string_lossy()))
+    })?;
     set(lua, native, "path", path)?;
     set(lua, native, "variable", variable)
 }

@@ -11,17 +11,13 @@ local RESERVED = {
 
 return setmetatable({}, {
   __index = function(_, name)
-    local request = rawget(state, "request")
-    local own = request and request.variables
-    return own and own[tostring(name):lower()] or native.variable(name)
+    return state.own_variable(tostring(name):lower()) or ngx.var[name]
   end,
   __newindex = function(_, name, value)
     name = tostring(name):lower()
     if RESERVED[name:match("^[^_]*")] or native.variable(name) then
       return getmetatable(ngx.var).__newindex(ngx.var, name, value)
     end
-    local request = state.request
-    request.variables = request.variables or {}
-    request.variables[name] = value and tostring(value)
+    state.set_own_variable(name, value or nil)
   end,
 })

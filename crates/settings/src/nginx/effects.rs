@@ -1,0 +1,148 @@
+//! Which nginx directives Troop can do without, and which settings replace others.
+//!
+//! nginx and its modules have thousands of directives, so this lists the harmless ones. Any other
+//! may protect something.
+
+use super::NginxBlock;
+use super::syntax::{self, Directive};
+use crate::value::{SettingValue, Size};
+use crate::{Setting, Settings, TABLE};
+
+/// Directives that tune nginx, or write logs and metrics. A `*` stands for any start or end.
+#[rustfmt::skip]
+const TUNING: &[&str] = &[
+    // Processes
+    "accept_mutex*", "daemon", "env", "lmdb_*", "load_module", "lock_file", "master_process",
+    "multi_accept", "pcre_jit", "pid", "thread_pool", "timer_resolution", "use", "user",
+    "worker_*", "working_directory",
+    // Logs and traces
+    "access_log", "error_log", "log_format", "log_not_found", "log_subrequest",
+    "open_log_file_cache", "opentelemetry*", "opentracing*", "otel_*", "rewrite_log",
+    "uninitialized_variable_warn",
+    // Connections and buffers
+    "*_buffer_size", "*_buffering", "*_buffers", "*_hash_bucket_size", "*_hash_max_size",
+    "*_socket_keepalive", "*_temp_path", "*_timeout", "aio", "balancer_keepalive",
+    "chunked_transfer_encoding", "client_body_in_single_buffer", "connection_pool_size",
+    "grpc_next_upstream*", "http2", "http2_*", "keepalive*", "lingering_*", "open_file_cache*",
+    "postpone_output", "proxy_busy_buffers_size", "proxy_http_version",
+    "proxy_ignore_client_abort", "proxy_max_temp_file_size", "proxy_next_upstream*",
+    "proxy_temp_file_write_size", "request_pool_size", "reset_timedout_connection", "resolver",
+    "sendfile*", "tcp_*",
+    // Responses
+    "absolute_redirect", "brotli*", "charset*", "default_type", "error_page", "etag", "expires",
+    "grpc_pass_header", "gunzip", "gzip*", "port_in_redirect", "proxy_cache*", "proxy_pass_header",
+    "server_name_in_redirect", "server_tokens", "types", "zstd*",
+    // TLS. Troop only has secure ciphers.
+    "*_ssl_ciphers", "*_ssl_protocols", "*_ssl_server_name",
+    "*_ssl_session_reuse", "ssl_ciphers", "ssl_dhparam", "ssl_ecdh_curve",
+    "ssl_prefer_server_ciphers", "ssl_session_*", "ssl_stapling*",
+    // OpenResty
+    "lua_check_client_abort", "lua_code_cache", "lua_kong_error_log_request_id",
+    "lua_kong_load_var_index", "lua_max_*", "lua_package_cpath", "lua_regex_*", "lua_socket_*",
+    "lua_ssl_verify_depth",
+];
+
+/// Directives that do nothing without another one, which is then the loss.
+#[rustfmt::skip]
+const SUPPORTING: &[&str] = &[
+    "allow", "auth_basic_user_file", "limit_conn_log_level", "limit_conn_status",
+    "limit_conn_zone", "limit_req_log_level", "limit_req_status", "limit_req_zone",
+    "modsecurity_rules*", "proxy_ssl_verify_depth", "satisfy", "ssl_client_certificate",
+    "ssl_trusted_certificate", "ssl_verify_depth", "sub_filter_once", "sub_filter_types",
+    "upstream",
+];
+
+/// Directives that the value `off` disables.
+#[rustfmt::skip]
+const SWITCHES: &[&str] = &[
+    "auth_basic", "auth_jwt", "auth_request", "deny", "grpc_ssl_verify", "limit_conn", "limit_req",
+    "modsecurity", "proxy_intercept_errors", "proxy_redirect", "proxy_ssl_verify", "ssl_early_data",
+    "ssl_ocsp", "ssl_verify_client",
+];
+
+/// Plugins read bodies of this size with any `client_body_buffer_size`.
+const READABLE_BODY: u64 = 1 << 20;
+
+/// Whether a gateway without this directive protects as much as one with it.
+pub fn is_harmless(directive: &Directive, block: NginxBlock) -> bool {
+    let value = directive.argument(0);
+    let is_before_routes = matches!(block, NginxBlock::Http | NginxBlock::ProxyServer);
+    let reaches_plugins = is_before_routes || block.is_proxy_location();
+
+    match directive.name.as_str() {
+        "client_body_buffer_size" if reaches_plugins => {
+            Size::read("size", value).is_ok_and(|size| size.0 <= READABLE_BODY)
+        }
+        "client_max_body_size" => !reaches_plugins && block != NginxBlock::AdminServer,
+        // Kong's locations set headers themselves, so they inherit none.
+        "proxy_set_header" | "grpc_set_header" => is_before_routes,
+        // Troop has Kong's dictionaries, and runs no Lua code for streams.
+        "lua_shared_dict" => {
+            value.starts_with("kong") || value == "prometheus_metrics" || !reaches_plugins
+        }
+        "ssl_protocols" => directive.arguments.iter().any(|name| name == "TLSv1.2"),
+        "underscores_in_headers" => value == "on",
+        name if name.ends_with("ssl_conf_command") => value.starts_with("Cipher"),
+        name if SWITCHES.contains(&name) => value == "off",
+        name => {
+            let mut patterns = TUNING.iter().chain(SUPPORTING);
+            patterns.any(|pattern| matches_pattern(name, pattern))
+        }
+    }
+}
+
+fn matches_pattern(name: &str, pattern: &str) -> bool {
+    match pattern.split_once('*') {
+        Some((start, end)) => name.starts_with(start) && name.ends_with(end),
+        None => name == pattern,
+    }
+}
+
+/// The setting with which Troop does what the directive does in this block.
+pub fn replacing_setting(directive: &str, block: NginxBlock) -> Option<&'static Setting> {
+    let prefixes: &[&str] = match block {
+        NginxBlock::Main => &["nginx_main_"],
+        NginxBlock::AdminServer => &["nginx_admin_"],
+        NginxBlock::Stream => &["nginx_stream_"],
+        NginxBlock::Http
+        | NginxBlock::ProxyServer
+        | NginxBlock::ProxyLocation
+        | NginxBlock::InternalLocation => &["nginx_proxy_", "nginx_http_", ""],
+        NginxBlock::Events
+        | NginxBlock::Upstream
+        | NginxBlock::StatusServer
+        | NginxBlock::GuiServer => &[],
+    };
+    let directive = match directive {
+        "set_real_ip_from" => "trusted_ips",
+        "proxy_ssl_trusted_certificate" => "lua_ssl_trusted_certificate",
+        other => other,
+    };
+
+    prefixes.iter().find_map(|prefix| {
+        let name = format!("{prefix}{directive}");
+        let mut used = TABLE.iter().filter(|setting| !setting.unused);
+        used.find(|setting| setting.name == name || setting.aliases.contains(&name.as_str()))
+    })
+}
+
+/// Whether the setting has the directive's value, or lists it among others.
+pub fn has_value(settings: &Settings, setting: &Setting, directive: &Directive) -> bool {
+    let text = settings.texts.get(setting.name);
+    let text = text.map_or(setting.default, String::as_str);
+
+    let value = directive.arguments.join(" ");
+    if text.split([',', ';']).any(|part| part.trim() == value) {
+        return true;
+    }
+
+    let written = of_setting(&directive.name, text).unwrap_or_default();
+    let mut same_name = written.iter().filter(|other| other.name == directive.name);
+    same_name.any(|other| other.arguments == directive.arguments)
+}
+
+/// The directives that Kong would make of a setting. Further ones can follow after a `;`.
+pub fn of_setting(directive: &str, text: &str) -> Result<Vec<Directive>, syntax::SyntaxError> {
+    let end = if text.ends_with([';', '}']) { "" } else { ";" };
+    syntax::parse(&format!("{directive} {text}{end}"))
+}
