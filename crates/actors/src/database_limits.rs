@@ -48,6 +48,8 @@ pub struct DatabaseLimits {
     shards: Box<[RwLock<WindowShard>]>,
     /// What a single node had saved before its start. `None` with PostgreSQL.
     restored: Option<RwLock<HashMap<u128, (u64, i64)>>>,
+    /// What others had counted before this node's start, in the windows that Kong has used.
+    inherited: RwLock<HashMap<u128, i64>>,
     /// Whether [`Self::add_counts`] has added some that aren't saved yet.
     has_added: AtomicBool,
     evictions: AtomicUsize,
@@ -59,6 +61,7 @@ impl Default for DatabaseLimits {
         Self {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
             restored: None,
+            inherited: RwLock::default(),
             has_added: AtomicBool::new(false),
             evictions: AtomicUsize::new(0),
             last_overflow: Mutex::new(None),
@@ -67,6 +70,10 @@ impl Default for DatabaseLimits {
 }
 
 impl DatabaseLimits {
+    /// Maximum number of counts for [`Self::inherit`]: as many as there can be windows.
+    #[doc(hidden)]
+    pub const MAX_INHERITED: usize = SHARDS * MAX_WINDOWS;
+
     /// Starts exchanging counts with the other nodes.
     pub fn start(store: &PostgresStore) -> Arc<Self> {
         let limits = Arc::new(Self::default());
@@ -129,12 +136,21 @@ impl DatabaseLimits {
         self.has_added.swap(false, Ordering::Acquire)
     }
 
+    /// Sets the counts, by name, with which windows begin until their first exchange.
+    #[doc(hidden)]
+    pub fn inherit(&self, counts: Vec<(u128, i64)>) {
+        *self.inherited.write() = HashMap::from_iter(counts);
+    }
+
     fn open(&self, window: &LimitWindow) -> OpenWindow {
         let counts = Arc::new(SharedWindow::new(window.name, window.until.0));
         if let Some(restored) = &self.restored
             && let Some((_, count)) = restored.read().get(&window.name)
         {
             counts.own.store(*count, Ordering::Relaxed);
+        }
+        if let Some(count) = self.inherited.read().get(&window.name) {
+            counts.others.store(*count, Ordering::Relaxed);
         }
         OpenWindow {
             limit: window.limit,

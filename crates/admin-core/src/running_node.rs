@@ -105,6 +105,11 @@ pub trait RunningNode: Send + Sync {
         None
     }
 
+    /// The changes in Kong's tables that weren't taken over, or why they can't be read.
+    fn takeover_problems(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The plugins that this node can't use.
     fn plugin_problems(&self) -> Arc<PluginProblems> {
         Arc::default()

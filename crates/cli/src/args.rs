@@ -247,6 +247,8 @@ pub enum Command {
     },
     /// Copy the configuration of an existing Kong database.
     MigrateFromKong(KongMigration),
+    /// List what has changed since a Kong database was taken over, for going back to Kong.
+    ChangesForKong(super::changes_for_kong::ChangesForKongOptions),
     /// Import, export or check declarative configuration.
     Config {
         #[command(subcommand)]
@@ -440,7 +442,7 @@ pub struct KongMigration {
     /// Kong's database, such as postgres://kong:password@host/kong. The password can also be in the
     /// environment variable PGPASSWORD. Default: the settings pg_*
     pub database: Option<String>,
-    /// Workspace to copy.
+    /// Workspace to copy. If others have entities, the setting accept_losses must name them.
     #[arg(long, default_value = "default")]
     pub workspace: String,
     /// Only show what would be copied.

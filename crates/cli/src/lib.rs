@@ -9,6 +9,7 @@
 //! | [`process`] | start, stop, quit, reload, restart, health, drain |
 //! | [`upgrade`] | replaces the program of a running node |
 //! | [`migrate_from_kong`] | copies the configuration of a Kong database |
+//! | [`changes_for_kong`] | lists what has changed since the takeover of a Kong database |
 //! | [`migrations`] | Kong's commands for database migrations |
 //! | [`connection`] | connects to the Admin API of a node |
 //! | [`explain`] | explains what would happen to a request |
@@ -37,6 +38,7 @@ mod api_text;
 mod args;
 mod background;
 mod changes;
+mod changes_for_kong;
 mod cluster;
 mod config;
 mod connection;
@@ -176,6 +178,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
         Command::ManPages { folder } => reference::man_pages(&folder),
         Command::Migrations { command } => migrations::run(&command, name),
         Command::MigrateFromKong(options) => migrate_from_kong::run(&options, name),
+        Command::ChangesForKong(options) => changes_for_kong::run(&options, name),
         Command::Config { command } => config::run(&command, name),
         Command::Explain(options) => explain::run(&options, name),
         Command::Hybrid { command } => hybrid::run(&command),
@@ -215,6 +218,13 @@ fn check(location: &NodeLocation) -> CommandResult {
         let found = configuration_problems(&settings);
         errors.0.extend(found.errors);
         warnings.extend(found.warnings);
+    }
+    match node::takeover::losses(&settings) {
+        Ok(losses) => {
+            let refused = losses.iter().filter(|loss| !settings.accepts(loss));
+            errors.0.extend(refused.map(ToString::to_string));
+        }
+        Err(error) => errors.0.push(format!("cannot read Kong's tables: {error}")),
     }
     let missing = node::check::missing_secrets(&settings).into_iter();
     warnings.extend(missing.map(|secret| secret.message));

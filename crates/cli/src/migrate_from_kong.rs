@@ -1,6 +1,6 @@
 //! Copies the configuration of a Kong database.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -10,9 +10,14 @@ use serde_json::Value;
 use troop_catalog::{Catalog, Row};
 use troop_declarative::diff::Ownership;
 use troop_declarative::import::{must_not_merge_consumers, must_not_take_plugins};
+use troop_node::takeover;
 use troop_settings::Settings;
+use troop_settings::losses::Loss;
 use troop_settings::value::Database;
+use troop_store::postgres::kong::{KongSnapshot, RowSelection};
+use troop_store::postgres::takeover::TakeoverState;
 use troop_store::postgres::{KongDatabase, PostgresStore};
+use uuid::Uuid;
 
 use super::args::KongMigration;
 use super::config::{
@@ -47,9 +52,33 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         Some(address) => PostgresStore::at(address, TIMEOUT)?,
         None => node::connect(&settings, None)?,
     };
-    let kong = database.read_kong(&options.workspace)?;
-    drop(database);
+    let mut snapshot = KongSnapshot::open(&database, &options.workspace)?;
+    if options.output.is_none() && is_taken_over(&settings, snapshot.workspace())? {
+        // Copying the rows again would bring back credentials that were revoked here.
+        print_line("nothing to copy: this database was taken over, and nodes follow its changes");
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut kong = snapshot.document()?;
+    let counters = snapshot.counters()?.len();
+    if counters > 0 {
+        let quotas = format!("{counters} counters of rate limits, whose quotas begin anew");
+        kong.left_out.push(quotas);
+    }
+    let present = match options.output {
+        // A store that doesn't exist yet has nothing that could be merged.
+        None => present_rows(settings.clone(), name).unwrap_or_default(),
+        Some(_) => Vec::new(),
+    };
+    let losses = workspace_losses(&mut snapshot, &options.workspace, &present)?;
+    snapshot.close();
+
     show(&kong);
+    let refused = losses.iter().filter(|loss| !settings.accepts(loss));
+    let refused = Vec::from_iter(refused.map(Loss::to_string));
+    if !refused.is_empty() {
+        return fail(format!("nothing was copied:\n{}", refused.join("\n")));
+    }
+
     let text = serde_json::to_string_pretty(&kong.document)?;
     let schemas = all_schemas(&settings);
     let document = match read_text(&text, &options.missing, &schemas) {
@@ -70,8 +99,6 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         }
     };
     if options.dry_run {
-        // a dry run needs no store
-        let present = present_rows(settings, name).unwrap_or_default();
         let catalog = Catalog::of(present.clone());
         must_not_merge_consumers(&catalog, &document.rows).or_else(fail)?;
         must_not_take_plugins(&catalog, &document.rows).or_else(fail)?;
@@ -82,6 +109,7 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         print_line(&format!("saved to {}", file.display()));
         not_exported(&kong, file);
     } else {
+        drop(present);
         let missing = &options.missing;
         import_document(
             &text,
@@ -100,6 +128,48 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether the configured store has taken over the workspace with this ID.
+fn is_taken_over(settings: &Settings, workspace: Uuid) -> anyhow::Result<bool> {
+    if settings.database != Database::Postgres {
+        return Ok(false);
+    }
+    let state = takeover::state(&Arc::new(node::connect(settings, None)?));
+    Ok(matches!(state, Some(TakeoverState::Done(marker)) if marker.workspace == workspace))
+}
+
+/// The workspaces that a copy of one would leave out, and those that it would be merged with
+/// because the store has entities of theirs.
+fn workspace_losses(
+    kong: &mut KongSnapshot<'_>,
+    copied: &str,
+    present: &[Arc<Row>],
+) -> anyhow::Result<Vec<Loss>> {
+    let present: HashSet<Uuid> = present.iter().map(|row| row.id).collect();
+    let (mut sizes, mut merged) = (BTreeMap::<String, i64>::new(), BTreeSet::new());
+    for table in kong.tables() {
+        for (workspace, rows) in kong.count_by_other_workspace(&table)? {
+            *sizes.entry(workspace).or_default() += rows;
+        }
+        if !present.is_empty() {
+            kong.rows(&table, RowSelection::OtherWorkspaces, &mut |row| {
+                merged.extend(row.workspace.filter(|_| present.contains(&row.id)));
+            })?;
+        }
+    }
+
+    let losses = sizes.iter().map(|(workspace, rows)| {
+        if !merged.contains(workspace) {
+            return takeover::workspace_loss(workspace, *rows);
+        }
+        let description = format!(
+            "the store has entities of Kong's workspace '{workspace}'; if '{copied}' is added, the \
+             credentials and global plugins of each apply to the routes of both"
+        );
+        takeover::loss("merge", workspace, description)
+    });
+    Ok(losses.collect())
 }
 
 /// The rows in the configured store.

@@ -63,6 +63,7 @@ pub use ids::IdSalt;
 pub use load::load;
 use problem::DocumentError;
 use tree::Tree;
+pub use tree::convert_paths;
 
 /// A valid document.
 pub struct Document {

@@ -309,7 +309,7 @@ pub(super) fn children(
 }
 
 /// Adds `~` to paths that look like regular expressions, for documents before Kong 3.0.
-fn convert_paths(route: &mut Object) {
+pub fn convert_paths(route: &mut Object) {
     let Some(Value::Array(paths)) = route.get_mut("paths") else {
         return;
     };

@@ -14,6 +14,7 @@
 //! | [`history_gaps`] | fills gaps in the history of changes from another node |
 //! | [`options`] | converts settings to the options of each module |
 //! | [`start`] | starts a node |
+//! | [`takeover`] | takes over the database of a Kong installation |
 //! | [`serve`] | runs a node until it is told to stop, and shuts it down |
 //! | [`listeners`] | sockets and their TLS configuration |
 //! | [`check`] | finds errors that would prevent a start |
@@ -66,6 +67,7 @@ mod serve;
 mod setting_secrets;
 mod signals;
 mod start;
+pub mod takeover;
 pub mod upgrade;
 
 #[cfg(test)]

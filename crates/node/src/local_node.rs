@@ -24,6 +24,7 @@ use troop_store::postgres::PostgresHealth;
 use crate::first_user::FirstUser;
 use crate::history_gaps::FirstCopy;
 use crate::options::PRODUCT;
+use crate::takeover::follow::TakeoverProblems;
 
 /// How often to check whether the store's file still exists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,6 +48,7 @@ pub struct LocalNode {
     pub store: Arc<StoreHealth>,
     /// `None` if the node doesn't share a database with others.
     pub postgres: Option<Arc<PostgresHealth>>,
+    pub takeover_problems: TakeoverProblems,
     pub snapshot: Arc<ArcSwap<Snapshot>>,
     /// `None` if the prometheus plugin is not available.
     pub metrics: Option<Arc<Metrics>>,
@@ -186,6 +188,10 @@ impl RunningNode for LocalNode {
         self.postgres.as_ref()?.is_copy_behind().then_some(
             "changes reach PostgreSQL, but not this node's copy and history; check its disk",
         )
+    }
+
+    fn takeover_problems(&self) -> Vec<String> {
+        Vec::clone(&self.takeover_problems.load())
     }
 
     fn plugin_problems(&self) -> Arc<PluginProblems> {

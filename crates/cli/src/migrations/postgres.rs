@@ -1,26 +1,29 @@
 //! Migrations of a PostgreSQL database, with Kong's messages and exit codes.
 
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 use troop_settings::Settings;
 use troop_settings::value::Database;
 use troop_store::Store;
+use troop_store::postgres::takeover::TakeoverState;
 use troop_store::postgres::{MigrationState, PostgresError, PostgresStore};
 
 use crate::args::{MigrationOptions, MigrationsCommand, StartOptions};
 use crate::privileges::as_owner;
 use crate::{CommandResult, Program, fail, print_error, print_lines};
 use troop_node as node;
+use troop_node::takeover::{self, TakeoverError};
 
 /// Kong's default for `--lock-timeout`, in seconds.
 const LOCK_TIMEOUT: u64 = 60;
 
 /// A database, and what to print.
 struct Migrator {
-    store: PostgresStore,
-    database: String,
+    store: Arc<PostgresStore>,
+    settings: Settings,
     name: Program,
     lock_timeout: Duration,
     quiet: bool,
@@ -45,8 +48,14 @@ pub fn run(
                 migrator.bootstrap()?;
             } else {
                 migrator.print("Database already bootstrapped");
+                if migrator.is_takeover_due(&state) {
+                    migrator.take_over()?;
+                }
             }
-            warn_if_not_copied(&migrator.store.migrations()?, name);
+            Ok(ExitCode::SUCCESS)
+        }
+        MigrationsCommand::Up(_) if migrator.is_takeover_due(&state) => {
+            migrator.bootstrap()?;
             Ok(ExitCode::SUCCESS)
         }
         MigrationsCommand::Up(_) => migrator.up(&state),
@@ -102,10 +111,8 @@ pub fn check_restart(
 
 /// Checks the database of a node before it starts, and migrates it with `--run-migrations`.
 pub fn prepare(settings: &Settings, start: &StartOptions, name: Program) -> anyhow::Result<()> {
-    if settings.database == Database::Postgres
-        && let Some(state) = checked_state(settings, start, name)?
-    {
-        warn_if_not_copied(&state, name);
+    if settings.database == Database::Postgres {
+        checked_state(settings, start, name)?;
     }
     Ok(())
 }
@@ -128,6 +135,10 @@ fn checked_state(
         Err(error) if error.is_outage() => return Ok(None),
         Err(error) => return Err(error.into()),
     };
+    if migrator.is_takeover_due(&state) {
+        // The node creates its tables in the transaction that takes over Kong's rows.
+        return Ok(Some(state));
+    }
     if start.run_migrations && !state.new.is_empty() {
         migrator.up(&state)?;
         return Ok(Some(state));
@@ -136,18 +147,6 @@ fn checked_state(
         Err(PostgresError::NeedsBootstrap) => fail(bootstrap(&state, name)),
         Err(PostgresError::NeedsMigrations) => fail(new_migrations(name)),
         checked => Ok(checked.map(|()| Some(state))?),
-    }
-}
-
-/// Warns users who expect the gateway to read Kong's tables.
-fn warn_if_not_copied(state: &MigrationState, name: Program) {
-    if state.has_only_kong {
-        print_error(&format!(
-            "warning: the gateway has no services or routes. The database contains Kong's tables, \
-                but the gateway uses its own. Copy Kong's configuration with \
-                '{} migrate-from-kong'",
-            name.command
-        ));
     }
 }
 
@@ -162,8 +161,8 @@ impl Migrator {
             settings.pg_timeout = u32::try_from(millis).unwrap_or(u32::MAX);
         }
         Ok(Self {
-            store: node::connect(&settings, None)?,
-            database: settings.pg_database,
+            store: Arc::new(node::connect(&settings, None)?),
+            settings,
             name,
             lock_timeout: Duration::from_secs(options.lock_timeout.unwrap_or(LOCK_TIMEOUT)),
             quiet: options.quiet,
@@ -178,9 +177,43 @@ impl Migrator {
 
     fn bootstrap(&self) -> anyhow::Result<()> {
         self.print("Bootstrapping database...");
+        if self.is_takeover_due(&self.store.migrations()?) {
+            self.take_over()?;
+        }
         self.migrate()?;
         self.print("Database is up-to-date");
         Ok(())
+    }
+
+    fn is_takeover_due(&self, state: &MigrationState) -> bool {
+        state.has_only_kong
+            && match takeover::state(&self.store) {
+                Some(TakeoverState::Due) => true,
+                // Another node has just taken over, and has run the migrations that `state` lacks.
+                Some(TakeoverState::Done(_)) => state.needs_bootstrap(),
+                _ => false,
+            }
+    }
+
+    /// Takes over Kong's rows. A job for migrations often lacks the custom plugins and the settings
+    /// of the nodes, so it leaves the takeover to them if that may be all that is wrong.
+    fn take_over(&self) -> anyhow::Result<()> {
+        let progress = |line: &str| self.print(line);
+        match takeover::take_over(&self.store, &self.settings, self.lock_timeout, &progress) {
+            Err(
+                refusal @ TakeoverError::Refused {
+                    depends_on_node: true,
+                    ..
+                },
+            ) => {
+                print_error(&format!(
+                    "warning: {refusal}\nThe first node tries again with its own plugins and \
+                     settings, and doesn't start unless it succeeds"
+                ));
+                Ok(())
+            }
+            taken => Ok(taken?),
+        }
     }
 
     fn up(&self, state: &MigrationState) -> CommandResult {
@@ -216,7 +249,8 @@ impl Migrator {
         if done.is_empty() {
             return Ok(());
         }
-        self.print(format!("migrating core on database '{}'...", self.database));
+        let database = &self.settings.pg_database;
+        self.print(format!("migrating core on database '{database}'..."));
         for migration in &done {
             self.print(format!("core migrated up to: {migration} (executed)"));
         }
@@ -261,10 +295,10 @@ fn bootstrap(state: &MigrationState, name: Program) -> String {
             from scratch, run '{command} migrations bootstrap'."
     );
     if state.has_only_kong {
-        text.push_str(&format!(
-            "\n\nThe database contains Kong's tables, which Troop doesn't change. After \
-                bootstrapping, copy their configuration with '{command} migrate-from-kong'."
-        ));
+        text.push_str(
+            "\n\nThe database contains Kong's tables. That command takes over their configuration, \
+                and doesn't change them.",
+        );
     }
     text
 }

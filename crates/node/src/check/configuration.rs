@@ -18,7 +18,7 @@ use troop_store::{EmbeddedStore, Store, StoreError};
 use uuid::Uuid;
 
 use super::{declarative, secret_errors, store_directory};
-use crate::{StartError, database, options};
+use crate::{StartError, database, options, takeover};
 
 /// What is wrong with a configuration.
 #[derive(Default)]
@@ -72,8 +72,14 @@ fn load(settings: &Settings) -> Result<Catalog, StartError> {
     if settings.database == Database::Postgres {
         let store = database::connect(settings, None)?;
         // unlike loading, this doesn't retry
-        let migrated = store.migrations().and_then(|state| state.check());
-        migrated.map_err(StoreError::from)?;
+        let state = store.migrations().map_err(StoreError::from)?;
+        // If Kong's tables can't be read, the search for losses reports that.
+        if state.has_only_kong
+            && let Ok(Some(preview)) = takeover::preview(settings)
+        {
+            return Ok(preview.catalog);
+        }
+        state.check().map_err(StoreError::from)?;
         return Ok(Catalog::of(store.load()?.rows));
     }
     let path = store_directory(settings);

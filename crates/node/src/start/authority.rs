@@ -15,6 +15,7 @@ use crate::StartError;
 use crate::saved_limits::SavedLimits;
 use crate::start::actors::Actors;
 use crate::start::storage::Storage;
+use crate::takeover::follow::{Follower, TakeoverProblems};
 use troop_actors::database_limits::DatabaseLimits;
 use troop_actors::rate_limits::{ClusterCounters, RateLimits};
 use troop_actors::vaults::SecretAuthority;
@@ -24,6 +25,7 @@ pub struct ChosenAuthority {
     pub authority: Arc<dyn Authority>,
     pub replication: Option<Arc<Replication>>,
     pub saved_limits: Option<Arc<SavedLimits>>,
+    pub takeover_problems: TakeoverProblems,
 }
 
 pub async fn choose(
@@ -32,9 +34,14 @@ pub async fn choose(
     actors: &Actors,
 ) -> Result<ChosenAuthority, StartError> {
     let (services, configuration) = (&actors.services, &actors.configuration);
+    let takeover_problems = TakeoverProblems::default();
     if let Some(postgres) = &storage.postgres {
         configuration.follow(postgres);
         let limits = DatabaseLimits::start(postgres);
+        let (schemas, problems) = (&actors.schemas, &takeover_problems);
+        Follower::new(settings, postgres, configuration, schemas, problems)
+            .start(&limits, &storage.store)
+            .await?;
         let _ = services.quota.set(limits);
     }
     let replication = match &storage.membership {
@@ -91,6 +98,7 @@ pub async fn choose(
         authority,
         replication,
         saved_limits,
+        takeover_problems,
     })
 }
 

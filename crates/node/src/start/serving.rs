@@ -230,6 +230,7 @@ impl StartingNode {
             first_copy: self.first_copy.clone(),
             store: Arc::clone(&writing),
             postgres: storage.postgres.as_ref().map(|postgres| postgres.health()),
+            takeover_problems: Arc::clone(&self.chosen.takeover_problems),
             snapshot: Arc::clone(&actors.snapshot),
             metrics: self
                 .plugins

@@ -14,7 +14,7 @@ use crate::check::store_directory;
 use crate::cluster::ClusterIdentity;
 use crate::crash::Crash;
 use crate::declared::{DeclaredConfig, store_declared};
-use crate::{StartError, database, options};
+use crate::{StartError, database, options, takeover};
 
 /// Where a node keeps its data.
 pub struct Storage {
@@ -71,7 +71,7 @@ impl Storage {
         schemas: &Schemas,
     ) -> Result<(Catalog, String), StartError> {
         let catalog = if let Some(postgres) = &self.postgres {
-            load_shared(postgres).await?
+            load_shared(postgres, settings).await?
         } else if self.dbless {
             let DeclaredConfig { catalog, hash } = store_declared(settings, schemas, &*self.store)?;
             return Ok((catalog, hash));
@@ -93,8 +93,19 @@ impl Storage {
     }
 }
 
-/// Loads the configuration from a database, without blocking the node's thread.
-async fn load_shared(postgres: &Arc<PostgresStore>) -> Result<Catalog, StartError> {
+/// Loads the configuration from a database, after taking over Kong's if that is due. Doesn't block
+/// the node's thread.
+async fn load_shared(
+    postgres: &Arc<PostgresStore>,
+    settings: &Settings,
+) -> Result<Catalog, StartError> {
+    let (store, settings) = (Arc::clone(postgres), settings.clone());
+    let taken = tokio::task::spawn_blocking(move || {
+        takeover::before_start(&store, &settings).map_err(|error| error.to_string())
+    });
+    let taken = taken.await.unwrap_or_else(|error| Err(error.to_string()));
+    taken.map_err(StartError::Settings)?;
+
     let postgres = Arc::clone(postgres);
     let loaded = tokio::task::spawn_blocking(move || load(&*postgres)).await;
     Ok(loaded.map_err(|error| StartError::Settings(error.to_string()))??)

@@ -20,6 +20,7 @@
 //! | [`rows`] | reads and writes the table of entities |
 //! | [`schema`] | tables and migrations |
 //! | [`server`] | connections with timeouts |
+//! | [`takeover`] | stores the takeover of a Kong database |
 //! | [`watch`] | waits for changes of other nodes |
 
 mod commands;
@@ -30,12 +31,13 @@ mod error;
 mod followers;
 mod health;
 mod history;
-mod kong;
+pub mod kong;
 mod log;
 mod pooling;
 mod rows;
 mod schema;
 mod server;
+pub mod takeover;
 mod watch;
 
 use std::sync::{Arc, Weak};
@@ -200,15 +202,6 @@ impl PostgresStore {
             let connection = connected(&mut session.connection, &self.server).await?;
             let migration = schema::migrate(connection, &self.server, lock_timeout);
             self.server.within_limit(limit, migration).await
-        })
-    }
-
-    /// Reads the configuration from Kong's own tables.
-    pub fn read_kong(&self, workspace: &str) -> Result<KongDatabase, PostgresError> {
-        let mut session = self.session.lock();
-        self.wait(async {
-            let connection = connected(&mut session.connection, &self.server).await?;
-            kong::read(&self.server, connection, workspace).await
         })
     }
 

@@ -36,8 +36,8 @@ const MIGRATIONS: &[Migration] = &[
     },
 ];
 
-/// The lock that is held while tables are changed.
-const LOCK: i64 = 0x74_726f_6f70;
+/// The lock that is held while tables are changed, and while Kong's rows are taken over.
+pub const LOCK: i64 = 0x74_726f_6f70;
 
 /// PostgreSQL's maximum, in milliseconds.
 const MAX_LOCK_TIMEOUT: u128 = i32::MAX as u128;
@@ -138,28 +138,38 @@ pub async fn migrate(
         .bind(LOCK)
         .execute(&mut *transaction)
         .await?;
+    let new = execute_new(&mut transaction, server).await?;
+    transaction.commit().await?;
+    Ok(new)
+}
+
+/// Executes new migrations and returns their names. Call it in a transaction that has [`LOCK`].
+pub async fn execute_new(
+    connection: &mut PgConnection,
+    server: &PostgresServer,
+) -> Result<Vec<&'static str>, sqlx::Error> {
     if let Some(schema) = server.schema() {
         let sql = format!("CREATE SCHEMA IF NOT EXISTS {schema}");
         let exists: bool = sqlx::query_scalar("SELECT current_schema() IS NOT NULL")
-            .fetch_one(&mut *transaction)
+            .fetch_one(&mut *connection)
             .await?;
         if !exists {
             sqlx::raw_sql(AssertSqlSafe(sql))
-                .execute(&mut *transaction)
+                .execute(&mut *connection)
                 .await?;
         }
     }
-    let new = state(&mut transaction).await?.new;
+    let new = state(connection).await?.new;
     for migration in MIGRATIONS
         .iter()
         .filter(|migration| new.contains(&migration.name))
     {
         sqlx::raw_sql(migration.sql)
-            .execute(&mut *transaction)
+            .execute(&mut *connection)
             .await?;
         sqlx::query("INSERT INTO troop_migrations (name) VALUES ($1)")
             .bind(migration.name)
-            .execute(&mut *transaction)
+            .execute(&mut *connection)
             .await?;
     }
     sqlx::query(
@@ -168,9 +178,8 @@ pub async fn migrate(
     )
     .bind(Uuid::new_v4().to_string())
     .bind(Uuid::new_v4().to_string())
-    .execute(&mut *transaction)
+    .execute(&mut *connection)
     .await?;
-    transaction.commit().await?;
     Ok(new)
 }
 
@@ -178,7 +187,7 @@ pub async fn migrate(
 pub async fn reset(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
     sqlx::raw_sql(
         "DROP TABLE IF EXISTS troop_state, troop_entities, troop_changes, troop_counters, \
-         troop_history, troop_commands, troop_migrations",
+         troop_history, troop_commands, troop_migrations, troop_takeover, troop_takeover_rows",
     )
     .execute(connection)
     .await?;

@@ -108,6 +108,8 @@ pub async fn evaluate(
     alerts.extend(REPORT_RULES.iter().flat_map(|rule| rule(&round)));
     alerts.extend(rules::counters::alerts(&overflows.responses, &round));
     alerts.extend(rules::overload::alerts(&overloads.responses, &round));
+    let not_taken_over = context.running.takeover_problems();
+    alerts.extend(rules::takeover::alert(&not_taken_over, &round));
     alerts.extend(memory.lost_logs.alerts(&round));
     alerts.extend(vaults(context, &round).await);
     alerts.extend(lags(context, &mut memory.unreachable, &round).await);

@@ -20,6 +20,7 @@
 //! | [`reload`] | nodes whose last reload has failed |
 //! | [`requests`] | routes with too many failed, unanswered or rejected requests |
 //! | [`store`] | nodes that can't store changes |
+//! | [`takeover`] | changes in Kong's tables that a node hasn't taken over |
 //! | [`targets`] | upstreams with unhealthy targets |
 //! | [`traffic_unit`] | what a route's traffic consists of, for the words of its alerts |
 //! | [`undecodable`] | nodes whose messages can't be decoded |
@@ -43,6 +44,7 @@ pub mod redis;
 pub mod reload;
 pub mod requests;
 pub mod store;
+pub mod takeover;
 pub mod targets;
 pub mod traffic_unit;
 pub mod undecodable;

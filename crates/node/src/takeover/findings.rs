@@ -1,0 +1,113 @@
+//! Collects what a comparison with Kong's tables can't carry over.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use troop_catalog::{Catalog, Row};
+use troop_declarative::match_existing::label;
+use troop_settings::losses::Loss;
+
+use super::TakeoverError;
+use super::blockers::Blocker;
+
+/// A loss, with what is known about its cause.
+pub struct Finding {
+    pub loss: Loss,
+    /// Whether a node with other plugins or settings might carry it over.
+    pub depends_on_node: bool,
+}
+
+impl From<Loss> for Finding {
+    fn from(loss: Loss) -> Self {
+        Self {
+            loss,
+            depends_on_node: false,
+        }
+    }
+}
+
+/// The losses of one comparison.
+pub struct Findings {
+    accepted: BTreeSet<String>,
+    /// By name. If several rows have the same loss, the first one describes it.
+    found: BTreeMap<String, Finding>,
+    /// The requests that the losses which aren't accepted are about.
+    pub blockers: Vec<Blocker>,
+}
+
+impl Findings {
+    pub fn accepting(names: impl IntoIterator<Item = String>) -> Self {
+        Self {
+            accepted: names.into_iter().collect(),
+            found: BTreeMap::new(),
+            blockers: Vec::new(),
+        }
+    }
+
+    /// Records a loss, and returns whether it is accepted.
+    pub fn add(&mut self, finding: impl Into<Finding>) -> bool {
+        let finding = finding.into();
+        let is_accepted = self.accepted.contains(&finding.loss.name);
+        let name = finding.loss.name.clone();
+        self.found.entry(name).or_insert(finding);
+        is_accepted
+    }
+
+    /// The losses that were found and are accepted.
+    pub fn accepted(&self) -> impl Iterator<Item = &Loss> {
+        let losses = self.found.values().map(|finding| &finding.loss);
+        losses.filter(|loss| self.accepted.contains(&loss.name))
+    }
+
+    /// The losses that aren't accepted.
+    pub fn refused(&self) -> impl Iterator<Item = &Loss> {
+        let losses = self.found.values().map(|finding| &finding.loss);
+        losses.filter(|loss| !self.accepted.contains(&loss.name))
+    }
+
+    pub fn require_accepted(&self) -> Result<(), TakeoverError> {
+        let losses = Vec::from_iter(self.refused().cloned());
+        if losses.is_empty() {
+            return Ok(());
+        }
+        let depends_on_node = losses
+            .iter()
+            .all(|loss| self.found[&loss.name].depends_on_node);
+        Err(TakeoverError::Refused {
+            losses,
+            depends_on_node,
+        })
+    }
+}
+
+/// A loss with a name such as `table:filter_chains`.
+pub fn loss(kind: &str, subject: &str, description: String) -> Loss {
+    let subject = subject.replace([' ', ','], "_");
+    Loss {
+        name: format!("{kind}:{subject}"),
+        description,
+    }
+}
+
+/// The loss of a workspace that has this many rows.
+pub fn workspace_loss(name: &str, rows: i64) -> Loss {
+    let description = format!(
+        "Kong's workspace '{name}' has {}, and Troop can't keep workspaces apart; without it, \
+         other routes may get its requests",
+        count_of_rows(rows)
+    );
+    loss("workspace", name, description)
+}
+
+/// The loss of a single row. `problem` continues a sentence whose subject is the row.
+pub fn row_loss(row: &Row, problem: &str) -> Loss {
+    let subject = format!("{}/{}", row.schema.name, row.id);
+    let label = label(row, &Catalog::default());
+    loss("row", &subject, format!("Kong's {label} {problem}"))
+}
+
+pub fn count_of_rows(rows: i64) -> String {
+    match rows {
+        1 => "1 row".to_owned(),
+        rows => format!("{rows} rows"),
+    }
+}
