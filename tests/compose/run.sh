@@ -50,6 +50,23 @@ request "$(compose port kong 8000)/demo" | grep '"reachable":true' > /dev/null |
 request --insecure "https://$(compose port kong 8443)/demo" > /dev/null
 down
 
+echo "the same file, on a database that Kong 3.5 has used"
+options=(--progress quiet --project-name "$name-takeover" --file "$work/guide.yml" --file "$work/ports.yml")
+compose up --detach --wait --wait-timeout 120 kong-database
+sql() { compose exec -T kong-database psql --quiet --no-align --tuples-only --set ON_ERROR_STOP=1 --username kong "$@"; }
+cat tests/node/kong_database/tables.sql tests/compose/kong-3.5.sql | sql
+compose up --detach --wait --wait-timeout 120 kong
+status_of() { curl --silent --max-time 10 --output /dev/null --write-out '%{http_code}' "$(compose port kong 8000)$1"; }
+statuses=$(for query in "" "?apikey=secret" "?apikey=secret"; do status_of "/demo$query"; echo; done | xargs)
+[ "$statuses" = "401 200 429" ] || fail "Kong's key and its last request of the year gave these statuses: $statuses"
+sql --command "DELETE FROM keyauth_credentials" < /dev/null
+deadline=$((SECONDS + 60))
+until [ "$(status_of "/demo?apikey=secret")" = 401 ]; do
+    [ "$SECONDS" -lt "$deadline" ] || fail "a key that Kong has revoked still works"
+    sleep 0.2
+done
+down
+
 echo "a read-only container, as in Kong's docker-kong"
 echo '{_format_version: "3.0", services: [{url: "http://localhost:8100/status", routes: [{paths: [/demo]}]}]}' > "$work/kong.yaml"
 echo unused > "$work/password"

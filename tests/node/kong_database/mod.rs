@@ -1,4 +1,10 @@
-//! `troop migrate-from-kong`, with all tables that Kong's migrations create.
+//! Databases with all tables that Kong's migrations create. This file tests the conversion of their
+//! rows and `troop migrate-from-kong`.
+
+mod following;
+mod going_back;
+mod long;
+mod takeover;
 
 use serde_json::json;
 use support::{
@@ -6,6 +12,8 @@ use support::{
 };
 
 const EXPRESSIONS: (&str, &str) = ("router_flavor", "expressions");
+/// What `rows.sql` has that Troop can't carry over.
+const ACCEPTED: (&str, &str) = ("accept_losses", "workspace:other,table:filter_chains");
 /// A token of "issuer", signed with "secret".
 const JWT: &str =
     "eyJhbGciOiJIUzI1NiJ9.eyJpc3MiOiJpc3N1ZXIifQ.WGhmZgrq5LpJqgQE-wQ_oIys1_hRPi1Krvf5eT1kDwA";
@@ -47,25 +55,101 @@ impl UsedByKong {
         }
     }
 
+    /// The same without anything that Troop would lose, or that needs a setting.
+    fn without_losses() -> Self {
+        let kong = Self::create();
+        kong.server.query(
+            "DELETE FROM filter_chains; DELETE FROM services WHERE ws_id <> ws(); \
+             DELETE FROM routes WHERE name = 'expression'",
+        );
+        kong
+    }
+
     fn copy(&self, options: &[&str], settings: &[(&str, &str)]) -> Output {
         let prefix = self.folder.path("prefix");
         let arguments = [&["migrate-from-kong", "-p", &prefix][..], options].concat();
-        troop(&arguments, settings)
+        troop(&arguments, &[&[ACCEPTED][..], settings].concat())
     }
 
-    /// A node with the copied configuration, in the same database.
-    fn node(&self, more: &[(&str, &str)]) -> Node {
-        let node = self.server.node(more);
+    /// Calls `work` with the settings of a node that uses Kong's database.
+    fn with_settings<T>(&self, more: &[(&str, &str)], work: impl Fn(&[(&str, &str)]) -> T) -> T {
         let owned = self.server.settings();
         let settings = owned.iter().map(|(name, value)| (*name, value.as_str()));
-        let settings: Vec<_> = settings.chain(more.iter().copied()).collect();
-        let copied = self.copy(&[], &settings);
-        assert!(copied.success, "{}", copied.stderr);
-        wait_for("the running node has the routes", || {
-            node.proxy.responds_with(200, "/open")
-        });
+        work(&Vec::from_iter(settings.chain(more.iter().copied())))
+    }
+
+    /// Runs a command with those settings.
+    fn run(&self, command: &[&str], more: &[(&str, &str)]) -> Output {
+        let prefix = self.folder.path("prefix");
+        let more = [more, &[("prefix", prefix.as_str())]].concat();
+        self.with_settings(&more, |settings| troop(command, settings))
+    }
+
+    /// Starts a node with those settings, and runs no other command before.
+    fn start(&self, more: &[(&str, &str)]) -> Node {
+        self.with_settings(more, Node::start)
+    }
+
+    /// A node whose database was taken over by `migrations bootstrap`.
+    fn node(&self, more: &[(&str, &str)]) -> Node {
+        let node = self.server.node(&[&[ACCEPTED][..], more].concat());
+        assert_eq!(node.proxy.get("/open").status, 200);
         node
     }
+
+    /// A digest of everything in Kong's tables.
+    fn dump(&self) -> String {
+        self.server.query(
+            "SELECT relname, md5(query_to_xml(format('SELECT xmin, * FROM %I', relname), \
+             true, false, '')::text) FROM pg_stat_user_tables \
+             WHERE relname !~ '^troop_' ORDER BY 1",
+        )
+    }
+
+    fn has_tables_of_troop(&self) -> bool {
+        let tables = "SELECT count(*) FROM pg_tables WHERE tablename ~ '^troop_'";
+        self.server.query(tables) != "0"
+    }
+
+    /// Runs statements, and waits until a node has followed them.
+    fn change(&self, node: &Node, sql: &str) {
+        let mark = self.server.query(&format!(
+            "{sql}; INSERT INTO consumers (id, custom_id, ws_id) \
+             VALUES (gen_random_uuid(), gen_random_uuid(), ws()) RETURNING id"
+        ));
+        wait_for("the node has followed Kong", || {
+            node.admin.is_ok(&format!("/consumers/{mark}"))
+        });
+    }
+}
+
+/// The statement that adds a route with the path `/NAME` to the service `pooled`.
+fn add_route(name: &str) -> String {
+    format!(
+        "INSERT INTO routes SELECT id('{name}'), now(), now(), replace('{name}', '/', '-'), \
+         id('pooled'), '{{http}}', NULL, NULL, '{{/{name}}}', NULL, NULL, NULL, 0, true, false, \
+         NULL, 426, NULL, 'v0', ws(), true, true"
+    )
+}
+
+/// The statement that adds a plugin to a route.
+fn add_plugin(name: &str, route: &str, config: &str) -> String {
+    format!(
+        "INSERT INTO plugins (id, name, route_id, config, enabled, ws_id) VALUES \
+         (id('{name} of {route}'), '{name}', id('{route}'), '{config}', true, ws())"
+    )
+}
+
+/// The statement that gives the consumer anna an API key.
+fn add_key(key: &str) -> String {
+    format!(
+        "INSERT INTO keyauth_credentials (id, consumer_id, key, ws_id) \
+         VALUES (id('{key}'), id('anna'), '{key}', ws())"
+    )
+}
+
+fn status_with_key(node: &Node, key: &str) -> u16 {
+    node.proxy.get(&format!("/key-auth?apikey={key}")).status
 }
 
 #[test]
@@ -150,6 +234,7 @@ fn each_table_is_copied_or_reported() {
     let expected = [
         "filter_chains: 1 rows",
         "services: 1 rows of other workspaces",
+        "2 counters of rate limits, whose quotas begin anew",
     ];
     assert_eq!(left_out.collect::<Vec<_>>(), expected);
 
@@ -227,10 +312,8 @@ fn no_rows_are_lost_between_pages_with_another_collation() {
     let (owned, prefix) = (server.settings(), folder.path("prefix"));
     let settings = owned.iter().map(|(name, value)| (*name, value.as_str()));
     let settings: Vec<_> = settings.chain(more).collect();
-    for command in [&["migrations", "bootstrap"][..], &["migrate-from-kong"][..]] {
-        let done = troop(&[command, &["-p", &prefix][..]].concat(), &settings);
-        assert!(done.success, "{}", done.stderr);
-    }
+    let done = troop(&["migrations", "bootstrap", "-p", &prefix], &settings);
+    assert!(done.success, "{}", done.stderr);
     let node = Node::start(&settings);
     let consumers = node.admin.get("/consumers?total=1&size=1").expect(200);
     assert_eq!(consumers["total"], 10_100);
@@ -238,19 +321,68 @@ fn no_rows_are_lost_between_pages_with_another_collation() {
 
 #[test]
 #[ignore = "needs postgres"]
-fn bootstrapping_warns_until_the_configuration_is_copied() {
+fn workspaces_are_only_left_out_or_merged_on_request() {
     let kong = UsedByKong::create();
-    let (owned, prefix) = (kong.server.settings(), kong.folder.path("prefix"));
-    let settings = owned.iter().map(|(name, value)| (*name, value.as_str()));
-    let settings: Vec<_> = settings.chain([EXPRESSIONS]).collect();
-    let warns = || {
-        let done = troop(&["migrations", "bootstrap", "-p", &prefix], &settings);
-        done.stderr.contains("'troop migrate-from-kong'")
+    kong.server
+        .query("UPDATE services SET name = 'foreign' WHERE ws_id <> ws()");
+    let address = kong.server.address("kong");
+    let bootstrap = ["migrations", "bootstrap", "-p", &kong.folder.path("prefix")];
+    assert!(troop(&bootstrap, &[]).success);
+    let copy = |workspace: &str, accepted: &str| {
+        let settings = [EXPRESSIONS, ("accept_losses", accepted)];
+        kong.copy(&[&address, "--workspace", workspace], &settings)
     };
-    assert!(warns(), "the first time");
-    assert!(warns(), "when it is already bootstrapped");
-    assert!(kong.copy(&[], &settings).success);
-    assert!(!warns());
+
+    let refused = copy("default", "workspace:another");
+    let advice = "add workspace:other to accept_losses";
+    assert!(
+        !refused.success && refused.stderr.contains(advice),
+        "{refused:?}"
+    );
+    assert!(copy("default", "workspace:other").success);
+
+    let refused = copy("other", "workspace:other,workspace:default");
+    let advice = "add merge:default to accept_losses";
+    assert!(
+        !refused.success && refused.stderr.contains(advice),
+        "{refused:?}"
+    );
+    let merged = copy("other", "merge:default");
+    assert!(merged.success, "{merged:?}");
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn options_and_tables_of_kong_2_are_converted() {
+    let kong = UsedByKong::without_losses();
+    let code = r#"{"functions": ["kong.response.exit(403)"], "access": []}"#;
+    let no_code = r#"{"functions": [], "access": ["return"]}"#;
+    let log = r#"{"http_endpoint": "http://127.0.0.1:1", "headers": {"a": ["1", "2"], "b": []}}"#;
+    kong.server.query(
+        &[
+            "ALTER TABLE routes DROP expression, DROP priority",
+            "UPDATE routes SET paths = '{/users}' WHERE name = 'regex'",
+            "ALTER TABLE sm_vaults RENAME TO vaults_beta",
+            "ALTER TABLE targets DROP cache_key",
+            "INSERT INTO targets SELECT id('earlier'), at(), upstream_id, target, 0, NULL, ws() \
+         FROM targets WHERE weight > 0",
+            &add_plugin("pre-function", "lists", code),
+            &add_plugin("post-function", "open", no_code),
+            &add_plugin("http-log", "stream", log),
+        ]
+        .join(";"),
+    );
+
+    let shown = kong.copy(&[&kong.server.address("kong"), "--dry-run"], &[]);
+    assert!(shown.success, "{}", shown.stderr);
+    let node = kong.node(&[]);
+    assert_eq!(node.proxy.get("/lists").status, 403);
+    assert!(node.admin.is_ok("/vaults/secrets"));
+    let plugins = node.admin.get("/routes/stream/plugins").expect(200);
+    assert_eq!(
+        plugins["data"][0]["config"]["headers"],
+        json!({"a": "1, 2"})
+    );
 }
 
 #[test]
