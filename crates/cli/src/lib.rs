@@ -219,18 +219,15 @@ fn check(location: &NodeLocation) -> CommandResult {
         errors.0.extend(found.errors);
         warnings.extend(found.warnings);
     }
-    match node::takeover::losses(&settings) {
-        Ok(losses) => {
-            let refused = losses.iter().filter(|loss| !settings.accepts(loss));
-            errors.0.extend(refused.map(ToString::to_string));
-        }
-        Err(error) => errors.0.push(format!("cannot read Kong's tables: {error}")),
-    }
     let missing = node::check::missing_secrets(&settings).into_iter();
     warnings.extend(missing.map(|secret| secret.message));
 
     // Losses come last, so that they hide no other error, and no error hides them.
-    let losses = node::losses::find(&settings);
+    let mut losses = node::losses::find(&settings);
+    match node::takeover::losses(&settings) {
+        Ok(of_database) => losses.losses.extend(of_database),
+        Err(error) => errors.0.push(format!("cannot read Kong's tables: {error}")),
+    }
     errors.0.extend(losses.errors(&settings));
     for warning in &warnings {
         let setting = warning.split([' ', ':']).next();

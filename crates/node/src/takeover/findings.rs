@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use troop_catalog::{Catalog, Row};
 use troop_declarative::match_existing::label;
-use troop_settings::losses::Loss;
+use troop_settings::losses::{Loss, loss_name};
 
 use super::TakeoverError;
 use super::blockers::Blocker;
@@ -81,9 +81,8 @@ impl Findings {
 
 /// A loss with a name such as `table:filter_chains`.
 pub fn loss(kind: &str, subject: &str, description: String) -> Loss {
-    let subject = subject.replace([' ', ','], "_");
     Loss {
-        name: format!("{kind}:{subject}"),
+        name: loss_name(kind, subject),
         description,
     }
 }
