@@ -74,6 +74,34 @@ paths:
   /orders/import:
     post: {operationId: importOrders, requestBody: {content: {multipart/form-data: {}}}}
 """
+# Operations in the forms that the descriptions of GitHub and Stripe have.
+REPOSITORIES = """
+openapi: 3.0.3
+info: {title: Orders}
+paths:
+  /{repo}/contents/{path}:
+    get:
+      operationId: getFile
+      parameters: [{name: path, in: path, required: true, schema: {type: string}, x-multi-segment: true}]
+  /{repo}/branches/{branch}:
+    get: {operationId: getBranch, parameters: [{$ref: "#/components/parameters/Branch"}]}
+  /{repo}/branches/{branch}/protection:
+    get: {operationId: getProtection, parameters: [{$ref: "#/components/parameters/Branch"}]}
+  /refs/{ref}:
+    delete: {operationId: deleteRef, parameters: [{name: ref, in: path, example: heads/main}]}
+  /subscriptions:
+    post:
+      operationId: subscribe
+      parameters: [{name: expand, in: query, style: deepObject, explode: true}]
+      requestBody:
+        content:
+          application/x-www-form-urlencoded:
+            schema: {type: object}
+            encoding: {items: {style: deepObject, explode: true}, rates: {style: deepObject, explode: true}}
+components:
+  parameters:
+    Branch: {name: branch, in: path, required: true, schema: {type: string}, x-multi-segment: true}
+"""
 Convert = Callable[..., subprocess.CompletedProcess]
 
 
@@ -89,8 +117,8 @@ def convert(tmp_path: Path, scripted: ScriptedServer) -> Convert:
 
 @pytest.fixture
 def orders(tmp_path: Path, lab: Lab, scripted: ScriptedServer, connect: Connect) -> Callable[..., StockClient]:
-    def client(*options: str) -> StockClient:
-        (tmp_path / "orders.yaml").write_text(ORDERS)
+    def client(*options: str, description: str = ORDERS) -> StockClient:
+        (tmp_path / "orders.yaml").write_text(description)
         result = troop("config", "openapi2mcp", tmp_path / "orders.yaml", "--url", f"http://127.0.0.1:{scripted.port}", *options)
         return connect("python2", f"{lab.gateway(result.stdout).url}/orders-mcp")
 
@@ -172,6 +200,59 @@ def test_the_service_from_the_admin_api_excludes_unchosen_operations(gateway: Ga
     response = request(gateway.admin_port, "POST", "/ai-mcp-proxy/openapi", {"spec": ORDERS, "operations": ["getOrder"]})
     (tool,) = response.json()["service"]["routes"][0]["plugins"][0]["config"]["tools"]
     assert tool.get("excluded_paths") == ["/orders/export"]
+
+
+def test_marked_parameters_can_have_slashes(orders, scripted: ScriptedServer) -> None:
+    client = orders(description=REPOSITORIES)
+    client.call("getFile", path_repo="r", path_path="src/branches/a b/protection")
+    client.call("getBranch", path_repo="r", path_branch="feature/x")
+    client.call("getProtection", path_repo="r", path_branch="feature/x")
+    assert [received.path for received in scripted.received] == [
+        "/r/contents/src/branches/a%20b/protection",
+        "/r/branches/feature/x",
+        "/r/branches/feature/x/protection",
+    ]
+
+
+def test_slashes_lead_to_no_other_operation(orders, scripted: ScriptedServer) -> None:
+    client = orders("--operations", "getBranch", description=REPOSITORIES)
+    for repo, branch, reason in [
+        ("r", "main/protection", "the path of another operation"),
+        ("r", "feature/x/Protection", "the path of another operation"),
+        ("r", "main/protection/", "end with a slash"),
+        ("r", "main//protection", "two slashes in a row"),
+        ("r", "main%2Fprotection", "an encoded slash"),
+        ("r", "../contents/secret", "can't have . or .."),
+        ("r", "%2e%2e/contents/secret", "can't contain . or .."),
+        ("r/other", "main", "path_repo can't contain a slash"),
+    ]:
+        result = client.result("getBranch", path_repo=repo, path_branch=branch)
+        assert result.get("isError") and reason in result["content"][0]["text"], (branch, result)
+    assert scripted.received == []
+
+
+def test_the_import_names_a_parameter_that_seems_to_need_slashes(tmp_path: Path) -> None:
+    (tmp_path / "api.yaml").write_text(REPOSITORIES)
+    notes = troop("config", "openapi2mcp", tmp_path / "api.yaml", "--url", "http://127.0.0.1:1").stderr.splitlines()
+    assert [note for note in notes if note.startswith("Check")] == [
+        "Check deleteRef (DELETE /refs/{ref}): ref has an example with a slash, which needs x-multi-segment: true"
+    ]
+
+
+def test_lists_in_the_style_deep_object_have_indexes(orders, scripted: ScriptedServer) -> None:
+    body = {"items": [{"price": "p1", "rates": ["r1"]}, {"price": "p2"}], "rates": ["r2", "r3"], "tags": ["a", "b"]}
+    orders(description=REPOSITORIES).call("subscribe", query_expand=["customer"], body=body)
+    (sent,) = scripted.received
+    assert sent.path == "/subscriptions?expand%5B0%5D=customer"
+    assert parse_qsl(sent.body.decode()) == [
+        ("items[0][price]", "p1"),
+        ("items[0][rates][0]", "r1"),
+        ("items[1][price]", "p2"),
+        ("rates[0]", "r2"),
+        ("rates[1]", "r3"),
+        ("tags", "a"),
+        ("tags", "b"),
+    ]
 
 
 def test_descriptions_are_yaml_1_2(orders, scripted: ScriptedServer) -> None:

@@ -240,10 +240,17 @@
 //! # REST tools
 //! Arguments are named `path_id`, `query_q`, `header_x`, `cookie_x` and `body`, and must match
 //! their schemas. They can't replace configured values, credentials or the client's own headers.
-//! Those in the path can't contain slashes, or lead to the path of another tool or route, or to one
-//! of the tool's `excluded_paths`. If the service responds with a status of 400 or higher, the
-//! tool's result has `isError` and the response's body. Redirects aren't followed, and those other
-//! than 303 are errors too.
+//!
+//! Those in the path can't lead to the path of another tool or route, or to one of the tool's
+//! `excluded_paths`, and can't have `.` or `..` as a segment. They can only contain slashes, as in
+//! `src/main.rs`, if their parameter has `x-multi-segment: true`. In `excluded_paths`, write such a
+//! placeholder as `{+name}`.
+//!
+//! The style `deepObject` writes lists and objects as `items[0][price]=p1`. Set it on a parameter
+//! in the query, or in the `encoding` of a form's field. Other lists in a form repeat their name.
+//!
+//! If the service responds with a status of 400 or higher, the tool's result has `isError` and the
+//! response's body. Redirects aren't followed, and those other than 303 are errors too.
 //!
 //! Models' APIs only accept 64 letters, digits, `_` and `-` as a name. So `include[]` is listed as
 //! `query_include` and `date<` as `query_date_lt`. Calls can also use the unchanged name.

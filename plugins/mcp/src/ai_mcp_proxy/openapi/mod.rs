@@ -72,7 +72,7 @@ impl Conversion {
         all.filter(|operation| operation.skipped.is_none()).count()
     }
 
-    /// A line for each operation that was skipped or shortened, and one with the total.
+    /// A line for each skipped or shortened operation, for each warning, and for the total.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         for each in &self.operations {
@@ -84,6 +84,8 @@ impl Conversion {
                     "Shortened {operation}: deeper fields accept any value"
                 ));
             }
+            let warnings = each.warnings.iter();
+            notes.extend(warnings.map(|warning| format!("Check {operation}: {warning}")));
         }
 
         let (tools, all) = (self.tool_count(), self.operations.len());
@@ -105,6 +107,8 @@ pub struct OperationReport {
     pub skipped: Option<String>,
     /// Whether deeper levels of its schemas are left out, because they are too large.
     pub shortened: bool,
+    /// What its tool won't be able to do.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -174,12 +178,17 @@ fn convert_within(
             Ok(converted) => {
                 size += converted.tool.to_string().len();
                 report.shortened = converted.is_shortened;
+                report.warnings = operation.warnings();
                 tools.push(converted.tool);
             }
             Err(SkipReason::Ended(error)) => return Err(error),
             Err(reason) => report.skipped = Some(reason.to_string()),
         }
-        let texts = report.tags.iter().chain(&report.skipped);
+        let texts = report
+            .tags
+            .iter()
+            .chain(&report.skipped)
+            .chain(&report.warnings);
         size_of_reports += texts
             .map(|text| size_of::<String>() + text.len())
             .sum::<usize>();

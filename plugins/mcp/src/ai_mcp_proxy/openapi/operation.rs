@@ -10,7 +10,10 @@ use super::schemas::{MAX_DEPTH, MAX_TOOL_SIZE, SchemaCopier, SchemaFacts, descri
 use super::{ConversionError, OperationReport};
 use crate::ai_mcp_proxy::config::ToolConfig;
 use crate::ai_mcp_proxy::rest::names::ModelNames;
-use crate::ai_mcp_proxy::rest::{ComparablePath, RestTool, is_reserved_header, rank_media_type};
+use crate::ai_mcp_proxy::rest::{
+    ComparablePath, FORM, MULTI_SEGMENT, RestTool, allows_slashes, deep_object_fields,
+    is_reserved_header, mark_slashes, rank_media_type,
+};
 
 const TOOL_METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 /// Stands for the methods of a path whose definition can't be read.
@@ -24,6 +27,8 @@ pub struct ApiOperation<'a> {
     pub method: String,
     /// As in the description, where it can have a query and a fragment.
     path: &'a str,
+    /// The path alone, with a mark on the placeholders that can have slashes.
+    pattern: String,
     comparable_path: ComparablePath,
     /// The entry of `paths`. Its parameters and servers apply to all of its operations.
     item: &'a Value,
@@ -73,12 +78,19 @@ impl<'a> ApiOperation<'a> {
         let id = definition["operationId"].as_str();
         let wanted = id.filter(|id| id.contains(|c: char| c.is_ascii_alphanumeric()));
 
+        // If the parameters can't be read, the operation is skipped later, with the reason.
+        let declared = declared_parameters(specification, item, definition).unwrap_or_default();
+        let with_slashes = declared.into_iter().filter(|each| allows_slashes(each));
+        let with_slashes = with_slashes.filter_map(|each| each["name"].as_str());
+        let pattern = mark_slashes(path_and_query(path).0, with_slashes);
+
         Self {
             specification,
             name: names.assign(wanted.unwrap_or(&identity), &identity),
             method: method.to_ascii_uppercase(),
             path,
-            comparable_path: ComparablePath::new(path_and_query(path).0),
+            comparable_path: ComparablePath::new(&pattern),
+            pattern,
             item,
             definition,
         }
@@ -111,7 +123,33 @@ impl<'a> ApiOperation<'a> {
             tags: self.tags().map(str::to_owned).collect(),
             skipped: None,
             shortened: false,
+            warnings: Vec::new(),
         }
+    }
+
+    /// Names the parameters in the path whose examples have slashes, which their tool would reject.
+    pub fn warnings(&self) -> Vec<String> {
+        let declared = declared_parameters(self.specification, self.item, self.definition);
+        let in_path = declared.unwrap_or_default().into_iter();
+        in_path
+            .filter(|each| each["in"] == "path" && !allows_slashes(each))
+            .filter(|each| self.has_example_with_slash(each))
+            .map(|each| {
+                let name = description(each["name"].as_str().unwrap_or_default());
+                format!("{name} has an example with a slash, which needs {MULTI_SEGMENT}: true")
+            })
+            .collect()
+    }
+
+    fn has_example_with_slash(&self, declared: &'a Value) -> bool {
+        let schema = self.follow(&declared["schema"]).unwrap_or(&Value::Null);
+        let named = declared["examples"].as_object().into_iter().flatten();
+        let mut examples = [&declared["example"], &schema["example"], &schema["default"]]
+            .into_iter()
+            .chain(named.map(|(_, example)| &example["value"]))
+            .chain(list(&schema["examples"]))
+            .chain(list(&schema["enum"]));
+        examples.any(|example| example.as_str().is_some_and(|text| text.contains('/')))
     }
 
     /// The tool for a route with this path, whose service is `server` in the description. `all`
@@ -183,7 +221,7 @@ impl<'a> ApiOperation<'a> {
         all.iter()
             .filter(|other| other.method == self.method || other.method == ANY_METHOD)
             .filter(|other| self.comparable_path.may_lead_to(&other.comparable_path))
-            .map(|other| tool_path(route_path, path_and_query(other.path).0))
+            .map(|other| tool_path(route_path, &other.pattern))
             .collect()
     }
 
@@ -220,7 +258,7 @@ impl<'a> ApiOperation<'a> {
         }
 
         let mut parameters = Vec::new();
-        for declared in self.parameters()? {
+        for declared in declared_parameters(self.specification, self.item, self.definition)? {
             let name = declared["name"].as_str().unwrap_or_default();
             let is_header = declared["in"] == "header";
             if is_header && name.eq_ignore_ascii_case("accept") {
@@ -261,26 +299,21 @@ impl<'a> ApiOperation<'a> {
         (!text.is_empty()).then_some(text)
     }
 
-    /// The operation's parameters, and those of its path that it doesn't replace.
-    fn parameters(&self) -> Result<Vec<&'a Value>, SkipReason> {
-        let own = list(&self.definition["parameters"]);
-        let (mut all, mut seen) = (Vec::new(), HashSet::new());
-        for declared in own.iter().chain(list(&self.item["parameters"])) {
-            let declared = self.follow(declared)?;
-            if seen.insert((declared["in"].as_str(), declared["name"].as_str())) {
-                all.push(declared);
-            }
-        }
-        Ok(all)
-    }
-
     fn parameter(
         &self,
         declared: &'a Value,
         copier: &mut SchemaCopier<'a, '_>,
         depth: usize,
     ) -> Result<Value, SkipReason> {
-        let fields = ["name", "in", "description", "required", "style", "explode"];
+        let fields = [
+            "name",
+            "in",
+            "description",
+            "required",
+            "style",
+            "explode",
+            MULTI_SEGMENT,
+        ];
         let mut parameter = copier.pick(declared, &fields)?;
         match self.content(declared, copier, depth)? {
             Some(content) => parameter["content"] = content,
@@ -306,21 +339,47 @@ impl<'a> ApiOperation<'a> {
             // A model can't write the bytes of a file.
             let is_file = schema["format"] == "binary" && !name.starts_with("text/");
             if let Some((rank, name)) = rank_media_type(name, schema).filter(|_| !is_file) {
-                usable.push((rank, name, &media["schema"]));
+                usable.push((rank, name, media));
             }
         }
 
-        let Some((_, name, schema)) = usable.into_iter().min_by_key(|(rank, ..)| *rank) else {
+        let Some((_, name, media)) = usable.into_iter().min_by_key(|(rank, ..)| *rank) else {
             let names = Vec::from_iter(content.keys().map(String::as_str));
             return Err(SkipReason::Body(description(&names.join(" or "))));
         };
-        Ok(Some(json!({name: {"schema": copier.copy(schema, depth)?}})))
+
+        let mut copy = json!({"schema": copier.copy(&media["schema"], depth)?});
+        for field in deep_object_fields(media).filter(|_| name == FORM) {
+            let encoding = json!({"style": "deepObject"});
+            copier.count(field.len() + encoding.to_string().len())?;
+            copy["encoding"][field] = encoding;
+        }
+        Ok(Some(json!({name: copy})))
     }
 
     fn follow(&self, value: &'a Value) -> Result<&'a Value, SkipReason> {
         let followed = self.specification.follow(value);
         followed.map_err(SkipReason::Reference)
     }
+}
+
+/// The parameters of an operation, and those of its entry of `paths` that it doesn't replace.
+fn declared_parameters<'a>(
+    specification: &'a Specification,
+    item: &'a Value,
+    definition: &'a Value,
+) -> Result<Vec<&'a Value>, SkipReason> {
+    let own = list(&definition["parameters"]);
+    let (mut all, mut seen) = (Vec::new(), HashSet::new());
+    for declared in own.iter().chain(list(&item["parameters"])) {
+        let declared = specification
+            .follow(declared)
+            .map_err(SkipReason::Reference)?;
+        if seen.insert((declared["in"].as_str(), declared["name"].as_str())) {
+            all.push(declared);
+        }
+    }
+    Ok(all)
 }
 
 pub fn list(value: &Value) -> &[Value] {

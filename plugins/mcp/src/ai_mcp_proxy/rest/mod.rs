@@ -12,6 +12,8 @@ mod request;
 mod result;
 mod route;
 
+use std::collections::HashSet;
+
 use schema::{Object, Value, json};
 use troop_http::syntax::{is_token, same_variable};
 use troop_json_schema::{Draft, JsonSchema, compile};
@@ -21,9 +23,11 @@ use super::config::ToolConfig;
 use crate::kit::list::{ListEntry, ListKind};
 use names::ModelNames;
 pub use request::is_reserved_header;
-pub use route::ComparablePath;
+pub use route::{ComparablePath, mark_slashes};
 
-const FORM: &str = "application/x-www-form-urlencoded";
+pub const FORM: &str = "application/x-www-form-urlencoded";
+/// Marks a parameter in the path whose value can have slashes, as in GitHub's description.
+pub const MULTI_SEGMENT: &str = "x-multi-segment";
 
 pub struct RestTool {
     /// Its definition.
@@ -31,6 +35,8 @@ pub struct RestTool {
     config: ToolConfig,
     parameters: Vec<RestParameter>,
     body_type: Option<String>,
+    /// The fields of a form whose `encoding` has the style `deepObject`.
+    deep_fields: HashSet<String>,
     input: JsonSchema,
     output: Option<JsonSchema>,
     /// Whether the response becomes the field `result`, because legacy clients need an object.
@@ -53,6 +59,8 @@ struct RestParameter {
     /// The name that calls can also use, if `argument` had to differ from it: `query_include[]`.
     alias: Option<String>,
     style: ParameterStyle,
+    /// Whether it is in the path, and can be several segments of it.
+    has_slashes: bool,
 }
 
 /// How arrays and objects are written.
@@ -61,7 +69,7 @@ enum ParameterStyle {
     Joined(&'static str),
     /// A parameter for each element or field.
     Exploded,
-    /// `name[field]`
+    /// `name[field]` and `name[0]`
     DeepObject,
     Json,
 }
@@ -84,7 +92,7 @@ impl RestTool {
             parameters.push(parameter);
         }
         check_path(config.path.as_deref().unwrap_or_default(), &parameters)?;
-        let mut body_type = None;
+        let (mut body_type, mut deep_fields) = (None, HashSet::new());
         if let Some(body) = config
             .request_body
             .as_ref()
@@ -95,6 +103,7 @@ impl RestTool {
             properties.insert("body".to_owned(), described(media, body));
             required.extend((body["required"] == true).then(|| "body".to_owned()));
             body_type = Some(name);
+            deep_fields.extend(deep_object_fields(media).map(str::to_owned));
         }
         let mut definition = json!({
             "name": config.tool_name(),
@@ -123,6 +132,7 @@ impl RestTool {
             config: config.clone(),
             parameters,
             body_type,
+            deep_fields,
             input: compile(Draft::Draft202012, &definition["inputSchema"])?,
             output: definition
                 .get("outputSchema")
@@ -179,6 +189,7 @@ impl RestParameter {
             argument: format!("{location}_{name}"),
             alias: None,
             style,
+            has_slashes: allows_slashes(declared),
         })
     }
 
@@ -194,6 +205,21 @@ impl RestParameter {
             .flatten()
             .any(|(name, _)| same_variable(name.as_bytes(), self.name.as_bytes()))
     }
+}
+
+/// Whether a declaration is that of a parameter in the path whose value can have slashes.
+pub fn allows_slashes(declared: &Value) -> bool {
+    // RFC 6570 writes such a placeholder as `{+name}`.
+    let name = declared["name"].as_str().unwrap_or_default();
+    declared["in"] == "path" && (declared[MULTI_SEGMENT] == true || name.starts_with('+'))
+}
+
+/// The fields of a form that are written with brackets. `media` is an entry of `content`.
+pub fn deep_object_fields(media: &Value) -> impl Iterator<Item = &str> {
+    let encodings = media["encoding"].as_object().into_iter().flatten();
+    encodings
+        .filter(|(_, encoding)| encoding["style"] == "deepObject")
+        .map(|(field, _)| field.as_str())
 }
 
 /// The parameters that calls can set, each with its declaration.

@@ -89,11 +89,9 @@ impl RestTool {
             let (value, argument) = (&arguments[&parameter.argument], &parameter.argument);
             let is_allowed = match parameter.place {
                 ParameterPlace::Path => {
-                    let segment = joined(value, parameter.style, encoded);
-                    path = path.replace(&format!("{{{}}}", parameter.name), &segment);
-                    // many servers decode %2F before they route
-                    !matches!(segment.as_str(), "" | "." | "..")
-                        && !Ambiguity::of(&format!("/a{segment}")).separator
+                    let text = parameter.path_text(value)?;
+                    path = path.replace(&format!("{{{}}}", parameter.name), &text);
+                    true
                 }
                 _ if value.is_null() => true,
                 ParameterPlace::Query => {
@@ -132,11 +130,29 @@ impl RestTool {
             if !x.request.headers.contains("content-type") {
                 x.request.headers.set("Content-Type", media_type);
             }
-            form::replace(x, body_text(media_type, body).into());
+            form::replace(x, self.body_text(media_type, body).into());
         } else if !matches!(x.request.method, Method::Get | Method::Delete) {
             x.request.headers.set("Content-Length", "0");
         }
         Ok(())
+    }
+
+    fn body_text(&self, media_type: &str, body: &Value) -> String {
+        if is_json_type(media_type) {
+            return body.to_string();
+        }
+        let Some(fields) = body.as_object().filter(|_| media_type == FORM) else {
+            return plain(body);
+        };
+
+        let mut pairs = Vec::new();
+        for (name, value) in fields {
+            match self.deep_fields.contains(name) {
+                true => add_pairs(&mut pairs, name, value, ParameterStyle::DeepObject),
+                false => add_field(&mut pairs, name, value),
+            }
+        }
+        pairs.join("&")
     }
 
     /// Gives each argument the name that it has in the tool's schema.
@@ -171,6 +187,35 @@ impl RestTool {
 }
 
 impl RestParameter {
+    /// What replaces the placeholder in the path.
+    fn path_text(&self, value: &Value) -> Result<String, String> {
+        let text = match value {
+            Value::String(text) if self.has_slashes && self.style != ParameterStyle::Json => {
+                Vec::from_iter(text.split('/').map(query::encode)).join("/")
+            }
+            _ => joined(value, self.style, encoded),
+        };
+
+        // Many servers decode %2F before they route.
+        let problem = match (
+            Ambiguity::of(&format!("/a{text}")).separator,
+            self.has_slashes,
+        ) {
+            (true, true) => "can't contain a backslash or an encoded slash",
+            (true, false) => {
+                "can't contain a slash or a backslash, as it is one segment of the path"
+            }
+            _ if text.split('/').any(str::is_empty) => {
+                "can't be empty, start or end with a slash, or have two slashes in a row"
+            }
+            _ if text.split('/').any(|part| matches!(part, "." | "..")) => {
+                "can't have . or .. as a segment"
+            }
+            _ => return Ok(text),
+        };
+        Err(format!("{} {problem}", self.argument))
+    }
+
     /// Fails for a header that the request has: it may be a credential, or a plugin has set it.
     fn set_header(&self, value: &Value, headers: &mut Headers) -> bool {
         let (name, value) = (self.name.as_bytes(), joined(value, self.style, plain));
@@ -236,7 +281,10 @@ fn joined(value: &Value, style: ParameterStyle, write: fn(&Value) -> String) -> 
 /// About how many bytes the names take, which [`add_pairs`] repeats for each value.
 fn size_as_pairs(name: usize, value: &Value) -> usize {
     let inner: usize = match value {
-        Value::Array(items) => name * items.len(),
+        Value::Array(items) => items
+            .iter()
+            .map(|item| size_as_pairs(name + "[0]".len(), item))
+            .sum(),
         Value::Object(fields) => fields
             .iter()
             .map(|(field, value)| size_as_pairs(name + field.len() + 2, value))
@@ -249,7 +297,12 @@ fn size_as_pairs(name: usize, value: &Value) -> usize {
 /// Adds a value to a query or form.
 fn add_pairs(pairs: &mut Vec<String>, name: &str, value: &Value, style: ParameterStyle) {
     match (value, style) {
-        (Value::Array(items), ParameterStyle::Exploded | ParameterStyle::DeepObject) => {
+        (Value::Array(items), ParameterStyle::DeepObject) => {
+            for (index, item) in items.iter().enumerate() {
+                add_pairs(pairs, &format!("{name}[{index}]"), item, style);
+            }
+        }
+        (Value::Array(items), ParameterStyle::Exploded) => {
             pairs.extend(
                 items
                     .iter()
@@ -258,7 +311,7 @@ fn add_pairs(pairs: &mut Vec<String>, name: &str, value: &Value, style: Paramete
         }
         (Value::Object(fields), ParameterStyle::Exploded) => {
             for (field, value) in fields {
-                add_pairs(pairs, field, value, ParameterStyle::DeepObject);
+                add_field(pairs, field, value);
             }
         }
         (Value::Object(fields), ParameterStyle::DeepObject) => {
@@ -274,14 +327,11 @@ fn add_pairs(pairs: &mut Vec<String>, name: &str, value: &Value, style: Paramete
     }
 }
 
-fn body_text(media_type: &str, body: &Value) -> String {
-    if is_json_type(media_type) {
-        return body.to_string();
-    }
-    if media_type != FORM || !body.is_object() {
-        return plain(body);
-    }
-    let mut pairs = Vec::new();
-    add_pairs(&mut pairs, "", body, ParameterStyle::Exploded);
-    pairs.join("&")
+/// Adds a field of a form or of an exploded object. A list repeats the name.
+fn add_field(pairs: &mut Vec<String>, name: &str, value: &Value) {
+    let style = match value {
+        Value::Array(_) => ParameterStyle::Exploded,
+        _ => ParameterStyle::DeepObject,
+    };
+    add_pairs(pairs, name, value, style);
 }

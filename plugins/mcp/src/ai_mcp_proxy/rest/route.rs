@@ -49,18 +49,24 @@ impl RestTool {
         }
     }
 
+    /// Like [`RestTool::path_on`], with a mark on the placeholders that can have slashes.
+    fn pattern_on(&self, route: &Route) -> String {
+        let with_slashes = self.parameters.iter().filter(|each| each.has_slashes);
+        mark_slashes(&self.path_on(route), with_slashes.map(|each| &*each.name))
+    }
+
     /// Whether arguments have made `/orders/export` of `/orders/{id}`. That would bypass the rights
     /// and limits of another tool, or reach an operation that isn't offered at all.
     pub(super) fn leads_to_other_operation(&self, path: &str, source: &Source) -> bool {
         let route: &Route = &source.route.route;
         let path = ComparablePath::new(path);
-        let own = ComparablePath::new(&self.path_on(route));
+        let own = ComparablePath::new(&self.pattern_on(route));
 
         let tools = source.policy.tools.values();
         let of_tools = tools
             .filter_map(|tool| tool.rest.as_ref())
             .filter(|tool| tool.method_on(route) == self.method_on(route))
-            .map(|tool| tool.path_on(route));
+            .map(|tool| tool.pattern_on(route));
         let excluded = self.config.excluded_paths.iter().flatten();
         let excluded = excluded.map(|other| full_path(route, other));
 
@@ -98,33 +104,133 @@ fn full_path(route: &Route, path: &str) -> String {
     format!("{prefix}/{}", path.trim_start_matches('/'))
 }
 
-/// A path as lenient servers route it. It can have placeholders such as `{id}`.
+/// Writes the placeholders with these names as `{+name}`, which stands for one or more segments.
+pub fn mark_slashes<'a>(path: &str, names: impl Iterator<Item = &'a str>) -> String {
+    names.fold(path.to_owned(), |path, name| {
+        path.replace(&format!("{{{name}}}"), &format!("{{+{name}}}"))
+    })
+}
+
+/// A path as lenient servers route it. It can have placeholders such as `{id}`, and `{+path}` for
+/// one or more segments.
 pub struct ComparablePath {
     text: String,
     slashes: usize,
+    /// If it has `{+path}`: the number of segments before the first one, and after the last one.
+    fixed_ends: Option<(usize, usize)>,
 }
 
 impl ComparablePath {
     pub fn new(path: &str) -> Self {
         let decoded = percent::decode(path.trim_end_matches('/').as_bytes());
         let text = String::from_utf8_lossy(&decoded).to_lowercase();
+
+        let has_slashes = |segment: &str| segment.contains("{+");
+        let before = text.split('/').position(has_slashes);
+        let after = text.rsplit('/').position(has_slashes);
         Self {
             slashes: text.matches('/').count(),
+            fixed_ends: before.zip(after),
             text,
         }
     }
 
     /// Whether `other` is this path, with any values for its placeholders.
     fn includes(&self, other: &Self) -> bool {
-        self.slashes == other.slashes && template_match(&self.text, &other.text).is_some()
+        let matches = |own: &str, found: &str| template_match(own, found).is_some();
+        let has_fitting_segments = match self.fixed_ends {
+            None => self.slashes == other.slashes,
+            Some(ends) => self.slashes <= other.slashes && self.ends_agree(other, ends, matches),
+        };
+        has_fitting_segments && matches(&self.text, &other.text)
     }
 
     /// Whether some values for the placeholders could make this path match `other`, but not all.
     pub fn may_lead_to(&self, other: &Self) -> bool {
-        let mut segments = self.text.split('/').zip(other.text.split('/'));
-        self.slashes == other.slashes
-            && self.text.contains('{')
-            && segments.all(|(a, b)| a == b || a.contains('{') || b.contains('{'))
+        let can_be_as_long = |a: &Self, b: &Self| a.slashes >= b.slashes || a.fixed_ends.is_some();
+        if !can_be_as_long(self, other) || !can_be_as_long(other, self) {
+            return false;
+        }
+
+        let all_segments = (usize::MAX, usize::MAX);
+        let [own, others] = [self, other].map(|path| path.fixed_ends.unwrap_or(all_segments));
+        let ends = (own.0.min(others.0), own.1.min(others.1));
+        self.text.contains('{')
+            && self.ends_agree(other, ends, |a, b| {
+                a == b || a.contains('{') || b.contains('{')
+            })
             && !other.includes(self)
+    }
+
+    /// Compares this many segments at the start of both paths, and at their end.
+    fn ends_agree(
+        &self,
+        other: &Self,
+        (start, end): (usize, usize),
+        agree: impl Fn(&str, &str) -> bool,
+    ) -> bool {
+        let first = self.text.split('/').zip(other.text.split('/')).take(start);
+        let last = self.text.rsplit('/').zip(other.text.rsplit('/')).take(end);
+        first.chain(last).all(|(own, found)| agree(own, found))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    /// A pattern with at most one `{+path}`, and a path that it stands for.
+    fn pattern_and_path(random: &mut SmallRng) -> (String, String) {
+        let (mut pattern, mut path) = (String::new(), String::new());
+        for _ in 0..random.random_range(1..5) {
+            let word = ["/a", "/b"][random.random_range(0..2)];
+            let (placeholder, more_segments) = match random.random_range(0..4) {
+                0 => ("/{id}", 0),
+                1 if !pattern.contains('+') => ("/{+path}", random.random_range(0..3)),
+                _ => (word, 0),
+            };
+            pattern.push_str(placeholder);
+            path.push_str(word);
+            for _ in 0..more_segments {
+                path.push_str(["/a", "/b"][random.random_range(0..2)]);
+            }
+        }
+        (pattern, path)
+    }
+
+    #[test]
+    fn the_import_foresees_each_operation_that_a_call_could_reach() {
+        let mut random = SmallRng::seed_from_u64(1);
+        for _ in 0..20_000 {
+            let (own_text, path) = pattern_and_path(&mut random);
+            let (other_text, _) = pattern_and_path(&mut random);
+            let [own, other, called] =
+                [&own_text, &other_text, &path].map(|text| ComparablePath::new(text));
+
+            assert!(own.includes(&called), "{own_text} {path}");
+            if other.includes(&called) && !other.includes(&own) {
+                assert!(own.may_lead_to(&other), "{own_text} {other_text} {path}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_marked_placeholders_stand_for_several_segments() {
+        let pattern = ComparablePath::new("/{repo}/branches/{+branch}/protection");
+        for (path, expected) in [
+            ("/r/branches/main/protection", true),
+            ("/r/branches/feature/x/Protection", true),
+            ("/r/branches/protection", false),
+            ("/r/contents/branches/main/protection", false),
+        ] {
+            assert_eq!(
+                pattern.includes(&ComparablePath::new(path)),
+                expected,
+                "{path}"
+            );
+        }
     }
 }
