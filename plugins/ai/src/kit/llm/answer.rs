@@ -29,6 +29,19 @@ pub enum AnswerPart {
     Call(ToolCall),
 }
 
+impl AnswerPart {
+    /// The size of its texts, in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Text(text)
+            | Self::Reasoning(text)
+            | Self::Signature(text)
+            | Self::Redacted(text) => text.len(),
+            Self::Call(call) => call.id.len() + call.name.len() + call.arguments.len(),
+        }
+    }
+}
+
 /// A call of a tool. In a stream, one without a name continues the last one with its index.
 #[derive(Debug)]
 pub struct ToolCall {

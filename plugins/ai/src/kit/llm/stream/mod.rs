@@ -6,8 +6,10 @@
 //! | [`scan`] | looks at events without parsing them |
 //! | [`frames`] | streams that aren't server-sent events |
 //! | [`writer`] | writes an answer as events |
+//! | [`nesting`] | finds the end of the arguments of a tool call |
 
 pub(super) mod frames;
+mod nesting;
 pub(super) mod relay;
 pub(super) mod scan;
 #[cfg(test)]

@@ -20,8 +20,6 @@ use crate::kit::llm::tokens::TokenMeter;
 pub const MAX_EVENT: usize = 4 << 20;
 /// No more text is logged after this many bytes.
 const MAX_LOGGED_TEXT: usize = 1 << 20;
-/// Maximum number of tool calls in a converted stream.
-const MAX_CALLS: usize = 1024;
 const DONE: &[u8] = b"[DONE]";
 const INVALID_EVENT: &str = "the provider sent an event that is invalid or larger than 4 MiB";
 
@@ -327,10 +325,8 @@ impl StreamProgress {
             self.writer(&answer.id, out);
         }
         for part in answer.parts {
-            let writer = self.writer("", out);
-            writer.write(part, out);
-            if writer.calls() > MAX_CALLS {
-                return self.fail(502, "the answer has more than 1024 tool calls", out);
+            if let Err(problem) = self.writer("", out).write(part, out) {
+                return self.fail(502, problem, out);
             }
         }
         if answer.is_last {

@@ -1,3 +1,5 @@
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use troop_plugin::testing::mutations;
 
@@ -219,5 +221,118 @@ fn damaged_messages_of_bedrock_are_errors() {
     }
     for damaged in mutations(&[message], 500) {
         assert_ne!(state(&damaged), StreamState::Open);
+    }
+}
+
+fn chat_event(delta: &Value) -> Bytes {
+    format!("data: {}\n\n", json!({"choices": [{"delta": delta}]})).into()
+}
+
+/// An event that starts a call if `name` isn't empty, and otherwise continues it.
+fn call_event(index: usize, name: &str, arguments: &str) -> Bytes {
+    let call = json!({"index": index, "function": {"name": name, "arguments": arguments}});
+    chat_event(&json!({"tool_calls": [call]}))
+}
+
+/// The tool and the joined pieces of each block in Anthropic's format. Blocks must not overlap.
+fn blocks(stream: &[u8]) -> Vec<(Value, String)> {
+    let (mut blocks, mut open) = (Vec::<(Value, String)>::new(), None);
+    for line in String::from_utf8_lossy(stream).lines() {
+        let Some(data) = line.strip_prefix("data: ") else {
+            continue;
+        };
+        let event: Value = serde_json::from_str(data).expect("JSON");
+        let (index, delta) = (event["index"].as_u64(), &event["delta"]);
+        match event["type"].as_str().expect("a type") {
+            "content_block_start" => {
+                assert_eq!((open, index), (None, Some(blocks.len() as u64)));
+                blocks.push((event["content_block"]["name"].clone(), String::new()));
+                open = index;
+            }
+            "content_block_delta" => {
+                assert_eq!(index, open);
+                let piece = delta["partial_json"].as_str().or(delta["text"].as_str());
+                let (_, text) = blocks.last_mut().expect("a block");
+                text.push_str(piece.expect("a piece"));
+            }
+            "content_block_stop" => assert_eq!(open.take(), index),
+            kind => assert!(open.is_none() && kind != "error", "{event}"),
+        }
+    }
+    blocks
+}
+
+#[test]
+fn mixed_pieces_of_calls_and_text_become_one_block_after_the_other() {
+    let arguments = [
+        "",
+        "{}",
+        r#"{"a": {"b": [{}, "}"]}, "c": 1}"#,
+        r#"{"a": "\"}", "b": "\\", "c": "{ü"}"#,
+        r#"{"cut": "#,
+    ];
+    let mut random = SmallRng::seed_from_u64(1);
+
+    for _ in 0..500 {
+        let calls = [(); 3].map(|()| arguments[random.random_range(0..arguments.len())]);
+        let (mut rests, mut started, mut texts) = (calls.map(str::chars), 0, 0);
+        let mut stream = Vec::new();
+        while started < calls.len() || rests.iter().any(|rest| !rest.as_str().is_empty()) {
+            let at = random.random_range(0..=calls.len()).min(started);
+            if at == calls.len() {
+                stream.extend(chat_event(&json!({"content": "x"})));
+                texts += 1;
+                continue;
+            }
+            let piece = String::from_iter(rests[at].by_ref().take(random.random_range(0..6)));
+            let name = if at == started { "f" } else { "" };
+            stream.extend(call_event(at, name, &piece));
+            started = started.max(at + 1);
+        }
+        stream.extend(b"data: [DONE]\n\n");
+
+        let mut relay = relay_between(ApiFormat::Chat, ApiFormat::Messages);
+        let (mut found, mut text) = (Vec::new(), String::new());
+        for (tool, pieces) in blocks(&relayed(&mut relay, &stream, 100)) {
+            match tool.is_null() {
+                true => text.push_str(&pieces),
+                false => found.push(pieces),
+            }
+        }
+        assert_eq!(found, calls);
+        assert_eq!(text, "x".repeat(texts));
+    }
+}
+
+#[test]
+fn calls_that_follow_each_other_are_not_held_back() {
+    let mut relay = relay_between(ApiFormat::Chat, ApiFormat::Messages);
+    relay.push(call_event(0, "first", r#"{"a": "\"}"}"#));
+    let sent = relay.push(call_event(1, "second", r#"{"early"#));
+    let sent = String::from_utf8_lossy(&sent);
+    assert!(sent.contains("second") && sent.contains("early"), "{sent}");
+}
+
+#[test]
+fn what_waits_for_the_end_of_a_call_is_limited() {
+    let mut relay = relay_between(ApiFormat::Chat, ApiFormat::Messages);
+    relay.push(call_event(0, "f", "{"));
+    let text = chat_event(&json!({"content": "a".repeat(1 << 20)}));
+    for _ in 0..3 {
+        assert_eq!(relay.push(text.clone()), ": ping\n\n");
+    }
+
+    relay.push(text);
+    assert_eq!(relay.progress.state, StreamState::Failed(502));
+}
+
+#[test]
+fn arguments_after_the_end_of_their_block_are_an_error() {
+    for (more, state) in [("\n", StreamState::Open), ("{}", StreamState::Failed(502))] {
+        let mut relay = relay_between(ApiFormat::Chat, ApiFormat::Messages);
+        relay.push(call_event(0, "f", "{}"));
+        relay.push(call_event(1, "g", "{"));
+        relay.push(call_event(0, "", more));
+        assert_eq!(relay.progress.state, state);
     }
 }

@@ -1,14 +1,25 @@
 //! Writes an answer as the events of OpenAI or Anthropic, piece by piece.
+//!
+//! Anthropic's format has one block at a time, while OpenAI's can mix the pieces of several calls
+//! and of the text. So whatever arrives during the arguments of a call waits for their end.
+
+use std::collections::VecDeque;
 
 use troop_http::sse;
 use troop_plugin::unix_now;
 
+use super::nesting::JsonNesting;
 use crate::kit::llm::answer::{
     AnswerPart, FinishReason, ToolCall, anthropic_message, id_or_new, thinking_block, tool_block,
 };
 use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::json::{Json, object};
 use crate::kit::llm::tokens::Tokens;
+
+/// Maximum number of tool calls in a stream.
+const MAX_CALLS: usize = 1024;
+/// Maximum size of what waits for the end of a call's arguments, in bytes.
+const MAX_WAITING: usize = 4 << 20;
 
 pub struct StreamWriter {
     client: ApiFormat,
@@ -20,15 +31,26 @@ pub struct StreamWriter {
     open: Option<BlockKind>,
     /// The number of Anthropic's blocks that have ended.
     blocks: u64,
+    /// What the client hasn't got yet, in the order of its arrival.
+    waiting: VecDeque<WaitingPart>,
+    /// How many bytes have arrived since nothing was waiting.
+    waiting_size: usize,
+}
+
+enum WaitingPart {
+    /// The start of the call with this number.
+    Call(usize),
+    Other(AnswerPart),
 }
 
 struct StreamedCall {
-    /// The provider's index and ID.
-    index: Option<u64>,
-    id: String,
-    /// The index for the client.
-    position: u64,
+    /// As the provider has started it. Its arguments are those that the client hasn't got yet.
+    call: ToolCall,
+    /// The index for the client, once that has got the start of the call.
+    position: Option<u64>,
     has_arguments: bool,
+    /// Of the arguments that the client has got.
+    nesting: JsonNesting,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -36,7 +58,8 @@ enum BlockKind {
     Text,
     Reasoning,
     Redacted,
-    Call,
+    /// With the number of the call.
+    Call(usize),
 }
 
 impl StreamWriter {
@@ -50,6 +73,8 @@ impl StreamWriter {
             calls: Vec::new(),
             open: None,
             blocks: 0,
+            waiting: VecDeque::new(),
+            waiting_size: 0,
         };
         if client == ApiFormat::Messages {
             let usage = Tokens::default().to_json(client);
@@ -61,14 +86,49 @@ impl StreamWriter {
         writer
     }
 
-    pub fn calls(&self) -> usize {
-        self.calls.len()
+    /// Writes a part now, or as soon as the client's format allows it. The error says why the
+    /// stream can't go on.
+    pub fn write(&mut self, part: AnswerPart, out: &mut Vec<u8>) -> Result<(), &'static str> {
+        let (size, written_before) = (size_of::<WaitingPart>() + part.size(), out.len());
+        match part {
+            AnswerPart::Call(piece) => self.add_to_call(piece, out)?,
+            other => self.waiting.push_back(WaitingPart::Other(other)),
+        }
+        while !self.awaits_arguments() && self.write_next(out) {}
+
+        if self.waiting.is_empty() {
+            self.waiting_size = 0;
+        } else if out.len() == written_before {
+            self.waiting_size += size;
+            // The client must not take the provider for silent.
+            out.extend_from_slice(b": ping\n\n");
+        }
+        if self.waiting_size > MAX_WAITING {
+            return Err("the provider sent more than 4 MiB within the arguments of a tool call");
+        }
+        Ok(())
     }
 
-    pub fn write(&mut self, part: AnswerPart, out: &mut Vec<u8>) {
+    /// Whether the open block is a call that more arguments may follow.
+    fn awaits_arguments(&self) -> bool {
+        self.client == ApiFormat::Messages
+            && matches!(self.open, Some(BlockKind::Call(at)) if !self.calls[at].nesting.has_ended())
+    }
+
+    /// Writes the part that has waited longest. Returns false if there is none.
+    fn write_next(&mut self, out: &mut Vec<u8>) -> bool {
+        match self.waiting.pop_front() {
+            Some(WaitingPart::Call(at)) => self.start_call(at, out),
+            Some(WaitingPart::Other(part)) => self.write_text(part, out),
+            None => return false,
+        }
+        true
+    }
+
+    /// Writes a part that is no call.
+    fn write_text(&mut self, part: AnswerPart, out: &mut Vec<u8>) {
         let is_anthropic = self.client == ApiFormat::Messages;
         let (kind, delta) = match part {
-            AnswerPart::Call(call) => return self.write_call(call, out),
             AnswerPart::Text(text) if is_anthropic => (
                 BlockKind::Text,
                 object! {"type": "text_delta", "text": text},
@@ -89,7 +149,7 @@ impl StreamWriter {
             AnswerPart::Reasoning(text) => {
                 (BlockKind::Reasoning, object! {"reasoning_content": text})
             }
-            AnswerPart::Signature(_) | AnswerPart::Redacted(_) => return,
+            AnswerPart::Signature(_) | AnswerPart::Redacted(_) | AnswerPart::Call(_) => return,
         };
         if self.open != Some(kind) {
             let block = match kind {
@@ -112,7 +172,9 @@ impl StreamWriter {
         sends_usage: bool,
         out: &mut Vec<u8>,
     ) {
+        while self.write_next(out) {}
         self.close_block(out);
+
         let reason = FinishReason::name(reason, !self.calls.is_empty(), self.client);
         let usage = tokens.to_json(self.client);
         if self.client == ApiFormat::Messages {
@@ -132,41 +194,70 @@ impl StreamWriter {
         sse::write_event(None, b"[DONE]", out);
     }
 
-    fn write_call(&mut self, call: ToolCall, out: &mut Vec<u8>) {
+    /// Takes the start of a call, or a piece of its arguments.
+    fn add_to_call(&mut self, piece: ToolCall, out: &mut Vec<u8>) -> Result<(), &'static str> {
         // some servers repeat ID and name in each piece, and others give all calls one index
-        let known = self.calls.iter().rposition(|known| {
-            known.index == call.index
-                && (call.name.is_empty() || (!call.id.is_empty() && known.id == call.id))
+        let known = self.calls.iter().rposition(|StreamedCall { call, .. }| {
+            call.index == piece.index
+                && (piece.name.is_empty() || (!piece.id.is_empty() && call.id == piece.id))
         });
-        let at = known.unwrap_or(self.calls.len());
-        if known.is_none() {
-            self.open_block(BlockKind::Call, tool_block(&call, Json::EMPTY), out);
-            let mut position = self.blocks;
-            if self.client != ApiFormat::Messages {
-                position = at as u64;
-                let start = object! {
-                    "index": position,
-                    "id": id_or_new(&call.id, "call"),
-                    "type": "function",
-                    "function": object! {"name": &*call.name, "arguments": ""},
-                };
-                self.delta(object! {"tool_calls": vec![start]}, None, out);
+
+        let Some(at) = known else {
+            if self.calls.len() == MAX_CALLS {
+                return Err("the answer has more than 1024 tool calls");
             }
+            self.waiting.push_back(WaitingPart::Call(self.calls.len()));
             self.calls.push(StreamedCall {
-                index: call.index,
-                id: call.id,
-                position,
+                call: piece,
+                position: None,
                 has_arguments: false,
+                nesting: JsonNesting::default(),
             });
+            return Ok(());
+        };
+
+        if self.calls[at].position.is_none() {
+            self.calls[at].call.arguments.push_str(&piece.arguments);
+        } else if self.client != ApiFormat::Messages || self.open == Some(BlockKind::Call(at)) {
+            self.write_arguments(at, &piece.arguments, out);
+        } else if !piece.arguments.trim().is_empty() {
+            return Err("the provider continued the arguments of a tool call after their end");
         }
-        if !call.arguments.is_empty() {
-            self.calls[at].has_arguments = true;
-            self.write_arguments(self.calls[at].position, &call.arguments, out);
-        }
+        Ok(())
     }
 
-    fn write_arguments(&self, position: u64, text: &str, out: &mut Vec<u8>) {
+    fn start_call(&mut self, at: usize, out: &mut Vec<u8>) {
+        let block = tool_block(&self.calls[at].call, Json::EMPTY);
+        self.open_block(BlockKind::Call(at), block, out);
+
+        let mut position = self.blocks;
+        if self.client != ApiFormat::Messages {
+            position = at as u64;
+            let call = &self.calls[at].call;
+            let start = object! {
+                "index": position,
+                "id": id_or_new(&call.id, "call"),
+                "type": "function",
+                "function": object! {"name": &*call.name, "arguments": ""},
+            };
+            self.delta(object! {"tool_calls": vec![start]}, None, out);
+        }
+
+        self.calls[at].position = Some(position);
+        let arguments = std::mem::take(&mut self.calls[at].call.arguments);
+        self.write_arguments(at, &arguments, out);
+    }
+
+    /// Continues a call whose start the client has got.
+    fn write_arguments(&mut self, at: usize, text: &str, out: &mut Vec<u8>) {
+        let streamed = &mut self.calls[at];
+        let Some(position) = streamed.position.filter(|_| !text.is_empty()) else {
+            return;
+        };
+        streamed.has_arguments = true;
+
         if self.client == ApiFormat::Messages {
+            streamed.nesting.read(text);
             let delta = object! {"type": "input_json_delta", "partial_json": text};
             return block_delta(position, delta, out);
         }
@@ -188,11 +279,11 @@ impl StreamWriter {
         if self.client == ApiFormat::Messages {
             event("content_block_stop", object! {"index": self.blocks}, out);
             self.blocks += 1;
-        } else if kind == BlockKind::Call
-            && let Some(call) = self.calls.last().filter(|call| !call.has_arguments)
+        } else if let BlockKind::Call(at) = kind
+            && !self.calls[at].has_arguments
         {
             // OpenAI's clients parse the arguments, even of a tool that has none
-            self.write_arguments(call.position, "{}", out);
+            self.write_arguments(at, "{}", out);
         }
     }
 
