@@ -70,3 +70,19 @@ fn lint_finds_the_unpriced_model_of_each_plugin_that_calls_one() {
         assert!(!findings.contains("[budget-without-model]"), "{name}");
     }
 }
+
+#[test]
+fn lint_names_a_claude_model_without_prices_for_its_cache() {
+    let node = Node::with_route_to(&Upstream::start("hello"), &[]);
+    let limit = json!({"limit": 5, "window_size": 60, "tokens_count_strategy": "cost"});
+    let budget = json!({"policies": [{"limits": [limit]}]});
+    node.add_plugin("ai-rate-limiting-advanced", budget);
+
+    let options = json!({"anthropic_version": "2023-06-01", "input_cost": 3, "output_cost": 15,
+        "cache_read_cost": 0.3});
+    let model = json!({"provider": "anthropic", "options": options});
+    let config = json!({"route_type": "llm/v1/chat", "model": model});
+    node.add_plugin("ai-proxy", config);
+    let findings = node.run(&["config", "lint"]).stdout;
+    assert!(findings.contains("[unpriced-cache]"), "{findings}");
+}

@@ -52,6 +52,15 @@ impl Linter<'_> {
             ],
         );
         self.models_where(
+            lacks_cache_prices,
+            "unpriced-cache",
+            [
+                "has a cost limit and a Claude model without prices for its cache",
+                "cached tokens count at input_cost, several times what they cost",
+                "set cache_read_cost and cache_write_cost in model.options",
+            ],
+        );
+        self.models_where(
             |_, target| {
                 generates(target)
                     && (!has(target, "max_tokens") || target["route_type"] == "preserve")
@@ -95,6 +104,18 @@ fn models(row: &PluginRow) -> Vec<&Value> {
 fn lacks_prices(budget: &PluginRow, target: &Value) -> bool {
     properties(&budget.name).limits_cost(&budget.config)
         && (!has(target, "input_cost") || (generates(target) && !has(target, "output_cost")))
+}
+
+/// Most of a coding agent's prompt comes from Claude's cache, which has prices of its own.
+fn lacks_cache_prices(budget: &PluginRow, target: &Value) -> bool {
+    let model = &target["model"];
+    let name = model["name"].as_str().unwrap_or_default();
+    let is_claude = model["provider"] == "anthropic" || name.contains("claude");
+
+    is_claude
+        && properties(&budget.name).limits_cost(&budget.config)
+        && has(target, "input_cost")
+        && !(has(target, "cache_read_cost") && has(target, "cache_write_cost"))
 }
 
 fn generates(target: &Value) -> bool {
