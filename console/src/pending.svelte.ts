@@ -13,7 +13,7 @@ import type { BatchResults, ChangedRow, DryRun } from "./responses";
 const NEVER_QUEUED = /^\/(changes|cluster|config|debug|status)\b|\/(un)?healthy$/;
 /** What only the running node knows. */
 const LIVE = [
-  /^\/($|(access|alerts|endpoints|near-limit|requests|schemas|search|series)\b)/,
+  /^\/($|(access|alerts|endpoints|model-usage|near-limit|requests|schemas|search|series)\b)/,
   /^\/(routes\/[^/]+\/(effective|mcp)|consumers\/[^/]+\/(access|budgets))($|\?)/,
 ];
 /** Memberships have no ID in requests. */

@@ -17,6 +17,7 @@ export type Responses = {
   "/consumers/{consumer}/budgets": BudgetList;
   "/debug/node/log-level": LogLevel;
   "/endpoints": PathList;
+  "/model-usage": ModelUsage;
   "/near-limit": NearLimitList;
   "/plugins/enabled": AvailablePlugins;
   "/rbac/users/{rbac_users}/roles": UserRoles;
@@ -826,6 +827,8 @@ export type OpenApiOperation = {
   skipped: string | null;
   /** Whether deeper levels of its schemas are left out. */
   shortened: boolean;
+  /** What its tool won't be able to do. */
+  warnings: string[];
 };
 
 export type Reachability = {
@@ -852,6 +855,44 @@ export type LimitPreview = {
   }[];
   accuracy: string;
   notes: string[];
+};
+
+export type ModelUsage = {
+  from: string;
+  until: string;
+  total: ModelUsageCounts;
+  models: UsageOfModel[];
+  consumers: UsageOfConsumer[];
+  missing_nodes: string[];
+  recorded_since: string | null;
+  complete_since: string | null;
+  /** Whether a node has dropped counts for lack of room since the start of the period. */
+  has_dropped_counts: boolean;
+};
+
+export type ModelUsageCounts = {
+  calls: number;
+  /** The calls whose tokens the provider hasn't reported. */
+  estimated_calls: number;
+  prompt_tokens: number;
+  completion_tokens: number;
+  /** In the currency of the configured prices. */
+  cost: number;
+};
+
+export type UsageOfModel = {
+  /** Null for the models beyond the 32 that are kept apart for a consumer on a route. */
+  model: {
+    provider: string;
+    name: string;
+  } | null;
+  usage: ModelUsageCounts;
+};
+
+export type UsageOfConsumer = {
+  /** Null for the calls without a consumer. */
+  consumer: Reference | null;
+  usage: ModelUsageCounts;
 };
 
 export type NearLimitList = {

@@ -24,6 +24,7 @@
   import Incomplete from "../parts/lists/Incomplete.svelte";
   import Keys from "../parts/entities/Keys.svelte";
   import Members from "../parts/entities/Members.svelte";
+  import ModelUsage from "../parts/charts/ModelUsage.svelte";
   import PluginEntities from "../parts/lists/PluginEntities.svelte";
   import PluginTable from "../parts/lists/PluginTable.svelte";
   import Range from "../parts/charts/Range.svelte";
@@ -259,6 +260,7 @@
   {:else}
     {#if hasTraffic}
       <div class="rule"><Activity scope={SCOPES[kind.path]} {row} /></div>
+      <ModelUsage scope={SCOPES[kind.path]} id={row.id} />
     {/if}
     {#if upstream}
       <div class="rule"><Targets {upstream} /></div>

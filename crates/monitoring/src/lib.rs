@@ -9,6 +9,7 @@
 //! | [`limit_preview`] | the requests that a limit would have rejected in the last hour |
 //! | [`log_level`] | `/debug/node/log-level`: reads and temporarily changes the log level |
 //! | [`metrics`] | `/metrics`: the node's metrics in Prometheus' text format |
+//! | [`model_usage`] | the tokens and the cost of language models, by model and by consumer |
 //! | [`near_limit`] | the consumers that have used most of a rate limit in the last hour |
 //! | [`requests`] | recent requests that have failed or were rejected, and a sample of others |
 //! | [`series`] | requests, failures and latencies over time, of all nodes together |
@@ -21,6 +22,7 @@ mod inspection;
 pub mod limit_preview;
 pub mod log_level;
 pub mod metrics;
+mod model_usage;
 pub mod near_limit;
 pub mod requests;
 pub mod series;
@@ -43,6 +45,7 @@ pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     limit_preview::endpoints(table);
     log_level::endpoints(table);
     metrics::endpoints(table);
+    model_usage::endpoints(table);
     near_limit::endpoints(table);
     requests::endpoints(table);
     series::endpoints(table);

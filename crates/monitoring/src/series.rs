@@ -233,9 +233,9 @@ pub async fn collect(
 
 /// The period and resolution that a client asks for.
 pub(super) struct SeriesPeriod {
-    resolution: usize,
-    first: u32,
-    last: u32,
+    pub resolution: usize,
+    pub first: u32,
+    pub last: u32,
     /// The end in milliseconds since the Unix epoch.
     until: u64,
 }
@@ -292,7 +292,7 @@ impl SeriesPeriod {
     }
 
     /// The end of what the last interval has counted, in milliseconds since the Unix epoch.
-    fn end(&self) -> u64 {
+    pub(super) fn end(&self) -> u64 {
         let end = (u64::from(self.last) + 1) * self.step();
         end.min(traffic::now()) * 1000
     }

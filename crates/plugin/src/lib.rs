@@ -24,6 +24,7 @@
 //! | [`log_format`] | formats of access logs |
 //! | [`variables`] | nginx's variables, for access logs and Lua code |
 //! | [`limit_peaks`] | which consumers have nearly used up a limit of tokens, costs or calls |
+//! | [`model_usage`] | the tokens and the cost of language models over the last week |
 //! | [`panics`] | handles panics of plugins |
 //! | [`properties`] | facts that a plugin declares about itself |
 //! | [`summary`] | what a configuration does, in a few words |
@@ -51,6 +52,7 @@ pub mod limits;
 pub mod lint;
 pub mod listing;
 pub mod log_format;
+pub mod model_usage;
 pub mod panics;
 pub mod properties;
 pub mod registry;

@@ -65,6 +65,7 @@
               Its schema is too large, so deeper fields accept any value.
             </span>
           {/if}
+          {#each tool.warnings as warning}<br /><span class="warn">{warning}</span>{/each}
         </span>
       </label>
     </li>

@@ -97,6 +97,7 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
                 ("/changes/*/revert", &["create"], false),
                 ("/explain", &["create"], false),
                 ("/events", READ, false),
+                ("/model-usage", READ, false),
                 ("/near-limit", READ, false),
                 ("/openapi.json", READ, false),
                 ("/reachability", &["create"], false),
