@@ -46,9 +46,49 @@
 //! it names none, the balancer decides. A target with a `model.model_alias` only gets the requests
 //! with that name, and these go to no target without it.
 //!
+//! Embeddings have no fallbacks, because the vectors of different models can't be compared. They
+//! only go to targets with the requested model, and a request must name one if there are several.
+//! If servers have different names for the same model, give their targets the same alias.
+//!
 //! Targets can have different route types, except for `preserve`. The end of a request's path, such
 //! as `/responses`, then chooses among them. So one route can serve
 //! [all APIs under one URL](../how-to/language-models.md).
+//!
+//! # Access to models
+//! `acls` says who may use which model. Here, everybody may use `qwen3`, and the group `research`
+//! may use all models, except for one of its members:
+//!
+//! ```yaml
+//! plugins:
+//!   - name: ai-proxy-advanced
+//!     route: chat
+//!     config:
+//!       acls:
+//!         allow:
+//!           - match: [{type: model, values: [qwen3]}]
+//!           - match: [{type: consumer_group, values: [research]}]
+//!         deny:
+//!           - match: [{type: consumer, values: [anna]}, {type: provider, values: [openai]}]
+//!       targets:
+//!         - route_type: llm/v1/chat
+//!           model: {provider: ollama, name: qwen3, options: {upstream_url: "http://ollama:11434"}}
+//!         - route_type: llm/v1/chat
+//!           auth: {header_name: Authorization, header_value: "{vault://env/openai-key}"}
+//!           model: {provider: openai, name: gpt-5}
+//! ```
+//!
+//! A rule matches if all of its conditions do. These have the same
+//! [types as in budgets](ai-rate-limiting-advanced.md#policies). `consumer_group` also matches the
+//! names of groups from a token or a directory. `model` matches a target's name, its alias or its
+//! Azure deployment.
+//!
+//! A client may use a target if no rule in `deny` matches, and, if there is an `allow` list, one of
+//! its rules does. Other targets are no fallbacks for this client, and aren't in its `GET /models`.
+//! If it names such a model, it gets 403.
+//!
+//! Prefer `allow` if clients choose the model's name, as a provider may have several for a model.
+//! If a rule has a `model`, fields that name more models, such as `fallbacks`, get a 400, and the
+//! route type can't be `preserve`.
 //!
 //! # Conversations
 //! In the Responses API, a request can refer to an earlier response, to its items or to its
@@ -107,6 +147,8 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 400 | The account of the conversation doesn't have the requested model |
+//! | 400 | A request for embeddings names no model, and the route has several |
+//! | 403 | `acls` doesn't let the client use the requested model, or any |
 //! | 404 | The previous response was sealed for another consumer, or its account was removed |
 //! | 429 | All targets are paused, and the one whose pause ends first had responded with 429 |
 //! | 500 | `ai-proxy` applies to the request too |
@@ -126,7 +168,7 @@ use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
-use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
+use troop_plugin::{AccessTerms, AccessTermsOf, Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm::config::{LlmModelConfig, TargetConfig, check_route_type};
 use crate::kit::llm::conversation::Conversations;
@@ -134,6 +176,7 @@ use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::enterprise::{
     COHERE, DASHSCOPE, EMBEDDINGS_CATEGORY, GENAI_CATEGORY, MODEL_FEATURES,
 };
+use crate::kit::llm::proxy::acl::{AclConfig, ModelAcl};
 use crate::kit::llm::proxy::balancer::{BalancerConfig, ModelBalancer};
 use crate::kit::llm::proxy::{ClientOptions, ModelProxy, PHASES, ProxyTarget};
 use crate::kit::llm::target::ModelTarget;
@@ -156,6 +199,8 @@ struct BalancedTargets {
     #[field(len_min(1), len_max(256))]
     targets: Vec<WeightedTarget>,
     balancer: BalancerConfig,
+    /// [Who may use which model](#access-to-models). Unset: all clients may use all.
+    acls: Option<AclConfig>,
 }
 
 /// A [`TargetConfig`] with a weight, and with an alias in its model.
@@ -199,6 +244,7 @@ impl RecordType for Config {
         static SCHEMA: LazyLock<RecordSchema> = LazyLock::new(|| {
             RecordSchema::merged(&[BalancedTargets::record(), ClientOptions::record()])
                 .check(Check::custom(&["llm_format", "targets"], check_targets))
+                .check(Check::custom(&["acls", "targets"], check_acls))
         });
         &SCHEMA
     }
@@ -224,6 +270,26 @@ fn check_targets(config: &Object) -> Result<(), Violations> {
         .try_for_each(|name| check_route_type(llm_format, name))
 }
 
+fn check_acls(config: &Object) -> Result<(), Violations> {
+    let acls = at(config, "acls");
+    if acls.is_null() {
+        return Ok(());
+    }
+    let acl = schema::read(AclConfig::record(), acls.clone())
+        .map_err(|error| error.to_string())
+        .and_then(ModelAcl::new)
+        .map_err(|problem| Violations::field("acls", problem))?;
+
+    // Such a request can name its model in the path or in a form, where it isn't read.
+    if acl.names_models() && at(config, "targets")[0]["route_type"] == "preserve" {
+        return Err(Violations::field(
+            "acls",
+            "rules can't match the model with the route_type preserve",
+        ));
+    }
+    Ok(())
+}
+
 impl Plugin for AiProxyAdvanced {
     const NAME: &'static str = "ai-proxy-advanced";
     const SERVES_REQUESTS: bool = true;
@@ -232,6 +298,13 @@ impl Plugin for AiProxyAdvanced {
     const PRIORITY: i32 = 769;
     const PHASES: Phases = PHASES;
     const MAY_REROUTE: bool = true;
+    const ACCESS_TERMS: Option<AccessTermsOf> = Some(|config, _| {
+        let (acls, mut terms) = (&config["acls"], AccessTerms::default());
+        if acls["allow"].is_array() || acls["deny"].is_array() {
+            terms.restriction = Some("only allowed models".to_owned());
+        }
+        terms
+    });
     const ENTERPRISE: EnterpriseOptions = EnterpriseOptions {
         defaults: &[
             ("config.genai_category", GENAI_CATEGORY),
@@ -241,12 +314,8 @@ impl Plugin for AiProxyAdvanced {
         ],
         features: &[
             ("config.targets", MODEL_FEATURES),
-            (
-                "config",
-                &["acls", "embeddings", "targets.metadata", "vectordb"],
-            ),
+            ("config", &["embeddings", "targets.metadata", "vectordb"]),
         ],
-        alternatives: &[("config.acls", "acl, or a plugin for each consumer group")],
         ..EnterpriseOptions::NONE
     };
     const PROPERTIES: PluginProperties = PluginProperties::new()
@@ -301,7 +370,9 @@ impl Plugin for AiProxyAdvanced {
             .filter(|target| target.serves(ApiFormat::Responses));
         let conversations = Conversations::new(env.id, with_state.map(ModelTarget::account));
 
+        let acl = ModelAcl::new(config.balanced.acls.unwrap_or_default());
         Ok(Self(Arc::new(ModelProxy {
+            acl: acl.map_err(|problem| Violations::field("acls", problem))?,
             conversations: Some(Arc::new(conversations)),
             options: config.options,
             targets,
@@ -329,6 +400,7 @@ impl Plugin for AiProxyAdvanced {
 #[cfg(test)]
 mod tests {
     use schema::json;
+    use troop_kit::auth::grant::TokenGroups;
     use troop_plugin::testing::{exchange_with_body, plugin, rejected_config, run};
 
     use super::*;
@@ -357,6 +429,55 @@ mod tests {
             let mut x = exchange_with_body("POST", "/", &headers, &body.to_string());
             let outcome = run(plugin.access(&mut x)).map_err(|reply| reply.status);
             assert_eq!(outcome.map(|()| &*x.upstream.host), expected, "{body}");
+        }
+    }
+
+    #[test]
+    fn a_capture_can_choose_the_deployment_in_the_path() {
+        let template = "$(uri_captures.name)";
+        let options = json!({"azure_instance": "i", "azure_deployment_id": template});
+        let model = json!({"provider": "azure", "name": template, "options": options});
+        let config = json!({"targets": [{"route_type": "llm/v1/chat", "model": model}]});
+        let plugin = plugin::<AiProxyAdvanced>(config);
+
+        let path = "/openai/deployments/gpt-4.1/chat/completions?api-version=2023-05-15";
+        for (name, expected) in [("gpt-4.1", Ok(path)), ("..", Err(400)), ("a?b", Err(400))] {
+            let headers = [("Content-Type", "application/json")];
+            let mut x = exchange_with_body("POST", "/", &headers, r#"{"messages": []}"#);
+            x.captures.named = vec![("name".to_owned(), name.to_owned())];
+            let outcome = run(plugin.access(&mut x)).map_err(|reply| reply.status);
+            assert_eq!(outcome.map(|()| &*x.upstream.target), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_denied_group_need_not_be_a_consumer_group() {
+        let rule = json!({"match": [{"type": "consumer_group", "values": ["contractors"]}]});
+        let config = json!({"targets": [target("a", None)], "acls": {"deny": [rule]}});
+        let plugin = plugin::<AiProxyAdvanced>(config);
+        for (group, expected) in [("staff", Ok(())), ("contractors", Err(403))] {
+            let headers = [("Content-Type", "application/json")];
+            let mut x = exchange_with_body("POST", "/", &headers, r#"{"messages": []}"#);
+            TokenGroups::new(vec![group.to_owned()]).set(&mut x);
+            let outcome = run(plugin.access(&mut x)).map_err(|reply| reply.status);
+            assert_eq!(outcome, expected, "{group}");
+        }
+    }
+
+    #[test]
+    fn rules_that_could_not_be_enforced_are_rejected() {
+        for (kind, route_type, expected) in [
+            ("model", "preserve", "can't match the model"),
+            ("provider", "llm/v1/chat", "is not a provider"),
+            ("ip", "llm/v1/chat", "is not an IP address"),
+            ("header", "llm/v1/chat", "needs a key"),
+        ] {
+            let mut target = target("a", None);
+            target["route_type"] = route_type.into();
+            let rule = json!({"match": [{"type": kind, "values": ["a"]}]});
+            let config = json!({"targets": [target], "acls": {"allow": [rule]}});
+            let error = rejected_config::<AiProxyAdvanced>(config).to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 

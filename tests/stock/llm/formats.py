@@ -30,6 +30,8 @@ class Answer:
     pieces: list[str] = field(default_factory=lambda: ["Hello, ", "world"])
     calls: list[tuple[str, dict]] = field(default_factory=list)
     is_cut: bool = False
+    # Whether a stream in OpenAI's format starts all calls before it goes on with their arguments.
+    is_interleaved: bool = False
     prompt_tokens: int = 30
     completion_tokens: int = 12
     # The IDs and the encrypted content that this account of the Responses API knows.
@@ -95,6 +97,8 @@ def chat(request: dict, answer: Answer) -> Output:
         calls.append(call | {"function": {"name": name, "arguments": text}})
         deltas.append({"tool_calls": [call | {"index": index, "function": {"name": name, "arguments": text[:1]}}]})
         deltas.append({"tool_calls": [{"index": index, "function": {"arguments": text[1:]}}]})
+    if answer.is_interleaved:
+        deltas.sort(key=lambda delta: "tool_calls" in delta and "id" not in delta["tool_calls"][0])
     chunks = [{"choices": [{"index": 0, "delta": delta, "finish_reason": None if delta else reason}]} for delta in [*deltas, {}]]
     if request.get("stream_options", {}).get("include_usage"):
         chunks.append({"choices": [], "usage": openai_usage(answer)})
@@ -124,6 +128,8 @@ def check_messages(request: dict) -> None:
         assert request.get("temperature", 1) == 1 and "top_k" not in request, "no sampling options with thinking"
     assert request.get("temperature", 1) <= 1, "the temperature is too high"
     assert not {"temperature", "top_p"} <= request.keys(), "temperature and top_p cannot both be specified"
+    if request["model"].startswith(("claude-sonnet-4-5", "claude-haiku-4-5")):
+        assert "effort" not in request.get("output_config", {}), "this model does not support the effort parameter"
 
     for message in request["messages"]:
         assert message["content"], "messages must have content"

@@ -115,3 +115,38 @@ def test_a_key_in_the_query_stays_with_its_target(new_route: NewRoute, first: Pr
     first.status = 503
     assert new_route(in_order(*targets)).ask() == "Hello, world"
     assert [first.requests[0].path, second.requests[0].path] == ["/v1/chat/completions?key=k", "/v1/chat/completions"]
+
+
+def test_embeddings_only_come_from_the_requested_model(new_route: NewRoute, second: Provider, new_provider: NewProvider) -> None:
+    other, replica = new_provider("openai"), new_provider("openai")
+    targets = [second.target("embeddings", "nomic"), other.target("embeddings", "bge"), replica.target("embeddings", "nomic")]
+    balancer = {"failover_criteria": CRITERIA, "max_fails": 2, "fail_timeout": 600_000}
+    create = new_route({"ai-proxy-advanced": {"targets": targets, "balancer": balancer}}, strict=False).openai.embeddings.create
+
+    second.status = 503
+    assert create(model="nomic", input="Hello", dimensions=3).model == "nomic"
+
+    # The targets first fail, and are then paused.
+    replica.status = 503
+    for reason in ["too busy", "too busy", "paused"]:
+        with pytest.raises(openai.InternalServerError, match=reason):
+            create(model="nomic", input="Hello", dimensions=3)
+    with pytest.raises(openai.BadRequestError, match="several models for embeddings"):
+        create(model=openai.omit, input="Hello", dimensions=3)
+    assert other.requests == []
+
+
+@pytest.mark.parametrize(("name", "gets_effort"), [("claude-sonnet-4-5", False), ("claude-sonnet-4-6", True)])
+def test_a_fallback_only_gets_an_effort_that_it_accepts(
+    new_route: NewRoute, first: Provider, second: Provider, name: str, gets_effort: bool
+) -> None:
+    route = new_route(in_order(second.target(name="gpt-5"), first.target(name=name)))
+    second.status = 503
+    request = {"model": "gpt-5", "messages": HELLO, "max_tokens": 50}
+    for api, field, effort in [
+        (route.openai.chat.completions, "reasoning_effort", {"reasoning_effort": "low"}),
+        (route.anthropic.messages, "output_config.effort", {"output_config": {"effort": "low"}}),
+    ]:
+        response = api.with_raw_response.create(**request, **effort)
+        assert response.headers.get("X-Troop-Omitted-Fields") == (None if gets_effort else field)
+        assert first.requests[-1].json().get("output_config") == ({"effort": "low"} if gets_effort else None)

@@ -1,6 +1,7 @@
 """Coding agents, frameworks and SDKs, with the how-to's configuration and nothing but its URL and key."""
 
 import asyncio
+import math
 import os
 import secrets
 import subprocess
@@ -87,8 +88,9 @@ class Task:
         # Some clients would hide a rejection by trying again with fewer fields.
         assert (provider.rejections, len(provider.requests)) == ([], 2)
         assert not any(KEY in str(request.headers) for request in provider.requests)
-        input_cost, output_cost = (3, 15) if model == CLAUDE else (1, 4)
-        assert self.how_to.spent() == pytest.approx(2 * (30 * input_cost + 12 * output_cost) / 1e6)
+        # Claude reads 5 tokens from its cache, and writes 4. Budgets round each call up to millionths.
+        millionths = math.ceil(21 * 3 + 5 * 0.3 + 4 * 3.75 + 12 * 15) if model == CLAUDE else 30 * 1 + 12 * 4
+        assert self.how_to.spent() == pytest.approx(2 * millionths / 1e6)
 
     def expect_own_tool(self, model: str, converse: Callable[[], str]) -> None:
         self.expect(model, ("read_note", {"name": str(self.note)}), converse)
@@ -123,6 +125,28 @@ def test_codex(how_to: HowTo, task: Task) -> None:
 @pytest.mark.parametrize("model", ["qwen3", CLAUDE])
 def test_claude_code(how_to: HowTo, task: Task, model: str) -> None:
     task.expect(model, ("Read", {"file_path": str(task.note)}), lambda: task.output(claude_code(how_to, model)))
+
+
+def test_claude_code_gets_the_arguments_of_interleaved_calls(how_to: HowTo, task: Task) -> None:
+    other, text = task.folder / "other.txt", secrets.token_hex(8)
+    other.write_text(text)
+    answer = how_to.ollama.answer
+    answer.is_interleaved = True
+
+    def choose_answer(_: Received) -> None:
+        paths = [task.note, other] if len(how_to.ollama.requests) == 1 else []
+        answer.calls = [("Read", {"file_path": str(path)}) for path in paths]
+
+    how_to.ollama.on_request = choose_answer
+    task.output(claude_code(how_to, "qwen3"))
+    assert all(each.encode() in how_to.ollama.requests[-1].body for each in (task.text, text))
+
+
+def test_the_cached_prompt_of_an_agent_counts_at_its_own_prices(how_to: HowTo) -> None:
+    usage = {"input_tokens": 100, "cache_read_input_tokens": 100_000, "cache_creation_input_tokens": 1000, "output_tokens": 300}
+    how_to.anthropic.fixed = {"content": [], "usage": usage}
+    anthropic.Anthropic().messages.create(model=CLAUDE, messages=HELLO, max_tokens=300)
+    assert how_to.spent() == pytest.approx(0.03855)
 
 
 @pytest.mark.parametrize(("api", "model"), [("responses", "qwen3"), ("chat", CLAUDE), ("messages", "qwen3")])

@@ -43,7 +43,6 @@
 //! | `llm/v1/chat` | OpenAI's chats, or Anthropic's messages | All |
 //! | `llm/v1/completions` | OpenAI's completions | All |
 //! | `llm/v1/responses` | OpenAI's Responses API | Those that serve it |
-//! | `llm/v1/embeddings` | OpenAI's embeddings | Those that serve it |
 //! | `llm/v1/embeddings` | OpenAI's embeddings | Those that serve them |
 //! | `preserve` | Anything, in the provider's own format | All |
 //!
@@ -66,13 +65,21 @@
 //! | `azure` | `azure_instance`, `azure_deployment_id` | OpenAI |
 //! | `anthropic` | `api.anthropic.com` | Anthropic |
 //! | `bedrock` | `bedrock.aws_region` | Converse; OpenAI for the Responses API |
+//! | `cerebras` | `api.cerebras.ai` | OpenAI |
 //! | `cohere` | `api.cohere.ai` | OpenAI |
+//! | `dashscope` | `upstream_url`, such as `https://dashscope-intl.aliyuncs.com` | OpenAI |
+//! | `databricks` | `databricks.workspace_instance_id`, on `cloud.databricks.com` | OpenAI |
+//! | `deepseek` | `api.deepseek.com` | OpenAI |
 //! | `gemini` | `generativelanguage.googleapis.com`, or Vertex AI with `gemini` | OpenAI |
 //! | `huggingface` | `router.huggingface.co` | OpenAI |
 //! | `mistral` | `api.mistral.ai` | `mistral_format`: `openai` or `ollama` |
+//! | `xai` | `api.x.ai` | OpenAI |
+//! | `ollama` | `upstream_url` | Ollama; OpenAI for other APIs, or a URL with `/completions` |
+//! | `vllm` | `upstream_url` | OpenAI |
 //! | `llama2` | `upstream_url` | `llama2_format`: `openai`, `ollama`, or `raw` for TGI |
 //!
 //! For other servers with OpenAI's format, such as llama.cpp, use `openai` and `upstream_url`.
+//! For `dashscope`, `ollama` and `vllm`, the URL needs no path.
 //!
 //! # Conversion
 //! Between equal formats, a request keeps its bytes, apart from what you configure and the fields
@@ -98,6 +105,8 @@
 //! - Arguments that aren't JSON are sent as `{"invalid_json": "..."}`.
 //! - A `temperature` above 1 becomes 1 for Anthropic and Bedrock.
 //! - Claude rejects `top_p` together with `temperature`, so `top_p` is then left out like a hint.
+//! - Claude before Opus 4.5, and before 4.6 of Sonnet and Haiku, rejects an effort. So it is left
+//!   out like a hint if the model has such a name, even between equal formats.
 //! - If a request allows no tools, Bedrock gets earlier calls and their results as text.
 //! - Gemini requires its own signature on earlier tool calls. After a conversion or with several
 //!   targets, calls that lack one get the placeholder that Gemini accepts instead.
@@ -117,6 +126,12 @@
 //! `allow_other_models: true` passes on the fields that name more models, if the provider has the
 //! client's format. Clients can then use any model of your account in them, and `max_tokens`
 //! doesn't limit what they set there. Budgets count these tokens for `model.name`, at its prices.
+//!
+//! To take the model from the request's path, query or headers, use `$(uri_captures.NAME)`,
+//! `$(query_params.NAME)` or `$(headers.NAME)` in `model.name` or `azure_deployment_id`. With the
+//! route's path `~/chat/(?<model>[^/]+)` and the name `$(uri_captures.model)`, `/chat/gpt-5` uses
+//! `gpt-5`. Clients can then use any model of your account, at the configured prices. A request
+//! needs exactly one value of up to 256 bytes for each placeholder. Other options can't have any.
 //!
 //! Configured options such as `temperature` replace those of clients, except while a model of
 //! Anthropic thinks, as it would reject them.
@@ -138,6 +153,9 @@
 //! event with the `finish_reason` waits for the usage that follows it. Responses and events that
 //! are converted can have up to 4 MiB.
 //!
+//! Anthropic's format has one block at a time. If a provider with another format mixes the pieces
+//! of several tool calls, up to 4 MiB wait until the arguments of the earlier call are complete.
+//!
 //! Errors of the provider and the gateway have the form that the client's SDK expects. A stream
 //! that breaks or times out ends with an error event.
 //!
@@ -156,11 +174,15 @@
 //! in which an authentication plugin has looked for its credential never counts as such a key.
 //!
 //! # Statistics
+//! The console and [`GET /model-usage`](../admin-api.md#usage-of-language-models) show the tokens
+//! and the cost by model and by consumer.
+//!
 //! With `log_statistics`, log records contain the model, the tokens, the cost and any `failures`,
 //! as `ai.proxy`. With `ai_metrics`, the [prometheus](prometheus.md) plugin counts them.
 //!
 //! Tokens that the provider doesn't report, as when a stream ends early, are estimated as one for
-//! four bytes, and `is_estimated` is true.
+//! four bytes, and `is_estimated` is true. Streams in OpenAI's format are only asked for their
+//! usage with `log_statistics` or a budget, and responses with `preserve` are only read then.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -170,6 +192,7 @@
 //! |---|---|
 //! | 400 | The request is invalid, or can't be converted to the provider's format |
 //! | 400 | The request asks for a model other than `model.name`, or for a stream that you deny |
+//! | 400 | The request lacks a value for a template |
 //! | 401 | An `OPTIONS` request without credentials |
 //! | 404 | No model of the route serves the endpoint |
 //! | 413 | The body is larger than `max_request_body_size` |
@@ -195,6 +218,7 @@ use crate::kit::llm::config::{TargetConfig, check_route_type};
 use crate::kit::llm::enterprise::{
     COHERE, DASHSCOPE, EMBEDDINGS_CATEGORY, GENAI_CATEGORY, MODEL_FEATURES,
 };
+use crate::kit::llm::proxy::acl::ModelAcl;
 use crate::kit::llm::proxy::{ClientOptions, ModelProxy, PHASES, ProxyTarget};
 
 pub struct AiProxy(Arc<ModelProxy>);
@@ -254,6 +278,7 @@ impl Plugin for AiProxy {
                 alias: None,
             }],
             balancer: None,
+            acl: ModelAcl::default(),
             conversations: None,
         })))
     }

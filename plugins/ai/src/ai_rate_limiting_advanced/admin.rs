@@ -15,8 +15,10 @@ use troop_runtime::services::counters::Moment;
 use uuid::Uuid;
 
 use super::config::Config;
-use super::policy::{BudgetClient, MatchSubject, Policy};
+use super::policy::Policy;
 use super::{AiRateLimitingAdvanced, BudgetRules};
+use crate::kit::llm::conditions::{MatchSubject, ModelClient};
+use crate::kit::llm::template::is_template;
 
 /// Maximum number of budgets in a response. Each can be a question to another node.
 const MAX_BUDGETS: usize = 200;
@@ -36,7 +38,7 @@ pub async fn budgets(request: EndpointRequest) -> EndpointResult {
         let Some(rules) = rules_of(row, &request) else {
             continue;
         };
-        let client = BudgetClient {
+        let client = ModelClient {
             consumer: Some(&*consumer),
             groups: rules.groups(&**configuration, &groups),
             request: None,
@@ -141,6 +143,7 @@ fn counted_names(
             let targets = targets.chain([config, &config["llm"]]);
             names.extend(targets.filter_map(|target| target["model"][field].as_str()));
         }
+        names.retain(|name| !is_template(name));
     }
     names
         .into_iter()

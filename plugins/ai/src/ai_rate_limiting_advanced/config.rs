@@ -12,6 +12,7 @@ use troop_kit::redis_options::RedisOptions;
 
 use super::policy::{Policy, policies};
 use crate::kit::llm::budgets::UncountedWork;
+use crate::kit::llm::conditions::MATCH_TYPES;
 use crate::kit::llm::config::PROVIDERS;
 use crate::kit::llm::tokens::UsageUnit;
 use crate::kit::llm::{FORMATS, check_client_format};
@@ -111,7 +112,7 @@ pub struct PolicyConfig {
 pub struct MatchConfig {
     /// What is compared.
     #[serde(rename = "type")]
-    #[field(one_of(&["consumer", "consumer_group", "header", "ip", "model", "path", "provider"]))]
+    #[field(one_of(MATCH_TYPES))]
     pub kind: String,
     /// The name of the header, or the field of the consumer or group. Unset: its ID or name.
     pub key: Option<String>,

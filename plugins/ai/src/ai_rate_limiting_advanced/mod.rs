@@ -14,7 +14,8 @@
 //! ```
 //!
 //! Each consumer gets 100,000 tokens an hour on each node. With `strategy: cluster`, all nodes
-//! share the budget. Costs come from the model's `input_cost` and `output_cost`:
+//! share the budget. Costs come from the model's `input_cost` and `output_cost`. If the provider
+//! caches prompts, also set `cache_read_cost` and `cache_write_cost`, or these count in full:
 //!
 //! ```yaml
 //! plugins:
@@ -150,10 +151,11 @@ use uuid::Uuid;
 use crate::kit::llm::budgets::{
     ClientBudgets, ExceededLimit, RequestBudgets, TokenLimit, UncountedWork,
 };
+use crate::kit::llm::conditions::ModelClient;
 use crate::kit::llm::errors;
 use crate::kit::llm::tokens::UsageUnit;
 use config::{Config, PolicyLimit};
-use policy::{BudgetClient, Policy, policies};
+use policy::{Policy, policies};
 
 pub struct AiRateLimitingAdvanced(Arc<BudgetRules>);
 
@@ -221,7 +223,7 @@ impl Plugin for AiRateLimitingAdvanced {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        let matched = self.0.matching(&BudgetClient {
+        let matched = self.0.matching(&ModelClient {
             consumer: x.authenticated.consumer.as_deref(),
             groups: self.0.groups(&*x.configuration, &x.authenticated.groups),
             request: Some(&*x),
@@ -296,7 +298,7 @@ impl BudgetRules {
     }
 
     /// The number of each policy that applies to a client, and the start of its counter's name.
-    fn matching(&self, client: &BudgetClient<'_>) -> Vec<(usize, String)> {
+    fn matching(&self, client: &ModelClient<'_>) -> Vec<(usize, String)> {
         let all = self.policies.iter().enumerate();
         all.filter_map(|(at, (policy, _))| Some((at, policy.client_counter(client)?)))
             .collect()

@@ -6,7 +6,9 @@ use troop_plugin::{AccessTerms, RouteClient, registry};
 
 use super::config::{Config, PolicyLimit};
 use super::period_of;
-use super::policy::{BudgetClient, Coverage, Policy, policies};
+use super::policy::{Coverage, Policy, policies};
+use crate::kit::llm::conditions::ModelClient;
+use crate::kit::llm::template::is_template;
 
 /// The options of a model that make it count in a budget of cost.
 const PRICES: [&str; 4] = [
@@ -37,7 +39,7 @@ pub fn of(config: &Value, client: &RouteClient<'_>) -> AccessTerms {
         .and_then(|id| configuration.get::<Consumer>(id));
     let groups = client.groups.iter();
     let groups = groups.filter_map(|id| configuration.get::<ConsumerGroup>(*id));
-    let caller = BudgetClient {
+    let caller = ModelClient {
         consumer: consumer.as_deref(),
         groups: groups.collect(),
         request: None,
@@ -89,7 +91,7 @@ fn coverage(
     policy: &Policy,
     limit: &PolicyLimit,
     target: &Value,
-    client: &BudgetClient<'_>,
+    client: &ModelClient<'_>,
     may_be_anyone: bool,
 ) -> Coverage {
     let model = &target["model"];
@@ -98,9 +100,11 @@ fn coverage(
         return Coverage::Never;
     }
 
-    // With `preserve`, the client's choice of a model replaces the configured one.
+    // With `preserve` or a template, the client chooses the model.
     let is_fixed = target["route_type"] != "preserve";
-    let name = model["name"].as_str().filter(|_| is_fixed);
+    let name = model["name"]
+        .as_str()
+        .filter(|name| is_fixed && !is_template(name));
     let provider = model["provider"].as_str().unwrap_or_default();
     policy.coverage(client, may_be_anyone, provider, name)
 }

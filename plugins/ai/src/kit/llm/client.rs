@@ -9,6 +9,7 @@ use schema::{Check, Record, Value, json};
 use serde::Deserialize;
 use troop_kit::llm_usage::add_log_field;
 use troop_model::pcre;
+use troop_plugin::model_usage::ModelCaller;
 use troop_plugin::{Env, Exchange, Reply};
 use troop_runtime::services::http::{HttpClient, HttpClientError, HttpRequest, HttpResponse};
 use troop_runtime::services::tunnel::HttpProxy;
@@ -222,6 +223,8 @@ impl LlmClient {
         meter.read(&response);
         let mut usage = self.target.usage(&request.model, &meter);
         reserved.settle(meter.tokens(), usage.cost);
+        self.target
+            .count(ModelCaller::of(x), &request.model, &meter);
         if self.target.logging.log_statistics {
             usage.latency = started.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
             usage.log(self.plugin, x);

@@ -12,8 +12,9 @@ use troop_plugin::Env;
 use super::convert::ApiFormat;
 use super::model::LlmModel;
 use super::target::ModelTarget;
+use super::template;
 
-pub(crate) const PROVIDERS: [&str; 9] = [
+pub(crate) const PROVIDERS: [&str; 16] = [
     "openai",
     "azure",
     "anthropic",
@@ -23,6 +24,13 @@ pub(crate) const PROVIDERS: [&str; 9] = [
     "gemini",
     "bedrock",
     "huggingface",
+    "cerebras",
+    "dashscope",
+    "databricks",
+    "deepseek",
+    "ollama",
+    "vllm",
+    "xai",
 ];
 
 /// A model to which clients' requests are sent.
@@ -32,6 +40,7 @@ pub(crate) const PROVIDERS: [&str; 9] = [
     check(Check::mutually_required(&["auth.param_name", "auth.param_value",
         "auth.param_location"])),
     check(Check::custom(&["route_type", "model", "logging"], check_options)),
+    check(Check::custom(&["model"], template::check_for_proxy)),
 )]
 pub(crate) struct TargetConfig {
     /// The API that clients use. `preserve` passes any request on.
@@ -59,6 +68,7 @@ impl TargetConfig {
     check(Check::mutually_required(&["auth.param_name", "auth.param_value",
         "auth.param_location"])),
     check(Check::custom(&["route_type", "model", "logging"], check_options)),
+    check(Check::custom(&["model"], template::check_for_transformer)),
 )]
 pub struct LlmConfig {
     /// Must be `llm/v1/chat`.
@@ -198,6 +208,9 @@ pub struct LlmOptions {
     bedrock: Option<BedrockOptions>,
     /// For Hugging Face.
     pub(super) huggingface: Option<HuggingFaceOptions>,
+    /// For Databricks.
+    #[field(extension)]
+    databricks: Option<DatabricksOptions>,
 }
 
 impl LlmOptions {
@@ -213,6 +226,13 @@ impl LlmOptions {
             project_id.as_deref()?,
             location_id.as_deref()?,
         ])
+    }
+
+    pub(super) fn databricks_workspace(&self) -> &str {
+        let databricks = self.databricks.as_ref();
+        databricks
+            .and_then(|options| options.workspace_instance_id.as_deref())
+            .unwrap_or_default()
     }
 
     pub(super) fn aws_region(&self) -> &str {
@@ -238,6 +258,13 @@ struct GeminiOptions {
 struct BedrockOptions {
     /// Region, such as `eu-central-1`.
     aws_region: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Record)]
+struct DatabricksOptions {
+    /// The start of the workspace's host name, such as `dbc-a1b2c3d4-e5f6`.
+    #[field(check("label", check_label))]
+    workspace_instance_id: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -279,6 +306,14 @@ fn check_scheme(url: &Value) -> Result<(), String> {
     Err("expected a URL with http or https".to_owned())
 }
 
+fn check_label(label: &Value) -> Result<(), String> {
+    let mut bytes = label.as_str().unwrap_or_default().bytes();
+    match bytes.all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        true => Ok(()),
+        false => Err("expected only letters, digits and '-'".to_owned()),
+    }
+}
+
 /// Checks that the options of the provider are there.
 pub fn check_options(config: &Map<String, Value>) -> Result<(), Violations> {
     let model = config.get("model").unwrap_or(&Value::Null);
@@ -288,6 +323,14 @@ pub fn check_options(config: &Map<String, Value>) -> Result<(), Violations> {
             ("llama2_format", "llama2 provider"),
             ("upstream_url", "self-hosted providers/models"),
         ],
+        "ollama" | "vllm" => &[("upstream_url", "self-hosted providers/models")],
+        "dashscope" => &[(
+            "upstream_url",
+            "dashscope, whose host depends on the region",
+        )],
+        "databricks" if model["options"]["upstream_url"].is_null() => {
+            &[("databricks.workspace_instance_id", "databricks provider")]
+        }
         "mistral" => &[("mistral_format", "mistral provider")],
         "anthropic" => &[("anthropic_version", "anthropic provider")],
         "bedrock" => &[("bedrock.aws_region", "bedrock provider")],
@@ -330,7 +373,8 @@ fn check_api(config: &Map<String, Value>, provider: &str) -> Option<String> {
         (_, "anthropic") | (ApiFormat::Embeddings, "bedrock") => false,
         (_, "llama2" | "mistral") if options[format!("{provider}_format")] != "openai" => false,
         (ApiFormat::Responses, "cohere" | "gemini" | "mistral")
-        | (ApiFormat::Embeddings, "huggingface") => !url.is_empty(),
+        | (ApiFormat::Embeddings, "huggingface" | "xai")
+        | (_, "cerebras" | "databricks" | "deepseek") => !url.is_empty(),
         _ => true,
     };
     if !is_supported {
@@ -345,6 +389,10 @@ fn check_api(config: &Map<String, Value>, provider: &str) -> Option<String> {
             ":embedContent",
         ],
         "cohere" => &["/chat", "/generate", "/embed"],
+        "dashscope" => &["/generation", "/text-embedding"],
+        "ollama" if !matches!(client?, ApiFormat::Chat | ApiFormat::Completions) => {
+            &["/api/chat", "/api/embed", "/api/embeddings"]
+        }
         _ => &[],
     };
     let is_native = native.iter().any(|end| url.ends_with(end));
@@ -382,6 +430,11 @@ fn check_cloud(config: &Map<String, Value>, provider: &str) -> Option<String> {
         }
         "bedrock" if preserves && !is_set("auth.header_name") => {
             "with the route_type preserve, bedrock needs an API key in 'auth.header_value'"
+        }
+        _ if provider != "databricks"
+            && is_set("model.options.databricks.workspace_instance_id") =>
+        {
+            "'model.options.databricks' is only for databricks"
         }
         "gemini" => return None,
         _ if is_set("model.options.gemini.project_id") => {
@@ -433,6 +486,20 @@ mod tests {
                 "model": {"provider": "gemini", "options": options}});
             let error = check_options(config.as_object().expect("an object")).expect_err(expected);
             assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn providers_without_a_server_of_their_own_need_an_address() {
+        for (provider, option) in [
+            ("ollama", "upstream_url"),
+            ("vllm", "upstream_url"),
+            ("dashscope", "upstream_url"),
+            ("databricks", "workspace_instance_id"),
+        ] {
+            let config = json!({"route_type": "llm/v1/chat", "model": {"provider": provider}});
+            let error = check_options(config.as_object().expect("an object")).expect_err(provider);
+            assert!(error.to_string().contains(option), "{error}");
         }
     }
 

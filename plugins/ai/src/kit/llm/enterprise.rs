@@ -17,7 +17,6 @@ pub const MODEL_FEATURES: &[&str] = &[
     "model.options.bedrock.batch_role_arn", "model.options.bedrock.embeddings_normalize",
     "model.options.bedrock.performance_config_latency", "model.options.bedrock.video_output_s3_uri",
     "model.options.cache_write_cost_list", "model.options.context_window_factor",
-    "model.options.databricks",
     "model.options.gemini.endpoint_id", "model.options.service_tier_factor",
 ];
 

@@ -5,6 +5,7 @@
 //! | [`config`] | the configuration of plugins that ask a model |
 //! | [`enterprise`] | options that only Kong Enterprise has |
 //! | [`model`] | a configured model, and where it is |
+//! | [`template`] | takes the name of a model from a request's path, query or headers |
 //! | [`login`] | credentials of clouds |
 //! | [`endpoint`] | what a client asks for |
 //! | [`request`] | a client's request |
@@ -21,6 +22,7 @@
 //! | [`stream`] | streamed responses |
 //! | [`errors`] | errors in the client's format |
 //! | [`tokens`] | counts and estimates tokens |
+//! | [`conditions`] | which requests a budget or an ACL applies to |
 //! | [`budgets`] | reserves and settles budgets |
 //! | [`json`](mod@json) | the tree that the converters work on |
 
@@ -29,6 +31,7 @@ pub mod anthropic;
 mod bedrock;
 pub(crate) mod budgets;
 pub mod client;
+pub(crate) mod conditions;
 pub mod config;
 pub(crate) mod conversation;
 pub(crate) mod convert;
@@ -48,6 +51,7 @@ pub(crate) mod proxy;
 mod request;
 pub mod stream;
 pub(crate) mod target;
+pub(crate) mod template;
 pub(crate) mod tokens;
 
 use bytes::Bytes;

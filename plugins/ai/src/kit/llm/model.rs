@@ -49,6 +49,7 @@ impl LlmModel {
             "anthropic" => LlmFormat::Anthropic,
             "mistral" => format(options.mistral_format.as_deref()),
             "llama2" => format(options.llama2_format.as_deref()),
+            "ollama" if task.is_some() && !has_openai_url(&options) => LlmFormat::Ollama,
             _ => LlmFormat::OpenAi,
         };
         let client = ApiFormat::of_route(route_type, "openai");
@@ -203,9 +204,28 @@ fn use_bearer_token(auth: &mut LlmAuthConfig) {
     }
 }
 
-/// Whether the provider's endpoints in OpenAI's format don't include completions.
+/// Whether completions become chats, as the provider may lack an endpoint in OpenAI's format for
+/// them.
 fn has_only_chats(provider: &str) -> bool {
-    matches!(provider, "bedrock" | "cohere" | "gemini" | "huggingface")
+    matches!(
+        provider,
+        "bedrock"
+            | "cerebras"
+            | "cohere"
+            | "dashscope"
+            | "databricks"
+            | "deepseek"
+            | "gemini"
+            | "huggingface"
+            | "xai"
+    )
+}
+
+/// Whether `upstream_url` is an endpoint for chats or completions in OpenAI's format.
+fn has_openai_url(options: &LlmOptions) -> bool {
+    let url = options.upstream_url.as_ref();
+    let path = url.and_then(|url| Url::parse(url).path);
+    path.is_some_and(|path| path.ends_with("/completions"))
 }
 
 fn format(name: Option<&str>) -> LlmFormat {
@@ -229,8 +249,10 @@ fn server(provider: &str, client: Option<ApiFormat>, options: &LlmOptions) -> Ll
                 None => path.to_owned(),
             });
             // as in Kong, whose other providers add their path
-            let is_root = !has_only_chats(provider)
-                && matches!(client, Some(ApiFormat::Chat | ApiFormat::Completions));
+            let is_root = matches!(
+                provider,
+                "anthropic" | "azure" | "llama2" | "mistral" | "openai"
+            ) && matches!(client, Some(ApiFormat::Chat | ApiFormat::Completions));
             LlmServer {
                 scheme: if is_https { "https" } else { "http" },
                 host: url.host.unwrap_or_default().to_owned(),
@@ -266,13 +288,17 @@ fn default_host(provider: &str, options: &LlmOptions) -> String {
             return format!("{instance}.openai.azure.com");
         }
         "bedrock" => return format!("bedrock-runtime.{}", aws::domain(options.aws_region())),
+        "databricks" => return format!("{}.cloud.databricks.com", options.databricks_workspace()),
         "anthropic" => "api.anthropic.com",
+        "cerebras" => "api.cerebras.ai",
         "cohere" => "api.cohere.ai",
+        "deepseek" => "api.deepseek.com",
         "gemini" => options
             .vertex()
             .map_or("generativelanguage.googleapis.com", |[host, ..]| host),
         "huggingface" => "router.huggingface.co",
         "mistral" => "api.mistral.ai",
+        "xai" => "api.x.ai",
         _ => "api.openai.com",
     };
     host.to_owned()
@@ -298,6 +324,10 @@ fn default_target(provider: &str, client: ApiFormat, options: &LlmOptions) -> St
         // the rest depends on the request
         ("bedrock", _) => "/".to_owned(),
         ("cohere", _) => format!("/compatibility/v1/{endpoint}"),
+        ("dashscope", _) => format!("/compatible-mode/v1/{endpoint}"),
+        ("databricks", _) => format!("/serving-endpoints/v1/{endpoint}"),
+        ("ollama", _) if client == ApiFormat::Chat => "/api/chat".to_owned(),
+        ("ollama", _) if client == ApiFormat::Completions => "/api/generate".to_owned(),
         ("gemini", Some([_, project, location])) => {
             format!("/v1/projects/{project}/locations/{location}/endpoints/openapi/{endpoint}")
         }
@@ -410,6 +440,31 @@ mod tests {
                 server.scheme, server.host, server.port
             );
             assert_eq!(url, expected);
+        }
+    }
+
+    #[test]
+    fn the_newer_providers_of_kong_have_their_endpoints() {
+        let (url, none) = (json!({"upstream_url": "http://own.test:11434"}), json!({}));
+        let workspace = json!({"databricks": {"workspace_instance_id": "w"}});
+        #[rustfmt::skip] // one a line
+        let cases = [
+            ("cerebras", "chat", &none, "api.cerebras.ai/v1/chat/completions"),
+            ("dashscope", "embeddings", &url, "own.test/compatible-mode/v1/embeddings"),
+            ("databricks", "chat", &workspace,
+                "w.cloud.databricks.com/serving-endpoints/v1/chat/completions"),
+            ("deepseek", "completions", &none, "api.deepseek.com/v1/chat/completions"),
+            ("ollama", "chat", &url, "own.test/api/chat"),
+            ("ollama", "completions", &url, "own.test/api/generate"),
+            ("ollama", "embeddings", &url, "own.test/v1/embeddings"),
+            ("vllm", "completions", &url, "own.test/v1/completions"),
+            ("xai", "responses", &none, "api.x.ai/v1/responses"),
+        ];
+        for (provider, api, options, expected) in cases {
+            let config = json!({"provider": provider, "options": options});
+            let server = model(&format!("llm/v1/{api}"), config).server;
+            let target = server.target.unwrap_or_default();
+            assert_eq!(format!("{}{target}", server.host), expected);
         }
     }
 

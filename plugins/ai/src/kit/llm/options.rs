@@ -117,6 +117,38 @@ impl LlmModel {
         }
     }
 
+    /// Leaves out the effort for a model of Anthropic that would reject it. The request is still in
+    /// the client's format.
+    pub(super) fn omit_rejected_effort(
+        model: &str,
+        request: &mut JsonFields<'_>,
+        omitted: &mut OmittedFields,
+    ) {
+        if !is_claude_without_effort(model) {
+            return;
+        }
+
+        // `none` doesn't become an effort, but turns the thinking off.
+        let effort = request.get("reasoning_effort");
+        if effort.is_some_and(|effort| !matches!(effort, "null" | "\"none\"")) {
+            request.remove("reasoning_effort");
+            omitted.add("reasoning_effort");
+        }
+
+        let text = request.get("output_config").unwrap_or("{}").to_owned();
+        if let Some(mut config) = JsonFields::of_object(text.as_bytes())
+            && config.remove("effort").is_some()
+        {
+            omitted.add("output_config.effort");
+            let rest = config.edited();
+            if rest == "{}" {
+                request.remove("output_config");
+            } else {
+                request.set_value("output_config", rest);
+            }
+        }
+    }
+
     fn may_be_claude(&self, request: &JsonFields<'_>) -> bool {
         let model = request.get("model").unwrap_or_default();
         self.provider == "anthropic" || (self.provider == "bedrock" && model.contains("anthropic"))
@@ -124,7 +156,7 @@ impl LlmModel {
 
     /// OpenAI's format has no `top_k`, but servers for Llama accept it anyway.
     pub(super) fn has_top_k(&self) -> bool {
-        self.format != LlmFormat::OpenAi || matches!(self.provider, "llama2" | "bedrock")
+        self.format != LlmFormat::OpenAi || matches!(self.provider, "llama2" | "bedrock" | "vllm")
     }
 
     /// OpenAI's reasoning models reject `max_tokens`, and many other servers ignore its successor.
@@ -149,7 +181,10 @@ impl LlmModel {
     /// Renames the fields of OpenAI's format for which the provider has other names, and removes
     /// the hints that it rejects.
     pub(super) fn adapt_fields(&self, request: &mut JsonFields<'_>, omitted: &mut OmittedFields) {
-        if matches!(self.provider, "mistral" | "cohere" | "huggingface") {
+        if matches!(
+            self.provider,
+            "mistral" | "cohere" | "huggingface" | "databricks" | "deepseek"
+        ) {
             request.rename("max_completion_tokens", "max_tokens");
         }
         if self.provider == "mistral" {
@@ -199,6 +234,29 @@ fn is_reasoning_model(name: &str) -> bool {
     }
 }
 
+/// Whether a name is that of Claude before Opus 4.5, or before version 4.6 of the other sizes.
+/// Clouds put more around it, as in `eu.anthropic.claude-sonnet-4-5-20250929-v1:0`.
+fn is_claude_without_effort(name: &str) -> bool {
+    let Some((_, rest)) = name.split_once("claude-") else {
+        return false;
+    };
+
+    // The version comes before the size up to 3.7, and after it since then. A date may follow.
+    let mut numbers = (rest.split(['-', '.', '@']))
+        .skip_while(|word| word.starts_with(char::is_alphabetic))
+        .map(|word| word.parse::<u8>().ok());
+    let Some(major) = numbers.next().flatten() else {
+        return false;
+    };
+    let version = (major, numbers.next().flatten().unwrap_or(0));
+    version
+        < if rest.starts_with("opus") {
+            (4, 5)
+        } else {
+            (4, 6)
+        }
+}
+
 /// The `thinking` of a request in Anthropic's format. The real ones are tiny, so it isn't parsed if
 /// it is large.
 fn thinking(request: &JsonFields<'_>) -> Json {
@@ -234,6 +292,32 @@ fn fit_thinking(length: u64, request: &mut JsonFields<'_>, omitted: &mut Omitted
     for name in ["thinking", "context_management"] {
         if request.remove(name).is_some() {
             omitted.add(name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_older_models_of_claude_lack_the_effort() {
+        for (name, expected) in [
+            ("claude-3-7-sonnet-latest", true),
+            ("claude-3-haiku-20240307", true),
+            ("claude-sonnet-4-20250514", true),
+            ("claude-sonnet-4@20250514", true),
+            ("claude-opus-4-1", true),
+            ("claude-haiku-4-5", true),
+            ("eu.anthropic.claude-sonnet-4-5-20250929-v1:0", true),
+            ("claude-opus-4-5-20251101", false),
+            ("global.anthropic.claude-opus-4-6-v1", false),
+            ("claude-sonnet-4-6", false),
+            ("claude-sonnet-5", false),
+            ("claude-latest", false),
+            ("glm-4.5", false),
+        ] {
+            assert_eq!(is_claude_without_effort(name), expected, "{name}");
         }
     }
 }

@@ -8,6 +8,7 @@ use troop_plugin::Reply;
 use super::convert::ApiFormat;
 use super::endpoint::ModelEndpoint;
 use super::errors;
+use super::template::TemplateValues;
 use super::tokens::{MAX_TOKENS, TOKEN_BYTES};
 
 /// The estimate for an image or another file, whose size says little about its tokens.
@@ -62,6 +63,8 @@ pub struct ModelRequest {
     pub is_balanced: bool,
     /// Whether a budget applies to it.
     pub has_budget: bool,
+    /// What it has for the templates of all targets.
+    pub template_values: TemplateValues,
 }
 
 impl ModelRequest {

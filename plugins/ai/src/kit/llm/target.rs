@@ -1,10 +1,14 @@
 //! A model as a plugin calls it: builds each request from the client's.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use troop_http::query;
 use troop_json::{JsonFields, ParsingMemory, nested_tree_size};
 use troop_kit::llm_usage::{LlmTask, LlmUsage};
 use troop_plugin::exchange::host_with_port;
+use troop_plugin::model_usage::{ModelCaller, ModelUsage, ModelUsageCounts, UsedModel};
 use troop_plugin::{Env, Exchange, Reply};
 use troop_runtime::aws::signature;
 use troop_runtime::services::http::HttpClient;
@@ -22,6 +26,7 @@ use super::json::{Json, object};
 use super::login::CloudLogin;
 use super::model::LlmModel;
 use super::request::ModelRequest;
+use super::template::{is_template, placeholders};
 use super::tokens::{MAX_TOKENS, TokenMeter, Tokens};
 
 /// Maximum length of a model's name, in bytes. Bedrock's ARNs can be this long.
@@ -52,6 +57,10 @@ pub struct ModelTarget {
     pub provider: ApiFormat,
     pub preserves: bool,
     login: Option<CloudLogin>,
+    /// The placeholders in the name of the model and of its deployment.
+    pub placeholders: Vec<String>,
+    /// `None` if the node keeps no history.
+    history: Option<Arc<ModelUsage>>,
 }
 
 /// What a provider gets.
@@ -91,7 +100,15 @@ impl ModelTarget {
             "anthropic" => ApiFormat::Messages,
             _ => ApiFormat::Chat,
         };
+        let templates = [&model.name, &model.options.azure_deployment_id];
+        let templates = templates.into_iter().flatten();
+        let placeholders = templates
+            .flat_map(|text| placeholders(text))
+            .map(str::to_owned)
+            .collect();
         Self {
+            placeholders,
+            history: ModelUsage::for_counting(&env.services),
             plugin: env.id,
             client: client.unwrap_or(native),
             provider: client.map_or(native, |client| model.api_for(client)),
@@ -143,8 +160,8 @@ impl ModelTarget {
         client_target: &str,
         needs_usage: bool,
     ) -> Result<ProviderRequest, Reply> {
-        let name = self.model_name(request)?;
-        let target = self.path_and_query(name, request, client_target);
+        let (name, deployment) = (self.model_name(request)?, self.deployment(request)?);
+        let target = self.path_and_query(&name, request, client_target)?;
 
         let runs_model = !only_counts_tokens(&target);
         let headers = self.model.headers().into_iter();
@@ -155,7 +172,10 @@ impl ModelTarget {
                 .collect(),
             body: request.body.clone(),
             payload: None,
-            model: self.model.shown_name(name).to_owned(),
+            model: match deployment {
+                Some(deployment) if name.is_empty() => deployment.into_owned(),
+                _ => name.to_string(),
+            },
             estimate: match runs_model {
                 true => self.estimate(request),
                 false => Tokens::default(),
@@ -169,7 +189,7 @@ impl ModelTarget {
             self.ask_for_preserved_usage(request, &mut prepared)?;
         } else {
             let _memory = self.reserve_memory(request).await?;
-            self.write_body(request, name, needs_usage, &mut prepared)?;
+            self.write_body(request, &name, needs_usage, &mut prepared)?;
         }
 
         if let Some(login) = &self.login {
@@ -221,25 +241,62 @@ impl ModelTarget {
         Ok(())
     }
 
-    /// Empty if the server knows the model.
-    fn model_name<'a>(&'a self, request: &'a ModelRequest) -> Result<&'a str, Reply> {
-        let (configured, requested) = (self.model.name.as_deref(), request.model.as_deref());
-        let name = match self.preserves {
-            true => requested.or(configured),
-            false => configured.or(requested),
-        };
-        match name.unwrap_or_default() {
-            // it can be a segment of a path
-            name if name.len() > MAX_NAME || matches!(name, "." | "..") => {
-                Err(errors::invalid_field("model", "is not the name of a model"))
-            }
-            name => Ok(name),
-        }
+    /// `model.name`, with its template filled in.
+    pub fn configured_name(&self, request: &ModelRequest) -> Result<Option<Cow<'_, str>>, Reply> {
+        let name = self.model.name.as_deref();
+        name.map(|name| request.template_values.fill(name))
+            .transpose()
     }
 
-    fn path_and_query(&self, model: &str, request: &ModelRequest, client_target: &str) -> String {
-        let target = self.model.server.target.as_deref().unwrap_or(client_target);
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    /// Azure's deployment, with its template filled in.
+    pub fn deployment(&self, request: &ModelRequest) -> Result<Option<Cow<'_, str>>, Reply> {
+        let Some(configured) = &self.model.options.azure_deployment_id else {
+            return Ok(None);
+        };
+
+        // It becomes a segment of the path, from where a client must not reach other endpoints.
+        let filled = request.template_values.fill(configured)?;
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let is_segment = filled.bytes().all(is_plain) && !filled.starts_with('.');
+        if is_template(configured) && !is_segment {
+            return Err(super::rejection(
+                400,
+                "the name of the deployment is invalid",
+            ));
+        }
+        Ok(Some(filled))
+    }
+
+    /// Empty if the server knows the model.
+    pub fn model_name<'a>(&'a self, request: &'a ModelRequest) -> Result<Cow<'a, str>, Reply> {
+        let requested = request.model.as_deref().map(Cow::from);
+        let name = match requested {
+            Some(requested) if self.preserves => requested,
+            _ => self
+                .configured_name(request)?
+                .or(requested)
+                .unwrap_or_default(),
+        };
+
+        // It can be a segment of a path.
+        if name.len() > MAX_NAME || matches!(&*name, "." | "..") {
+            return Err(errors::invalid_field("model", "is not the name of a model"));
+        }
+        Ok(name)
+    }
+
+    fn path_and_query(
+        &self,
+        model: &str,
+        request: &ModelRequest,
+        client_target: &str,
+    ) -> Result<String, Reply> {
+        // The only template in a configured path is that of the deployment.
+        let target = match &self.model.server.target {
+            Some(configured) => request.template_values.fill(configured)?,
+            None => client_target.into(),
+        };
+        let (path, query) = target.split_once('?').unwrap_or((&*target, ""));
         let (mut path, mut query) = (path.to_owned(), query.to_owned());
         if self.provider == ApiFormat::Converse {
             path = match path.trim_end_matches("-stream") {
@@ -271,11 +328,10 @@ impl ModelTarget {
                 query::encode(value)
             );
         }
-        if query.is_empty() {
-            path
-        } else {
-            format!("{path}?{query}")
-        }
+        Ok(match query.is_empty() {
+            true => path,
+            false => format!("{path}?{query}"),
+        })
     }
 
     /// The client's request with what the configuration sets.
@@ -311,7 +367,7 @@ impl ModelTarget {
             // this API has the deployment in the body
             body.set_text(
                 "model",
-                options.azure_deployment_id.as_deref().unwrap_or(name),
+                self.deployment(request)?.as_deref().unwrap_or(name),
             );
         } else if request.model.as_deref().unwrap_or_default() != name {
             body.set_text("model", name);
@@ -360,6 +416,9 @@ impl ModelTarget {
         let converted: String;
         let omitted = &mut prepared.omitted;
         let mut body = self.configured(request, name, omitted)?;
+        if matches!(self.provider, ApiFormat::Messages | ApiFormat::Converse) {
+            LlmModel::omit_rejected_effort(name, &mut body, omitted);
+        }
         if self.converts(request) {
             self.model.omit_competing_top_p(&mut body, omitted);
             converted = self.convert(request.endpoint.format, &body.edited(), omitted)?;
@@ -424,6 +483,32 @@ impl ModelTarget {
             cost: self.model.cost_of(tokens),
             latency: 0,
         }
+    }
+
+    /// Adds a call to the history that the console shows, unless it has used nothing.
+    pub fn count(&self, caller: ModelCaller, model: &str, meter: &TokenMeter) {
+        let tokens = meter.tokens();
+        let Some(history) = self.history.as_ref().filter(|_| tokens.total() > 0) else {
+            return;
+        };
+
+        // With `preserve`, only the response may say which model has run.
+        let name = match (model, &meter.model) {
+            ("", Some(responding)) => responding.as_str(),
+            _ => model,
+        };
+        let model = UsedModel {
+            provider: self.model.provider.to_owned(),
+            name: format!("{name:.256}"),
+        };
+        let counts = ModelUsageCounts {
+            calls: 1,
+            estimated_calls: (tokens != meter.reported).into(),
+            prompt_tokens: tokens.prompt,
+            completion_tokens: tokens.completion,
+            cost: self.model.cost_of(tokens),
+        };
+        history.count(caller, model, counts);
     }
 }
 

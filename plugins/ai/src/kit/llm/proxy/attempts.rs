@@ -10,6 +10,7 @@ use troop_http::Body;
 use troop_kit::form;
 use troop_kit::llm_usage::add_log_field;
 use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
+use troop_plugin::model_usage::ModelCaller;
 use troop_plugin::{Exchange, PhaseResult, Reply};
 
 use super::call::{self, CallPlan, CallResponse, ModelCall, ProxyState};
@@ -125,6 +126,7 @@ impl ModelAttempts {
         );
         let plan = Rc::new(CallPlan {
             client: target.client_format(&self.request),
+            caller: ModelCaller::of(x),
             omitted,
             owner: self.owner.clone(),
             runs_model: request.runs_model,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use troop_kit::llm_usage::{EmbeddingsRequest, LlmUsage, add_log_field};
 use troop_plugin::Exchange;
+use troop_plugin::model_usage::ModelCaller;
 
 use super::ModelProxy;
 use super::balancer::{ActiveRequest, CallResult};
@@ -50,6 +51,7 @@ pub struct CallPlan {
     /// The number of the target.
     pub target: usize,
     pub client: ApiFormat,
+    pub caller: ModelCaller,
     pub model: String,
     /// The names of the client's fields that the provider doesn't get.
     pub omitted: Option<String>,
@@ -93,9 +95,16 @@ impl CallPlan {
         }
     }
 
-    /// Settles the budgets. Unless the provider has reported the usage or has failed, at least the
-    /// reservation counts: reasoning is often hidden, so the text says little about the cost.
-    fn settle(&self, reserved: ReservedTokens, mut tokens: Tokens, keeps_reservation: bool) {
+    /// Counts the call and settles its budgets. Unless the provider has reported the usage or has
+    /// failed, budgets keep at least the reservation: reasoning is often hidden, so the text says
+    /// little about the cost.
+    fn settle(&self, reserved: ReservedTokens, meter: &TokenMeter, keeps_reservation: bool) {
+        let target = self.proxy.target(self.target);
+        if self.runs_model {
+            target.count(self.caller, &self.model, meter);
+        }
+
+        let mut tokens = meter.tokens();
         if keeps_reservation {
             tokens.completion = tokens.completion.max(self.estimate.completion);
             tracing::debug!(
@@ -103,8 +112,7 @@ impl CallPlan {
                 "the usage is unknown, so the reservation counts"
             );
         }
-        let model = &self.proxy.target(self.target).model;
-        reserved.settle(tokens, model.cost_of(tokens));
+        reserved.settle(tokens, target.model.cost_of(tokens));
     }
 
     pub fn sealer(&self) -> Option<StateSealer> {
@@ -176,11 +184,7 @@ async fn settle_abandoned(
     }
 
     let progress = &stream.borrow().relay.progress;
-    plan.settle(
-        reserved,
-        progress.meter.tokens(),
-        !progress.has_final_usage(),
-    );
+    plan.settle(reserved, &progress.meter, !progress.has_final_usage());
 }
 
 /// Ends the call whose response the client gets.
@@ -226,7 +230,7 @@ pub fn end(x: &mut Exchange) -> bool {
             let plan = Rc::clone(&call.plan);
             tokio::task::spawn_local(settle_abandoned(stream, plan, call.reserved));
         }
-        _ => plan.settle(call.reserved, tokens, !has_usage && call.failure.is_none()),
+        _ => plan.settle(call.reserved, &meter, !has_usage && call.failure.is_none()),
     }
 
     if let Some(active) = call.active {

@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`acl`] | which clients may use which models |
 //! | [`attempts`] | sends a request to one target after the other |
 //! | [`balancer`] | the order of targets, and their health |
 //! | [`call`] | logs and settles the use of a model |
@@ -10,6 +11,7 @@
 //! | [`response`] | reads and converts responses |
 //! | [`selection`] | the API and the targets that a request asks for |
 
+pub mod acl;
 mod attempts;
 pub mod balancer;
 mod call;
@@ -36,6 +38,7 @@ use super::endpoint::{ModelLookup, ModelOperation, is_from_anthropic_client};
 use super::request::ModelRequest;
 use super::target::ModelTarget;
 use super::{FORMATS, MAX_REQUEST, NO_STREAMING, check_client_format, errors, rejection};
+use acl::ModelAcl;
 use attempts::ModelAttempts;
 use balancer::ModelBalancer;
 use call::ProxyState;
@@ -82,6 +85,7 @@ pub struct ModelProxy {
     /// At least one. Either all have the route type `preserve`, or none has.
     pub targets: Vec<ProxyTarget>,
     pub balancer: Option<ModelBalancer>,
+    pub acl: ModelAcl,
     /// Only with a balancer, as a single target needs no help to keep its conversations.
     pub conversations: Option<Arc<Conversations>>,
 }
@@ -122,7 +126,7 @@ impl ModelProxy {
             return Err(rejection(426, "this route doesn't support WebSockets"));
         }
         if !preserves && let Some(lookup) = ModelLookup::of(x) {
-            return Err(self.list_models(lookup, self.client_format(x)));
+            return Err(self.list_models(x, lookup));
         }
         if preserves {
             conversation::restore_path(x);
@@ -136,13 +140,14 @@ impl ModelProxy {
             false => self.read(x).await?,
         };
         read.request.has_budget = x.find_shared::<RequestBudgets>().is_some();
+        read.request.template_values = self.template_values(x);
         if is_upgrade {
             // The handshake reserves a token, so that a budget that is used up rejects it.
             read.request.opens_websocket = true;
             read.request.estimated_prompt = read.request.estimated_prompt.max(1);
         }
 
-        let mut targets = self.candidates(&read.request)?;
+        let mut targets = self.candidates(x, &read.request)?;
         read.request.is_balanced = targets.len() > 1;
         if read.has_thread && !self.keeps_threads(&targets) {
             return Err(errors::unsupported_thread());
@@ -223,6 +228,14 @@ impl ModelProxy {
         };
         let mut request = ModelRequest::new(body, fields.tree);
         request.endpoint = endpoint;
+        if let Some(path) = &request.other_model
+            && self.acl.names_models()
+        {
+            return Err(errors::invalid_field(
+                path,
+                "is not allowed, as the gateway restricts the models",
+            ));
+        }
         if self.options.allow_other_models == Some(true)
             && let Some(path) = request.other_model.take()
         {
