@@ -46,6 +46,33 @@ impl AccessGrant {
     }
 }
 
+/// All names in the claim `consumer_groups_claim` of a token, including those that no consumer
+/// group has. A rule that denies such a name must still keep the caller out.
+#[derive(Clone, Debug, Default)]
+pub struct TokenGroups(Option<Arc<[String]>>);
+
+impl TokenGroups {
+    pub fn new(names: Vec<String>) -> Self {
+        Self((!names.is_empty()).then(|| names.into()))
+    }
+
+    /// The groups of a request. It has none unless a plugin has set them.
+    pub fn of(x: &Exchange) -> Self {
+        x.find_shared().cloned().unwrap_or_default()
+    }
+
+    /// Makes these the groups of a request.
+    pub fn set(self, x: &mut Exchange) {
+        if self.0.is_some() {
+            *x.shared() = self;
+        }
+    }
+
+    pub fn names(&self) -> &[String] {
+        self.0.as_deref().unwrap_or_default()
+    }
+}
+
 /// A value of `WWW-Authenticate` (RFC 6750, section 3; RFC 9728, section 5.1).
 pub fn bearer_challenge(
     error: Option<&str>,
