@@ -15,22 +15,34 @@ impl Linter<'_> {
     pub(super) fn unrouted_urls(&mut self) {
         for (row, plugin) in self.enabled_plugins() {
             let kind = registry::plugin(&plugin.name);
-            if let Some(url) = kind.and_then(|kind| (kind.served_url)(&plugin.config))
-                && !self.is_served(&url)
-            {
-                let problem = format!("doesn't get requests for {url}");
+            let Some(served) = kind.and_then(|kind| (kind.served_url)(&plugin.config)) else {
+                continue;
+            };
+
+            let (url, reason, fix) = if !self.is_served(&served, &served) {
                 let reason = "it sends clients there, so they can't continue";
                 let fix = "let its route match GET requests for this URL, or correct the URL";
-                self.add(
-                    (FindingLevel::Warning, "unrouted-url"),
-                    row,
-                    [&problem, reason, fix],
-                );
-            }
+                (served, reason, fix)
+            } else if let Some(url) = standard_location(&served)
+                && !self.is_served(&url, &served)
+            {
+                let reason = "some clients only look there, so they can't log in";
+                (url, reason, "add the path of this URL to its route")
+            } else {
+                continue;
+            };
+
+            let problem = format!("doesn't get requests for {url}");
+            self.add(
+                (FindingLevel::Warning, "unrouted-url"),
+                row,
+                [&problem, reason, fix],
+            );
         }
     }
 
-    fn is_served(&self, url: &str) -> bool {
+    /// Whether a request for `url` reaches a plugin that serves the document at `served`.
+    fn is_served(&self, url: &str, served: &str) -> bool {
         let Some(found) = self.snapshot.find_route(&request_for(url)) else {
             return false;
         };
@@ -38,8 +50,16 @@ impl Linter<'_> {
             .snapshot
             .effective_plugins(Some(found.entry), ClientScope::default());
         let mut running = plugins.descriptors();
-        running.any(|(row, kind)| (kind.served_url)(&row.config).as_deref() == Some(url))
+        running.any(|(row, kind)| (kind.served_url)(&row.config).as_deref() == Some(served))
     }
+}
+
+/// Where clients expect a well-known document that is served below a path: at the root of the host,
+/// followed by that path (RFC 8615, section 3; RFC 9728, section 3.1).
+fn standard_location(url: &str) -> Option<String> {
+    let path = Url::parse(url).path?;
+    let (resource, name) = path.split_at(path.find("/.well-known/")?);
+    Some(format!("{}{name}{resource}", url.strip_suffix(path)?))
 }
 
 fn request_for(url: &str) -> Exchange {
