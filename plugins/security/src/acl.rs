@@ -51,6 +51,7 @@ use std::collections::HashSet;
 use schema::{Check, EntitySchema, EntityType, Object, Record, RecordType, Value, Violations};
 use serde::Deserialize;
 use troop_kit::auth::acl_group::AclGroup;
+use troop_kit::auth::grant::TokenGroups;
 use troop_kit::auth::group_list;
 use troop_model::ConsumerGroup;
 use troop_plugin::identity::GroupRules;
@@ -126,7 +127,7 @@ impl Plugin for Acl {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let (header, groups) = self.groups_of(x)?;
-        if !self.admits(&groups) {
+        if !self.admits(&groups) || self.denies_group_in_token(x) {
             return Err(Reply::error(403, "You cannot consume this service"));
         }
         if self.hide_groups_header {
@@ -185,6 +186,11 @@ impl Acl {
 
     fn admits(&self, groups: &[String]) -> bool {
         groups.iter().any(|group| self.groups.contains(group)) == self.allow
+    }
+
+    /// A denied name in `consumer_groups_claim` denies even if no consumer group has that name.
+    fn denies_group_in_token(&self, x: &Exchange) -> bool {
+        !self.allow && self.include_consumer_groups && !self.admits(TokenGroups::of(x).names())
     }
 
     /// The client's groups, and the header for the upstream.

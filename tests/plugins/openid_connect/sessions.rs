@@ -114,6 +114,57 @@ fn users_can_have_many_groups() {
     }
 }
 
+/// Applications on one host, whose plugins each generate their own secret.
+fn applications(provider: &IdentityProvider, upstream: &Upstream, count: usize) -> Vec<Node> {
+    let options = json!({"auth_methods": ["authorization_code", "session"],
+        "logout_uri_suffix": "/logout", "hide_credentials": true});
+    Vec::from_iter((0..count).map(|_| gateway(provider, upstream, options.clone())))
+}
+
+fn log_in_with(browser: &mut Browser, node: &Node) {
+    let callback = browser.log_in(node, "/");
+    assert_eq!(browser.get(&node.proxy, &callback).status, 200);
+}
+
+#[test]
+fn applications_on_one_host_keep_their_own_logins() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let nodes = applications(&provider, &upstream, 2);
+    let mut browser = Browser::default();
+    for node in &nodes {
+        log_in_with(&mut browser, node);
+    }
+
+    let statuses =
+        |browser: &mut Browser| [0, 1].map(|at| browser.send(&nodes[at].proxy, "POST", "/").status);
+    assert_eq!(statuses(&mut browser), [200, 200]);
+    for request in upstream.requests() {
+        let cookies = request.header("Cookie").unwrap_or_default();
+        assert!(!cookies.contains("session"), "{cookies}");
+    }
+
+    for (at, expected) in [(0, [302, 200]), (1, [200, 302])] {
+        let mut browser = browser.clone();
+        browser.send(&nodes[at].proxy, "POST", "/logout");
+        assert_eq!(statuses(&mut browser), expected);
+    }
+}
+
+#[test]
+fn logins_that_do_not_fit_into_a_header_displace_each_other() {
+    let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+    let groups = (0..50).map(|at: u32| Uuid::new_v5(&Uuid::NAMESPACE_OID, &at.to_be_bytes()));
+    provider.state().groups = groups.map(|group| group.to_string()).collect();
+    let nodes = applications(&provider, &upstream, 4);
+
+    let mut browser = Browser::default();
+    for node in &nodes {
+        log_in_with(&mut browser, node);
+        assert_eq!(browser.get(&node.proxy, "/").status, 200);
+    }
+    assert_eq!(browser.get(&nodes[0].proxy, "/").status, 302);
+}
+
 #[test]
 fn sessions_can_be_bound_to_a_browser() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));

@@ -78,6 +78,11 @@ class Browser:
 class OAuthClient:
     def __init__(self, site: Site, route: str = "notes", **metadata: object) -> None:
         self.site, self.resource, self.verifier = (site, f"{site.url}/{route}", secrets.token_urlsafe(32))
+        if "client_id" in metadata:
+            # The client has a metadata document at that URL.
+            self.registered = metadata
+            return
+
         response = site.send("POST", f"{self.resource}/oauth/register", {"redirect_uris": [CALLBACK], **metadata})
         assert response.status == 201, response.body
         self.registered = response.json()

@@ -4,10 +4,11 @@ import base64
 import json
 import re
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlencode, urlsplit
 
 import pytest
-from harness import REPOSITORY, Lab, Response, free_port, request, wait_for
+from harness import REPOSITORY, Gateway, Lab, Response, free_port, request, wait_for
 from oauth import Browser, OAuthClient, Site, query
 from routes import only_for
 from sdks import CALLBACK, FORM, PROGRAMS, REGISTRATION, SDKS, TOOLS, Connect, Ports, StockClient
@@ -147,21 +148,42 @@ def test_the_documented_configuration_for_entra_id(lab: Lab, address: str, issue
     text = text.replace("CLIENT_ID", "entra").replace("notes:8000", f"127.0.0.1:{servers['typescript1'][0]}")
     site = Site(address, [lab.gateway(text, env={"CLIENT_SECRET": "secret", "LOGIN_SECRET": SECRET, "MCP_SECRET": NEXT_SECRET})])
     for sdk in SDKS:
-        stock = stock_client(connect, sdk, site, "mcp", registration=WITH_REFRESH)
+        stock = stock_client(connect, sdk, site, "mcp", "editors-1", registration=WITH_REFRESH)
         assert (stock.call("search", text="a"), stock.call("delete_note"), stock.logins) == ("typescript1 found a", "deleted", 1)
 
-    client = OAuthClient(site, "mcp")
-    sent = query(Browser(site).approve(client.authorization_url()))
-    assert (sent["scope"], sent.get("resource")) == ("api://entra/notes.read api://entra/notes.write offline_access", None)
+    # All users have the same scopes, so only their roles tell them apart.
+    assert stock_client(connect, "typescript1", site, "mcp", "readers-1").names() == ["ask", "count", "search"]
+    assert with_token(site, "mcp", OAuthClient(site, "mcp").log_in()["access_token"]).call("search").status == 403
 
-    # The provider's token also has notes.write, which the user hasn't approved for this client.
+    sent = query(Browser(site).approve(OAuthClient(site, "mcp").authorization_url()))
+    assert (sent["scope"], sent.get("resource")) == ("api://entra/notes.read offline_access", None)
+    for path in ("oauth-protected-resource", "oauth-authorization-server"):
+        assert site.send("GET", f"{address}/.well-known/{path}/mcp").status == 200
+
+
+def test_only_named_applications_can_use_the_audience_of_logins(lab: Lab, address: str, issuer: str, servers: Ports) -> None:
+    by_role = {"acl_attribute_type": "oauth_access_token", "access_token_claim_field": "roles", "default_acl": [{"allow": ["readers"]}]}
+    services = [
+        service(address, issuer, name, servers["typescript1"][0], by_role, {"audience": "entra", "applications": applications})
+        for name, applications in [("named", ["reports"]), ("other", ["other"]), ("none", None)]
+    ]
+    site = Site(address, [lab.gateway({"services": services})])
+    assert tools(site, "named", {"access_token": token_from_provider(issuer, "reports")}) == TOOLS
+
+    # Like an ID token, a token of `entra` has the right audience for the gateway's own logins.
+    for route, client_id in [("named", "entra"), ("other", "reports"), ("none", "reports"), ("none", "entra")]:
+        refused = with_token(site, route, token_from_provider(issuer, client_id)).call("search")
+        assert (refused.status, b"audience" in refused.body) == (401, True)
+
+
+def test_a_client_only_gets_the_scopes_that_its_user_has_approved(lab: Lab, address: str, issuer: str, servers: Ports) -> None:
+    """The provider's token also has notes.write."""
+    proxy = {"audience": "entra", "scope_prefix": "api://entra/"}
+    site = Site(address, [lab.gateway({"services": [service(address, issuer, "mcp", servers["typescript1"][0], proxy=proxy, client_id="entra")]})])
+    client = OAuthClient(site, "mcp")
     first = client.log_in(scope="notes.read")
     for tokens in (first, client.refresh(first).json()):
         assert (tokens["scope"], tools(site, "mcp", tokens)) == ("notes.read", ["ask", "count", "search"])
-
-    # Like an ID token, this has the right audience for the gateway's own logins.
-    refused = with_token(site, "mcp", token_from_provider(issuer, "entra")).call("search")
-    assert (refused.status, b"audience" in refused.body) == (401, True)
 
 
 def test_the_server_gets_claims_and_no_token(site: Site, recorder: ScriptedServer) -> None:
@@ -374,12 +396,84 @@ def test_tokens_only_work_for_their_purpose_client_and_resource(site: Site) -> N
 
 def test_refresh_tokens_rotate_with_those_of_the_provider(site: Site) -> None:
     client = OAuthClient(site)
-    first = tokens = client.log_in(scope="notes.read notes.write")
+    tokens = client.log_in(scope="notes.read notes.write")
     for _ in site.nodes:
         tokens = client.refresh(tokens, scope="notes.read").json()
         assert tools(site, "notes", tokens) == ["ask", "count", "search"]
     assert tools(site, "notes", client.refresh(tokens).json()) == TOOLS
-    assert error(client.refresh(first)) == (400, "invalid_grant")
+
+
+@pytest.fixture(scope="module")
+def cluster(module_lab: Lab, address: str, issuer: str, recorder: ScriptedServer) -> Site:
+    """The provider ends a login for `notes` if a refresh token is used twice, and never rotates those for `brief`."""
+    nodes = module_lab.cluster()
+    for name, proxy in [("notes", {}), ("brief", {"refresh_token_grace": 1})]:
+        entity = service(address, issuer, name, recorder.port, proxy=proxy)
+        routes, plugins = entity.pop("routes"), entity.pop("plugins")
+        nodes[0].admin("POST", "/services", entity)
+        for plugin in plugins:
+            nodes[0].admin("POST", f"/services/{name}/plugins", plugin)
+        nodes[0].admin("POST", f"/services/{name}/routes", routes[0])
+    wait_for("all nodes have the routes", lambda: all(node.request("GET", "/brief").status == 401 for node in nodes))
+    return Site(address, nodes)
+
+
+def wait_for_replication(cluster: Site) -> None:
+    def rows(node: Gateway) -> dict:
+        return {row["session_id"]: row["data"] for row in node.admin("GET", "/sessions")["data"]}
+
+    wait_for("all nodes have the same rows", lambda: rows(cluster.nodes[0]) == rows(cluster.nodes[1]) == rows(cluster.nodes[2]))
+
+
+def test_a_repeated_refresh_works_on_all_nodes(cluster: Site) -> None:
+    client = OAuthClient(cluster)
+    first = client.log_in()
+    results = [client.refresh(first)]
+    wait_for_replication(cluster)
+    results += [client.refresh(first) for _ in cluster.nodes]
+
+    # The client may have kept any of the results.
+    for result in results:
+        assert tools(cluster, "notes", result.json()) == ["search"]
+        assert client.refresh(result.json()).status == 200
+        wait_for_replication(cluster)
+
+
+def test_parallel_refreshes_on_a_node_share_one_result(site: Site) -> None:
+    client = OAuthClient(Site(site.url, site.nodes[:1]))
+    first = client.log_in()
+    with ThreadPoolExecutor(8) as pool:
+        assert [each.status for each in pool.map(client.refresh, [first] * 8)] == [200] * 8
+
+
+def test_a_used_refresh_token_ends_its_login_on_all_nodes(cluster: Site) -> None:
+    client = OAuthClient(cluster, "brief")
+    first, other_login = client.log_in(), client.log_in()
+    second = client.refresh(first).json()
+    wait_for("the grace period is over", lambda: client.refresh(first).status == 400)
+
+    wait_for_replication(cluster)
+    for tokens in (first, second):
+        assert [error(client.refresh(tokens)) for _ in cluster.nodes] == [(400, "invalid_grant")] * 3
+    assert client.refresh(other_login).status == 200
+    wait_for("the reuse is logged", lambda: any("has used a refresh token again" in node.log() for node in cluster.nodes))
+
+
+@pytest.mark.parametrize("has_database", [False, True])
+def test_a_single_node_remembers_used_tokens(lab: Lab, address: str, issuer: str, recorder: ScriptedServer, has_database: bool) -> None:
+    config = {"_format_version": "3.0", "services": [service(address, issuer, "brief", recorder.port, proxy={"refresh_token_grace": 0})]}
+    node = lab.gateway(None if has_database else config)
+    (node.folder / "sync.json").write_text(json.dumps(config))
+    sync = ["config", "sync", str(node.folder / "sync.json")]
+    assert not has_database or node.run(*sync).returncode == 0
+
+    client = OAuthClient(Site(address, [node]), "brief")
+    first = client.log_in()
+    second = client.refresh(first).json()
+    if has_database:
+        assert node.run(*sync).returncode == 0
+        node.restart()
+    assert [error(client.refresh(tokens)) for tokens in (second, first)] == [(200, None), (400, "invalid_grant")]
 
 
 def test_clients_are_told_to_refresh_before_their_token_expires(site: Site) -> None:

@@ -1,11 +1,14 @@
 """Stock clients find a real OpenID provider through the gateway, and log in there."""
 
 import json
+import subprocess
+from pathlib import Path
 
 import pytest
+from harness import TROOP
 from routes import NewRoute, Route, limit, only_for
-from sdks import TOOLS, Connect, Ports, Provider
-from wire import MODERN, ScriptedServer, WireClient
+from sdks import TOOLS, CallFailed, Connect, Ports, Provider
+from wire import MODERN, ScriptedServer, WireClient, event, messages
 
 
 def resource(route: Route, provider: Provider) -> dict:
@@ -32,6 +35,61 @@ def test_a_user_gets_the_tools_of_their_group(route: NewRoute, servers: Ports, p
         assert client.names() == tools
         assert [bool(client.result("count").get("isError")) for _ in range(2)] == [False, True]
         assert client.logins == 1
+
+
+BY_SCOPE = {"acl_attribute_type": "oauth_access_token", "access_token_claim_field": "scope"}
+# No consumer group is named `contractors` or `editors`.
+GROUP_RULES = [
+    {"name": "search", "acl": {"allow": ["staff"], "deny": ["contractors"]}},
+    {"name": "delete_note", "acl": {"allow": ["editors"]}},
+]
+
+
+@pytest.mark.parametrize("plugin", ["ai-mcp-oauth2", "openid-connect"])
+@pytest.mark.parametrize("names", [{}, BY_SCOPE], ids=["consumers", "scopes"])
+@pytest.mark.parametrize("is_merged", [False, True])
+def test_rules_see_all_groups_in_a_token(
+    route: NewRoute, scripted: ScriptedServer, provider: Provider, connect: Connect, plugin: str, names: dict, is_merged: bool
+) -> None:
+    notes, rules, prefix = route([scripted.port]), {"include_consumer_groups": True, "tools": GROUP_RULES, **names}, ""
+    if is_merged:
+        # With a plugin that controls access, the source's route checks its rules again.
+        entrance, prefix = route().listener(), f"{notes.name}_"
+        notes.behind(entrance, **rules).plugin("ip-restriction", allow=["127.0.0.1"])
+    else:
+        entrance = notes.mcp(**rules)
+    url = protect(entrance, provider, plugin, consumer_groups_claim=["groups"])
+
+    editor = connect("typescript1", url, user="staff+editors-1")
+    assert [editor.call(name) for name in editor.names()] == ["done", "done"]
+
+    contractor = connect("typescript1", url, user="staff+contractors-1")
+    assert contractor.names() == []
+    with pytest.raises(CallFailed, match="not allowed"):
+        contractor.call(f"{prefix}search")
+
+
+def test_beside_scopes_a_denied_group_needs_no_option(route: NewRoute, scripted: ScriptedServer, provider: Provider, connect: Connect) -> None:
+    tools = [{"name": "search", "acl": {"allow": ["notes.read"], "deny": ["guests"]}}, only_for("delete_note", "staff")]
+    url = protect(route([scripted.port]).mcp(**BY_SCOPE, tools=tools), provider, consumer_groups_claim=["groups"])
+    assert [connect("typescript1", url, user=user).names() for user in ("staff-1", "staff+guests-1")] == [["search"], []]
+
+
+def test_no_client_is_told_to_ask_for_a_group_as_a_scope(route: NewRoute, scripted: ScriptedServer, provider: Provider) -> None:
+    tools = [only_for("search", "admins", "notes.write"), only_for("delete_note", "admins")]
+    url = protect(route([scripted.port]).mcp(**BY_SCOPE, include_consumer_groups=True, tools=tools), provider)
+    client = WireClient(url, Authorization=f"Bearer {provider.token(url)}").initialize()
+    assert 'scope="notes.write notes.read"' in client.call("search").headers["WWW-Authenticate"]
+    assert client.call("delete_note").headers["WWW-Authenticate"] is None
+
+
+@pytest.mark.parametrize(("acl", "with_groups", "warns"), [("allow", False, True), ("allow", True, False), ("deny", False, False)])
+def test_lint_names_a_group_that_is_taken_for_a_scope(tmp_path: Path, acl: str, with_groups: bool, warns: bool) -> None:
+    rules = {"mode": "passthrough-listener", **BY_SCOPE, "include_consumer_groups": with_groups, "default_acl": [{acl: ["a.read", "staff"]}]}
+    notes = {"url": "http://notes.test", "routes": [{"paths": ["/mcp"]}], "plugins": [{"name": "ai-mcp-proxy", "config": rules}]}
+    (tmp_path / "kong.yml").write_text(json.dumps({"_format_version": "3.0", "services": [notes], "consumer_groups": [{"name": "staff"}]}))
+    linted = subprocess.run([TROOP, "config", "lint", tmp_path / "kong.yml"], capture_output=True, text=True, timeout=60, check=False)
+    assert ("the group 'staff' without include_consumer_groups" in linted.stdout, "a.read" in linted.stdout) == (warns, False)
 
 
 @pytest.mark.parametrize("plugin", ["ai-mcp-oauth2", "openid-connect"])
@@ -65,6 +123,36 @@ def test_a_revoked_token(route: NewRoute, scripted: ScriptedServer, provider: Pr
     client = WireClient(url, Authorization=f"Bearer {token}").initialize()
     provider.post("/token/revocation", token=token)
     assert client.call("search").status == status
+
+
+@pytest.mark.parametrize("plugin", ["ai-mcp-oauth2", "openid-connect", "oauth2-introspection"])
+@pytest.mark.parametrize("is_merged", [False, True])
+def test_a_stream_ends_when_its_token_is_revoked(
+    route: NewRoute, scripted: ScriptedServer, provider: Provider, plugin: str, is_merged: bool
+) -> None:
+    entrance = route(prefix="opaque").listener() if is_merged else route([scripted.port], "opaque").mcp()
+    if is_merged:
+        route([scripted.port]).behind(entrance)
+    client = {"issuer": provider.url, "client_id": ["gateway"], "client_secret": ["secret"]}
+    options = {
+        "ai-mcp-oauth2": {**resource(entrance, provider), **introspection(provider), "cache_introspection": False},
+        "openid-connect": {**client, "auth_methods": ["introspection"], "cache_introspection": False},
+        "oauth2-introspection": {
+            "introspection_url": f"{provider.url}/token/introspection",
+            "authorization_value": "Basic Z2F0ZXdheTpzZWNyZXQ=",
+            "ttl": 0.001,
+        },
+    }
+    url = entrance.plugin(plugin, **options[plugin]).url
+    token, change = provider.token(url), event(method="notifications/tools/list_changed")
+
+    with WireClient(url, Authorization=f"Bearer {token}").initialize().open("GET") as stream:
+        scripted.events.put(change)
+        assert next(messages(stream))["method"] == "notifications/tools/list_changed"
+
+        provider.post("/token/revocation", token=token)
+        scripted.events.put(change)
+        assert list(messages(stream)) == []
 
 
 def test_a_token_for_another_server_is_rejected(route: NewRoute, scripted: ScriptedServer, provider: Provider) -> None:

@@ -88,6 +88,13 @@ def test_consumers_and_groups_are_required_unless_optional(gateway: Gateway, iss
         assert protect(consumer_groups_claim=["sub"], consumer_groups_optional=optional)(issuer.token()).status == status
 
 
+def test_acl_denies_a_group_in_the_token_that_is_not_stored(gateway: Gateway, issuer: Issuer, protect: Protect) -> None:
+    gateway.admin("POST", "/consumer_groups", {"name": "staff"})
+    acl = {"name": "acl", "config": {"deny": ["contractors"], "include_consumer_groups": True}}
+    send = protect(consumer_groups_claim=["groups"], also=acl)
+    assert [send(issuer.token(groups=groups)).status for groups in (["staff"], ["staff", "contractors"])] == [200, 403]
+
+
 def test_introspection_with_a_private_key(issuer: Issuer, protect: Protect) -> None:
     url, issuer.responses["/about"] = f"{issuer.url}/about", issuer.claims(active=True)
     client = {"client_id": "gateway", "client_jwk": jwt.algorithms.RSAAlgorithm.to_jwk(RSA), "client_alg": "PS256"}
@@ -147,10 +154,15 @@ def test_exchanged_tokens_are_remembered_by_actor(issuer: Issuer, protect: Prote
 
 @pytest.mark.parametrize("plugin", ["ai-mcp-oauth2", "openid-connect"])
 def test_lint_warns_of_metadata_that_is_not_on_the_route(gateway: Gateway, issuer: Issuer, tmp_path: Path, plugin: str) -> None:
-    for route, endpoint, warns in [({"hosts": ["mcp.test"]}, None, False), ({}, "/about", True), ({"methods": ["POST"]}, None, True)]:
+    for route, endpoint, warns in [
+        ({"hosts": ["mcp.test"]}, None, False),
+        ({}, "/about", True),
+        ({"methods": ["POST"]}, None, True),
+        ({"paths": ["/mcp"]}, None, True),
+    ]:
         config = {"resource": RESOURCE, "authorization_servers": [issuer.url], "metadata_endpoint": endpoint}
         if plugin == "openid-connect":
             config = {"issuer": issuer.url, "protected_resource_metadata": config}
-        routes = [{"paths": ["/mcp"], **route, "plugins": [{"name": plugin, "config": config}]}]
+        routes = [{"paths": ["/mcp", "/.well-known/oauth-protected-resource/mcp"], **route, "plugins": [{"name": plugin, "config": config}]}]
         (tmp_path / "kong.json").write_text(json.dumps({"_format_version": "3.0", "services": [{"url": issuer.url, "routes": routes}]}))
         assert ("unrouted-url" in gateway.run("config", "lint", tmp_path / "kong.json").stdout) == warns, route

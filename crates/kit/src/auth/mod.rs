@@ -13,6 +13,7 @@ pub mod acl_group;
 pub mod certificate;
 pub mod grant;
 pub mod header_credentials;
+pub mod revocable;
 pub mod token;
 pub mod token_cache;
 pub mod username;

@@ -52,7 +52,8 @@
 //! `read_timeout`, and end when their token expires or the node stops. They also end, before their
 //! next event or comment, if the caller's rights may have changed. That is the case after a change
 //! of the caller's consumer, stored credential or groups, of this plugin, or of a plugin that
-//! controls access to the route or to one of its servers.
+//! controls access to the route or to one of its servers. If the token was verified by
+//! introspection, they likewise end as soon as a request with it would be rejected.
 //!
 //! # Rights
 //! Lists only contain what the caller may use. The ACLs for `prompts` and `resources` also cover
@@ -66,7 +67,8 @@
 //! A `deny` list also denies callers that it can't be compared with: those with neither a consumer
 //! nor a group, or whose token lacks the claim. If a `deny` list names a group, the members of that
 //! group are denied even without `include_consumer_groups`. In an `allow` list, a group only counts
-//! with that option.
+//! with that option. Both also hold if ACLs otherwise name scopes or a claim. A caller's groups
+//! include all names in their token's `consumer_groups_claim`, stored or not.
 //!
 //! A tool or prompt can have one name on its source and another on the listener, so it is easy to
 //! use the wrong one in an ACL: `search` instead of `notes_search` on a listener, the reverse on a

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use schema::Value;
 use troop_http::Method;
-use troop_kit::auth::grant::AccessGrant;
+use troop_kit::auth::grant::{AccessGrant, TokenGroups};
 use troop_kit::form;
 use troop_plugin::Exchange;
 use troop_plugin::inner::{self, InnerResponse, InnerRouting};
@@ -86,6 +86,7 @@ fn list_request(x: &Exchange, call: &ClientMessage, params: &Value) -> RpcResult
     let mut request = inner::sender(x)?.prepare(x);
     if let Some(grant) = AccessGrant::of(x) {
         request.shared::<AccessGrant>().clone_from(grant);
+        TokenGroups::of(x).set(&mut request);
     }
     request.request.method = Method::Post;
     request.request.target = match x.query() {

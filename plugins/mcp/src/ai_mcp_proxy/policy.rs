@@ -141,15 +141,14 @@ impl Policy {
             .chain(prompts.map(|name| (Primitive::Prompts, name)))
     }
 
-    /// All that its ACLs allow or deny.
-    pub fn acl_entries(&self) -> impl Iterator<Item = &String> {
+    /// The default ACLs, and those of single tools, prompts and resources.
+    pub fn all_acls(&self) -> impl Iterator<Item = &AccessList> {
         let of_tools = self.tools.values().map(|tool| &tool.acl);
-        let acls = of_tools
+        of_tools
             .chain(&self.default_acls)
             .flatten()
             .chain(self.prompts.values())
-            .chain(self.resources.iter().map(|rule| &rule.acl));
-        acls.flat_map(|acl| acl.allow.iter().chain(&acl.deny).flatten())
+            .chain(self.resources.iter().map(|rule| &rule.acl))
     }
 
     /// Whether any ACL is about resources.
@@ -361,7 +360,9 @@ impl Admission<'_> {
         let error = RpcError::new(403, message);
 
         // More scopes don't help a caller whom an entry denies.
-        let challenge = rules.names.challenge(acl, self.caller);
+        let challenge = rules
+            .names
+            .challenge(acl, self.caller, &*self.x.configuration);
         Err(match challenge.filter(|_| entry.is_none()) {
             Some(challenge) => error.with_header("WWW-Authenticate", challenge),
             None => error,

@@ -3,6 +3,8 @@
 //! The access phase can't run again for an open stream: credentials may be hidden by then, and
 //! limits would count twice. So the stream ends when anything changes that the decision was based
 //! on. A client that still has access opens a new one.
+//!
+//! A token that was verified at its provider is verified again before the stream sends anything.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
@@ -11,6 +13,7 @@ use std::sync::{Arc, Weak};
 use ahash::AHashMap;
 use arc_swap::ArcSwapOption;
 use troop_kit::auth::acl_group::AclGroup;
+use troop_kit::auth::revocable::{TokenVerdict, TokenWatch};
 use troop_model::{Consumer, ConsumerGroup, PluginRow};
 use troop_plugin::entities::ENTITIES;
 use troop_plugin::inner::{self, InnerSender, RouteHandle};
@@ -72,6 +75,7 @@ pub struct StreamRights {
     groups: Vec<Uuid>,
     /// The fingerprint of the configuration that has admitted the caller.
     admitted: Option<u64>,
+    tokens: Option<Rc<TokenWatch>>,
 }
 
 impl StreamRights {
@@ -94,6 +98,7 @@ impl StreamRights {
                 .and_then(|credential| credential.id.parse().ok()),
             groups: client.groups.clone(),
             admitted: None,
+            tokens: TokenWatch::of(x),
         });
         rights.admitted = rights.fingerprint(&x.configuration);
         Ok(rights)
@@ -114,6 +119,12 @@ impl StreamRights {
         }
         self.checked = Arc::downgrade(&current);
         false
+    }
+
+    /// Asks whether the caller's token still works. `None` if only its expiry can end it.
+    pub fn check_token(&self) -> Option<TokenVerdict<'static>> {
+        let tokens = Rc::clone(self.tokens.as_ref()?);
+        Some(tokens.check(self.current.load()?))
     }
 
     /// Leaves out timestamps, which change each time that a declarative file is loaded.
@@ -242,6 +253,7 @@ mod tests {
             credential: None,
             groups: Vec::new(),
             admitted: None,
+            tokens: None,
         };
         rights.admitted = rights.fingerprint(&configuration);
 

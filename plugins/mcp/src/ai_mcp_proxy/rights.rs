@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use smallvec::SmallVec;
-use troop_kit::auth::grant::{self, AccessGrant};
+use troop_kit::auth::grant::{self, AccessGrant, TokenGroups};
 use troop_kit::seal::SealOwner;
 use troop_model::{Consumer, ConsumerGroup};
 use troop_plugin::exchange::Authenticated;
@@ -19,12 +19,14 @@ pub struct Caller {
     consumer: Option<Arc<Consumer>>,
     groups: SmallVec<[Arc<ConsumerGroup>; 2]>,
     external_groups: Vec<String>,
+    token_groups: TokenGroups,
     grant: Option<AccessGrant>,
 }
 
 impl Caller {
     pub fn of(x: &Exchange) -> Self {
         Self {
+            token_groups: TokenGroups::of(x),
             grant: AccessGrant::of(x).cloned(),
             ..Self::new(&x.authenticated, &*x.configuration)
         }
@@ -39,6 +41,7 @@ impl Caller {
                 .filter_map(|id| configuration.get(*id))
                 .collect(),
             external_groups: client.external_groups.clone().unwrap_or_default(),
+            token_groups: TokenGroups::default(),
             grant: None,
         }
     }
@@ -46,6 +49,13 @@ impl Caller {
     pub fn is_in(&self, group: &str) -> bool {
         self.groups.iter().any(|own| &*own.name == group)
             || self.external_groups.iter().any(|own| own == group)
+            || self.token_groups.names().iter().any(|own| own == group)
+    }
+
+    fn has_groups(&self) -> bool {
+        !self.groups.is_empty()
+            || !self.external_groups.is_empty()
+            || !self.token_groups.names().is_empty()
     }
 }
 
@@ -63,11 +73,16 @@ pub fn seal_owner(x: &Exchange) -> SealOwner {
 
 /// What the entries of ACLs name.
 #[derive(PartialEq)]
-pub enum AclNames {
-    Consumers {
-        by: ConsumerIdentifier,
-        with_groups: bool,
-    },
+pub struct AclNames {
+    pub subject: AclSubject,
+    /// Whether an entry of `allow` can also name a group. One of `deny` always can.
+    pub with_groups: bool,
+}
+
+/// What the entries of ACLs name, apart from groups.
+#[derive(PartialEq)]
+pub enum AclSubject {
+    Consumers(ConsumerIdentifier),
     Scopes,
     Claim(Vec<String>),
 }
@@ -81,43 +96,37 @@ pub struct AclVerdict<'a> {
 }
 
 impl AclNames {
-    pub const DEFAULT: Self = Self::Consumers {
-        by: ConsumerIdentifier::Username,
+    pub const DEFAULT: Self = Self {
+        subject: AclSubject::Consumers(ConsumerIdentifier::Username),
         with_groups: false,
     };
 
     pub fn of(config: &Config) -> Self {
-        if config.acl_attribute_type == AclAttribute::Consumer {
-            return Self::Consumers {
-                by: config.consumer_identifier,
-                with_groups: config.include_consumer_groups,
-            };
-        }
-        match config
-            .access_token_claim_field
-            .as_deref()
-            .and_then(claim_path)
-        {
-            Some(path) if path != ["scope"] && path != ["scp"] => Self::Claim(path),
-            _ => Self::Scopes,
+        let claim = config.access_token_claim_field.as_deref();
+        let subject = match claim.and_then(claim_path) {
+            _ if config.acl_attribute_type == AclAttribute::Consumer => {
+                AclSubject::Consumers(config.consumer_identifier)
+            }
+            Some(path) if path != ["scope"] && path != ["scp"] => AclSubject::Claim(path),
+            _ => AclSubject::Scopes,
+        };
+        Self {
+            subject,
+            with_groups: config.include_consumer_groups,
         }
     }
 
     pub fn needs_token(&self) -> bool {
-        !matches!(self, Self::Consumers { .. })
+        !matches!(self.subject, AclSubject::Consumers(_))
     }
 
     /// Whether the caller has anything that the entries of an ACL could be compared with.
     pub fn can_identify(&self, caller: &Caller) -> bool {
-        match (self, &caller.grant) {
-            (Self::Consumers { .. }, _) => {
-                caller.consumer.is_some()
-                    || !caller.groups.is_empty()
-                    || !caller.external_groups.is_empty()
-            }
+        match (&self.subject, &caller.grant) {
+            (AclSubject::Consumers(_), _) => caller.consumer.is_some() || caller.has_groups(),
             (_, None) => false,
-            (Self::Scopes, Some(grant)) => !grant.scopes().is_empty(),
-            (Self::Claim(path), Some(grant)) => match grant.claim(path.as_slice()) {
+            (AclSubject::Scopes, Some(grant)) => !grant.scopes().is_empty(),
+            (AclSubject::Claim(path), Some(grant)) => match grant.claim(path.as_slice()) {
                 Some(Value::Array(values)) => {
                     values.iter().all(|value| grant::text(value).is_some())
                 }
@@ -127,53 +136,50 @@ impl AclNames {
     }
 
     pub fn judge<'a>(&self, acl: &'a AccessList, caller: &Caller) -> AclVerdict<'a> {
-        let claimed = match (self, &caller.grant) {
-            (Self::Consumers { .. }, _) => Vec::new(),
+        let claimed = match (&self.subject, &caller.grant) {
+            (AclSubject::Consumers(_), _) => Vec::new(),
             (_, None) => {
                 return AclVerdict {
                     is_allowed: false,
                     entry: None,
                 };
             }
-            (Self::Scopes, Some(grant)) => grant.scopes(),
-            (Self::Claim(path), Some(grant)) => match grant.claim(path.as_slice()) {
+            (AclSubject::Scopes, Some(grant)) => grant.scopes(),
+            (AclSubject::Claim(path), Some(grant)) => match grant.claim(path.as_slice()) {
                 // only scopes are separated by spaces: "not admin" isn't "admin"
                 Some(Value::String(text)) => vec![text.clone()],
                 claim => claim.map(grant::values).unwrap_or_default(),
             },
         };
-        let find = |entries: &'a Option<Vec<String>>| {
-            let mut entries = entries.iter().flatten();
-            entries.find_map(|entry| Some((entry.as_str(), self.kind(entry, caller, &claimed)?)))
+
+        let find = |entries: &'a Option<Vec<String>>, with_groups: bool| {
+            entries.iter().flatten().find_map(|entry| {
+                let as_group = || (with_groups && caller.is_in(entry)).then_some("consumer_group");
+                let kind = self.kind(entry, caller, &claimed).or_else(as_group)?;
+                Some((entry.as_str(), kind))
+            })
         };
-        let denied = find(&acl.deny).or_else(|| self.denied_group(acl, caller));
-        let allowed = find(&acl.allow);
+
+        // A denied group keeps its members out, whatever else the entries name.
+        let denied = find(&acl.deny, true);
+        let allowed = find(&acl.allow, self.with_groups);
         AclVerdict {
             is_allowed: denied.is_none() && (allowed.is_some() || acl.allow.is_none()),
             entry: denied.or(allowed),
         }
     }
 
-    /// A denied group keeps its members out even without `include_consumer_groups`.
-    fn denied_group<'a>(
-        &self,
-        acl: &'a AccessList,
-        caller: &Caller,
-    ) -> Option<(&'a str, &'static str)> {
-        let denied = acl.deny.as_ref().filter(|_| !self.needs_token())?;
-        let group = denied.iter().find(|entry| caller.is_in(entry))?;
-        Some((group, "consumer_group"))
-    }
-
-    /// What an entry names, if it is true of the caller.
+    /// What an entry names, if it is the caller's consumer or a value in their token.
     fn kind(&self, entry: &str, caller: &Caller, claimed: &[String]) -> Option<&'static str> {
-        let Self::Consumers { by, with_groups } = self else {
+        let AclSubject::Consumers(by) = &self.subject else {
             return claimed
                 .iter()
                 .any(|own| own == entry)
                 .then_some("oauth_access_token");
         };
-        let own = caller.consumer.as_ref().and_then(|own| match by {
+
+        let own = caller.consumer.as_ref()?;
+        match by {
             ConsumerIdentifier::Username => {
                 (own.username.as_deref()? == entry).then_some("username")
             }
@@ -183,18 +189,25 @@ impl AclNames {
             ConsumerIdentifier::ConsumerId => {
                 (Uuid::try_parse(entry).ok()? == own.id).then_some("consumer_id")
             }
-        });
-        own.or_else(|| (*with_groups && caller.is_in(entry)).then_some("consumer_group"))
+        }
     }
 
     /// `WWW-Authenticate` for a caller who lacks a scope. It also has the scopes so far, because
     /// some clients ask for nothing else.
-    pub fn challenge(&self, acl: &AccessList, caller: &Caller) -> Option<String> {
-        let grant = caller
-            .grant
-            .as_ref()
-            .filter(|_| matches!(self, Self::Scopes))?;
-        let mut scopes = vec![acl.allow.as_ref()?.first()?.clone()];
+    pub fn challenge(
+        &self,
+        acl: &AccessList,
+        caller: &Caller,
+        configuration: &(dyn ConfigView + 'static),
+    ) -> Option<String> {
+        let grant = caller.grant.as_ref();
+        let grant = grant.filter(|_| self.subject == AclSubject::Scopes)?;
+
+        // Another login can't make a user the member of a group.
+        let is_scope = |entry: &&String| {
+            !self.with_groups || configuration.find::<ConsumerGroup>("name", entry).is_none()
+        };
+        let mut scopes = vec![acl.allow.as_ref()?.iter().find(is_scope)?.clone()];
         scopes.extend(grant.scopes());
         Some(grant.insufficient_scope(&scopes.join(" ")))
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::time::{Sleep, sleep_until};
 use troop_http::{Body, BodyError, BodySource};
 use troop_kit::auth::grant::AccessGrant;
+use troop_kit::auth::revocable::TokenVerdict;
 use troop_kit::auth::token::{JsonWebToken, VerifiedToken};
 use troop_kit::mcp_call::McpFailure;
 use troop_model::Service;
@@ -43,6 +44,8 @@ pub struct ResponseStream {
     expires: Option<Instant>,
     /// Only set for an endless stream.
     rights: Option<Box<StreamRights>>,
+    /// A chunk that is held back until the caller's token is known to work.
+    held: Option<(Bytes, TokenVerdict<'static>)>,
     stopping: Option<Pin<Box<dyn Future<Output = ()>>>>,
     /// Only created if the stream has to wait.
     timer: Option<Pin<Box<Sleep>>>,
@@ -67,6 +70,7 @@ impl ResponseStream {
             next_comment: now() + KEEP_ALIVE,
             expires: is_endless.then(|| token_expiry(x)).flatten(),
             rights: state.rights.take().filter(|_| is_endless),
+            held: None,
             stopping: is_endless.then(|| x.hooks().stopping()),
             timer: None,
         };
@@ -75,6 +79,28 @@ impl ResponseStream {
             x.response.headers.set_checked(b"X-Accel-Buffering", b"no");
         }
         x.response.body = Body::Stream(Box::new(stream));
+    }
+
+    /// The next chunk, if a request with the caller's token would still be accepted.
+    fn poll_permitted(&mut self, cx: &mut Context<'_>) -> Poll<RpcResult<Option<Bytes>>> {
+        loop {
+            if let Some((_, verdict)) = &mut self.held {
+                let is_accepted = ready!(verdict.as_mut().poll(cx));
+                if !is_accepted {
+                    tracing::debug!("ending an MCP stream: its token is no longer accepted");
+                }
+                let chunk = self.held.take().map(|(chunk, _)| chunk);
+                return Poll::Ready(Ok(chunk.filter(|_| is_accepted)));
+            }
+
+            let Some(chunk) = ready!(self.poll_next(cx))? else {
+                return Poll::Ready(Ok(None));
+            };
+            match self.rights.as_deref().and_then(StreamRights::check_token) {
+                Some(verdict) => self.held = Some((chunk, verdict)),
+                None => return Poll::Ready(Ok(Some(chunk))),
+            }
+        }
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<RpcResult<Option<Bytes>>> {
@@ -191,7 +217,7 @@ impl ResponseStream {
 
 impl BodySource for ResponseStream {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
-        let next = ready!(self.poll_next(cx));
+        let next = ready!(self.poll_permitted(cx));
         if let Ok(Some(chunk)) = next {
             self.next_comment = now() + KEEP_ALIVE;
             return Poll::Ready(Some(Ok(chunk)));

@@ -16,7 +16,7 @@ use super::discovery::{policy_of, sources_of};
 use super::layout::{self, PluginScope};
 use super::listener::sources::Source;
 use super::policy::Policy;
-use super::rights::AclNames;
+use super::rights::AclSubject;
 use crate::kit::list::Primitive;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -209,20 +209,41 @@ impl RuleSearch<'_> {
             }
         }
 
-        // Only the identity provider knows which values a claim can have.
-        let rules = policy.default_tool_rules().behind(endpoint);
-        let AclNames::Consumers { by, with_groups } = *rules.names else {
-            return;
-        };
-        for name in policy.acl_entries() {
-            let may_exist =
-                self.is_consumer(by, name) || with_groups && self.may_be_group(name, routes);
-            let cause = match self.is_group(name) {
-                true => Mismatch::GroupsAreOff,
-                false => Mismatch::NoSuchCaller,
-            };
-            self.note_as(policy, name, cause, may_exist);
+        let names = policy.default_tool_rules().behind(endpoint).names;
+        for acl in policy.all_acls() {
+            for name in acl.allow.iter().flatten() {
+                self.check_entry(policy, name, (&names.subject, names.with_groups), routes);
+            }
+            for name in acl.deny.iter().flatten() {
+                // A group is denied even without `include_consumer_groups`. Beside consumers, that
+                // is still reported, as the option was most likely forgotten.
+                let with_groups = names.with_groups || names.needs_token();
+                self.check_entry(policy, name, (&names.subject, with_groups), routes);
+            }
         }
+    }
+
+    fn check_entry(
+        &mut self,
+        policy: &Policy,
+        name: &str,
+        (subject, with_groups): (&AclSubject, bool),
+        routes: &[&RouteHandle],
+    ) {
+        let is_group = self.is_group(name);
+        let may_be_subject = match subject {
+            AclSubject::Consumers(by) => self.is_consumer(*by, name),
+            // Only the identity provider knows its scopes, but they are rarely named like a group.
+            AclSubject::Scopes => !is_group,
+            AclSubject::Claim(_) => true,
+        };
+
+        let may_exist = may_be_subject || with_groups && self.may_be_group(name, routes);
+        let cause = match is_group {
+            true => Mismatch::GroupsAreOff,
+            false => Mismatch::NoSuchCaller,
+        };
+        self.note_as(policy, name, cause, may_exist);
     }
 
     fn is_consumer(&self, by: ConsumerIdentifier, name: &str) -> bool {

@@ -58,6 +58,15 @@ pub fn required_options(row: &Object) -> Result<(), Violations> {
     }
     if !config["authorization_proxy"].is_null() {
         require("client_id", "authorization_proxy");
+        let proxy = &config["authorization_proxy"];
+        if let Some(applications) = proxy["applications"].as_array() {
+            require("authorization_proxy.audience", "applications");
+            if applications.contains(&proxy["audience"]) {
+                let text = "must not contain the audience, as ID tokens look like its tokens";
+                let path = "config.authorization_proxy.applications";
+                violations.set(path, text.to_owned().into());
+            }
+        }
         if config["resource"]
             .as_str()
             .is_some_and(|url| !is_secure(url))

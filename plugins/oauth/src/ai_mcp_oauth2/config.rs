@@ -102,7 +102,7 @@ pub struct IntrospectionOptions {
     pub introspection_endpoint: Option<HttpUrl>,
     /// Replaces `introspection_endpoint` for `tls_client_auth`.
     pub mtls_introspection_endpoint: Option<HttpUrl>,
-    /// Remembers for up to five minutes that a token is valid.
+    /// Remembers for 30 seconds that a token is valid.
     #[field(optional, default = true)]
     pub cache_introspection: bool,
     /// ID with which the gateway is registered at the authorization server.
@@ -153,7 +153,8 @@ pub struct CallerOptions {
     /// Also accepts callers without a consumer.
     #[field(optional, default = false)]
     consumer_optional: bool,
-    /// Path of the claim with the names of consumer groups, such as `[realm_access, roles]`.
+    /// Path of the claim with the caller's groups or roles, such as `[realm_access, roles]`. The
+    /// caller joins the consumer groups with these names. Rules of `ai-mcp-proxy` see all names.
     #[field(len_min(1), comma_separated, reaches_any_consumer)]
     consumer_groups_claim: Option<Vec<String>>,
     /// Also accepts callers for whom that claim names no consumer group.

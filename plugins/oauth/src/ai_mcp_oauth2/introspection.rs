@@ -4,19 +4,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use schema::{Object, Value, Violations};
-use troop_plugin::{Exchange, Services};
+use troop_kit::auth::revocable::{RevocableToken, TokenVerdict};
+use troop_plugin::{Exchange, Instance, Services};
 use troop_runtime::shared_results::{SharedResults, result_key};
 
 use super::config::{Config, IntrospectionOptions};
 use super::endpoint::{GatewayClient, REMEMBERED};
-use super::{VerifiedClaims, listed_server};
+use super::{AiMcpOAuth2, VerifiedClaims, listed_server};
 use crate::kit::access_token::{TokenTimes, check_bearer};
 use crate::kit::provider::messages::{ProviderError, check_active, object};
 use crate::kit::provider::signatures::other_issuer;
-use crate::kit::provider::{OidcFailure, current_time};
+use crate::kit::provider::{OidcFailure, REVOCATION_DELAY, current_time};
 
-/// How long a revoked token still works with `cache_introspection`.
-const CACHE_TIME: Duration = Duration::from_secs(300);
+/// A token that the introspection endpoint has confirmed.
+pub struct IntrospectedToken(pub String);
+
+impl RevocableToken for IntrospectedToken {
+    fn is_still_accepted<'a>(
+        &'a self,
+        plugin: &'a Instance,
+        x: &'a mut Exchange,
+    ) -> TokenVerdict<'a> {
+        Box::pin(async move {
+            match plugin.plugin::<AiMcpOAuth2>() {
+                Some(plugin) => plugin.verify(x, &self.0).await.is_ok(),
+                None => false,
+            }
+        })
+    }
+}
 
 pub struct TokenIntrospection {
     url: String,
@@ -54,7 +70,7 @@ impl TokenIntrospection {
         let response = self.responses.get(result_key(&[token]), || async {
             let claims = self.request(x, options, token).await;
             match claims.is_ok() && options.cache_introspection {
-                true => (claims, CACHE_TIME),
+                true => (claims, REVOCATION_DELAY),
                 false => (claims, Duration::ZERO),
             }
         });

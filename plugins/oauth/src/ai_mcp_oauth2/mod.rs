@@ -22,6 +22,8 @@
 //!
 //! Clients only need the URL in `resource`. Their first request gets a 401 that points to the
 //! resource's metadata (RFC 9728), which names the provider. They register and log in there.
+//! Some clients look for the metadata before their first request, so also give the route the path
+//! `/.well-known/oauth-protected-resource` followed by that of `resource`.
 //! [ai-mcp-proxy](ai-mcp-proxy.md) can then allow tools by scope or group: see [MCP](../mcp.md).
 //!
 //! If clients can't register at your provider, as with Entra ID and Okta, set
@@ -38,6 +40,9 @@
 //! - The current time is between `nbf` and `exp`.
 //!
 //! A signed token must have `exp` and `iss`. An introspection response may leave them out.
+//!
+//! Only introspection notices that a token was revoked. Its requests are then rejected within 30
+//! seconds, and its open MCP streams get no more events.
 //!
 //! If your provider ignores the `resource` that clients send (RFC 8707), have it add that audience
 //! to its tokens. To require another audience, use `authorization_proxy`, or
@@ -73,7 +78,7 @@ use std::sync::Arc;
 use schema::{Check, Object, Value, Violations};
 use troop_kit::auth::grant::AccessGrant;
 use troop_kit::auth::header_credentials::after_scheme;
-use troop_kit::auth::{self, AuthFailure};
+use troop_kit::auth::{self, AuthFailure, revocable};
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::identity::Identification;
 use troop_plugin::listing::Listing;
@@ -85,7 +90,7 @@ use crate::kit::provider::claims::header_value;
 use crate::kit::provider::resource::{self, ProtectedResource, is_same_url};
 use authorization_proxy::{AuthorizationProxy, limit_to_approved};
 use config::Config;
-use introspection::TokenIntrospection;
+use introspection::{IntrospectedToken, TokenIntrospection};
 use issuers::TokenIssuers;
 use token_exchange::TokenExchange;
 
@@ -225,13 +230,12 @@ impl AiMcpOAuth2 {
                 x.request.headers.set("Authorization", authorization);
             }
         }
-        for group in groups {
-            if !x.authenticated.groups.contains(&group) {
-                x.authenticated.groups.push(group);
-            }
-        }
+        groups.add_to(x);
         self.replace_credentials(x, &grant);
         *x.shared::<AccessGrant>() = grant;
+        if matches!(self.verifier, TokenVerifier::Introspection(_)) {
+            revocable::note(x, IntrospectedToken(token.clone()));
+        }
         if let Some(token_exchange) = &self.token_exchange {
             let token = Box::pin(token_exchange.exchange(x, &token)).await?;
             x.request
@@ -249,41 +253,42 @@ impl AiMcpOAuth2 {
             && let Some(opened) = proxy.open_access_token(x, token)?
         {
             let token = opened.provider_token.clone();
-            let mut verified = self.verify(x, &token, proxy.audience()).await?;
+            let mut verified = self.verify(x, &token).await?;
+            self.check_audience(&verified.claims, proxy.audience())?;
             verified.claims = limit_to_approved(verified.claims, &opened.scopes);
             return Ok((token, verified));
         }
 
-        // The audience of `authorization_proxy` isn't enough for a token that a client has from the
-        // provider itself: ID tokens, and the tokens of other applications, can have it too.
-        let verified = self
-            .verify(x, token, &self.config.resource.resource.0)
-            .await?;
+        // The client has this token from the provider itself.
+        let verified = self.verify(x, token).await?;
+        let proxy = self.authorization_proxy.as_ref();
+        if !proxy.is_some_and(|proxy| proxy.admits_application(&verified)) {
+            self.check_audience(&verified.claims, &self.config.resource.resource.0)?;
+        }
         Ok((token.to_owned(), verified))
     }
 
-    async fn verify(
-        &self,
-        x: &Exchange,
-        token: &str,
-        audience: &str,
-    ) -> Result<VerifiedClaims, OidcFailure> {
+    /// Checks everything about a token except its audience.
+    async fn verify(&self, x: &Exchange, token: &str) -> Result<VerifiedClaims, OidcFailure> {
         let (config, services) = (&self.config, &self.services);
-        let verified = match &self.verifier {
-            TokenVerifier::Keys(issuers) => issuers.verify(x, config, services, token).await?,
+        match &self.verifier {
+            TokenVerifier::Keys(issuers) => issuers.verify(x, config, services, token).await,
             TokenVerifier::Introspection(introspection) => {
                 auth::reject_if_blocked(x, services).map_err(OidcFailure::Reply)?;
-                Box::pin(introspection.verify(x, config, token)).await?
+                Box::pin(introspection.verify(x, config, token)).await
             }
-        };
-        if !config.tokens.insecure_relaxed_audience_validation
-            && !has_audience(&verified.claims, audience)
+        }
+    }
+
+    fn check_audience(&self, claims: &Object, audience: &str) -> Result<(), OidcFailure> {
+        if !self.config.tokens.insecure_relaxed_audience_validation
+            && !has_audience(claims, audience)
         {
             return Err(OidcFailure::Unauthorized(format!(
                 "the token's audience is not {audience}"
             )));
         }
-        Ok(verified)
+        Ok(())
     }
 
     /// Gives the server claims instead of the token.

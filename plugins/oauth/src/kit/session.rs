@@ -161,7 +161,8 @@ impl CookieSettings {
         line
     }
 
-    fn expired(&self, name: &str) -> String {
+    /// The `Set-Cookie` header that deletes the cookie with this name and the same attributes.
+    pub(crate) fn expired(&self, name: &str) -> String {
         let attributes = &self.attributes;
         format!("{name}={attributes}; Expires=Thu, 01 Jan 1970 00:00:01 GMT; Max-Age=0")
     }

@@ -63,6 +63,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use troop_http::query::{self, QueryValue};
 use troop_http::syntax::is_token;
+use troop_kit::auth::revocable::{self, RevocableToken, TokenVerdict};
 use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_kit::durations::not_negative;
 use troop_model::Consumer;
@@ -70,7 +71,8 @@ use troop_plugin::exchange::{Credential, CredentialLocation};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
-    Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services, unix_now,
+    Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services,
+    unix_now,
 };
 use troop_runtime::services::http::{HttpRequest, set_headers};
 use troop_runtime::shared_results::{SharedResults, result_key};
@@ -224,8 +226,27 @@ impl Plugin for OAuth2Introspection {
         )?;
         if let Some(claims) = claims {
             self.add_headers(x, &claims);
+            revocable::note(x, ActiveToken(token.unwrap_or_default()));
         }
         Ok(())
+    }
+}
+
+/// A token that the server has confirmed.
+struct ActiveToken(String);
+
+impl RevocableToken for ActiveToken {
+    fn is_still_accepted<'a>(
+        &'a self,
+        plugin: &'a Instance,
+        x: &'a mut Exchange,
+    ) -> TokenVerdict<'a> {
+        Box::pin(async move {
+            match plugin.plugin::<OAuth2Introspection>() {
+                Some(plugin) => plugin.claims(x, &self.0).await.is_ok(),
+                None => false,
+            }
+        })
     }
 }
 

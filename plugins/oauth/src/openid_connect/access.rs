@@ -11,12 +11,12 @@ use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::unverified::credential;
 use troop_plugin::{Exchange, PhaseResult, Reply};
-use uuid::Uuid;
 
 use super::config::{AuthMethod, CredentialOptions, LoginToken, ParamType, element};
 use super::credentials::{ACCESS_TOKEN, FoundCredential, TOKEN_HEADERS, without_bearer};
 use super::identity::OidcIdentity;
 use super::login::{LoginAttempt, redirect, requested_url};
+use super::requests::Question;
 use super::sessions::{OidcSessions, OpenSession};
 use super::{OpenIdConnect, unix_time};
 use crate::kit::provider::{OidcFailure, claims};
@@ -96,7 +96,7 @@ impl OpenIdConnect {
             let token = identity.tokens.access_token.clone();
             let may_be_forbidden = self.config.requests.search_user_info
                 && self.config.access.claims_forbidden.is_some();
-            let claims = match Box::pin(self.user_info(x, &token)).await {
+            let claims = match Box::pin(self.user_info(x, &token, Question::Claims)).await {
                 Ok(claims) => Some(claims),
                 // the token is valid, but not that of a user
                 Err(OidcFailure::Unauthorized(_)) if !may_be_forbidden => None,
@@ -203,7 +203,7 @@ impl OpenIdConnect {
                 Err(OidcFailure::Unauthorized(reason)) => {
                     tracing::debug!(reason, "session ended");
                     if !keeps_cookie {
-                        let cookies = sessions.cookie(x).clear_parts(x);
+                        let cookies = sessions.deletions(x);
                         self.delete_cookies(x, cookies);
                     }
                 }
@@ -383,14 +383,14 @@ impl OpenIdConnect {
         identity: OidcIdentity,
         grant: AccessGrant,
         client: AuthenticatedClient,
-        groups: Vec<Uuid>,
+        groups: claims::ClaimedGroups,
     ) -> Result<(), OidcFailure> {
         let options = &self.config.access;
         self.clear_credentials(x, &identity);
         let locations = &self.credential_locations;
         auth::finish_authentication(x, &self.services, None, locations, Ok(client))
             .map_err(OidcFailure::Reply)?;
-        x.authenticated.groups.extend(groups);
+        groups.add_to(x);
         if let Some(path) = &options.authenticated_groups_claim {
             auth::set_external_groups(x, claims::groups(&grant, path));
         }
@@ -461,7 +461,7 @@ impl OpenIdConnect {
             location.clear(x, is_verified && !hides);
         }
         if let Some(sessions) = self.sessions.as_ref().filter(|_| hides) {
-            for name in sessions.cookie_names() {
+            for name in sessions.cookie_names().chain(sessions.spare_cookies_in(x)) {
                 CredentialLocation::Cookie(name).clear(x, false);
             }
         }
@@ -562,7 +562,7 @@ impl OpenIdConnect {
     }
 
     async fn destroy_session(&self, x: &mut Exchange, sessions: &OidcSessions, status: u16) {
-        let cookies = sessions.cookie(x).clear_parts(x);
+        let cookies = sessions.deletions(x);
         if cookies.is_empty() {
             return;
         }

@@ -46,7 +46,7 @@ impl OpenIdConnect {
         session: &OpenSession,
     ) -> Result<Reply, OidcFailure> {
         sessions.end(&session.id).await?;
-        let cookies = sessions.cookie(x).clear_parts(x);
+        let cookies = sessions.deletions(x);
         self.change_response(x).cookies.extend(cookies);
         let (options, identity) = (&self.config.login, &session.identity);
         let tokens = &identity.tokens;

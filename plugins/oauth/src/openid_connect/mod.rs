@@ -34,6 +34,11 @@
 //! A login counts for all services whose plugin has the same `issuer`, `client_id`,
 //! `session_secret`, `session_audience` and `session_cookie_name`.
 //!
+//! Other plugins on the same host have their own logins. If one of those already has the cookie,
+//! the plugin uses another, such as `session_1a2b3c4d`. Logins only displace each other if their
+//! cookies would exceed 7 KiB together, or if the browser returns from the provider without them,
+//! as with `response_mode: form_post` from another site.
+//!
 //! If you don't set `session_secret`, Troop generates one and stores it with the plugin, so it
 //! survives reloads and restarts. With `database = off`, each node generates its own, and so does a
 //! container that starts with an empty data directory. Users must then log in again whenever they
@@ -86,9 +91,9 @@
 //! other headers. Unverified tokens are removed from headers and the query. The body isn't read if
 //! there is another credential, so upstreams must not trust an `access_token` in it.
 //!
-//! The user info endpoint doesn't say when a token expires. With `userinfo`, a token that isn't a
-//! JSON Web Token is therefore accepted for up to `cache_ttl` seconds after it has expired. The
-//! same applies to `introspection` if the response has no `exp`.
+//! With `introspection`, `userinfo` or `introspect_jwt_tokens`, each node relies on the provider's
+//! confirmation of a token for 30 seconds, or for `cache_ttl_max`. A revoked token works for that
+//! long. So does an expired one if neither it nor the response says when it expires.
 //!
 //! Tokens whose `token_type` is `refresh_token` are not accepted as access tokens.
 //! Tokens that are bound to a DPoP key (`cnf.jkt`) are rejected. Those that are bound to a client

@@ -130,6 +130,15 @@ pub enum FormEndpoint {
     Revocation,
 }
 
+/// What the plugin wants to know from the provider about an access token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Question {
+    /// Whether the token is valid. That changes as soon as it is revoked.
+    Validity,
+    /// Only more claims, for a token that was verified in another way.
+    Claims,
+}
+
 async fn send(http: &ProviderClient, request: HttpRequest) -> Result<HttpResponse, ProviderError> {
     let url = query_removed(&request.url).to_owned();
     let response = http.send(request).await;
@@ -421,15 +430,21 @@ impl OpenIdConnect {
         let secret = client.secret.as_deref().unwrap_or_default();
         let key = request_key(&[scope, client.id.as_str(), secret], &form, &fields);
         let x = &*x;
-        self.claims(x, key, options.cache_introspection, async {
-            let endpoint = FormEndpoint::Introspection;
-            let response = self.post(x, endpoint, client, form, fields).await?;
-            let claims = object(&response)?;
-            if options.introspection_check_active {
-                check_active(&claims)?;
-            }
-            Ok(claims)
-        })
+        self.claims(
+            x,
+            key,
+            Question::Validity,
+            options.cache_introspection,
+            async {
+                let endpoint = FormEndpoint::Introspection;
+                let response = self.post(x, endpoint, client, form, fields).await?;
+                let claims = object(&response)?;
+                if options.introspection_check_active {
+                    check_active(&claims)?;
+                }
+                Ok(claims)
+            },
+        )
         .await
     }
 
@@ -439,6 +454,7 @@ impl OpenIdConnect {
         &self,
         x: &mut Exchange,
         token: &str,
+        question: Question,
     ) -> Result<Arc<Object>, OidcFailure> {
         let options = &self.config.requests;
         let mut arguments = pairs(
@@ -453,8 +469,12 @@ impl OpenIdConnect {
         fields.extend(headers(x, &options.userinfo_headers_client));
         fields.push(("Authorization".to_owned(), format!("Bearer {token}")));
         let scope = self.response_scopes.user_info.as_str();
-        let key = request_key(&[scope], &arguments, &fields);
-        self.claims(x, key, options.cache_user_info, async {
+        let purpose = match question {
+            Question::Validity => "validity",
+            Question::Claims => "claims",
+        };
+        let key = request_key(&[scope, purpose], &arguments, &fields);
+        self.claims(x, key, question, options.cache_user_info, async {
             let data = self.provider.data().await?;
             let configured = self.config.provider.userinfo_endpoint.as_deref();
             let url = configured.or_else(|| data.text("userinfo_endpoint"));
@@ -492,6 +512,7 @@ impl OpenIdConnect {
         &self,
         x: &Exchange,
         key: ResultKey,
+        question: Question,
         remembers: bool,
         request: impl Future<Output = Result<Object, ProviderError>>,
     ) -> Result<Arc<Object>, OidcFailure> {
@@ -503,7 +524,11 @@ impl OpenIdConnect {
                 _ if !remembers => Duration::ZERO,
                 Ok(claims) => {
                     let end = claims.get("exp").and_then(Value::as_f64);
-                    options.valid_for(end.map(|end| end - unix_time(x)))
+                    let expires_in = end.map(|end| end - unix_time(x));
+                    match question {
+                        Question::Validity => options.confirmed_for(expires_in),
+                        Question::Claims => options.valid_for(expires_in),
+                    }
                 }
                 Err(ProviderError::Rejected(_)) => seconds(options.cache_ttl_neg.unwrap_or(0.0)),
                 Err(_) => Duration::ZERO,

@@ -1,4 +1,8 @@
 //! Sessions, with which users stay logged in. They contain the user's tokens.
+//!
+//! Plugins on one host may have the same `session_cookie_name` without sharing sessions. The first
+//! one that a user logs in to gets that cookie. The others then use a spare cookie each, whose name
+//! has a suffix, as long as the browser's cookies fit into a header.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,17 +10,20 @@ use std::time::{Duration, Instant};
 use schema::Violations;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use troop_http::cookie;
 use troop_kit::durations::seconds;
 use troop_model::hex;
 use troop_plugin::{Exchange, Services};
 use troop_runtime::services::redis::RedisClient;
+use troop_runtime::shared_results::result_key;
 
 use super::config::{SessionBinding, SessionOptions};
 use super::identity::OidcIdentity;
 use super::{is_https, random_text, unix_time};
 use crate::kit::provider::OidcFailure;
 use crate::kit::session::{
-    CookieScope, CookieSettings, EndedSessions, SessionKey, SessionTimeouts, SessionTimes,
+    CookieScope, CookieSettings, EndedSessions, MAX_LENGTH, SessionKey, SessionTimeouts,
+    SessionTimes,
 };
 
 /// How often to check whether another node has stored the tokens of a refresh.
@@ -31,10 +38,15 @@ const UNLOCK: &str =
 /// How long Redis keeps sessions without timeouts.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
+/// The number of hexadecimal digits after the name of a spare cookie.
+const SUFFIX_LENGTH: usize = 8;
+
 pub struct OidcSessions {
     key: SessionKey,
     /// The cookie for requests over HTTP and HTTPS.
     cookies: [CookieSettings; 2],
+    /// The same for browsers in which that cookie belongs to another plugin.
+    spare_cookies: [CookieSettings; 2],
     timeouts: SessionTimeouts,
     /// Binds cookies to their name, provider, audience and clients.
     purpose: String,
@@ -104,18 +116,28 @@ impl OidcSessions {
             _ => None,
         };
         let name = &options.session_cookie_name;
+        let purpose = format!(
+            "openid-connect {name} {issuer} {} {clients:?}",
+            options.session_audience
+        );
+
+        // Plugins that share sessions get the same suffix.
+        let suffix = hex(&result_key(&[&options.session_secret, &purpose]));
+        let spare_cookies = cookies.clone().map(|cookie| CookieSettings {
+            name: format!("{name}_{}", &suffix[..SUFFIX_LENGTH]),
+            ..cookie
+        });
+
         Ok(Self {
             key: SessionKey::new(&options.session_secret),
             cookies,
+            spare_cookies,
             timeouts: SessionTimeouts {
                 idling: options.session_idling_timeout,
                 rolling: options.session_rolling_timeout,
                 absolute: options.session_absolute_timeout,
             },
-            purpose: format!(
-                "openid-connect {name} {issuer} {} {clients:?}",
-                options.session_audience
-            ),
+            purpose,
             bindings: options
                 .session_bind
                 .clone()
@@ -125,14 +147,81 @@ impl OidcSessions {
         })
     }
 
-    /// The cookie's settings for a request.
-    pub fn cookie(&self, x: &Exchange) -> &CookieSettings {
-        &self.cookies[usize::from(is_https(x))]
+    /// The cookie that has this plugin's session in a request, or that is free for it.
+    fn cookie(&self, x: &Exchange) -> &CookieSettings {
+        let (usual, spare) = self.both_cookies(x);
+        match spare.values(x).any(|value| !value.is_empty()) || self.is_usual_cookie_taken(x) {
+            true => spare,
+            false => usual,
+        }
+    }
+
+    /// Whether the usual cookie in a request may be the login of another plugin.
+    fn is_usual_cookie_taken(&self, x: &Exchange) -> bool {
+        let value = self.both_cookies(x).0.joined(x);
+        value.is_some_and(|value| !value.is_empty() && self.ticket(x, &value).is_none())
+    }
+
+    /// The `Set-Cookie` headers that delete this plugin's cookies in a request.
+    pub fn deletions(&self, x: &Exchange) -> Vec<String> {
+        let (usual, spare) = self.both_cookies(x);
+        let mut lines = spare.clear_parts(x);
+        if !self.is_usual_cookie_taken(x) {
+            lines.extend(usual.clear_parts(x));
+        }
+        lines
+    }
+
+    /// The usual cookie and the spare one.
+    fn both_cookies(&self, x: &Exchange) -> (&CookieSettings, &CookieSettings) {
+        let scheme = usize::from(is_https(x));
+        (&self.cookies[scheme], &self.spare_cookies[scheme])
+    }
+
+    /// The names of the spare cookies in a request, whichever plugins they belong to.
+    pub fn spare_cookies_in(&self, x: &Exchange) -> Vec<String> {
+        let is_spare = |name: &&str| {
+            let rest = name.strip_prefix(self.cookies[0].name.as_str());
+            let suffix = rest.and_then(|rest| rest.strip_prefix('_'));
+            // The second part of a large session has one more digit.
+            suffix.is_some_and(|suffix| {
+                (SUFFIX_LENGTH..=SUFFIX_LENGTH + 1).contains(&suffix.len())
+                    && suffix.bytes().all(|byte| byte.is_ascii_hexdigit())
+            })
+        };
+        cookie::all(&x.request.headers)
+            .filter_map(|pair| std::str::from_utf8(cookie::split(pair).0).ok())
+            .filter(is_spare)
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// The `Set-Cookie` headers for a session. `None` if it is too large for cookies.
+    fn set_cookies(&self, x: &Exchange, value: &str) -> Option<Vec<String>> {
+        let cookie = self.cookie(x);
+        let sent: usize = x.request.headers.get_all("cookie").map(<[u8]>::len).sum();
+        let replaced = cookie.joined(x).map_or(0, |old| old.len());
+        if sent + value.len() <= MAX_LENGTH + replaced {
+            return cookie.split(value);
+        }
+
+        // A header that is too large would lock the user out, so the other logins must give way.
+        let usual = self.both_cookies(x).0;
+        let mut lines = usual.split(value)?;
+        let displaced = self.spare_cookies_in(x);
+        lines.extend(displaced.iter().map(|name| usual.expired(name)));
+        Some(lines)
+    }
+
+    /// The content of a cookie. `None` if it isn't from this plugin, or is bound to another client.
+    fn ticket(&self, x: &Exchange, value: &str) -> Option<OidcTicket> {
+        self.key.open_compressed(&self.purpose(x), value)
     }
 
     /// The names of all cookies that a session can have.
     pub fn cookie_names(&self) -> impl Iterator<Item = String> {
-        self.cookies[0].part_names()
+        let spare = self.spare_cookies[0].part_names();
+        spare.chain(self.cookies[0].part_names())
     }
 
     /// What a cookie is encrypted for.
@@ -155,10 +244,9 @@ impl OidcSessions {
 
     /// The session of a request, if it is valid. `Err` if the storage doesn't respond.
     pub async fn open(&self, x: &Exchange) -> Result<Option<OpenSession>, OidcFailure> {
-        let Some(value) = self.cookie(x).joined(x) else {
-            return Ok(None);
-        };
-        let ticket: Option<OidcTicket> = self.key.open_compressed(&self.purpose(x), &value);
+        let (usual, spare) = self.both_cookies(x);
+        let mut values = [spare, usual].into_iter().filter_map(|each| each.joined(x));
+        let ticket = values.find_map(|value| self.ticket(x, &value));
         let ticket = ticket.filter(|ticket| self.timeouts.is_valid(&ticket.times, unix_time(x)));
         let Some(OidcTicket {
             id,
@@ -322,7 +410,7 @@ impl OidcSessions {
             identity: identity.filter(|_| self.redis.is_none()),
         };
         let value = self.key.seal_compressed(&self.purpose(x), &ticket);
-        self.cookie(x).split(&value).ok_or_else(|| {
+        self.set_cookies(x, &value).ok_or_else(|| {
             let reason = "the tokens are too large for cookies; use session_storage = redis";
             OidcFailure::Unexpected(reason.to_owned())
         })

@@ -455,3 +455,21 @@ fn refresh_and_logout_tokens_are_no_access_tokens() {
         assert_eq!(status(&plugin, &token(claims)), expected);
     }
 }
+
+#[test]
+fn a_token_is_confirmed_for_30_seconds_unless_the_operator_decides() {
+    for (mut options, expires_in, expected) in [
+        (json!({}), Some(3600.0), 30),
+        (json!({}), None, 30),
+        (json!({}), Some(10.0), 10),
+        (json!({"cache_ttl_max": 5}), Some(3600.0), 5),
+        (json!({"cache_ttl_max": 600}), Some(3600.0), 600),
+        (json!({"cache_ttl_max": 0}), Some(3600.0), 3600),
+        (json!({"cache_ttl_min": 90}), Some(3600.0), 90),
+    ] {
+        options["issuer"] = "https://id.test".into();
+        let plugin: OpenIdConnect = troop_plugin::testing::plugin(options.clone());
+        let confirmed = plugin.config.provider.confirmed_for(expires_in);
+        assert_eq!(confirmed.as_secs(), expected, "{options}");
+    }
+}

@@ -10,10 +10,12 @@ use jsonwebtoken::Algorithm;
 use schema::references::contains_reference;
 use schema::{Object, Value};
 use troop_kit::auth::grant::{text, values};
-use troop_plugin::Exchange;
+use troop_kit::auth::revocable::{self, RevocableToken, TokenVerdict};
+use troop_plugin::{Exchange, Instance};
 
 use super::config::AuthMethod;
 use super::identity::{OidcIdentity, has_required};
+use super::requests::Question;
 use super::{OpenIdConnect, unix_time};
 use crate::kit::access_token::TokenTimes;
 use crate::kit::key_set::SignedToken;
@@ -31,6 +33,32 @@ pub enum TokenSource {
     Client,
     /// The plugin has requested it.
     Provider,
+}
+
+/// An access token that the provider has confirmed.
+enum ConfirmedToken {
+    /// With the index of the registered client that has asked.
+    ByIntrospection(String, usize),
+    ByUserInfo(String),
+}
+
+impl RevocableToken for ConfirmedToken {
+    fn is_still_accepted<'a>(
+        &'a self,
+        plugin: &'a Instance,
+        x: &'a mut Exchange,
+    ) -> TokenVerdict<'a> {
+        Box::pin(async move {
+            let Some(plugin) = plugin.plugin::<OpenIdConnect>() else {
+                return false;
+            };
+            let claims = match self {
+                Self::ByIntrospection(token, client) => plugin.introspect(x, *client, token).await,
+                Self::ByUserInfo(token) => plugin.user_info(x, token, Question::Validity).await,
+            };
+            claims.is_ok()
+        })
+    }
 }
 
 impl OpenIdConnect {
@@ -81,7 +109,8 @@ impl OpenIdConnect {
         }
         let method = AuthMethod::Userinfo;
         if self.has(method) && self.supports(method).await? {
-            let claims = self.user_info(x, &text).await?;
+            let claims = self.user_info(x, &text, Question::Validity).await?;
+            revocable::note(x, ConfirmedToken::ByUserInfo(text.clone()));
             let mut identity = self.identity(x, method, text);
             identity.user_info = Some(claims);
             return Ok(identity);
@@ -102,6 +131,10 @@ impl OpenIdConnect {
             false => TokenSource::Provider,
         };
         self.check_claims(x, &claims, source).await?;
+        revocable::note(
+            x,
+            ConfirmedToken::ByIntrospection(token.clone(), identity.client),
+        );
         identity.introspection = Some(claims);
         Ok(())
     }

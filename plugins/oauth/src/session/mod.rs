@@ -112,8 +112,9 @@ use uuid::Uuid;
 use crate::kit::session::{
     CookieSettings, EndedSessions, SessionKey, SessionTimeouts, SessionTimes, may_start,
 };
+use crate::kit::stored_session::StoredSession;
 use config::Config;
-use storage::{PendingSession, PendingSessions, StoredSession};
+use storage::{PendingSession, PendingSessions};
 
 /// For how many seconds sessions that never expire are counted.
 const DAY: f64 = 86_400.0;

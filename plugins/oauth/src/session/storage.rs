@@ -11,15 +11,14 @@ use std::time::Duration;
 
 use lru::LruCache;
 use parking_lot::Mutex;
-use schema::types::Id;
-use schema::{Entity, EntityType, Object};
-use serde::Deserialize;
+use schema::{EntityType, Object};
 use tokio::sync::Notify;
 use troop_plugin::{Reply, Services};
 use troop_runtime::services::entities::{EntityChange, EntityError};
 use uuid::Uuid;
 
 use super::SessionIdentity;
+use crate::kit::stored_session::StoredSession;
 
 /// Maximum number of sessions that are not written yet.
 const MAX_PENDING: usize = 10_000;
@@ -29,28 +28,6 @@ const MAX_ATTEMPTS: usize = 10;
 pub const MAX_STARTED: u32 = 1000;
 /// Maximum number of credentials whose sessions are counted.
 const MAX_CREDENTIALS: NonZeroUsize = NonZeroUsize::new(100_000).expect("not zero");
-
-/// A session of a browser.
-#[derive(Clone, Debug, Deserialize, Entity)]
-#[entity(
-    name = "sessions",
-    endpoint_key = "session_id",
-    cache_key = &["session_id"],
-    ttl,
-    not_exported,
-)]
-pub struct StoredSession {
-    #[field(auto)]
-    pub id: Id,
-    #[field(unique, sensitive)]
-    pub session_id: String,
-    /// Unix timestamp in seconds.
-    pub expires: Option<i64>,
-    /// Encrypted.
-    pub data: Option<String>,
-    #[field(auto, timestamp)]
-    pub created_at: i64,
-}
 
 /// A session to be written.
 #[derive(Clone, Debug)]

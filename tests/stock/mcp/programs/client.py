@@ -84,7 +84,9 @@ class Control:
     async def connect(self, url: str, headers: dict, registration: dict | None, nodes: list[str], **_: object) -> AsyncIterator[object]:
         login = None
         if registration:
-            login = OAuthClientProvider(url, auth.OAuthClientMetadata(**registration), Storage(), self.open_browser, self.callback)
+            # With `client_id`, the client has a metadata document at that URL.
+            metadata, document = auth.OAuthClientMetadata(**registration), registration.get("client_id")
+            login = OAuthClientProvider(url, metadata, Storage(), self.open_browser, self.callback, client_metadata_url=document)
         async with httpx.AsyncClient(headers=headers, auth=login, transport=Balancer(url, nodes), timeout=200) as http:
             transport = streamable_http_client(url, http_client=http)
             if IS_V2:

@@ -7,11 +7,13 @@ import { Client } from "@modelcontextprotocol/sdk/client/index.js";
 import { StreamableHTTPClientTransport } from "@modelcontextprotocol/sdk/client/streamableHttp.js";
 import { ElicitRequestSchema, ListRootsRequestSchema } from "@modelcontextprotocol/sdk/types.js";
 
+// With `client_id`, the client has a metadata document at that URL.
+type Registration = v2.OAuthClientMetadata & { client_id?: string };
 type Options = {
   sdk: string;
   url: string;
   headers: Record<string, string>;
-  registration: v2.OAuthClientMetadata | null;
+  registration: Registration | null;
   nodes: string[];
   root: string;
 };
@@ -20,10 +22,11 @@ type Command = { method: string; params: { name: string; uri: string } };
 const ABOUT = { name: "test", version: "1" };
 const answer = () => ({ action: "accept" as const, content: { color: "green" } });
 
-function login(clientMetadata: v2.OAuthClientMetadata, redirectToAuthorization: (url: URL) => void): v2.OAuthClientProvider {
+function login(clientMetadata: Registration, redirectToAuthorization: (url: URL) => void): v2.OAuthClientProvider {
   let client: v2.StoredOAuthClientInformation, tokens: v2.StoredOAuthTokens, discovery: v2.OAuthDiscoveryState, verifier: string;
   return {
     clientMetadata,
+    clientMetadataUrl: clientMetadata.client_id,
     redirectUrl: clientMetadata.redirect_uris[0],
     redirectToAuthorization,
     clientInformation: () => client,

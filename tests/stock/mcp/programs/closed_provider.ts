@@ -1,8 +1,9 @@
-// oidc-provider without registration of clients. Arguments: the port, and the redirect URIs of its two clients.
+// oidc-provider without registration of clients. Arguments: the port, and the redirect URIs of its clients.
 // Users are those of provider.ts.
 //
 // The client `gateway` gets standard behavior. The client `entra` gets what users of Entra ID report: `resource` is rejected,
-// scopes have a prefix and are needed again for a refresh, the audience is the client's ID, and `scp` has all scopes of the API.
+// scopes have a prefix and are needed again for a refresh, the audience is the client's ID, `scp` has all scopes of the API,
+// and `roles` has the user's group. The client `reports` is a program for that API, with the role `readers`.
 
 import Provider, { errors, type KoaContextWithOIDC } from "oidc-provider";
 
@@ -14,7 +15,7 @@ type Client = { clientId: string };
 type Token = { clientId?: string; accountId?: string };
 
 function resourceServer(context: KoaContextWithOIDC, resource: string, client: Client) {
-  if (client.clientId === "entra") {
+  if (client.clientId !== "gateway") {
     const { grant_type, scope } = context.oidc.params ?? {};
     if (resource !== ENTRA_API) throw new errors.InvalidTarget();
     if (grant_type === "refresh_token" && !scope) throw new errors.InvalidRequest("scope is missing");
@@ -29,7 +30,7 @@ function resourceServer(context: KoaContextWithOIDC, resource: string, client: C
 }
 
 const provider = new Provider(`http://127.0.0.1:${port}`, {
-  clients: ["gateway", "entra"].map((client_id) => ({
+  clients: ["gateway", "entra", "reports"].map((client_id) => ({
     client_id,
     client_secret: "secret",
     redirect_uris: process.argv.slice(3),
@@ -44,7 +45,8 @@ const provider = new Provider(`http://127.0.0.1:${port}`, {
   formats: {
     customizers: {
       jwt: (_: unknown, token: Token, jwt: { payload: Record<string, unknown> }) => {
-        if (token.clientId === "entra") Object.assign(jwt.payload, { scope: undefined, scp: SCOPES.join(" ") });
+        if (token.clientId === "entra") Object.assign(jwt.payload, { scope: undefined, scp: SCOPES.join(" "), roles: jwt.payload.groups });
+        if (token.clientId === "reports") Object.assign(jwt.payload, { client_id: undefined, azp: "reports", roles: ["readers"] });
         return jwt;
       },
     },
@@ -53,7 +55,7 @@ const provider = new Provider(`http://127.0.0.1:${port}`, {
     clientCredentials: { enabled: true },
     introspection: { enabled: true, allowedPolicy: () => true },
     resourceIndicators: {
-      defaultResource: (_: unknown, client: Client) => (client.clientId === "entra" ? ENTRA_API : undefined),
+      defaultResource: (_: unknown, client: Client) => (client.clientId === "gateway" ? undefined : ENTRA_API),
       getResourceServerInfo: resourceServer,
     },
   },

@@ -1,14 +1,15 @@
 // oidc-provider, a certified OpenID provider, with open registration of clients. Argument: the port.
-// Any password is right. A user's group is the start of their name: `staff-1` is in `staff`.
+// Any password is right. A user's group is the start of their name: `staff-1` is in `staff`, and `staff+admins-1` in both.
 
 import Provider from "oidc-provider";
 
 const port = Number(process.argv[2]);
 const SCOPES = ["notes.read", "notes.write"];
+const groupsOf = (user: string) => user.split("-")[0].split("+");
 
 const provider = new Provider(`http://127.0.0.1:${port}`, {
   clients: [{ client_id: "gateway", client_secret: "secret", grant_types: ["client_credentials"], response_types: [] }],
-  extraTokenClaims: (_: unknown, token: object) => ("accountId" in token ? { groups: [String(token.accountId).split("-")[0]] } : {}),
+  extraTokenClaims: (_: unknown, token: object) => ("accountId" in token ? { groups: groupsOf(String(token.accountId)) } : {}),
   // A registration can't limit the scopes, so that clients can ask for more later.
   extraClientMetadata: {
     properties: ["scope"],

@@ -9,7 +9,7 @@ use schema::{Value, json};
 use tokio::time::timeout;
 use troop_http::sse::{EventDecoder, StreamPart};
 use troop_http::{Body, Headers, Method};
-use troop_kit::auth::grant::AccessGrant;
+use troop_kit::auth::grant::{AccessGrant, TokenGroups};
 use troop_kit::auth::is_identity;
 use troop_kit::form;
 use troop_kit::mcp_call::BodyTraceParent;
@@ -197,6 +197,7 @@ impl<'a> Visit<'a> {
             && let Some(grant) = AccessGrant::of(self.x)
         {
             request.shared::<AccessGrant>().clone_from(grant);
+            TokenGroups::of(self.x).set(&mut request);
         }
         if let Some(parent) = self.x.find_shared::<BodyTraceParent>() {
             request.shared::<BodyTraceParent>().clone_from(parent);

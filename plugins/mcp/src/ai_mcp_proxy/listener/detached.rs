@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use troop_http::{Headers, Request};
-use troop_kit::auth::grant::AccessGrant;
+use troop_kit::auth::grant::{AccessGrant, TokenGroups};
 use troop_plugin::exchange::{Authenticated, ClientInfo, RequestId};
 use troop_plugin::{ConfigView, Exchange, Instance, inner};
 
@@ -24,6 +24,7 @@ pub struct DetachedVisit {
     authenticated: Authenticated,
     grant: Option<AccessGrant>,
     sent_credentials: Option<SentCredentials>,
+    token_groups: TokenGroups,
     pub passed_plugins: SmallVec<[Instance; 2]>,
     policy: Arc<Policy>,
     cache: Arc<ListenerCache>,
@@ -42,6 +43,7 @@ impl DetachedVisit {
             authenticated: x.authenticated.clone(),
             grant: AccessGrant::of(x).cloned(),
             sent_credentials: x.find_shared::<SentCredentials>().cloned(),
+            token_groups: TokenGroups::of(x),
             passed_plugins: inner::passed_plugins(x).into(),
             policy: Arc::clone(visit.policy),
             cache: Arc::clone(visit.cache),
@@ -72,6 +74,7 @@ impl DetachedVisit {
         x.plugins.extend(self.passed_plugins.iter().cloned());
         if let Some(grant) = &self.grant {
             x.shared::<AccessGrant>().clone_from(grant);
+            self.token_groups.clone().set(&mut x);
         }
         if let Some(sent) = &self.sent_credentials {
             x.shared::<SentCredentials>().clone_from(sent);

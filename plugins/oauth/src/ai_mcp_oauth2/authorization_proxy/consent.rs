@@ -10,7 +10,7 @@ use super::messages::{LoginError, LoginParameters, redirect, with_cookies};
 use super::pages::ConsentPage;
 use super::sealed::{PAGE_TIME, SealedApproval, SealedClient, SealedRequest};
 use super::sealed::{digest, is_digest, random_text};
-use super::{AUTHORIZE, AuthorizationProxy, CALLBACK, redirect_uris, scopes};
+use super::{AUTHORIZE, AuthorizationProxy, CALLBACK, documents, redirect_uris, scopes};
 use crate::kit::session::{CookieScope, CookieSettings};
 
 /// Maximum length of a client's `state`, in bytes.
@@ -18,10 +18,10 @@ const MAX_STATE: usize = 2048;
 
 impl AuthorizationProxy {
     /// Checks a client's authorization request (RFC 6749, section 4.1.1), and shows it to the user.
-    pub(super) fn ask_for_consent(&self, x: &Exchange) -> Result<Reply, LoginError> {
+    pub(super) async fn ask_for_consent(&self, x: &Exchange) -> Result<Reply, LoginError> {
         let parameters = LoginParameters::of_query(x);
         let client_id = parameters.required("client_id")?;
-        let client = self.client(x, &client_id)?;
+        let client = self.client(x, &client_id).await?;
 
         if parameters.required("response_type")? != "code" {
             let description = "response_type must be code";
@@ -43,6 +43,7 @@ impl AuthorizationProxy {
 
         let page = ConsentPage {
             client_name: client.name.as_deref(),
+            document: Some(client_id.as_str()).filter(|id| documents::is_url(id)),
             resource: &self.resource,
             scopes: &self.with_added_scopes(&request.scopes),
             redirect_uri: &request.redirect_uri,

@@ -14,13 +14,14 @@ use crate::kit::provider::messages::{NamedValues, ProviderError, with_arguments}
 const MAX_BODY: usize = 32 * 1024;
 
 /// Why a step of a login has failed.
+#[derive(Clone, Debug)]
 pub struct LoginError {
     status: u16,
     /// An error code of OAuth.
     code: &'static str,
     /// For the client or the user. It repeats nothing that they have sent.
     description: String,
-    /// Only for operators, if the provider or the configuration is at fault.
+    /// What only operators may know about it.
     cause: Option<String>,
 }
 
@@ -51,11 +52,17 @@ impl LoginError {
         Self { status, ..self }
     }
 
+    /// Adds a cause that the client doesn't see.
+    pub fn because(self, cause: String) -> Self {
+        let cause = Some(cause);
+        Self { cause, ..self }
+    }
+
     pub fn log(&self, resource: &str) {
-        let (code, reason) = (self.code, &self.description);
-        match &self.cause {
-            Some(cause) => tracing::error!(resource, cause, "cannot log in an MCP client"),
-            None => tracing::debug!(
+        let (code, reason) = (self.code, self.cause.as_ref().unwrap_or(&self.description));
+        match self.status {
+            500 => tracing::error!(resource, cause = reason, "cannot log in an MCP client"),
+            _ => tracing::debug!(
                 resource,
                 code,
                 reason,

@@ -3,33 +3,40 @@
 //!
 //! A login has these steps, and any node can handle each of them:
 //!
-//! 1. The client reads the metadata (RFC 8414) and registers.
+//! 1. The client reads the metadata (RFC 8414) and registers, unless it has a metadata document.
 //! 2. The user's browser opens the consent page. If they agree, it goes on to the provider.
 //! 3. The browser returns with the provider's code, and takes it to the client in sealed form.
 //! 4. The client redeems that code, and gets the provider's tokens in sealed form.
 //!
-//! Nothing is stored. What a later step must know travels with the client or the browser.
+//! What a later step must know travels with the client or the browser. Only the use of refresh
+//! tokens is stored.
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`addresses`] | tells public addresses from others |
 //! | [`callback`] | step 3 |
 //! | [`consent`] | step 2 |
+//! | [`documents`] | fetches the metadata of clients whose ID is a URL |
 //! | [`messages`] | parameters of requests, and errors |
 //! | [`options`] | the configuration |
 //! | [`pages`] | HTML for users |
 //! | [`redirect_uris`] | decides where a code may go |
 //! | [`registration`] | step 1 |
+//! | [`rotation`] | lets each refresh token work only once |
 //! | [`scopes`] | translates scopes, and limits a token to those that the user has approved |
 //! | [`sealed`] | the values that clients and browsers carry |
 //! | [`token`] | step 4, and refreshing |
 
+mod addresses;
 mod callback;
 mod consent;
+mod documents;
 mod messages;
 pub mod options;
 mod pages;
 mod redirect_uris;
 mod registration;
+mod rotation;
 mod scopes;
 mod sealed;
 #[cfg(test)]
@@ -48,12 +55,14 @@ use troop_plugin::{Exchange, Reply, Services};
 
 use super::config::Config;
 use super::endpoint::GatewayClient;
-use super::{AiMcpOAuth2, issuers};
+use super::{AiMcpOAuth2, VerifiedClaims, has_audience, issuers};
 use crate::kit::provider::discovery::{Provider, ProviderSource};
 use crate::kit::provider::resource::{is_same_url, split_origin};
 use crate::kit::provider::{OidcFailure, issued};
+use documents::ClientDocuments;
 use messages::{LoginError, LoginParameters};
 use options::AuthorizationProxyOptions;
+use rotation::RotationMemory;
 use sealed::{ACCESS_TOKEN_PREFIX, LoginKeys, SealedAccessToken};
 
 pub use scopes::limit_to_approved;
@@ -65,6 +74,10 @@ const REGISTER: &str = "/oauth/register";
 const AUTHORIZE: &str = "/oauth/authorize";
 const CALLBACK: &str = "/oauth/callback";
 const TOKEN: &str = "/oauth/token";
+
+/// The claims that name the client of a token: that of RFC 9068, that of OpenID Connect, which
+/// Keycloak and Entra ID use, and those of Okta and of Entra ID's version 1.
+const APPLICATION_CLAIMS: [&str; 4] = ["client_id", "azp", "cid", "appid"];
 
 pub struct AuthorizationProxy {
     options: AuthorizationProxyOptions,
@@ -78,6 +91,9 @@ pub struct AuthorizationProxy {
     metadata: Bytes,
     keys: LoginKeys,
     opened_tokens: TokenCache<SealedAccessToken>,
+    /// `None` if all clients must register.
+    documents: Option<ClientDocuments>,
+    rotations: Arc<RotationMemory>,
     provider: Arc<Provider>,
     /// The gateway's ID at the provider.
     client_id: String,
@@ -127,13 +143,20 @@ impl AuthorizationProxy {
             ..issuers::source(provider, config)
         };
 
+        let documents = options.metadata_documents.as_ref();
+        let documents = documents.filter(|documents| documents.enabled);
+
         let default_scopes = config.resource.scopes_supported.clone().unwrap_or_default();
         Ok(Some(Self {
             resource: resource.clone(),
             path: normalize(path).trim_end_matches('/').to_owned(),
-            metadata: metadata(&issuer, &default_scopes).to_string().into(),
+            metadata: metadata(&issuer, &default_scopes, documents.is_some())
+                .to_string()
+                .into(),
             keys: LoginKeys::new(&options.secrets, resource, provider),
             opened_tokens: TokenCache::default(),
+            documents: documents.map(|options| ClientDocuments::new(options, services)),
+            rotations: RotationMemory::of(services),
             provider: Provider::of(source, services),
             client_id: config.introspection.client_id.clone().unwrap_or_default(),
             client: GatewayClient::new(config.introspection.client()?, config, services)?,
@@ -151,6 +174,26 @@ impl AuthorizationProxy {
     /// The audience that the provider's tokens must have.
     pub fn audience(&self) -> &str {
         self.options.audience.as_deref().unwrap_or(&self.resource)
+    }
+
+    /// Whether a token that a client has from the provider is that of one of `applications`.
+    ///
+    /// The audience alone isn't enough, as ID tokens and the tokens of other applications can have
+    /// it too. An ID token is always addressed to the application that has asked for it.
+    pub fn admits_application(&self, token: &VerifiedClaims) -> bool {
+        let Some(applications) = &self.options.applications else {
+            return false;
+        };
+        let mut names = APPLICATION_CLAIMS.iter();
+        let Some(application) = names.find_map(|name| token.claims.get(*name)?.as_str()) else {
+            return false;
+        };
+
+        // Another authorization server could have a client with the same ID.
+        token.server == 0
+            && applications.iter().any(|listed| listed == application)
+            && has_audience(&token.claims, self.audience())
+            && !has_audience(&token.claims, application)
     }
 
     /// The endpoint at the path of a request. `None` if the request is for the MCP server.
@@ -187,7 +230,7 @@ impl AuthorizationProxy {
             }
             (Keys, Method::Get | Method::Head) => Ok(Reply::json(200, &json!({"keys": []}))),
             (Register, Method::Post) => self.register(x).await,
-            (Authorize, Method::Get) => self.ask_for_consent(x),
+            (Authorize, Method::Get) => self.ask_for_consent(x).await,
             (Authorize, Method::Post) => self.follow_decision(x).await,
             (Callback, Method::Get) => self.return_to_client(x).await,
             (Token, Method::Post) => self.issue_tokens(x, plugin).await,
@@ -254,7 +297,7 @@ fn endpoint_url(issuer: &str, endpoint: &str) -> String {
     format!("{}{endpoint}", issuer.trim_end_matches('/'))
 }
 
-fn metadata(issuer: &str, scopes: &[String]) -> Value {
+fn metadata(issuer: &str, scopes: &[String], has_documents: bool) -> Value {
     let mut metadata = json!({
         "issuer": issuer,
         "authorization_endpoint": endpoint_url(issuer, AUTHORIZE),
@@ -272,6 +315,9 @@ fn metadata(issuer: &str, scopes: &[String]) -> Value {
         "subject_types_supported": ["public"],
         "id_token_signing_alg_values_supported": [],
     });
+    if has_documents {
+        metadata["client_id_metadata_document_supported"] = true.into();
+    }
     if !scopes.is_empty() {
         metadata["scopes_supported"] = json!(scopes);
     }

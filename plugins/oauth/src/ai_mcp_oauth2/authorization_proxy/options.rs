@@ -1,7 +1,9 @@
 //! The configuration of `authorization_proxy`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use schema::types::{Host, IpOrCidr};
 use schema::url::Url;
 use schema::{Record, Value};
 use serde::Deserialize;
@@ -11,6 +13,9 @@ use crate::kit::provider::resource::check_scope;
 
 /// How long a client can refresh its token without `refresh_token_ttl`, in seconds.
 const DEFAULT_REFRESH_TIME: u32 = 30 * 24 * 60 * 60;
+
+/// How long a used refresh token works without `refresh_token_grace`, in seconds.
+const DEFAULT_GRACE_TIME: u32 = 60;
 
 /// The parameters of the provider's login page that only the gateway may choose.
 const OWN_PARAMETERS: [&str; 9] = [
@@ -35,6 +40,10 @@ pub struct AuthorizationProxyOptions {
     /// The audience of the provider's tokens, if it isn't `resource`. The gateway then doesn't send
     /// `resource` to the provider.
     pub audience: Option<String>,
+    /// Client IDs of programs that can send a token of the provider whose audience is `audience`.
+    /// Other tokens that clients have from the provider need the audience `resource`.
+    #[field(len_min(1), len_max(100), comma_separated)]
+    pub applications: Option<Vec<String>>,
     /// Scopes that the gateway adds to those that a client asks for, such as `offline_access`.
     #[field(len_min(1), len_max(16), comma_separated)]
     #[field(elements(|scope| scope.check("scope", check_scope)))]
@@ -55,6 +64,25 @@ pub struct AuthorizationProxyOptions {
     /// provider can end this earlier.
     #[field(between(1, 2_147_483_646))]
     refresh_token_ttl: Option<u32>,
+    /// How long a used refresh token gets the same result again, in seconds. By default, 60. Using
+    /// it later ends the login.
+    #[field(between(0, 600))]
+    refresh_token_grace: Option<u32>,
+    /// Lets clients use the URL of their metadata document as their ID, instead of registering.
+    pub metadata_documents: Option<DocumentOptions>,
+}
+
+#[derive(Clone, Deserialize, Record)]
+pub struct DocumentOptions {
+    /// Tells clients to use their documents. Each node must be able to fetch them without a proxy.
+    #[field(optional, default = true)]
+    pub enabled: bool,
+    /// The hosts that documents can be on, such as `claude.ai`. By default, all.
+    #[field(len_min(1), len_max(100), comma_separated)]
+    pub allowed_hosts: Option<Vec<Host>>,
+    /// Addresses and networks that documents can be fetched from, although they aren't public.
+    #[field(len_min(1), len_max(100), comma_separated)]
+    pub allowed_private_networks: Option<Vec<IpOrCidr>>,
 }
 
 impl AuthorizationProxyOptions {
@@ -72,6 +100,15 @@ impl AuthorizationProxyOptions {
         self.refresh_token_ttl
             .unwrap_or(DEFAULT_REFRESH_TIME)
             .into()
+    }
+
+    /// `refresh_token_grace` or its default.
+    pub fn grace_time(&self) -> Duration {
+        Duration::from_secs(
+            self.refresh_token_grace
+                .unwrap_or(DEFAULT_GRACE_TIME)
+                .into(),
+        )
     }
 }
 

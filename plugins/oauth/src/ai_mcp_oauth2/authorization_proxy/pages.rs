@@ -20,6 +20,8 @@ button { font: inherit; margin: .5rem .5rem 0 0; padding: .5rem 1.5rem }";
 
 pub struct ConsentPage<'a> {
     pub client_name: Option<&'a str>,
+    /// The URL of the client's metadata document, if it has one.
+    pub document: Option<&'a str>,
     pub resource: &'a str,
     pub scopes: &'a [String],
     pub redirect_uri: &'a str,
@@ -38,11 +40,15 @@ impl ConsentPage<'_> {
             [] => "None".to_owned(),
             scopes => escape(&scopes.join(", ")),
         };
+        let publisher = self.document.map_or_else(String::new, |url| {
+            let host = escape(Url::parse(url).host.unwrap_or_default());
+            format!("\n<dt>That name is published by</dt><dd><strong>{host}</strong></dd>")
+        });
 
         let content = format!(
             r#"<p>An application wants to use <strong>{resource}</strong> in your name.</p>
 <dl>
-<dt>It calls itself</dt><dd><bdi>{name}</bdi></dd>
+<dt>It calls itself</dt><dd><bdi>{name}</bdi></dd>{publisher}
 <dt>Access goes to</dt><dd><strong>{recipient}</strong><br><code>{redirect_uri}</code></dd>
 <dt>Scopes</dt><dd>{scopes}</dd>
 </dl>

@@ -1,9 +1,11 @@
-//! Registers clients (RFC 7591). A client's ID contains its registration.
+//! Registers clients (RFC 7591). A client's ID contains its registration, or is the URL of a
+//! document with the same fields.
 
 use schema::{Value, json};
 use troop_plugin::{Exchange, Reply};
 
 use super::AuthorizationProxy;
+use super::documents::{self, ClientDocuments};
 use super::messages::{LoginError, read_body};
 use super::redirect_uris::MAX_URI;
 use super::sealed::SealedClient;
@@ -22,17 +24,7 @@ impl AuthorizationProxy {
         let metadata = metadata
             .ok_or_else(|| invalid_metadata("the body must be a JSON object with unique names"))?;
 
-        let grant_types = texts(&metadata, "grant_types")?;
-        let has_grant = |name: &str| grant_types.is_empty() || grant_types.contains(&name);
-        if !has_grant("authorization_code") {
-            return Err(invalid_metadata("grant_types must have authorization_code"));
-        }
-
-        let client = SealedClient {
-            name: metadata["client_name"].as_str().and_then(displayed_name),
-            redirect_uris: self.usable_redirect_uris(&metadata)?,
-            refreshes: has_grant("refresh_token"),
-        };
+        let client = self.described_client(&metadata)?;
         let client_id = self.keys.seal(x, "", &client);
         if client_id.len() > MAX_CLIENT_ID {
             return Err(invalid_metadata("redirect_uris are too long together"));
@@ -62,6 +54,21 @@ impl AuthorizationProxy {
         Ok(Reply::json(201, &registered))
     }
 
+    /// The client in a registration or a metadata document.
+    fn described_client(&self, metadata: &Value) -> Result<SealedClient, LoginError> {
+        let grant_types = texts(metadata, "grant_types")?;
+        let has_grant = |name: &str| grant_types.is_empty() || grant_types.contains(&name);
+        if !has_grant("authorization_code") {
+            return Err(invalid_metadata("grant_types must have authorization_code"));
+        }
+
+        Ok(SealedClient {
+            name: metadata["client_name"].as_str().and_then(displayed_name),
+            redirect_uris: self.usable_redirect_uris(metadata)?,
+            refreshes: has_grant("refresh_token"),
+        })
+    }
+
     /// Editors register the URIs of all their editions at once, so one that isn't allowed is only
     /// left out.
     fn usable_redirect_uris(&self, metadata: &Value) -> Result<Vec<String>, LoginError> {
@@ -77,8 +84,45 @@ impl AuthorizationProxy {
         Ok(uris.into_iter().map(str::to_owned).collect())
     }
 
+    /// The client with this ID.
+    pub(super) async fn client(
+        &self,
+        x: &Exchange,
+        client_id: &str,
+    ) -> Result<SealedClient, LoginError> {
+        match self.documents_for(client_id) {
+            Some(documents) => self.described_client(&*documents.get(x, client_id).await?),
+            None => self.registered_client(x, client_id),
+        }
+    }
+
+    /// Like [`Self::client`], for a client that has a refresh token. Its document isn't fetched
+    /// again, so that an outage of its website logs nobody out.
+    pub(super) fn refreshing_client(
+        &self,
+        x: &Exchange,
+        client_id: &str,
+    ) -> Result<SealedClient, LoginError> {
+        let Some(documents) = self.documents_for(client_id) else {
+            return self.registered_client(x, client_id);
+        };
+
+        documents.url(client_id)?;
+        Ok(SealedClient {
+            name: Some(client_id.to_owned()),
+            redirect_uris: Vec::new(),
+            refreshes: true,
+        })
+    }
+
+    fn documents_for(&self, client_id: &str) -> Option<&ClientDocuments> {
+        self.documents
+            .as_ref()
+            .filter(|_| documents::is_url(client_id))
+    }
+
     /// The registration in a client's ID. SDKs register again after this error.
-    pub(super) fn client(&self, x: &Exchange, client_id: &str) -> Result<SealedClient, LoginError> {
+    fn registered_client(&self, x: &Exchange, client_id: &str) -> Result<SealedClient, LoginError> {
         let description = "the client is not registered here; it must forget its ID and register";
         self.keys
             .open(x, "", client_id)

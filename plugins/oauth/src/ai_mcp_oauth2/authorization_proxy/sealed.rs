@@ -105,7 +105,7 @@ impl SealedValue for SealedAccessToken {
 }
 
 /// A refresh token. Its owner is the [`digest`] of the client's ID.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub struct SealedRefreshToken {
     pub provider_token: String,
     /// What the provider has granted, in its own words.
@@ -114,10 +114,39 @@ pub struct SealedRefreshToken {
     pub scopes: Vec<String>,
     /// When the code was redeemed, as Unix timestamp in seconds.
     pub logged_in_at: u64,
+    /// `None` in the first token of a login, and in those of earlier versions.
+    pub rotation: Option<RotationMark>,
+}
+
+/// The place of a refresh token among those of its login.
+#[derive(Clone, Deserialize, Serialize)]
+pub struct RotationMark {
+    /// The [`digest`] of the login's first refresh token.
+    pub login: String,
+    pub number: u64,
 }
 
 impl SealedValue for SealedRefreshToken {
     const KIND: &'static str = "refresh";
+    const LIFETIME: Option<Duration> = None;
+}
+
+/// What was issued for a refresh token. It is stored for the grace period, and its owner is the key
+/// of that row.
+#[derive(Clone, Deserialize, Serialize)]
+pub struct SealedRotation {
+    pub provider_access_token: String,
+    /// The lifetime of that token from `rotated_at`, in seconds.
+    pub expires_in: Option<f64>,
+    /// What the provider has granted for that token, in its own words.
+    pub provider_scope: String,
+    pub next: SealedRefreshToken,
+    /// Unix timestamp in seconds.
+    pub rotated_at: f64,
+}
+
+impl SealedValue for SealedRotation {
+    const KIND: &'static str = "rotation";
     const LIFETIME: Option<Duration> = None;
 }
 

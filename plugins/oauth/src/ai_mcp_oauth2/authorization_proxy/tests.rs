@@ -43,6 +43,11 @@ fn errors_name_the_option() {
         (json!({"secrets": ["short"]}), "secrets"),
         (json!({"scopes": ["a b"]}), "scopes"),
         (json!({"scope_prefix": "a b"}), "scope_prefix"),
+        (json!({"applications": ["a"]}), "audience"),
+        (
+            json!({"applications": ["a"], "audience": "a"}),
+            "applications",
+        ),
         (
             json!({"authorization_args": {"state": "a"}}),
             "authorization_args",
@@ -111,6 +116,7 @@ fn a_sealed_value_only_opens_as_what_it_is() {
         provider_scope: String::new(),
         scopes: Vec::new(),
         logged_in_at: 0,
+        rotation: None,
     };
     let text = own.seal(&x, "", &refresh);
     assert!(own.open::<SealedAccessToken>(&x, "", &text).is_none());
@@ -215,6 +221,35 @@ fn another_parser_finds_the_host_that_the_user_sees() {
         }
     }
     assert!(compared > 0);
+}
+
+#[test]
+fn only_access_tokens_of_listed_applications_are_admitted() {
+    let options = json!({"audience": "notes", "applications": ["reports"]});
+    let proxy = proxy("https://mcp.test/a", options);
+    for (claims, server, expected) in [
+        (json!({"aud": "notes", "azp": "reports"}), 0, true),
+        (json!({"aud": ["notes"], "cid": "reports"}), 0, true),
+        (json!({"aud": "notes", "azp": "reports"}), 1, false),
+        (json!({"aud": "notes", "azp": "other"}), 0, false),
+        (json!({"aud": "other", "azp": "reports"}), 0, false),
+        // These are the ID tokens of the gateway, and of the application.
+        (json!({"aud": "notes"}), 0, false),
+        (
+            json!({"aud": ["reports", "notes"], "azp": "reports"}),
+            0,
+            false,
+        ),
+    ] {
+        let claims = Arc::new(claims.as_object().cloned().expect("an object"));
+        let token = VerifiedClaims { claims, server };
+        assert_eq!(
+            proxy.admits_application(&token),
+            expected,
+            "{:?}",
+            token.claims
+        );
+    }
 }
 
 #[test]

@@ -8,12 +8,12 @@ use troop_plugin::{Exchange, Reply};
 
 use super::messages::{LoginError, LoginParameters, owned};
 use super::sealed::{ACCESS_TOKEN_PREFIX, digest};
-use super::sealed::{SealedAccessToken, SealedCode, SealedRefreshToken};
+use super::sealed::{SealedAccessToken, SealedCode, SealedRefreshToken, SealedRotation};
 use super::{AuthorizationProxy, CALLBACK, scopes};
 use crate::ai_mcp_oauth2::AiMcpOAuth2;
 use crate::kit::provider::issued::{self, OidcTokens};
 use crate::kit::provider::messages::{ProviderError, tokens};
-use crate::kit::provider::{OidcFailure, unix_time};
+use crate::kit::provider::{OidcFailure, current_time, unix_time};
 
 /// Clients are told that their token expires this many seconds early, or after half of a short
 /// lifetime. Python's SDK only refreshes by its own clock, and after a 401 it logs in again.
@@ -21,12 +21,16 @@ const REFRESH_EARLY: f64 = 30.0;
 
 /// What the provider has issued for a code or a refresh token.
 struct RedeemedGrant {
-    tokens: OidcTokens,
+    provider_token: String,
+    /// The remaining lifetime of that access token, in seconds.
+    expires_in: Option<f64>,
     /// The scopes that the client wants in the access token.
     scopes: Vec<String>,
     /// What the provider has granted, in its own words.
     provider_scope: String,
     next_refresh: Option<SealedRefreshToken>,
+    /// Whether these tokens were issued for an earlier request, so that they may have expired.
+    is_repeated: bool,
 }
 
 impl AuthorizationProxy {
@@ -37,10 +41,13 @@ impl AuthorizationProxy {
     ) -> Result<Reply, LoginError> {
         let form = LoginParameters::of_form(x).await?;
         let client_id = form.required("client_id")?;
-        let client = self.client(x, &client_id)?;
+        let (owner, grant_type) = (digest(&client_id), form.required("grant_type")?);
+        let client = match grant_type.as_str() {
+            "refresh_token" => self.refreshing_client(x, &client_id)?,
+            _ => self.client(x, &client_id).await?,
+        };
         self.check_resource(&form)?;
 
-        let (owner, grant_type) = (digest(&client_id), form.required("grant_type")?);
         let grant = match grant_type.as_str() {
             "authorization_code" => self.redeem_code(x, &owner, &form).await?,
             "refresh_token" => self.redeem_refresh_token(x, &owner, &form).await?,
@@ -52,9 +59,13 @@ impl AuthorizationProxy {
 
         // Each request verifies the token again. But if a wrong audience only showed there, clients
         // would log in over and over. Other failures may pass, and the grant is spent by now.
-        let provider_token = &grant.tokens.access_token;
-        let verified = plugin.verify(x, provider_token, self.audience()).await;
-        if let Err(OidcFailure::Unauthorized(reason)) = verified {
+        let provider_token = &grant.provider_token;
+        let verified = plugin.verify(x, provider_token).await;
+        let verified =
+            verified.and_then(|token| plugin.check_audience(&token.claims, self.audience()));
+        if let Err(OidcFailure::Unauthorized(reason)) = verified
+            && !grant.is_repeated
+        {
             let cause = format!("the identity provider has issued an unusable token: {reason}");
             return Err(LoginError::of_provider(cause));
         }
@@ -67,7 +78,7 @@ impl AuthorizationProxy {
             "access_token": format!("{ACCESS_TOKEN_PREFIX}{}", self.keys.seal(x, "", &access)),
             "token_type": "Bearer",
         });
-        if let Some(seconds) = grant.tokens.expires_in {
+        if let Some(seconds) = grant.expires_in {
             let announced = (seconds - REFRESH_EARLY).max(seconds / 2.0);
             response["expires_in"] = (announced as u64).into();
         }
@@ -133,12 +144,15 @@ impl AuthorizationProxy {
             provider_scope: provider_scope.clone(),
             scopes: code.scopes.clone(),
             logged_in_at: x.timing.unix_time().as_secs(),
+            rotation: None,
         });
         Ok(RedeemedGrant {
-            tokens,
+            provider_token: tokens.access_token,
+            expires_in: tokens.expires_in,
             scopes: code.scopes,
             provider_scope,
             next_refresh,
+            is_repeated: false,
         })
     }
 
@@ -149,7 +163,7 @@ impl AuthorizationProxy {
         form: &LoginParameters,
     ) -> Result<RedeemedGrant, LoginError> {
         let sealed = form.required("refresh_token")?;
-        let Some(mut refresh) = self.keys.open::<SealedRefreshToken>(x, owner, &sealed) else {
+        let Some(refresh) = self.keys.open::<SealedRefreshToken>(x, owner, &sealed) else {
             return Err(invalid_grant(
                 "the refresh token isn't valid for this client",
             ));
@@ -166,6 +180,23 @@ impl AuthorizationProxy {
             return Err(LoginError::new("invalid_scope", description));
         }
 
+        let rotation = self.rotate(x, &sealed, &refresh).await?;
+        let age = (current_time(x) - rotation.rotated_at).floor().max(0.0);
+        Ok(RedeemedGrant {
+            provider_token: rotation.provider_access_token,
+            expires_in: rotation.expires_in.map(|seconds| (seconds - age).max(0.0)),
+            scopes,
+            provider_scope: rotation.provider_scope,
+            next_refresh: Some(rotation.next),
+            is_repeated: rotation.rotated_at < unix_time(x),
+        })
+    }
+
+    pub(super) async fn refresh_at_provider(
+        &self,
+        x: &Exchange,
+        refresh: &SealedRefreshToken,
+    ) -> Result<SealedRotation, LoginError> {
         // Entra ID needs the scope again, as it says which API the new token is for.
         let mut request = vec![
             ("grant_type", "refresh_token"),
@@ -177,14 +208,16 @@ impl AuthorizationProxy {
         let mut tokens = self.request_tokens(x, &request).await?;
 
         // A provider that doesn't rotate its refresh tokens may send none.
+        let mut next = refresh.clone();
         if let Some(rotated) = tokens.refresh_token.take() {
-            refresh.provider_token = rotated;
+            next.provider_token = rotated;
         }
-        Ok(RedeemedGrant {
+        Ok(SealedRotation {
             provider_scope: granted_scope(&tokens).unwrap_or(refresh.provider_scope.clone()),
-            tokens,
-            scopes,
-            next_refresh: Some(refresh),
+            provider_access_token: tokens.access_token,
+            expires_in: tokens.expires_in,
+            next,
+            rotated_at: current_time(x),
         })
     }
 

@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use schema::{Field, FieldType, Object, Value};
 use serde::Deserialize;
 use troop_kit::auth::AuthenticatedClient;
-use troop_kit::auth::grant::{AccessGrant, text, values};
+use troop_kit::auth::grant::{AccessGrant, TokenGroups, text, values};
 use troop_kit::auth::username::comparable;
 use troop_model::{Consumer, ConsumerGroup};
 use troop_plugin::Exchange;
@@ -89,26 +89,49 @@ impl ConsumerMapping<'_> {
         })
     }
 
-    /// IDs of the consumer groups in `consumer_groups_claim`.
+    /// The groups in `consumer_groups_claim`.
     pub fn consumer_groups(
         &self,
         x: &Exchange,
         grant: &AccessGrant,
-    ) -> Result<Vec<Uuid>, OidcFailure> {
+    ) -> Result<ClaimedGroups, OidcFailure> {
         let Some(path) = self.consumer_groups_claim else {
-            return Ok(Vec::new());
+            return Ok(ClaimedGroups::default());
         };
         let names = groups(grant, path);
-        let groups: Vec<Uuid> = names
+        let stored: Vec<Uuid> = names
             .iter()
             .filter_map(|name| x.configuration.find::<ConsumerGroup>("name", name))
             .map(|group| group.id)
             .collect();
-        if groups.is_empty() && !self.consumer_groups_optional {
+        if stored.is_empty() && !self.consumer_groups_optional {
             let reason = "there is no such consumer group";
             return Err(OidcFailure::Forbidden(reason.to_owned()));
         }
-        Ok(groups)
+        Ok(ClaimedGroups {
+            stored,
+            names: TokenGroups::new(names),
+        })
+    }
+}
+
+/// The groups that a token names.
+#[derive(Default)]
+pub struct ClaimedGroups {
+    /// The IDs of those that are consumer groups.
+    stored: Vec<Uuid>,
+    names: TokenGroups,
+}
+
+impl ClaimedGroups {
+    /// Adds the groups to those of a client that is already authenticated.
+    pub fn add_to(self, x: &mut Exchange) {
+        for group in self.stored {
+            if !x.authenticated.groups.contains(&group) {
+                x.authenticated.groups.push(group);
+            }
+        }
+        self.names.set(x);
     }
 }
 

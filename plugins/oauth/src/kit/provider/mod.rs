@@ -22,7 +22,13 @@ pub mod proxies;
 pub mod resource;
 pub mod signatures;
 
+use std::time::Duration;
+
 use troop_plugin::{Exchange, Reply};
+
+/// How long a node relies on the provider's word that a token is valid. A revoked token works for
+/// at most this long.
+pub const REVOCATION_DELAY: Duration = Duration::from_secs(30);
 
 /// Why a request isn't authenticated. Reasons contain no secrets.
 #[derive(Debug)]

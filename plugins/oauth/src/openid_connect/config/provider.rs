@@ -8,6 +8,7 @@ use serde::Deserialize;
 use troop_kit::durations::seconds;
 
 use super::{is_url, pairs};
+use crate::kit::provider::REVOCATION_DELAY;
 use crate::kit::provider::discovery::ProviderSource;
 use crate::kit::provider::proxies::{ProviderProxies, exceptions, proxy};
 
@@ -81,7 +82,8 @@ pub struct ProviderOptions {
     /// How long responses of the provider are valid if they don't say so, in seconds.
     #[field(optional, default = 3600)]
     pub cache_ttl: f64,
-    /// Maximum time for which a response is valid, in seconds.
+    /// Maximum time for which a response is valid, in seconds. 0 means unlimited. By default, only
+    /// the confirmation that a token is valid has a maximum, which is 30 seconds.
     pub cache_ttl_max: Option<f64>,
     /// Minimum time for which a response is valid, in seconds. Tokens are never used after a known
     /// expiration time.
@@ -132,5 +134,14 @@ impl ProviderOptions {
         }
         valid = valid.max(self.cache_ttl_min.unwrap_or(0.0));
         seconds(expires_in.map_or(valid, |end| valid.min(end)))
+    }
+
+    /// Like [`ProviderOptions::valid_for`], for a response that confirms a token.
+    pub fn confirmed_for(&self, expires_in: Option<f64>) -> Duration {
+        let valid = self.valid_for(expires_in);
+        if self.cache_ttl_max.is_some() {
+            return valid;
+        }
+        valid.min(REVOCATION_DELAY.max(seconds(self.cache_ttl_min.unwrap_or(0.0))))
     }
 }

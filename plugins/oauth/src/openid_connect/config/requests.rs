@@ -68,7 +68,8 @@ pub struct RequestOptions {
     /// Headers of clients that are passed on to the introspection endpoint as parameters.
     #[field(comma_separated)]
     pub introspection_post_args_client_headers: Option<Vec<String>>,
-    /// Remembers responses of the introspection endpoint.
+    /// Remembers responses of the introspection endpoint, for 30 seconds unless you set
+    /// `cache_ttl_max`.
     #[field(optional, default = true)]
     pub cache_introspection: bool,
     /// Headers for requests to the user info endpoint.
