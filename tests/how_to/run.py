@@ -11,6 +11,7 @@ white space is ignored. Comments in the page say the rest:
     <!-- test: repeat -->         repeats the next block until it has its output
     <!-- test: skip REASON -->    doesn't run the next block
     <!-- test: needs Kubernetes -->    leaves the page to a scenario of tests/kubernetes
+    <!-- test: needs Keycloak -->      only runs the page if it is named, as a long trial does
 
 `run` may provide what the page says that the reader has, wait for a server, or check a result.
 Any other step belongs in an `sh` block, where the reader sees it.
@@ -35,6 +36,7 @@ PAGES = ["docs/how-to/*.md", "docs/tutorial.md", "docs/concepts/*.md"]
 PART = re.compile(r"^<!-- test: (\w+) ?([^\n]*?) -->$|^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 SHELL = ["unshare", "--map-root-user", "--net", "--uts", "--pid", "--mount-proc", "--kill-child", "bash"]
 PAGE_SECONDS = 150
+KEYCLOAK_PAGE_SECONDS = 600
 REPEAT_SECONDS = 60
 
 
@@ -106,6 +108,14 @@ def keys_in(clone: Path) -> list[str]:
     return found
 
 
+def needs(page: Path, what: str) -> bool:
+    return f"<!-- test: needs {what} -->" in page.read_text()
+
+
+def seconds_for(page: Path) -> int:
+    return KEYCLOAK_PAGE_SECONDS if needs(page, "Keycloak") else PAGE_SECONDS
+
+
 def run_steps(shell: subprocess.Popen[bytes], page: Path, directory: Path) -> bool:
     started = time.monotonic()
     for number, step in enumerate(read_steps(page)):
@@ -113,7 +123,7 @@ def run_steps(shell: subprocess.Popen[bytes], page: Path, directory: Path) -> bo
         if not worked:
             logs = (f"--- {log.name}\n{log.read_text()[-1500:]}" for log in directory.rglob("*.log"))
             print(
-                f"FAIL: {page.name} after {time.monotonic() - started:.0f} of {PAGE_SECONDS} s\n"
+                f"FAIL: {page.name} after {time.monotonic() - started:.0f} of {seconds_for(page)} s\n"
                 f"{step.commands}\n--- shown\n{step.shown or ''}"
                 f"--- printed\n{output}\n{''.join(logs)}"
             )
@@ -137,7 +147,7 @@ def run_page(program: Path, page: Path) -> bool:
         ) as shell,
     ):
         # All processes of the page end with its shell.
-        watchdog = threading.Timer(PAGE_SECONDS, shell.kill)
+        watchdog = threading.Timer(seconds_for(page), shell.kill)
         watchdog.start()
         try:
             return run_steps(shell, page, Path(directory))
@@ -149,8 +159,9 @@ def main() -> None:
     if len(sys.argv) < 2:
         sys.exit(__doc__)
     program, *pages = (Path(argument).resolve(strict=True) for argument in sys.argv[1:])
-    pages = pages or [page for pattern in PAGES for page in sorted(PROJECT.glob(pattern))]
-    pages = [page for page in pages if "<!-- test: needs Kubernetes -->" not in page.read_text()]
+    everything = [page for pattern in PAGES for page in sorted(PROJECT.glob(pattern))]
+    pages = pages or [page for page in everything if not needs(page, "Keycloak")]
+    pages = [page for page in pages if not needs(page, "Kubernetes")]
     with ThreadPoolExecutor(3) as pool:
         results = list(pool.map(lambda page: run_page(program, page), pages))
     sys.exit(0 if all(results) else 1)
