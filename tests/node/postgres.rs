@@ -205,49 +205,6 @@ fn a_database_that_hangs_delays_changes_and_nothing_else() {
 
 #[test]
 #[ignore = "needs postgres"]
-fn a_node_keeps_its_configuration_when_the_database_loses_changes() {
-    let server = PostgresServer::start();
-    let node = server.node(&[]);
-    node.admin.add("/consumers", json!({"username": "anna"}));
-    server.query("CREATE TABLE backup AS TABLE troop_state");
-    node.admin.add("/consumers", json!({"username": "ben"}));
-    node.admin
-        .patch("/consumers/ben", json!({"custom_id": "1"}))
-        .expect(200);
-    server.query(
-        "DELETE FROM troop_state; INSERT INTO troop_state TABLE backup; \
-         DELETE FROM troop_entities WHERE fields->>'username' = 'ben'; \
-         DELETE FROM troop_changes WHERE version > (SELECT version FROM backup); \
-         DELETE FROM troop_history WHERE version > (SELECT version FROM backup)",
-    );
-    let rejected = node.admin.post("/consumers", json!({"username": "cleo"}));
-    assert_eq!(rejected.status, 503);
-    assert!(
-        rejected.text().contains("lacks changes"),
-        "{}",
-        rejected.text()
-    );
-    assert_eq!(node.admin.get("/consumers/ben").status, 200);
-    // a restore alone must not take all nodes out
-    assert_eq!(node.status.get("/status/ready").status, 200);
-
-    // the database still has an earlier version than the node
-    let other = server.node(&[]);
-    other.admin.delete("/consumers/anna").expect(204);
-    wait_for("the node is not ready", || {
-        node.status.responds_with(503, "/status/ready")
-    });
-    let reason = node.status.get("/status/ready").text();
-    assert!(reason.contains("been changed since"), "{reason}");
-    assert_eq!(node.admin.get("/consumers/anna").status, 503);
-    // after a restart, the database decides
-    let node = node.restart();
-    assert_eq!(node.admin.get("/consumers/ben").status, 404);
-    node.admin.add("/consumers", json!({"username": "cleo"}));
-}
-
-#[test]
-#[ignore = "needs postgres"]
 fn values_that_jsonb_cannot_have_are_stored() {
     let server = PostgresServer::start();
     let node = server.node(&[]);

@@ -74,17 +74,11 @@ fn all_nodes_can_revert_a_change_that_is_too_large_for_the_log() {
 fn the_history_is_restored_with_the_database() {
     let server = PostgresServer::start();
     let (one, other) = (server.node(&[]), server.node(&[]));
-    let tables = ["state", "entities", "changes", "history"];
     one.admin.add("/consumers", json!({"username": "anna"}));
-    for table in tables {
-        server.query(&format!("CREATE TABLE old_{table} AS TABLE troop_{table}"));
-    }
+    let backup = server.dump();
     one.admin.add("/consumers", json!({"username": "ben"}));
     wait_for("the other node has the change", || count(&other) == 2);
-    let restore = tables.map(|table| {
-        format!("DELETE FROM troop_{table}; INSERT INTO troop_{table} TABLE old_{table};")
-    });
-    server.query(&restore.concat());
+    server.restore(&backup);
     let one = one.restart();
     one.admin.delete("/consumers/anna").expect(204);
     let other = other.restart();

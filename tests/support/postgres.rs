@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::Signal;
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 use super::{Node, Process, certificates, free_ports, output, tool_path, wait_for};
 
@@ -54,8 +54,8 @@ impl PostgresServer {
         server
     }
 
-    /// A standby that has all changes which this server confirms.
-    pub fn standby(&self) -> Self {
+    /// A server that isn't running yet, with a copy of this one's files. It is set up as a standby.
+    pub fn base_backup(&self) -> Self {
         let folder = new_folder();
         let mut command = Command::new("pg_basebackup");
         command
@@ -70,8 +70,82 @@ impl PostgresServer {
             .arg(self.address("kong"));
         let copied = output(&mut command);
         assert!(copied.success, "{}", copied.stderr);
+
         let [address] = free_ports();
-        let standby = Self::launch(folder, address.port(), Vec::new());
+        let mut ended = Process(Command::new("true").spawn().expect("it runs"));
+        ended.exit_code();
+        Self {
+            process: ended,
+            port: address.port(),
+            options: Vec::new(),
+            folder,
+        }
+    }
+
+    /// An asynchronous standby that has streamed all changes so far, and has then stopped.
+    pub fn stopped_standby(&self) -> Self {
+        let mut standby = self.base_backup();
+        standby.restart();
+        let end = self.query("SELECT pg_current_wal_flush_lsn()");
+        wait_for("the standby has caught up", || {
+            standby.query(&format!("SELECT pg_last_wal_replay_lsn() >= '{end}'")) == "t"
+                && self.query("SELECT sync_state FROM pg_stat_replication") == "async"
+        });
+        standby.kill();
+        standby
+    }
+
+    /// Starts a stopped standby at this port, and promotes it.
+    pub fn promote(&mut self, port: u16) {
+        self.port = port;
+        self.restart();
+        assert_eq!(self.query("SELECT pg_promote()"), "t");
+    }
+
+    /// Starts a base backup at this port, with a recovery to the time of the backup.
+    pub fn recover(&mut self, port: u16) {
+        let target = [
+            "recovery_target=immediate",
+            "recovery_target_action=promote",
+        ];
+        let options = target.iter().flat_map(|option| ["-c", option]);
+        self.options.extend(options.map(str::to_owned));
+        self.port = port;
+        self.restart();
+        wait_for("the recovery has ended", || {
+            self.query("SELECT pg_is_in_recovery()") == "f"
+        });
+    }
+
+    /// A backup of the database by `pg_dump`.
+    pub fn dump(&self) -> NamedTempFile {
+        let file = NamedTempFile::new().expect("a file");
+        let mut command = Command::new("pg_dump");
+        command.args(["--format=custom", "--no-sync", "--file"]);
+        let done = output(command.arg(file.path()).arg(self.address("kong")));
+        assert!(done.success, "{}", done.stderr);
+        file
+    }
+
+    /// Replaces the database by a backup, with `pg_restore`.
+    pub fn restore(&self, backup: &NamedTempFile) {
+        self.recreate();
+        let mut command = Command::new("pg_restore");
+        command.args(["--single-transaction", "--dbname"]);
+        let done = output(command.arg(self.address("kong")).arg(backup.path()));
+        assert!(done.success, "{}", done.stderr);
+    }
+
+    /// Replaces the database by one without tables.
+    pub fn recreate(&self) {
+        self.run("postgres", "DROP DATABASE kong WITH (FORCE)");
+        self.run("postgres", "CREATE DATABASE kong");
+    }
+
+    /// A standby that has all changes which this server confirms.
+    pub fn standby(&self) -> Self {
+        let mut standby = self.base_backup();
+        standby.restart();
         self.query("ALTER SYSTEM SET synchronous_standby_names = '*'");
         self.query("SELECT pg_reload_conf()");
         wait_for("the standby is synchronous", || {
@@ -163,6 +237,19 @@ impl PostgresServer {
 
     /// Starts a node that uses the database, after migrating it.
     pub fn node(&self, more: &[(&str, &str)]) -> Node {
+        self.bootstrap_then(more, Node::start)
+    }
+
+    /// Creates Troop's tables, unless they exist.
+    pub fn bootstrap(&self) {
+        self.bootstrap_then(&[], |_| ());
+    }
+
+    fn bootstrap_then<T>(
+        &self,
+        more: &[(&str, &str)],
+        next: impl FnOnce(&[(&str, &str)]) -> T,
+    ) -> T {
         let settings = self.settings();
         let mut settings: Vec<(&str, &str)> = settings
             .iter()
@@ -174,7 +261,7 @@ impl PostgresServer {
         let arguments = ["migrations", "bootstrap", "-p", &prefix];
         let migrated = super::troop(&arguments, &settings);
         assert!(migrated.success, "{}", migrated.stderr);
-        Node::start(&settings)
+        next(&settings)
     }
 
     /// A connection string.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use troop_catalog::history::ChangedRow;
 use troop_http::Headers;
 use troop_plugin::Exchange;
 use troop_plugin::unusable::PluginProblems;
@@ -98,6 +99,11 @@ pub trait RunningNode: Send + Sync {
     /// Why the store can't be used.
     fn store_problem(&self) -> Option<String> {
         None
+    }
+
+    /// The changes that PostgreSQL has lost and the node has saved, revocations first.
+    fn lost_rows(&self) -> Vec<ChangedRow> {
+        Vec::new()
     }
 
     /// Why the node's history lacks the latest changes, if it does.

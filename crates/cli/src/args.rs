@@ -360,6 +360,8 @@ pub enum ChangesCommand {
         #[command(flatten)]
         node: NodeAccess,
     },
+    /// List, apply or discard the changes that PostgreSQL has lost, for example in a restore.
+    Lost(super::lost_changes::LostOptions),
 }
 
 /// Options of `revert` and `undo`.

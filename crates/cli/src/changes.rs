@@ -46,6 +46,7 @@ pub fn run(
 ) -> CommandResult {
     match command {
         Some(ChangesCommand::Show { id, node }) => show(id, node, name),
+        Some(ChangesCommand::Lost(options)) => super::lost_changes::run(options, name),
         None => list(options, name),
     }
 }
@@ -466,7 +467,7 @@ fn revert_note(change: &Value) -> String {
 }
 
 /// `route my-route updated`
-fn described(row: &Value) -> String {
+pub fn described(row: &Value) -> String {
     let [entity, action] =
         ["entity", "action"].map(|field| row[field].as_str().unwrap_or_default());
     let id = row["id"].as_str().unwrap_or_default();

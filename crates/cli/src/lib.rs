@@ -16,6 +16,7 @@
 //! | [`config`] | declarative configuration: init, parse, import, export |
 //! | [`missing_plugins`] | options for files with plugins that Troop doesn't have |
 //! | [`changes`] | the history of changes |
+//! | [`lost_changes`] | the changes that PostgreSQL has lost |
 //! | [`cluster`] | certificates and state of a cluster |
 //! | [`hybrid`] | certificates for Kong's hybrid mode |
 //! | [`kubernetes`] | checks manifests for the ingress controller |
@@ -47,6 +48,7 @@ mod explain;
 mod hybrid;
 mod kubernetes;
 mod lint;
+mod lost_changes;
 mod migrate_from_kong;
 mod migrations;
 mod missing_plugins;

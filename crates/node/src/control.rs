@@ -1,7 +1,7 @@
 //! The control socket, which commands use to reach the node in this prefix, whatever the addresses
 //! of its Admin API are. It provides the Admin API, `POST /import`, `POST /reload`, `POST
-//! /upgrade`, `POST /secret` and `GET /store/keys`. Only the owner of the prefix can open its
-//! directory, so users need no token.
+//! /upgrade`, `POST /secret`, `GET /store/keys` and `/lost-changes`. Only the owner of the prefix
+//! can open its directory, so users need no token.
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
@@ -21,8 +21,10 @@ use troop_admin_core::context::AdminContext;
 use troop_catalog::vault::{VaultError, Vaults, process_variable};
 use troop_settings::{Overrides, Settings};
 use troop_store::EmbeddedStore;
+use troop_store::postgres::PostgresStore;
 
 use crate::endpoints::admin_table;
+use crate::lost_changes;
 use crate::pid_file::identity;
 use crate::reload::Reloaded;
 use crate::upgrade::UpgradeRequest;
@@ -67,7 +69,7 @@ pub fn serve(
     secrets: Arc<SecretCache>,
     store: Weak<EmbeddedStore>,
 ) -> io::Result<(ControlSocket, Server, mpsc::Receiver<ReloadRequest>)> {
-    serve_with_upgrades(settings, context, secrets, store, None)
+    serve_with_upgrades(settings, context, secrets, store, &Weak::new(), None)
 }
 
 /// The same, with `POST /upgrade` if there is a receiver for its requests.
@@ -76,6 +78,7 @@ pub(crate) fn serve_with_upgrades(
     context: Arc<AdminContext>,
     secrets: Arc<SecretCache>,
     store: Weak<EmbeddedStore>,
+    database: &Weak<PostgresStore>,
     upgrades: Option<mpsc::Sender<UpgradeRequest>>,
 ) -> io::Result<(ControlSocket, Server, mpsc::Receiver<ReloadRequest>)> {
     let path = settings.control_socket();
@@ -86,6 +89,7 @@ pub(crate) fn serve_with_upgrades(
     let (orders, received) = mpsc::channel(MAX_PENDING_RELOADS);
     let mut table = admin_table(&context);
     import::endpoints(&mut table);
+    lost_changes::endpoints(&mut table, database);
     let surface = web::Data::new(AdminService {
         table: Arc::new(table),
         context,

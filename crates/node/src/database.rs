@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use troop_settings::{Settings, files};
-use troop_store::postgres::{PostgresOptions, PostgresStore, PostgresTls};
+use troop_store::postgres::{
+    DatabaseLogin, LoginSource, PostgresOptions, PostgresStore, PostgresTls,
+};
 use troop_store::{EmbeddedStore, StoreError};
 
 use crate::{StartError, options};
@@ -39,15 +41,14 @@ pub fn connect(
         Some(host) => {
             let verify = settings.pg_ro_ssl_verify.unwrap_or(settings.pg_ssl_verify);
             let timeout = settings.pg_ro_timeout.unwrap_or(settings.pg_timeout);
-            let user = settings.pg_ro_user.as_ref();
-            let password = settings.pg_ro_password.as_ref();
+            let DatabaseLogin { user, password } = replica_login(settings);
             let database = settings.pg_ro_database.as_ref();
             let schema = settings.pg_ro_schema.as_ref();
             Some(PostgresOptions {
                 host: host.clone(),
                 port: settings.pg_ro_port.unwrap_or(server.port),
-                user: user.unwrap_or(&server.user).clone(),
-                password: password.or(server.password.as_ref()).cloned(),
+                user,
+                password,
                 database: database.unwrap_or(&server.database).clone(),
                 schema: schema.or(server.schema.as_ref()).cloned(),
                 tls: tls(
@@ -63,6 +64,55 @@ pub fn connect(
     Ok(PostgresStore::new(&server, replica.as_ref(), copy)?)
 }
 
+/// Makes a node read its user and password again from the sources of these settings whenever
+/// PostgreSQL refuses them.
+pub fn renew_refused_logins(store: &PostgresStore, settings: &Settings) {
+    store.read_logins_from(
+        login_source(settings.clone(), primary_login),
+        login_source(settings.clone(), replica_login),
+    );
+}
+
+/// Uses the logins of reloaded settings. Returns a warning for each that doesn't work. Blocks.
+pub fn reload_logins(store: &PostgresStore, settings: &Settings) -> Vec<String> {
+    renew_refused_logins(store, settings);
+
+    let errors = store.change_logins(primary_login(settings), replica_login(settings));
+    let warnings = errors.into_iter().map(|error| {
+        tracing::warn!(%error, "cannot use the new login for PostgreSQL yet");
+        format!("the node keeps its former login until PostgreSQL refuses that: {error}")
+    });
+    warnings.collect()
+}
+
+fn login_source(settings: Settings, login: fn(&Settings) -> DatabaseLogin) -> LoginSource {
+    Arc::new(move || {
+        let (read, errors) = match settings.read_again() {
+            Ok((read, errors)) => (Some(read), errors),
+            Err(errors) => (None, errors),
+        };
+        if !errors.0.is_empty() {
+            tracing::warn!(%errors, "errors in the settings while looking for a new login");
+        }
+        read.as_ref().map(login)
+    })
+}
+
+fn primary_login(settings: &Settings) -> DatabaseLogin {
+    DatabaseLogin {
+        user: settings.pg_user.clone(),
+        password: settings.pg_password.clone(),
+    }
+}
+
+fn replica_login(settings: &Settings) -> DatabaseLogin {
+    let primary = primary_login(settings);
+    DatabaseLogin {
+        user: settings.pg_ro_user.clone().unwrap_or(primary.user),
+        password: settings.pg_ro_password.clone().or(primary.password),
+    }
+}
+
 /// Whether there is a copy of the configuration, with which a node can start if the database isn't
 /// available.
 pub fn has_copy(settings: &Settings) -> Result<bool, StoreError> {
@@ -74,6 +124,19 @@ pub fn has_copy(settings: &Settings) -> Result<bool, StoreError> {
         // a node only runs if it had a configuration
         Err(StoreError::InUse { .. }) => Ok(true),
         opened => Ok(opened?.position()?.is_some()),
+    }
+}
+
+/// Makes a stopped node give up its copy, and take the database's configuration at its next start.
+/// A running node keeps its own.
+pub fn forget_copy(settings: &Settings) -> Result<(), StoreError> {
+    let directory = settings.path(DIRECTORY);
+    if !EmbeddedStore::exists(&directory) {
+        return Ok(());
+    }
+    match EmbeddedStore::open(&directory) {
+        Err(StoreError::InUse { .. }) => Ok(()),
+        opened => opened?.forget_position(),
     }
 }
 

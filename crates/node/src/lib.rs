@@ -12,6 +12,7 @@
 //! | [`expiry`] | deletes expired changes and audit log entries |
 //! | [`first_user`] | creates the first user of the Admin API |
 //! | [`history_gaps`] | fills gaps in the history of changes from another node |
+//! | [`lost_changes`] | lists, applies and discards what PostgreSQL has lost |
 //! | [`options`] | converts settings to the options of each module |
 //! | [`start`] | starts a node |
 //! | [`takeover`] | takes over the database of a Kong installation |
@@ -56,6 +57,7 @@ mod listeners;
 mod local_node;
 pub mod log;
 pub mod losses;
+mod lost_changes;
 mod metrics;
 mod options;
 pub mod pid_file;
@@ -80,7 +82,7 @@ use troop_settings::Settings;
 use serve::ProcessEnd;
 use start::StartMode;
 
-pub use database::{connect, has_copy};
+pub use database::{connect, forget_copy, has_copy};
 pub use options::{encryption, history_limits};
 pub use setting_secrets::fetch_secrets;
 pub use start::{enabled_plugins, schemas};

@@ -1,7 +1,7 @@
 //! Information about the running node for the Admin API.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -10,6 +10,7 @@ use tokio::time::MissedTickBehavior;
 use troop_admin_core::running_node::{ConnectionCounts, Readiness, RunningNode};
 use troop_authority::replication::Replication;
 use troop_catalog::Catalog;
+use troop_catalog::history::ChangedRow;
 use troop_http::Headers;
 use troop_plugin::Exchange;
 use troop_plugin::unusable::{PluginProblem, PluginProblems};
@@ -19,7 +20,7 @@ use troop_runtime::metrics::Metrics;
 use troop_snapshot::Snapshot;
 use troop_snapshot::certificates::CertificateProblem;
 use troop_store::StoreHealth;
-use troop_store::postgres::PostgresHealth;
+use troop_store::postgres::{PostgresError, PostgresHealth, PostgresStore};
 
 use crate::first_user::FirstUser;
 use crate::history_gaps::FirstCopy;
@@ -49,6 +50,8 @@ pub struct LocalNode {
     /// `None` if the node doesn't share a database with others.
     pub postgres: Option<Arc<PostgresHealth>>,
     pub takeover_problems: TakeoverProblems,
+    /// That database. It is weak, as it would keep the copy open when the node stops.
+    pub database: Weak<PostgresStore>,
     pub snapshot: Arc<ArcSwap<Snapshot>>,
     /// `None` if the prometheus plugin is not available.
     pub metrics: Option<Arc<Metrics>>,
@@ -150,6 +153,13 @@ impl RunningNode for LocalNode {
                 return Some(error.to_string());
             }
             if !postgres.has_caught_up() {
+                if self
+                    .database
+                    .upgrade()
+                    .is_some_and(|store| store.is_replaced())
+                {
+                    return Some(PostgresError::LostChanges.to_string());
+                }
                 let reason = "it could not read PostgreSQL since its start; the log has the reason";
                 return Some(reason.to_owned());
             }
@@ -182,6 +192,11 @@ impl RunningNode for LocalNode {
             None => (!self.store.is_writable())
                 .then(|| "the last write to the store failed; the log has the reason".to_owned()),
         }
+    }
+
+    fn lost_rows(&self) -> Vec<ChangedRow> {
+        let database = self.database.upgrade();
+        database.map_or_else(Vec::new, |database| database.lost_rows())
     }
 
     fn history_problem(&self) -> Option<&'static str> {

@@ -9,7 +9,7 @@ use troop_authority::{ChangeOrigin, ChangeSource};
 use troop_settings::{Overrides, ReloadedSettings, Settings};
 
 use crate::start::Node;
-use crate::{StartError, certificates, cluster, declared, log, options};
+use crate::{StartError, certificates, cluster, database, declared, log, options};
 
 /// The result of a reload.
 pub struct Reloaded {
@@ -116,6 +116,7 @@ impl Node {
         self.record_certificates(&next, &waiting);
         let mut warnings = next.warnings();
         warnings.extend(losses.all_warnings(&next));
+        warnings.extend(self.reload_logins(&next).await);
         for path in troop_lua::changed_files() {
             tracing::warn!(path, "Lua file changed; restart the node to apply it");
             warnings.push(format!(
@@ -135,6 +136,17 @@ impl Node {
             overridden,
             warnings,
         })
+    }
+
+    /// Gives new connections to PostgreSQL the reloaded user and password. Returns warnings.
+    async fn reload_logins(&self, next: &Settings) -> Vec<String> {
+        let Some(store) = self.running.database.upgrade() else {
+            return Vec::new();
+        };
+        let next = next.clone();
+        let reloaded = tokio::task::spawn_blocking(move || database::reload_logins(&store, &next));
+        let reloaded = reloaded.await;
+        reloaded.unwrap_or_else(|error| vec![format!("cannot use the new login: {error}")])
     }
 
     /// Tells alerts which certificates are in use. Settings that wait for a restart keep theirs.

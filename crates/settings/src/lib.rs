@@ -312,6 +312,12 @@ impl Settings {
         })
     }
 
+    /// Reads the settings again from the same sources, like [`Self::read_with_errors`]. It is for
+    /// a value that is needed now, even if an unrelated one has become invalid.
+    pub fn read_again(&self) -> Result<(Self, SettingsError), SettingsError> {
+        Self::read_with_errors(&self.sources)
+    }
+
     /// Names of changed settings that require a restart.
     pub fn waiting_for_a_restart(&self, before: &Self) -> Vec<&'static str> {
         TABLE

@@ -496,9 +496,10 @@ settings! {
     /// Port of the PostgreSQL server.
     pg_port: u16 = "5432";
     /// User of the database.
-    pg_user: String = "kong";
-    /// Password of the user.
-    pg_password: Option<String> = "" [secret];
+    pg_user: String = "kong" [live];
+    /// Password of the user. If PostgreSQL refuses a login, the node reads both again from their
+    /// file or vault.
+    pg_password: Option<String> = "" [secret] [live];
     /// Name of the database.
     pg_database: String = "kong";
     /// Schema for Troop's tables. Unset: the first one in the user's `search_path`.
@@ -515,9 +516,9 @@ settings! {
     /// Port of the replica. Unset: `pg_port`.
     pg_ro_port: Option<u16> = "";
     /// User for the replica. Unset: `pg_user`.
-    pg_ro_user: Option<String> = "";
+    pg_ro_user: Option<String> = "" [live];
     /// Password for the replica. Unset: `pg_password`.
-    pg_ro_password: Option<String> = "" [secret];
+    pg_ro_password: Option<String> = "" [secret] [live];
     /// Database in the replica. Unset: `pg_database`.
     pg_ro_database: Option<String> = "";
     /// Schema in the replica. Unset: `pg_schema`.

@@ -35,6 +35,8 @@ mod encrypt_again;
 mod format;
 mod history;
 mod inspect;
+pub(crate) mod journal;
+mod lost_rows;
 pub mod position;
 mod read_history;
 pub mod records;

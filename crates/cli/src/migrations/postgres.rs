@@ -37,12 +37,17 @@ pub fn run(
     confirmed: impl FnOnce() -> anyhow::Result<bool>,
 ) -> CommandResult {
     let options = command.options();
-    let migrator = Migrator::new(settings, name, options)?;
+    let migrator = Migrator::new(settings.clone(), name, options)?;
+    // Whoever deletes the configuration doesn't want the node in this prefix to keep it either.
+    let reset = || {
+        migrator.reset()?;
+        as_owner(&settings.prefix, || Ok(node::forget_copy(&settings)?))
+    };
     let state = migrator.store.migrations()?;
     match command {
         MigrationsCommand::Bootstrap(options) => {
             if options.force && !state.needs_bootstrap() {
-                migrator.reset()?;
+                reset()?;
                 migrator.bootstrap()?;
             } else if state.needs_bootstrap() {
                 migrator.bootstrap()?;
@@ -84,7 +89,7 @@ pub fn run(
                 return Ok(ExitCode::FAILURE);
             }
             if confirmed()? {
-                migrator.reset()?;
+                reset()?;
             }
             Ok(ExitCode::SUCCESS)
         }

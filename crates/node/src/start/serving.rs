@@ -148,10 +148,18 @@ impl StartingNode {
         let (upgrade_sender, upgrades) = tokio::sync::mpsc::channel(1);
         let upgrade_sender = (!matches!(mode, StartMode::Library)).then_some(upgrade_sender);
         // the socket must not keep the store open when the node stops
-        let store = Arc::downgrade(&storage.store);
+        let (store, database) = (Arc::downgrade(&storage.store), running.database.clone());
         let (admin, secrets) = (Arc::clone(&context), actors.secrets);
-        let open_control =
-            || control::serve_with_upgrades(&settings, admin, secrets, store, upgrade_sender);
+        let open_control = || {
+            control::serve_with_upgrades(
+                &settings,
+                admin,
+                secrets,
+                store,
+                &database,
+                upgrade_sender,
+            )
+        };
         let (process, control) = match mode {
             // The command that follows an upgrade must already reach this process.
             StartMode::Successor(predecessor) => {
@@ -231,6 +239,11 @@ impl StartingNode {
             store: Arc::clone(&writing),
             postgres: storage.postgres.as_ref().map(|postgres| postgres.health()),
             takeover_problems: Arc::clone(&self.chosen.takeover_problems),
+            database: storage
+                .postgres
+                .as_ref()
+                .map(Arc::downgrade)
+                .unwrap_or_default(),
             snapshot: Arc::clone(&actors.snapshot),
             metrics: self
                 .plugins

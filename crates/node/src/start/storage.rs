@@ -48,8 +48,9 @@ impl Storage {
         let store = Arc::new(store);
         let postgres = match settings.database {
             Database::Postgres => {
-                let copy = Some(Arc::clone(&store));
-                Some(Arc::new(database::connect(settings, copy)?))
+                let postgres = database::connect(settings, Some(Arc::clone(&store)))?;
+                database::renew_refused_logins(&postgres, settings);
+                Some(Arc::new(postgres))
             }
             _ => None,
         };

@@ -6,6 +6,7 @@ use redb::{CompactionMode, Key, ReadableDatabase, ReadableTable, TableDefinition
 use super::audit::{self, AUDIT};
 use super::conflicts::{self, CONFLICTS};
 use super::history::{CHANGED_ROWS, DecodedChange};
+use super::lost_rows::LOST_ROWS;
 use super::records::{self, PREVIOUS_RECORDS, RECORDS};
 use super::{DatabaseFailure, EmbeddedStore, ROWS, begin_write, checked, digest, encode, guarded};
 use crate::{Encryption, StoreError};
@@ -26,6 +27,7 @@ impl EmbeddedStore {
             renewed += self.renew(table, |name, bytes| records::renewed(*name, bytes, keys))?;
         }
         renewed += self.renew(CHANGED_ROWS, |_, bytes| changed_row(bytes, keys))?;
+        renewed += self.renew(LOST_ROWS, |_, bytes| changed_row(bytes, keys))?;
         renewed += self.renew(AUDIT, |(_, _, number), bytes| {
             numbered(audit::NAME, *number, bytes, keys)
         })?;

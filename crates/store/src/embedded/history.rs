@@ -133,7 +133,7 @@ const HAS_AFTER: u8 = 2;
 const MISSED: u8 = 4;
 
 impl EncodedChange {
-    fn of(change: &ChangedRow, encryption: &Encryption) -> Self {
+    pub fn of(change: &ChangedRow, encryption: &Encryption) -> Self {
         Self {
             entity: change.entity.name,
             id: change.id.as_u128(),
@@ -155,7 +155,7 @@ impl EncodedChange {
     }
 
     /// Flags, length of `before`, and its bytes; then those of `after`.
-    fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let [before, after] =
             [&self.before, &self.after].map(|bytes| bytes.as_deref().unwrap_or_default());
         let mut flags = 0;

@@ -6,7 +6,10 @@ use troop_catalog::StoredChange;
 use troop_catalog::history::AppliedChange;
 use uuid::Uuid;
 
-use super::{DatabaseFailure, EmbeddedStore, METADATA, ROWS, digest, history};
+use super::lost_rows::LOST_ROWS;
+use super::{
+    DatabaseFailure, EmbeddedStore, METADATA, ROWS, begin_write, digest, history, journal,
+};
 use crate::StoreError;
 
 /// Under `position`: the position as JSON.
@@ -48,6 +51,16 @@ impl EmbeddedStore {
         })
     }
 
+    /// Makes the file count as no copy, so that a node replaces its rows by those of any database.
+    pub fn forget_position(&self) -> Result<(), StoreError> {
+        self.write(|database| {
+            let write = begin_write(database)?;
+            write.open_table(COPY)?.remove(POSITION)?;
+            write.delete_table(LOST_ROWS)?;
+            Ok(write.commit()?)
+        })
+    }
+
     /// Saves changes, which lead to this version. With `history`, they contain all rows, and
     /// others are deleted.
     pub fn commit_copy(
@@ -62,6 +75,7 @@ impl EmbeddedStore {
                     clear(write)?;
                     history::save_shared(write, shared, &self.history, &self.encryption)?;
                 }
+                journal::append(write, changes, history, position)?;
                 let position = serde_json::to_vec(&position).expect("a position has a text");
                 write
                     .open_table(COPY)?

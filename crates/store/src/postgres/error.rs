@@ -63,19 +63,17 @@ pub enum PostgresError {
             with that version"
     )]
     Unsupported { what: String },
-    /// The database was replaced or has lost changes, while this node still has them.
+    /// The database was replaced, while this node still has a configuration.
     #[error(
-        "the database lacks changes that this node has, as if an older backup had been restored; \
-            this node keeps its configuration and accepts no changes. Restart it to use the \
-            database's configuration. To keep this node's, save it first with `troop config \
-            db_export`"
+        "the database is empty or was replaced, so this node keeps its configuration and accepts \
+            no changes. On this node, run `troop changes lost --apply` to fill the database from \
+            its copy, or `troop changes lost --discard` to use the database as it is"
     )]
     LostChanges,
-    /// Like `LostChanges`, but the database may have newer changes too.
+    /// The database has lost changes, and this node has nowhere to keep them.
     #[error(
-        "the database lacks changes that this node has and may have been changed since, as if an \
-            older backup had been restored. Restart this node to use the database's configuration. \
-            To keep this node's, save it first with `troop config db_export`"
+        "the database has lost changes that this node can't save, so the node keeps its \
+            configuration and accepts no changes; check its disk"
     )]
     Diverged,
     #[error(
@@ -212,6 +210,11 @@ impl PostgresError {
             self,
             Self::Refused { .. } | Self::Rejected { .. } | Self::NeedsBootstrap
         )
+    }
+
+    /// Whether the node keeps a configuration that the database doesn't have.
+    pub(super) fn is_disagreement(&self) -> bool {
+        matches!(self, Self::LostChanges | Self::Diverged)
     }
 
     /// Whether the server still responds to queries that change nothing.

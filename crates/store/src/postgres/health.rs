@@ -27,8 +27,11 @@ pub struct PostgresHealth {
     behind: Mutex<Option<PostgresError>>,
     /// Why the node can't find out whether the database has changed, although the server responds.
     refusal: Mutex<Option<PostgresError>>,
-    /// The database's time when the node last read it, in milliseconds since the Unix epoch.
-    read_at: Mutex<Option<i64>>,
+    /// The database's time when it last had all changes of the node, in milliseconds since the Unix
+    /// epoch.
+    contact: Mutex<Option<i64>>,
+    /// The state of an empty or another database, whose configuration the node doesn't take.
+    refused_database: watch::Sender<Option<Position>>,
     /// When the current write to the node's copy must be done.
     save_deadline: Mutex<Option<Instant>>,
     is_copy_behind: AtomicBool,
@@ -42,12 +45,13 @@ struct Outage {
 }
 
 impl PostgresHealth {
-    /// Whether PostgreSQL responds to this node's queries, even if it can't be used.
+    /// Whether PostgreSQL responds to this node's queries with a database that the node follows,
+    /// even if it accepts no changes.
     pub fn is_reachable(&self) -> bool {
         self.refusal().is_none()
             && !self
                 .problem()
-                .is_some_and(|error| error.is_lost_connection())
+                .is_some_and(|error| error.is_lost_connection() || error.is_disagreement())
     }
 
     /// Why PostgreSQL can't be used.
@@ -130,12 +134,25 @@ impl PostgresHealth {
         }
     }
 
-    pub(super) fn read_at(&self) -> Option<i64> {
-        *self.read_at.lock()
+    pub(super) fn contact(&self) -> Option<i64> {
+        *self.contact.lock()
     }
 
-    pub(super) fn set_read_at(&self, time: i64) {
-        *self.read_at.lock() = Some(time);
+    pub(super) fn set_contact(&self, time: i64) {
+        *self.contact.lock() = Some(time);
+    }
+
+    pub(super) fn refused_database(&self) -> Option<Position> {
+        *self.refused_database.borrow()
+    }
+
+    pub(super) fn refused_databases(&self) -> watch::Receiver<Option<Position>> {
+        self.refused_database.subscribe()
+    }
+
+    /// The node keeps its configuration, until it has caught up with some database.
+    pub(super) fn refuse_database(&self, state: Position) {
+        self.refused_database.send_replace(Some(state));
     }
 
     /// Whether the node has had the database's configuration since its start, not only its copy.
@@ -146,6 +163,8 @@ impl PostgresHealth {
     /// The database's configuration is in effect on this node.
     pub(super) fn caught_up(&self) {
         self.has_caught_up.store(true, Ordering::Release);
+        self.refused_database
+            .send_if_modified(|refused| refused.take().is_some());
         let refusal = self.refusal.lock().take();
         if refusal.is_some() {
             self.recover_from(PostgresError::is_refusal);
@@ -198,9 +217,7 @@ impl PostgresHealth {
 
     /// The database has the same version as this node, for example after another restore.
     pub(super) fn matches(&self) {
-        self.recover_from(|error| {
-            matches!(error, PostgresError::LostChanges | PostgresError::Diverged)
-        });
+        self.recover_from(PostgresError::is_disagreement);
     }
 
     /// Changes were read, but not written.
@@ -321,18 +338,18 @@ mod tests {
                 (NeedsBootstrap, false),
                 (unavailable(), false),
                 (NeedsMigrations, true),
-                (LostChanges, true),
-                (Diverged, true),
+                (LostChanges, false),
+                (Diverged, false),
             ] {
                 let health = PostgresHealth::default();
                 fail(&health, &first);
                 fail(&health, &last);
-                // a restore alone doesn't close the Admin API
-                let is_restore = first == NeedsBootstrap && last == LostChanges;
+                // an empty database alone doesn't close the Admin API
+                let is_empty = first == NeedsBootstrap && last == LostChanges;
                 let case = format!("{first:?}, {last:?}");
                 assert_eq!(
                     health.outdated(),
-                    (!is_restore).then(|| last.clone()),
+                    (!is_empty).then(|| last.clone()),
                     "{case}"
                 );
                 assert_eq!(health.problem(), Some(last), "{case}");

@@ -12,6 +12,7 @@ use troop_catalog::versions::unknown_entity;
 use troop_catalog::{Edit, Row, StoredChange};
 use troop_plugin::entities;
 use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::PostgresError;
 use super::rows::{self, STATEMENT_ROWS};
@@ -69,6 +70,9 @@ pub struct DatabaseState {
     pub now: i64,
     /// Whether it follows another server, and may lack changes.
     pub is_replica: bool,
+    /// Identifies the tables. It is the same on a standby, which copies the server's files, but
+    /// changes when a dump is restored.
+    pub tables: u64,
 }
 
 /// Reads the state, and locks it until the end of the transaction if `lock` is true.
@@ -79,16 +83,19 @@ pub async fn state(
 ) -> Result<DatabaseState, PostgresError> {
     const READ: &str = "SELECT database::text, version, commit::text, \
         ARRAY(SELECT name FROM troop_migrations ORDER BY name), \
-        (extract(epoch FROM clock_timestamp()) * 1000)::bigint, pg_is_in_recovery() \
+        (extract(epoch FROM clock_timestamp()) * 1000)::bigint, pg_is_in_recovery(), \
+        (SELECT tableoid::text || ' ' || xmin::text FROM troop_migrations ORDER BY name LIMIT 1) \
         FROM troop_state";
     const LOCK: &str = "SELECT database::text, version, commit::text, \
         ARRAY(SELECT name FROM troop_migrations ORDER BY name), \
-        (extract(epoch FROM clock_timestamp()) * 1000)::bigint, pg_is_in_recovery() \
+        (extract(epoch FROM clock_timestamp()) * 1000)::bigint, pg_is_in_recovery(), \
+        (SELECT tableoid::text || ' ' || xmin::text FROM troop_migrations ORDER BY name LIMIT 1) \
         FROM troop_state FOR UPDATE OF troop_state";
     let sql = if lock { LOCK } else { READ };
-    let query = sqlx::query_as::<_, (String, i64, String, Vec<String>, i64, bool)>(sql);
+    let query =
+        sqlx::query_as::<_, (String, i64, String, Vec<String>, i64, bool, Option<String>)>(sql);
     let state = server.within(query.fetch_one(connection)).await?;
-    let (database, version, commit, executed, now, is_replica) = state;
+    let (database, version, commit, executed, now, is_replica, tables) = state;
     let position = Position {
         database: uuid(&database),
         version,
@@ -99,6 +106,7 @@ pub async fn state(
         migrations: MigrationState::after(executed),
         now,
         is_replica,
+        tables: xxh3_64(tables.unwrap_or_default().as_bytes()),
     })
 }
 
@@ -182,29 +190,8 @@ pub async fn commit_at(
     })
 }
 
-/// Whether a database that lacks changes of a node also has some that the node lacks. `read_at` is
-/// the database's time when the node last read it, if it has since its start.
-pub async fn has_diverged(
-    server: &PostgresServer,
-    connection: &mut PgConnection,
-    known: Position,
-    latest: Position,
-    read_at: Option<i64>,
-) -> Result<bool, PostgresError> {
-    if known.database == latest.database && known.version <= latest.version {
-        return Ok(true);
-    }
-    // a backup only has changes from before the node's last read; 1 ms makes up for rounding
-    let query = sqlx::query_scalar(
-        "SELECT EXISTS (SELECT FROM troop_changes \
-         WHERE version = $1 AND extract(epoch FROM at) * 1000 > $2::bigint + 1)",
-    );
-    let query = query.bind(latest.version).bind(read_at.unwrap_or(0));
-    server.within(query.fetch_one(connection)).await
-}
-
 /// All entities.
-async fn everything(
+pub async fn everything(
     server: &PostgresServer,
     connection: &mut PgConnection,
     position: Position,

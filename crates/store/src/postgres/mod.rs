@@ -16,7 +16,9 @@
 //! | [`history`] | the history of changes, which is the same for all nodes |
 //! | [`kong`] | reads Kong's own tables |
 //! | [`log`] | reads and writes the configuration and its changes |
+//! | [`login`] | the user and password, which can change |
 //! | [`pooling`] | notices a pooler that shares sessions |
+//! | [`rewind`] | agrees again with a database that has gone back in time |
 //! | [`rows`] | reads and writes the table of entities |
 //! | [`schema`] | tables and migrations |
 //! | [`server`] | connections with timeouts |
@@ -33,7 +35,9 @@ mod health;
 mod history;
 pub mod kong;
 mod log;
+mod login;
 mod pooling;
+pub mod rewind;
 mod rows;
 mod schema;
 mod server;
@@ -47,12 +51,13 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sqlx::PgConnection;
 use tokio::runtime::{Builder, Runtime};
-use troop_catalog::StoredChange;
+use troop_catalog::{Edit, StoredChange, is_access_control};
 use uuid::Uuid;
 
 use self::copy::LocalCopy;
 use self::error::ConnectionHints;
 use self::followers::Followers;
+use self::rewind::SavedLosses;
 use self::server::PostgresServer;
 use super::embedded::position::Position;
 use super::{EmbeddedStore, HistoryLimits, Store, StoreError, StoredRows};
@@ -62,6 +67,7 @@ pub use error::PostgresError;
 pub use health::PostgresHealth;
 pub use kong::KongDatabase;
 pub use log::NewChanges;
+pub use login::{DatabaseLogin, LoginSource};
 pub use schema::MigrationState;
 pub use server::{PostgresOptions, PostgresTls};
 pub use watch::DatabaseCheck;
@@ -86,8 +92,13 @@ pub struct PostgresStore {
     followers: Arc<Followers>,
     /// `None` for commands, which only add to the history.
     history_limits: Option<HistoryLimits>,
+    /// What the database has lost. `None` for commands.
+    lost: Option<SavedLosses>,
+    /// [`log::DatabaseState::tables`] of the last read that has found all of the node's changes.
+    tables: Mutex<Option<u64>>,
 }
 
+#[derive(Default)]
 struct DatabaseSession {
     connection: Option<PgConnection>,
     /// Whether a transaction has locked the state.
@@ -96,6 +107,8 @@ struct DatabaseSession {
     position: Option<Position>,
     /// `None` for commands, which only use the database.
     copy: Option<LocalCopy>,
+    /// What the copy has recorded of [`PostgresStore::tables`].
+    saved_tables: Option<u64>,
 }
 
 impl DatabaseSession {
@@ -162,11 +175,11 @@ impl PostgresStore {
             server,
             replica,
             history_limits: copy.as_ref().map(|copy| copy.history_limits()),
+            lost: copy.clone().map(SavedLosses::new),
+            tables: Mutex::default(),
             session: Arc::new(Mutex::new(DatabaseSession {
-                connection: None,
-                locked: false,
-                position: None,
                 copy: copy.map(LocalCopy::new),
+                ..DatabaseSession::default()
             })),
             health: Arc::default(),
             followers: Arc::default(),
@@ -233,6 +246,7 @@ impl PostgresStore {
                 Arc::downgrade(&self.session),
                 Arc::clone(&health),
             ));
+            runtime.spawn(rewind::guard::run(server.clone(), Arc::clone(&health)));
             runtime.spawn(watch::run(server, replica, health, report));
         }
     }
@@ -285,8 +299,12 @@ impl PostgresStore {
         let state = log::state(server, connection, lock).await?;
         let new = self.read_changes(server, connection, known, &state).await;
         match &new {
-            Ok(_) => self.health.set_read_at(state.now),
-            Err(error) if error.prevents_following() && known != Some(state.position) => {
+            Ok(_) => {
+                self.health.set_contact(state.now);
+                *self.tables.lock() = Some(state.tables);
+            }
+            // A database that has gone back in time has nothing that the node could miss.
+            Err(error) if error.prevents_following() && self.health.lacks(state.position) => {
                 self.health.fell_behind(error);
             }
             Err(_) => {}
@@ -315,12 +333,6 @@ impl PostgresStore {
                 let server = server.name.clone();
                 return Err(PostgresError::ReadOnly { server });
             }
-            let read_at = self.health.read_at();
-            if let Some(known) = known
-                && log::has_diverged(server, connection, known, latest, read_at).await?
-            {
-                return Err(PostgresError::Diverged);
-            }
             return Err(PostgresError::LostChanges);
         };
         if new.complete && self.history_limits.is_some() {
@@ -335,19 +347,34 @@ impl PostgresStore {
         Ok(new)
     }
 
-    /// The same on the session's connection, with more attempts if the server is restarting.
+    /// [`Self::read`] on the session's connection. If the database has gone back in time, returns
+    /// all of its entities, after the node has dealt with what is lost.
+    async fn read_session(
+        &self,
+        session: &mut DatabaseSession,
+        lock: bool,
+    ) -> Result<NewChanges, PostgresError> {
+        let (server, known) = (&self.server, session.position);
+        let connection = connected(&mut session.connection, server).await?;
+        match self.read(server, connection, known, lock).await {
+            Err(PostgresError::LostChanges) => session.disconnect(),
+            read => return read,
+        }
+
+        self.rejoin(session).await?;
+        let connection = connected(&mut session.connection, server).await?;
+        self.read(server, connection, None, lock).await
+    }
+
+    /// The same, with more attempts if the server is restarting.
     async fn read_patiently(
         &self,
         session: &mut DatabaseSession,
         lock: bool,
     ) -> Result<NewChanges, PostgresError> {
-        let (known, started) = (session.position, Instant::now());
+        let started = Instant::now();
         loop {
-            let read = match connected(&mut session.connection, &self.server).await {
-                Ok(connection) => self.read(&self.server, connection, known, lock).await,
-                Err(error) => Err(error),
-            };
-            let error = match read {
+            let error = match self.read_session(session, lock).await {
                 Ok(new) => {
                     session.locked = lock;
                     self.health.read();
@@ -365,28 +392,31 @@ impl PostgresStore {
         }
     }
 
-    /// What a node starts with. The database decides, even if this node has later changes.
-    async fn read_first(&self, session: &mut DatabaseSession) -> Result<NewChanges, PostgresError> {
-        match self.read_patiently(session, false).await {
-            Err(PostgresError::LostChanges | PostgresError::Diverged) => {
-                tracing::warn!(
-                    "the database lacks changes that this node has, as if an older backup had been \
-                        restored; using the database's configuration"
-                );
-                session.position = None;
-                self.read_patiently(session, false).await
-            }
-            read => read,
+    /// Fails if a node would start with an empty database that running nodes refuse.
+    async fn check_not_replaced(
+        &self,
+        session: &mut DatabaseSession,
+        first: &NewChanges,
+    ) -> Result<(), PostgresError> {
+        let mut edits = first.changes.iter().flat_map(|change| &change.edits);
+        let is_new_node = session.copy.is_some() && session.position.is_none();
+        if let Some(connection) = &mut session.connection
+            && is_new_node
+            && edits.all(|edit| is_access_control(edit.entity()))
+        {
+            rewind::guard::check(&self.server, connection, first.position.database).await?;
         }
+        Ok(())
     }
 
-    /// Writes changes, and finds out whether they were stored if the connection is lost.
+    /// Writes changes after the version `last`, and finds out whether they were stored if the
+    /// connection is lost.
     async fn write(
         &self,
         session: &mut DatabaseSession,
         changes: &[StoredChange],
+        last: Position,
     ) -> Result<Position, PostgresError> {
-        let last = session.position.ok_or(PostgresError::Conflict)?;
         let (commit, started) = (Uuid::new_v4(), Instant::now());
         let (mut is_sent, mut is_retry) = (false, false);
         loop {
@@ -469,7 +499,7 @@ impl PostgresStore {
         match read {
             Ok(new) => Some(new),
             // it is behind this node
-            Err(PostgresError::ReadOnly { .. }) => None,
+            Err(PostgresError::ReadOnly { .. } | PostgresError::LostChanges) => None,
             Err(error) => {
                 tracing::warn!(%error, "cannot read the configuration from pg_ro_host");
                 None
@@ -482,10 +512,33 @@ impl PostgresStore {
         session.position = Some(new.position);
         self.health.set_position(session.position);
         self.health.caught_up();
-        if let Some(copy) = &mut session.copy {
-            let rows = new.changes.iter().map(|change| change.edits.len()).sum();
-            self.health.write_copy(copy, rows, |copy| copy.save(new));
-        }
+        let (Some(copy), Some(lost)) = (&mut session.copy, &self.lost) else {
+            return;
+        };
+
+        let rows = new.changes.iter().map(|change| change.edits.len()).sum();
+        let tables = *self.tables.lock();
+        self.health.write_copy(copy, rows, |copy| {
+            copy.save(new);
+
+            // After an error, the next change tries again. Until then, a failover counts as a
+            // restore.
+            if let Some(id) = tables.filter(|_| tables != session.saved_tables)
+                && lost.store.save_tables_id(id).is_ok()
+            {
+                session.saved_tables = tables;
+            }
+
+            if new.complete {
+                let edits = new.changes.iter().flat_map(|change| &change.edits);
+                lost.settle_all(edits.filter_map(|edit| match edit {
+                    Edit::Put(row) => Some(row),
+                    Edit::Remove(..) => None,
+                }));
+            } else {
+                lost.settle(&new.changes);
+            }
+        });
     }
 }
 
@@ -513,8 +566,14 @@ impl Store for PostgresStore {
         if let Some(copy) = &session.copy {
             session.position = copy.position()?;
         }
-        let new = match self.wait(self.read_first(session)) {
+        if let Some(lost) = &self.lost {
+            lost.load()?;
+            session.saved_tables = lost.store.tables_id()?;
+        }
+        let new = match self.wait(self.read_patiently(session, false)) {
             Ok(new) => Some(new),
+            // The node serves its copy, and the alert says what to do.
+            Err(error) if error.is_disagreement() => None,
             Err(error) if error.is_outage() => {
                 let new = self.read_replica(session);
                 if new.is_none() && session.position.is_none() {
@@ -527,19 +586,23 @@ impl Store for PostgresStore {
         };
         self.health.set_position(session.position);
         if let Some(new) = &new {
+            self.wait(self.check_not_replaced(session, new))?;
             self.advance(session, new);
         }
         let rows = match (&session.copy, new) {
             (Some(copy), _) if copy.is_behind() => {
                 // its disk is full, so only the database has everything
                 session.position = None;
-                let all = self.wait(self.read_first(session))?;
+                let all = self.wait(self.read_patiently(session, false))?;
                 self.advance(session, &all);
                 all.into_rows()
             }
             (Some(copy), _) => copy.load()?.rows,
             (None, new) => new.map_or_else(Vec::new, NewChanges::into_rows),
         };
+        if let Some(lost) = &self.lost {
+            lost.settle_all(rows.iter());
+        }
         Ok(StoredRows { rows })
     }
 
@@ -583,7 +646,8 @@ impl Store for PostgresStore {
             return Ok(());
         }
         let mut session = self.session.lock();
-        let position = self.wait(self.write(&mut session, &changes))?;
+        let last = session.position.ok_or(PostgresError::Conflict)?;
+        let position = self.wait(self.write(&mut session, &changes, last))?;
         self.health.written();
         let new = NewChanges {
             changes,

@@ -9,6 +9,7 @@ use sqlx::postgres::{PgConnectOptions, PgListener, PgPoolOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 
 use super::error::ConnectionHints;
+use super::login::{DatabaseLogin, SharedLogin};
 use super::{PostgresError, pooling};
 use crate::Encryption;
 
@@ -51,6 +52,7 @@ pub struct PostgresServer {
     pub name: String,
     pub timeout: Duration,
     pub encryption: Encryption,
+    pub login: Arc<SharedLogin>,
     hints: ConnectionHints,
     options: PgConnectOptions,
     /// Whether it still has to be found out if a pooler shares sessions.
@@ -63,8 +65,6 @@ impl PostgresServer {
         let mut connect = PgConnectOptions::new_without_pgpass()
             .host(&options.host)
             .port(options.port)
-            .username(&options.user)
-            .password(options.password.as_deref().unwrap_or_default())
             .database(&options.database);
         connect = match &options.tls {
             PostgresTls::Off => connect.ssl_mode(PgSslMode::Disable),
@@ -77,6 +77,10 @@ impl PostgresServer {
             name: format!("{}:{}", options.host, options.port),
             timeout: options.timeout,
             encryption: options.encryption.clone(),
+            login: Arc::new(SharedLogin::new(DatabaseLogin {
+                user: options.user.clone(),
+                password: options.password.clone(),
+            })),
             hints,
             options: with_common_options(connect),
             checks_pooling: Arc::new(true.into()),
@@ -106,6 +110,7 @@ impl PostgresServer {
             name: format!("{}:{}", options.get_host(), options.get_port()),
             timeout,
             encryption: Encryption::default(),
+            login: Arc::default(),
             hints: ConnectionHints::URL,
             options: with_common_options(options),
             checks_pooling: Arc::default(),
@@ -142,22 +147,38 @@ impl PostgresServer {
 
     /// Opens a connection whose queries use the configured schema.
     pub async fn connect(&self) -> Result<PgConnection, PostgresError> {
-        self.within(async {
-            let mut connection = PgConnection::connect_with(&self.options).await?;
-            sqlx::raw_sql(AssertSqlSafe(self.preparation()))
-                .execute(&mut connection)
-                .await?;
-            Ok(connection)
-        })
-        .await
+        let mut connection = self.open().await?;
+        let preparation = sqlx::raw_sql(AssertSqlSafe(self.preparation()));
+        self.within(preparation.execute(&mut connection)).await?;
+        Ok(connection)
+    }
+
+    /// Opens a connection, with a new login if the server refuses the current one.
+    async fn open(&self) -> Result<PgConnection, PostgresError> {
+        let login = self.login.current();
+        let error = match self.log_in(login.as_ref()).await {
+            Err(error @ PostgresError::Refused { .. }) => error,
+            opened => return opened,
+        };
+        if !self.renew_login(login).await {
+            return Err(error);
+        }
+        self.log_in(self.login.current().as_ref()).await
+    }
+
+    /// Opens a connection with this login, or with that of the server's URL.
+    pub async fn log_in(
+        &self,
+        login: Option<&DatabaseLogin>,
+    ) -> Result<PgConnection, PostgresError> {
+        let options = self.options_with(login);
+        self.within(PgConnection::connect_with(&options)).await
     }
 
     /// Like [`PostgresServer::connect`], but the first time, fails if a pooler shares sessions.
     pub async fn connect_to_own_session(&self) -> Result<PgConnection, PostgresError> {
         if self.checks_pooling.load(Ordering::Relaxed) {
-            let mut first = self
-                .within(PgConnection::connect_with(&self.options))
-                .await?;
+            let mut first = self.open().await?;
             // if it can't be found out, as on a standby, the next connection tries again
             match pooling::shares_sessions(self, &mut first).await {
                 Ok(true) => {
@@ -176,6 +197,18 @@ impl PostgresServer {
 
     /// A connection for notifications, without [`PostgresServer::preparation`].
     pub async fn listener(&self) -> Result<PgListener, PostgresError> {
+        let login = self.login.current();
+        let error = match self.open_listener().await {
+            Err(error @ PostgresError::Refused { .. }) => error,
+            opened => return opened,
+        };
+        if !self.renew_login(login).await {
+            return Err(error);
+        }
+        self.open_listener().await
+    }
+
+    async fn open_listener(&self) -> Result<PgListener, PostgresError> {
         // the listener needs a pool
         let pool = PgPoolOptions::new()
             .max_connections(1)
@@ -192,7 +225,17 @@ impl PostgresServer {
 
     /// The options for further connections.
     pub fn options(&self) -> PgConnectOptions {
-        self.options.clone()
+        self.options_with(self.login.current().as_ref())
+    }
+
+    fn options_with(&self, login: Option<&DatabaseLogin>) -> PgConnectOptions {
+        let options = self.options.clone();
+        match login {
+            Some(DatabaseLogin { user, password }) => options
+                .username(user)
+                .password(password.as_deref().unwrap_or_default()),
+            None => options,
+        }
     }
 
     /// Sets up a new connection. The limits also apply if this node stops responding.

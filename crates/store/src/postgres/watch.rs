@@ -110,6 +110,9 @@ async fn check(
     let state = log::state(server, connection, false).await?;
     let answered = machine_millis();
     let has_changed = health.position() != Some(state.position);
+    if !has_changed {
+        health.set_contact(state.now);
+    }
     if health.disk_hangs() {
         health.fell_behind(&PostgresError::DiskHangs);
     } else if !has_changed {

@@ -111,6 +111,7 @@ pub async fn evaluate(
     let not_taken_over = context.running.takeover_problems();
     alerts.extend(rules::takeover::alert(&not_taken_over, &round));
     alerts.extend(memory.lost_logs.alerts(&round));
+    alerts.extend(lost_changes(context, &round));
     alerts.extend(vaults(context, &round).await);
     alerts.extend(lags(context, &mut memory.unreachable, &round).await);
     alerts.extend(controller::alerts(context, &round).await);
@@ -130,6 +131,12 @@ fn at_present(round: &AlertRound) -> AlertRound {
         now: row::now(),
         ..round.clone()
     }
+}
+
+/// Nodes that share PostgreSQL don't ask each other, so the only report is this node's own.
+fn lost_changes(context: &AdminContext, round: &AlertRound) -> Option<Alert> {
+    let (node, _) = round.reports.first()?;
+    rules::lost_changes::alert(node, &context.running.lost_rows(), round)
 }
 
 async fn vaults(context: &AdminContext, round: &AlertRound) -> Vec<Alert> {

@@ -12,6 +12,7 @@
 //! | [`expiry`] | certificates and credentials that expire or are invalid |
 //! | [`lag`] | nodes that are unreachable or behind |
 //! | [`logs`] | nodes that have lost log records, metrics or spans |
+//! | [`lost_changes`] | changes that PostgreSQL has lost |
 //! | [`lost_requests`] | routes that have lost their requests in a change |
 //! | [`mcp`] | MCP servers that fail, change their tools or have the same names |
 //! | [`overload`] | services that hold too many connections or too much memory |
@@ -36,6 +37,7 @@ pub mod draining;
 pub mod expiry;
 pub mod lag;
 pub mod logs;
+pub mod lost_changes;
 pub mod lost_requests;
 pub mod mcp;
 pub mod overload;

@@ -1,0 +1,79 @@
+//! What nodes tell each other about lost changes. Notes are part of the origin of a change in the
+//! log, where earlier versions ignore them.
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use troop_catalog::history::ChangedRow;
+use troop_catalog::{Edit, StoredChange, row};
+use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::embedded::position::Position;
+
+/// Maximum number of rows that one change discards.
+const MAX_DISCARDED: usize = 10_000;
+
+/// Says that a node has dealt with the versions after `fork`, up to `until`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct RecoveryNote {
+    /// The database that has had these versions.
+    pub database: Uuid,
+    pub fork: i64,
+    pub until: i64,
+    /// Whether somebody has given up the nodes' whole configuration.
+    #[serde(default)]
+    pub discards_all: bool,
+}
+
+impl RecoveryNote {
+    /// Whether it is about the changes that a node at this position has lost.
+    pub fn concerns(&self, own: Position) -> bool {
+        self.database == own.database && self.fork < own.version
+    }
+
+    /// A change with this note. The history lists it as an import.
+    pub fn change(self, edits: Vec<Edit>) -> StoredChange {
+        let (id, at) = (Uuid::new_v4(), row::now());
+        let origin = json!({"id": id, "source": "import", "at": at, "recovery": self});
+        StoredChange {
+            origin: origin.to_string().into(),
+            edits,
+        }
+    }
+}
+
+/// The notes in an origin.
+#[derive(Default, Deserialize)]
+pub struct OriginNotes {
+    #[serde(default)]
+    pub recovery: Option<RecoveryNote>,
+    /// The [`discard_mark`] of each lost row that somebody has discarded.
+    #[serde(default)]
+    pub discards: Vec<u64>,
+}
+
+impl OriginNotes {
+    pub fn of(origin: &str) -> Self {
+        serde_json::from_str(origin).unwrap_or_default()
+    }
+}
+
+/// Identifies a lost row. If only one node knows of a row's deletion, it keeps that when the change
+/// before it is discarded on another.
+pub fn discard_mark(row: &ChangedRow) -> u64 {
+    let (entity, is_deleted) = (row.entity.name, row.after.is_none());
+    xxh3_64(format!("{entity} {} {is_deleted}", row.id).as_bytes())
+}
+
+/// Changes without edits, which make all nodes forget these lost rows. The history leaves them out.
+pub fn discarding(rows: &[ChangedRow]) -> Vec<StoredChange> {
+    let changes = rows.chunks(MAX_DISCARDED).map(|rows| {
+        let marks = Vec::from_iter(rows.iter().map(discard_mark));
+        let origin = json!({"id": Uuid::new_v4(), "source": "copy", "discards": marks});
+        StoredChange {
+            origin: origin.to_string().into(),
+            edits: Vec::new(),
+        }
+    });
+    changes.collect()
+}

@@ -1,0 +1,117 @@
+//! The user and password for PostgreSQL change while a node runs.
+
+use std::sync::{Arc, Mutex};
+
+use serde_json::json;
+use support::{Folder, Node, PostgresServer, Response, Upstream, wait_for};
+
+/// A bootstrapped database with the users `blue` and `green`, whose password is `first`.
+fn database() -> PostgresServer {
+    let server = PostgresServer::start();
+    server.bootstrap();
+    for user in ["blue", "green"] {
+        server.query(&format!(
+            "CREATE ROLE {user} LOGIN PASSWORD 'first'; \
+             GRANT ALL ON ALL TABLES IN SCHEMA public TO {user}"
+        ));
+    }
+    server
+}
+
+fn start(server: &PostgresServer, login: &[(&str, &str)]) -> Node {
+    let port = server.port.to_string();
+    Node::start(&[&[("pg_port", port.as_str())], login].concat())
+}
+
+fn end_sessions(server: &PostgresServer) {
+    server.query(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'troop'",
+    );
+}
+
+/// Waits until the node can change the configuration, and gets the changes of others unasked.
+fn wait_until_connected(node: &Node, server: &PostgresServer) {
+    wait_for("the node accepts a change", || {
+        node.admin.put("/consumers/anna", json!({})).status < 300
+    });
+    server.node(&[]).admin.delete("/consumers/anna").expect(204);
+    wait_for("the node follows the others", || {
+        node.admin.responds_with(404, "/consumers/anna")
+    });
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_refused_node_reads_its_password_file_again() {
+    let (server, folder) = (database(), Folder::create());
+    let file = folder.write("password", "first\n");
+    let node = start(&server, &[("pg_user", "blue"), ("pg_password_file", &file)]);
+
+    // A mounted secret often changes a while after the server's password.
+    server.query("ALTER ROLE blue PASSWORD 'second-secret'");
+    end_sessions(&server);
+    wait_for("the node says that it is refused", || {
+        node.status.get("/status").text().contains("refuses")
+    });
+    assert_eq!(node.metric("kong_datastore_reachable"), 0.0);
+
+    folder.write("password", "second-secret\n");
+    wait_until_connected(&node, &server);
+    assert_eq!(node.metric("kong_datastore_reachable"), 1.0);
+    assert!(!node.log().contains("second-secret"));
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_refused_node_fetches_its_user_and_password_from_the_vault_again() {
+    let server = database();
+    let secret = Arc::new(Mutex::new(json!({"user": "blue", "password": "first"})));
+    let served = Arc::clone(&secret);
+    let vault = Upstream::respond(move |_| {
+        let secret = served.lock().expect("no panic").clone();
+        Response::ok(json!({ "data": secret }).to_string())
+    });
+    let node = start(
+        &server,
+        &[
+            ("vault_hcv_port", &vault.address.port().to_string()),
+            ("vault_hcv_token", "token"),
+            ("pg_user", "{vault://hcv/database/user}"),
+            ("pg_password", "{vault://hcv/database/password}"),
+        ],
+    );
+
+    *secret.lock().expect("no panic") = json!({"user": "green", "password": "second"});
+    server.query("ALTER ROLE green PASSWORD 'second'; ALTER ROLE blue NOLOGIN");
+    end_sessions(&server);
+    wait_until_connected(&node, &server);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_reload_changes_the_login_if_the_new_one_works() {
+    let (server, folder) = (database(), Folder::create());
+    let [user, password] = [folder.write("user", "blue"), folder.write("pw", "first")];
+    let login = [("pg_user_file", &*user), ("pg_password_file", &*password)];
+    let node = start(&server, &login);
+    let users = "SELECT DISTINCT usename FROM pg_stat_activity WHERE usename IN ('blue', 'green')";
+
+    folder.write("user", "green");
+    folder.write("pw", "wrong");
+    let reload = node.run(&["reload"]);
+    assert!(reload.stderr.contains("former login"), "{reload:?}");
+    end_sessions(&server);
+    wait_until_connected(&node, &server);
+    assert_eq!(server.query(users), "blue");
+
+    // The server still accepts the former user, so only the reload can cause the change.
+    folder.write("pw", "first");
+    let reload = node.run(&["reload"]);
+    assert!(
+        reload.success && !reload.stderr.contains("pg_"),
+        "{reload:?}"
+    );
+    end_sessions(&server);
+    wait_until_connected(&node, &server);
+    assert_eq!(server.query(users), "green");
+}
