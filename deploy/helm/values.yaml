@@ -238,6 +238,8 @@ podDisruptionBudget:
 # For the Prometheus operator.
 serviceMonitor:
   enabled: false
+  # The operator gives each target a label "service". With false, Prometheus renames Troop's own label to exported_service.
+  honorLabels: true
 
 # Probes of /status or /status/ready on a port of the Admin API go to the status API instead.
 startupProbe:

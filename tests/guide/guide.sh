@@ -379,7 +379,7 @@ until_true "Error Rate" shows kong 'rate(kong_http_requests_total{code=~"5.."}[5
 # Troop's own dashboard and alerts
 until_true "errors raise an alert" shows troop 'ALERTS{alertname="TroopServerErrors",service="mcp-server-langgraph"}'
 expect "all alerts can be evaluated" "" "$(curl http://localhost:9090/api/v1/rules | jq -r '.data.groups[].rules[].lastError // empty')"
-jq -r '.. | .expr? // empty' "$project/config/grafana/troop.json" | sed 's/$instance/.*/g; s/$__rate_interval/5m/g' > queries
+jq -r '.. | .expr? // empty' "$project/config/grafana/troop.json" | sed -E 's/\$instance/.*/g; s/\$__rate_interval/5m/g; s/\$(cluster|namespace|gateway)//g' > queries
 while read -r expression; do
   query "$expression" > response || fail "$expression: $(cat response)"
 done < queries

@@ -76,11 +76,14 @@ metadata:
 spec:
   endpoints:
     - targetPort: status
-      {{- range $field := list "interval" "honorLabels" "metricRelabelings" "relabelings" }}
+      {{- range $field := list "interval" "honorLabels" "metricRelabelings" }}
       {{- with index $.Values.serviceMonitor $field }}
       {{ $field }}: {{ toJson . }}
       {{- end }}
       {{- end }}
+      {{- /* The label "gateway" lets alerts tell several releases in one namespace apart. */}}
+      {{- $gateway := dict "targetLabel" "gateway" "replacement" (include "kong.fullname" $) }}
+      relabelings: {{ prepend (.relabelings | default list) $gateway | toJson }}
   jobLabel: metrics-job
   namespaceSelector:
     matchNames:

@@ -1,6 +1,10 @@
 # Generated from config/alerts.yml. To update it, run the tests with UPDATE_GOLDEN=1.
-# Alerts for Prometheus. Add this file to rule_files, and name the scrape job "troop". Alerts about requests need the prometheus plugin with
-# status_code_metrics, latency_metrics and upstream_health_metrics.
+# Alerts for Prometheus. Add this file to rule_files, and name the scrape job "troop".
+#
+# TroopServerErrors and TroopSlow need the prometheus plugin. TroopTargetUnhealthy also needs its option upstream_health_metrics.
+#
+# Nodes are only compared and added up if their targets have the same labels cluster, namespace and gateway, and each alert has these
+# labels. So if one Prometheus scrapes several clusters of Troop, they must differ in at least one of the three.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -17,39 +21,39 @@ spec:
             summary: "{{ $labels.instance }} is down"
             description: Prometheus cannot reach the node.
         - alert: TroopRejectsAllRequests
-          expr: sum by (job, instance, plugin) (troop_unusable_plugins{job="troop",rejected="all"}) > 0
+          expr: sum by (job, cluster, namespace, gateway, instance, plugin) (troop_unusable_plugins{job="troop",rejected="all"}) > 0
           labels: {severity: critical}
           annotations:
             summary: "{{ $labels.instance }} rejects all requests, because it cannot use {{ $labels.plugin }}"
             description: A secret or a file of the plugin is missing on this node. GET /status/ready has the reason.
         - alert: TroopPluginUnusable
-          expr: sum by (job, instance, plugin) (troop_unusable_plugins{job="troop",rejected!="all"}) > 0
+          expr: sum by (job, cluster, namespace, gateway, instance, plugin) (troop_unusable_plugins{job="troop",rejected!="all"}) > 0
           for: 1m
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.instance }} cannot use {{ $labels.plugin }}"
             description: Requests that the plugin applies to are rejected, or handled without it if it only writes logs. GET /status lists the plugins and reasons.
         - alert: TroopServiceOverloaded
-          expr: max by (job, name) (troop_alerts{job="troop",rule="rejections",kind="services"}) == 1
+          expr: max by (job, cluster, namespace, gateway, name) (troop_alerts{job="troop",rule="rejections",kind="services"}) == 1
           labels: {severity: critical}
           annotations:
             summary: The service {{ $labels.name }} has used up its share of connections or memory
             description: Its further requests get 503, so that other services keep working. Check whether its upstream hangs.
         - alert: TroopVaultFails
-          expr: max by (job, name) (troop_alerts{job="troop",rule="vault"}) == 1
+          expr: max by (job, cluster, namespace, gateway, name) (troop_alerts{job="troop",rule="vault"}) == 1
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: The vault {{ $labels.name }} does not return secrets
             description: Earlier values stay in effect for resurrect_ttl, but not after a restart. GET /alerts has the reason.
         - alert: TroopCertificateUnusable
-          expr: max by (job, name) (troop_alerts{job="troop",rule="certificate",severity="failing"}) == 1
+          expr: max by (job, cluster, namespace, gateway, name) (troop_alerts{job="troop",rule="certificate",severity="failing"}) == 1
           labels: {severity: critical}
           annotations:
             summary: The certificate {{ $labels.name }} has expired or cannot be used
             description: TLS connections that need it fail. GET /alerts has the reason.
         - alert: TroopCertificateNeedsAttention
-          expr: max by (job, name) (troop_alerts{job="troop",rule="certificate",severity="warning"}) == 1
+          expr: max by (job, cluster, namespace, gateway, name) (troop_alerts{job="troop",rule="certificate",severity="warning"}) == 1
           for: 5m
           labels: {severity: warning}
           annotations:
@@ -77,7 +81,10 @@ spec:
             summary: "{{ $labels.instance }} cannot reach its configuration store"
             description: PostgreSQL does not respond or refuses the node, or the store's file was deleted. The node still serves requests, but rejects configuration changes and misses those of other nodes.
         - alert: TroopStoreUnusable
-          expr: troop_alerts{job="troop",rule="store"} == 1 unless on (job, instance) kong_datastore_reachable{job="troop"} == 0
+          expr: >-
+            max by (job, cluster, namespace, gateway, name) (
+            troop_alerts{job="troop",rule="store",severity="failing"} == 1
+            unless on (job, cluster, namespace, gateway, instance) kong_datastore_reachable{job="troop"} == 0)
           for: 1m
           labels: {severity: critical}
           annotations:
@@ -89,30 +96,41 @@ spec:
           annotations:
             summary: Some disk writes of {{ $labels.instance }} fail
             description: Check the disk and the log.
+        # If a target has a label "service" and honor_labels is off, Prometheus renames Troop's label to exported_service.
         - alert: TroopServerErrors
           expr: >-
-            sum by (job, service) (rate(kong_http_requests_total{job="troop",code=~"5.."}[5m]))
-            / sum by (job, service) (rate(kong_http_requests_total{job="troop"}[5m])) > 0.05
+            sum by (job, cluster, namespace, gateway, service, exported_service) (rate(kong_http_requests_total{job="troop",service!="",code=~"5.."}[5m]))
+            / sum by (job, cluster, namespace, gateway, service, exported_service) (rate(kong_http_requests_total{job="troop"}[5m])) > 0.05
           for: 5m
           labels: {severity: critical}
           annotations:
-            summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.service }} fail"
+            summary: "{{ $value | humanizePercentage }} of requests to {{ or $labels.exported_service $labels.service }} fail"
             description: 'In kong_http_requests_total, the label "source" shows whether the upstream or the gateway returned the errors.'
         - alert: TroopRouteFails
-          expr: max by (job, name) (troop_alerts{job="troop",rule=~"failures|unanswered|lost_requests|client_errors"}) == 1
+          expr: max by (job, cluster, namespace, gateway, name) (troop_alerts{job="troop",rule=~"failures|unanswered|lost_requests|client_errors"}) == 1
           labels: {severity: critical}
           annotations:
             summary: Requests to the route {{ $labels.name }} fail
             description: GET /alerts says since when, and which change came before.
+        # Everything else that Troop calls failing, also by rules of later versions. It only leaves out what the alerts above report.
+        - alert: TroopFailing
+          expr: >-
+            max by (job, cluster, namespace, gateway, rule, kind, name) (
+            troop_alerts{job="troop",severity="failing",rule!~"failures|unanswered|lost_requests|client_errors|certificate|store"}
+            unless troop_alerts{job="troop",rule="rejections",kind="services"}) == 1
+          labels: {severity: critical}
+          annotations:
+            summary: "Troop's rule {{ $labels.rule }} reports a failure of {{ $labels.name }}"
+            description: GET /alerts says what fails, since when, and which change came before.
         - alert: TroopSlow
-          expr: histogram_quantile(0.99, sum by (job, le) (rate(kong_kong_latency_ms_bucket{job="troop"}[5m]))) > 100
+          expr: histogram_quantile(0.99, sum by (job, cluster, namespace, gateway, le) (rate(kong_latency_ms_bucket{job="troop",type="kong"}[5m]))) > 100
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: Troop adds {{ $value | humanize }} ms to the slowest 1% of requests
             description: Check the CPU usage of the nodes, and plugins that call other servers.
         - alert: TroopTargetUnhealthy
-          expr: max by (job, upstream, target) (kong_upstream_target_health{job="troop",state=~"unhealthy|dns_error"}) == 1
+          expr: max by (job, cluster, namespace, gateway, upstream, target) (kong_upstream_target_health{job="troop",state=~"unhealthy|dns_error"}) == 1
           for: 5m
           labels: {severity: warning}
           annotations:
@@ -162,7 +180,7 @@ spec:
             summary: "{{ $labels.instance }} can't apply the changes of Kubernetes objects"
             description: Its log has the reason.
         - alert: TroopIngressHasNoLeader
-          expr: max by (namespace) (troop_ingress_leader{job="troop"}) == 0
+          expr: max by (job, cluster, namespace, gateway) (troop_ingress_leader{job="troop"}) == 0
           for: 2m
           labels: {severity: critical}
           annotations:
@@ -200,7 +218,9 @@ spec:
             summary: "{{ $labels.instance }} and node {{ $labels.peer }} have had different configurations for {{ $value }} s"
             description: This usually takes seconds to resolve. Check the logs of both nodes.
         - alert: TroopClusterDiffers
-          expr: max by (job) (troop_cluster_records_alive{job="troop"}) != min by (job) (troop_cluster_records_alive{job="troop"})
+          expr: >-
+            max by (job, cluster, namespace, gateway) (troop_cluster_records_alive{job="troop"})
+            != min by (job, cluster, namespace, gateway) (troop_cluster_records_alive{job="troop"})
           for: 10m
           labels: {severity: critical}
           annotations:

@@ -13,3 +13,9 @@ spec:
     - port: status
       path: /metrics
       interval: 15s
+      # The operator gives each target a label "service". Without this, it would replace the names of Troop's services.
+      honorLabels: true
+      # Tells several clusters of Troop in one namespace apart, by the names of their Services.
+      relabelings:
+        - sourceLabels: [__meta_kubernetes_service_name]
+          targetLabel: gateway
