@@ -513,6 +513,21 @@ fn exposing_the_admin_api_requires_enabling_it() {
 
 #[test]
 #[ignore = "needs helm, python"]
+fn prometheus_keeps_the_names_of_services_and_tells_releases_apart() {
+    let values = [
+        "serviceMonitor.enabled=true",
+        "serviceMonitor.relabelings[0].targetLabel=team",
+    ];
+    let objects = with_values(&values).expect("good values");
+    let endpoint = &find(&objects, "ServiceMonitor", "kong-kong")["spec"]["endpoints"][0];
+    assert_eq!(endpoint["honorLabels"], true);
+    let gateway = json!({"targetLabel": "gateway", "replacement": "kong-kong"});
+    let own = json!({"targetLabel": "team"});
+    assert_eq!(endpoint["relabelings"], json!([gateway, own]));
+}
+
+#[test]
+#[ignore = "needs helm, python"]
 fn the_registry_and_the_app_label_can_be_set() {
     let values = ["image.registry=a.example", "image.tag=1", "podLabels.app=b"];
     let objects = with_values(&values).expect("good values");

@@ -233,3 +233,25 @@ fn counters_used_by_alerts_start_at_0() {
         );
     }
 }
+
+#[test]
+fn requests_without_a_service_or_a_route_are_counted() {
+    let node = Node::start(&[]);
+    node.add_plugin("prometheus", json!({}));
+    node.admin
+        .add("/routes", json!({"name": "r", "paths": ["/r"]}));
+    let plugin = json!({"name": "request-termination", "config": {"status_code": 410}});
+    node.admin.add("/routes/r/plugins", plugin);
+    for path in ["/r", "/r", "/other"] {
+        node.proxy.get(path);
+    }
+
+    let terminated = concat!(
+        r#"kong_http_requests_total{service="",route="r",code="410",source="kong","#,
+        r#"workspace="default",consumer=""} 2"#
+    );
+    wait_for("the requests are counted", || {
+        let text = metrics(&node);
+        text.contains(terminated) && text.contains("\ntroop_unrouted_requests_total 1\n")
+    });
+}

@@ -19,7 +19,8 @@
 //! ```
 //!
 //! Without options, requests and bytes are counted by service and route, and latencies by service.
-//! [Metrics](../metrics.md) describes all of them. Requests without a service aren't counted.
+//! [Metrics](../metrics.md) describes all of them. For a route without a service, the
+//! label `service` is empty.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -32,6 +33,7 @@ mod sessions;
 mod traffic;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use schema::{Record, Violations};
 use serde::Deserialize;
@@ -141,7 +143,8 @@ impl Plugin for Prometheus {
         {
             metrics.count(x, call);
         }
-        let (Some(route), Some(service)) = (&x.route, &x.service) else {
+        let Some(route) = &x.route else {
+            self.traffic.unrouted.fetch_add(1, Ordering::Relaxed);
             return;
         };
         let consumer = x
@@ -150,7 +153,8 @@ impl Plugin for Prometheus {
             .as_ref()
             .filter(|_| self.config.per_consumer)
             .map_or(Uuid::nil(), |consumer| consumer.id);
-        let (route, service) = (route.id, service.id);
+        let route = route.id;
+        let service = x.service.as_ref().map_or(Uuid::nil(), |service| service.id);
         let series = &self.traffic.series;
         let requests = SeriesKind::Requests {
             status: x.response.status,

@@ -23,6 +23,7 @@ pub const LIMIT: usize = 50_000;
 pub struct SeriesKey {
     /// Nil if routes are not distinguished.
     pub route: Uuid,
+    /// Nil for a route without a service.
     pub service: Uuid,
     /// Nil if consumers are not distinguished.
     pub consumer: Uuid,
@@ -41,7 +42,7 @@ impl SeriesKey {
     }
 
     fn is_overflow(&self) -> bool {
-        self.service.is_nil()
+        self.service.is_nil() && self.route.is_nil()
     }
 }
 

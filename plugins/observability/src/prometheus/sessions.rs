@@ -16,12 +16,12 @@ use super::traffic::{Labels, source};
 
 /// Counts a session that has ended.
 pub fn count(series: &Series, x: &Exchange, with_latencies: bool) {
-    let (Some(route), Some(service)) = (&x.route, &x.service) else {
+    let Some(route) = &x.route else {
         return;
     };
     let key = |kind| SeriesKey {
         route: route.id,
-        service: service.id,
+        service: x.service.as_ref().map_or(Uuid::nil(), |service| service.id),
         consumer: Uuid::nil(),
         kind,
     };

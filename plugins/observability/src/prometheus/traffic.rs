@@ -5,6 +5,7 @@
 //! dashboards use.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use ahash::AHashMap;
@@ -26,6 +27,8 @@ pub const SERVICE_LATENCY: &str = "kong_latency_ms";
 #[derive(Default)]
 pub struct Traffic {
     pub series: Series,
+    /// The number of requests that ended without a route.
+    pub unrouted: AtomicU64,
 }
 
 fn add(to: &mut [u64], numbers: &[u64]) {
@@ -108,6 +111,11 @@ impl Traffic {
             "troop_metrics_label_sets",
             "Label sets of request metrics",
             [(vec![], self.series.len() as f64)],
+        ));
+        families.push(counter(
+            "troop_unrouted_requests_total",
+            "Requests that matched no route",
+            [(vec![], self.unrouted.load(Ordering::Relaxed))],
         ));
         let refused = [(vec![], self.series.not_counted())];
         families.push(counter(
