@@ -189,3 +189,38 @@ fn accounts_keys_and_renewals_as_configured() {
     let keys = redis.keys();
     assert!(!keys.is_empty() && keys.iter().all(|key| key.starts_with("own:")));
 }
+
+#[test]
+#[ignore = "needs openssl"]
+fn names_that_clients_make_up_have_a_budget_that_outlasts_a_restart() {
+    let (server, node) = (AcmeServer::start(), Node::start(&[]));
+    server.verify_with(&node);
+    let mut config = server.config();
+    config["domains"] = json!(["a.test", "*.shops.test"]);
+    config["max_on_demand_per_week"] = 1.into();
+    node.add_plugin("acme", config);
+    let hosts = json!({"hosts": ["routed.shops.test", "*.shops.test"]});
+    node.admin.add("/routes", hosts);
+    let wait_for_own = |node: &Node, name: &str| {
+        wait_for(name, || certificate(node, name).contains("ACME CA"));
+    };
+
+    let wait_for_refusal = |node: &Node, name: &str| {
+        certificate(node, name);
+        wait_for("the order is refused", || {
+            let log = node.log();
+            let mut lines = log.lines();
+            lines.any(|line| line.contains("max_on_demand_per_week") && line.contains(name))
+        });
+    };
+
+    // The operator's own names neither use the budget nor need it.
+    node.admin.add("/acme", json!({"host": "asked.shops.test"}));
+    wait_for_own(&node, "first.shops.test");
+    wait_for_refusal(&node, "second.shops.test");
+    wait_for_own(&node, "a.test");
+    wait_for_own(&node, "routed.shops.test");
+
+    wait_for_refusal(&node.restart(), "third.shops.test");
+    assert_eq!(server.orders(), 4);
+}

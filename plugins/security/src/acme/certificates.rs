@@ -19,6 +19,7 @@ use troop_runtime::services::entities::EntityChange;
 use x509_parser::parse_x509_certificate;
 
 use super::backoff::OrderBackoff;
+use super::budget::{OrderBudget, RouteHosts};
 use super::config::AcmeSettings;
 use super::renewal_info::RenewalInfo;
 use super::server::{AcmeTransport, IssuedCertificate, order};
@@ -82,6 +83,11 @@ pub enum AcmeError {
     Busy,
     #[error("the last attempt failed; try again later (fail_backoff_minutes or Retry-After)")]
     Backoff,
+    #[error(
+        "clients have caused too many orders (max_on_demand_per_week, or failures in the last \
+         hour); add the name to 'domains' or to a route, or order it with POST /acme"
+    )]
+    OverBudget,
     #[error("{0}")]
     Failed(String),
 }
@@ -184,6 +190,7 @@ pub fn is_configured(configuration: &Arc<dyn ConfigView>, name: &str) -> bool {
 pub async fn maintain(services: Arc<Services>) {
     let certificates = AcmeCertificates::of(&services);
     let mut next_renewal = Instant::now() + jittered_period();
+    let mut route_hosts = RouteHosts::default();
     loop {
         let task = certificates.next_task(next_renewal).await;
         if task == AcmeTask::Renew {
@@ -195,8 +202,16 @@ pub async fn maintain(services: Arc<Services>) {
         match task {
             AcmeTask::Renew => renew(&services, &settings).await,
             AcmeTask::Order(name) => {
-                match obtain(&services, &settings, &name, Replacement::Never).await {
+                let is_operators = settings.lists(&name)
+                    || (services.configuration.load())
+                        .is_some_and(|configuration| route_hosts.contains(&configuration, &name));
+                let budget = (!is_operators).then(|| OrderBudget::new(&settings));
+
+                match obtain(&services, &settings, &name, Replacement::Never, budget).await {
                     Ok(()) => {}
+                    Err(error @ AcmeError::OverBudget) => {
+                        tracing::warn!(%error, name, "not ordering a certificate");
+                    }
                     Err(error @ AcmeError::Failed(_)) => {
                         tracing::error!(%error, name, "cannot get a certificate");
                     }
@@ -245,7 +260,7 @@ async fn renew_one(
     name: &str,
     replace: Replacement<'_>,
 ) {
-    match obtain(services, settings, name, replace).await {
+    match obtain(services, settings, name, replace, None).await {
         Ok(()) | Err(AcmeError::Busy) => {}
         Err(error) => tracing::error!(%error, name, "cannot renew a certificate"),
     }
@@ -311,12 +326,14 @@ fn certificate_key(name: &str) -> String {
     format!("certificate:{name}")
 }
 
-/// Makes sure that there is a certificate for this name which doesn't expire soon.
+/// Makes sure that there is a certificate for this name which doesn't expire soon. An order
+/// counts toward `budget`, if there is one.
 pub async fn obtain(
     services: &Services,
     settings: &AcmeSettings,
     name: &str,
     replace: Replacement<'_>,
+    budget: Option<OrderBudget<'_>>,
 ) -> Result<(), AcmeError> {
     let configuration = services.configuration.load();
     let is_configured = configuration
@@ -333,6 +350,9 @@ pub async fn obtain(
     if backoff.is_paused(replace == Replacement::Always).await? {
         return Err(AcmeError::Backoff);
     }
+    // This is checked before the lock too, so that clients can't keep it from other orders.
+    must_have_budget(budget.as_ref()).await?;
+
     let claim = unique_claim();
     if !settings.storage.claim(LOCK, &claim, LOCK_TTL).await? {
         return Err(AcmeError::Busy);
@@ -343,19 +363,37 @@ pub async fn obtain(
         if use_stored(services, settings, name, replace).await? {
             return Ok(());
         }
+        must_have_budget(budget.as_ref()).await?;
+
         let issued = tokio::time::timeout(ORDER_TTL, order(settings, &transport, name)).await;
-        let issued = issued.map_err(|_| "timed out".to_owned())??;
-        save(services, settings, name, &issued).await
+        let issued = issued.unwrap_or_else(|_| Err("timed out".to_owned()));
+        if let Some(budget) = &budget
+            && let Err(error) = budget.count(issued.is_ok()).await
+        {
+            tracing::warn!(
+                error,
+                name,
+                "cannot count an order that a client has caused"
+            );
+        }
+        Ok(save(services, settings, name, &issued?).await?)
     };
     let storage = &settings.storage;
-    let outcome: Result<(), String> = storage.hold(LOCK, &claim, LOCK_TTL, ordering).await;
-    if outcome.is_err()
+    let outcome: Result<(), AcmeError> = storage.hold(LOCK, &claim, LOCK_TTL, ordering).await;
+    if matches!(outcome, Err(AcmeError::Failed(_)))
         && let Err(error) = backoff.failed(transport.retry_after()).await
     {
         tracing::warn!(error, name, "cannot remember that an order has failed");
     }
     settings.storage.release(LOCK, &claim).await;
-    outcome.map_err(AcmeError::Failed)
+    outcome
+}
+
+async fn must_have_budget(budget: Option<&OrderBudget<'_>>) -> Result<(), AcmeError> {
+    match budget {
+        Some(budget) if budget.is_used_up().await? => Err(AcmeError::OverBudget),
+        _ => Ok(()),
+    }
 }
 
 /// Uses the stored certificate, if there is one that doesn't expire soon.

@@ -18,6 +18,8 @@ use super::storage::{AcmeStorage, MemoryStorage, StoredEntries};
 const TERMS: &str = "terms of service must be accepted, see https://letsencrypt.org/repository/";
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const DAY: f64 = 86_400.0;
+/// Leaves most of the 50 new certificates that Let's Encrypt issues in a week to the operator.
+const DEFAULT_ON_DEMAND_PER_WEEK: usize = 20;
 
 #[derive(Clone, Debug, Deserialize, Record)]
 #[expect(
@@ -57,10 +59,14 @@ pub struct Config {
     /// `example.com`, of which each gets its own certificate.
     #[field(comma_separated)]
     domains: Option<Vec<WildcardHost>>,
-    /// Gets certificates for all names that clients ask for. Anyone can then cause orders, and ACME
-    /// servers limit their number.
+    /// Gets certificates for all names that clients ask for. Anyone can then cause orders, up to
+    /// `max_on_demand_per_week`.
     #[field(default = false)]
     allow_any_domain: Option<bool>,
+    /// How many new certificates to get in seven days for names that
+    /// [only clients have asked for](#wildcards). Unset: 20.
+    #[field(extension, between(0, 10_000))]
+    max_on_demand_per_week: Option<i64>,
     /// How long to wait after a failure before trying the same name again, in minutes.
     #[field(default = 5)]
     fail_backoff_minutes: Option<f64>,
@@ -293,6 +299,7 @@ pub struct AcmeSettings {
     pub key: AcmeKeyType,
     pub renew_before: Duration,
     pub backoff: Duration,
+    pub max_on_demand_per_week: usize,
     pub storage: AcmeStorage,
     domains: Vec<String>,
     any_domain: bool,
@@ -323,6 +330,10 @@ impl AcmeSettings {
             },
             renew_before: seconds(config.renew_threshold_days.unwrap_or(14.0) * DAY),
             backoff: seconds(config.fail_backoff_minutes.unwrap_or(5.0) * 60.0),
+            max_on_demand_per_week: config
+                .max_on_demand_per_week
+                .and_then(|count| usize::try_from(count).ok())
+                .unwrap_or(DEFAULT_ON_DEMAND_PER_WEEK),
             storage,
             domains: domains
                 .iter()
@@ -330,6 +341,11 @@ impl AcmeSettings {
                 .collect(),
             any_domain: config.allow_any_domain == Some(true),
         })
+    }
+
+    /// Whether `domains` has this name itself, and not only a wildcard for it.
+    pub fn lists(&self, name: &str) -> bool {
+        self.domains.iter().any(|domain| domain == name)
     }
 
     /// Whether to get a certificate for this name, which is in lower case.

@@ -49,7 +49,7 @@ pub async fn create(request: EndpointRequest) -> EndpointResult {
     }
     let (services, name) = (Arc::clone(&request.services), host.clone());
     // an order doesn't stop if the client is gone
-    let order = async move { obtain(&services, &settings, &name, Replacement::Always).await };
+    let order = async move { obtain(&services, &settings, &name, Replacement::Always, None).await };
     let outcome = tokio::task::spawn_local(order).await;
     let outcome = outcome.unwrap_or_else(|error| Err(AcmeError::Failed(error.to_string())));
     if let Err(error) = outcome {

@@ -37,6 +37,17 @@
 //! The ACME server verifies that you own a name with a request to port 80 at this name, which must
 //! reach the gateway (challenge `http-01`). No route is needed for it.
 //!
+//! # Wildcards
+//! With a wildcard in `domains`, or with `allow_any_domain`, **any client can cause an order** by
+//! connecting with a name that it has made up. Let's Encrypt only issues 50 new certificates a week
+//! for a whole registered domain. So Troop gets at most `max_on_demand_per_week` certificates for
+//! such names in seven days, and stops ordering for them while 30 of their orders have failed in
+//! the last hour. Further names get the default certificate, and the log has a warning.
+//!
+//! These limits don't apply to renewals, to `POST /acme`, or to a name that is written out in
+//! `domains` or in a route's `hosts`, `snis` or `expression`. To only get certificates for such
+//! names, set `max_on_demand_per_week` to 0.
+//!
 //! # Renewals and failures
 //! A certificate is renewed `renew_threshold_days` before it expires, or earlier if the server
 //! suggests it (ARI), as it does after a revocation. New connections get the new certificate
@@ -52,9 +63,13 @@
 //! share them, and only one node orders at a time. If it stops during an order, another node can
 //! order after at most 30 seconds.
 //!
-//! Nodes without a database (`database = off`) keep certificates in memory, and order new ones
-//! after each restart. If there are several, set `storage` to `redis`, so that each can respond to
-//! the ACME server and use the same certificates.
+//! `troop config sync` leaves these certificates and their SNIs alone. **decK deletes them**, and
+//! Let's Encrypt only issues five a week for the same name. With decK, give your file
+//! `select_tags`, so that it only manages the entities with these tags.
+//!
+//! Nodes without a database (`database = off`) keep certificates and the count of their orders in
+//! memory, and order new ones after each restart. If there are several, set `storage` to `redis`,
+//! so that each can respond to the ACME server and use the same certificates.
 //!
 //! # Scope
 //! Global.
@@ -66,6 +81,7 @@
 //! | 500 | The challenge can't be looked up, because Redis doesn't respond |
 
 mod backoff;
+mod budget;
 mod certificates;
 mod config;
 mod endpoints;
