@@ -6,6 +6,7 @@
 )]
 
 mod acknowledgements;
+mod acme_sync;
 mod actors;
 mod background;
 mod bad_day;
@@ -17,6 +18,7 @@ mod connection_logins;
 mod connections;
 mod content_length;
 mod descriptors;
+mod diff;
 mod durability;
 mod grpc;
 mod handover;
@@ -24,6 +26,7 @@ mod health_checks;
 mod host_names;
 mod http2;
 mod http2_upstreams;
+mod json_output;
 mod kong_database;
 mod logs;
 mod lost_prefix;

@@ -12,6 +12,7 @@ use troop_runtime::services::printable::one_line;
 use super::api::{self, ApiResponse};
 use super::api_text::suggests_name;
 use super::args::{AdminCommand, NodeLocation};
+use super::output::print_json;
 use super::{CommandResult, Program, fail, print_error, print_line, process, running_settings};
 
 /// In seconds.
@@ -30,7 +31,7 @@ pub fn run(command: &AdminCommand, name: Program) -> CommandResult {
             days,
             location,
         } => renew(user, *days, location, name),
-        AdminCommand::List { location } => list(location, name),
+        AdminCommand::List { json, location } => list(*json, location, name),
         AdminCommand::Delete { user, location } => delete(user, location, name),
     }
 }
@@ -113,18 +114,28 @@ fn renew(user: &str, days: Option<u32>, location: &NodeLocation, name: Program) 
     Ok(ExitCode::SUCCESS)
 }
 
-fn list(location: &NodeLocation, name: Program) -> CommandResult {
+fn list(is_json: bool, location: &NodeLocation, name: Program) -> CommandResult {
     let response = call(location, name, "GET", "/rbac/users?size=1000", "")?;
     let users: Value = serde_json::from_str(&response.body)?;
     if users["data"].get(0).is_none() {
         super::print_error("The Admin API has no users.");
     }
+    let mut listed = Vec::new();
     for user in users["data"].as_array().into_iter().flatten() {
         let user = user["name"].as_str().unwrap_or_default();
         let response = call(location, name, "GET", &format!("{}/roles", path(user)), "")?;
         let shown: Value = serde_json::from_str(&response.body)?;
         let roles = shown["roles"].as_array().into_iter().flatten();
         let roles: Vec<&str> = roles.filter_map(|role| role["name"].as_str()).collect();
+        if is_json {
+            listed.push(json!({
+                "name": user,
+                "roles": roles,
+                "enabled": shown["user"]["enabled"],
+                "expires_at": shown["user"]["expires_at"],
+            }));
+            continue;
+        }
         let state = match (
             shown["user"]["enabled"].as_bool(),
             days_left(&shown["user"]),
@@ -136,6 +147,9 @@ fn list(location: &NodeLocation, name: Program) -> CommandResult {
         };
         let line = format!("{user:20}  {:20}  {state}", roles.join(", "));
         print_line(line.trim_end());
+    }
+    if is_json {
+        print_json(&listed.into());
     }
     Ok(ExitCode::SUCCESS)
 }

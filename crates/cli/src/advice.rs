@@ -139,9 +139,10 @@ pub fn on_argument(
             let advice = "to leave consumers alone, tag the other entities and use --select-tags";
             return Some(advice.to_owned());
         }
-        if ["--parallelism", "--no-color", "--json-output"].contains(&unknown)
-            && command == Some("config")
-        {
+        if unknown == "--json-output" && command == Some("config") {
+            return Some("use --json, whose fields differ from decK's".to_owned());
+        }
+        if ["--parallelism", "--no-color"].contains(&unknown) && command == Some("config") {
             return Some(format!("only decK has {unknown}; leave it out"));
         }
         let setting = unknown.trim_start_matches('-').replace('-', "_");

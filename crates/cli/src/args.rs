@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
 
+use crate::sync::{DumpCommand, SyncOptions};
+
 /// A Kong-compatible API gateway that clusters without a database.
 #[derive(Debug, Parser)]
 #[command(name = "troop", version)]
@@ -97,14 +99,6 @@ pub struct AdminTlsOptions {
     pub tls_client_key_file: Option<PathBuf>,
 }
 
-/// Rejects an empty tag, which usually comes from a variable that isn't set.
-fn selected_tag(text: &str) -> Result<String, &'static str> {
-    if text.trim().is_empty() {
-        return Err("a tag can't be empty; is a variable not set?");
-    }
-    Ok(text.to_owned())
-}
-
 /// How much to print.
 #[derive(Clone, Debug, Default, ClapArgs)]
 pub struct Verbosity {
@@ -190,6 +184,9 @@ pub enum Command {
     Supervise(StartOptions),
     /// Check whether the gateway is running.
     Health {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         location: NodeLocation,
     },
@@ -232,6 +229,9 @@ pub enum Command {
         /// Print the version, the compatible Kong version and the commit on standard output.
         #[arg(short, long)]
         all: bool,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         verbosity: Verbosity,
     },
@@ -347,6 +347,9 @@ pub struct ChangesOptions {
     /// Maximum number of lines.
     #[arg(short = 'n', long, default_value_t = 20)]
     pub limit: usize,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
     #[command(flatten)]
     pub node: NodeAccess,
 }
@@ -357,6 +360,9 @@ pub enum ChangesCommand {
     Show {
         /// The ID in `troop changes`.
         id: String,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         node: NodeAccess,
     },
@@ -373,6 +379,9 @@ pub struct RevertOptions {
     /// Only show what would change.
     #[arg(long)]
     pub dry_run: bool,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
     #[command(flatten)]
     pub node: NodeAccess,
 }
@@ -472,6 +481,9 @@ pub enum ConfigCommand {
     /// Check a file.
     Parse {
         file: PathBuf,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         left_out: WithoutPlugins,
         #[command(flatten)]
@@ -514,6 +526,11 @@ pub enum ConfigCommand {
     /// Write the configuration of a running node as a file for `sync`. decK can read it too, unless
     /// it has passwords.
     Dump(Box<DumpCommand>),
+    /// Print a JSON Schema of files, with which editors complete and check them.
+    Schema {
+        #[command(flatten)]
+        location: NodeLocation,
+    },
     /// Write a file that offers the operations of an OpenAPI description as MCP tools.
     Openapi2mcp(Box<super::openapi2mcp::OpenApiOptions>),
     /// Export the configuration to a file.
@@ -525,38 +542,6 @@ pub enum ConfigCommand {
         #[command(flatten)]
         location: NodeLocation,
     },
-}
-
-/// Options of `config diff` and `config sync`.
-#[derive(Clone, Debug, ClapArgs)]
-pub struct SyncOptions {
-    /// Files or folders with the desired configuration, also those for decK. - is standard input.
-    #[arg(required_unless_present = "state")]
-    files: Vec<PathBuf>,
-    /// The same, as decK takes them: repeated, or separated by commas.
-    #[arg(short, long, value_name = "FILES", value_delimiter = ',')]
-    state: Vec<PathBuf>,
-    /// Only compare and change entities with these tags, separated by commas. By default, those in
-    /// `_info.select_tags`.
-    #[arg(
-        long,
-        visible_alias = "select-tag",
-        value_name = "TAGS",
-        value_delimiter = ',',
-        value_parser = selected_tag
-    )]
-    pub select_tags: Vec<String>,
-    #[command(flatten)]
-    pub left_out: WithoutPlugins,
-    #[command(flatten)]
-    pub node: NodeAccess,
-}
-
-impl SyncOptions {
-    /// The files with the desired configuration.
-    pub fn files(&self) -> Vec<PathBuf> {
-        self.files.iter().chain(&self.state).cloned().collect()
-    }
 }
 
 /// Which findings of `config lint` make it fail.
@@ -580,40 +565,6 @@ pub struct LintOptions {
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
-    #[command(flatten)]
-    pub node: NodeAccess,
-}
-
-/// Options of `config dump`.
-#[derive(Clone, Debug, ClapArgs)]
-pub struct DumpCommand {
-    /// File to write. - is standard output.
-    #[arg(
-        short,
-        long,
-        alias = "output-file",
-        value_name = "FILE",
-        default_value = "-"
-    )]
-    pub output: PathBuf,
-    /// Overwrite the file.
-    #[arg(short, long, alias = "yes", requires = "output")]
-    pub force: bool,
-    /// Write JSON instead of YAML.
-    #[arg(long)]
-    pub json: bool,
-    /// Write the IDs of all entities.
-    #[arg(long)]
-    pub with_id: bool,
-    /// Only write entities with these tags, separated by commas.
-    #[arg(
-        long,
-        visible_alias = "select-tag",
-        value_name = "TAGS",
-        value_delimiter = ',',
-        value_parser = selected_tag
-    )]
-    pub select_tags: Vec<String>,
     #[command(flatten)]
     pub node: NodeAccess,
 }
@@ -713,6 +664,9 @@ pub enum ClusterCommand {
     },
     /// Show the state of all nodes.
     Status {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         location: NodeLocation,
     },
@@ -768,6 +722,9 @@ pub enum AdminCommand {
     },
     /// List all users with their roles.
     List {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         location: NodeLocation,
     },

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use schema::EntitySchema;
-use serde_json::Value;
+use serde_json::{Value, json};
 use troop_admin_core::changes::summary;
 use troop_admin_core::page::escape;
 use troop_plugin::entities;
@@ -15,6 +15,7 @@ use uuid::Uuid;
 use super::api_text::invalid_parameter;
 use super::args::{ChangesCommand, ChangesOptions, NodeAccess, RevertOptions};
 use super::connection::NodeConnection;
+use super::output::print_json;
 use super::{CommandResult, Program, fail, print_error, print_line};
 
 /// How many changes to request at once.
@@ -45,8 +46,11 @@ pub fn run(
     name: Program,
 ) -> CommandResult {
     match command {
-        Some(ChangesCommand::Show { id, node }) => show(id, node, name),
         Some(ChangesCommand::Lost(options)) => super::lost_changes::run(options, name),
+        Some(ChangesCommand::Show { id, json, node }) => match json {
+            true => show_json(id, node, name),
+            false => show(id, node, name),
+        },
         None => list(options, name),
     }
 }
@@ -140,6 +144,12 @@ fn list(options: &ChangesOptions, name: Program) -> CommandResult {
             _ => Err(error),
         }
     })?;
+    if options.json {
+        let lines = groups.iter();
+        let lines = lines.map(|group| json!({"id": group.id(), "changes": group.changes}));
+        print_json(&lines.collect());
+        return Ok(ExitCode::SUCCESS);
+    }
     if groups.is_empty() {
         print_error(match filter.is_empty() {
             true => "there are no changes yet",
@@ -205,6 +215,27 @@ fn show(id: &str, node: &NodeAccess, name: Program) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Prints a change as `GET /changes/{id}` does, with the rows of all its pages.
+fn show_json(id: &str, node: &NodeAccess, name: Program) -> CommandResult {
+    let node = NodeConnection::open(node, name)?;
+    node.warn_if_outdated();
+    let mut change = call(
+        &node,
+        "GET",
+        &format!("/changes/{}?size={PAGE}", escape(id)),
+    )?;
+    while let Value::String(next) = change["next"].take() {
+        let mut page = call(&node, "GET", &next)?;
+        change["next"] = page["next"].take();
+        if let (Value::Array(rows), Value::Array(more)) = (&mut change["rows"], page["rows"].take())
+        {
+            rows.extend(more);
+        }
+    }
+    print_json(&change);
+    Ok(ExitCode::SUCCESS)
+}
+
 pub fn revert(
     id: &str,
     only: Option<Uuid>,
@@ -237,7 +268,7 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
         (last.changes.len() > 1).then(|| format!("this reverts {}", counted(&last.changes)));
     let code = revert_in(&node, id, None, warning, options, name)
         .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))?;
-    if earlier > 0 {
+    if earlier > 0 && !options.json {
         print_line(&format!(
             "this is the last of {} changes in quick succession; to revert them all: {} revert \
              {group}",
@@ -268,7 +299,7 @@ fn revert_in(
     let public = with_names(text, &done["created_public"]).map(|text| one_line(&text));
     let warnings = Vec::from_iter(warning.into_iter().chain(public).chain(warnings_of(&done)));
     if !warnings.is_empty() {
-        for warning in warnings {
+        for warning in &warnings {
             print_error(&format!("warning: {warning}"));
         }
         if asks_first(options) {
@@ -280,6 +311,11 @@ fn revert_in(
     }
     if !options.dry_run {
         done = call(node, "POST", &path)?;
+    }
+    if options.json {
+        done["warnings"] = warnings.into();
+        print_json(&done);
+        return Ok(ExitCode::SUCCESS);
     }
     if done["rows"].as_array().is_none_or(Vec::is_empty) {
         print_line(
@@ -327,7 +363,7 @@ fn first_of<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// What the change of a dry run means for requests.
-fn warnings_of(tried: &Value) -> Vec<String> {
+pub fn warnings_of(tried: &Value) -> Vec<String> {
     let texts = [
         ("made_public", "this makes these routes public"),
         (
@@ -552,8 +588,6 @@ fn fields(path: &str, before: &Value, after: &Value, lines: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

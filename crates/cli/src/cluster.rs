@@ -13,6 +13,7 @@ use serde_json::Value;
 use troop_settings::Settings;
 
 use super::args::{AuthorityStep, ClusterCommand, NodeLocation};
+use super::output::print_json;
 use super::privileges::as_owner;
 use super::{
     CommandResult, Program, api, fail, print_error, print_line, process, running_settings,
@@ -49,7 +50,7 @@ pub fn run(command: &ClusterCommand, name: Program) -> CommandResult {
             rotate(dir, ca.as_deref().unwrap_or(dir), days_of(*days))
         }
         ClusterCommand::Release { location } => release(location, name),
-        ClusterCommand::Status { location } => status(location, name),
+        ClusterCommand::Status { json, location } => status(*json, location, name),
         ClusterCommand::Resume { location } => resume(location, name),
         ClusterCommand::Leave { location } => leave(location, name),
         ClusterCommand::Forget {
@@ -441,15 +442,9 @@ fn release(location: &NodeLocation, name: Program) -> CommandResult {
 }
 
 /// Succeeds if all known nodes are ready.
-fn status(location: &NodeLocation, name: Program) -> CommandResult {
+fn status(is_json: bool, location: &NodeLocation, name: Program) -> CommandResult {
     let status = call(location, name, "GET", "/cluster/status")?;
     let mut nodes = status["nodes"].as_array().cloned().unwrap_or_default();
-    let names = nodes.iter().filter_map(|node| node["name"].as_str());
-    let width = names.map(str::len).fold(20, usize::max);
-    print_line(&format!(
-        "{:36}  {:width$}  {:5}  {:8}  {:>8}  {:14}  {}",
-        "id", "name", "alive", "ready", "lag ms", "version", "digest"
-    ));
     // only each node itself knows this; a node that is still joining can't ask the others
     let reports = call(location, name, "GET", "/cluster/nodes").unwrap_or_else(|error| {
         print_error(&format!("cannot tell which nodes are draining: {error:#}"));
@@ -459,13 +454,32 @@ fn status(location: &NodeLocation, name: Program) -> CommandResult {
         let node = nodes.iter_mut().find(|node| node["id"] == report["id"]);
         let Some(node) = node else { continue };
         if report["draining"] == true {
-            node["ready"] = "draining".into();
+            node["ready"] = false.into();
         }
+        node["draining"] = (report["draining"] == true).into();
         if let Some(problem) = report["write_problem"].as_str() {
             node["last_error"] = format!("rejects changes: {problem}").into();
         }
     }
-    for node in &nodes {
+
+    let is_well = nodes
+        .iter()
+        .all(|node| node["alive"] == true && node["ready"] == true);
+    match is_json {
+        true => print_json(&nodes.into()),
+        false => print_nodes(&nodes),
+    }
+    Ok(ExitCode::from(u8::from(!is_well)))
+}
+
+fn print_nodes(nodes: &[Value]) {
+    let names = nodes.iter().filter_map(|node| node["name"].as_str());
+    let width = names.map(str::len).fold(20, usize::max);
+    print_line(&format!(
+        "{:36}  {:width$}  {:5}  {:8}  {:>8}  {:14}  {}",
+        "id", "name", "alive", "ready", "lag ms", "version", "digest"
+    ));
+    for node in nodes {
         let [id, name, alive, ready, lag, version, digest] =
             ["id", "name", "alive", "ready", "lag", "version", "digest"].map(|field| {
                 match &node[field] {
@@ -475,6 +489,10 @@ fn status(location: &NodeLocation, name: Program) -> CommandResult {
                     other => other.to_string(),
                 }
             });
+        let ready = match node["draining"] == true {
+            true => "draining".to_owned(),
+            false => ready,
+        };
         // Scripts count columns from both ends, so the commit doesn't get one of its own.
         let version = match node["commit"].as_str() {
             Some(commit) => format!("{version}+{commit}"),
@@ -487,14 +505,6 @@ fn status(location: &NodeLocation, name: Program) -> CommandResult {
     for error in nodes.iter().filter_map(last_error) {
         print_line(&error);
     }
-    let well = nodes
-        .iter()
-        .all(|node| node["alive"] == true && node["ready"] == true);
-    Ok(if well {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
 }
 
 /// The last error of a node, after the node's name or ID.

@@ -27,7 +27,7 @@ use super::args::{ConfigCommand, MissingPlugins, NodeLocation, WithoutPlugins};
 use super::changes::print_warnings_of;
 use super::connection::NodeConnection;
 use super::missing_plugins::{LEAVE_OUT, print_kept};
-use super::output::error_message;
+use super::output::{error_message, print_json};
 use super::privileges::as_owner;
 use super::{
     CommandResult, Program, advice, api, fail, lint, print_error, print_line, process,
@@ -44,9 +44,10 @@ pub fn run(command: &ConfigCommand, name: Program) -> CommandResult {
         ConfigCommand::Init { file, .. } => init(file),
         ConfigCommand::Parse {
             file,
+            json,
             left_out,
             location,
-        } => parse(file, left_out, location),
+        } => parse(file, *json, left_out, location),
         ConfigCommand::DbImport {
             file,
             missing,
@@ -64,6 +65,7 @@ pub fn run(command: &ConfigCommand, name: Program) -> CommandResult {
             options,
         } => sync::sync(options, *dry_run, *in_parts, name),
         ConfigCommand::Lint(options) => lint::run(options, name),
+        ConfigCommand::Schema { location } => super::file_schema::run(location),
         ConfigCommand::Openapi2mcp(options) => super::openapi2mcp::run(options),
         ConfigCommand::Dump(options) => sync::dump_config(options, name),
     }
@@ -75,15 +77,45 @@ fn init(file: &Path) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn parse(file: &Path, left_out: &WithoutPlugins, location: &NodeLocation) -> CommandResult {
+fn parse(
+    file: &Path,
+    is_json: bool,
+    left_out: &WithoutPlugins,
+    location: &NodeLocation,
+) -> CommandResult {
     let schemas = all_schemas(&settings_without_secrets(location)?);
     let missing = MissingPlugins {
         left_out: left_out.clone(),
         keep_missing_plugins: false,
     };
+    if is_json {
+        return parse_to_json(file, &missing, &schemas);
+    }
     read(file, &missing, &schemas)?;
     print_line("parse successful");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the errors and warnings of a file as JSON. Fails if it has errors.
+fn parse_to_json(file: &Path, missing: &MissingPlugins, schemas: &Schemas) -> CommandResult {
+    let (problems, warnings) = match read_text(&text_of(file)?, missing, schemas) {
+        Ok(document) => (Vec::new(), document.warnings),
+        Err(invalid) => (invalid.errors.problems, Vec::new()),
+    };
+    let errors = problems.iter().map(|problem| {
+        json!({
+            "line": problem.line,
+            "entity": problem.entity,
+            "field": problem.field,
+            "message": problem.message,
+        })
+    });
+    print_json(&json!({
+        "valid": problems.is_empty(),
+        "errors": Value::from_iter(errors),
+        "warnings": warnings,
+    }));
+    Ok(ExitCode::from(u8::from(!problems.is_empty())))
 }
 
 fn import(
@@ -362,6 +394,14 @@ fn read(
     missing: &MissingPlugins,
     schemas: &Schemas,
 ) -> anyhow::Result<(Document, String)> {
+    let text = text_of(file)?;
+    let document = read_text(&text, missing, schemas);
+    let document = document.or_else(|error| fail(format!("Failed parsing:\n{error}")))?;
+    Ok((document, text))
+}
+
+/// The text of a declarative file.
+fn text_of(file: &Path) -> anyhow::Result<String> {
     if !troop_base::text_file::is_yaml_or_json(file) {
         return fail(format!(
             "Failed parsing:\nunknown file type: {}; a declarative configuration ends in .yml, \
@@ -369,13 +409,8 @@ fn read(
             file.display()
         ));
     }
-    let text = match troop_base::text_file::read(file) {
-        Ok(text) => text,
-        Err(e) => return fail(format!("Failed parsing:\n{}: {e}", file.display())),
-    };
-    let document = read_text(&text, missing, schemas);
-    let document = document.or_else(|error| fail(format!("Failed parsing:\n{error}")))?;
-    Ok((document, text))
+    troop_base::text_file::read(file)
+        .or_else(|error| fail(format!("Failed parsing:\n{}: {error}", file.display())))
 }
 
 impl MissingPlugins {

@@ -14,6 +14,7 @@
 //! | [`connection`] | connects to the Admin API of a node |
 //! | [`explain`] | explains what would happen to a request |
 //! | [`config`] | declarative configuration: init, parse, import, export |
+//! | [`file_schema`] | a JSON Schema of declarative files, for editors |
 //! | [`missing_plugins`] | options for files with plugins that Troop doesn't have |
 //! | [`changes`] | the history of changes |
 //! | [`lost_changes`] | the changes that PostgreSQL has lost |
@@ -45,6 +46,7 @@ mod config;
 mod connection;
 mod environment;
 mod explain;
+mod file_schema;
 mod hybrid;
 mod kubernetes;
 mod lint;
@@ -150,7 +152,9 @@ fn execute(command: Command, name: Program) -> CommandResult {
         Command::Upgrade(arguments) => upgrade::run(&arguments, name),
         Command::TakeOver => upgrade::take_over(name),
         Command::Supervise(_) => Ok(node::upgrade::supervise().map(|()| ExitCode::SUCCESS)?),
-        Command::Health { location } => process::health(&running_settings(&location)?, name),
+        Command::Health { json, location } => {
+            process::health(&running_settings(&location)?, json, name)
+        }
         Command::Drain { location, undo } => {
             process::drain(&running_settings(&location)?, undo, name)
         }
@@ -171,6 +175,14 @@ fn execute(command: Command, name: Program) -> CommandResult {
                 nginx_template: None,
             };
             check(&with_template(location, &nginx)?)
+        }
+        Command::Version { json: true, .. } => {
+            output::print_json(&serde_json::json!({
+                "troop": env!("CARGO_PKG_VERSION"),
+                "kong": KONG_VERSION,
+                "commit": node::commit::get(),
+            }));
+            Ok(ExitCode::SUCCESS)
         }
         Command::Version { all, .. } => {
             print_version(all, name);

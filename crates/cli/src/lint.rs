@@ -10,6 +10,7 @@ use troop_snapshot::offline;
 
 use super::args::{LintFailure, LintOptions};
 use super::config::all_schemas;
+use super::output::{hide_variables, without_variables};
 use super::sync::{ConfiguredNode, StateDocument};
 use super::{
     CommandResult, Program, print_error, print_exact, print_line, print_lines, running_settings,
@@ -33,6 +34,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         if settings.untrusted_lua == UntrustedLua::Sandbox {
             lua_modules = Some(settings.untrusted_lua_sandbox_requires.clone());
         }
+        hide_variables();
         // unknown fields and other errors end here, all of them with their lines
         let document = StateDocument::read_quietly(&options.files, &[])?;
         let file = document
@@ -56,6 +58,16 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         lua_modules.as_deref(),
         i64::try_from(seconds).unwrap_or(i64::MAX),
     ));
+    for finding in &mut findings {
+        for text in [
+            &mut finding.entity,
+            &mut finding.problem,
+            &mut finding.reason,
+            &mut finding.fix,
+        ] {
+            *text = without_variables(text);
+        }
+    }
     if options.json {
         let list = findings.iter().map(|finding| {
             json!({

@@ -314,7 +314,7 @@ pub fn reload(location: &NodeLocation, name: Program) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-pub fn health(settings: &Settings, name: Program) -> CommandResult {
+pub fn health(settings: &Settings, is_json: bool, name: Program) -> CommandResult {
     let pid = must_run(settings, name)?;
     if is_deleted(settings) {
         return fail(deleted(settings, pid, name));
@@ -326,6 +326,17 @@ pub fn health(settings: &Settings, name: Program) -> CommandResult {
         is_empty = message.starts_with(Readiness::NoConfiguration.message());
         let response = api::call_within(settings, "GET", "/status", "", HEALTHY_WITHIN)?;
         status = serde_json::from_str(&response.body).unwrap_or_default();
+    }
+    if is_json {
+        super::output::print_json(&serde_json::json!({
+            "prefix": settings.prefix.display().to_string(),
+            "draining": is_draining,
+            "configured": !is_empty,
+            "outdated": status["outdated"],
+            "store_problem": status["store_problem"],
+            "unusable_certificates": status["unusable_certificates"],
+        }));
+        return Ok(ExitCode::SUCCESS);
     }
     let (process, prefix) = (
         if name.command == "kong" {

@@ -111,6 +111,7 @@ fn what_is_imported_comes_out_again() {
     );
     run(ConfigCommand::Parse {
         file: folder.join("in.yml"),
+        json: false,
         left_out: Default::default(),
         location: location.clone(),
     })
@@ -140,6 +141,7 @@ fn what_is_imported_comes_out_again() {
     }
     run(ConfigCommand::Parse {
         file: folder.join("out.yml"),
+        json: false,
         left_out: Default::default(),
         location: location.clone(),
     })
@@ -151,6 +153,7 @@ fn what_is_imported_comes_out_again() {
     .expect("written");
     let bad = run(ConfigCommand::Parse {
         file: folder.join("bad.yml"),
+        json: false,
         left_out: Default::default(),
         location,
     })

@@ -12,11 +12,12 @@ use troop_plugin::entities::ENTITIES;
 
 use super::short_booleans;
 use super::tree::children;
+use super::variables::MARK;
 
 /// Begins a variable, unless the file has an escape sequence for one of these characters.
 pub const VARIABLE_START: &str = "${{";
 /// Variables in files must begin like this, so that a file can't read others.
-const PREFIX: &str = "DECK_";
+pub const PREFIX: &str = "DECK_";
 /// Stands for a variable while a file is parsed. The variable's number and `_` follow. It is
 /// random, so that no stored value in a dump can look like it.
 static PLACEHOLDER: LazyLock<String> =
@@ -41,6 +42,8 @@ pub struct FileTemplate {
     /// The file, with placeholders for the variables.
     pub text: String,
     values: Vec<String>,
+    /// The name of each value's variable. Both are empty for a variable in a comment.
+    names: Vec<String>,
     /// The scalars that have a placeholder, and neither quotes nor `toString`.
     unquoted: HashSet<String>,
 }
@@ -72,6 +75,7 @@ impl FileTemplate {
             if scalars.is_some() && scalar.is_none() {
                 // in a comment
                 template.values.push(String::new());
+                template.names.push(String::new());
                 continue;
             }
             let (name, conversion, mut value) = match evaluate(expression, variable) {
@@ -105,6 +109,7 @@ impl FileTemplate {
                 _ => {}
             }
             template.values.push(value);
+            template.names.push(name.to_owned());
         }
         if !errors.is_empty() {
             let lines = errors
@@ -136,6 +141,21 @@ impl FileTemplate {
                 Value::Object(fields.collect())
             }
             value => value,
+        }
+    }
+
+    /// The names and values of the variables.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (String, String)> {
+        let all = self.names.iter().cloned().zip(self.values.iter().cloned());
+        all.filter(|(name, _)| !name.is_empty())
+    }
+
+    /// A template that fills in the marked name of each variable instead of its value.
+    pub(crate) fn marked(&self) -> Self {
+        let marks = self.names.iter().map(|name| format!("{MARK}{name}{MARK}"));
+        Self {
+            values: marks.collect(),
+            ..Self::default()
         }
     }
 

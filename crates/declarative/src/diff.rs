@@ -12,6 +12,9 @@ use troop_plugin::entities::ENTITIES;
 /// which has set `created_at`, may differ from that of this machine.
 const TTL_TOLERANCE: u64 = 30;
 
+/// The tag that Troop's and Kong's plugin `acme` give to their certificates.
+const ACME_TAG: &str = "managed-by-acme";
+
 /// A row that differs.
 pub enum RowDifference {
     Created(Arc<Row>),
@@ -58,9 +61,14 @@ pub struct Ownership<'a> {
 }
 
 impl Ownership<'_> {
-    /// Whether a row belongs to the file. Users of the Admin API and what plugins create for
-    /// clients, such as tokens, never do.
+    /// Whether a row belongs to the file. Users of the Admin API never do, and neither does what
+    /// plugins create, such as tokens and the certificates of `acme`.
     pub fn includes(self, row: &Row, catalog: &Catalog) -> bool {
+        self.selects(row, catalog) && !is_from_acme(row, catalog)
+    }
+
+    /// Whether the file may create and change a row, because the row has the file's tags.
+    fn selects(self, row: &Row, catalog: &Catalog) -> bool {
         if !row.schema.is_configuration() || is_access_control(row.schema) {
             return false;
         }
@@ -76,6 +84,22 @@ impl Ownership<'_> {
                 .iter()
                 .all(|tag| tags.iter().any(|own| own == tag))
         })
+    }
+}
+
+/// Whether a row is a certificate that the plugin `acme` has obtained, or the SNI of one.
+pub fn is_from_acme(row: &Row, catalog: &Catalog) -> bool {
+    match row.schema.name {
+        "certificates" => {
+            let fields = row.indexed();
+            let tags = fields.get("tags").and_then(Value::as_array);
+            tags.is_some_and(|tags| tags.iter().any(|tag| tag == ACME_TAG))
+        }
+        "snis" => row.parents().iter().any(|(entity, id)| {
+            let certificate = catalog.get(entity, id);
+            certificate.is_some_and(|certificate| is_from_acme(certificate, catalog))
+        }),
+        _ => false,
     }
 }
 
@@ -142,7 +166,7 @@ pub fn taken_over<'a>(
         _ => None,
     });
     changed
-        .filter(|row| tagged_row(row, present).is_some() && !owned.includes(row, present))
+        .filter(|row| tagged_row(row, present).is_some() && !owned.selects(row, present))
         .collect()
 }
 
@@ -162,7 +186,7 @@ pub fn not_owned_afterwards<'a>(
         _ => None,
     });
     created
-        .filter(|row| tagged_row(row, present).is_some() && !owned.includes(row, &desired))
+        .filter(|row| tagged_row(row, present).is_some() && !owned.selects(row, &desired))
         .collect()
 }
 

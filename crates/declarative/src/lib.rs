@@ -14,6 +14,7 @@
 //! | [`export`](mod@export) | exports rows to YAML |
 //! | [`dump`] | writes rows as people write them |
 //! | [`deck`] | reads files for decK |
+//! | [`variables`] | where files for decK have variables |
 //! | [`shell_variables`] | variables such as `$API_KEY` that were not replaced |
 //! | [`missing_plugins`] | leaves out plugins that Troop doesn't have |
 //! | [`diff`] | compares configurations by field |
@@ -41,6 +42,7 @@ pub mod shell_variables;
 mod short_booleans;
 mod source_lines;
 mod tree;
+pub mod variables;
 
 #[cfg(test)]
 use troop_bundled as _;
@@ -63,7 +65,7 @@ pub use ids::IdSalt;
 pub use load::load;
 use problem::DocumentError;
 use tree::Tree;
-pub use tree::convert_paths;
+pub use tree::{FORMATS, children, convert_paths};
 
 /// A valid document.
 pub struct Document {

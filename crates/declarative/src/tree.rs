@@ -36,7 +36,8 @@ const ENTERPRISE: &[&str] = &[
     "rbac_user_groups",
     "workspace_entity_counters",
 ];
-const FORMATS: &[&str] = &["1.1", "2.1", "3.0"];
+/// The values of `_format_version`.
+pub const FORMATS: &[&str] = &["1.1", "2.1", "3.0"];
 /// The groups of a consumer, which decK calls `groups`.
 const MEMBERSHIPS: &str = "consumer_group_consumers";
 /// Where decK puts entities of plugins, such as `degraphql_routes`.
@@ -294,7 +295,7 @@ fn remove_comments(table: &mut Object, problems: &mut Object) {
 }
 
 /// Entities that can be nested in this one, with their foreign keys.
-pub(super) fn children(
+pub fn children(
     parent: &'static EntitySchema,
 ) -> impl Iterator<Item = (&'static EntitySchema, &'static str)> {
     ENTITIES.iter().filter_map(move |child| {

@@ -86,7 +86,8 @@ fn is_optional(field: &Field) -> bool {
     }
 }
 
-fn of_field(field: &Field, kind: MessageKind) -> Value {
+/// The schema of one field, without its description and default.
+pub fn of_field(field: &Field, kind: MessageKind) -> Value {
     let mut schema = match &field.kind {
         FieldKind::String => json!({"type": "string"}),
         FieldKind::Integer => json!({"type": "integer"}),

@@ -1,7 +1,7 @@
 //! `GET /openapi.json`: describes the Admin API in OpenAPI 3.1. Generated from the declarations of
 //! entities and plugins, and from the table of endpoints.
 
-mod fields;
+pub mod fields;
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, OnceLock};

@@ -1,6 +1,6 @@
 //! Reads the files with the desired configuration.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,23 +10,33 @@ use schema::{EntitySchema, Object, ValidationContext};
 use troop_base::text_file;
 use troop_catalog::{Catalog, Row, Schemas, is_access_control};
 use troop_declarative::deck::{DeckDocument, FileTemplate};
+use troop_declarative::diff::is_from_acme;
+use troop_declarative::variables::MarkedEntities;
 use troop_declarative::{
     DeclarativeError, Document, IdSalt, load_onto, load_part, missing_plugins, read_value,
 };
 use troop_lint::{Finding, lint_file};
 use uuid::Uuid;
 
+use super::SyncOptions;
+use super::variables::VariablePlaces;
 use crate::missing_plugins::LEAVE_OUT;
+use crate::output::hide_variables;
 use crate::{fail, print_error};
+
+const UNKNOWN_PLACES: &str = "cannot hide the values of variables, because variables decide which \
+    entities the files have; only use them for values, or add --show-variables";
 
 /// Files with the desired configuration.
 pub struct StateDocument {
     deck: DeckDocument,
     /// The names of the files, for errors.
     names: String,
-    /// The text of a single file, for the lines in errors.
-    text: Option<String>,
     pub findings: Vec<Finding>,
+    /// The files before their variables were filled in.
+    templates: Vec<FileTemplate>,
+    /// `None` if there are no variables whose values must be hidden.
+    marked: Option<MarkedEntities>,
 }
 
 /// The desired configuration.
@@ -40,12 +50,23 @@ pub struct StateFile {
     pub has_hashes: bool,
     /// Warnings for the author of the files.
     pub warnings: Vec<String>,
+    pub variables: VariablePlaces,
 }
 
 impl StateDocument {
-    /// Reads files and folders. `tags` replace those in the files.
-    pub fn read(paths: &[PathBuf], tags: &[String]) -> anyhow::Result<Self> {
-        Self::read_quietly(paths, tags).inspect(Self::print_findings)
+    /// Reads files and folders for a diff or a sync.
+    pub fn read(paths: &[PathBuf], options: &SyncOptions) -> anyhow::Result<Self> {
+        if !options.show_variables {
+            hide_variables();
+        }
+        let mut document = Self::read_quietly(paths, &options.select_tags)?;
+        document.print_findings();
+
+        if !options.show_variables {
+            let marked = MarkedEntities::read(&document.templates, &document.deck.select_tags);
+            document.marked = marked.map_err(|_| anyhow!(UNKNOWN_PLACES))?;
+        }
+        Ok(document)
     }
 
     pub fn print_findings(&self) {
@@ -57,7 +78,7 @@ impl StateDocument {
         }
     }
 
-    /// Like [`StateDocument::read`], but doesn't print the findings.
+    /// Reads files and folders, and doesn't print the findings. `tags` replace those in the files.
     pub fn read_quietly(paths: &[PathBuf], tags: &[String]) -> anyhow::Result<Self> {
         let mut files = Vec::new();
         for path in paths {
@@ -70,7 +91,7 @@ impl StateDocument {
         if !tags.is_empty() {
             deck.select_tags = tags.to_vec();
         }
-        let (mut only_text, mut findings) = (None, Vec::new());
+        let (mut templates, mut findings) = (Vec::new(), Vec::new());
         for file in &files {
             let text = text(file)?;
             let named = file.display();
@@ -93,7 +114,7 @@ impl StateDocument {
             }
             deck.add(template.fill(value))
                 .map_err(|error| anyhow!("{named}: {error}"))?;
-            only_text = (files.len() == 1).then_some(template.text);
+            templates.push(template);
         }
         deck.apply().map_err(|error| anyhow!(error))?;
         let names: Vec<_> = files
@@ -103,8 +124,9 @@ impl StateDocument {
         Ok(Self {
             deck,
             names: names.join(", "),
-            text: only_text,
             findings,
+            templates,
+            marked: None,
         })
     }
 
@@ -117,7 +139,7 @@ impl StateDocument {
     ) -> anyhow::Result<StateFile> {
         self.load_with(schemas, |context| {
             let document = self.deck.document.clone().into();
-            load_onto(document, self.text.as_deref(), present, salt, context)
+            load_onto(document, self.only_text(), present, salt, context)
         })
     }
 
@@ -128,8 +150,16 @@ impl StateDocument {
         }
         self.load_with(schemas, |context| {
             let document = self.deck.document.clone().into();
-            load_part(document, self.text.as_deref(), present, context)
+            load_part(document, self.only_text(), present, context)
         })
+    }
+
+    /// The text of a single file, for the lines in errors.
+    fn only_text(&self) -> Option<&str> {
+        match &self.templates[..] {
+            [only] => Some(&only.text),
+            _ => None,
+        }
     }
 
     fn load_with(
@@ -137,8 +167,19 @@ impl StateDocument {
         schemas: &Schemas,
         load: impl Fn(&ValidationContext) -> Result<Document, DeclarativeError>,
     ) -> anyhow::Result<StateFile> {
+        // The places are found before plugins are left out, while there is a row for each entity.
+        let mut variables = Some(VariablePlaces::default());
+        let load_with_places = |context: &ValidationContext| {
+            load(context).inspect(|document| {
+                if let Some(marked) = &self.marked {
+                    variables = VariablePlaces::of(marked, &document.rows, context);
+                }
+            })
+        };
+
         // decK's additions can move entities, so that the lines of warnings could be wrong
-        let document = missing_plugins::load_without(schemas, None, &load).map_err(|error| {
+        let document = missing_plugins::load_without(schemas, None, load_with_places);
+        let document = document.map_err(|error| {
             let advice = missing_plugins::advice(schemas, LEAVE_OUT, &load);
             anyhow!("{}:\n{}{advice}", self.names, error.listing())
         })?;
@@ -148,6 +189,7 @@ impl StateDocument {
             secrets: document.secrets,
             has_hashes: document.has_stored_values,
             warnings: document.warnings,
+            variables: variables.ok_or_else(|| anyhow!(UNKNOWN_PLACES))?,
         })
     }
 }
@@ -168,6 +210,32 @@ impl StateFile {
         self.ignore(is_access_control, users);
     }
 
+    /// Leaves out the certificates of `acme` that the node has in its own version, which may be
+    /// renewed. Others stay, so that a dump can bring them to another gateway.
+    pub fn ignore_certificates_of_acme(&mut self, present: &Catalog) {
+        let is_tls = |row: &&Arc<Row>| matches!(row.schema.name, "certificates" | "snis");
+        let written = Catalog::of(self.rows.iter().filter(is_tls).cloned());
+
+        // A certificate is the node's own if the node has its ID or one of its names from `acme`.
+        let mut ignored = HashSet::new();
+        for row in self.rows.iter().filter(|row| is_from_acme(row, &written)) {
+            let same = present.get(row.schema.name, &row.id);
+            if same.is_some_and(|same| is_from_acme(same, present)) {
+                ignored.insert(certificate_of(row));
+            }
+        }
+        if ignored.is_empty() {
+            return;
+        }
+
+        self.rows
+            .retain(|row| !(is_tls(&row) && ignored.contains(&certificate_of(row))));
+        self.warnings.push(format!(
+            "ignored in the file: {} certificates of acme, as the node has and renews them",
+            ignored.len()
+        ));
+    }
+
     /// Leaves out the rows of some entities. `what` says which these are, and why.
     fn ignore(&mut self, is_ignored: impl Fn(&EntitySchema) -> bool, what: &str) {
         let all = self.rows.len();
@@ -178,6 +246,11 @@ impl StateFile {
                 .push(format!("ignored in the file: {ignored} {what}"));
         }
     }
+}
+
+/// The ID of a certificate, or that of an SNI's certificate.
+fn certificate_of(row: &Row) -> Uuid {
+    row.parents().first().map_or(row.id, |(_, id)| *id)
 }
 
 /// The files of a path. Folders are read with everything below, in alphabetical order.

@@ -1,11 +1,15 @@
 //! `config diff`, `sync` and `dump`: what decK does, without decK. Files can be those of decK.
 
 mod apply;
+mod changes;
+mod fields;
 mod files;
+mod options;
 mod parts;
 mod progress;
 mod report;
 mod requests;
+mod variables;
 mod warnings;
 
 use std::path::PathBuf;
@@ -15,8 +19,8 @@ use std::sync::Arc;
 use schema::Object;
 use troop_catalog::{Catalog, Row, Schemas};
 use troop_declarative::diff::{
-    Ownership, RowDifference, differences, not_owned_afterwards, still_referenced, taken_along,
-    taken_over,
+    Ownership, RowDifference, differences, is_from_acme, not_owned_afterwards, still_referenced,
+    taken_along, taken_over,
 };
 use troop_declarative::dump::{DumpOptions, dump};
 use troop_declarative::{IdSalt, yaml};
@@ -24,7 +28,7 @@ use troop_lint::tied_routes;
 use troop_model::{EXPRESSIONS, LISTENERS, TRADITIONAL};
 use troop_routing::router::RouterFlavor;
 
-use super::args::{DumpCommand, NodeAccess, SyncOptions};
+use super::args::NodeAccess;
 use super::config::{all_schemas, is_json, json_text};
 use super::connection::NodeConnection;
 use super::missing_plugins::{accepting_kept, add_from_node, lacking_files};
@@ -32,9 +36,12 @@ use super::output::label;
 use super::{
     CommandResult, Program, fail, print_error, print_line, running_rows, running_settings,
 };
+use changes::{Comparison, EntityChange};
 pub use files::StateDocument;
 use files::StateFile;
+pub use options::{DumpCommand, SyncOptions};
 use progress::Progress;
+use report::SyncReport;
 
 /// The exit code if there are differences, as of `deck gateway diff --non-zero-exit-code`.
 const DIFFERENT: u8 = 2;
@@ -157,13 +164,27 @@ impl ConfiguredNode {
         })
     }
 
-    fn print_differences(&self, found: &[RowDifference], file: &StateFile) {
-        report::print(found, &self.catalog, &self.schemas);
-        file.print_warnings();
+    fn changes(&self, found: &[RowDifference], file: &StateFile) -> Vec<EntityChange> {
+        let comparison = Comparison {
+            found,
+            before: &self.catalog,
+            schemas: &self.schemas,
+            variables: &file.variables,
+            earlier_variables: None,
+        };
+        comparison.changes()
+    }
+
+    fn report(&self, found: &[RowDifference], file: &StateFile) -> SyncReport {
         let after = warnings::applied(found, &self.catalog);
-        warnings::print_effects(&self.catalog, &after, self.router_flavor);
-        warnings::print_unknown_names(found, &self.catalog, &after);
-        warnings::print_deleted_tokens(found, self);
+        let mut warnings = warnings::effects(&self.catalog, &after, self.router_flavor);
+        warnings.extend(warnings::unknown_names(found, &self.catalog, &after));
+        warnings.extend(warnings::deleted_tokens(found, self));
+        SyncReport {
+            changes: self.changes(found, file),
+            notes: file.warnings.clone(),
+            warnings,
+        }
     }
 
     fn has_same_rows(&self, other: &Self) -> bool {
@@ -187,6 +208,7 @@ impl ConfiguredNode {
             lacking_files(&self.only_on_node, &schemas, load).map_or(error, anyhow::Error::msg)
         })?;
         file.ignore_unmanaged();
+        file.ignore_certificates_of_acme(&self.catalog);
         let moved = troop_declarative::import::moved_passwords(&self.catalog, &file.rows);
         file.warnings.extend(moved);
         let mut rows = file.rows.iter();
@@ -247,62 +269,82 @@ pub fn diff(
     non_zero_exit_code: bool,
     name: Program,
 ) -> CommandResult {
-    let found = match against.is_empty() {
+    let report = match against.is_empty() {
         true => diff_node(options, name)?,
         false => diff_files(options, against)?,
     };
-    Ok(match found.is_empty() || !non_zero_exit_code {
+    match options.json {
+        true => report.print_json(false),
+        false => report.print_text(),
+    }
+    Ok(match report.changes.is_empty() || !non_zero_exit_code {
         true => ExitCode::SUCCESS,
         false => ExitCode::from(DIFFERENT),
     })
 }
 
-fn diff_node(options: &SyncOptions, name: Program) -> anyhow::Result<Vec<RowDifference>> {
+fn diff_node(options: &SyncOptions, name: Program) -> anyhow::Result<SyncReport> {
     let state = ConfiguredNode::read(&options.node, name)?;
-    let document = StateDocument::read(&options.files(), &options.select_tags)?;
+    let document = StateDocument::read(&options.files(), options)?;
     let file = state.load(&document, options)?;
     let found = compare(&file, &state)?;
-    state.print_differences(&found, &file);
-    Ok(found)
+    Ok(state.report(&found, &file))
 }
 
-fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<Vec<RowDifference>> {
+fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<SyncReport> {
     let settings = running_settings(&options.node.location)?;
     let schemas = options.left_out.added_to(&all_schemas(&settings));
     let load = |paths: &[PathBuf], present: &Catalog| {
-        let document = StateDocument::read(paths, &options.select_tags)?;
+        let document = StateDocument::read(paths, options)?;
         let mut file = document.load_alone(present, &schemas)?;
         file.ignore_unmanaged();
+        file.ignore_certificates_of_acme(present);
         anyhow::Ok(file)
     };
-    let before = Catalog::of(load(against, &Catalog::default())?.rows);
+    let earlier = load(against, &Catalog::default())?;
+    let before = Catalog::of(earlier.rows);
     let file = load(&options.files(), &before)?;
+
     let owned = Ownership { tags: &file.tags };
     let found = differences(&before, &file.rows, owned, &schemas.context());
-    report::print(&found, &before, &schemas);
-    file.print_warnings();
+    let comparison = Comparison {
+        found: &found,
+        before: &before,
+        schemas: &schemas,
+        variables: &file.variables,
+        earlier_variables: Some(&earlier.variables),
+    };
     let after = warnings::applied(&found, &before);
-    warnings::print_effects(&before, &after, settings.router_flavor);
-    Ok(found)
+    Ok(SyncReport {
+        changes: comparison.changes(),
+        notes: file.warnings.clone(),
+        warnings: warnings::effects(&before, &after, settings.router_flavor),
+    })
 }
 
 pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program) -> CommandResult {
     let read = || ConfiguredNode::read_for(&options.node, name, !dry_run);
     let mut state = read()?;
-    let document = StateDocument::read(&options.files(), &options.select_tags)?;
-    for attempt in 1.. {
+    let document = StateDocument::read(&options.files(), options)?;
+    let mut attempt = 1;
+    let report = loop {
         let (file, found) = state.compare_or_reread(&document, options, name)?;
-        state.print_differences(&found, &file);
-        if found.is_empty() {
-            return Ok(ExitCode::SUCCESS);
+        let report = state.report(&found, &file);
+        // JSON is only printed at the end, when it is known which changes were made.
+        if !options.json {
+            report.print_text();
         }
-        if dry_run {
-            print_line("Nothing was changed, because of --dry-run.");
+        if found.is_empty() || dry_run {
+            if options.json {
+                report.print_json(false);
+            } else if !found.is_empty() {
+                print_line("Nothing was changed, because of --dry-run.");
+            }
             return Ok(ExitCode::SUCCESS);
         }
         if !state.dbless {
             let Some(reason) = apply::differences(&found, &file, &state, in_parts)? else {
-                break;
+                break report;
             };
             // the node may have rejected them because of a change since it was read
             match read() {
@@ -310,7 +352,7 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
                 _ => return fail(format!("nothing was changed: {reason}")),
             }
         } else if apply::replace(&file, &state)? {
-            break;
+            break report;
         } else if attempt < MAX_ATTEMPTS {
             state = read()?;
         } else {
@@ -320,16 +362,23 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
             );
         }
         print_error("Somebody else has just changed the configuration; comparing again.");
-    }
+        attempt += 1;
+    };
+
     // the node may understand a value differently, or somebody else may have changed it
     let mut after = ConfiguredNode::read_for(&options.node, name, state.tag.is_some())?;
-    let (_, remaining) = after.compare_or_reread(&document, options, name)?;
+    let (file, remaining) = after.compare_or_reread(&document, options, name)?;
     if !remaining.is_empty() {
-        print_line("The changes were made, but these differences remain:");
-        report::print(&remaining, &after.catalog, &after.schemas);
+        print_error("The changes were made, but these differences remain:");
+        for change in after.changes(&remaining, &file) {
+            print_error(&report::text_of(&change));
+        }
         return fail("not in sync: somebody else may have changed the configuration; sync again");
     }
-    print_line(&format!("{} is in sync.", state.connection.target()));
+    match options.json {
+        true => report.print_json(true),
+        false => print_line(&format!("{} is in sync.", state.connection.target())),
+    }
     if let Some(declared) = &state.declared {
         print_error(&format!(
             "When it reloads or starts again, it loads {declared} and discards these changes. Make \
@@ -426,6 +475,13 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
         print_error(&format!("{} entities in {}", rows.len(), file.display()));
     }
     warn_of_lost_order(&state, owned, options.with_id);
+    let mut certificates = state.catalog.rows("certificates");
+    if certificates.any(|row| is_from_acme(row, &state.catalog)) {
+        print_error(
+            "not in the dump: the certificates of acme, which a sync leaves alone. For a backup, \
+             use 'troop config db_export'",
+        );
+    }
     // Kong also responds with 403 if it has no license
     if state.has_batch && !state.forbidden.is_empty() {
         let forbidden = state.forbidden.join(", ");

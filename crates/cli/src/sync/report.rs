@@ -1,154 +1,163 @@
-//! Prints differences, with colors in a terminal. Secrets are hidden.
+//! Prints what a sync changes: as text, with colors in a terminal, or as JSON.
 
-use std::collections::{BTreeMap, HashSet};
 use std::io::IsTerminal;
-use std::sync::Arc;
 
-use schema::{Object, RecordSchema, Value, validate};
-use troop_catalog::{Catalog, Edit, Row, Schemas};
-use troop_declarative::diff::RowDifference;
-use troop_declarative::dump::remove_defaults;
-use troop_declarative::match_existing::label;
+use serde_json::{Value, json};
 use troop_runtime::services::printable::one_line;
-use troop_runtime::services::secret_fields;
 
-use crate::{print_exact, print_line};
+use super::changes::{EntityChange, SyncAction};
+use super::fields::{ChangedPart, FieldChange};
+use crate::output::{print_json, without_variables};
+use crate::{print_error, print_exact, print_line};
 
-/// Maximum length of a value, in characters.
-const MAX_VALUE: usize = 200;
-const GREEN: &str = "\x1b[32m";
-const RED: &str = "\x1b[31m";
-const YELLOW: &str = "\x1b[33m";
+const ACTIONS: [SyncAction; 3] = [SyncAction::Create, SyncAction::Delete, SyncAction::Update];
 
-pub fn print(found: &[RowDifference], catalog: &Catalog, schemas: &Schemas) {
-    let is_colored = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    // new entities refer to each other
-    let created = found.iter().filter_map(|difference| match difference {
-        RowDifference::Created(row) => Some(Edit::Put(Arc::clone(row))),
-        _ => None,
-    });
-    let names = catalog.edited(&created.collect::<Vec<_>>());
-    let deleted = found.iter().filter_map(|difference| match difference {
-        RowDifference::Deleted(row) => Some((row.schema.name, row.id)),
-        _ => None,
-    });
-    let deleted: HashSet<_> = deleted.collect();
-    let mut counts = BTreeMap::new();
-    for difference in found {
-        let (color, title, mut lines) = described(difference, schemas, &names);
-        if let RowDifference::Created(row) = difference
-            && !deleted.is_empty()
-        {
-            let mut replaced = catalog.all_conflicting(row).into_iter();
-            if let Some(old) = replaced.find(|old| deleted.contains(&(old.schema.name, old.id))) {
-                let (name, from, to) = (label(&old, catalog), old.id, row.id);
-                let note = format!("    (replaces {name}, as the ID differs: {from} -> {to})");
-                lines.insert(0, note);
-            }
+/// What `config diff` and `config sync` report.
+pub struct SyncReport {
+    pub changes: Vec<EntityChange>,
+    /// What the author of the files should know about them.
+    pub notes: Vec<String>,
+    /// The effects of the changes that their fields don't show.
+    pub warnings: Vec<String>,
+}
+
+impl SyncAction {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Create => "create",
+            Self::Delete => "delete",
+            Self::Update => "update",
         }
-        *counts.entry(title).or_insert(0) += 1;
-        let name = label(difference.row(), &names);
-        lines.insert(0, format!("{} {name}", mark(title)));
-        let lines = lines.iter().map(|line| match is_colored {
-            true => format!("{color}{}\x1b[0m", one_line(line)),
-            false => one_line(line),
+    }
+
+    fn mark(self) -> char {
+        match self {
+            Self::Create => '+',
+            Self::Delete => '-',
+            Self::Update => '~',
+        }
+    }
+
+    /// Green, red or yellow.
+    fn color(self) -> &'static str {
+        match self {
+            Self::Create => "\x1b[32m",
+            Self::Delete => "\x1b[31m",
+            Self::Update => "\x1b[33m",
+        }
+    }
+}
+
+impl SyncReport {
+    /// Prints the changes to standard output, and the warnings to standard error.
+    pub fn print_text(&self) {
+        let is_colored = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+        for change in &self.changes {
+            let text = text_of(change);
+            print_exact(&match is_colored {
+                true => format!("{}{text}\x1b[0m", change.action.color()),
+                false => text,
+            });
+        }
+
+        let counts: Vec<String> = ACTIONS
+            .into_iter()
+            .map(|action| (self.count(action), action.name()))
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, action)| format!("{count} to {action}"))
+            .collect();
+        print_line(&match counts.is_empty() {
+            true => "No differences.".to_owned(),
+            false => format!("{}.", counts.join(", ")),
         });
-        print_exact(&Vec::from_iter(lines).join("\n"));
-    }
-    let counts: Vec<String> = counts
-        .iter()
-        .map(|(title, count)| format!("{count} to {title}"))
-        .collect();
-    print_line(&match counts.is_empty() {
-        true => "No differences.".to_owned(),
-        false => format!("{}.", counts.join(", ")),
-    });
-}
 
-fn mark(title: &str) -> char {
-    match title {
-        "create" => '+',
-        "delete" => '-',
-        _ => '~',
-    }
-}
-
-/// Color, what to do, and the fields.
-fn described(
-    difference: &RowDifference,
-    schemas: &Schemas,
-    names: &Catalog,
-) -> (&'static str, &'static str, Vec<String>) {
-    match difference {
-        RowDifference::Created(row) => {
-            let mut body = super::body(row);
-            body.remove("id");
-            remove_defaults(
-                row.schema.record,
-                config_schema(row, &body, schemas),
-                &mut body,
-            );
-            hide(row, &mut body, schemas);
-            let fields = body.iter();
-            let lines = fields.map(|(name, value)| {
-                let value = referenced(row, name, names).unwrap_or_else(|| shown(value));
-                format!("    {name}: {value}")
-            });
-            (GREEN, "create", lines.collect())
-        }
-        RowDifference::Deleted(_) => (RED, "delete", Vec::new()),
-        RowDifference::Updated {
-            before,
-            after,
-            fields,
-        } => {
-            let (mut old, mut new) = (before.shown(), after.shown());
-            hide(before, &mut old, schemas);
-            hide(after, &mut new, schemas);
-            let lines = fields.iter().map(|field| {
-                let path = &field.path;
-                let [old, new] = [(before, &old), (after, &new)].map(|(row, body)| {
-                    referenced(row, path, names)
-                        .unwrap_or_else(|| shown(schema::check::at(body, path)))
-                });
-                match old == new {
-                    true => format!("    {path}: {old} (changed)"),
-                    false => format!("    {path}: {old} -> {new}"),
-                }
-            });
-            (YELLOW, "update", lines.collect())
+        self.notes.iter().for_each(|note| print_error(note));
+        for warning in &self.warnings {
+            print_error(&format!("warning: {warning}"));
         }
     }
+
+    /// `is_applied` says whether the node's configuration was changed.
+    pub fn print_json(&self, is_applied: bool) {
+        let counts = ACTIONS.map(|action| (action.name(), self.count(action)));
+        let warnings = self.notes.iter().chain(&self.warnings);
+        print_json(&json!({
+            "applied": is_applied,
+            "summary": Value::from_iter(counts),
+            "changes": Value::from_iter(self.changes.iter().map(json_of)),
+            "warnings": Value::from_iter(warnings.map(|text| without_variables(text))),
+        }));
+    }
+
+    fn count(&self, action: SyncAction) -> usize {
+        let changes = self.changes.iter();
+        changes.filter(|change| change.action == action).count()
+    }
 }
 
-/// The name of the entity that a field refers to.
-fn referenced(row: &Row, path: &str, names: &Catalog) -> Option<String> {
-    let name = path.strip_suffix(".id").unwrap_or(path);
-    let mut keys = row.schema.record.foreign_keys();
-    let (_, entity) = keys.find(|(field, _)| field.name == name)?;
-    let id = row.indexed().get(name)?["id"].as_str()?.parse().ok()?;
-    names
-        .get(entity, &id)?
-        .name()
-        .map(|name| Value::from(name).to_string())
+/// The lines for an entity, with control characters escaped.
+pub fn text_of(change: &EntityChange) -> String {
+    let mut lines = vec![format!("{} {}", change.action.mark(), change.label)];
+    if let Some((label, old_id)) = &change.replaces {
+        let new_id = change.id;
+        lines.push(format!(
+            "    (replaces {label}, as the ID differs: {old_id} -> {new_id})"
+        ));
+    }
+
+    for field in &change.fields {
+        let (path, before, after) = (&field.path, shown(&field.before), shown(&field.after));
+        if change.action == SyncAction::Create {
+            lines.push(format!("    {path}: {after}"));
+        } else if !field.removed.is_empty() || !field.added.is_empty() {
+            lines.push(format!("    {path}:"));
+            lines.extend(lines_of_parts(field));
+        } else if before == after {
+            lines.push(format!("    {path}: {before} (changed)"));
+        } else {
+            lines.push(format!("    {path}: {before} -> {after}"));
+        }
+    }
+    Vec::from_iter(lines.iter().map(|line| one_line(line))).join("\n")
 }
 
-fn hide(row: &Row, body: &mut Object, schemas: &Schemas) {
-    secret_fields::hide(row.schema.record, config_schema(row, body, schemas), body);
-}
-
-fn config_schema(row: &Row, body: &Object, schemas: &Schemas) -> Option<&'static RecordSchema> {
-    let subschema = validate::find_subschema(row.schema, body, &schemas.context());
-    subschema.ok()??.config
+/// A line for each removed and each added part. Lines of a text have their numbers.
+fn lines_of_parts(field: &FieldChange) -> impl Iterator<Item = String> {
+    let removed = field.removed.iter().map(|part| ('-', part));
+    let added = field.added.iter().map(|part| ('+', part));
+    removed.chain(added).map(|(mark, part)| match &part.value {
+        Value::String(line) if field.after.is_string() => {
+            format!("      {mark} {}: {line}", part.index + 1)
+        }
+        value => format!("      {mark} {value}"),
+    })
 }
 
 fn shown(value: &Value) -> String {
-    let text = match value {
+    match value {
         Value::Null => "(none)".to_owned(),
         value => value.to_string(),
-    };
-    match text.char_indices().nth(MAX_VALUE) {
-        Some((end, _)) => format!("{}...", &text[..end]),
-        None => text,
     }
+}
+
+fn json_of(change: &EntityChange) -> Value {
+    let values = |parts: &[ChangedPart]| Value::from_iter(parts.iter().map(|at| at.value.clone()));
+    let fields = change.fields.iter().map(|field| {
+        json!({
+            "path": field.path,
+            "before": field.before,
+            "after": field.after,
+            "removed": values(&field.removed),
+            "added": values(&field.added),
+        })
+    });
+    json!({
+        "action": change.action.name(),
+        "entity": change.entity,
+        // A new entity may get another ID when the sync is run again.
+        "id": (change.action != SyncAction::Create).then(|| change.id.to_string()),
+        "label": change.label,
+        "replaces": change.replaces.as_ref().map(|(_, id)| id.to_string()),
+        "fields": Value::from_iter(fields),
+    })
 }

@@ -216,6 +216,7 @@ mod tests {
             secrets: HashMap::new(),
             has_hashes: false,
             warnings: Vec::new(),
+            variables: Default::default(),
         };
         let requests = requests(&found, &file, &catalog, in_parts);
         for (_, request) in &requests {

@@ -15,13 +15,12 @@ use troop_runtime::services::printable::one_line;
 use troop_snapshot::references::references;
 
 use super::{ConfiguredNode, labels};
-use crate::changes::print_warnings_of;
-use crate::print_error;
+use crate::changes::warnings_of;
 
-/// Warns about routes that lose their protection, and uses of deleted or renamed entities. This
+/// Warnings about routes that lose their protection, and uses of deleted or renamed entities. This
 /// doesn't ask the node for a dry run, which needs permission to write and isn't possible with Kong
 /// or between two files.
-pub fn print_effects(before: &Catalog, after: &Catalog, flavor: RouterFlavor) {
+pub fn effects(before: &Catalog, after: &Catalog, flavor: RouterFlavor) -> Vec<String> {
     let rows = ChangedRow::between(before, after);
     let mut effects = access_effects(before, after, &rows, flavor, None);
     let lost = LostNames {
@@ -30,21 +29,24 @@ pub fn print_effects(before: &Catalog, after: &Catalog, flavor: RouterFlavor) {
         user: None,
     };
     effects.extend(lost.uses());
-    print_warnings_of(&Value::Object(effects));
+    warnings_of(&Value::Object(effects))
 }
 
-/// Warns about new and changed plugins that name an entity which neither the node nor the file has.
-pub fn print_unknown_names(found: &[RowDifference], before: &Catalog, after: &Catalog) {
+/// Warnings about new and changed plugins that name an entity which neither the node nor the file
+/// has.
+pub fn unknown_names(found: &[RowDifference], before: &Catalog, after: &Catalog) -> Vec<String> {
     let plugins = found
         .iter()
         .filter_map(|each| after.get("plugins", &each.row().id));
+    let mut warnings = Vec::new();
     for plugin in plugins.filter(|plugin| !plugin.is_disabled()) {
         let missing = references(plugin).filter(|name| name.is_missing_in(after));
         for name in missing.filter(|name| name.is_missing_in(before)) {
             let (plugin, problem) = (label(plugin, after), name.problem());
-            print_error(&one_line(&format!("warning: {plugin} {problem}")));
+            warnings.push(one_line(&format!("{plugin} {problem}")));
         }
     }
+    warnings
 }
 
 /// The configuration after a sync.
@@ -56,8 +58,9 @@ pub fn applied(found: &[RowDifference], before: &Catalog) -> Catalog {
     before.edited(&edits.collect::<Vec<_>>())
 }
 
-/// Warns about tokens that are deleted with their client or service. Files don't contain them.
-pub fn print_deleted_tokens(found: &[RowDifference], state: &ConfiguredNode) {
+/// Warnings about tokens that are deleted with their client or service. Files don't contain them.
+pub fn deleted_tokens(found: &[RowDifference], state: &ConfiguredNode) -> Vec<String> {
+    let mut warnings = Vec::new();
     let issued = ENTITIES.iter().filter(|entity| entity.issued);
     for entity in issued.filter(|entity| entity.admin_api) {
         let mut parents = deleted_parents(found, entity);
@@ -70,11 +73,10 @@ pub fn print_deleted_tokens(found: &[RowDifference], state: &ConfiguredNode) {
         });
         if !parents.is_empty() {
             let (kind, names) = (entity.singular(), labels(&parents, &state.catalog));
-            print_error(&format!(
-                "warning: this also deletes each {kind} of {names}"
-            ));
+            warnings.push(format!("this also deletes each {kind} of {names}"));
         }
     }
+    warnings
 }
 
 /// The deleted rows that rows of `entity` can belong to.
