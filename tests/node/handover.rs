@@ -494,3 +494,19 @@ fn an_upgrade_fails_if_only_the_old_process_can_use_postgres() {
     add_route(&node, "after", &upstream);
     assert!(node.proxy.is_ok("/before") && node.proxy.is_ok("/after"));
 }
+
+#[test]
+#[ignore = "needs postgres"]
+fn quotas_in_postgres_stay_used() {
+    let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
+    let node = server.node(&[]);
+    add_route(&node, "limited", &upstream);
+    node.add_plugin("rate-limiting", json!({"year": 1, "policy": "cluster"}));
+    assert!(node.proxy.is_ok("/limited"));
+    wait_for("the count is stored", || {
+        server.query("SELECT sum(count) FROM troop_counters").trim() == "1"
+    });
+
+    upgrade(&node, &[]);
+    assert_eq!(node.proxy.get("/limited").status, 429);
+}

@@ -70,10 +70,6 @@ impl Default for DatabaseLimits {
 }
 
 impl DatabaseLimits {
-    /// Maximum number of counts for [`Self::inherit`]: as many as there can be windows.
-    #[doc(hidden)]
-    pub const MAX_INHERITED: usize = SHARDS * MAX_WINDOWS;
-
     /// Starts exchanging counts with the other nodes.
     pub fn start(store: &PostgresStore) -> Arc<Self> {
         let limits = Arc::new(Self::default());
@@ -136,10 +132,14 @@ impl DatabaseLimits {
         self.has_added.swap(false, Ordering::Acquire)
     }
 
-    /// Sets the counts, by name, with which windows begin until their first exchange.
+    /// Reads the counts with which windows begin until their first exchange, so that a node that
+    /// starts renews no quota. This blocks.
     #[doc(hidden)]
-    pub fn inherit(&self, counts: Vec<(u128, i64)>) {
-        *self.inherited.write() = HashMap::from_iter(counts);
+    pub fn inherit(&self, store: &PostgresStore) {
+        match store.open_counts(SHARDS * MAX_WINDOWS) {
+            Ok(counts) => *self.inherited.write() = HashMap::from_iter(counts),
+            Err(error) => tracing::warn!(%error, "cannot read the quotas that clients have used"),
+        }
     }
 
     fn open(&self, window: &LimitWindow) -> OpenWindow {

@@ -40,8 +40,14 @@ pub async fn choose(
         let limits = DatabaseLimits::start(postgres);
         let (schemas, problems) = (&actors.schemas, &takeover_problems);
         Follower::new(settings, postgres, configuration, schemas, problems)
-            .start(&limits, &storage.store)
+            .start(&storage.store)
             .await?;
+
+        // A node that starts from its copy mustn't wait for the database again.
+        if postgres.health().has_caught_up() {
+            let (limits, postgres) = (Arc::clone(&limits), Arc::clone(postgres));
+            let _ = tokio::task::spawn_blocking(move || limits.inherit(&postgres)).await;
+        }
         let _ = services.quota.set(limits);
     }
     let replication = match &storage.membership {

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use tokio::task::spawn_blocking;
 use troop_actors::catalog::CatalogHandle;
-use troop_actors::database_limits::DatabaseLimits;
 use troop_authority::{Authority, ChangeOrigin, ChangeSource};
 use troop_catalog::{Catalog, Edit, Schemas, StoredChange};
 use troop_model::WORKSPACE;
@@ -94,18 +93,11 @@ impl Follower {
 
     /// Applies what Kong has changed while no node was running, and then keeps following in the
     /// background until the node gives up its data directory, which has `copy`.
-    pub async fn start(
-        mut self,
-        limits: &DatabaseLimits,
-        copy: &Arc<EmbeddedStore>,
-    ) -> Result<(), StartError> {
+    pub async fn start(mut self, copy: &Arc<EmbeddedStore>) -> Result<(), StartError> {
         // A node that starts from its copy mustn't wait for the database again.
         if self.store.health().has_caught_up() {
             match self.check(START_PATIENCE).await {
-                Ok(TakeoverState::Done(marker)) => {
-                    self.report(marker.losses);
-                    self.inherit_counts(limits).await;
-                }
+                Ok(TakeoverState::Done(marker)) => self.report(marker.losses),
                 Ok(TakeoverState::Due) => {
                     let reason = "the database was not available for taking over Kong's \
                         configuration; start again";
@@ -192,17 +184,6 @@ impl Follower {
     async fn catch_up(&self) -> Result<(), TakeoverError> {
         let caught_up = self.configuration.catch_up().await;
         caught_up.map_err(|error| TakeoverError::Unavailable(error.message))
-    }
-
-    /// Without this, a client's first requests would be allowed before the node has its count.
-    async fn inherit_counts(&mut self, limits: &DatabaseLimits) {
-        let read = |connection: &mut TakeoverConnection| -> Result<_, TakeoverError> {
-            Ok(connection.inherited_counts(DatabaseLimits::MAX_INHERITED)?)
-        };
-        match self.query(read).await {
-            Ok(counts) => limits.inherit(counts),
-            Err(error) => tracing::warn!(%error, "cannot read the quotas that were used in Kong"),
-        }
     }
 
     /// Runs blocking work with the connection, which an error closes.

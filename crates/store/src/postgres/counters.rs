@@ -91,6 +91,27 @@ pub async fn run(server: PostgresServer, take_used: impl Fn() -> Vec<Arc<SharedW
     }
 }
 
+/// The names and total counts of the open windows. If there are more than `limit`, those with the
+/// highest counts.
+pub async fn open_counts(
+    server: &PostgresServer,
+    limit: usize,
+) -> Result<Vec<(u128, i64)>, PostgresError> {
+    let query = sqlx::query_as::<_, (String, i64)>(
+        "SELECT name::text, sum(count)::bigint FROM troop_counters WHERE expires_at > now() \
+         GROUP BY name ORDER BY 2 DESC LIMIT $1",
+    );
+    let query = query.bind(i64::try_from(limit).unwrap_or(i64::MAX));
+    let mut slot = None;
+    let connection = connected(&mut slot, server).await?;
+    let counts = server.within(query.fetch_all(connection)).await?;
+
+    Ok(counts
+        .into_iter()
+        .filter_map(|(name, count)| Some((Uuid::try_parse(&name).ok()?.as_u128(), count)))
+        .collect())
+}
+
 async fn exchange(
     server: &PostgresServer,
     connection: &mut Option<PgConnection>,

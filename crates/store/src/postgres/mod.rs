@@ -269,6 +269,11 @@ impl PostgresStore {
         }
     }
 
+    /// What all nodes have counted in up to `limit` open windows, by their names. This blocks.
+    pub fn open_counts(&self, limit: usize) -> Result<Vec<(u128, i64)>, PostgresError> {
+        self.wait(counters::open_counts(&self.server, limit))
+    }
+
     /// For commands to all nodes.
     pub fn command_table(&self) -> Option<Arc<CommandTable>> {
         let runtime = self.runtime.as_ref()?.handle().clone();

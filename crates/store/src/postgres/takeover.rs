@@ -203,23 +203,6 @@ impl TakeoverConnection {
         self.execute("COMMIT".to_owned())
     }
 
-    /// The names and total counts of the open windows that Kong has counted in. If there are more
-    /// than `limit`, those with the highest counts.
-    pub fn inherited_counts(&mut self, limit: usize) -> Result<Vec<(u128, i64)>, PostgresError> {
-        let query = sqlx::query_as::<_, (String, i64)>(
-            "SELECT name::text, sum(count)::bigint FROM troop_counters WHERE expires_at > now() \
-             GROUP BY name HAVING bool_or(node = $1::uuid) ORDER BY 2 DESC LIMIT $2",
-        );
-        let query = query.bind(KONG_NODE.to_string()).bind(limit as i64);
-        let query = query.fetch_all(&mut self.connection);
-        let counts = self.store.wait(self.store.server.within(query))?;
-
-        let counts = counts
-            .iter()
-            .map(|(name, count)| (log::uuid(name).as_u128(), *count));
-        Ok(counts.collect())
-    }
-
     /// Sets how long PostgreSQL waits for this transaction's next statement.
     fn allow_idling(&mut self, limit: Duration) -> Result<(), PostgresError> {
         self.execute(format!(
