@@ -18,7 +18,7 @@ RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates curl git lua-penlight lua5.1 luarocks redis-tools \
     && rm -rf /var/lib/apt/lists/*
 COPY config/troop.conf /etc/kong/kong.conf.default
-# Where libraries for Lua plugins come from: GitHub, a mirror of it, or `none` for a build without a network.
+# Where libraries for Lua plugins come from: GitHub, a mirror of it, or `none` to leave them out.
 ARG ROCK_SOURCE=https://github.com
 RUN --mount=source=deploy/image/rocks.sh,target=/tmp/rocks.sh sh /tmp/rocks.sh "$ROCK_SOURCE"
 RUN --mount=source=deploy/image/install.sh,target=/tmp/install.sh sh /tmp/install.sh

@@ -1,10 +1,16 @@
 #!/bin/sh
 # Installs the libraries of Kong's image that are written in Lua and run on Troop. Plugins require them without installing them.
 #   rocks.sh SOURCE
-# SOURCE is https://github.com or a mirror of it. With `none`, nothing is installed, for a build without a network.
+# SOURCE is https://github.com or a mirror of it. With `none`, nothing is installed.
 set -eu
 source=$1
 [ "$source" != none ] || exit 0
+
+# A build with `--network none` has no route. Any other failure to reach the source fails the build.
+if [ "$(wc -l < /proc/net/route)" -le 1 ] && ! grep --quiet --invert-match ' lo$' /proc/net/ipv6_route 2> /dev/null; then
+    echo "This build has no network, so the image lacks the Lua libraries from $source." >&2
+    exit 0
+fi
 
 # Installs the Lua files at the given paths, which are relative to the folder $root of the checkout.
 # The libraries' own rockspecs can't be used: some are missing or name no version, and others depend on modules in C.
