@@ -196,6 +196,34 @@ fn values_with_several_lines_are_hidden() {
 }
 
 #[test]
+fn all_earlier_lines_are_hidden_when_a_value_shrinks_to_one_line() {
+    let pipeline = Pipeline::start();
+    for body in ["text: <S>", "<S>", "<S>;", "[<S>]"] {
+        let entities =
+            format!("plugins: [{{name: request-termination, config: {{body: '{body}'}}}}]");
+        pipeline.sync(&entities, &[("S", "zq1]\nzq2")]);
+        for remaining in ["zq1]", "zq2", "zq3"] {
+            let done = pipeline.run(&["diff"], &entities, &[("S", remaining)]);
+            assert_has(&done.stdout, &["config.body"]);
+            assert_lacks(&done.stdout, &["zq"]);
+        }
+    }
+}
+
+#[test]
+fn a_variable_in_code_does_not_hide_the_changes_of_other_lines() {
+    let with_last_line = |line: &str| {
+        let plugin = "plugins:\n- name: pre-function\n  config:\n    access:\n    - |";
+        format!("{plugin}\n      kong.log('<S>')\n      {line}")
+    };
+    let (pipeline, variables) = (Pipeline::start(), [("S", "zq")]);
+    pipeline.sync(&with_last_line("kong.response.exit(403)"), &variables);
+    let text = pipeline.sync(&with_last_line("return"), &variables);
+    assert_has(&text, &["- 2: kong.response.exit(403)", "+ 2: return"]);
+    assert_lacks(&text, &["zq"]);
+}
+
+#[test]
 fn old_names_of_options_and_plugins_that_are_left_out_hide_their_variables_too() {
     let entities = "plugins:\n\
         - {name: kafka-log, config: {topic: a}}\n\

@@ -186,6 +186,11 @@ impl Template {
         self.marked.split(MARK).step_by(2).all(str::is_empty)
     }
 
+    /// Whether a variable stands at the start or the end, with no text that shows where it ends.
+    fn is_open(&self) -> bool {
+        self.marked.starts_with(MARK) || self.marked.ends_with(MARK)
+    }
+
     /// Divides the template into its lines. Those without variables are templates too.
     fn lines(&self) -> Vec<Self> {
         let marked: Vec<&str> = self.marked.split('\n').collect();
@@ -212,6 +217,8 @@ struct EarlierLines {
     /// Whether the earlier value of each variable has been recognized. Otherwise, any unknown line
     /// could contain one.
     are_all_recognized: bool,
+    /// The lines in which an earlier value may begin or end that also has other lines of its text.
+    open_lines: HashSet<String>,
 }
 
 impl EarlierLines {
@@ -236,17 +243,32 @@ impl EarlierLines {
             .iter()
             .all(|template| is_unchanged(template) || has_other_value(template));
 
+        // A variable that now has one key may have had a second one in another line.
+        let open = templates.iter().filter(|template| template.is_open());
+        let mut open_lines: HashSet<_> = open.map(|template| template.filled.clone()).collect();
+
         // A list of addresses with one variable would otherwise never show a removed address.
         templates.retain(|template| !(template.is_bare() && is_unchanged(template)));
+
+        // Nothing says how many lines a replaced value had.
+        let unknown = lines.iter().filter(|line| !known.contains_key(*line));
+        let is_replaced = |line: &&String| templates.iter().any(|at| at.hide_in(line).is_some());
+        open_lines.extend(unknown.filter(is_replaced).cloned());
+
         Self {
             known,
             templates,
             are_all_recognized,
+            open_lines,
         }
     }
 
     fn shown(&self, text: &str) -> String {
-        let lines = text.split('\n').map(|line| self.shown_line(line));
+        let has_open_line = text.split('\n').any(|line| self.open_lines.contains(line));
+        let shows_unknown = self.are_all_recognized && !has_open_line;
+
+        let lines = text.split('\n');
+        let lines = lines.map(|line| self.shown_line(line, shows_unknown));
         let lines: Vec<String> = lines.collect();
         match lines.iter().all(|line| line == HIDDEN || line.is_empty()) {
             true => HIDDEN.to_owned(),
@@ -254,13 +276,13 @@ impl EarlierLines {
         }
     }
 
-    fn shown_line(&self, line: &str) -> String {
+    fn shown_line(&self, line: &str, shows_unknown: bool) -> String {
         if let Some(known) = self.known.get(line) {
             return known.clone();
         }
         match self.templates.iter().find_map(|each| each.hide_in(line)) {
             Some(hidden) => hidden,
-            None if self.are_all_recognized => line.to_owned(),
+            None if shows_unknown => line.to_owned(),
             None => HIDDEN.to_owned(),
         }
     }
