@@ -82,8 +82,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.name }} cannot use its configuration store"
-          description: The node rejects configuration changes, and is not ready if it cannot read those of other nodes. GET /alerts or GET /status/ready has the reason.
+          summary: "{{ $labels.name }} has a problem with its configuration store"
+          description: Configuration changes fail, do not reach the node, or were lost by PostgreSQL, so revoked credentials may still work. GET /alerts has the reason, and what to do.
       - alert: TroopStoreErrors
         expr: increase(troop_store_errors_total{job="troop"}[15m]) > 3
         labels: {severity: warning}
