@@ -4,6 +4,7 @@
 mod following;
 mod going_back;
 mod long;
+mod restored;
 mod takeover;
 
 use serde_json::json;

@@ -31,7 +31,9 @@ pub struct PostgresHealth {
     /// epoch.
     contact: Mutex<Option<i64>>,
     /// The state of an empty or another database, whose configuration the node doesn't take.
-    refused_database: watch::Sender<Option<Position>>,
+    refused_database: Mutex<Option<Position>>,
+    /// Whether the node has a configuration, while the database has no tables or is refused.
+    keeps_configuration: watch::Sender<bool>,
     /// When the current write to the node's copy must be done.
     save_deadline: Mutex<Option<Instant>>,
     is_copy_behind: AtomicBool,
@@ -119,6 +121,11 @@ impl PostgresHealth {
                 reason.clone_from(error);
             }
         }
+        let is_configured = self.position().is_some_and(|own| own.version > 0);
+        if *error == PostgresError::NeedsBootstrap && is_configured {
+            self.keeps_configuration.send_replace(true);
+        }
+
         // the server has responded to the queries, and the node knows whether it is behind
         let is_compared = *error == PostgresError::LostChanges
             || (error.prevents_following() && !error.is_refusal() && self.behind().is_some());
@@ -143,16 +150,17 @@ impl PostgresHealth {
     }
 
     pub(super) fn refused_database(&self) -> Option<Position> {
-        *self.refused_database.borrow()
+        *self.refused_database.lock()
     }
 
-    pub(super) fn refused_databases(&self) -> watch::Receiver<Option<Position>> {
-        self.refused_database.subscribe()
+    pub(super) fn keeps_configuration(&self) -> watch::Receiver<bool> {
+        self.keeps_configuration.subscribe()
     }
 
     /// The node keeps its configuration, until it has caught up with some database.
     pub(super) fn refuse_database(&self, state: Position) {
-        self.refused_database.send_replace(Some(state));
+        *self.refused_database.lock() = Some(state);
+        self.keeps_configuration.send_replace(true);
     }
 
     /// Whether the node has had the database's configuration since its start, not only its copy.
@@ -163,8 +171,8 @@ impl PostgresHealth {
     /// The database's configuration is in effect on this node.
     pub(super) fn caught_up(&self) {
         self.has_caught_up.store(true, Ordering::Release);
-        self.refused_database
-            .send_if_modified(|refused| refused.take().is_some());
+        *self.refused_database.lock() = None;
+        self.keeps_configuration.send_if_modified(std::mem::take);
         let refusal = self.refusal.lock().take();
         if refusal.is_some() {
             self.recover_from(PostgresError::is_refusal);

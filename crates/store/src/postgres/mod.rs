@@ -51,7 +51,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sqlx::PgConnection;
 use tokio::runtime::{Builder, Runtime};
-use troop_catalog::{Edit, StoredChange, is_access_control};
+use troop_catalog::{Edit, StoredChange};
 use uuid::Uuid;
 
 use self::copy::LocalCopy;
@@ -397,19 +397,17 @@ impl PostgresStore {
         }
     }
 
-    /// Fails if a node would start with an empty database that running nodes refuse.
+    /// Fails if a node would start with a new database that running nodes refuse.
     async fn check_not_replaced(
         &self,
         session: &mut DatabaseSession,
         first: &NewChanges,
     ) -> Result<(), PostgresError> {
-        let mut edits = first.changes.iter().flat_map(|change| &change.edits);
         let is_new_node = session.copy.is_some() && session.position.is_none();
         if let Some(connection) = &mut session.connection
             && is_new_node
-            && edits.all(|edit| is_access_control(edit.entity()))
         {
-            rewind::guard::check(&self.server, connection, first.position.database).await?;
+            rewind::guard::check(&self.server, connection, first).await?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | [`compare`] | compares the node's copy with the database |
 //! | [`fork`] | finds the last version that both have had |
-//! | [`guard`] | keeps new nodes from starting with an empty database |
+//! | [`guard`] | keeps new nodes from starting with a replaced database |
 //! | [`merge`] | which rows are lost, and which of them can be applied |
 //! | [`notes`] | what nodes tell each other about lost changes |
 //! | [`saved`] | the lost changes that wait for a decision |

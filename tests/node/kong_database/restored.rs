@@ -1,0 +1,74 @@
+//! A backup of a database that has Kong's tables is restored under a running node.
+
+use support::{Node, wait_for};
+
+use super::{UsedByKong, add_key, status_with_key};
+
+/// Kong changes the row of the key that Troop has revoked, and adds another key. Only the latter
+/// must arrive.
+fn assert_kong_is_followed_without_the_revoked_key(kong: &UsedByKong, node: &Node) {
+    let edit = "UPDATE keyauth_credentials SET tags = '{edited}' WHERE key = 'permanent'";
+    kong.change(node, &format!("{edit}; {}", add_key("later")));
+
+    for node in [node, &kong.start(&[])] {
+        assert_eq!(status_with_key(node, "later"), 200);
+        assert_eq!(status_with_key(node, "permanent"), 401);
+    }
+}
+
+fn revoke_key(node: &Node) {
+    let path = "/consumers/anna/key-auth/permanent";
+    node.admin.delete(path).expect(204);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_backup_from_before_the_takeover_does_not_bring_back_a_revoked_key() {
+    let kong = UsedByKong::without_losses();
+    let backup = kong.server.dump();
+    let node = kong.start(&[]);
+    revoke_key(&node);
+
+    kong.server.restore(&backup);
+    wait_for("the node guards the database", || {
+        let locks = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2";
+        kong.server.query(locks) == "1"
+    });
+
+    // A new node takes over Kong's tables again, but must not serve them.
+    let listeners = [
+        "proxy_listen",
+        "admin_listen",
+        "status_listen",
+        "admin_gui_listen",
+    ];
+    let start = kong.run(&["start"], &listeners.map(|name| (name, "off")));
+    assert!(start.stderr.contains("was replaced"), "{start:?}");
+
+    let careful = node.run(&["changes", "lost", "--apply"]);
+    assert!(careful.stderr.contains("isn't empty"), "{careful:?}");
+    assert_eq!(status_with_key(&node, "permanent"), 401);
+
+    let filled = node.run(&["changes", "lost", "--apply", "--force"]);
+    assert!(filled.stdout.contains("(revocation)"), "{filled:?}");
+    assert_kong_is_followed_without_the_revoked_key(&kong, &node);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_revocation_that_a_later_backup_lacks_can_be_applied_again() {
+    let kong = UsedByKong::without_losses();
+    let node = kong.start(&[]);
+    let backup = kong.server.dump();
+    revoke_key(&node);
+
+    kong.server.restore(&backup);
+    wait_for("the node lists the revocation", || {
+        let listed = node.run(&["changes", "lost"]);
+        listed.stdout.contains("anna deleted (revocation)")
+    });
+
+    let applied = node.run(&["changes", "lost", "--apply"]);
+    assert!(applied.success, "{applied:?}");
+    assert_kong_is_followed_without_the_revoked_key(&kong, &node);
+}
