@@ -69,6 +69,7 @@ const OTHER_PRIORITIES: &[(&str, i32)] = &[
 /// Defaults of Enterprise plugins that differ from Kong's. Most belong to fields that Kong 3.12
 /// doesn't have.
 const OTHER_DEFAULTS: &[&str] = &[
+    "ai-mcp-oauth2: authorization_proxy.metadata_documents.enabled = true",
     // Usernames are compared first, as in `openid-connect`.
     "ai-mcp-oauth2: consumer_by = [\"username\",\"custom_id\"]",
     "ai-mcp-proxy: max_request_body_size = 1048576",

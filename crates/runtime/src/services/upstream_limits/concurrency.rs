@@ -87,8 +87,8 @@ pub struct ConcurrencyCount {
 /// Counts a request as active until it is dropped.
 pub struct ConcurrencySlot(Arc<ConcurrencyCount>);
 
-/// How a request keeps its slot among the values that plugins share. The engine frees it just before
-/// the end of the response, because the client may send its next request to another worker at once.
+/// How a request keeps its slot among the values that plugins share. The engine frees it before the
+/// end of the response, because the client may send its next request to another worker at once.
 pub type HeldSlot = Option<ConcurrencySlot>;
 
 /// Counts a request as queued until it is dropped, which also happens if its client leaves.
