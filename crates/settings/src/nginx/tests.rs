@@ -85,8 +85,8 @@ fn harmless_directives_are_one_warning() {
     let text = "gzip on; tcp_nopush on; auth_basic off; proxy_read_timeout 5s; gzip_vary on;";
     let found = included("nginx_proxy_include", text);
     assert_eq!(found.losses, []);
-    let expected = "a.conf: these nginx directives have no effect: gzip (give nginx_proxy_gzip the \
-                    same value), proxy_read_timeout, tcp_nopush";
+    let expected = "a.conf: these nginx directives have no effect: auth_basic, \
+                    gzip (give nginx_proxy_gzip the same value), proxy_read_timeout, tcp_nopush";
     assert_eq!(found.warnings, [expected]);
 }
 
