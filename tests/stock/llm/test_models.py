@@ -40,7 +40,7 @@ def test_rules_decide_who_gets_which_model(gateway: Gateway, new_route: NewRoute
         route.ask(sdk, model="small", extra_headers=consumer)
         with pytest.raises(SDKS[sdk].PermissionDeniedError, match="not allowed to use this model"):
             route.ask(sdk, model="large", extra_headers=consumer)
-        with pytest.raises(SDKS[sdk].BadRequestError, match="must be: small'"):
+        with pytest.raises(SDKS[sdk].BadRequestError, match="must be: small"):
             route.ask(sdk, model="other", extra_headers=consumer)
     assert models_of(server) == ["large", "small", "small"]
 
