@@ -105,6 +105,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
             "VersionNotice",
             "LoggedEdit",
             "ChangeOrigin",
+            "OriginNotes",
         ],
         f"store.{versions.store}": ["Position", "ChangeHeader", "ChangeOrigin"],
         f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "ProviderData"],
