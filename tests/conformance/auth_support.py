@@ -107,7 +107,8 @@ class Redis:
         for kind, field in (("services", "name"), ("routes", "name"), ("consumers", "username"), ("key-auths", "key")):
             for row in g.admin("GET", f"/{kind}").json["data"]:
                 names[row["id"]] = f"<{kind} {row[field]}>"
-        windows = {"minute": 60, "hour": 3600, "day": 86400, "month": 2592000, "year": 31536000}
+        # A counter may live as long as the longest window of its kind.
+        windows = {"minute": 60, "hour": 3600, "day": 86400, "month": 31 * 86400, "year": 366 * 86400}
         out = []
         for key in self("KEYS", "*"):
             period, ttl, value = key.rsplit(":", 1)[1], self("TTL", key), self("GET", key)
