@@ -361,7 +361,7 @@ pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<
     })
 }
 
-/// Like [`bytes`], but rejects a body that is larger than `limit`.
+/// Like [`bytes()`], but rejects a body that is larger than `limit`.
 pub async fn whole_body(x: &mut Exchange, limit: usize) -> Result<Bytes, Reply> {
     let body = bytes(x, limit, Need::Required).await?;
     body.ok_or_else(|| too_large(limit))
