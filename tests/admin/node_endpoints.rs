@@ -411,3 +411,15 @@ fn a_healthy_node_has_no_alerts() {
     assert_eq!(alerts["data"], json!([]));
     assert_eq!(alerts["missing_nodes"], json!([]));
 }
+
+#[test]
+fn the_usage_of_models_starts_empty_and_rejects_unknown_filters() {
+    let node = InMemoryNode::start();
+    let usage = node.admin.get("/model-usage").expect(200);
+    assert_eq!(usage["total"]["calls"], 0);
+    assert_eq!(usage["models"], json!([]));
+    assert_eq!(usage["consumers"], json!([]));
+
+    assert_eq!(node.admin.get("/model-usage?consumer=nobody").status, 404);
+    assert_eq!(node.admin.get("/model-usage?rout=a").status, 400);
+}
