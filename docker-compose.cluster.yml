@@ -1,4 +1,4 @@
-# A cluster of three nodes with a load balancer, a test service and Prometheus. See docs/cluster.md.
+# A cluster of three nodes with a load balancer, a test service and Prometheus. See docs/reference/cluster.md.
 #   BUILT_FROM_COMMIT=$(git rev-parse HEAD) docker compose -f docker-compose.cluster.yml up -d --build --wait
 #   docker compose -f docker-compose.cluster.yml up -d --scale troop=5 --no-recreate
 #   docker compose -f docker-compose.cluster.yml --profile grafana --profile redis up -d

@@ -311,7 +311,10 @@ fn metrics_in_dashboards_and_alerts_exist() {
     assert!(!cluster.is_empty(), "the cluster's metrics have moved");
     let mut known: BTreeSet<String> =
         words(&text("tests/golden/metrics.txt"), &["kong_", "troop_"]);
-    known.extend(words(&text("docs/metrics.md"), &["kong_", "troop_"]));
+    known.extend(words(
+        &text("docs/reference/metrics.md"),
+        &["kong_", "troop_"],
+    ));
     known.extend(cluster.iter().cloned());
     let dashboards = below("config/grafana");
     assert!(!dashboards.is_empty());
@@ -338,7 +341,7 @@ fn metrics_in_dashboards_and_alerts_exist() {
         }
     }
     // all metrics of the cluster are documented
-    let page = text("docs/cluster.md") + &text("docs/cluster-limits.md");
+    let page = text("docs/reference/cluster.md") + &text("docs/reference/cluster-limits.md");
     for metric in cluster {
         let short = format!("`{}", metric.trim_start_matches("troop_cluster"));
         assert!(

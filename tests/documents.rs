@@ -91,8 +91,8 @@ fn missing_plugins() -> String {
     let mut out = String::from(
         "\n## Missing plugins\n\nTroop doesn't have these plugins of Kong Enterprise. \
             To load a file that \
-            uses them, [leave them out](../files.md#missing-plugins). Alternatives do a similar \
-            job, but have other options.\n\n| Plugin | Alternative |\n|---|---|\n",
+            uses them, [leave them out](../reference/files.md#missing-plugins). Alternatives do \
+            a similar job, but have other options.\n\n| Plugin | Alternative |\n|---|---|\n",
     );
     for name in MISSING_ENTERPRISE {
         let exists = PLUGINS.iter().any(|plugin| plugin.name == *name);
@@ -254,7 +254,7 @@ fn plain(kind: &FieldKind) -> &'static str {
 
 #[test]
 fn every_metric_is_documented() {
-    let page = std::fs::read_to_string(root().join("docs/metrics.md")).expect("the page");
+    let page = std::fs::read_to_string(root().join("docs/reference/metrics.md")).expect("the page");
     let shown = std::fs::read_to_string(root().join("tests/golden/metrics.txt"))
         .expect("what a node shows");
     let families = shown
@@ -265,7 +265,7 @@ fn every_metric_is_documented() {
         let kind = rest.split(' ').next().unwrap_or_default();
         assert!(
             page.contains(&format!("| `{name}` | {kind} |")),
-            "{name} is not in docs/metrics.md"
+            "{name} is not in docs/reference/metrics.md"
         );
     }
 }
@@ -302,7 +302,7 @@ fn the_configuration_file_is_up_to_date() {
     let mut out = String::from(
         "# All settings with their defaults. Copy this file to /etc/troop/troop.conf, or start\n\
          # Troop with `troop start -c FILE`. You can also use environment variables, such as\n\
-         # TROOP_LOG_LEVEL for log_level. See docs/settings.md.\n",
+         # TROOP_LOG_LEVEL for log_level. See docs/reference/settings.md.\n",
     );
     for setting in TABLE {
         if let Some(title) = section(setting.name) {
@@ -383,7 +383,10 @@ fn the_settings_page_is_up_to_date() {
             .join(", ");
         writeln!(out, "| {why} | {names} |").expect("a string");
     }
-    compare(&BTreeMap::from([(PathBuf::from("docs/settings.md"), out)]));
+    compare(&BTreeMap::from([(
+        PathBuf::from("docs/reference/settings.md"),
+        out,
+    )]));
 }
 
 #[test]
@@ -413,14 +416,14 @@ fn the_page_and_the_consoles_list_of_tags_are_up_to_date() {
 
     let for_console = serde_json::to_string_pretty(&for_console).expect("JSON");
     compare(&BTreeMap::from([
-        ("docs/tags.md".into(), page + MISTAKES_IN_TAGS),
+        ("docs/reference/tags.md".into(), page + MISTAKES_IN_TAGS),
         ("console/src/tags.json".into(), for_console + "\n"),
     ]));
 }
 
 #[test]
 fn the_annotations_of_ingress_nginx_are_up_to_date() {
-    let path = "docs/ingress-nginx.md";
+    let path = "docs/how-to/ingress-nginx.md";
     let page = std::fs::read_to_string(root().join(path)).expect("the page");
     let (written, _) = page
         .split_once("### Followed\n")
@@ -430,7 +433,7 @@ fn the_annotations_of_ingress_nginx_are_up_to_date() {
     compare(&BTreeMap::from([(path.into(), page)]));
 }
 
-/// The head of docs/tags.md.
+/// The head of docs/reference/tags.md.
 const TAGS: &str = "# Tags that configure Troop
 
 Tags that start with `troop:` configure what Kong's entities have no field for. They are tags so
@@ -440,7 +443,7 @@ that decK accepts and keeps them. [Proxying](proxying.md) shows how to use them.
 |---|---|---|---|
 ";
 
-/// The text after the table of docs/tags.md.
+/// The text after the table of docs/reference/tags.md.
 const MISTAKES_IN_TAGS: &str = "
 ## Mistakes
 
@@ -459,7 +462,7 @@ and say how to correct it. Such a tag has no effect, except in these cases:
   Any other invalid weight counts as 0.
 ";
 
-/// The head of docs/settings.md.
+/// The head of docs/reference/settings.md.
 const SETTINGS: &str = "# Settings
 
 You can set these in a file or in environment variables:
@@ -476,7 +479,7 @@ TROOP_LOG_LEVEL=info troop start
 
 - **File:** Troop reads the file in `troop start -c FILE`, or else the first of these that exists:
   `/etc/troop/troop.conf`, `/etc/troop.conf`, `/etc/kong/kong.conf` and `/etc/kong.conf`.
-  [troop.conf](../config/troop.conf) has all settings with their defaults.
+  [troop.conf](../../config/troop.conf) has all settings with their defaults.
 - **Environment variables** take precedence over the file. Write the setting in capitals after
   `TROOP_` or, as in Kong, `KONG_`. If both are set, `TROOP_` takes precedence, with a warning if
   the values differ. To read a value from a file, such as a Docker secret, add `_FILE`:
@@ -509,7 +512,7 @@ const SETTINGS_TABLE: &str = "| Setting | Type | Default | Applied on | Descript
 |---|---|---|---|---|
 ";
 
-/// The text before the second table of docs/settings.md.
+/// The text before the second table of docs/reference/settings.md.
 const WITHOUT_EFFECT: &str = "
 ## Without effect
 

@@ -1,7 +1,7 @@
 # Troop takes the values of Kong's chart. README.md explains what is different.
 
 # Settings, such as `log_level: info`. They become KONG_* variables. Values can also be `valueFrom` objects.
-# All settings: https://github.com/Kong/kong/blob/master/kong.conf.default and docs/settings.md.
+# All settings: https://github.com/Kong/kong/blob/master/kong.conf.default and docs/reference/settings.md.
 env:
   # Where the configuration is stored:
   #   embedded  on persistent volumes, see `persistence`. The default.

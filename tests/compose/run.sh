@@ -86,7 +86,7 @@ END
 options=(--progress quiet --project-name "$name-cluster" --file docker-compose.cluster.yml --file "$work/ports.yml")
 compose up --detach --wait --wait-timeout 120 troop load-balancer whoami
 admin=$(compose port load-balancer 8001) proxy=$(compose port load-balancer 8000)
-# Without waiting, as when the commands of docs/cluster.md are pasted.
+# Without waiting, as when the commands of docs/reference/cluster.md are pasted.
 request "$admin/services" -d name=demo -d url=http://whoami > /dev/null
 request "$admin/services/demo/routes" -d 'paths[]=/demo' > /dev/null
 request "$proxy/demo" | grep '^Hostname' > /dev/null || fail "wrong response"

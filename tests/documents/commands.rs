@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "# Commands
 This page lists the commands of `troop` with their options. `troop COMMAND --help` prints the same.
 If the program is called `kong`, for example through a link, it accepts the same commands.
 
-A command finds its node through the [settings](../settings.md). If you have started the node with
+A command finds its node through the [settings](settings.md). If you have started the node with
 `-c FILE` or `-p DIRECTORY`, give the same option to the other commands.
 ";
 

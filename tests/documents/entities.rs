@@ -12,8 +12,8 @@ use super::{compare, kind};
 
 const INTRODUCTION: &str = "# Entities
 
-Troop's configuration consists of entities. You manage them with the [Admin API](../admin-api.md),
-in the [console](../console.md) or in [files](../files.md). This page lists their fields, under the
+Troop's configuration consists of entities. You manage them with the [Admin API](admin-api.md),
+in the [console](console.md) or in [files](files.md). This page lists their fields, under the
 names that the entities have in files. The concepts explain how to use
 [services](../concepts/services.md), [routes](../concepts/routes.md),
 [consumers](../concepts/consumers.md) and [plugins](../concepts/plugins.md).
@@ -24,7 +24,7 @@ The tables leave out these common fields:
 |---|---|
 | `id` | A UUID. Troop generates one unless you set it. |
 | `created_at`, `updated_at` | When it was created and last changed, in seconds since 1970. |
-| `tags` | Labels for finding and selecting entities. [Some configure Troop](../tags.md). |
+| `tags` | Labels for finding and selecting entities. [Some configure Troop](tags.md). |
 
 A reference names another entity. In the Admin API, write it as `{\"id\": \"...\"}`, or create the
 entity below the path of the other one, as in `/services/orders/routes`.
@@ -58,7 +58,7 @@ fn description(field: &Field) -> String {
         text += " Can't be changed.";
     }
     if field.referenceable {
-        text += " Can come from a [vault](../vaults.md).";
+        text += " Can come from a [vault](vaults.md).";
     }
     match field.kind {
         FieldKind::Foreign {

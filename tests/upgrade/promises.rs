@@ -35,7 +35,8 @@ fn assert_same(released: &Layout, current: &Layout) {
     });
     assert!(
         gone.is_empty() && new.is_empty(),
-        "the last release can't read this; see docs/formats.md\ngone: {gone:#?}\nnew: {new:#?}"
+        "the last release can't read this; see docs/reference/formats.md\n\
+         gone: {gone:#?}\nnew: {new:#?}"
     );
 }
 

@@ -531,7 +531,7 @@ settings! {
     pg_ro_ssl_verify: Option<bool> = "";
 
     // The cluster.
-    /// Shares the configuration with other nodes. See `docs/cluster.md`. Requires
+    /// Shares the configuration with other nodes. See `docs/reference/cluster.md`. Requires
     /// `database = embedded`.
     cluster: bool = "off";
     /// Name of the cluster, such as `shop/gateway`: up to 255 ASCII letters, digits and characters

@@ -34,7 +34,7 @@
 //! Global, service, route, consumer or consumer group.
 //!
 //! # Responses
-//! gRPC-Web clients get these as [gRPC statuses](../proxying.md#grpc).
+//! gRPC-Web clients get these as [gRPC statuses](../reference/proxying.md#grpc).
 //!
 //! | Status | Reason |
 //! |---|---|

@@ -13,9 +13,9 @@
 //!
 //! The directory must exist, and Troop must be able to write to it. In Troop's data directory, only
 //! `logs` is allowed. After rotating the file, run `troop reload`, or set `reopen` to `true`.
-//! With [systemd](../operations.md#run-with-systemd), use `/var/log/troop`.
+//! With [systemd](../reference/operations.md#run-with-systemd), use `/var/log/troop`.
 //!
-//! Only [admins](../roles.md#what-reaches-beyond-an-entity) can set a path other than
+//! Only [admins](../reference/roles.md#what-reaches-beyond-an-entity) can set a path other than
 //! `/dev/stdout` and `/dev/stderr`.
 //!
 //! Writing never delays requests. If the disk is too slow or the file can't be written, records are

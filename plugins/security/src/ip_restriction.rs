@@ -17,9 +17,10 @@
 //! IPv4 and IPv6 addresses and networks.
 //!
 //! If Troop is behind a load balancer, set `trusted_ips` and `real_ip_header` in its
-//! [settings](../settings.md). Otherwise the plugin sees the load balancer's address.
+//! [settings](../reference/settings.md). Otherwise the plugin sees the load balancer's address.
 //!
-//! On [TCP, TLS and UDP routes](../streams.md), blocked clients are disconnected without a message.
+//! On [TCP, TLS and UDP routes](../reference/streams.md), blocked clients are disconnected without
+//! a message.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

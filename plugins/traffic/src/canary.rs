@@ -106,9 +106,9 @@
 //! the plugin's configuration or send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
 //!
 //! `GET /canaries` lists the releases that can be rolled back and their numbers, and
-//! `troop_canary_rolled_back` in the [metrics](../metrics.md) is 1 after a rollback, which is
-//! also an [alert](../alerts.md). Each node decides by itself, and forgets its decision
-//! when it restarts, or when the plugin is disabled or created again.
+//! `troop_canary_rolled_back` in the [metrics](../reference/metrics.md) is 1 after a rollback,
+//! which is also an [alert](../reference/alerts.md). Each node decides by itself, and forgets its
+//! decision when it restarts, or when the plugin is disabled or created again.
 //!
 //! **A restart continues the release** until enough requests have failed again. To end it for good,
 //! disable or delete the plugin.

@@ -33,10 +33,10 @@
 //! `namespace` also share their queue, so give them the same `limit` and `queue_size`.
 //!
 //! You don't need this plugin to protect services from each other. Troop
-//! [does that by default](../upstreams.md#overload).
+//! [does that by default](../reference/upstreams.md#overload).
 //!
 //! # Monitoring
-//! The [metrics](../metrics.md) `troop_concurrency_limit_requests` and
+//! The [metrics](../reference/metrics.md) `troop_concurrency_limit_requests` and
 //! `troop_concurrency_limit_rejected_total` count active, queued and rejected requests.
 //!
 //! # Scope

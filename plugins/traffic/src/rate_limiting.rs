@@ -49,16 +49,16 @@
 //! | `policy` | Counters |
 //! |---|---|
 //! | `local` | In memory, separate on each node |
-//! | `cluster` | Shared by all nodes of a [cluster](../cluster.md#rate-limits-across-nodes) |
+//! | `cluster` | Shared across a [cluster](../reference/cluster.md#rate-limits-across-nodes) |
 //! | `redis` | In Redis, under Kong's keys, so Troop and Kong can share them |
 //!
 //! With `cluster`, limits are exact while the nodes are connected. Each counter has an owner, one
 //! of the nodes. The others get a share of the limit and ask the owner for more. Limits below 20
 //! per node are checked with the owner on every request. The `Remaining` headers show this node's
 //! view and may be too low. With `database = postgres`, nodes
-//! [exchange their counts](../postgres.md#limits) through the database every 200 ms. A single node
-//! with the embedded store saves its counts every 5 to 60 seconds and when it stops. With
-//! `database = off`, this policy works like `local`, whose counts end with a restart.
+//! [exchange their counts](../reference/postgres.md#limits) through the database every 200 ms. A
+//! single node with the embedded store saves its counts every 5 to 60 seconds and when it stops.
+//! With `database = off`, this policy works like `local`, whose counts end with a restart.
 //!
 //! With `redis`, each request takes one round trip. If you set `sync_rate`, nodes count locally and
 //! sync at that interval. Between syncs, a node can exceed the limit by one request, plus whatever

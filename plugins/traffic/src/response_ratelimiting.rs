@@ -34,7 +34,7 @@
 //! | `policy` | Counters |
 //! |---|---|
 //! | `local` | In memory, separate on each node |
-//! | `cluster` | Shared by all nodes of a [cluster](../cluster.md#rate-limits-across-nodes). |
+//! | `cluster` | Shared across a [cluster](../reference/cluster.md#rate-limits-across-nodes). |
 //! | `redis` | In Redis, under Kong's keys, with a round trip before each request is proxied |
 //!
 //! Outside a cluster, `cluster` works as in [rate-limiting](rate-limiting.md).

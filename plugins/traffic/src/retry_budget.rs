@@ -25,8 +25,8 @@
 //! budget doesn't cover the requests that a cache makes in the background, or the failover of
 //! `ai-proxy-advanced` to another model.
 //!
-//! `troop_retry_budget_retries_total` in the [metrics](../metrics.md) counts the retries that were
-//! allowed and denied.
+//! `troop_retry_budget_retries_total` in the [metrics](../reference/metrics.md) counts the retries
+//! that were allowed and denied.
 //!
 //! # Scope
 //! Global, service or route.

@@ -50,7 +50,7 @@
 //! | `kong.node` | `get_id`, `get_hostname`, `get_memory_stats` |
 //! | `kong.plugin` | `get_id` |
 //! | `kong.table` | `new`, `clear`, `merge` |
-//! | `kong.tracing` | [Spans for `opentelemetry`](../lua-plugins.md#add-to-traces) |
+//! | `kong.tracing` | [Spans for `opentelemetry`](../reference/lua-plugins.md#add-to-traces) |
 //! | `ngx` | `var`, `ctx`, `header`, `status`, `arg`, `req`, `resp`, `re`, `exit`, `say`, `sleep` |
 //! | `ngx` | Functions for logs, times, encodings and digests |
 //!
@@ -85,7 +85,7 @@
 //!
 //! Calling another function of Kong or OpenResty, such as `ngx.req.set_uri`, fails with an error
 //! that says so. `troop check` and `troop config lint` find these calls. To use `ngx.shared`,
-//! `ngx.socket` or [the like](../lua-plugins.md#beyond-a-request), name it in the setting
+//! `ngx.socket` or [the like](../reference/lua-plugins.md#beyond-a-request), name it in the setting
 //! `untrusted_lua_sandbox_environment`.
 //!
 //! `kong.client.authenticate` also sets the headers that tell the service who the consumer is. The
@@ -95,7 +95,7 @@
 //! below 200, such as `ngx.ERROR`, result in status 500.
 //!
 //! `require` only loads the modules that `untrusted_lua_sandbox_requires` lists, such as `cjson`:
-//! [those that Troop has](../lua-plugins.md#what-plugins-can-use), and others from
+//! [those that Troop has](../reference/lua-plugins.md#what-plugins-can-use), and others from
 //! `lua_package_path`. With `untrusted_lua = on`, code can load all modules, read files and start
 //! programs. As in Kong, plugins in the sandbox share a module from a file, and can change all
 //! tables that it exposes.

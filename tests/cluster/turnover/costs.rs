@@ -1,4 +1,4 @@
-//! Measures the figures for clusters in docs/performance.md, with the trial's machines.
+//! Measures the figures for clusters in docs/reference/performance.md, with the trial's machines.
 
 use std::time::{Duration, Instant};
 

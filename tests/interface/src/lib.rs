@@ -1,7 +1,8 @@
 //! Records the Rust interface that Troop offers to programs, and finds changes that break them.
 //!
 //! This crate reads source code without compiling it, so it works for any version of Troop. Its
-//! tests compare today's source with the recording of each release. See `docs/formats.md`.
+//! tests compare today's source with the recording of each release. See
+//! `docs/reference/formats.md`.
 //!
 //! | module | contents |
 //! |---|---|

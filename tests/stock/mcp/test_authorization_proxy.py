@@ -143,7 +143,7 @@ def test_stock_clients_refresh_their_tokens(site: Site, connect: Connect, client
 
 def test_the_documented_configuration_for_entra_id(lab: Lab, address: str, issuer: str, servers: Ports, connect: Connect) -> None:
     """The provider only imitates Entra ID: see closed_provider.ts."""
-    text = re.search(r"```yaml\n(.*?)```", (REPOSITORY / "docs/mcp-login.md").read_text(), re.DOTALL)[1]
+    text = re.search(r"```yaml\n(.*?)```", (REPOSITORY / "docs/how-to/mcp-login.md").read_text(), re.DOTALL)[1]
     text = text.replace("https://mcp.example.com", address).replace("https://login.microsoftonline.com/TENANT_ID/v2.0", issuer)
     text = text.replace("CLIENT_ID", "entra").replace("notes:8000", f"127.0.0.1:{servers['typescript1'][0]}")
     site = Site(address, [lab.gateway(text, env={"CLIENT_SECRET": "secret", "LOGIN_SECRET": SECRET, "MCP_SECRET": NEXT_SECRET})])

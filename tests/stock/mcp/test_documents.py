@@ -1,4 +1,4 @@
-"""The example, and the configurations in docs/mcp.md, do what their texts say."""
+"""The example, and the configurations in docs/how-to/mcp.md, do what their texts say."""
 
 import json
 import re
@@ -23,7 +23,7 @@ def documented(lab: Lab, servers: Ports, provider: Provider, scripted: ScriptedS
     ports |= {"wiki:8000": servers["typescript2"][0], "shop:8080": scripted.port}
 
     def load(heading: str) -> str:
-        text = re.search(rf"## {heading}\n.*?```yaml\n(.*?)```", (REPOSITORY / "docs/mcp.md").read_text(), re.DOTALL)[1]
+        text = re.search(rf"## {heading}\n.*?```yaml\n(.*?)```", (REPOSITORY / "docs/how-to/mcp.md").read_text(), re.DOTALL)[1]
         text = text.replace("https://mcp.example.com", gateway.url).replace("https://id.example.com/realms/staff", provider.url)
         for address, port in ports.items():
             text = text.replace(address, f"127.0.0.1:{port}")

@@ -266,7 +266,7 @@ def test_a_fragment_is_not_sent(orders, scripted: ScriptedServer) -> None:
 
 
 def test_the_documented_authentication(convert: Convert, lab: Lab, scripted: ScriptedServer, connect: Connect) -> None:
-    plugins = re.search(r"```yaml\n(.*?)```", (REPOSITORY / "docs/openapi-tools.md").read_text(), re.DOTALL)[1]
+    plugins = re.search(r"```yaml\n(.*?)```", (REPOSITORY / "docs/how-to/openapi-tools.md").read_text(), re.DOTALL)[1]
     consumers = "consumers: [{username: agent, keyauth_credentials: [{key: agent-key}]}]\n"
     gateway = lab.gateway(convert().stdout + plugins + consumers)
     connect("python2", f"{gateway.url}/pets-mcp", key="agent-key").call("pets_list")

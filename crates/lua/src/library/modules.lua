@@ -503,7 +503,7 @@ local function requirer(paths, env)
       error("module 'ffi' is not available in Troop: Lua code can't call C libraries", 3)
     elseif not text then
       error("module '" .. name .. "' is not available in Troop, and not in " .. path .. "; "
-        .. advice(tostring(name)) .. " (see docs/lua-plugins.md)", 3)
+        .. advice(tostring(name)) .. " (see docs/reference/lua-plugins.md)", 3)
     end
     local chunk, problem = raw_load(text, "@" .. path, "t", env)
     return (chunk or error(problem, 0))(name)

@@ -2,7 +2,7 @@
 //! are tags because decK rejects unknown fields in its files, and resets them in an update.
 //!
 //! Each is declared here, and listed in [`ALL`]. Its parsing, the reports of mistakes,
-//! `docs/tags.md` and the console's hints are derived from that declaration.
+//! `docs/reference/tags.md` and the console's hints are derived from that declaration.
 
 mod mistake;
 

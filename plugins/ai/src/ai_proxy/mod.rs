@@ -174,8 +174,8 @@
 //! in which an authentication plugin has looked for its credential never counts as such a key.
 //!
 //! # Statistics
-//! The console and [`GET /model-usage`](../admin-api.md#usage-of-language-models) show the tokens
-//! and the cost by model and by consumer.
+//! The console and [`GET /model-usage`](../reference/admin-api.md#usage-of-language-models) show
+//! the tokens and the cost by model and by consumer.
 //!
 //! With `log_statistics`, log records contain the model, the tokens, the cost and any `failures`,
 //! as `ai.proxy`. With `ai_metrics`, the [prometheus](prometheus.md) plugin counts them.

@@ -57,7 +57,7 @@
 //!
 //! Requests count in the window in which they start. Costs are rounded up to millionths. Calls of
 //! the AI transformers count too. See
-//! [what happens if nodes fail](../cluster.md#rate-limits-across-nodes).
+//! [what happens if nodes fail](../reference/cluster.md#rate-limits-across-nodes).
 //!
 //! # Requests that cannot be counted
 //! With batches, `background: true` and WebSockets, the model runs after the provider has

@@ -1,6 +1,6 @@
 //! Serves the Model Context Protocol (MCP): keeps sessions on their replica, sets rights and limits
 //! for each tool, joins several servers, and offers REST routes as tools. See the
-//! [how-to](../mcp.md) for examples.
+//! [how-to](../how-to/mcp.md) for examples.
 //!
 //! ```sh
 //! curl http://localhost:8001/services/demo/plugins -d name=ai-mcp-proxy \
@@ -260,7 +260,8 @@
 //! A response becomes an image or audio if its type says so. A PDF, or anything else that isn't
 //! text in UTF-8 or ISO-8859-1, becomes a resource with a `blob`.
 //!
-//! `troop config openapi2mcp` writes [tools from an OpenAPI description](../openapi-tools.md).
+//! `troop config openapi2mcp` writes
+//! [tools from an OpenAPI description](../how-to/openapi-tools.md).
 //!
 //! A `conversion-listener` passes REST requests below its path to the service. If it has ACLs,
 //! they get 403, because they would bypass them.

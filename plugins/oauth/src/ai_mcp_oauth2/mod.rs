@@ -24,10 +24,11 @@
 //! resource's metadata (RFC 9728), which names the provider. They register and log in there.
 //! Some clients look for the metadata before their first request, so also give the route the path
 //! `/.well-known/oauth-protected-resource` followed by that of `resource`.
-//! [ai-mcp-proxy](ai-mcp-proxy.md) can then allow tools by scope or group: see [MCP](../mcp.md).
+//! [ai-mcp-proxy](ai-mcp-proxy.md) can then allow tools by scope or group: see
+//! [MCP](../how-to/mcp.md).
 //!
 //! If clients can't register at your provider, as with Entra ID and Okta, set
-//! `authorization_proxy`. They then [register and log in at the gateway](../mcp-login.md).
+//! `authorization_proxy`. They then [register and log in at the gateway](../how-to/mcp-login.md).
 //!
 //! Except for those for the metadata and that login, every request needs a token in
 //! `Authorization: Bearer`. The token must pass these checks:

@@ -45,9 +45,9 @@
 //! A client can have 10,000 valid tokens that belong to no user. When it gets another one, the
 //! oldest becomes invalid. Rate limits of the route don't apply to the two endpoints.
 //!
-//! Tokens are stored with the configuration, so in a [cluster](../cluster.md), all nodes accept
-//! them. Nodes with `database = off` can't issue tokens. They accept those in the declarative
-//! configuration.
+//! Tokens are stored with the configuration, so in a [cluster](../reference/cluster.md), all nodes
+//! accept them. Nodes with `database = off` can't issue tokens. They accept those in the
+//! declarative configuration.
 //!
 //! # Scope
 //! Global, service or route.

@@ -19,7 +19,7 @@
 //! ```
 //!
 //! Without options, requests and bytes are counted by service and route, and latencies by service.
-//! [Metrics](../metrics.md) describes all of them. For a route without a service, the
+//! [Metrics](../reference/metrics.md) describes all of them. For a route without a service, the
 //! label `service` is empty.
 //!
 //! # Scope

@@ -48,7 +48,7 @@ impl Traffic {
     pub fn hint(&self) -> &'static str {
         if self.series.is_empty() {
             "# No requests counted yet. Only the prometheus plugin counts them, see \
-                docs/metrics.md.\n"
+                docs/reference/metrics.md.\n"
         } else {
             ""
         }

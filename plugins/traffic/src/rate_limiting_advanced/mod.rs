@@ -42,7 +42,7 @@
 //! | `strategy` | Counters |
 //! |---|---|
 //! | `local` | In memory, separate on each node |
-//! | `cluster` | Shared by all nodes of a [cluster](../cluster.md#rate-limits-across-nodes) |
+//! | `cluster` | Shared across a [cluster](../reference/cluster.md#rate-limits-across-nodes) |
 //! | `redis` | In Redis |
 //!
 //! With `redis`, a `sync_rate` of 0 asks Redis for each request. With a higher one, nodes count
@@ -118,7 +118,7 @@
 //!
 //! `ssl` applies to all servers and Sentinels. If the nodes of a cluster know each other by IP
 //! address, set `server_name` to the name in their certificates. `troop_redis_connected` in the
-//! [metrics](../metrics.md) shows which servers are connected.
+//! [metrics](../reference/metrics.md) shows which servers are connected.
 //!
 //! # Throttling
 //! With `throttling.enabled`, a request over the limit waits for `throttling.interval` seconds and

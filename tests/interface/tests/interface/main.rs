@@ -1,4 +1,4 @@
-//! Programs that were written for a release keep compiling. See `docs/formats.md`.
+//! Programs that were written for a release keep compiling. See `docs/reference/formats.md`.
 
 mod changes;
 mod releases;

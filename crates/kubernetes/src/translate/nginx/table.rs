@@ -149,8 +149,8 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         Concern::Other,
         None,
         effects::affinity,
-        "`cookie` turns on [sticky sessions](upstreams.md#sticky-sessions). If a host has several \
-         such backends, the name of each cookie gets a suffix.",
+        "`cookie` turns on [sticky sessions](../reference/upstreams.md#sticky-sessions). If a \
+         host has several such backends, the name of each cookie gets a suffix.",
     ),
     followed(
         &[
@@ -377,7 +377,7 @@ pub fn nginx_annotation_lists() -> String {
         let names = format!("`{}`", group.names.join("`, `"));
         match group.handling {
             Handling::Followed { plugin, effect, .. } => {
-                let link = plugin.map(|name| format!("[{name}](plugins/{name}.md)"));
+                let link = plugin.map(|name| format!("[{name}](../plugins/{name}.md)"));
                 followed += &format!("| {names} | {} | {effect} |\n", link.unwrap_or_default());
             }
             Handling::Refused(advice) => refused += &format!("| {names} | {advice} |\n"),
