@@ -12,6 +12,7 @@ white space is ignored. Comments in the page say the rest:
     <!-- test: skip REASON -->    doesn't run the next block
     <!-- test: needs Kubernetes -->    leaves the page to a scenario of tests/kubernetes
     <!-- test: needs Keycloak -->      only runs the page if it is named, as a long trial does
+    <!-- test: none REASON -->    doesn't run the page, because it needs the reader's own systems or has other tests
 
 `run` may provide what the page says that the reader has, wait for a server, or check a result.
 Any other step belongs in an `sh` block, where the reader sees it.
@@ -108,6 +109,10 @@ def keys_in(clone: Path) -> list[str]:
     return found
 
 
+def is_left_out(page: Path) -> bool:
+    return "<!-- test: none " in page.read_text() or needs(page, "Kubernetes")
+
+
 def needs(page: Path, what: str) -> bool:
     return f"<!-- test: needs {what} -->" in page.read_text()
 
@@ -161,7 +166,7 @@ def main() -> None:
     program, *pages = (Path(argument).resolve(strict=True) for argument in sys.argv[1:])
     everything = [page for pattern in PAGES for page in sorted(PROJECT.glob(pattern))]
     pages = pages or [page for page in everything if not needs(page, "Keycloak")]
-    pages = [page for page in pages if not needs(page, "Kubernetes")]
+    pages = [page for page in pages if not is_left_out(page)]
     with ThreadPoolExecutor(3) as pool:
         results = list(pool.map(lambda page: run_page(program, page), pages))
     sys.exit(0 if all(results) else 1)
