@@ -268,6 +268,23 @@ fn what_a_request_uses_after_the_handover_is_counted() {
 }
 
 #[test]
+fn streams_of_the_old_process_count_toward_a_concurrency_limit_until_they_end() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    let events = add_events(&node);
+    let config = json!({"limit": 2, "limit_by": "ip"});
+    node.add_plugin("concurrency-limiting", config);
+    let [first, mut second] = [(); 2].map(|()| EventStream::open(&node, &events));
+
+    upgrade(&node, &[]);
+    assert_eq!(node.proxy.get("/").status, 503);
+
+    drop(first);
+    wait_for("a slot is free", || node.proxy.responds_with(200, "/"));
+    second.check();
+}
+
+#[test]
 fn the_node_is_untouched_if_the_new_program_fails_its_check() {
     let (upstream, folder) = (Upstream::start("hello"), Folder::create());
     let node = Node::with_route_to(&upstream, &[]);

@@ -11,6 +11,7 @@
 //! | [`messages`] | what both tell each other |
 //! | [`channel`] | carries messages and file descriptors |
 //! | [`counts`] | moves the counts of rate limits |
+//! | [`slots`] | moves the counts of requests in progress |
 //! | [`first_process`] | keeps the node's process ID alive |
 
 mod channel;
@@ -19,6 +20,7 @@ mod first_process;
 mod hand_over;
 mod messages;
 mod predecessor;
+mod slots;
 mod successor;
 
 use std::path::PathBuf;

@@ -28,7 +28,7 @@ use crate::server::{
 };
 use crate::streams::{StreamOptions, StreamPort, StreamWorker};
 
-/// How often to close expired idle connections to upstreams.
+/// How often to close expired idle connections to upstreams, and to free spare buffers.
 const SWEEP: Duration = Duration::from_secs(5);
 /// How long connections wait for a cluster node that is starting. A restart usually takes less.
 const MAX_WAIT: Duration = Duration::from_secs(5);

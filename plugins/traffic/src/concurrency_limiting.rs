@@ -25,8 +25,8 @@
 //! each request that an MCP listener sends to a route. The limit applies before caches. If a client
 //! leaves while its upload is in the queue, Troop may only notice when the wait is over.
 //!
-//! Each node counts for itself. Requests in progress still count after you change the limit, but
-//! not those that the old process finishes after `troop upgrade`.
+//! Each node counts for itself. Requests in progress still count after you change the limit, and
+//! so do those that the old process finishes after `troop upgrade`.
 //!
 //! As with all plugins, only the most specific configuration applies to a request, so a route with
 //! a limit of its own doesn't count toward that of its service. Configurations that share a

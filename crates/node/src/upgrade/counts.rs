@@ -12,6 +12,7 @@ use troop_plugin::Services;
 use troop_runtime::services::counters::{Counters, transfer};
 
 use super::messages::LimitCounts;
+use super::slots::ReportedSlots;
 use crate::saved_limits::SavedLimits;
 
 /// The count that was last sent, for each key and window.
@@ -23,6 +24,7 @@ pub struct NodeCounts {
     saved: Option<Arc<DatabaseLimits>>,
     sent_local: SentCounts,
     sent_saved: SentCounts,
+    pub slots: ReportedSlots,
 }
 
 impl NodeCounts {
@@ -32,6 +34,7 @@ impl NodeCounts {
             saved: saved.map(SavedLimits::limits),
             sent_local: SentCounts::new(),
             sent_saved: SentCounts::new(),
+            slots: ReportedSlots::of(services),
         }
     }
 
@@ -43,6 +46,7 @@ impl NodeCounts {
         LimitCounts {
             local: changes(transfer::all_counts(&self.local), &mut self.sent_local),
             saved: changes(saved.unwrap_or_default(), &mut self.sent_saved),
+            active: self.slots.take_changes(),
         }
     }
 

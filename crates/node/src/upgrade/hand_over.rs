@@ -40,6 +40,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 const POSTGRES_GRACE: Duration = Duration::from_secs(1);
 /// The shortest and the longest time between two messages with counts. It doubles with each.
 const COUNTS_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// How often the new process learns which slots of `concurrency-limiting` have become free.
+const SLOTS_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A program that is to take over the node.
 struct Candidate<'a> {
@@ -296,6 +298,7 @@ impl Node {
         let stop_timeout = self.settings.stop_timeout();
         let mut time_is_up = pin!(when_some(shutdown_timeout.map(sleep)));
         let mut interval = COUNTS_INTERVAL.0;
+        let mut counts_are_due = pin!(sleep(interval));
         let limit = loop {
             tokio::select! {
                 () = self.proxy.all_closed() => break None,
@@ -309,9 +312,13 @@ impl Node {
                     SignalAction::Quit => break shutdown_timeout,
                     action => minor(action, &self.services),
                 },
-                () = sleep(interval) => {
+                () = &mut counts_are_due => {
                     successor.send_counts().await;
                     interval = (interval * 2).min(COUNTS_INTERVAL.1);
+                    counts_are_due.set(sleep(interval));
+                }
+                () = sleep(SLOTS_INTERVAL), if successor.keeps_slots() => {
+                    successor.send_slots().await;
                 }
             }
         };

@@ -21,6 +21,8 @@ use troop_settings::Settings;
 use troop_settings::inherited::InheritedSettings;
 use uuid::Uuid;
 
+use super::slots::ActiveRequests;
+
 /// The names and values of the settings that say where a node's configuration comes from.
 pub fn store_settings(settings: &Settings) -> Vec<(String, String)> {
     let database = settings.database.as_str().to_owned();
@@ -111,6 +113,9 @@ pub struct LimitCounts {
     pub local: Vec<LocalCount>,
     /// The counts of `policy: cluster` on a single node.
     pub saved: Vec<SavedCount>,
+    /// The requests in progress under `concurrency-limiting`, where their number has changed.
+    #[serde(default)]
+    pub active: Vec<ActiveRequests>,
 }
 
 #[cfg(test)]
@@ -133,6 +138,13 @@ mod tests {
             {"local": [[340282366920938463463374607431768211455, [2, 3]]], "saved": []}}"#;
         let released: DataReleased = from_str(released).expect("a message");
         assert_eq!(released.counts.local, [(u128::MAX, (2, 3))]);
+
+        let counts = r#"{"local": [], "saved": [], "active": [
+            [{"namespace": "n", "subject": {"Address": "192.0.2.1"}}, 2],
+            [{"namespace": "n", "subject": {"Entity": "00000000-0000-0000-0000-000000000001"}}, 0]
+            ]}"#;
+        let counts: LimitCounts = from_str(counts).expect("counts");
+        assert_eq!((counts.active[0].1, counts.active[1].1), (2, 0));
 
         assert!(from_str::<SuccessorReply>(r#"{"Done": {"version": "0.3.0"}}"#).is_ok());
         assert!(from_str::<SuccessorReply>(r#"{"Failed": {"reason": "no"}}"#).is_ok());

@@ -16,9 +16,10 @@ use super::channel::ProcessChannel;
 use super::counts::NodeCounts;
 use super::first_process::{Lifelines, NodeProcess};
 use super::messages::{
-    DataReleased, OfferedListener, SuccessorReply, UpgradeOffer, store_settings,
+    DataReleased, LimitCounts, OfferedListener, SuccessorReply, UpgradeOffer, store_settings,
 };
 use super::restore_process_name;
+use super::slots::InheritedSlots;
 use crate::local_node::LocalNode;
 use crate::saved_limits::SavedLimits;
 use crate::start::StartMode;
@@ -136,13 +137,18 @@ impl Predecessor {
         saved: Option<&SavedLimits>,
     ) -> Result<(), StartError> {
         let (counts, channel) = (NodeCounts::of(services, saved), self.channel.clone());
-        counts.start_with(&std::mem::take(&mut self.released.counts));
+        let mut slots = InheritedSlots::of(services);
+
+        let first = std::mem::take(&mut self.released.counts);
+        counts.start_with(&first);
+        slots.apply(&first.active);
 
         // A thread of the runtime's pool would keep this process from ending before the old one.
         let thread = std::thread::Builder::new().name("counts".to_owned());
         let following = thread.spawn(move || {
-            while let Ok(changes) = channel.receive() {
+            while let Ok(changes) = channel.receive::<LimitCounts>() {
                 counts.add(&changes);
+                slots.apply(&changes.active);
             }
         });
         following.map(drop).map_err(channel_error)

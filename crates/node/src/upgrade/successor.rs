@@ -17,7 +17,7 @@ use super::UpgradeError;
 use super::channel::ProcessChannel;
 use super::counts::NodeCounts;
 use super::first_process::{LaterProcesses, Lifelines, NodeProcess};
-use super::messages::SuccessorReply;
+use super::messages::{LimitCounts, SuccessorReply};
 use crate::serve::minor;
 use crate::signals::{SignalAction, Signals};
 
@@ -117,8 +117,33 @@ impl Successor {
 
     /// Sends what this process has counted since the last time.
     pub(super) async fn send_counts(&self) {
+        self.send(|counts| Some(counts.take_changes())).await;
+    }
+
+    /// Whether the successor keeps slots of `concurrency-limiting` for requests of this process.
+    pub(super) fn keeps_slots(&self) -> bool {
+        // The lock is only taken while a successor that hangs doesn't read its message.
+        let counts = self.counts.try_lock();
+        counts.is_some_and(|counts| !counts.slots.is_empty())
+    }
+
+    /// Only sends the slots that have changed, which takes less work than comparing all counters.
+    pub(super) async fn send_slots(&self) {
+        let changed_slots = |counts: &mut NodeCounts| {
+            let active = counts.slots.take_changes();
+            (!active.is_empty()).then(|| LimitCounts {
+                active,
+                ..LimitCounts::default()
+            })
+        };
+        self.send(changed_slots).await;
+    }
+
+    async fn send(&self, message: fn(&mut NodeCounts) -> Option<LimitCounts>) {
         let (channel, counts) = (self.channel.clone(), Arc::clone(&self.counts));
-        let sending = spawn_blocking(move || channel.send(&counts.lock().take_changes()));
+        let sending = spawn_blocking(move || {
+            message(&mut counts.lock()).map_or(Ok(()), |message| channel.send(&message))
+        });
 
         if !matches!(timeout(COUNTS_TIMEOUT, sending).await, Ok(Ok(Ok(())))) {
             tracing::debug!("cannot pass on the counts of rate limits: the next process has ended");

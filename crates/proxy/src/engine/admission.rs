@@ -19,7 +19,7 @@ use uuid::Uuid;
 use crate::engine::{ErrorReply, ProxyEngine};
 use crate::server::counters::{ConnectionCounters, TurnedAway};
 
-const TOO_MANY_REQUESTS: &str = "The service has too many requests in progress";
+pub(super) const TOO_MANY_REQUESTS: &str = "The service has too many requests in progress";
 
 /// The peer and the local port of a connection, and the ID of a service.
 type ChargeKey = (SocketAddr, u16, Uuid);

@@ -6,6 +6,7 @@ use troop_runtime::services::accounts::{Resource, ServiceAccount};
 use troop_snapshot::SelectedAddress;
 
 use crate::client::UpstreamError;
+use crate::engine::admission::TOO_MANY_REQUESTS;
 use crate::engine::send::{Outgoing, UpstreamProtocol};
 use crate::engine::{ErrorReply, ProxyEngine};
 use crate::server::counters::TurnedAway;
@@ -82,7 +83,7 @@ pub(super) fn give_way(
         x.shared::<TurnedAway>();
     }
 
-    Reply::error(504, "The service has too many requests in progress")
+    Reply::error(504, TOO_MANY_REQUESTS)
         .because("stopped waiting for the upstream, as other services need the connection")
         .into()
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use actix::Message;
 use ahash::{AHashMap, RandomState};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
@@ -17,14 +18,15 @@ use super::UpstreamLimits;
 
 const SHARDS: usize = 32;
 
-/// Requests with the same key count together.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// Requests with the same key count together. In an upgrade, processes of different versions send
+/// each other these keys, so their names must stay.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ConcurrencyKey {
     pub namespace: Arc<str>,
     pub subject: LimitSubject,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LimitSubject {
     /// A service, a route or a consumer.
     Entity(Uuid),
@@ -101,15 +103,16 @@ impl UpstreamLimits {
         key: ConcurrencyKey,
         policy: ConcurrencyPolicy,
     ) -> Result<ConcurrencySlot, NoSlot> {
-        // A new request must not overtake those that wait.
         let count = self.count_of(key);
-        if (count.queued() == 0 || policy.queue_size == 0)
+        if policy.queue_size == 0 {
+            return count.take_slot(policy.limit).ok_or(NoSlot::QueueFull);
+        }
+
+        // A new request must not overtake those that wait.
+        if count.queued() == 0
             && let Some(slot) = count.take_slot(policy.limit)
         {
             return Ok(slot);
-        }
-        if policy.queue_size == 0 {
-            return Err(NoSlot::QueueFull);
         }
 
         // Free slots are about to go to those that wait, for example after the limit was raised.
@@ -129,6 +132,13 @@ impl UpstreamLimits {
             Ok(slot) => slot.map_err(|_| NoSlot::QueueUnavailable),
             Err(_) => Err(NoSlot::QueueTimeout),
         }
+    }
+
+    /// Takes a slot regardless of the limit, for a request that another process has let in.
+    pub fn occupy(self: &Arc<Self>, key: ConcurrencyKey) -> ConcurrencySlot {
+        let count = self.count_of(key);
+        count.active.fetch_add(1, SeqCst);
+        ConcurrencySlot(count)
     }
 
     /// The counts of all keys that have requests.
