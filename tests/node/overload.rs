@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::io::Write;
+use std::net::TcpListener;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
@@ -227,6 +228,58 @@ fn an_http2_client_that_is_turned_away_is_asked_to_leave() {
     });
 }
 
+/// Sends more requests to the hanging service than the node has descriptors, on few connections.
+async fn open_600_streams(node: &Node) -> Vec<Frames> {
+    let mut connections = Vec::new();
+    for _ in 0..6 {
+        let mut connection = Frames::open(node.proxy.address).await;
+        for stream in 0..100 {
+            let request = http2::get(2 * stream + 1, "/hanging");
+            connection.send(request).await;
+        }
+        connections.push(connection);
+    }
+    connections
+}
+
+#[test]
+fn servers_behind_ldap_and_lua_sockets_count_for_their_service() {
+    let silent_server = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = silent_server.local_addr().expect("an address").port();
+    let function = |code: &str| json!({"name": "pre-function", "config": {"access": [code]}});
+
+    let with_socket = vec![function(&format!(
+        "local socket = ngx.socket.tcp()
+         socket:settimeout(600000)
+         socket:connect('127.0.0.1', {port})
+         socket:receive()"
+    ))];
+    let with_ldap = vec![
+        function(
+            "local login = ngx.encode_base64(ngx.var.request_id .. ':password')
+             kong.service.request.set_header('Authorization', 'ldap ' .. login)",
+        ),
+        json!({"name": "ldap-auth", "config": {"ldap_host": "127.0.0.1", "ldap_port": port,
+            "base_dn": "dc=example", "attribute": "uid", "timeout": 600_000}}),
+    ];
+
+    for plugins in [with_socket, with_ldap] {
+        let (node, _upstream) = start(&[("nginx_worker_processes", "1"), ("untrusted_lua", "on")]);
+        for plugin in plugins {
+            node.admin.add("/services/hanging/plugins", plugin);
+        }
+
+        http2::run(async {
+            let _connections = open_600_streams(&node).await;
+            wait_for("each request waits or is rejected", || {
+                held(&node, UPSTREAMS) + rejected(&node, UPSTREAMS) == 600
+            });
+            assert_healthy(&node);
+        });
+        wait_for("all is released", || held(&node, UPSTREAMS) == 0);
+    }
+}
+
 #[test]
 fn a_login_server_that_hangs_counts_for_its_service() {
     let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
@@ -235,15 +288,7 @@ fn a_login_server_that_hangs_counts_for_its_service() {
     node.admin.add("/services/hanging/plugins", plugin);
 
     http2::run(async {
-        let mut connections = Vec::new();
-        for _ in 0..6 {
-            let mut connection = Frames::open(node.proxy.address).await;
-            for stream in 0..100 {
-                let request = http2::get(2 * stream + 1, "/hanging");
-                connection.send(request).await;
-            }
-            connections.push(connection);
-        }
+        let _connections = open_600_streams(&node).await;
         wait_for("each request waits or is rejected", || {
             upstream.count() + rejected(&node, UPSTREAMS) == 600
         });

@@ -18,6 +18,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio_rustls::TlsConnector;
+use troop_runtime::services::call_scope;
 use troop_runtime::services::network::Network;
 
 /// Maximum number of open sockets of a request or a timer.
@@ -100,6 +101,9 @@ impl RequestSockets {
         action: SocketAction,
         network: &Network,
     ) -> io::Result<Vec<u8>> {
+        // While the code waits for a server, its socket counts for the request's service.
+        let _permit = call_scope::permit().map_err(io::Error::other)?;
+
         match action {
             SocketAction::Connect { .. } if self.open.len() >= MAX_SOCKETS => {
                 return Err(io::Error::other(format!(

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use troop_kit::auth::username::comparable;
+use troop_runtime::services::call_scope;
 use troop_runtime::services::network::Network;
 
 use super::connection::{LdapConnection, LdapEntry, LdapResult, LdapSearch};
@@ -326,6 +327,8 @@ impl Directory {
         &self,
         operation: impl AsyncFn(&mut LdapConnection) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
+        let _permit = call_scope::permit().map_err(io::Error::other)?;
+
         let timeout = self.options.timeout;
         let outcome = async {
             if let Some(mut connection) = self.take_idle() {
