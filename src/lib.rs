@@ -4,7 +4,7 @@
 //! and then [`cli::run`]. `docs/reference/own-plugins.md` has an example.
 //!
 //! This crate lists the names that programs can use, and what it has released keeps working: see
-//! `docs/reference/formats.md`. The code is in the internal crates that `docs/ARCHITECTURE.md`
+//! `docs/internals/formats.md`. The code is in the internal crates that `docs/ARCHITECTURE.md`
 //! describes.
 
 pub mod cli;

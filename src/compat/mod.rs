@@ -1,7 +1,7 @@
 //! Paths that were public in a release, but are no part of the documented interface for plugins.
 //!
 //! They keep working, and the reference hides them. If an item moves, update its line. Don't add
-//! names here: new internals stay in their crates. See `docs/reference/formats.md`.
+//! names here: new internals stay in their crates. See `docs/internals/formats.md`.
 
 pub mod actors;
 pub mod admin;

@@ -134,7 +134,7 @@ def problems(current: dict[str, set[str]]) -> Iterator[str]:
             for line in sorted(lines - recorded)
             if is_required(line, recorded)
         ]
-        yield from (f"{name} needs a new version (docs/reference/formats.md): {line}" for line in breaks)
+        yield from (f"{name} needs a new version (docs/internals/formats.md): {line}" for line in breaks)
         if not breaks and os.environ.get("UPDATE_GOLDEN"):
             file.write_text("\n".join(sorted(lines)) + "\n")
         elif not breaks:

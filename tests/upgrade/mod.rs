@@ -1,5 +1,5 @@
 //! Upgrades and rollbacks. `fixtures/` has what earlier versions wrote when `record/record.py` ran
-//! them. See `docs/reference/formats.md`.
+//! them. See `docs/internals/formats.md`.
 
 mod check;
 mod damage;

@@ -35,7 +35,7 @@ fn assert_same(released: &Layout, current: &Layout) {
     });
     assert!(
         gone.is_empty() && new.is_empty(),
-        "the last release can't read this; see docs/reference/formats.md\n\
+        "the last release can't read this; see docs/internals/formats.md\n\
          gone: {gone:#?}\nnew: {new:#?}"
     );
 }

@@ -1,5 +1,5 @@
 //! Encodings stay as they were recorded for their version. A recording is never edited: a change
-//! needs a new version, whose file `UPDATE_GOLDEN=1` writes. See docs/reference/formats.md.
+//! needs a new version, whose file `UPDATE_GOLDEN=1` writes. See docs/internals/formats.md.
 
 mod samples;
 

@@ -1,4 +1,4 @@
-//! Rows that an earlier or later version has stored. See `docs/reference/formats.md`.
+//! Rows that an earlier or later version has stored. See `docs/internals/formats.md`.
 
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 //!
 //! This crate reads source code without compiling it, so it works for any version of Troop. Its
 //! tests compare today's source with the recording of each release. See
-//! `docs/reference/formats.md`.
+//! `docs/internals/formats.md`.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Prints the Rust interface of a version of Troop. See `docs/reference/formats.md`.
+//! Prints the Rust interface of a version of Troop. See `docs/internals/formats.md`.
 
 use std::io::Write;
 

@@ -2,7 +2,7 @@
 //! executable, because each link of Troop takes long.
 //!
 //! **Never edit a release's module.** If it no longer compiles, neither do the programs of users:
-//! undo the change to Troop. See `docs/reference/formats.md`.
+//! undo the change to Troop. See `docs/internals/formats.md`.
 
 #![allow(deprecated, reason = "frozen programs don't follow later advice")]
 

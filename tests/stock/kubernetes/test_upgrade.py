@@ -1,7 +1,7 @@
 """The controller takes over the entities that a release has derived from the same objects.
 
 If it replaced them, operators would lose what they have attached to them, and Gateways could get other ports.
-With RECORD_RELEASE=VERSION and that release in TROOP, the test first records the store. See docs/reference/formats.md.
+With RECORD_RELEASE=VERSION and that release in TROOP, the test first records the store. See docs/internals/formats.md.
 """
 
 import json

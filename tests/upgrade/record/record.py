@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records what a version of Troop writes, as fixtures for later ones. See docs/reference/formats.md."""
+"""Records what a version of Troop writes, as fixtures for later ones. See docs/internals/formats.md."""
 
 import argparse
 import gzip

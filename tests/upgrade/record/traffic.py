@@ -2,7 +2,7 @@
 """Prints frames that three nodes of a cluster send each other, as hexadecimal lines.
 
 The nodes join, replicate changes, share a rate limit, answer queries, restart and stop. Each one
-advertises the address of a relay that copies what passes through it. See docs/reference/formats.md.
+advertises the address of a relay that copies what passes through it. See docs/internals/formats.md.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-//! Decides whether this version can use a file. See `docs/reference/formats.md`.
+//! Decides whether this version can use a file. See `docs/internals/formats.md`.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Programs that were written for a release keep compiling. See `docs/reference/formats.md`.
+//! Programs that were written for a release keep compiling. See `docs/internals/formats.md`.
 
 mod changes;
 mod releases;

@@ -98,7 +98,7 @@ fn the_interface_keeps_what_was_released_and_only_grows_on_purpose() -> anyhow::
 
     assert!(
         problems.is_empty(),
-        "\n{}\n\nSee \"The Rust interface\" in docs/reference/formats.md. \
+        "\n{}\n\nSee \"The Rust interface\" in docs/internals/formats.md. \
          Don't edit the recordings.",
         problems.join("\n\n")
     );

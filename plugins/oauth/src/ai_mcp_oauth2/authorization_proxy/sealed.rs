@@ -2,7 +2,7 @@
 //!
 //! Each is the JSON `[expiry, value]`, encrypted with AES-256-GCM-SIV. It only opens as the same
 //! kind of value, for the same resource and provider, and for the same owner. Nodes of other
-//! versions read these values, so they can only get optional fields: see docs/reference/formats.md.
+//! versions read these values, so they can only get optional fields: see docs/internals/formats.md.
 
 use std::time::Duration;
 
