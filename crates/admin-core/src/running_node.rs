@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use troop_catalog::history::ChangedRow;
+use troop_followers::{Followers, MemberLink};
 use troop_http::Headers;
 use troop_plugin::Exchange;
 use troop_plugin::unusable::PluginProblems;
@@ -114,6 +115,16 @@ pub trait RunningNode: Send + Sync {
     /// The changes in Kong's tables that weren't taken over, or why they can't be read.
     fn takeover_problems(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// The followers of this node, if it accepts any.
+    fn followers(&self) -> Option<&Arc<Followers>> {
+        None
+    }
+
+    /// The link to a member, if this node is a follower.
+    fn member_link(&self) -> Option<&Arc<MemberLink>> {
+        None
     }
 
     /// The plugins that this node can't use.

@@ -11,6 +11,7 @@ use troop_admin_core::running_node::{ConnectionCounts, Readiness, RunningNode};
 use troop_authority::replication::Replication;
 use troop_catalog::Catalog;
 use troop_catalog::history::ChangedRow;
+use troop_followers::{Followers, MemberLink};
 use troop_http::Headers;
 use troop_plugin::Exchange;
 use troop_plugin::unusable::{PluginProblem, PluginProblems};
@@ -38,6 +39,10 @@ pub struct LocalNode {
     pub dbless: bool,
     /// `None` if the node is not in a cluster.
     pub replication: Option<Arc<Replication>>,
+    /// `None` if the node accepts no followers.
+    pub followers: Option<Arc<Followers>>,
+    /// `None` if the node is not a follower.
+    pub member_link: Option<Arc<MemberLink>>,
     /// Whether the node was told not to accept new traffic.
     pub draining: AtomicBool,
     /// Whether the data directory was released in an upgrade, and no process could take it over.
@@ -207,6 +212,14 @@ impl RunningNode for LocalNode {
 
     fn takeover_problems(&self) -> Vec<String> {
         Vec::clone(&self.takeover_problems.load())
+    }
+
+    fn followers(&self) -> Option<&Arc<Followers>> {
+        self.followers.as_ref()
+    }
+
+    fn member_link(&self) -> Option<&Arc<MemberLink>> {
+        self.member_link.as_ref()
     }
 
     fn plugin_problems(&self) -> Arc<PluginProblems> {

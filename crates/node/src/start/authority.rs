@@ -8,6 +8,7 @@ use troop_admin_core::context::TROOP_VERSION;
 use troop_authority::entity_writer::PluginChanges;
 use troop_authority::replication::{Commands, Replication};
 use troop_authority::{Authority, Dbless};
+use troop_followers::{Followers, MemberLink};
 use troop_settings::Settings;
 use troop_store::EmbeddedStore;
 
@@ -24,6 +25,10 @@ pub struct ChosenAuthority {
     /// For changes through the Admin API.
     pub authority: Arc<dyn Authority>,
     pub replication: Option<Arc<Replication>>,
+    /// Set on a node that accepts followers. They only connect once the node has started.
+    pub followers: Option<Arc<Followers>>,
+    /// Set on a follower. It only connects once the node has started.
+    pub member_link: Option<Arc<MemberLink>>,
     pub saved_limits: Option<Arc<SavedLimits>>,
     pub takeover_problems: TakeoverProblems,
 }
@@ -35,6 +40,9 @@ pub async fn choose(
 ) -> Result<ChosenAuthority, StartError> {
     let (services, configuration) = (&actors.services, &actors.configuration);
     let takeover_problems = TakeoverProblems::default();
+    let followers: Option<Arc<Followers>> = None;
+    let member_link: Option<Arc<MemberLink>> = None;
+
     if let Some(postgres) = &storage.postgres {
         configuration.follow(postgres);
         let limits = DatabaseLimits::start(postgres);
@@ -103,6 +111,8 @@ pub async fn choose(
     Ok(ChosenAuthority {
         authority,
         replication,
+        followers,
+        member_link,
         saved_limits,
         takeover_problems,
     })

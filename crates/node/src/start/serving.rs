@@ -231,6 +231,8 @@ impl StartingNode {
             catalog: actors.configuration.current(),
             dbless: storage.dbless,
             replication: self.chosen.replication.clone(),
+            followers: self.chosen.followers.clone(),
+            member_link: self.chosen.member_link.clone(),
             draining: AtomicBool::new(false),
             has_lost_data: AtomicBool::new(false),
             awaits_routes: Arc::default(),

@@ -1,0 +1,291 @@
+//! A member's followers: those that are connected, those that have left, and the handlers of what
+//! they send.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use parking_lot::{Mutex, RwLock};
+use troop_catalog::row::now;
+
+use crate::connection::{CallError, Connection, Handling, Receiver};
+use crate::greeting::NodeDescription;
+
+/// The maximum number of followers that are listed after they have left. The oldest give way.
+const MAX_DEPARTED: usize = 2_000;
+
+type CallHandler = Arc<dyn Fn(&Arc<ConnectedFollower>, Bytes) -> Handling + Send + Sync>;
+type NoticeHandler = Arc<dyn Fn(&Arc<ConnectedFollower>, Bytes) + Send + Sync>;
+type Listener = Arc<dyn Fn(&Arc<ConnectedFollower>) + Send + Sync>;
+
+/// One connection of a follower.
+pub struct ConnectedFollower {
+    /// Identifies the connection on this member. Use it as the key of what you keep for a follower:
+    /// a follower chooses the ID in `node` itself, and two connections can have the same.
+    pub number: u64,
+    pub node: Arc<NodeDescription>,
+    pub address: SocketAddr,
+    /// This follows from the follower's credential. A handler that changes anything must check it.
+    pub is_read_only: bool,
+    /// In milliseconds since the Unix epoch.
+    pub connected_at: u64,
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) progress: Mutex<FollowerProgress>,
+}
+
+/// How far a follower has come with the configuration.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FollowerProgress {
+    /// When the follower has last asked for changes, in milliseconds since the Unix epoch.
+    pub last_seen: u64,
+    pub position: Option<u64>,
+    pub digest: Option<u128>,
+    /// The member's own position, and since when it has had something that the follower lacks.
+    pub lacking: Option<(u64, Instant)>,
+    pub problem: Option<String>,
+}
+
+impl ConnectedFollower {
+    /// Sends a call at once, and waits at most `limit` for its response. Calls and notices of up to
+    /// about 16 kB arrive in order, and pass larger ones.
+    pub fn call(
+        &self,
+        topic: &str,
+        body: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Bytes, CallError>> + Send + use<> {
+        self.connection.call(topic, body, limit)
+    }
+
+    /// Sends a notice. It arrives unless the connection ends, which it does if too many wait.
+    /// Returns false if the connection has ended.
+    pub fn notify(&self, topic: &str, body: Bytes) -> bool {
+        self.connection.notify(topic, body)
+    }
+
+    /// Ends the connection. The follower logs the reason, and connects again.
+    pub fn disconnect(&self, reason: &str) {
+        self.connection.close(reason);
+    }
+
+    pub fn is_connected(&self) -> bool {
+        !self.connection.is_closed()
+    }
+
+    pub fn status(&self) -> FollowerStatus {
+        let progress = self.progress.lock().clone();
+        let own_position = progress.lacking.map(|(position, _)| position);
+        let positions = own_position.zip(progress.position);
+
+        FollowerStatus {
+            node: Arc::clone(&self.node),
+            address: self.address,
+            is_read_only: self.is_read_only,
+            is_connected: true,
+            connected_at: self.connected_at,
+            last_seen: progress.last_seen.max(self.connected_at),
+            position: progress.position,
+            digest: progress.digest.map(|digest| format!("{digest:032x}")),
+            changes_behind: positions.map_or(0, |(own, its)| own.saturating_sub(its)),
+            behind_for: progress.lacking.map(|(_, since)| since.elapsed()),
+            problem: progress.problem,
+        }
+    }
+}
+
+/// What a member knows about a follower. For one that has left, it is as it was at that time.
+#[derive(Clone, Debug)]
+pub struct FollowerStatus {
+    pub node: Arc<NodeDescription>,
+    pub address: SocketAddr,
+    pub is_read_only: bool,
+    pub is_connected: bool,
+    /// In milliseconds since the Unix epoch.
+    pub connected_at: u64,
+    /// In milliseconds since the Unix epoch. A connected follower reports every 5 seconds.
+    pub last_seen: u64,
+    /// The number of the last change that the follower serves, as this member has counted since its
+    /// start. It is `None` until the follower has compared its configuration with the member's.
+    pub position: Option<u64>,
+    /// The digest of that configuration in 32 hexadecimal digits. Equal configurations have the
+    /// same on all members. That of read-only followers differs if the Admin API has users.
+    pub digest: Option<String>,
+    /// How many of this member's changes the follower lacks. It is 0 without a `position`.
+    pub changes_behind: u64,
+    /// For how long the follower has lacked something. It is `None` if it is up to date.
+    pub behind_for: Option<Duration>,
+    /// Why the follower can't use all of the configuration, as it says itself. For one that has
+    /// left or was turned away, it is the reason for that.
+    pub problem: Option<String>,
+}
+
+#[derive(Default)]
+struct FollowerLists {
+    connected: BTreeMap<u64, Arc<ConnectedFollower>>,
+    /// From the oldest to the newest.
+    departed: VecDeque<FollowerStatus>,
+}
+
+/// The followers of this member. Other members have their own. Any thread can use it.
+pub struct Followers {
+    /// How long a follower is listed after it has left.
+    keep_for: Duration,
+    lists: Mutex<FollowerLists>,
+    calls: RwLock<HashMap<&'static str, CallHandler>>,
+    notices: RwLock<HashMap<&'static str, NoticeHandler>>,
+    join_listeners: RwLock<Vec<Listener>>,
+    leave_listeners: RwLock<Vec<Listener>>,
+}
+
+impl Followers {
+    pub fn new(keep_for: Duration) -> Self {
+        Self {
+            keep_for,
+            lists: Mutex::default(),
+            calls: RwLock::default(),
+            notices: RwLock::default(),
+            join_listeners: RwLock::default(),
+            leave_listeners: RwLock::default(),
+        }
+    }
+
+    /// Handles the calls with this topic. The handler is called in the order of arrival, on the
+    /// node's main thread, so it must not block. Its error reaches the caller as
+    /// [`CallError::Refused`]. Its future is dropped if the connection ends.
+    pub fn on_call<F>(
+        &self,
+        topic: &'static str,
+        handler: impl Fn(&Arc<ConnectedFollower>, Bytes) -> F + Send + Sync + 'static,
+    ) where
+        F: Future<Output = Result<Bytes, String>> + Send + 'static,
+    {
+        let handler: CallHandler = Arc::new(move |follower, body| handler(follower, body).boxed());
+        self.calls.write().insert(topic, handler);
+    }
+
+    /// Handles the notices with this topic, like [`Self::on_call`].
+    pub fn on_notice(
+        &self,
+        topic: &'static str,
+        handler: impl Fn(&Arc<ConnectedFollower>, Bytes) + Send + Sync + 'static,
+    ) {
+        self.notices.write().insert(topic, Arc::new(handler));
+    }
+
+    /// Calls `listener` for each new connection, before anything of it is handled.
+    pub fn on_join(&self, listener: impl Fn(&Arc<ConnectedFollower>) + Send + Sync + 'static) {
+        self.join_listeners.write().push(Arc::new(listener));
+    }
+
+    /// Calls `listener` when a connection has ended. The follower may still be serving.
+    pub fn on_leave(&self, listener: impl Fn(&Arc<ConnectedFollower>) + Send + Sync + 'static) {
+        self.leave_listeners.write().push(Arc::new(listener));
+    }
+
+    /// The current connections, from the oldest to the newest.
+    pub fn connected(&self) -> Vec<Arc<ConnectedFollower>> {
+        self.lists.lock().connected.values().cloned().collect()
+    }
+
+    pub fn connected_count(&self) -> usize {
+        self.lists.lock().connected.len()
+    }
+
+    /// Sends a notice to all connected followers, which share its body.
+    pub fn notify_all(&self, topic: &str, body: &Bytes) {
+        for follower in self.connected() {
+            follower.notify(topic, body.clone());
+        }
+    }
+
+    /// Calls all connected followers at once, and waits at most `limit` for their responses.
+    pub async fn call_all(
+        &self,
+        topic: &str,
+        body: &Bytes,
+        limit: Duration,
+    ) -> Vec<(Arc<ConnectedFollower>, Result<Bytes, CallError>)> {
+        let followers = self.connected();
+        let mut calls = Vec::with_capacity(followers.len());
+        for follower in &followers {
+            calls.push(follower.call(topic, body.clone(), limit));
+        }
+
+        let responses = join_all(calls).await;
+        followers.into_iter().zip(responses).collect()
+    }
+
+    /// The followers that are connected or have left recently, in the order of their IDs. Each is
+    /// listed once, with its newest connection.
+    pub fn list(&self) -> Vec<FollowerStatus> {
+        let oldest = now().saturating_sub(self.keep_for.as_millis() as u64);
+        let mut lists = self.lists.lock();
+        lists.departed.retain(|status| status.last_seen >= oldest);
+
+        // Machines that were cloned from one image can have the same ID.
+        let mut newest = BTreeMap::new();
+        let connected = lists.connected.values().map(|follower| follower.status());
+        for status in lists.departed.iter().cloned().chain(connected) {
+            newest.insert((status.node.id, status.node.hostname.clone()), status);
+        }
+        newest.into_values().collect()
+    }
+
+    pub(crate) fn add(&self, follower: &Arc<ConnectedFollower>) {
+        let mut lists = self.lists.lock();
+        lists
+            .connected
+            .insert(follower.number, Arc::clone(follower));
+        drop(lists);
+
+        let listeners = self.join_listeners.read().clone();
+        listeners.iter().for_each(|listener| listener(follower));
+    }
+
+    pub(crate) fn remove(&self, follower: &Arc<ConnectedFollower>, reason: String) {
+        self.add_departed(FollowerStatus {
+            is_connected: false,
+            problem: Some(reason),
+            ..follower.status()
+        });
+        self.lists.lock().connected.remove(&follower.number);
+
+        let listeners = self.leave_listeners.read().clone();
+        listeners.iter().for_each(|listener| listener(follower));
+    }
+
+    pub(crate) fn add_departed(&self, status: FollowerStatus) {
+        let node = &status.node;
+        let departed = &mut self.lists.lock().departed;
+        departed.retain(|other| other.node.id != node.id || other.node.hostname != node.hostname);
+        if departed.len() >= MAX_DEPARTED {
+            departed.pop_front();
+        }
+        departed.push_back(status);
+    }
+}
+
+/// Passes what one follower sends to the member's handlers.
+pub(crate) struct FollowerReceiver<'a> {
+    pub followers: &'a Followers,
+    pub follower: &'a Arc<ConnectedFollower>,
+}
+
+impl Receiver for FollowerReceiver<'_> {
+    fn call(&self, topic: &str, body: Bytes) -> Option<Handling> {
+        let handler = self.followers.calls.read().get(topic).cloned()?;
+        Some(handler(self.follower, body))
+    }
+
+    fn notice(&self, topic: &str, body: Bytes) {
+        let handler = self.followers.notices.read().get(topic).cloned();
+        match handler {
+            Some(handler) => handler(self.follower, body),
+            None => tracing::debug!(topic, "ignoring a notice with an unknown topic"),
+        }
+    }
+}

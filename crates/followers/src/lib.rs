@@ -1,0 +1,26 @@
+//! Followers are nodes that get their configuration from a member, over one connection that they
+//! open themselves. Here, a member is any node that accepts followers: a node of a cluster, a node
+//! with PostgreSQL, or a single node. See `docs/adr/followers.md`.
+//!
+//! A follower has a [`MemberLink`], and a member has its [`Followers`]. Each side can make calls to
+//! the other, which have a response, and send notices, which have none. Both have a topic, which
+//! selects the handler, and a body of bytes, whose format belongs to the topic.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`wire`] | the frames and messages of a connection |
+//! | [`connection`] | calls and notices on one connection, on both sides |
+//! | [`greeting`] | what the two sides tell each other first |
+//! | [`member_link`] | on a follower: the connection to its member |
+//! | [`followers`] | on a member: its followers |
+
+pub mod connection;
+pub mod followers;
+pub mod greeting;
+pub mod member_link;
+pub mod wire;
+
+pub use connection::CallError;
+pub use followers::{ConnectedFollower, FollowerStatus, Followers};
+pub use greeting::NodeDescription;
+pub use member_link::{ConnectedMember, LinkStatus, MemberLink};
