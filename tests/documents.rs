@@ -283,6 +283,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("nginx_worker_processes", "Connections and limits"),
     ("database", "Configuration"),
     ("cluster", "Cluster"),
+    ("cluster_follow", "Followers and hybrid mode"),
     ("ingress_controller", "Kubernetes"),
     ("dns_resolver", "DNS"),
     ("passive_recovery_interval", "Load balancing"),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use troop_model::listen::Listen;
 
 use crate::Settings;
-use crate::value::{ClientVerification, RbacEnforcement};
+use crate::value::{ClientVerification, RbacEnforcement, Role};
 
 impl Settings {
     /// Addresses of the Admin API that other machines can reach without a client certificate.
@@ -20,7 +20,7 @@ impl Settings {
 
     /// Whether the console must be available. By default, a node also starts without it.
     pub fn requires_console(&self) -> bool {
-        self.explicit.contains("admin_gui_listen")
+        self.explicit.contains("admin_gui_listen") && self.role != Role::DataPlane
     }
 
     /// Addresses of the console. By default, there are only any if the Admin API can also be used

@@ -6,8 +6,8 @@ use schema::host::HostPort;
 use troop_model::{VaultKind, pem};
 use troop_plugin::registry::{self, UnavailablePlugin};
 
-use crate::value::{ClientVerification, Database, Role};
-use crate::{Listen, Settings, ingress, memory};
+use crate::value::{ClientVerification, Database};
+use crate::{Listen, Settings, followers, ingress, memory};
 
 /// The lowest `cluster_max_counters`. Fewer would drop counts all the time, and 0 could be
 /// mistaken for no maximum.
@@ -38,7 +38,7 @@ const TRACING: &[&str] = &[
 
 /// Adds all errors to `errors`.
 pub fn all(settings: &Settings, errors: &mut Vec<String>) {
-    stores_and_roles(settings, errors);
+    stores(settings, errors);
     addresses(settings, errors);
     plugins(settings, errors);
     certificates(settings, errors);
@@ -47,6 +47,7 @@ pub fn all(settings: &Settings, errors: &mut Vec<String>) {
     admin_api(settings, errors);
     dns(settings, errors);
     templates(settings, errors);
+    followers::check(settings, errors);
     cluster(settings, errors);
     ingress::check(settings, errors);
     memory::check(settings, errors);
@@ -124,15 +125,7 @@ fn cluster(settings: &Settings, errors: &mut Vec<String>) {
         ("cluster_advertise", settings.cluster_advertise.as_slice()),
     ] {
         for address in addresses {
-            let port = address
-                .rsplit_once(':')
-                .filter(|(host, _)| !host.is_empty())
-                .map(|(_, port)| port.parse::<u16>());
-            if !matches!(port, Some(Ok(1..))) {
-                errors.push(format!(
-                    "{name}: '{address}' must be a host and a port, as in node-a:8005"
-                ));
-            }
+            host_and_port(name, address, errors);
         }
     }
     if settings.cluster_insecure {
@@ -157,7 +150,7 @@ fn cluster(settings: &Settings, errors: &mut Vec<String>) {
         errors.extend(settings.cluster_secrets().err());
         let given = certificates.iter().filter(|(_, entry)| entry.is_some());
         let given: Vec<&str> = given.map(|(name, _)| *name).collect();
-        if !given.is_empty() {
+        if !given.is_empty() && !settings.has_hybrid_certificates() {
             errors.push(format!(
                 "nodes use either cluster_secret or certificates; remove cluster_secret or {}",
                 given.join(", ")
@@ -181,6 +174,19 @@ fn cluster(settings: &Settings, errors: &mut Vec<String>) {
                 "{name} is missing; `troop cluster init` and `troop cluster join` create it"
             )),
         }
+    }
+}
+
+/// Checks an address that a node connects to.
+pub(crate) fn host_and_port(name: &str, address: &str, errors: &mut Vec<String>) {
+    let port = address
+        .rsplit_once(':')
+        .filter(|(host, _)| !host.is_empty())
+        .map(|(_, port)| port.parse::<u16>());
+    if !matches!(port, Some(Ok(1..))) {
+        errors.push(format!(
+            "{name}: '{address}' must be a host and a port, as in node-a:8005"
+        ));
     }
 }
 
@@ -272,7 +278,7 @@ fn plugins(settings: &Settings, errors: &mut Vec<String>) {
     }
 }
 
-fn stores_and_roles(settings: &Settings, errors: &mut Vec<String>) {
+fn stores(settings: &Settings, errors: &mut Vec<String>) {
     errors.extend(settings.encryption_secrets().err());
     for (name, timeout) in [
         ("pg_timeout", Some(settings.pg_timeout)),
@@ -293,12 +299,6 @@ fn stores_and_roles(settings: &Settings, errors: &mut Vec<String>) {
                 "{prefix}_host must not have a port; remove it, and set {prefix}_port to {port}"
             ));
         }
-    }
-    if settings.role != Role::Traditional {
-        errors.push(format!(
-            "role = {}: this release has no hybrid mode; set role to traditional",
-            settings.role.as_str()
-        ));
     }
 }
 
@@ -396,7 +396,7 @@ fn certificates(settings: &Settings, errors: &mut Vec<String>) {
 }
 
 /// Checks that a certificate matches its key. Otherwise, clients would be the first to notice.
-fn check_pair(name: &str, certificate: &str, key: &str, errors: &mut Vec<String>) {
+pub(crate) fn check_pair(name: &str, certificate: &str, key: &str, errors: &mut Vec<String>) {
     let (Ok(certificate), Ok(key)) = (super::files::pem(certificate), super::files::pem(key))
     else {
         return;
@@ -412,7 +412,7 @@ fn check_pair(name: &str, certificate: &str, key: &str, errors: &mut Vec<String>
 }
 
 /// Checks that a file contains a valid CA certificate. Otherwise, every verification would fail.
-fn authorities(name: &str, entry: &str, errors: &mut Vec<String>) {
+pub(crate) fn authorities(name: &str, entry: &str, errors: &mut Vec<String>) {
     if let Err(why) = super::files::pem(entry).and_then(|text| pem::authorities(&text)) {
         // the entry can also contain the certificate itself
         let file = if Path::new(entry).is_file() {
@@ -424,7 +424,7 @@ fn authorities(name: &str, entry: &str, errors: &mut Vec<String>) {
     }
 }
 
-fn readable(name: &str, entries: &[String], errors: &mut Vec<String>) {
+pub(crate) fn readable(name: &str, entries: &[String], errors: &mut Vec<String>) {
     for entry in entries {
         if let Err(e) = super::files::pem(entry) {
             errors.push(format!("{name}: {e}"));

@@ -99,7 +99,7 @@ fn looks_like_path(entry: &str) -> bool {
 
 /// Random secrets of a setting: each entry is one, or the path of a file with some. Errors don't
 /// contain them.
-fn secrets(setting: &str, entries: &[String]) -> Result<Vec<String>, String> {
+pub(crate) fn secrets(setting: &str, entries: &[String]) -> Result<Vec<String>, String> {
     let mut secrets = Vec::new();
     for entry in entries {
         if looks_like_path(entry) || Path::new(entry).exists() {

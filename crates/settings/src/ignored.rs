@@ -6,7 +6,7 @@ use crate::value::SettingKind;
 pub const NGINX: &str = "Troop does not use nginx";
 const LUA: &str = "Troop runs Lua code without OpenResty";
 const CSP: &str = "the console always sends this header";
-const CLUSTER: &str = "hybrid mode is not supported";
+const CLUSTER: &str = "Troop has its own protocol between control planes and data planes";
 const POSTGRES: &str = "a node has seven connections to PostgreSQL at most";
 const CACHE: &str = "Troop needs no database cache";
 const LOG: &str = "Troop logs to standard error";
@@ -75,29 +75,10 @@ pub static IGNORED: &[IgnoredSetting] = &[
         NO_FORWARD_PROXY,
     ),
     ignored(
-        "cluster_control_plane",
-        SettingKind::String,
-        "127.0.0.1:8005",
-        CLUSTER,
-    ),
-    ignored(
-        "cluster_mtls",
-        SettingKind::Enum(&["shared", "pki"]),
-        "shared",
-        CLUSTER,
-    ),
-    ignored("cluster_server_name", SettingKind::String, "", CLUSTER),
-    ignored(
-        "cluster_data_plane_purge_delay",
-        SettingKind::Number,
-        "1209600",
-        CLUSTER,
-    ),
-    ignored(
         "cluster_ocsp",
         SettingKind::Enum(&["on", "off", "optional"]),
         "off",
-        CLUSTER,
+        "Troop doesn't ask whether certificates of data planes are revoked",
     ),
     ignored(
         "cluster_max_payload",
@@ -105,8 +86,12 @@ pub static IGNORED: &[IgnoredSetting] = &[
         "16777216",
         CLUSTER,
     ),
-    ignored("cluster_use_proxy", SettingKind::Boolean, "off", CLUSTER),
-    ignored("cluster_dp_labels", SettingKind::Array, "", CLUSTER),
+    ignored(
+        "cluster_use_proxy",
+        SettingKind::Boolean,
+        "off",
+        "data planes connect directly",
+    ),
     ignored("cluster_rpc", SettingKind::Boolean, "off", CLUSTER),
     ignored("cluster_rpc_sync", SettingKind::Boolean, "off", CLUSTER),
     ignored("cluster_cjson", SettingKind::Boolean, "off", CLUSTER),

@@ -16,6 +16,7 @@
 //! | [`headers`] | which headers the gateway adds |
 //! | [`memory`] | the node's limit of memory, and the defaults that follow it |
 //! | [`check`] | validates combinations of settings |
+//! | [`followers`] | whether the node is a follower, and whether it accepts followers |
 //! | [`ingress`] | validates the settings of the ingress controller |
 //! | [`inherited`] | the settings that a process passes to its successor in an upgrade |
 //! | [`losses`] | parts of a Kong installation that Troop can't carry over |
@@ -28,6 +29,7 @@ mod directives;
 pub mod enterprise;
 mod environment;
 pub mod files;
+pub mod followers;
 pub mod headers;
 pub mod ignored;
 mod ingress;
@@ -248,6 +250,7 @@ impl Settings {
         directives::normalize(&mut texts.values);
         let mut settings = Self::read(texts, errors);
         settings.texts = given;
+        settings.apply_role();
         settings
     }
 
@@ -374,7 +377,7 @@ impl Settings {
             let console = self.admin_gui_listen.iter().cloned();
             all.extend(console.map(|listen| ("admin_gui_listen", listen)));
         }
-        if self.cluster {
+        if self.cluster || self.accepts_followers() {
             // The cluster's `[::]` always accepts IPv4 connections too.
             all.extend(self.cluster_listen.iter().map(|listen| {
                 (
@@ -601,6 +604,9 @@ impl Settings {
         if let Some(ignored) = IGNORED.iter().find(|i| i.name == name) {
             return Some(ignored.why);
         }
+        if let Some(why) = self.why_unused_in_role(name) {
+            return Some(why);
+        }
         match TABLE.iter().find(|s| s.name == name) {
             Some(setting) if setting.unused => Some(UNUSED),
             Some(_) if name.starts_with("declarative_config") && self.database != Database::Off => {
@@ -609,6 +615,7 @@ impl Settings {
             Some(_) if name.starts_with("pg_") && self.database != Database::Postgres => {
                 Some(NOT_POSTGRES)
             }
+            Some(_) if name == "cluster_max_isolation" && self.is_follower() => None,
             // Kong's hybrid mode has the others too
             Some(_)
                 if !self.cluster

@@ -9,6 +9,7 @@ use troop_base::text_file;
 use troop_catalog::vault::{Vaults, is_reference, remote_kind};
 
 use crate::environment::{is_setting, secret_settings, setting_in_file};
+use crate::value::Role;
 use crate::vaults::{FetchSecrets, failure, login_variables, references};
 use crate::{IGNORED, SettingsError, TABLE, similar_setting};
 
@@ -371,11 +372,18 @@ impl RawSettings {
     }
 
     /// Selects PostgreSQL if only its settings say so. It is Kong's default, so that settings for
-    /// Kong often don't name it.
+    /// Kong often don't name it. A data plane has no database.
     pub(super) fn infer_database(&mut self) {
         let is_set = |name: &str| self.values.get(name).is_some_and(|text| !text.is_empty());
+        if is_set("database") {
+            return;
+        }
+
+        let role = self.values.get("role").map(String::as_str);
         let mut names = TABLE.iter().map(|setting| setting.name);
-        if !is_set("database") && names.any(|name| name.starts_with("pg_") && is_set(name)) {
+        if role == Some(Role::DataPlane.as_str()) {
+            self.values.insert("database".into(), "off".into());
+        } else if names.any(|name| name.starts_with("pg_") && is_set(name)) {
             self.values.insert("database".into(), "postgres".into());
         }
     }

@@ -17,9 +17,9 @@ use crate::headers::{EnabledHeaders, UpstreamHeaders};
 use crate::listen::Listeners;
 use crate::source::{RawSettings, Sources};
 use crate::value::{
-    CipherSuite, ClientVerification, Database, ErrorType, HeadBuffers, LogLevel, LogTarget,
-    NameServers, PortMaps, RbacEnforcement, Role, SettingValue, Size, TimeSpan, TrustedIps,
-    UntrustedLua, WorkerCount,
+    CipherSuite, ClientVerification, ClusterMtls, Database, ErrorType, HeadBuffers, LogLevel,
+    LogTarget, NameServers, PortMaps, RbacEnforcement, Role, SettingValue, Size, TimeSpan,
+    TrustedIps, UntrustedLua, WorkerCount,
 };
 
 /// Declares [`Settings`] and [`TABLE`]. Each setting is an entry
@@ -487,8 +487,6 @@ settings! {
     audit_log_payload_exclude: Vec<String> = "token, secret, password";
     /// Private RSA key that signs the entries: a path or PEM text.
     audit_log_signing_key: Option<String> = "" [secret];
-    /// Role in Kong's hybrid mode. This isn't supported, so only `traditional` is allowed.
-    role: Role = "traditional";
 
     // PostgreSQL, with `database = postgres`.
     /// Host of the PostgreSQL server, or the directory of its Unix socket.
@@ -538,8 +536,9 @@ settings! {
     /// of `-_./:`. Nodes with different names reject each other, even if they have the same secret.
     /// A running cluster can get its first name one node at a time.
     cluster_name: Option<String> = "";
-    /// Address and port for connections from other nodes. Both `0.0.0.0` and `[::]` stand for all
-    /// IPv4 and IPv6 addresses of the host. For IPv4 alone, write `0.0.0.0:8005 ipv4only`.
+    /// Address and port for connections from other nodes, including followers. Both `0.0.0.0` and
+    /// `[::]` stand for all IPv4 and IPv6 addresses of the host. For IPv4 alone, write
+    /// `0.0.0.0:8005 ipv4only`.
     cluster_listen: Listeners = "0.0.0.0:8005";
     /// Address at which other nodes can reach this one, such as `node-a:8005`. Unset:
     /// `cluster_listen`, or if that is `0.0.0.0` or `[::]`, the address from which this node
@@ -559,11 +558,13 @@ settings! {
     /// it, set `NEW, OLD` on all nodes first.
     cluster_secret: Vec<String> = "" [secret] [live];
     /// The node's certificate, created with `troop cluster`: a path or PEM text. Not needed with
-    /// `cluster_secret`.
+    /// `cluster_secret`. In Kong's hybrid mode, this is the certificate with which the control plane
+    /// and the data planes identify themselves.
     cluster_cert: Option<String> = "" [live];
     /// Private key for `cluster_cert`.
     cluster_cert_key: Option<String> = "" [secret] [live];
-    /// Certificates of the cluster's certificate authority: a path or PEM text.
+    /// Certificates of the cluster's certificate authority, or of the one for `cluster_mtls = pki`:
+    /// a path or PEM text.
     cluster_ca_cert: Option<String> = "" [live];
     /// Turns off TLS between nodes, for testing on one machine. Only allowed on loopback addresses.
     cluster_insecure: bool = "off";
@@ -587,6 +588,38 @@ settings! {
     /// one for each window of its limit, on two nodes, and each takes about 120 bytes. Above the
     /// maximum, the plugin with the most counters loses its lowest counts, and an alert opens.
     cluster_max_counters: u32 = "1500000";
+
+    // Followers, and Kong's hybrid mode.
+    /// Makes the node a follower, which gets its configuration from one of these members, such as
+    /// `node-a:8005, node-b:8005`. One address of a TCP load balancer is enough. A follower needs
+    /// either `cluster_follower_secret` or `cluster_read_only_secret`.
+    cluster_follow: Vec<String> = "";
+    /// On a member: accepts followers that can pass on changes. It has at least 32 random
+    /// characters, or is the path of a file with them. To replace it, set `NEW, OLD` on all members
+    /// first. On a follower: the token that `troop cluster token` prints on a member. The secret
+    /// itself works there too, but lets the follower pose as a member towards other followers.
+    cluster_follower_secret: Vec<String> = "" [secret] [live];
+    /// Like `cluster_follower_secret`, for followers that can change nothing. `troop cluster token
+    /// --read-only` prints their token.
+    cluster_read_only_secret: Vec<String> = "" [secret] [live];
+    /// Role in Kong's hybrid mode. A `control_plane` accepts data planes, and doesn't proxy. A
+    /// `data_plane` is a read-only follower without Admin API. See `docs/how-to/hybrid-mode.md`.
+    role: Role = "traditional";
+    /// Address of the control plane, or of a TCP load balancer in front of several, with
+    /// `role = data_plane`.
+    cluster_control_plane: String = "127.0.0.1:8005";
+    /// How control planes and data planes verify each other. With `shared`, all have the same
+    /// `cluster_cert`, so a data plane could pose as the control plane. With `pki`, each has its
+    /// own, issued by `cluster_ca_cert`. `pki_check_cn` isn't supported.
+    cluster_mtls: ClusterMtls = "shared";
+    /// The server name that a follower asks for with TLS. With `cluster_mtls = pki`, the control
+    /// plane's certificate must have this name. Unset: the host in the address.
+    cluster_server_name: Option<String> = "";
+    /// Up to 10 labels that a follower reports to members, such as `region:eu-west, team:shop`.
+    cluster_dp_labels: Vec<String> = "";
+    /// Seconds for which a control plane still lists a data plane that has disconnected; at least
+    /// 60. Other nodes list their followers for `cluster_forget_after`.
+    cluster_data_plane_purge_delay: u64 = "1209600";
 
     // Kubernetes.
     /// Whether to serve the Ingresses of a Kubernetes cluster. All nodes with the same

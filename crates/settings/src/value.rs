@@ -245,6 +245,12 @@ words! {
 }
 
 words! {
+    /// How the nodes of Kong's hybrid mode verify each other. The last way is only known so that it
+    /// can be rejected in the roles in which it matters.
+    ClusterMtls { Shared = "shared", Pki = "pki", PkiCheckCn = "pki_check_cn" }
+}
+
+words! {
     /// Sets of TLS versions and ciphers.
     CipherSuite { Modern = "modern", Intermediate = "intermediate", Old = "old", Fips = "fips",
         Custom = "custom" }
