@@ -459,8 +459,7 @@ and say how to correct it. Such a tag has no effect, except in these cases:
   `sni`. Nothing is stopped if the service has `troop:tls_san` or `troop:tls_uri`, or if it has the
   misplaced tag too.
 - **A tag for TLS with an invalid value** still applies, and no valid certificate matches it.
-- **A weight such as `99.5` or `90%`** counts as that number, but as 0 on nodes of version 0.2.0.
-  Any other invalid weight counts as 0.
+- **A weight such as `99.5` or `90%`** counts as that number. Any other invalid weight counts as 0.
 ";
 
 /// The head of docs/reference/settings.md.

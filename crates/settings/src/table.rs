@@ -455,7 +455,7 @@ settings! {
     without_plugins: Vec<String> = "";
     /// Keys for encrypting the configuration on disk: each at least 32 random characters, or the
     /// path of a file that contains them. The first one encrypts, the others are only for reading.
-    /// See [how to replace a key](operations.md#encryption). To stop encrypting, set `plain, OLD`.
+    /// See [how to replace a key](../how-to/encrypt.md). To stop encrypting, set `plain, OLD`.
     encryption_keys: Vec<String> = "" [secret];
     /// How routes are matched. `expressions` lets routes use expressions, such as
     /// `http.path ^= "/api"`. With `traditional`, regular expressions can have PCRE's look-around,

@@ -13,7 +13,7 @@
 //!
 //! The directory must exist, and Troop must be able to write to it. In Troop's data directory, only
 //! `logs` is allowed. After rotating the file, run `troop reload`, or set `reopen` to `true`.
-//! With [systemd](../reference/operations.md#run-with-systemd), use `/var/log/troop`.
+//! With [systemd](../how-to/run-as-a-service.md#run-with-systemd), use `/var/log/troop`.
 //!
 //! Only [admins](../reference/roles.md#what-reaches-beyond-an-entity) can set a path other than
 //! `/dev/stdout` and `/dev/stderr`.
