@@ -10,11 +10,13 @@
 //! |---|---|
 //! | [`wire`] | the frames and messages of a connection |
 //! | [`connection`] | calls and notices on one connection, on both sides |
+//! | [`credentials`] | how followers and members prove to each other who they are |
 //! | [`greeting`] | what the two sides tell each other first |
 //! | [`member_link`] | on a follower: the connection to its member |
 //! | [`followers`] | on a member: its followers |
 
 pub mod connection;
+pub mod credentials;
 pub mod followers;
 pub mod greeting;
 pub mod member_link;
