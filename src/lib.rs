@@ -1,7 +1,7 @@
 //! Troop, a Kong-compatible API gateway, as a library for programs with their own plugins.
 //!
 //! Implement [`plugin::Plugin`] for each plugin. In `main`, call [`plugins::add`] for each of them,
-//! and then [`cli::run`]. `docs/reference/own-plugins.md` has an example.
+//! and then [`cli::run`]. `docs/how-to/rust-plugin.md` has an example.
 //!
 //! This crate lists the names that programs can use, and what it has released keeps working: see
 //! `docs/internals/formats.md`. The code is in the internal crates that `docs/ARCHITECTURE.md`

@@ -1,4 +1,4 @@
-//! Troop with two more plugins. See `docs/reference/own-plugins.md`.
+//! Troop with two more plugins. See `docs/how-to/rust-plugin.md`.
 
 mod content_digest;
 mod maintenance;
