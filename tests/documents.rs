@@ -424,7 +424,7 @@ fn the_page_and_the_consoles_list_of_tags_are_up_to_date() {
 
 #[test]
 fn the_annotations_of_ingress_nginx_are_up_to_date() {
-    let path = "docs/how-to/ingress-nginx.md";
+    let path = "docs/reference/ingress-nginx.md";
     let page = std::fs::read_to_string(root().join(path)).expect("the page");
     let (written, _) = page
         .split_once("### Followed\n")

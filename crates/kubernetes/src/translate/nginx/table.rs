@@ -149,7 +149,7 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         Concern::Other,
         None,
         effects::affinity,
-        "`cookie` turns on [sticky sessions](../reference/upstreams.md#sticky-sessions). If a \
+        "`cookie` turns on [sticky sessions](upstreams.md#sticky-sessions). If a \
          host has several such backends, the name of each cookie gets a suffix.",
     ),
     followed(
