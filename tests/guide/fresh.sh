@@ -33,7 +33,7 @@ inside() {
 if [ -n "$package" ]; then
     cp "$package" "$system/srv"
     inside shared 'apt-get update && apt-get install -y ./troop_*.deb' > /dev/null
-    start=/usr/share/troop/cluster/start.sh
+    start='/usr/share/troop/cluster/start.sh ~/troop-cluster'
 else
     git archive HEAD | tar -x -C "$system/srv"
     cargo fetch --locked --quiet

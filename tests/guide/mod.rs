@@ -59,6 +59,7 @@ fn the_cluster_commands_of_the_readme_work() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut command = in_namespaces("bash");
     command.args(["-c", &script]).current_dir(directory.path());
+    command.env("HOME", directory.path());
     let done = output(&mut command);
     let log = std::fs::read_to_string(directory.path().join("log")).unwrap_or_default();
     assert!(done.success, "{}{}\n{log}", done.stdout, done.stderr);
