@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use support::root;
 
 use super::check;
-use super::files::Files;
+use super::files::{Files, regex};
 
 /// All documents that people read.
 fn documents(files: &Files) -> BTreeMap<PathBuf, &str> {
@@ -183,5 +183,35 @@ fn files_named_in_documents_exist() {
             ("docs/a.md", "`crates/kit/src/gone.rs`"),
             ("docs/b.md", "`plugins/ai/src/gone.rs`"),
         ],
+    );
+}
+
+/// The page on which users look up a message. A row of a table starts with the text to look for.
+const TROUBLESHOOTING: &str = "docs/how-to/troubleshooting.md";
+
+/// Texts that come from the operating system, and so aren't in Troop's code.
+const SYSTEM_ERRORS: &[&str] = &["Address already in use", "Connection refused"];
+
+fn outdated_messages(files: &Files) -> Vec<String> {
+    // A long string continues on the next line after a backslash.
+    let line_break = regex(r"\\\n\s*");
+    let mut code = String::new();
+    for (_, text) in files.code(&["crates/", "plugins/", "cluster/"]) {
+        code += &line_break.replace_all(&text, "");
+    }
+
+    let rows = prose(files.text(TROUBLESHOOTING)).filter_map(|line| line.strip_prefix("| `"));
+    let messages = rows.filter_map(|row| row.split('`').next());
+    messages
+        .filter(|message| !SYSTEM_ERRORS.contains(message) && !code.contains(message))
+        .map(|message| format!("{TROUBLESHOOTING}: Troop has no message with `{message}`"))
+        .collect()
+}
+
+#[test]
+fn messages_that_users_are_told_to_look_for_exist() {
+    check(
+        outdated_messages,
+        &[(TROUBLESHOOTING, "| `a message that is gone` | Advice |")],
     );
 }
