@@ -15,6 +15,7 @@
 //! | [`endpoint`] | endpoints in the Admin API |
 //! | [`enterprise`] | fields and options that only Kong Enterprise has |
 //! | [`identity`] | how a configuration finds consumers and groups, or checks them |
+//! | [`identity_provider`] | the provider with which people sign in to the Admin API |
 //! | [`inner`] | requests that a plugin sends to a route |
 //! | [`inspection`] | what a plugin has seen on its routes |
 //! | [`instance`] | configured plugins with a common interface |
@@ -44,6 +45,7 @@ pub mod entities;
 pub mod exchange;
 pub mod forwarded;
 pub mod identity;
+pub mod identity_provider;
 pub mod inner;
 pub mod inspection;
 pub mod instance;

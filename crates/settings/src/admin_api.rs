@@ -54,7 +54,7 @@ impl Settings {
     pub fn admin_api_warning(&self) -> Option<String> {
         let requires_token = match self.enforce_rbac {
             Some(enforcement) => enforcement != RbacEnforcement::Off,
-            None => self.password.is_some(),
+            None => self.password.is_some() || self.identity_provider().is_some(),
         };
         let public = self.public_admin_addresses();
         let address = public.first().filter(|_| !requires_token)?;

@@ -492,6 +492,8 @@ fn tracing(settings: &Settings, errors: &mut Vec<String>) {
 }
 
 fn admin_api(settings: &Settings, errors: &mut Vec<String>) {
+    errors.extend(settings.sign_in().err().unwrap_or_default());
+
     let setting = "nginx_admin_ssl_client_certificate";
     match &settings.nginx_admin_ssl_client_certificate {
         Some(entry) => authorities(setting, entry, errors),

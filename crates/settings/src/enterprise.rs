@@ -7,7 +7,8 @@ use crate::value::RbacEnforcement;
 
 pub const ENTERPRISE: &str = "only Kong Gateway Enterprise has it";
 
-const ADMIN_GUI: &str = "users of the Admin API sign in to the console ('troop admin create')";
+const ADMIN_GUI: &str = "people sign in to the console with a token ('troop admin create'), or with \
+    openid-connect unless this loss is accepted";
 
 /// Settings that protect something, and what to do instead. Without them, what the operator has
 /// closed would be open.
@@ -27,11 +28,9 @@ const OTHER_SETTINGS: &[&str] = &[
     "admin_emails_reply_to",
     "admin_gui_auth_change_password_attempts",
     "admin_gui_auth_change_password_ttl",
-    "admin_gui_auth_conf",
     "admin_gui_auth_header",
     "admin_gui_auth_login_attempts",
     "admin_gui_auth_password_complexity",
-    "admin_gui_session_conf",
     "admin_invitation_expiry",
     "cluster_allowed_common_names",
     "cluster_fallback_config_export",
@@ -88,12 +87,14 @@ pub(crate) fn losses(settings: &Settings) -> Vec<Loss> {
     for (name, instead) in PROTECTING {
         let value = settings.texts.get(*name).map_or("", String::as_str);
         // the console then requires a sign-in
-        let is_enforced = (*name, value) == ("admin_gui_auth", "basic-auth")
+        let needs_token = (*name, value) == ("admin_gui_auth", "basic-auth")
             && matches!(
                 settings.enforce_rbac,
                 Some(RbacEnforcement::On | RbacEnforcement::Both)
             );
-        if !is_enforced
+        let has_provider = *name == "admin_gui_auth" && settings.identity_provider().is_some();
+        if !needs_token
+            && !has_provider
             && !matches!(
                 value.to_ascii_lowercase().as_str(),
                 "" | "off" | "false" | "no" | "0"

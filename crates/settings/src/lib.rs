@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`table`] | the table: name, type, default, documentation; and the resulting [`Settings`] |
 //! | [`admin_api`] | who can reach the Admin API |
+//! | [`sign_in`] | signing in to the console and the Admin API with an identity provider |
 //! | [`ignored`] | Kong's settings that have no effect |
 //! | [`enterprise`] | settings of Kong Gateway Enterprise |
 //! | [`source`] | reads values from files, environment and command line |
@@ -39,6 +40,7 @@ mod log_formats;
 pub mod losses;
 mod memory;
 pub mod nginx;
+pub mod sign_in;
 pub mod source;
 pub mod table;
 pub mod value;
@@ -616,6 +618,15 @@ impl Settings {
                 Some(NOT_POSTGRES)
             }
             Some(_) if name == "cluster_max_isolation" && self.is_follower() => None,
+            Some(_)
+                if matches!(name, sign_in::AUTH_CONF | sign_in::SESSION_CONF)
+                    && self.identity_provider().is_none() =>
+            {
+                Some(sign_in::NO_PROVIDER)
+            }
+            Some(_) if name == "admin_gui_auth" && self.identity_provider().is_none() => {
+                Some(enterprise::ENTERPRISE)
+            }
             // Kong's hybrid mode has the others too
             Some(_)
                 if !self.cluster

@@ -182,8 +182,17 @@ settings! {
     admin_gui_access_log: LogTarget = "off";
     /// URL at which the GUI calls the Admin API. Its host name is added to `admin_allowed_hosts`.
     admin_gui_api_url: String = "";
+    /// With `openid-connect`, people sign in to the console with your identity provider, and the
+    /// Admin API accepts its tokens. The tokens of Troop's own users keep working.
+    admin_gui_auth: String = "";
+    /// The identity provider, as a JSON object. It needs at least `issuer`, `client_id` and
+    /// `redirect_uri`, which is the URL of the console.
+    admin_gui_auth_conf: Option<String> = "" [secret];
+    /// The sessions of people who sign in with the identity provider, as a JSON object. It needs a
+    /// `secret` of at least 32 characters, which is the same on all nodes.
+    admin_gui_session_conf: Option<String> = "" [secret];
     /// Whether requests to the Admin API need the token of a user. `both` means the same as `on`.
-    /// Unset: as soon as a user has a role.
+    /// Unset: as soon as a user has a role, or always if people sign in with an identity provider.
     enforce_rbac: Option<RbacEnforcement> = "";
     /// Header in which clients of the Admin API send their token.
     rbac_auth_header: String = "Kong-Admin-Token";

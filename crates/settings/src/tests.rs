@@ -280,12 +280,13 @@ fn all_errors_at_once_in_kongs_words() {
 fn the_sign_in_of_enterprise_is_a_loss_unless_roles_are_enforced() {
     let settings = Settings::from_pairs(&[("admin_gui_auth", ""), ("admin_gui_auth_conf", "{}")])
         .expect("closed nothing");
-    assert_eq!(
-        settings.without_effect(),
-        ["admin_gui_auth", "admin_gui_auth_conf"].map(|name| (name, enterprise::ENTERPRISE))
-    );
-    assert_eq!(similar_setting("admin_gui_auth"), None);
-    for (kind, is_accepted) in [("basic-auth", true), ("openid-connect", false)] {
+    let expected = [
+        ("admin_gui_auth", enterprise::ENTERPRISE),
+        ("admin_gui_auth_conf", crate::sign_in::NO_PROVIDER),
+    ];
+    assert_eq!(settings.without_effect(), expected);
+    assert_eq!(similar_setting("admin_gui_auth_header"), None);
+    for (kind, is_accepted) in [("basic-auth", true), ("ldap-auth-advanced", false)] {
         let settings = Settings::from_pairs(&[("admin_gui_auth", kind), ("enforce_rbac", "on")]);
         let losses = enterprise::losses(&settings.expect("valid"));
         assert_eq!(losses.is_empty(), is_accepted, "{kind}");

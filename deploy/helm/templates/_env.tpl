@@ -155,6 +155,7 @@ valueFrom:
     "password" "pg_ro_password" "declarative_config_string" "encryption_keys" "audit_log_signing_key"
     "ssl_cert_key" "admin_ssl_cert_key" "admin_gui_ssl_cert_key" "status_ssl_cert_key" "client_ssl_cert_key"
     "cluster_cert_key" "vault_hcv_token" "vault_hcv_approle_role_id" "vault_hcv_approle_secret_id"
+    "admin_gui_auth_conf" "admin_gui_session_conf"
 -}}
 {{- if not .Values.postgresql.enabled -}}
 {{- $names = append $names "pg_password" -}}

@@ -33,6 +33,8 @@ inventory::submit!(Bundle {
     }
 });
 
+inventory::submit!(troop_oauth::IDENTITY_PROVIDER);
+
 #[cfg(test)]
 mod tests {
     use schema::rules::check_all;

@@ -7,6 +7,7 @@ mod oauth2_introspection;
 mod openid_connect;
 mod session;
 
+pub use openid_connect::admin_sign_in::IDENTITY_PROVIDER;
 use troop_plugin::Descriptor;
 
 #[rustfmt::skip] // one a line

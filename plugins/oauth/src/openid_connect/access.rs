@@ -83,7 +83,7 @@ impl OpenIdConnect {
     }
 
     /// Gets the claims that are needed from the provider, and checks whether they allow access.
-    async fn authorize(
+    pub(super) async fn authorize(
         &self,
         x: &mut Exchange,
         identity: &mut OidcIdentity,

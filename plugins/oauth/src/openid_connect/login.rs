@@ -42,9 +42,9 @@ const RETURNED: [&str; 6] = [
 /// A login that has started.
 #[derive(Serialize, Deserialize)]
 pub struct PendingLogin {
-    /// The value of the cookie.
+    /// A random value that only the browser has. For a route, it is in the cookie.
     #[serde(rename = "b")]
-    browser: String,
+    pub browser: String,
     #[serde(rename = "n")]
     pub nonce: String,
     /// Proves that the code is exchanged by whoever has started the login. `None` without PKCE.
@@ -73,45 +73,74 @@ pub struct LoginAttempt {
 }
 
 /// The parameters with which a user returns from the provider.
-struct LoginResponse {
-    login: PendingLogin,
-    code: Option<String>,
-    issuer: Option<String>,
-    error: Option<String>,
+pub struct LoginResponse {
+    pub login: PendingLogin,
+    pub code: Option<String>,
+    pub issuer: Option<String>,
+    pub error: Option<String>,
 }
 
 impl OpenIdConnect {
     /// Sends the user to the provider's login page.
     pub(super) async fn begin_login(&self, x: &mut Exchange) -> Result<Reply, OidcFailure> {
-        let data = self.provider.data().await?;
+        let endpoint = self.authorization_endpoint().await?;
         let index = self.selected_client(x);
         let client = self.clients.get(index).ok_or_else(no_client)?;
-        let configured = self.config.provider.authorization_endpoint.as_deref();
-        let endpoint = configured.or_else(|| data.text("authorization_endpoint"));
-        let endpoint = endpoint.ok_or_else(|| {
-            let reason = "the identity provider has no authorization_endpoint";
-            OidcFailure::Unexpected(reason.to_owned())
-        })?;
+
         let cookie = self.browser_cookie(x);
         let known = cookie.values(x).find(|value| value.len() == 43);
         let browser = known.map_or_else(random_text, str::to_owned);
+        let mut login = self.new_login(x, index, browser);
+        self.store_long_url(x, &mut login);
+
+        let state = self.login_key.seal(&self.login_purpose(), &login);
+        let location = self.authorization_url(x, &endpoint, &client.id, &login, &state);
+        let cookies = cookie.split(&login.browser).unwrap_or_default();
+        self.change_response(x).cookies.extend(cookies);
+        Ok(redirect(&location))
+    }
+
+    /// The URL of the provider's login page, without parameters.
+    pub(super) async fn authorization_endpoint(&self) -> Result<String, OidcFailure> {
+        let data = self.provider.data().await?;
+        let configured = self.config.provider.authorization_endpoint.as_deref();
+        let endpoint = configured.or_else(|| data.text("authorization_endpoint"));
+        endpoint.map(str::to_owned).ok_or_else(|| {
+            let reason = "the identity provider has no authorization_endpoint";
+            OidcFailure::Unexpected(reason.to_owned())
+        })
+    }
+
+    /// A login that starts now. `client` is the index of the registered client.
+    pub(super) fn new_login(&self, x: &Exchange, client: usize, browser: String) -> PendingLogin {
         let options = &self.config.login;
         let uses_pkce = options.require_proof_key_for_code_exchange != Some(false);
-        let mut login = PendingLogin {
+        PendingLogin {
             nonce: random_text(),
             verifier: uses_pkce.then(random_text),
-            redirect_uri: self.redirect_uri(x, index),
+            redirect_uri: self.redirect_uri(x, client),
             url: requested_url(x, options.preserve_query_args),
-            client: index,
+            client,
             started: unix_time(x),
-            browser: browser.clone(),
-        };
-        self.store_long_url(x, &mut login);
+            browser,
+        }
+    }
+
+    /// The URL of the provider's login page, with the parameters for this login.
+    pub(super) fn authorization_url(
+        &self,
+        x: &Exchange,
+        endpoint: &str,
+        client_id: &str,
+        login: &PendingLogin,
+        state: &str,
+    ) -> String {
+        let options = &self.config.login;
         let mut arguments = fields(&[
             ("response_type", "code"),
-            ("client_id", &client.id),
+            ("client_id", client_id),
             ("redirect_uri", &login.redirect_uri),
-            ("state", &self.login_key.seal(&self.login_purpose(), &login)),
+            ("state", state),
             ("nonce", &login.nonce),
         ]);
         arguments.extend(self.scope_and_audience());
@@ -137,10 +166,7 @@ impl OpenIdConnect {
                 arguments.push((name.clone(), value.into_owned()));
             }
         }
-        let location = with_arguments(endpoint, &arguments);
-        let cookies = cookie.split(&browser).unwrap_or_default();
-        self.change_response(x).cookies.extend(cookies);
-        Ok(redirect(&location))
+        with_arguments(endpoint, &arguments)
     }
 
     /// What `state` is encrypted for: a login must end at the provider where it has started, even
@@ -335,9 +361,6 @@ impl OpenIdConnect {
             let reason = "the login was started in another browser";
             return Err(OidcFailure::unauthorized(reason));
         }
-        if unix_time(x) - login.started > self.login_timeout().as_secs_f64() {
-            return Err(OidcFailure::unauthorized("the login has taken too long"));
-        }
         if is_rewritten(x, login) && self.proxies_callbacks() {
             let expected = login.redirect_uri.parse::<http::Uri>();
             if !expected.is_ok_and(|uri| uri.path() == x.request.raw_path()) {
@@ -346,6 +369,20 @@ impl OpenIdConnect {
                 ));
             }
         }
+        self.redeem_code(x, response).await
+    }
+
+    /// Gets and verifies the tokens for a response that belongs to this browser's login.
+    pub(super) async fn redeem_code(
+        &self,
+        x: &mut Exchange,
+        response: &LoginResponse,
+    ) -> Result<OidcIdentity, OidcFailure> {
+        let login = &response.login;
+        if unix_time(x) - login.started > self.login_timeout().as_secs_f64() {
+            return Err(OidcFailure::unauthorized("the login has taken too long"));
+        }
+
         let data = self.provider.data().await?;
         // a response of another provider (RFC 9207)
         let names_issuer = data

@@ -69,6 +69,14 @@ impl OpenIdConnect {
 
     /// Sends the user to the provider, whose session can outlast the gateway's.
     pub(super) async fn log_out_at_provider(&self, client: usize, id_token: Option<&str>) -> Reply {
+        match self.logout_url(client, id_token).await {
+            Some(url) => redirect(&url),
+            None => Reply::empty(200),
+        }
+    }
+
+    /// Where a user goes after a logout: to the provider, or else to `logout_redirect_uri`.
+    pub(super) async fn logout_url(&self, client: usize, id_token: Option<&str>) -> Option<String> {
         let next = config::element(&self.config.clients.logout_redirect_uri, client);
         let next = next.map(|uri| &**uri);
         // without the provider, the user is only logged out here
@@ -78,7 +86,7 @@ impl OpenIdConnect {
             .as_ref()
             .and_then(|data| data.text("end_session_endpoint"));
         let Some(endpoint) = configured.or(discovered) else {
-            return next.map_or_else(|| Reply::empty(200), redirect);
+            return next.map(str::to_owned);
         };
         let client = self.clients.get(client);
         let mut arguments = NamedValues::new();
@@ -89,6 +97,6 @@ impl OpenIdConnect {
         ] {
             arguments.extend(value.map(|value| (name.to_owned(), value.to_owned())));
         }
-        redirect(&with_arguments(endpoint, &arguments))
+        Some(with_arguments(endpoint, &arguments))
     }
 }

@@ -189,6 +189,7 @@
 
 mod access;
 mod admin;
+pub(crate) mod admin_sign_in;
 mod config;
 mod credentials;
 mod headers;

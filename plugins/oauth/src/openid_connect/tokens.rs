@@ -416,7 +416,7 @@ impl OpenIdConnect {
 }
 
 /// The claim `aud` as a list. A text is one audience, even with spaces (RFC 7519, section 4.1.3).
-fn audience_list(claim: &Value) -> Value {
+pub fn audience_list(claim: &Value) -> Value {
     match claim {
         Value::String(_) => Value::Array(vec![claim.clone()]),
         other => other.clone(),

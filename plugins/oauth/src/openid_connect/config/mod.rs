@@ -158,7 +158,8 @@ const PAIRS: [(&str, &str); 10] = [
     ("userinfo_query_args_names", "userinfo_query_args_values"),
 ];
 
-fn check(row: &Map<String, Value>) -> Result<(), Violations> {
+/// Checks the options of a plugin's row that depend on each other.
+pub fn check(row: &Map<String, Value>) -> Result<(), Violations> {
     let config = row.get("config").unwrap_or(&Value::Null);
     let mut violations = Violations::default();
     for (names, values) in PAIRS {
