@@ -700,7 +700,8 @@ pub enum AdminCommand {
     Create {
         /// Name of the user.
         user: String,
-        /// Roles, separated by commas: read-only, operator, admin, super-admin, or your own.
+        /// Roles, separated by commas: viewer, read-only, operator, admin, super-admin, or your
+        /// own.
         #[arg(short, long, required = true, value_delimiter = ',')]
         role: Vec<String>,
         /// Number of days after which the token expires.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use schema::{EntitySchema, EntityType, Object};
 use serde_json::{Value, json};
+use troop_admin_core::access::roles::BuiltInRole;
 use troop_catalog::{Row, is_access_control, row};
 use troop_model::{
     BUILT_IN_ROLES, ConsumerGroupConsumer, RbacRole, RbacRoleEndpoint, RbacRoleEntity,
@@ -28,7 +29,7 @@ pub fn all(connection: &NodeConnection) -> anyhow::Result<Vec<Arc<Row>>> {
     // permissions are only available below their role
     for role in listed(connection, "/rbac/roles")? {
         let id = role.get("id").and_then(Value::as_str).unwrap_or_default();
-        if role.get("name").is_some_and(is_built_in) {
+        if is_built_in(&role) {
             continue;
         }
         for entity in [RbacRoleEndpoint::entity(), RbacRoleEntity::entity()] {
@@ -147,8 +148,10 @@ fn without_id(entity: &'static EntitySchema, body: &Value) -> Arc<Row> {
     Arc::new(Row::new(entity, id, &body))
 }
 
-fn is_built_in(role: &Value) -> bool {
-    BUILT_IN_ROLES.iter().any(|name| role == name)
+/// A custom role can be called `viewer`, so the built-in one is recognized by its ID.
+fn is_built_in(role: &Object) -> bool {
+    let text = |field: &str| role.get(field).and_then(Value::as_str).unwrap_or_default();
+    BUILT_IN_ROLES.contains(&text("name")) || text("id") == BuiltInRole::viewer().id.to_string()
 }
 
 /// Reads the rows of a collection.
@@ -163,7 +166,7 @@ fn rows_at(
         let Some(id) = id.and_then(|id| Uuid::try_parse(id).ok()) else {
             continue;
         };
-        if entity.name == RbacRole::entity().name && body.get("name").is_some_and(is_built_in) {
+        if entity.name == RbacRole::entity().name && is_built_in(&body) {
             continue;
         }
         let ttl = body.get("ttl").and_then(Value::as_f64);

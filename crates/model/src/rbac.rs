@@ -12,7 +12,8 @@ use serde::Deserialize;
 
 use super::hex;
 
-/// Names of the roles that always exist.
+/// Names of built-in roles that no other role can have. The role `viewer` is built in too, but a
+/// custom role with its name may be older.
 pub const BUILT_IN_ROLES: &[&str] = &["read-only", "operator", "admin", "super-admin"];
 /// What a permission can allow or forbid.
 pub const RBAC_ACTIONS: &[&str] = &["read", "create", "update", "delete"];

@@ -117,16 +117,27 @@ impl Admission {
     }
 
     /// The user with the permissions in this configuration, if the request is still permitted.
-    fn current_user(&self, user: &AdminUser, catalog: &Catalog) -> Option<AdminUser> {
-        let [then, row] = [&*self.catalog, catalog].map(|catalog| {
-            let row = catalog.get(RbacUser::entity().name, &user.id);
-            row.and_then(|row| row.typed::<RbacUser>())
-        });
-        let (then, row) = (then?, row?);
-        let user = AdminUser::new(&row, catalog);
-        let permitted = user.authorize(&self.method, &self.pattern, &self.params, catalog);
-        (permitted.is_ok() && row.is_active(now()) && row.user_token == then.user_token)
-            .then_some(user)
+    fn current_user(&self, user: &AdminUser, catalog: &Catalog) -> Option<Arc<AdminUser>> {
+        let current = match &user.person {
+            Some(person) if person.is_current(catalog) => self.access.new_person(person, catalog),
+            Some(_) => return None,
+            None => {
+                let [then, row] = [&*self.catalog, catalog].map(|catalog| {
+                    let row = catalog.get(RbacUser::entity().name, &user.id);
+                    row.and_then(|row| row.typed::<RbacUser>())
+                });
+                let (then, row) = (then?, row?);
+                if !row.is_active(now()) || row.user_token != then.user_token {
+                    return None;
+                }
+                self.access.new_user(&row, catalog)
+            }
+        };
+
+        let (method, pattern, params) = (&self.method, &self.pattern, &self.params);
+        let current = Arc::new(current).for_request(method, pattern, params, catalog);
+        let permitted = current.authorize(method, pattern, params, catalog);
+        permitted.is_ok().then_some(current)
     }
 }
 

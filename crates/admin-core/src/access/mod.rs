@@ -2,23 +2,32 @@
 //!
 //! Users send a token in the header `Kong-Admin-Token`. As long as nobody has a role, everyone may
 //! do everything, unless `enforce_rbac` says otherwise. The control socket needs no token: only the
-//! node's own user can open it.
+//! node's own user can open it. With `admin_gui_auth`, people can also come from an identity
+//! provider.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`admission`] | when requests are checked, and nodes whose users may be outdated |
+//! | [`people`] | who the identity provider vouches for, and the roles of their groups |
 //! | [`permissions`] | what a user may read and change |
 //! | [`reach`] | values whose effect reaches beyond their entity |
 //! | [`redaction`] | keeps hidden entities out of errors |
 //! | [`roles`] | the built-in roles, and the permissions of a user's roles |
+//! | [`sessions`] | the sessions of people who have signed in with the identity provider |
 //! | [`shared_names`] | names that connect entities of different users |
+//! | [`sign_in`] | logins at the identity provider, and its tokens |
+//! | [`viewers`] | the configuration without its secrets, for the role `viewer` |
 
 pub mod admission;
+mod people;
 pub mod permissions;
 mod reach;
 mod redaction;
 pub mod roles;
+pub mod sessions;
 mod shared_names;
+pub mod sign_in;
+mod viewers;
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -44,7 +53,11 @@ use troop_settings::Settings;
 use troop_settings::value::RbacEnforcement;
 use uuid::Uuid;
 
+use crate::access::people::Person;
 use crate::access::permissions::{AdminAction, AdminPermissions, NamedSegment, names};
+use crate::access::roles::BuiltInRole;
+use crate::access::sign_in::SignIn;
+use crate::access::viewers::MaskedCatalog;
 use crate::minute_limit::MinuteLimit;
 use crate::request;
 use crate::response::AdminResponse;
@@ -87,12 +100,12 @@ impl Default for AdminAccessOptions {
 
 impl AdminAccessOptions {
     pub fn of(settings: &Settings) -> Self {
-        // the first user is created after the start
-        let has_password = settings.password.is_some();
+        // The first user is created after the start, and people of a provider have no rows at all.
+        let expects_users = settings.password.is_some() || settings.identity_provider().is_some();
         Self {
             enforcement: settings
                 .enforce_rbac
-                .or(has_password.then_some(RbacEnforcement::On)),
+                .or(expects_users.then_some(RbacEnforcement::On)),
             header: settings.rbac_auth_header.clone(),
             is_public: !settings.public_admin_addresses().is_empty(),
         }
@@ -129,7 +142,13 @@ pub struct AccessControl {
     /// By the SHA-256 hash of the token.
     known: Mutex<LruCache<[u8; 32], KnownUser>>,
     verifiers: Arc<Semaphore>,
+    sign_in: Option<SignIn>,
+    people: Mutex<LruCache<Person, KnownPerson>>,
+    masked: MaskedCatalog,
 }
+
+/// A person of the identity provider as a user, and the rows that their permissions are from.
+type KnownPerson = (Arc<AdminUser>, Arc<Catalog>);
 
 /// A user whose token was verified.
 #[derive(Clone)]
@@ -145,6 +164,14 @@ struct KnownUser {
 pub struct AdminUser {
     pub id: Uuid,
     pub name: String,
+    /// The IDs of the user's roles.
+    roles: Vec<Uuid>,
+    /// Set if the user is from the identity provider, and so has no row.
+    person: Option<Person>,
+    /// Set if the user has the role `viewer`.
+    masked: Option<MaskedCatalog>,
+    /// For a viewer who has other roles too: the same user with only those.
+    without_viewer: Option<Arc<AdminUser>>,
     permissions: AdminPermissions,
     /// The entities that the user can't see.
     hidden: HashSet<&'static str>,
@@ -176,7 +203,21 @@ impl AccessControl {
             options,
             known: Mutex::new(LruCache::new(REMEMBERED)),
             verifiers: Arc::new(Semaphore::new(VERIFIERS)),
+            sign_in: None,
+            people: Mutex::new(LruCache::new(REMEMBERED)),
+            masked: MaskedCatalog::default(),
         }
+    }
+
+    /// Also accepts the people and tokens of an identity provider.
+    pub fn with_sign_in(mut self, sign_in: Option<SignIn>) -> Self {
+        self.sign_in = sign_in;
+        self
+    }
+
+    /// The identity provider, if there is one.
+    pub fn sign_in(&self) -> Option<&SignIn> {
+        self.sign_in.as_ref()
     }
 
     /// Whether requests need a token.
@@ -215,7 +256,7 @@ impl AccessControl {
         )
     }
 
-    /// The user with this token.
+    /// The one of Troop's own users who has this token.
     pub async fn authenticate(
         &self,
         token: Option<&str>,
@@ -250,6 +291,9 @@ impl AccessControl {
         let Some(user) = user else {
             return !self.is_enforced(catalog);
         };
+        if let Some(person) = &user.person {
+            return has_same_access(then, catalog) && person.is_current(catalog);
+        }
         let row = catalog.get(RbacUser::entity().name, &user.id);
         let row = row.and_then(|row| row.typed::<RbacUser>());
         has_same_access(then, catalog) && row.is_some_and(|row| row.is_active(now()))
@@ -321,7 +365,7 @@ impl AccessControl {
         {
             return known.user;
         }
-        let user = Arc::new(AdminUser::new(row, catalog));
+        let user = Arc::new(self.new_user(row, catalog));
         let known = KnownUser {
             user: Arc::clone(&user),
             user_token: row.user_token.clone(),
@@ -329,6 +373,11 @@ impl AccessControl {
         };
         self.known.lock().put(hash, known);
         user
+    }
+
+    fn new_user(&self, row: &RbacUser, catalog: &Catalog) -> AdminUser {
+        let roles = Vec::from_iter(roles::roles_of(catalog, row.id));
+        AdminUser::new(row.id, &row.name, &roles, None, catalog, &self.masked)
     }
 }
 
@@ -339,15 +388,50 @@ pub fn missing_token(header: &str) -> AdminResponse {
 }
 
 impl AdminUser {
-    fn new(row: &RbacUser, catalog: &Catalog) -> Self {
-        let permissions = roles::permissions(catalog, roles::roles_of(catalog, row.id));
-        Self {
-            id: row.id,
-            name: row.name.to_string(),
+    fn new(
+        id: Uuid,
+        name: &str,
+        role_ids: &[Uuid],
+        person: Option<&Person>,
+        catalog: &Catalog,
+        masked: &MaskedCatalog,
+    ) -> Self {
+        let permissions = roles::permissions(catalog, role_ids.iter().copied());
+        let mut user = Self {
+            id,
+            name: name.to_owned(),
+            roles: role_ids.to_vec(),
+            person: person.cloned(),
+            masked: None,
+            without_viewer: None,
             hidden: permissions.hidden(),
             permissions,
             visible: Mutex::default(),
+        };
+
+        let viewer = BuiltInRole::viewer().id;
+        if role_ids.contains(&viewer) {
+            user.masked = Some(masked.clone());
+            let all = entities::ENTITIES.iter();
+            let internal = all.filter(|entity| viewers::is_internal(entity));
+            user.hidden.extend(internal.map(|entity| entity.name));
+
+            let others = Vec::from_iter(role_ids.iter().copied().filter(|role| *role != viewer));
+            user.without_viewer = (!others.is_empty())
+                .then(|| Arc::new(Self::new(id, name, &others, person, catalog, masked)));
         }
+        user
+    }
+
+    /// The IDs of the user's roles.
+    pub fn roles(&self) -> &[Uuid] {
+        &self.roles
+    }
+
+    /// The user as whom most requests are handled. For a viewer who has other roles too, that is
+    /// the user with only those: see [`AdminUser::for_request`].
+    pub fn in_main_roles(&self) -> &Self {
+        self.without_viewer.as_deref().unwrap_or(self)
     }
 
     /// Fails if the user may not send a request to the endpoint with this pattern.
@@ -432,6 +516,10 @@ impl AdminUser {
         self: &Arc<Self>,
         catalog: &Arc<Catalog>,
     ) -> Result<Arc<Catalog>, AdminResponse> {
+        let catalog = &match &self.masked {
+            Some(masked) => masked.of(catalog).await?,
+            None => Arc::clone(catalog),
+        };
         if self.permissions.includes_all_rows() {
             return Ok(Arc::new(catalog.without(&self.hidden)));
         }

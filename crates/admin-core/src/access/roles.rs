@@ -22,11 +22,15 @@ pub struct BuiltInRole {
 /// Endpoint, actions, and whether they are forbidden instead of permitted.
 pub type BuiltInPermission = (&'static str, &'static [&'static str], bool);
 
+/// This role is newer than the others, so its name isn't reserved. Installations and their files
+/// may have a role with that name, which then keeps it.
+const VIEWER: &str = "viewer";
+
 const ALL: &[&str] = RBAC_ACTIONS;
 const READ: &[&str] = &["read"];
 const DELETE: &[&str] = &["delete"];
 
-static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
+static BUILT_IN: LazyLock<[BuiltInRole; 5]> = LazyLock::new(|| {
     [
         BuiltInRole::new(
             "read-only",
@@ -163,6 +167,19 @@ static BUILT_IN: LazyLock<[BuiltInRole; 4]> = LazyLock::new(|| {
             "Full access to all endpoints",
             &[("*", ALL, false)],
         ),
+        BuiltInRole::new(
+            VIEWER,
+            "Read access to everything except keys, passwords and other secrets",
+            &[
+                ("*", READ, false),
+                ("/explain", &["create"], false),
+                // Cached responses can contain secrets, and `/cache` finds rows by theirs.
+                ("/cache/*", READ, true),
+                ("/proxy-cache/*", READ, true),
+                ("/proxy-cache-advanced/*", READ, true),
+                ("/graphql-proxy-cache-advanced/*", READ, true),
+            ],
+        ),
     ]
 });
 
@@ -195,6 +212,22 @@ impl BuiltInRole {
         roles.find(|role| role.name == name_or_id || Some(role.id) == id)
     }
 
+    /// The role that reads everything except secrets.
+    pub fn viewer() -> &'static Self {
+        Self::find(VIEWER).expect("the role is in the table")
+    }
+
+    /// Like [`BuiltInRole::find`], but leaves a name to the custom role that has it.
+    pub fn find_in(catalog: &Catalog, name_or_id: &str) -> Option<&'static Self> {
+        Self::find(name_or_id).filter(|role| role.name != name_or_id || role.has_its_name(catalog))
+    }
+
+    /// False if a custom role has the name. This one is then only found by its ID.
+    pub fn has_its_name(&self, catalog: &Catalog) -> bool {
+        let custom = catalog.find(RbacRole::entity().name, "name", self.name);
+        self.name != VIEWER || custom.is_none()
+    }
+
     fn add_to(&self, permissions: &mut AdminPermissions) {
         for (endpoint, actions, negative) in self.endpoints {
             let actions: Vec<String> = actions.iter().map(ToString::to_string).collect();
@@ -207,6 +240,13 @@ impl BuiltInRole {
 pub fn roles_of(catalog: &Catalog, user: Uuid) -> impl Iterator<Item = Uuid> {
     let roles = catalog.children(RbacUserRole::entity().name, "user", user);
     roles.filter_map(|row| Some(row.typed::<RbacUserRole>()?.role))
+}
+
+/// The ID of the built-in or custom role with this name.
+pub fn id_by_name(catalog: &Catalog, name: &str) -> Option<Uuid> {
+    let built_in = BuiltInRole::find_in(catalog, name).filter(|role| role.name == name);
+    let custom = || Some(catalog.find(RbacRole::entity().name, "name", name)?.id);
+    built_in.map(|role| role.id).or_else(custom)
 }
 
 /// The name of the role with this ID.

@@ -618,12 +618,9 @@ fn a_service_can_not_name_the_authorities_of_others() {
 #[test]
 fn roles_have_the_same_ids_on_all_nodes() {
     let ids: HashSet<Uuid> = BuiltInRole::all().iter().map(|role| role.id).collect();
-    assert_eq!(ids.len(), 4);
-    let names = troop_model::BUILT_IN_ROLES;
-    assert!(
-        BuiltInRole::all()
-            .iter()
-            .all(|role| names.contains(&role.name))
-    );
+    assert_eq!(ids.len(), 5);
+    for reserved in troop_model::BUILT_IN_ROLES {
+        assert!(BuiltInRole::find(reserved).is_some(), "{reserved}");
+    }
     assert_eq!(RbacRoleEntity::entity().nested_path(), "entities");
 }

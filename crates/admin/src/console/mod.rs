@@ -7,10 +7,12 @@
 //! | module | contents |
 //! |---|---|
 //! | [`files`] | the files of the page |
+//! | [`provider`] | signs people in with the identity provider |
 //! | [`restrictions`] | what the signed-in user may not do, and who may |
 //! | [`session`] | keeps users signed in |
 
 mod files;
+mod provider;
 mod restrictions;
 mod session;
 
@@ -26,6 +28,7 @@ use troop_admin_core::access::TokenOrigin;
 use troop_admin_core::access::admission::require_current_users;
 use troop_admin_core::client::is_local_request;
 use troop_admin_core::response::AdminResponse;
+use uuid::Uuid;
 
 use crate::transport::request_log::RequestLog;
 use crate::transport::{self, AdminService};
@@ -54,17 +57,22 @@ pub fn base_path(setting: &str) -> Arc<str> {
     }
 }
 
-/// Responds to requests for the console, and passes those for the Admin API on. Does nothing on
-/// listeners without a console.
+/// Responds to requests for the console, and passes those for the Admin API on. On listeners
+/// without a console, it only sends browsers that return from the identity provider there.
 pub async fn handle(
     mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let service = request.app_data::<web::Data<AdminService>>().cloned();
-    let console = service.and_then(|service| Some((service.console.clone()?, service)));
-    let Some((base, service)) = console else {
-        return Ok(next.call(request).await?.map_into_boxed_body());
+    let base = service.as_ref().and_then(|service| service.console.clone());
+    let (Some(base), Some(service)) = (base, service.clone()) else {
+        let redirect = |service| provider::redirect_from_admin_api(request.request(), service);
+        return match service.as_ref().map(web::Data::get_ref).and_then(redirect) {
+            Some(response) => Ok(request.into_response(response)),
+            None => Ok(next.call(request).await?.map_into_boxed_body()),
+        };
     };
+
     let path = request.path().to_owned();
     let response = match path.strip_prefix(&*base) {
         Some(rest) if rest.starts_with("api/") => {
@@ -100,10 +108,22 @@ pub async fn handle(
             };
             transport::complete(request.request(), handling).await
         }
+        Some("session/login") => {
+            let (Ok(response) | Err(response)) =
+                provider::begin_login(request.request(), &service).await;
+            response.into_http(HttpResponse::build(StatusCode::OK))
+        }
         Some(name) => files::respond(request.request(), name, &base),
-        None => HttpResponse::build(StatusCode::FOUND)
-            .insert_header((header::LOCATION, &*base))
-            .finish(),
+        None => {
+            // The query may be the response of the identity provider.
+            let location = match request.query_string() {
+                "" => base.to_string(),
+                query => format!("{base}?{query}"),
+            };
+            HttpResponse::build(StatusCode::FOUND)
+                .insert_header((header::LOCATION, location))
+                .finish()
+        }
     };
     let mut response = request.into_response(response);
     secure(response.headers_mut());
@@ -147,8 +167,7 @@ async fn prepare(
     request.head_mut().uri = target;
     // a node that is catching up may not know yet that the session has ended
     require_current_users(request.request(), &service.context).await?;
-    let signed_in = session::token(request.headers(), &service.context.catalog.load());
-    let (token, user) = signed_in.unzip();
+    let (token, user) = signed_in(request.headers(), service).unzip();
     let token = token.and_then(|token| HeaderValue::from_str(&token).ok());
     let name = HeaderName::from_bytes(service.context.options.access.options.header.as_bytes());
     let headers = request.headers_mut();
@@ -161,6 +180,19 @@ async fn prepare(
         request.extensions_mut().insert(TokenOrigin::Session(user));
     }
     Ok(())
+}
+
+/// The token that stands for the session of a request, and an ID that only this client has.
+fn signed_in(headers: &HeaderMap, service: &AdminService) -> Option<(String, Uuid)> {
+    let (access, catalog) = (
+        &service.context.options.access,
+        service.context.catalog.load(),
+    );
+    let sign_in = access.sign_in();
+    match sign_in.and_then(|sign_in| provider::SentSession::of(headers, sign_in, &catalog)) {
+        Some(found) => Some((found.parts().token(), found.parts().row_id())),
+        None => session::token(headers, &catalog),
+    }
 }
 
 /// Without users, everyone may use the Admin API. The console must not open it to more clients.

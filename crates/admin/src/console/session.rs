@@ -6,6 +6,9 @@
 //! can't use it. Nodes only store the sessions that have ended, so a session works on all nodes of
 //! a cluster. Decrypting also takes the stored hash of the token, so that both parts of an ended
 //! session don't reveal the token.
+//!
+//! For people who sign in with the [identity provider](super::provider), the cookie has what the
+//! provider has confirmed instead of a token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +21,9 @@ use aws_lc_rs::{hmac, rand};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use schema::{EntityType, Object};
-use serde_json::json;
+use serde_json::{Value, json};
 use troop_admin_core::access::admission::require_current_users;
+use troop_admin_core::access::sessions::SessionParts;
 use troop_admin_core::access::{AdminUser, TokenOrigin, missing_token, roles};
 use troop_admin_core::client::header_text;
 use troop_admin_core::response::{AdminResponse, AdminResult};
@@ -28,67 +32,111 @@ use troop_catalog::{Catalog, Change, RowKey};
 use troop_model::{RbacEndedSession, RbacUser};
 use uuid::Uuid;
 
+use super::provider::{self, LOGIN_HEADER, SentSession};
 use super::{check_caller, restrictions};
 use crate::transport::request_log::RequestLog;
 use crate::transport::{AdminService, token_origin};
 
 /// The header with the page's part of a session: the ID of its cookie, a dot, and the key.
 const SESSION_HEADER: &str = "x-troop-session";
+/// The name of a session's cookie is this, an underscore, and its ID.
+const COOKIE_PREFIX: &str = "troop_session";
+/// An ended session is stored for this much longer than it would have lasted, as the clocks of
+/// nodes can differ.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 /// After this time, users have to sign in again.
 const LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
 
-/// `/session`: GET says who is signed in, POST signs in with the token in `Authorization`, and
-/// DELETE signs out. GET isn't logged, as the page also uses it as a sign of life.
+/// `/session`: GET says who is signed in, POST signs in with the token in `Authorization` or with
+/// the identity provider, PUT renews a session of the provider, and DELETE signs out. Only signing
+/// in and out is logged, as the page sends the others all the time.
 pub async fn respond(request: &HttpRequest, service: &AdminService, base: &str) -> AdminResponse {
-    if request.method() == Method::GET {
-        let response = status(request, service).await;
-        return response.unwrap_or_else(|rejection| rejection);
+    let unlogged = match *request.method() {
+        Method::GET => Some(status(request, service).await),
+        Method::PUT => Some(provider::renew(request, service, base).await),
+        _ => None,
+    };
+    if let Some(Ok(response) | Err(response)) = unlogged {
+        return response;
     }
+
     let log = RequestLog::begin(request, service, "/session").needing_user();
     let mut user = None;
     let response = match (check_caller(request, service), request.method()) {
         (Err(rejection), _) => Err(rejection),
+        (_, &Method::POST) if request.headers().contains_key(LOGIN_HEADER) => {
+            provider::finish_login(request, service, base, &mut user).await
+        }
         (_, &Method::POST) => sign_in(request, service, base, &mut user).await,
-        (_, &Method::DELETE) => sign_out(request, service, base, &mut user).await,
+        (_, &Method::DELETE) => match session_of_provider(request, service) {
+            Some(found) => provider::sign_out(request, service, base, found, &mut user).await,
+            None => sign_out(request, service, base, &mut user).await,
+        },
         _ => Err(AdminResponse::method_not_allowed()),
     };
     let response = response.unwrap_or_else(|rejection| rejection);
     log.finish(request, service, response, user.as_deref())
 }
 
+fn session_of_provider(request: &HttpRequest, service: &AdminService) -> Option<SentSession> {
+    let sign_in = service.context.options.access.sign_in()?;
+    SentSession::of(request.headers(), sign_in, &service.context.catalog.load())
+}
+
 async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
     check_caller(request, service)?;
+
     // A node that is catching up may not know yet that the session has ended. Without a session,
     // the page asks for a sign of life, which must not wait.
-    if ConsoleSession::of(request.headers()).is_some() {
+    if request.headers().contains_key(SESSION_HEADER) {
         require_current_users(request, &service.context).await?;
     }
+
     let access = &service.context.options.access;
-    if !access.is_enforced(&service.context.catalog.load()) {
+    let catalog = service.context.catalog.load_full();
+    if !access.is_enforced(&catalog) {
         let is_public = !service.context.options.callers.public_addresses.is_empty();
         return Ok(AdminResponse::ok(
             &json!({"needs_token": false, "user": null, "unprotected": is_public}),
         ));
     }
-    let catalog = service.context.catalog.load_full();
+
     let mut body = json!({"needs_token": true, "user": null});
-    if let Some((token, user)) = token(request.headers(), &catalog) {
+    if let Some(sign_in) = access.sign_in() {
+        body["sign_in_url"] = sign_in.console_url.as_str().into();
+    }
+
+    if let Some(found) = session_of_provider(request, service) {
+        // These are durations in milliseconds, because the browser's clock may be wrong.
+        let (session, now) = (&found.session, troop_catalog::row::now());
+        body["renew_in"] = session.renewal_time().saturating_sub(now).into();
+        body["valid_for"] = session.valid_until.saturating_sub(now).into();
+        if let Some(user) = access.user_with_session(found.parts(), &catalog) {
+            describe(&user, &catalog, &mut body);
+        }
+    } else if let Some((token, user)) = token(request.headers(), &catalog) {
         match authenticate(service, &token, TokenOrigin::Session(user)).await {
-            Ok(user) => {
-                let own = roles::roles_of(&catalog, user.id);
-                body["roles"] = own.filter_map(|id| roles::name_of(&catalog, id)).collect();
-                let permissions = roles::permissions(&catalog, roles::roles_of(&catalog, user.id));
-                body["writable"] = restrictions::writable(&permissions, &catalog);
-                body["hidden"] = restrictions::hidden(&permissions);
-                body["includes_all_rows"] = user.includes_all_rows().into();
-                body["tag"] = permissions.own_tag().into();
-                body["user"] = user.name.as_str().into();
-            }
+            Ok(user) => describe(&user, &catalog, &mut body),
             Err(rejection) if rejection.status == 401 => {}
             Err(rejection) => return Err(rejection),
         }
     }
     Ok(AdminResponse::ok(&body))
+}
+
+/// Adds who the user is, and what they may do.
+fn describe(user: &AdminUser, catalog: &Catalog, body: &mut Value) {
+    let own = user.roles().iter();
+    body["user"] = user.name.as_str().into();
+    body["roles"] = own.filter_map(|id| roles::name_of(catalog, *id)).collect();
+
+    let user = user.in_main_roles();
+    let permissions = roles::permissions(catalog, user.roles().iter().copied());
+    body["writable"] = restrictions::writable(&permissions, catalog);
+    body["hidden"] = restrictions::hidden(&permissions);
+    body["sees_secrets"] = user.sees_secrets().into();
+    body["includes_all_rows"] = user.includes_all_rows().into();
+    body["tag"] = permissions.own_tag().into();
 }
 
 /// Sets `sender` to the user, for the logs.
@@ -140,19 +188,39 @@ async fn sign_out(
     if let Some((token, user)) = signed_in {
         let user = authenticate(service, &token, TokenOrigin::Session(user));
         *sender = user.await.ok();
-        let ended = Change::Upsert {
-            entity: RbacEndedSession::entity(),
-            key: RowKey::Id(session.row_id()),
-            scope: None,
-            input: Object::from_iter([("ttl".to_owned(), LIFETIME.as_secs().into())]),
-        };
-        let client = request.peer_addr().map(|client| client.ip().to_canonical());
-        let origin = ChangeOrigin::new(ChangeSource::SignOut, client);
-        let concern = WriteConcern::default();
-        context.authority.decide(ended, origin, concern).await?;
+        end(request, service, session.parts().row_id(), LIFETIME).await?;
     }
     let cookie = format!("{}=; Path={base}; Max-Age=0", session.cookie_name());
     Ok(response.header("Set-Cookie", cookie))
+}
+
+/// Tells all nodes that a session has ended. `left` is how much longer it could have lasted.
+pub async fn end(
+    request: &HttpRequest,
+    service: &AdminService,
+    row_id: Uuid,
+    left: Duration,
+) -> Result<(), AdminResponse> {
+    let ttl = (left + CLOCK_TOLERANCE).as_secs();
+    let ended = Change::Upsert {
+        entity: RbacEndedSession::entity(),
+        key: RowKey::Id(row_id),
+        scope: None,
+        input: Object::from_iter([("ttl".to_owned(), ttl.into())]),
+    };
+
+    let client = request.peer_addr().map(|client| client.ip().to_canonical());
+    let origin = ChangeOrigin::new(ChangeSource::SignOut, client);
+    let (authority, concern) = (&service.context.authority, WriteConcern::default());
+    authority.decide(ended, origin, concern).await?;
+    Ok(())
+}
+
+/// The page's part of a new session.
+pub fn random_key() -> Option<String> {
+    let mut key = [0; 32];
+    rand::fill(&mut key).ok()?;
+    Some(URL_SAFE_NO_PAD.encode(key))
 }
 
 /// The user with this token.
@@ -172,7 +240,7 @@ async fn authenticate(
 /// The token and ID of the user who has sent a request, unless the session has ended.
 pub fn token(headers: &HeaderMap, catalog: &Catalog) -> Option<(String, Uuid)> {
     let session = ConsoleSession::of(headers)?;
-    let ended = catalog.get(RbacEndedSession::entity().name, &session.row_id());
+    let ended = catalog.get(RbacEndedSession::entity().name, &session.parts().row_id());
     if ended.is_some() {
         return None;
     }
@@ -196,11 +264,12 @@ fn now() -> u64 {
 }
 
 /// Both parts of a session, in base64 except for the ID.
-struct ConsoleSession {
+pub struct ConsoleSession {
     /// Tells the cookies of several sessions apart, such as those of nodes on the same host.
     id: String,
     key: String,
-    /// The user's ID, a nonce, and the encrypted time of expiry and token.
+    /// The user's ID, a nonce, and the encrypted time of expiry and token. For a session of the
+    /// identity provider, the encrypted session.
     sealed_token: String,
 }
 
@@ -224,6 +293,11 @@ impl ConsoleSession {
 
     /// The session that a request belongs to.
     fn of(headers: &HeaderMap) -> Option<Self> {
+        Self::with_cookie(headers, COOKIE_PREFIX)
+    }
+
+    /// The same for cookies whose names start with `prefix`.
+    pub fn with_cookie(headers: &HeaderMap, prefix: &str) -> Option<Self> {
         let (id, key) = headers
             .get(SESSION_HEADER)?
             .to_str()
@@ -238,7 +312,7 @@ impl ConsoleSession {
             key: key.to_owned(),
             sealed_token: String::new(),
         };
-        let name = session.cookie_name();
+        let name = format!("{prefix}_{id}");
         let cookies = headers.get_all(header::COOKIE);
         // other applications on the host can set cookies with any bytes
         let cookies = cookies.flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'));
@@ -249,12 +323,14 @@ impl ConsoleSession {
     }
 
     fn cookie_name(&self) -> String {
-        format!("troop_session_{}", self.id)
+        format!("{COOKIE_PREFIX}_{}", self.id)
     }
 
-    /// Identifies the session once it has ended. Clients could change all other parts.
-    fn row_id(&self) -> Uuid {
-        Uuid::new_v5(&Uuid::NAMESPACE_OID, self.key.as_bytes())
+    pub fn parts(&self) -> SessionParts<'_> {
+        SessionParts {
+            key: &self.key,
+            sealed: &self.sealed_token,
+        }
     }
 
     /// `None` if the parts don't belong together, or the session has expired.

@@ -220,7 +220,7 @@ fn explanation(
         if response.is_none() {
             let has_body = !matches!(x.request.body, Body::Empty);
             trial = snapshot.try_plugins(x, entry, &missing_credentials, |plugin| {
-                may_run(plugin, user)
+                may_try(plugin, user)
             });
             assumptions.extend(assumed(x, &trial, has_body));
         }
@@ -257,7 +257,7 @@ fn explanation(
     let mut listed = shown::plugins(snapshot, &plugins);
     headers::add_effects(&mut listed, &received, &trial);
     let forbidden = trial.untried.iter().filter(|name| {
-        troop_plugin::registry::plugin(name).is_some_and(|plugin| !may_run(plugin, user))
+        troop_plugin::registry::plugin(name).is_some_and(|plugin| !may_try(plugin, user))
     });
     let mut explanation = json!({
         "tls": handshake,
@@ -310,6 +310,11 @@ fn unknown_plugins(snapshot: &Snapshot, trial: &PluginTrial) -> BTreeSet<&'stati
 fn may_run(plugin: &Descriptor, user: Option<&AdminUser>) -> bool {
     let mut entities = plugin.entities.iter();
     user.is_none_or(|user| entities.all(|entity| user.may_read(entity().name)))
+}
+
+/// Whether the plugin may run on the user's own request, which could contain a guessed secret.
+fn may_try(plugin: &Descriptor, user: Option<&AdminUser>) -> bool {
+    may_run(plugin, user) && user.is_none_or(|user| user.may_try(plugin))
 }
 
 /// What an explanation takes for granted.

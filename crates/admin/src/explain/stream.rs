@@ -12,7 +12,7 @@ use troop_snapshot::streams::PluginsForAnyone;
 use troop_snapshot::{RouteEntry, Snapshot};
 
 use super::ports::StreamPorts;
-use super::{MAX_CONSIDERED, add_access, assumed, may_run, shown, tls};
+use super::{MAX_CONSIDERED, add_access, assumed, may_try, shown, tls};
 
 pub fn explanation(
     context: &AdminContext,
@@ -98,7 +98,7 @@ fn add_route(
         explanation["response"] = json!({"status": 503, "plugin": plugin, "reason": reason});
         return Vec::new();
     }
-    let trial = snapshot.try_plugins(x, entry, &[], |plugin| may_run(plugin, user));
+    let trial = snapshot.try_plugins(x, entry, &[], |plugin| may_try(plugin, user));
     if let Some(reply) = trial.unauthorized.as_ref().or(trial.reply.as_ref()) {
         explanation["response"] = shown::reply(reply);
     }

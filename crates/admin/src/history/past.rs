@@ -44,7 +44,8 @@ async fn config_at(call: &AdminRequest, at: u64) -> AdminResult {
         .collect();
     // Changes that are saved after this are undone as well, so that the result is consistent.
     let catalog = Arc::clone(&call.catalog);
-    let hides_secrets = call.query.is_on("hide_secrets");
+    let is_viewer = call.user.as_ref().is_some_and(|user| !user.sees_secrets());
+    let hides_secrets = is_viewer || call.query.is_on("hide_secrets");
     let schemas = call.context.schemas.clone();
     let found = read(&call.context, move |history| {
         let since = history.since()?;

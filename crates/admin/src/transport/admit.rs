@@ -49,7 +49,7 @@ pub async fn admit<'a>(
         handler,
         params,
     };
-    admitted.authorize(sender.as_deref(), &service.context.catalog.load())?;
+    admitted.authorize(sender.as_ref(), &service.context.catalog.load())?;
     Ok(admitted)
 }
 
@@ -67,7 +67,7 @@ impl AdmittedRequest<'_> {
     ) -> Result<Admission, AdminResponse> {
         let (user, catalog) = authenticate(self.request, self.service).await?;
         sender.clone_from(&user);
-        self.authorize(user.as_deref(), &catalog)?;
+        let user = self.authorize(user.as_ref(), &catalog)?;
         let context = &self.service.context;
         Ok(Admission {
             access: Arc::clone(&context.options.access),
@@ -80,14 +80,21 @@ impl AdmittedRequest<'_> {
         })
     }
 
-    fn authorize(&self, user: Option<&AdminUser>, catalog: &Catalog) -> Result<(), AdminResponse> {
-        if let Some(user) = user
-            && !self.endpoint.is_unsupported
-        {
-            let (method, pattern) = (self.request.method(), &self.endpoint.pattern);
+    /// Returns the user as whom the request is handled.
+    fn authorize(
+        &self,
+        user: Option<&Arc<AdminUser>>,
+        catalog: &Catalog,
+    ) -> Result<Option<Arc<AdminUser>>, AdminResponse> {
+        let Some(user) = user else {
+            return Ok(None);
+        };
+        let (method, pattern) = (self.request.method(), &self.endpoint.pattern);
+        let user = user.for_request(method, pattern, &self.params, catalog);
+        if !self.endpoint.is_unsupported {
             user.authorize(method, pattern, &self.params, catalog)?;
         }
-        Ok(())
+        Ok(Some(user))
     }
 }
 
@@ -105,13 +112,16 @@ async fn authenticate(
     if !service.has_users || !access.is_enforced(&catalog) {
         return Ok((None, catalog));
     }
-    let token = request.headers().get(access.options.header.as_str());
-    let token = token.and_then(|token| token.to_str().ok());
     let client = token_origin(request, service);
     // set by the console
     let session = request.extensions().get::<TokenOrigin>().copied();
     let counters = &context.services.counters;
-    let user = access.authenticate(token, session.unwrap_or(client), &catalog, counters);
+    let user = access.identify(
+        request.headers(),
+        session.unwrap_or(client),
+        &catalog,
+        counters,
+    );
     Ok((Some(user.await?), catalog))
 }
 

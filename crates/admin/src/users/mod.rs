@@ -15,8 +15,8 @@ use troop_admin_core::table::{EndpointTable, handler};
 use troop_admin_core::{input, page};
 use troop_catalog::{Change, Row, RowKey};
 use troop_model::{
-    RBAC_ACTIONS, RbacRole, RbacRoleEndpoint, RbacRoleEntity, RbacUser, RbacUserRole, WORKSPACE,
-    WORKSPACE_ID,
+    BUILT_IN_ROLES, RBAC_ACTIONS, RbacRole, RbacRoleEndpoint, RbacRoleEntity, RbacUser,
+    RbacUserRole, WORKSPACE, WORKSPACE_ID,
 };
 use uuid::Uuid;
 
@@ -84,6 +84,7 @@ async fn create_user(mut call: AdminRequest) -> AdminResult {
         None => {
             let name = input.get("name").and_then(Value::as_str);
             let role = name.and_then(BuiltInRole::find);
+            let role = role.filter(|role| BUILT_IN_ROLES.contains(&role.name));
             role.map(|role| role.id).into_iter().collect()
         }
     };
@@ -160,9 +161,17 @@ fn user(call: &AdminRequest) -> Result<&Row, AdminResponse> {
     row.map(|row| &**row).ok_or_else(AdminResponse::not_found)
 }
 
+/// The built-in roles, except one whose name a custom role has.
+fn named_built_in_roles(call: &AdminRequest) -> Vec<&'static BuiltInRole> {
+    let all = BuiltInRole::all().iter();
+    all.filter(|role| role.has_its_name(&call.catalog))
+        .collect()
+}
+
 /// The names of the built-in roles and of some custom ones.
 fn role_names(call: &AdminRequest) -> Vec<String> {
-    let built_in = BuiltInRole::all().iter().map(|role| role.name.to_owned());
+    let built_in = named_built_in_roles(call).into_iter();
+    let built_in = built_in.map(|role| role.name.to_owned());
     let rows = call
         .catalog
         .rows(RbacRole::entity().name)
@@ -198,7 +207,7 @@ fn find_roles(call: &AdminRequest, given: &Value) -> Result<Vec<Uuid>, AdminResp
 
 /// The ID of a role, and its row unless it is built in.
 fn role<'a>(call: &'a AdminRequest, name_or_id: &str) -> Option<(Uuid, Option<&'a Row>)> {
-    if let Some(role) = BuiltInRole::find(name_or_id) {
+    if let Some(role) = BuiltInRole::find_in(&call.catalog, name_or_id) {
         return Some((role.id, None));
     }
     let key = request::key(RbacRole::entity(), name_or_id).ok()?;
@@ -271,7 +280,7 @@ fn deletion(entity: &'static EntitySchema, id: Uuid) -> Change {
 /// The built-in roles come first. They have no tags.
 async fn list_roles(call: AdminRequest) -> AdminResult {
     let mut asked = page::requested(&call)?;
-    let all = BuiltInRole::all();
+    let all = named_built_in_roles(&call);
     let first = match call.query.get("offset") {
         _ if asked.tags.is_some() => None,
         None => Some(0),
@@ -297,7 +306,7 @@ async fn list_roles(call: AdminRequest) -> AdminResult {
 }
 
 async fn get_role(call: AdminRequest) -> AdminResult {
-    if let Some(role) = BuiltInRole::find(call.param("rbac_roles")) {
+    if let Some(role) = BuiltInRole::find_in(&call.catalog, call.param("rbac_roles")) {
         return Ok(AdminResponse::ok(&built_in(role)));
     }
     let subject = EntityPath {
@@ -476,7 +485,7 @@ fn permission(call: &AdminRequest, kind: PermissionKind) -> Result<&Row, AdminRe
 }
 
 async fn get(call: AdminRequest, kind: PermissionKind) -> AdminResult {
-    if let Some(built_in) = BuiltInRole::find(call.param("rbac_roles")) {
+    if let Some(built_in) = BuiltInRole::find_in(&call.catalog, call.param("rbac_roles")) {
         let endpoint = call.param("endpoint").trim_matches('/');
         let all = all_endpoints(&call, built_in.id).into_iter();
         let mut named = all.filter(|permission| {

@@ -6,6 +6,8 @@ use std::sync::atomic::AtomicBool;
 use arc_swap::ArcSwap;
 use troop_admin::entities::usage;
 use troop_admin::server;
+use troop_admin_core::access::sign_in::SignIn;
+use troop_admin_core::access::{AccessControl, AdminAccessOptions};
 use troop_admin_core::access_log::AccessLog;
 use troop_admin_core::audit::AuditLog;
 use troop_admin_core::audit::options::AuditOptions;
@@ -309,6 +311,7 @@ impl StartingNode {
             node: actors.identity.clone(),
             options: AdminOptions {
                 connections,
+                access: Arc::new(access_control(settings, &actors.services)?),
                 ..AdminOptions::of(settings)
             },
             plugins: self.plugins.clone(),
@@ -353,6 +356,18 @@ impl StartingNode {
             tracing::warn!("{warning}");
         }
     }
+}
+
+/// Decides who may use the Admin API. This doesn't wait for the identity provider, if there is one.
+fn access_control(
+    settings: &Settings,
+    services: &Arc<troop_plugin::Services>,
+) -> Result<AccessControl, StartError> {
+    let invalid = |errors: Vec<String>| StartError::Settings(errors.join("\n"));
+    let sign_in = settings.sign_in().map_err(invalid)?;
+    let sign_in = sign_in.map(|sign_in| SignIn::new(sign_in, services));
+    let sign_in = sign_in.transpose().map_err(invalid)?;
+    Ok(AccessControl::new(AdminAccessOptions::of(settings)).with_sign_in(sign_in))
 }
 
 /// Takes the listeners of the APIs, and creates a server for each API that has some. That of the
