@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 use std::future::ready;
 use std::hash::BuildHasherDefault;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, RwLock};
@@ -23,6 +23,7 @@ const SHARDS: usize = 64;
 const MAX_WINDOWS: usize = 4096;
 
 type WindowShard = HashMap<CounterKey, OpenWindow, BuildHasherDefault<KeyHasher>>;
+type NameShard = HashMap<u128, Weak<SharedWindow>>;
 
 /// The name of a window, its end in milliseconds since the Unix epoch, and its count.
 pub type SavedCount = (u128, (u64, i64));
@@ -46,6 +47,9 @@ impl OpenWindow {
 /// The windows of all limits that this node has used.
 pub struct DatabaseLimits {
     shards: Box<[RwLock<WindowShard>]>,
+    /// The same counts by name, as followers use a window under another key than this node does.
+    by_name: Box<[Mutex<NameShard>]>,
+    has_followers: AtomicBool,
     /// What a single node had saved before its start. `None` with PostgreSQL.
     restored: Option<RwLock<HashMap<u128, (u64, i64)>>>,
     /// What others had counted before this node's start, in the windows that Kong has used.
@@ -60,6 +64,8 @@ impl Default for DatabaseLimits {
     fn default() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
+            by_name: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            has_followers: AtomicBool::new(false),
             restored: None,
             inherited: RwLock::default(),
             has_added: AtomicBool::new(false),
@@ -112,9 +118,9 @@ impl DatabaseLimits {
         let added: HashMap<_, _> = added.iter().copied().collect();
 
         // No window may open in between, or it would miss its amount.
-        let shards = Vec::from_iter(self.shards.iter().map(RwLock::read));
-        for OpenWindow { counts, .. } in shards.iter().flat_map(|shard| shard.values()) {
-            if let Some((_, amount)) = added.get(&counts.name) {
+        let _shards = Vec::from_iter(self.shards.iter().map(RwLock::read));
+        for (name, (_, amount)) in &added {
+            if let Some(counts) = self.names(*name).lock().get(name).and_then(Weak::upgrade) {
                 counts.own.fetch_add(*amount, Ordering::Relaxed);
             }
         }
@@ -142,7 +148,32 @@ impl DatabaseLimits {
         }
     }
 
+    fn names(&self, name: u128) -> &Mutex<NameShard> {
+        &self.by_name[name as usize % SHARDS]
+    }
+
     fn open(&self, window: &LimitWindow) -> OpenWindow {
+        let mut names = self.names(window.name).lock();
+        if names.len() == names.capacity() {
+            // Before a shard grows, it forgets the windows that have been deleted.
+            names.retain(|_, counts| counts.strong_count() > 0);
+            let wanted = names.len() + names.len() / 4;
+            names.shrink_to(wanted);
+            let room = wanted - names.len();
+            names.reserve(room);
+        }
+
+        let known = names.get(&window.name).and_then(Weak::upgrade);
+        let counts = known.unwrap_or_else(|| self.first_counts(window));
+        names.insert(window.name, Arc::downgrade(&counts));
+        OpenWindow {
+            limit: window.limit,
+            counts,
+        }
+    }
+
+    /// The counts with which a window begins on this node.
+    fn first_counts(&self, window: &LimitWindow) -> Arc<SharedWindow> {
         let counts = Arc::new(SharedWindow::new(window.name, window.until.0));
         if let Some(restored) = &self.restored
             && let Some((_, count)) = restored.read().get(&window.name)
@@ -152,10 +183,7 @@ impl DatabaseLimits {
         if let Some(count) = self.inherited.read().get(&window.name) {
             counts.others.store(*count, Ordering::Relaxed);
         }
-        OpenWindow {
-            limit: window.limit,
-            counts,
-        }
+        counts
     }
 
     /// Drops the least used windows of the plugin that has the most.
@@ -291,8 +319,12 @@ impl Quota for DatabaseLimits {
         *self.last_overflow.lock()
     }
 
+    fn set_followers(&self, count: usize) {
+        self.has_followers.store(count > 0, Ordering::Relaxed);
+    }
+
     fn is_shared(&self) -> bool {
-        self.restored.is_none()
+        self.restored.is_none() || self.has_followers.load(Ordering::Relaxed)
     }
 }
 
@@ -353,11 +385,13 @@ mod tests {
         spend(&limits, 2);
         let shard = key("a").shard_of(SHARDS);
         let keys = (0..).map(|client: u32| key(&client.to_string()));
-        for key in keys
-            .filter(|key| key.shard_of(SHARDS) == shard)
-            .take(2 * MAX_WINDOWS)
-        {
-            let request = limits.request(key, window(100), QuotaAction::Spend(4), Duration::ZERO);
+        let neighbors = keys.filter(|key| key.shard_of(SHARDS) == shard);
+        for (name, key) in (100..).zip(neighbors.take(2 * MAX_WINDOWS)) {
+            let window = LimitWindow {
+                name,
+                ..window(100)
+            };
+            let request = limits.request(key, window, QuotaAction::Spend(4), Duration::ZERO);
             assert_eq!(run(request), QuotaOutcome::Left(96));
         }
         assert!(limits.shards[shard].read().len() <= MAX_WINDOWS);
@@ -373,8 +407,9 @@ mod tests {
         let (salt, shard) = (Salt::new(&[b"flooded"]), key("a").shard_of(SHARDS));
         let keys = (0..u32::MAX).map(|client| salt.key(&[&client.to_le_bytes()]));
         let neighbors = keys.filter(|key| key.shard_of(SHARDS) == shard);
-        for key in neighbors.take(MAX_WINDOWS) {
-            run(limits.request(key, window(5), QuotaAction::Spend(5), Duration::ZERO));
+        for (name, key) in (100..).zip(neighbors.take(MAX_WINDOWS)) {
+            let window = LimitWindow { name, ..window(5) };
+            run(limits.request(key, window, QuotaAction::Spend(5), Duration::ZERO));
         }
 
         assert!(limits.last_overflow().is_some());

@@ -9,7 +9,7 @@ mod recent;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use actix::Message;
@@ -65,6 +65,7 @@ pub struct SharedLimits {
     used_up: UsedUpWindows,
     grants: Box<[RwLock<GrantShard>]>,
     locally_counted: AtomicU64,
+    followers: AtomicUsize,
     owner_timeouts: Mutex<RepeatedProblem>,
     too_many_windows: Mutex<RepeatedProblem>,
 }
@@ -109,6 +110,7 @@ impl SharedLimits {
             used_up: UsedUpWindows::default(),
             grants,
             locally_counted: AtomicU64::new(0),
+            followers: AtomicUsize::new(0),
             owner_timeouts: Mutex::default(),
             too_many_windows: Mutex::default(),
         }
@@ -419,7 +421,11 @@ impl Quota for SharedLimits {
     }
 
     fn nodes(&self) -> usize {
-        self.leases.nodes()
+        self.leases.nodes() + self.followers.load(Ordering::Relaxed)
+    }
+
+    fn set_followers(&self, count: usize) {
+        self.followers.store(count, Ordering::Relaxed);
     }
 
     fn last_overflow(&self) -> Option<Moment> {

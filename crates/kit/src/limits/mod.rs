@@ -28,7 +28,8 @@ use schema::check::Condition;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use troop_model::hex;
-use troop_plugin::{Env, Exchange, Reply};
+use troop_plugin::{Env, Exchange, Reply, Services};
+use troop_runtime::services::counters::groups::CounterGroups;
 use troop_runtime::services::counters::{CounterKey, Moment, Period, Salt};
 use uuid::Uuid;
 
@@ -89,12 +90,19 @@ impl CounterScope {
             owner.route.unwrap_or_default(),
             owner.service.unwrap_or_default(),
         );
-        Self {
+        let scope = Self {
             plugin,
             route,
             service,
             salt: Salt::new(&[plugin.as_bytes(), route.as_bytes(), service.as_bytes()]),
-        }
+        };
+        scope.registered(&env.services)
+    }
+
+    /// Tells the node that this limit exists, for when it counts the requests of followers.
+    pub(crate) fn registered(self, services: &Services) -> Self {
+        CounterGroups::of(services).add(self.salt);
+        self
     }
 
     /// The scope of configurations with this namespace, wherever they are.

@@ -6,6 +6,7 @@
 //! of keys is bounded: in a full shard, the configuration with the most keys loses those that have
 //! counted the least.
 
+pub mod groups;
 pub mod transfer;
 
 use std::collections::HashMap;

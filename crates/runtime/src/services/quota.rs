@@ -132,7 +132,7 @@ pub trait Quota: Send + Sync {
     /// negative value returns quota.
     fn charge(&self, key: CounterKey, cost: i64);
 
-    /// Number of members, live or not.
+    /// Number of members, live or not, and of their followers.
     fn nodes(&self) -> usize;
 
     /// Notes that a request was only counted on this node, because the owner has not responded.
@@ -142,6 +142,10 @@ pub trait Quota: Send + Sync {
     fn last_overflow(&self) -> Option<Moment> {
         None
     }
+
+    /// Notes how many followers count with this node and the other members.
+    #[doc(hidden)]
+    fn set_followers(&self, _count: usize) {}
 
     /// Whether there can be other nodes.
     fn is_shared(&self) -> bool {

@@ -90,7 +90,7 @@ impl LimitCounters {
             is_sliding: options.is_sliding,
             has_penalty: options.has_penalty,
             plugin: options.plugin,
-            scope: CounterScope::named(options.plugin, options.namespace),
+            scope: CounterScope::named(options.plugin, options.namespace).registered(services),
             store: options.store,
             local: Arc::clone(&services.counters),
         }

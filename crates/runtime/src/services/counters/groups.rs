@@ -1,0 +1,63 @@
+//! Keys for the windows that followers ask this node to count.
+//!
+//! Each process computes different keys, so a follower sends the name of a window and the
+//! [group](CounterKey::group) of its limit. A full table drops counters of its largest group. If a
+//! follower could invent groups, a real limit would always be the largest one.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+
+use super::{CounterKey, Salt, transfer};
+use crate::services::Services;
+
+/// Maximum number of groups that are remembered. Further limits share [`UNKNOWN_GROUP`].
+const MAX_GROUPS: usize = 1 << 20;
+/// The group of all windows whose limit this node has never had in its configuration.
+const UNKNOWN_GROUP: u32 = 0;
+
+/// The groups of all limits that this node has had in its configuration.
+#[derive(Default)]
+pub struct CounterGroups(RwLock<HashSet<u32>>);
+
+impl CounterGroups {
+    /// Takes a lock, so call it when a plugin is created, and not during requests.
+    pub fn of(services: &Services) -> Arc<Self> {
+        services.shared.get(Self::default)
+    }
+
+    /// Notes that a limit makes its keys with this salt.
+    pub fn add(&self, salt: Salt) {
+        let mut groups = self.0.write();
+        if groups.len() < MAX_GROUPS {
+            groups.insert(salt.group);
+        }
+    }
+
+    /// This node's key for something that has the same name on all nodes.
+    pub fn key(&self, claimed_group: u32, name: u128) -> CounterKey {
+        let group = match self.0.read().contains(&claimed_group) {
+            true => claimed_group,
+            false => UNKNOWN_GROUP,
+        };
+        let seed = transfer::seed();
+        Salt { seed, group }.key(&[&name.to_le_bytes()])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_groups_of_real_limits_are_kept_apart() {
+        let (groups, salt) = (CounterGroups::default(), Salt::new(&[b"rate-limiting"]));
+        groups.add(salt);
+        let real = salt.key(&[b"anna"]).group();
+
+        assert_eq!(groups.key(real, 7).group(), real);
+        assert_eq!(groups.key(real ^ 1, 7), groups.key(real ^ 2, 7));
+        assert_ne!(groups.key(real, 7), groups.key(real, 8));
+    }
+}
