@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`records`] | converts rows to records of the cluster, and back |
 //! | [`commands`] | commands to all nodes |
+//! | [`command_log`] | passes these commands on to followers |
 //! | [`storage`] | stores and applies records |
 //! | [`duplicates`] | deletes the duplicates of revoked credentials |
 //! | [`history`] | finds the changes that records belong to |
@@ -23,6 +24,7 @@
 
 #[cfg(test)]
 mod bodies_tests;
+pub mod command_log;
 mod commands;
 mod duplicates;
 mod history;

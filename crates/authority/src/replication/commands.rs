@@ -26,6 +26,8 @@ use troop_plugin::{Descriptor, Services};
 use troop_routing::balancer::upstream_health::TargetSelector;
 use uuid::Uuid;
 
+use super::command_log::CommandLog;
+
 pub const HEALTH_OVERRIDES: &str = "target_marks";
 
 /// Maximum number of messages in a node's record. Nodes that have missed older ones are told that
@@ -54,7 +56,7 @@ fn receiver(kind: &str) -> Option<&'static Descriptor> {
 }
 
 /// The messages of a plugin that a node has sent.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginMessages {
     /// `texts` contains all messages after this number. Nodes that have not seen this one have
     /// missed some.
@@ -73,7 +75,7 @@ pub(super) enum UnreadMessages<'a> {
 }
 
 impl PluginMessages {
-    fn last(&self) -> u64 {
+    pub(super) fn last(&self) -> u64 {
         self.texts.last().map_or(self.since, |(number, _)| *number)
     }
 
@@ -106,7 +108,7 @@ impl PluginMessages {
 }
 
 /// The manual health overrides of a target.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthOverrides {
     pub upstream: Uuid,
     /// Oldest first.
@@ -208,18 +210,27 @@ impl Commands {
     /// Executes a command, or notes its deletion. Called on a blocking thread, after the rows that
     /// arrived with it are in effect.
     pub fn execute(&self, change: &replica::RecordChange, catalog: &Catalog) -> Result<(), String> {
+        let log = CommandLog::of(&self.services);
         match (receiver(&change.key.kind), &change.effective) {
             (Some(plugin), Some(record)) => {
-                self.receive(plugin, &change.key, &body(Some(record))?);
+                let messages = body(Some(record))?;
+                self.receive(plugin, &change.key, &messages);
+                log.set_messages(plugin.name, &change.key.id, Some(messages));
             }
-            (Some(_), None) => drop(self.state.lock().received.remove(&change.key)),
+            (Some(plugin), None) => {
+                self.state.lock().received.remove(&change.key);
+                log.set_messages(plugin.name, &change.key.id, None);
+            }
             (None, effective) => {
                 let target = Uuid::try_parse(&change.key.id)
                     .map_err(|_| "it does not reference a target".to_owned())?;
-                match effective {
-                    Some(record) => self.apply_overrides(target, &body(Some(record))?, catalog),
+                let overrides = effective.as_ref().map(|record| body(Some(record)));
+                let overrides = overrides.transpose()?;
+                match &overrides {
+                    Some(overrides) => self.apply_overrides(target, overrides, catalog),
                     None => self.forget_target(target),
                 }
+                log.set_overrides(target, overrides);
             }
         }
         Ok(())
@@ -242,7 +253,12 @@ impl Commands {
         }
     }
 
-    fn apply_overrides(&self, target: Uuid, overrides: &HealthOverrides, catalog: &Catalog) {
+    pub(super) fn apply_overrides(
+        &self,
+        target: Uuid,
+        overrides: &HealthOverrides,
+        catalog: &Catalog,
+    ) {
         let last = overrides.entries.last().map_or(0, |entry| entry.at);
         let applied = {
             let mut state = self.state.lock();

@@ -120,6 +120,32 @@ impl CommandTable {
         Ok(number)
     }
 
+    /// The last commands, oldest first, and since when the list is complete. All times are in
+    /// milliseconds since the Unix epoch.
+    #[doc(hidden)]
+    pub async fn earlier(self: &Arc<Self>) -> Result<(Vec<(u64, String)>, u64), PostgresError> {
+        let table = Arc::clone(self);
+        let reading = self.runtime.spawn(async move {
+            let mut connection = table.server.connect().await?;
+            let query = sqlx::query_as::<_, (i64, String)>(
+                "SELECT number / 1000, command FROM troop_commands ORDER BY number DESC LIMIT $1",
+            );
+            let rows = query.bind(BATCH).fetch_all(&mut connection);
+            table.server.within(rows).await
+        });
+        let rows = reading.await.unwrap_or(Err(PostgresError::Unconfirmed))?;
+        let rows = rows.into_iter().rev();
+        let commands = Vec::from_iter(rows.map(|(at, text)| (at.unsigned_abs(), text)));
+
+        // A command is only deleted when another one is stored, a day or more after it.
+        let since = match (commands.first(), commands.last()) {
+            (Some((oldest, _)), _) if commands.len() as i64 == BATCH => *oldest,
+            (_, Some((newest, _))) => newest.saturating_sub(TTL.as_millis() as u64),
+            _ => 0,
+        };
+        Ok((commands, since))
+    }
+
     /// From now on, executes all commands in the order of the table. `execute` may block.
     pub fn follow(self: &Arc<Self>, execute: ExecuteCommand) {
         let table = Arc::clone(self);

@@ -6,6 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`announcements`] | short texts that nodes repeat to each other |
 //! | [`commands`] | commands to all nodes |
 //! | [`copy`] | the node's copy |
 //! | [`counters`] | rate limits that nodes share |
@@ -25,6 +26,7 @@
 //! | [`takeover`] | stores the takeover of a Kong database |
 //! | [`watch`] | waits for changes of other nodes |
 
+mod announcements;
 mod commands;
 mod copy;
 mod counters;
@@ -61,6 +63,7 @@ use self::rewind::SavedLosses;
 use self::server::PostgresServer;
 use super::embedded::position::Position;
 use super::{EmbeddedStore, HistoryLimits, Store, StoreError, StoredRows};
+pub use announcements::MAX_ANNOUNCEMENT;
 pub use commands::CommandTable;
 pub use counters::SharedWindow;
 pub use error::PostgresError;
@@ -272,6 +275,20 @@ impl PostgresStore {
     /// What all nodes have counted in up to `limit` open windows, by their names. This blocks.
     pub fn open_counts(&self, limit: usize) -> Result<Vec<(u128, i64)>, PostgresError> {
         self.wait(counters::open_counts(&self.server, limit))
+    }
+
+    /// Starts announcing each new list of texts to all nodes, and passes theirs to `receive`. A
+    /// text has at most [`MAX_ANNOUNCEMENT`] bytes.
+    #[doc(hidden)]
+    pub fn exchange_announcements(
+        &self,
+        outgoing: tokio::sync::watch::Receiver<Vec<String>>,
+        receive: impl Fn(&str) + Send + Sync + 'static,
+    ) {
+        if let Some(runtime) = &self.runtime {
+            let (server, health) = (self.server.clone(), self.health());
+            runtime.spawn(announcements::run(server, health, outgoing, receive));
+        }
     }
 
     /// For commands to all nodes.

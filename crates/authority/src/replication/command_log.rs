@@ -1,0 +1,263 @@
+//! The [commands](super::commands) that a member has executed, kept for its followers.
+//!
+//! A follower reads them from where it has left off, so it also gets those that were sent while it
+//! was disconnected, or before it moved to this member. If some may be missing, its plugins are
+//! told so, and proxy-cache clears the whole cache.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use troop_catalog::{Catalog, row};
+use troop_plugin::registry::{self, PLUGINS};
+use troop_plugin::{Descriptor, Services};
+use troop_routing::balancer::upstream_health::TargetSelector;
+use uuid::Uuid;
+
+use super::commands::{Commands, HealthOverrides, PluginMessages, SetHealth, UnreadMessages};
+
+/// How much later than another member this one may have got a message, including the difference
+/// between their clocks, in milliseconds.
+const MAX_DELAY: u64 = 10_000;
+
+/// The commands of one process of a member.
+pub struct CommandLog {
+    /// Differs from that of any other process.
+    id: Uuid,
+    commands: Mutex<LoggedCommands>,
+    /// Increases with each change, while `commands` is locked.
+    version: watch::Sender<u64>,
+}
+
+/// What a [`CommandLog`] contains. A single node keeps it on disk.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct LoggedCommands {
+    /// Messages from before this time may be missing. In milliseconds since the Unix epoch.
+    since: u64,
+    /// By the name of the plugin, and then by sender.
+    messages: BTreeMap<String, BTreeMap<String, PluginMessages>>,
+    /// By target, each with the version of the log in which they have last changed.
+    overrides: BTreeMap<Uuid, (u64, HealthOverrides)>,
+}
+
+/// How far a follower has read. It gets this from its member, and sends it back the next time.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct CommandPosition {
+    log: Uuid,
+    version: u64,
+    /// When the follower has last read, or else started. In milliseconds since the Unix epoch.
+    read_at: u64,
+    /// The number of the last message, by plugin and sender.
+    received: BTreeMap<String, BTreeMap<String, u64>>,
+    /// Of other senders, the follower only needs the messages after this time.
+    needs_after: u64,
+}
+
+/// The commands that a follower lacks.
+#[derive(Serialize, Deserialize)]
+pub struct UnreadCommands {
+    /// The name of a plugin, and its message. `None` stands for all possible ones.
+    messages: Vec<(String, Option<String>)>,
+    overrides: BTreeMap<Uuid, HealthOverrides>,
+    next: CommandPosition,
+}
+
+impl CommandLog {
+    /// That of this node.
+    pub fn of(services: &Services) -> Arc<Self> {
+        services.shared.get(|| Self {
+            id: Uuid::new_v4(),
+            commands: Mutex::new(LoggedCommands {
+                since: row::now(),
+                ..LoggedCommands::default()
+            }),
+            version: watch::Sender::new(0),
+        })
+    }
+
+    /// Is notified of each new command.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.version.subscribe()
+    }
+
+    /// `edit` also gets the log's new version.
+    fn change(&self, edit: impl FnOnce(&mut LoggedCommands, u64)) {
+        let mut commands = self.commands.lock();
+        let version = *self.version.borrow() + 1;
+        edit(&mut commands, version);
+        self.version.send_replace(version);
+    }
+
+    pub fn contents(&self) -> LoggedCommands {
+        self.commands.lock().clone()
+    }
+
+    /// Continues with the commands of an earlier process. Call it before any is added.
+    pub fn restore(&self, mut saved: LoggedCommands) {
+        for (version, _) in saved.overrides.values_mut() {
+            *version = 0;
+        }
+        *self.commands.lock() = saved;
+    }
+
+    /// Notes that the log has got all messages since this time, although it is younger.
+    pub fn set_complete_since(&self, time: u64) {
+        self.commands.lock().since = time;
+    }
+
+    /// Adds a message outside of a cluster. `at` is in milliseconds since the Unix epoch.
+    pub fn add_message(&self, plugin: &Descriptor, sender: &str, text: Option<&str>, at: u64) {
+        self.change(|commands, _| {
+            let senders = commands.messages.entry(plugin.name.to_owned()).or_default();
+            let messages = senders.entry(sender.to_owned()).or_default();
+            *messages = std::mem::take(messages).with(text, at);
+        });
+    }
+
+    /// Adds a health override outside of a cluster, and drops those of deleted targets.
+    pub fn add_override(&self, target: &TargetSelector, healthy: bool, at: u64, catalog: &Catalog) {
+        self.change(|commands, version| {
+            let all = &mut commands.overrides;
+            let (_, earlier) = all.remove(&target.target).unwrap_or_default();
+            all.insert(target.target, (version, earlier.with(target, healthy, at)));
+            all.retain(|id, _| catalog.get("targets", id).is_some());
+        });
+    }
+
+    /// Copies the record with a member's messages, or deletes the copy.
+    pub(super) fn set_messages(&self, plugin: &str, sender: &str, new: Option<PluginMessages>) {
+        self.change(|commands, _| {
+            let senders = commands.messages.entry(plugin.to_owned()).or_default();
+            match new {
+                Some(messages) => senders.insert(sender.to_owned(), messages),
+                None => senders.remove(sender),
+            };
+        });
+    }
+
+    /// Copies the record with a target's overrides, or deletes the copy.
+    pub(super) fn set_overrides(&self, target: Uuid, new: Option<HealthOverrides>) {
+        self.change(|commands, version| {
+            match new {
+                Some(overrides) => commands.overrides.insert(target, (version, overrides)),
+                None => commands.overrides.remove(&target),
+            };
+        });
+    }
+
+    /// The commands that a follower at this position lacks.
+    pub fn unread(&self, position: &CommandPosition) -> UnreadCommands {
+        let commands = self.commands.lock();
+        let is_same_log = position.log == self.id;
+        let mut next = CommandPosition {
+            log: self.id,
+            version: *self.version.borrow(),
+            read_at: row::now(),
+            received: BTreeMap::new(),
+            needs_after: match is_same_log {
+                true => position.needs_after,
+                false => position.read_at.saturating_sub(MAX_DELAY),
+            },
+        };
+
+        let mut messages = Vec::new();
+        if !is_same_log && position.read_at < commands.since {
+            tracing::debug!("a follower may have missed commands from before this node's start");
+            let receivers = PLUGINS.iter().filter(|plugin| plugin.messages.is_some());
+            messages.extend(receivers.map(|plugin| (plugin.name.to_owned(), None)));
+        }
+
+        for (plugin, senders) in &commands.messages {
+            for (sender, sent) in senders {
+                let known = position
+                    .received
+                    .get(plugin)
+                    .and_then(|all| all.get(sender));
+                let received = known.copied().unwrap_or(next.needs_after);
+                match sent.due(received) {
+                    UnreadMessages::All => messages.push((plugin.clone(), None)),
+                    UnreadMessages::Texts(texts) => {
+                        let texts = texts.into_iter().map(str::to_owned);
+                        messages.extend(texts.map(|text| (plugin.clone(), Some(text))));
+                    }
+                }
+
+                let numbers = next.received.entry(plugin.clone()).or_default();
+                numbers.insert(sender.clone(), received.max(sent.last()));
+            }
+        }
+
+        // A follower skips the overrides that it has already applied.
+        let overrides = (commands.overrides.iter())
+            .filter(|(_, (version, _))| !is_same_log || *version > position.version)
+            .map(|(target, (_, overrides))| (*target, overrides.clone()));
+        UnreadCommands {
+            messages,
+            overrides: overrides.collect(),
+            next,
+        }
+    }
+}
+
+/// Executes a member's commands on a follower.
+pub struct CommandReader {
+    services: Arc<Services>,
+    commands: Commands,
+    position: Mutex<CommandPosition>,
+    /// The overrides of targets that this node's configuration doesn't have yet.
+    early_overrides: Mutex<BTreeMap<Uuid, HealthOverrides>>,
+}
+
+impl CommandReader {
+    pub fn new(services: Arc<Services>, set_health: Box<SetHealth>) -> Self {
+        Self {
+            commands: Commands::new(Arc::clone(&services), set_health),
+            services,
+            position: Mutex::new(CommandPosition {
+                read_at: row::now(),
+                ..CommandPosition::default()
+            }),
+            early_overrides: Mutex::default(),
+        }
+    }
+
+    pub fn position(&self) -> CommandPosition {
+        self.position.lock().clone()
+    }
+
+    /// Executes the commands and advances the position. This blocks.
+    pub fn execute(&self, unread: UnreadCommands, catalog: &Catalog) {
+        let mut overrides = unread.overrides;
+        let earlier = std::mem::replace(&mut *self.position.lock(), unread.next.clone());
+        {
+            // Another log sends all of its overrides, so those of deleted targets end here.
+            let mut early = self.early_overrides.lock();
+            if earlier.log != unread.next.log {
+                early.clear();
+            }
+            early.append(&mut overrides);
+        }
+        self.apply_overrides(catalog);
+
+        for (plugin, text) in unread.messages {
+            if let Some(plugin) = registry::plugin(&plugin) {
+                tracing::debug!(plugin = plugin.name, "executing a command of the member");
+                (plugin.receive)(&self.services, text.as_deref());
+            }
+        }
+    }
+
+    /// Applies the overrides whose target and address have become known.
+    pub fn apply_overrides(&self, catalog: &Catalog) {
+        self.early_overrides.lock().retain(|target, overrides| {
+            let is_known = catalog.get("targets", target).is_some();
+            if is_known {
+                self.commands.apply_overrides(*target, overrides, catalog);
+            }
+            !is_known
+        });
+        self.commands.retry_waiting();
+    }
+}
