@@ -14,11 +14,13 @@
 //! | [`greeting`] | what the two sides tell each other first |
 //! | [`member_link`] | on a follower: the connection to its member |
 //! | [`followers`] | on a member: its followers |
+//! | [`limits`] | limits with `policy: cluster` |
 
 pub mod connection;
 pub mod credentials;
 pub mod followers;
 pub mod greeting;
+pub mod limits;
 pub mod member_link;
 pub mod wire;
 

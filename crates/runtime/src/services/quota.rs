@@ -143,6 +143,12 @@ pub trait Quota: Send + Sync {
         None
     }
 
+    /// For how long this node has already waited in vain for another one to decide its requests.
+    #[doc(hidden)]
+    fn undecided_for(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Notes how many followers count with this node and the other members.
     #[doc(hidden)]
     fn set_followers(&self, _count: usize) {}

@@ -93,11 +93,14 @@ impl CallLimit {
                 .await;
             self.report_use(x, reserved.as_ref().map_or(0, |own| own.balance.remaining));
             let reserved = reserved.map_err(|balance| self.exceeded(called_tool, balance.reset))?;
-            if !reserved.is_local() || services.quota.get().is_none_or(|quota| !quota.is_shared()) {
+            let shared = services.quota.get().filter(|quota| quota.is_shared());
+            let Some(quota) = shared.filter(|_| reserved.is_local()) else {
                 return Ok(reserved);
-            }
+            };
             drop(reserved);
-            if started.elapsed() > TAKEOVER_TIMEOUT {
+
+            // On a follower that has lost its members, only the first calls wait for another one.
+            if started.elapsed().max(quota.undecided_for()) > TAKEOVER_TIMEOUT {
                 let message = "The rate limit can't be checked. Try again in a minute.";
                 return Err(
                     RpcError::for_model(503, message).with_header("Retry-After", "60".into())

@@ -1,0 +1,19 @@
+//! Limits with `policy: cluster` on followers.
+//!
+//! A follower holds no part of a limit. It asks its member about each request, and the member
+//! decides it like one of its own. So followers add nothing to what members keep or tell each other,
+//! and one that disappears takes no quota with it.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`messages`] | the questions of a follower, and the responses |
+//! | [`follower`] | asks the member, and decides what happens without one |
+//! | [`windows`] | what a follower remembers about the windows that it has asked about |
+//! | [`member`] | responds to followers |
+
+pub mod follower;
+pub mod member;
+pub mod messages;
+mod windows;
+
+pub use follower::FollowerLimits;
