@@ -1,4 +1,5 @@
-//! Asks all nodes of the cluster something at the same time, and collects their responses.
+//! Asks all nodes of the cluster something at the same time, and collects their responses. That
+//! includes followers if the query says so.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -6,6 +7,7 @@ use std::time::Duration;
 
 use actix_web::rt::task::spawn_blocking;
 use cluster::id::NodeId;
+use futures_util::future::{OptionFuture, join};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -13,6 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::context::AdminContext;
+use crate::followers::{self, queries};
 use crate::response::AdminResponse;
 
 /// How many clients can ask all nodes at the same time, and how long others wait. More would keep
@@ -29,6 +32,17 @@ pub trait NodeQuery: Serialize + DeserializeOwned + Send + 'static {
 
     /// The part of this node. Runs on a blocking thread.
     fn respond(self, context: &AdminContext) -> Self::Response;
+
+    /// Whether followers are asked too. They have traffic, but no history and no part in a cluster.
+    #[doc(hidden)]
+    fn reaches_followers(&self) -> bool {
+        false
+    }
+
+    /// Prepares the responses of a member's followers for being passed on. It can add them up in
+    /// the first one, and should remove what a follower has no right to say.
+    #[doc(hidden)]
+    fn combine(&self, _responses: &mut [(NodeLabel, Self::Response)]) {}
 }
 
 /// A query that this node responds to. Older nodes don't know new ones, and are missing in results.
@@ -36,6 +50,7 @@ pub trait NodeQuery: Serialize + DeserializeOwned + Send + 'static {
 pub struct QueryEntry {
     pub(crate) name: &'static str,
     pub(crate) respond: fn(&[u8], &AdminContext) -> Option<Vec<u8>>,
+    pub(crate) combine: fn(&[u8], Vec<queries::EncodedResponse>) -> Option<Vec<u8>>,
 }
 
 impl QueryEntry {
@@ -43,6 +58,7 @@ impl QueryEntry {
         Self {
             name: Q::NAME,
             respond: respond::<Q>,
+            combine: queries::combine::<Q>,
         }
     }
 }
@@ -64,7 +80,7 @@ pub struct NodeLabel {
 pub struct NodeResponses<R> {
     /// Starts with that of this node.
     pub responses: Vec<(NodeLabel, R)>,
-    /// Names of the members that didn't respond.
+    /// Names of the nodes that didn't respond.
     pub missing: Vec<String>,
 }
 
@@ -94,9 +110,13 @@ pub async fn ask<Q: NodeQuery>(
     query: Q,
 ) -> NodeResponses<Q::Response> {
     let body = serde_json::to_vec(&query).unwrap_or_default();
+    let of_followers = (query.reaches_followers())
+        .then(|| queries::ask_all(context, QueryEntry::of::<Q>(), &body));
     let own_context = Arc::clone(context);
     let own = in_background(move || query.respond(&own_context));
-    let others = context.peers.ask_all(Q::NAME, &body).await;
+    let of_members = context.peers.ask_all(Q::NAME, &body);
+    let (others, of_followers) = join(of_members, OptionFuture::from(of_followers)).await;
+
     let mut all = NodeResponses {
         responses: Vec::new(),
         missing: Vec::new(),
@@ -108,6 +128,22 @@ pub async fn ask<Q: NodeQuery>(
         let read = in_background(move || serde_json::from_slice::<Q::Response>(&body?).ok());
         all.add(node, read.await.flatten());
     }
+
+    let (groups, mut missing) = of_followers.unwrap_or_default();
+    for body in groups {
+        let read = in_background(move || {
+            serde_json::from_slice::<queries::FollowerResponses<Q::Response>>(&body).ok()
+        });
+        match read.await.flatten() {
+            Some(group) => {
+                all.responses.extend(group.responses);
+                missing.extend(group.missing);
+            }
+            None => missing.push("some followers".to_owned()),
+        }
+    }
+    queries::shorten(&mut missing);
+    all.missing.extend(missing);
     all
 }
 
@@ -135,6 +171,13 @@ pub async fn own_label(context: &AdminContext) -> NodeLabel {
 
 /// The name of a node with this ID.
 pub async fn name(context: &AdminContext, id: &str) -> String {
+    if let Some(name) = id
+        .parse()
+        .ok()
+        .and_then(|id| followers::name_of(context, id))
+    {
+        return name;
+    }
     let known = context.peers.name_of(id).await;
     known.unwrap_or_else(|| context.node.name())
 }

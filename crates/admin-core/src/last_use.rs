@@ -1,7 +1,8 @@
 //! Asks nodes when credentials, consumers and routes were last used.
 use schema::{EntitySchema, EntityType};
 use serde::{Deserialize, Serialize};
-use troop_model::Consumer;
+use troop_catalog::Catalog;
+use troop_model::{Consumer, Route};
 use troop_plugin::entities::ENTITIES;
 use troop_runtime::services::usage::UsageReport;
 use uuid::Uuid;
@@ -31,6 +32,11 @@ impl NodeQuery for UsageQuery {
     /// `None` if the node doesn't count the requests of routes.
     type Response = Option<UsageReport>;
 
+    fn reaches_followers(&self) -> bool {
+        // Followers send their uses to their members, so these needn't fetch them.
+        !matches!(self, Self::Since(..))
+    }
+
     fn respond(self, context: &AdminContext) -> Option<UsageReport> {
         add_routes(context);
         let usage = &context.services.usage;
@@ -58,4 +64,12 @@ pub fn credentials() -> impl Iterator<Item = &'static EntitySchema> {
             && !NO_CREDENTIALS.contains(&entity.name)
             && parents.any(|(_, parent)| parent == Consumer::entity().name)
     })
+}
+
+/// Whether an ID is that of an entity whose last use is recorded.
+pub fn exists(catalog: &Catalog, id: Uuid) -> bool {
+    [Consumer::entity(), Route::entity()]
+        .into_iter()
+        .chain(credentials())
+        .any(|entity| catalog.get_including_expired(entity.name, &id).is_some())
 }

@@ -17,6 +17,7 @@
 //! | [`context`] | the node, as endpoints see it |
 //! | [`controller_obstacles`] | what keeps the ingress controller from following its cluster |
 //! | [`declaration`] | the summary, parameters and roles of an endpoint |
+//! | [`followers`] | the followers of all members, and what they share with them |
 //! | [`input`] | reads entities from request bodies |
 //! | [`last_use`] | asks nodes when credentials, consumers and routes were last used |
 //! | [`log_levels`] | changes the level of the node's log |
@@ -47,6 +48,7 @@ pub mod consistency;
 pub mod context;
 pub mod controller_obstacles;
 pub mod declaration;
+pub mod followers;
 pub mod input;
 pub mod last_use;
 pub mod log_levels;

@@ -27,6 +27,8 @@ pub struct LogLevelChange {
     level: String,
     /// 0 keeps the level.
     timeout: Duration,
+    #[serde(default)]
+    includes_followers: bool,
 }
 
 impl LogLevelChange {
@@ -48,7 +50,17 @@ impl LogLevelChange {
         Ok(Self {
             level: name.to_owned(),
             timeout: timeout(call.body_field("timeout"))?,
+            includes_followers: false,
         })
+    }
+
+    /// The same change, for followers too.
+    #[doc(hidden)]
+    pub fn including_followers(self) -> Self {
+        Self {
+            includes_followers: true,
+            ..self
+        }
     }
 
     pub fn response(&self, has_changed: bool) -> AdminResponse {
@@ -63,6 +75,10 @@ impl NodeQuery for LogLevelChange {
     const NAME: &'static str = "log level";
     /// Whether the level has changed.
     type Response = bool;
+
+    fn reaches_followers(&self) -> bool {
+        self.includes_followers
+    }
 
     fn respond(self, context: &AdminContext) -> bool {
         let (levels, timeout) = (&context.log_levels, self.timeout);

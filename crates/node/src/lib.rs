@@ -33,6 +33,7 @@
 //! | [`saved_limits`] | keeps a single node's rate limits across restarts |
 //! | [`saved_usage`] | keeps when credentials were last used |
 //! | [`setting_secrets`] | fetches the secrets that settings refer to |
+//! | [`sharing`] | what followers and members share besides the configuration |
 //! | [`pid_file`] | the file with the process ID |
 //! | [`crash`] | detects whether the program crashed |
 //! | [`endpoints`] | all endpoints of the Admin API and the status API |
@@ -67,6 +68,7 @@ mod saved_limits;
 mod saved_usage;
 mod serve;
 mod setting_secrets;
+mod sharing;
 mod signals;
 mod start;
 pub mod takeover;

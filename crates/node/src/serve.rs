@@ -143,6 +143,7 @@ impl Node {
         );
         // New connections are not accepted from here on: load balancers should know.
         self.admin.running.drain(true);
+        crate::sharing::begin_stop(&self.services);
         let (signals, services, mut limit_of_apis) =
             (&mut self.signals, &self.services, API_SHUTDOWN_TIMEOUT);
         let force = async {
@@ -234,6 +235,7 @@ pub async fn save_state(
 ) {
     admin.audit.flush().await;
     usage::save_now(admin, save_usage).await;
+    crate::sharing::finish(&admin.services).await;
     if let Some(limits) = limits {
         limits.finish().await;
     }

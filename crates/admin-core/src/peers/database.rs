@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use troop_authority::replication::command_log::CommandLog;
 use troop_authority::{WriteConcern, WriteReceipt};
 use troop_catalog::WriteError;
 use troop_plugin::endpoint::EndpointResponse;
@@ -16,8 +17,9 @@ use troop_store::postgres::CommandTable;
 
 use crate::all_nodes::{NodeQuery, QueryEntry};
 use crate::context::AdminContext;
+use crate::followers::queries::tell_own;
 use crate::log_levels::LogLevelChange;
-use crate::peers::{Peers, receive, rejection};
+use crate::peers::{Peers, deliver, receive, rejection, share_health_with_followers};
 
 /// How long a health override waits for the addresses of its target.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(2);
@@ -104,11 +106,17 @@ impl DatabaseCommand {
             Self::Message { .. } if is_own => {}
             Self::Message { plugin, text } => {
                 if let Some(plugin) = context.plugins.iter().find(|own| own.name == plugin) {
-                    (plugin.receive)(&context.services, text.as_deref());
+                    deliver(&context.services, plugin, text.as_deref());
                 }
             }
-            Self::Health { selector, healthy } => set_health(context, &selector, healthy),
-            Self::LogLevel(change) => drop(change.respond(context)),
+            Self::Health { selector, healthy } => {
+                set_health(context, &selector, healthy);
+                share_health_with_followers(context, &selector, healthy);
+            }
+            Self::LogLevel(change) => {
+                tell_own(context, &change);
+                change.respond(context);
+            }
         }
     }
 }
@@ -142,4 +150,31 @@ pub fn receiver(context: &Arc<AdminContext>) -> impl Fn(&str, bool) + use<> {
         (Ok(_), None) => {}
         (Err(error), _) => tracing::warn!(%error, "cannot read the command of another node"),
     }
+}
+
+/// Keeps the commands from before this node's start for its followers, without executing them.
+pub async fn log_earlier_commands(context: &AdminContext, table: &Arc<CommandTable>) {
+    let (commands, since) = match table.earlier().await {
+        Ok(found) => found,
+        Err(error) => {
+            return tracing::warn!(%error, "cannot read earlier commands; followers will clear \
+                their caches");
+        }
+    };
+
+    let (log, catalog) = (CommandLog::of(&context.services), context.catalog.load());
+    for (at, text) in commands {
+        match serde_json::from_str(&text) {
+            Ok(DatabaseCommand::Message { plugin, text }) => {
+                if let Some(plugin) = context.plugins.iter().find(|own| own.name == plugin) {
+                    log.add_message(plugin, "database", text.as_deref(), at);
+                }
+            }
+            Ok(DatabaseCommand::Health { selector, healthy }) => {
+                log.add_override(&selector, healthy, at, &catalog);
+            }
+            Ok(DatabaseCommand::LogLevel(_)) | Err(_) => {}
+        }
+    }
+    log.set_complete_since(since);
 }

@@ -19,9 +19,10 @@ use cluster::{NodeStopped, Overview};
 use schema::EntitySchema;
 use serde_json::Value;
 use troop_authority::replication::Replication;
+use troop_authority::replication::command_log::CommandLog;
 use troop_authority::{WriteConcern, WriteReceipt};
 use troop_catalog::history::ChangedRow;
-use troop_catalog::{Catalog, Row, RowKey, WriteError};
+use troop_catalog::{Catalog, Row, RowKey, WriteError, row};
 use troop_plugin::endpoint::EndpointResponse;
 use troop_plugin::{Descriptor, Services};
 use troop_routing::balancer::upstream_health::TargetSelector;
@@ -199,11 +200,26 @@ async fn receive(
     let services = Arc::clone(services);
     // may take some time, such as for freeing much memory
     let received =
-        tokio::task::spawn_blocking(move || (plugin.receive)(&services, message.as_deref())).await;
+        tokio::task::spawn_blocking(move || deliver(&services, plugin, message.as_deref())).await;
     received.map_err(|error| {
         tracing::error!(%error, plugin = plugin.name, "plugin panicked while receiving a message");
         EndpointResponse::message(500, "An unexpected error occurred")
     })
+}
+
+/// Gives a message to the plugin on this node, and on its followers. This blocks.
+fn deliver(services: &Services, plugin: &Descriptor, message: Option<&str>) {
+    (plugin.receive)(services, message);
+    let sender = services.node.id.to_string();
+    CommandLog::of(services).add_message(plugin, &sender, message, row::now());
+}
+
+/// Passes the health of a target on to this node's followers. In a cluster, its record does that.
+pub fn share_health_with_followers(context: &AdminContext, target: &TargetSelector, healthy: bool) {
+    if context.peers.cluster().is_none() {
+        let log = CommandLog::of(&context.services);
+        log.add_override(target, healthy, row::now(), &context.catalog.load());
+    }
 }
 
 fn rejection(error: WriteError) -> EndpointResponse {

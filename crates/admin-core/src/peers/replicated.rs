@@ -24,6 +24,7 @@ use uuid::Uuid;
 
 use crate::all_nodes::{NodeLabel, QueryEntry};
 use crate::context::AdminContext;
+use crate::followers::queries::{self, RELAY_PREFIX};
 use crate::peers::{Peers, rejection};
 use crate::response::AdminResponse;
 use crate::{conflicts, consistency};
@@ -183,7 +184,13 @@ struct NodeQueryHandler(Weak<AdminContext>, Vec<QueryEntry>);
 impl QueryHandler for NodeQueryHandler {
     async fn respond(&self, topic: &str, body: &[u8]) -> Option<Vec<u8>> {
         let context = self.0.upgrade()?;
-        let entry = *self.1.iter().find(|entry| entry.name == topic)?;
+        let for_followers = topic.strip_prefix(RELAY_PREFIX);
+        let name = for_followers.unwrap_or(topic);
+        let entry = *self.1.iter().find(|entry| entry.name == name)?;
+        if for_followers.is_some() {
+            return queries::ask_own(&context, entry, body).await;
+        }
+
         let body = body.to_vec();
         let response = spawn_blocking(move || (entry.respond)(&body, &context));
         response.await.ok().flatten()

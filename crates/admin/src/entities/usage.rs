@@ -13,12 +13,12 @@ use serde_json::json;
 use troop_admin_core::all_nodes::{self};
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::declaration::Parameter;
-use troop_admin_core::last_use::{UsageQuery, add_routes, credentials};
+use troop_admin_core::followers::exchange::UnsentUses;
+use troop_admin_core::last_use::{UsageQuery, add_routes, credentials, exists};
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, MethodHandler, handler};
-use troop_catalog::Catalog;
-use troop_model::{Consumer, Route};
+use troop_model::Consumer;
 use troop_runtime::services::usage::{UnsavedUsage, hour};
 use uuid::Uuid;
 
@@ -250,7 +250,12 @@ async fn save_taken(
     let (context, save) = (Arc::clone(context), Arc::clone(save));
     let saving = spawn_blocking(move || {
         add_routes(&context);
-        let Some(failed) = take(&context).filter(|unsaved| !save(unsaved)) else {
+        let taken = take(&context);
+        if let (Some(taken), Some(_)) = (&taken, context.running.member_link()) {
+            UnsentUses::of(&context.services).add(&taken.uses);
+        }
+
+        let Some(failed) = taken.filter(|unsaved| !save(unsaved)) else {
             return true;
         };
         context.services.usage.put_back(&failed);
@@ -258,13 +263,6 @@ async fn save_taken(
     });
     // a panic is logged
     saving.await.unwrap_or(false)
-}
-
-fn exists(catalog: &Catalog, id: Uuid) -> bool {
-    [Consumer::entity(), Route::entity()]
-        .into_iter()
-        .chain(credentials())
-        .any(|entity| catalog.get_including_expired(entity.name, &id).is_some())
 }
 
 #[cfg(test)]

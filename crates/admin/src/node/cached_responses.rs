@@ -19,6 +19,10 @@ impl NodeQuery for CachedResponseQuery {
     const NAME: &'static str = "cached_response";
     type Response = bool;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, context: &AdminContext) -> bool {
         CacheKey::parse(&self.key).is_some_and(|key| is_in_memory(&context.services, &key))
     }
@@ -40,8 +44,11 @@ async fn may_be_elsewhere(context: Weak<AdminContext>, key: String) -> bool {
     let Some(context) = context.upgrade() else {
         return true;
     };
-    if !context.peers.can_be_asked() {
-        return context.peers.has_unknown_nodes();
+    if context.peers.has_unknown_nodes() {
+        return true;
+    }
+    if !context.peers.can_be_asked() && context.running.followers().is_none() {
+        return false;
     }
     let Ok(_turn) = all_nodes::turn().await else {
         return true;

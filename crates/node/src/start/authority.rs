@@ -89,8 +89,11 @@ pub async fn choose(
         }
     };
     start_rate_limits(actors, replication.as_deref());
+    if let Some(link) = &member_link {
+        crate::sharing::start_follower_limits(services, link).await;
+    }
     let saved_limits = match services.quota.get() {
-        None if !storage.dbless => Some(SavedLimits::start(services).await),
+        None if !storage.dbless || followers.is_some() => Some(SavedLimits::start(services).await),
         _ => None,
     };
     let authority: Arc<dyn Authority> = match &replication {

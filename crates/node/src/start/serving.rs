@@ -94,6 +94,8 @@ impl StartingNode {
         let awaits_routes = Arc::clone(&running.awaits_routes);
         let context = Arc::new(self.admin_context(Arc::clone(&running), shares.api as usize)?);
         let table = Arc::new(admin_table(&context));
+        let (postgres, upstreams) = (self.storage.postgres.as_deref(), &self.actors.upstreams);
+        crate::sharing::start(&context, &table.queries, postgres, upstreams).await;
         context.peers.serve(&context, &table.queries);
         self.start_background_work(&context).await;
         let upstreams = Arc::clone(&self.actors.upstreams);

@@ -70,6 +70,21 @@ impl NodeQuery for TargetHealthQuery {
     const NAME: &'static str = "target health";
     type Response = UpstreamReports;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
+    fn combine(&self, responses: &mut [(NodeLabel, UpstreamReports)]) {
+        // The node's name is added to what is shown, so that must be an object.
+        for (_, reports) in responses {
+            for upstream in reports.0.values_mut() {
+                upstream
+                    .targets
+                    .retain(|_, target| target.shown.is_object());
+            }
+        }
+    }
+
     fn respond(self, context: &AdminContext) -> UpstreamReports {
         let catalog = context.catalog.load();
         let reports = self.upstreams.into_iter().filter_map(|upstream| {

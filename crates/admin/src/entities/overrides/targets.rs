@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use schema::EntityType;
 use serde_json::Value;
+use troop_admin_core::peers::share_health_with_followers;
 use troop_admin_core::request::{self, AdminRequest};
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
@@ -200,6 +201,7 @@ async fn set_health(call: AdminRequest, healthy: bool) -> AdminResult {
     };
     match call.context.health.set(&selector, healthy) {
         Ok(()) => {
+            share_health_with_followers(&call.context, &selector, healthy);
             let (peers, concern) = (&call.context.peers, call.write_options.concern);
             if let Some(receipt) = peers.share_health(selector, healthy, concern).await? {
                 call.set_receipt(receipt);

@@ -1,0 +1,304 @@
+//! What a follower and its member tell each other regularly, apart from the configuration.
+//!
+//! The follower sends the last uses of credentials and routes, which would otherwise end with it.
+//! It gets the commands that it lacks, such as purges of the cache, and the number of nodes that
+//! share the limits. A member that has a new command tells its followers to ask at once.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+use troop_authority::replication::command_log::{
+    CommandLog, CommandPosition, CommandReader, UnreadCommands,
+};
+use troop_followers::limits::FollowerLimits;
+use troop_followers::{ConnectedFollower, Followers, MemberLink};
+use troop_plugin::Services;
+use troop_runtime::services::quota::Quota;
+use troop_runtime::services::usage::{LastUse, UsageReport, hour};
+use uuid::Uuid;
+
+use super::directory::FollowerDirectory;
+use crate::context::AdminContext;
+use crate::last_use;
+
+const TOPIC: &str = "exchange";
+/// The topic of the notice that a member has new commands.
+const NEWS_TOPIC: &str = "news";
+/// The key under which a follower saves the number of nodes, for a start without members.
+const SAVED_NODES: &str = "number of nodes";
+
+/// How often a follower asks without a reason.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// How soon it asks again after a failure, and how often it retries health overrides.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a follower that stops waits for its member.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The minimum time between two notices. Commands that come in between share the next one.
+const NEWS_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum number of uses in a report, and of those that wait on a follower.
+const MAX_SENT_USES: usize = 4_000;
+const MAX_WAITING_USES: usize = 1_000_000;
+/// The maximum size of a report, in bytes.
+const MAX_REPORT: usize = 512 << 10;
+
+#[derive(Serialize, Deserialize)]
+struct FollowerReport {
+    commands: CommandPosition,
+    uses: Vec<LastUse>,
+    /// Whether the follower is about to stop on purpose.
+    is_stopping: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MemberNews {
+    /// The number of members and followers.
+    nodes: usize,
+    commands: UnreadCommands,
+}
+
+/// How many followers of all members may be serving requests.
+#[derive(Default)]
+struct ServingFollowers(AtomicUsize);
+
+pub(super) fn set_followers(services: &Services, count: usize) {
+    let serving = services.shared.get(ServingFollowers::default);
+    serving.0.store(count, Ordering::Relaxed);
+    if let Some(quota) = services.quota.get() {
+        quota.set_followers(count);
+    }
+}
+
+/// On a member: responds to the reports of followers, and tells them about new commands.
+pub fn serve(context: &Arc<AdminContext>, followers: &Arc<Followers>) {
+    let (weak, busy) = (
+        Arc::downgrade(context),
+        Arc::new(Mutex::new(HashSet::new())),
+    );
+    followers.on_call(TOPIC, move |follower, body| {
+        let (context, follower, busy) = (weak.clone(), Arc::clone(follower), Arc::clone(&busy));
+        async move {
+            // One follower must not take all blocking threads.
+            let number = follower.number;
+            if body.len() > MAX_REPORT || !busy.lock().insert(number) {
+                return Err("the report is too large, or the last one is still running".to_owned());
+            }
+
+            let responding = spawn_blocking(move || {
+                let news = (context.upgrade()).and_then(|it| respond(&it, &follower, &body));
+                busy.lock().remove(&number);
+                news
+            });
+            let news = responding.await.ok().flatten();
+            news.ok_or_else(|| "the report is invalid".to_owned())
+        }
+    });
+
+    let mut changes = CommandLog::of(&context.services).changes();
+    let followers = Arc::clone(followers);
+    tokio::spawn(async move {
+        while changes.changed().await.is_ok() {
+            followers.notify_all(NEWS_TOPIC, &Bytes::new());
+            sleep(NEWS_INTERVAL).await;
+        }
+    });
+}
+
+fn respond(context: &AdminContext, follower: &ConnectedFollower, body: &[u8]) -> Option<Bytes> {
+    let report: FollowerReport = serde_json::from_slice(body).ok()?;
+    let services = &context.services;
+    if report.is_stopping {
+        FollowerDirectory::of(services).note_stop(follower);
+    }
+
+    // Invented IDs would fill the table, and a time in the future would never be replaced.
+    let (catalog, current_hour) = (context.catalog.load(), hour(SystemTime::now()));
+    let uses = (report.uses.into_iter())
+        .filter(|(id, _)| last_use::exists(&catalog, *id))
+        .map(|(id, hour)| (id, hour.min(current_hour)));
+    let (since, uses) = (u32::MAX, Vec::from_iter(uses));
+    if !uses.is_empty() {
+        services.usage.merge(UsageReport { since, uses });
+    }
+
+    // The count of all followers can be a second old, so it may lack the one that asks.
+    let of_all = services.shared.get(ServingFollowers::default);
+    let own = context.running.followers()?.connected_count();
+    let followers = own.max(of_all.0.load(Ordering::Relaxed));
+    let overview = context.peers.overview();
+    let members = overview.map_or(1, |overview| overview.status.members.len().max(1));
+
+    let news = MemberNews {
+        nodes: members + followers,
+        commands: CommandLog::of(services).unread(&report.commands),
+    };
+    Some(serde_json::to_vec(&news).ok()?.into())
+}
+
+/// The last uses that a follower hasn't sent yet.
+#[derive(Default)]
+pub struct UnsentUses(Mutex<HashMap<Uuid, u32>>);
+
+impl UnsentUses {
+    /// That of this node.
+    pub fn of(services: &Services) -> Arc<Self> {
+        services.shared.get(Self::default)
+    }
+
+    pub fn add(&self, uses: &[LastUse]) {
+        let mut waiting = self.0.lock();
+        for (id, hour) in uses {
+            if waiting.len() < MAX_WAITING_USES || waiting.contains_key(id) {
+                let last = waiting.entry(*id).or_default();
+                *last = (*last).max(*hour);
+            }
+        }
+    }
+
+    fn take_some(&self) -> Vec<LastUse> {
+        let mut waiting = self.0.lock();
+        let taken = Vec::from_iter(waiting.extract_if(|_, _| true).take(MAX_SENT_USES));
+        if waiting.is_empty() {
+            waiting.shrink_to_fit();
+        }
+        taken
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+}
+
+/// A follower's side of the exchange.
+pub struct MemberExchange {
+    context: Weak<AdminContext>,
+    link: Arc<MemberLink>,
+    limits: Arc<FollowerLimits>,
+    commands: Arc<CommandReader>,
+    uses: Arc<UnsentUses>,
+    /// Starts an exchange before it is due.
+    has_news: Arc<Notify>,
+    is_stopping: AtomicBool,
+    /// Held during an exchange, as a member accepts one at a time.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl MemberExchange {
+    /// The number of nodes that a member has last told this follower, also before its start.
+    pub async fn saved_nodes(services: &Services) -> Option<usize> {
+        services.disk_cache.load(SAVED_NODES).await
+    }
+
+    /// Keeps exchanging with whichever member the follower is connected to.
+    pub fn start(
+        context: &Arc<AdminContext>,
+        link: Arc<MemberLink>,
+        limits: Arc<FollowerLimits>,
+        commands: CommandReader,
+    ) -> Arc<Self> {
+        let has_news = Arc::new(Notify::new());
+        let notified = Arc::clone(&has_news);
+        link.on_notice(NEWS_TOPIC, move |_| notified.notify_one());
+
+        let exchange = Arc::new(Self {
+            context: Arc::downgrade(context),
+            link,
+            limits,
+            commands: Arc::new(commands),
+            uses: UnsentUses::of(&context.services),
+            has_news,
+            is_stopping: AtomicBool::new(false),
+            turn: tokio::sync::Mutex::default(),
+        });
+        tokio::spawn(Arc::clone(&exchange).run());
+        exchange
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut connections = self.link.connections();
+        let mut due = Instant::now();
+        loop {
+            if Instant::now() >= due && self.link.is_connected() {
+                let is_done = self.exchange().await && self.uses.is_empty();
+                due = Instant::now() + if is_done { INTERVAL } else { RETRY_INTERVAL };
+            }
+
+            tokio::select! {
+                () = self.has_news.notified() => due = Instant::now(),
+                _ = connections.changed() => due = Instant::now(),
+                () = sleep(RETRY_INTERVAL) => {}
+            }
+
+            let Some(context) = self.context.upgrade() else {
+                return;
+            };
+            self.commands.apply_overrides(&context.catalog.load());
+        }
+    }
+
+    /// Returns whether the member has responded.
+    async fn exchange(&self) -> bool {
+        let _turn = self.turn.lock().await;
+        let report = FollowerReport {
+            commands: self.commands.position(),
+            uses: self.uses.take_some(),
+            is_stopping: self.is_stopping.load(Ordering::Relaxed),
+        };
+        let body = serde_json::to_vec(&report).unwrap_or_default();
+
+        let response = self.link.call(TOPIC, body.into(), CALL_TIMEOUT).await;
+        let news = response
+            .map_err(|error| error.to_string())
+            .and_then(|body| {
+                serde_json::from_slice::<MemberNews>(&body).map_err(|error| error.to_string())
+            });
+        match news {
+            Ok(news) => self.apply(news).await,
+            Err(error) => {
+                tracing::debug!(error, "cannot get the member's commands; will retry");
+                self.uses.add(&report.uses);
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn apply(&self, news: MemberNews) {
+        let Some(context) = self.context.upgrade() else {
+            return;
+        };
+        let has_other_size = self.limits.nodes() != news.nodes;
+        self.limits.set_nodes(news.nodes);
+
+        // Clearing a large cache takes some time. A panic is logged.
+        let (commands, catalog) = (Arc::clone(&self.commands), context.catalog.load_full());
+        let _ = spawn_blocking(move || commands.execute(news.commands, &catalog)).await;
+
+        let disk = &context.services.disk_cache;
+        if has_other_size && let Err(error) = disk.save(SAVED_NODES, &news.nodes).await {
+            tracing::warn!(%error, "cannot save the number of nodes that share rate limits");
+        }
+    }
+
+    /// From now on, tells members that this follower stops on purpose.
+    pub fn begin_stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        self.has_news.notify_one();
+    }
+
+    /// Sends the last uses. Call it after the last request.
+    pub async fn finish(&self) {
+        let sending = async { while self.exchange().await && !self.uses.is_empty() {} };
+        if timeout(STOP_TIMEOUT, sending).await.is_err() {
+            tracing::warn!("timed out telling the member that this follower stops");
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The followers of all members, and what they share with them besides the configuration.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`directory`] | what members tell each other about their followers |
+//! | [`queries`] | asks the followers of all members |
+//! | [`exchange`] | passes commands to followers, and their last uses to the member |
+
+pub mod directory;
+pub mod exchange;
+pub mod queries;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use troop_catalog::row;
+use troop_followers::FollowerStatus;
+use uuid::Uuid;
+
+use self::directory::FollowerDirectory;
+use crate::context::AdminContext;
+
+/// A follower that lacks a change for this long is behind, in milliseconds.
+const USUAL_LAG: u64 = 3_000;
+/// For how long a follower that is gone is assumed to be serving, in milliseconds. It may only be
+/// cut off, but most are machines that were taken away, and never return.
+pub const MISSED_FOR: u64 = 15 * 60_000;
+
+/// How a follower is doing. The state that needs attention most comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FollowerState {
+    /// It is connected, but lacks changes, or can't use all of them.
+    Behind,
+    /// It has lost its connection without saying that it stops, or was turned away.
+    Gone,
+    /// It is connected, and serves the current configuration.
+    Current,
+    /// It was stopped on purpose.
+    Stopped,
+}
+
+impl FollowerState {
+    pub const ALL: [Self; 4] = [Self::Behind, Self::Gone, Self::Current, Self::Stopped];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Behind => "behind",
+            Self::Gone => "gone",
+            Self::Current => "current",
+            Self::Stopped => "stopped",
+        }
+    }
+
+    pub fn is_connected(self) -> bool {
+        matches!(self, Self::Behind | Self::Current)
+    }
+}
+
+/// A follower of any member. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownFollower {
+    pub id: Uuid,
+    pub name: String,
+    pub hostname: String,
+    /// Where its connection comes from.
+    pub address: SocketAddr,
+    /// Troop's version.
+    pub version: String,
+    pub commit: Option<String>,
+    pub labels: BTreeMap<String, String>,
+    pub is_read_only: bool,
+    /// The member that it is connected to, or was last.
+    pub member: Uuid,
+    pub member_name: String,
+    pub state: FollowerState,
+    pub connected_at: u64,
+    pub last_seen: u64,
+    /// The digest of its configuration in 32 hexadecimal digits, once it has its member's.
+    pub digest: Option<String>,
+    pub changes_behind: u64,
+    /// For how many milliseconds it has lacked something, or 0.
+    pub lag: u64,
+    /// Why it can't use all of the configuration, or why its connection has ended.
+    pub problem: Option<String>,
+}
+
+impl KnownFollower {
+    /// One of this node's followers.
+    fn of(status: FollowerStatus, has_stopped: bool, context: &AdminContext) -> Self {
+        let lag = match (status.behind_for, status.position) {
+            (Some(duration), _) => duration.as_millis() as u64,
+            (None, None) if status.is_connected => row::now().saturating_sub(status.connected_at),
+            (None, _) => 0,
+        };
+        let state = match status.is_connected {
+            true if lag >= USUAL_LAG || status.problem.is_some() => FollowerState::Behind,
+            true => FollowerState::Current,
+            false if has_stopped => FollowerState::Stopped,
+            false => FollowerState::Gone,
+        };
+
+        let node = &*status.node;
+        Self {
+            id: node.id,
+            name: node.name.clone(),
+            hostname: node.hostname.clone(),
+            address: status.address,
+            version: node.version.clone(),
+            commit: node.commit.clone(),
+            labels: node.labels.clone(),
+            is_read_only: status.is_read_only,
+            member: context.node.id,
+            member_name: context.node.name(),
+            state,
+            connected_at: status.connected_at,
+            last_seen: status.last_seen,
+            digest: status.digest,
+            changes_behind: status.changes_behind,
+            lag: if status.is_connected { lag } else { 0 },
+            problem: status.problem.filter(|_| state != FollowerState::Stopped),
+        }
+    }
+
+    /// Machines that were cloned from one image can have the same ID.
+    fn identity(&self) -> (Uuid, String) {
+        (self.id, self.hostname.clone())
+    }
+
+    /// Whether it has disappeared so recently that it may still be serving requests.
+    pub fn is_missed(&self, now: u64) -> bool {
+        self.state == FollowerState::Gone && now.saturating_sub(self.last_seen) < MISSED_FOR
+    }
+}
+
+/// The followers of all members that are connected or have left recently, in the order of their
+/// IDs. Each is listed once, also after it has moved. Those of other members are as these have last
+/// announced them, which is about a second after a change. This asks nobody, and never waits.
+pub fn all(context: &AdminContext) -> Vec<KnownFollower> {
+    let directory = FollowerDirectory::of(&context.services);
+    let mut found = directory.announced();
+    found.extend(directory.own(context));
+    each_once(found)
+}
+
+/// Keeps the connection of each follower that is open, or else the last one.
+fn each_once(mut found: Vec<KnownFollower>) -> Vec<KnownFollower> {
+    found.sort_by_key(|follower| (follower.state.is_connected(), follower.connected_at));
+    let by_identity = found.into_iter().map(|it| (it.identity(), it));
+    let mut newest = BTreeMap::new();
+    newest.extend(by_identity);
+    newest.into_values().collect()
+}
+
+/// The name of the connected follower with this ID.
+pub fn name_of(context: &AdminContext, id: Uuid) -> Option<String> {
+    let own = context.running.followers().map(|own| own.connected());
+    match own.iter().flatten().find(|follower| follower.node.id == id) {
+        Some(follower) => Some(follower.node.name.clone()),
+        None => FollowerDirectory::of(&context.services).name_of(id),
+    }
+}

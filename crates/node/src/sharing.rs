@@ -1,0 +1,165 @@
+//! Connects what followers and members share besides the configuration: limits, commands, queries
+//! and the list of followers.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use troop_actors::upstreams::Upstreams;
+use troop_admin_core::all_nodes::QueryEntry;
+use troop_admin_core::context::AdminContext;
+use troop_admin_core::followers::exchange::{self, MemberExchange};
+use troop_admin_core::followers::{directory, queries};
+use troop_admin_core::peers::database::log_earlier_commands;
+use troop_authority::replication::command_log::{CommandLog, CommandReader};
+use troop_followers::MemberLink;
+use troop_followers::limits::{self, FollowerLimits};
+use troop_plugin::Services;
+use troop_runtime::metrics::Metrics;
+use troop_store::postgres::PostgresStore;
+
+/// The key under which a single node saves the commands for its followers.
+const SAVED_COMMANDS: &str = "commands for followers";
+/// A follower that no member has told the number of nodes knows of itself and one member.
+const FEWEST_NODES: usize = 2;
+/// How often a follower updates its metrics.
+const METRICS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What only a follower has.
+#[derive(Default)]
+struct FollowerParts {
+    limits: OnceLock<Arc<FollowerLimits>>,
+    exchange: OnceLock<Arc<MemberExchange>>,
+}
+
+fn follower_parts(services: &Services) -> Arc<FollowerParts> {
+    services.shared.get(FollowerParts::default)
+}
+
+/// Lets a follower's member decide its shared limits.
+pub async fn start_follower_limits(services: &Services, link: &Arc<MemberLink>) {
+    let nodes = MemberExchange::saved_nodes(services).await;
+    let nodes = nodes.unwrap_or(FEWEST_NODES);
+    let limits = FollowerLimits::start(Arc::clone(link), nodes, &services.metrics);
+
+    let _ = services.quota.set(Arc::clone(&limits) as Arc<_>);
+    let _ = follower_parts(services).limits.set(limits);
+}
+
+/// Call it before any follower connects, and before the node executes commands of its peers.
+pub async fn start(
+    context: &Arc<AdminContext>,
+    known_queries: &[QueryEntry],
+    postgres: Option<&PostgresStore>,
+    upstreams: &Arc<Upstreams>,
+) {
+    let services = &context.services;
+    directory::start(context, postgres);
+
+    if let Some(followers) = context.running.followers() {
+        restore_commands(context, postgres).await;
+        exchange::serve(context, followers);
+        if let Some(quota) = services.quota.get() {
+            limits::member::serve(followers, Arc::clone(quota), services);
+        }
+    }
+
+    let parts = follower_parts(services);
+    if let (Some(link), Some(limits)) = (context.running.member_link(), parts.limits.get()) {
+        queries::serve(link, context, known_queries);
+        actix_rt::spawn(update_metrics(
+            Arc::clone(link),
+            Arc::clone(&services.metrics),
+        ));
+
+        // There is nothing to set in an upstream without health checks.
+        let upstreams = Arc::clone(upstreams);
+        let commands = CommandReader::new(
+            Arc::clone(services),
+            Box::new(move |target, healthy| upstreams.set_health(target, healthy).unwrap_or(true)),
+        );
+        let exchange =
+            MemberExchange::start(context, Arc::clone(link), Arc::clone(limits), commands);
+        let _ = parts.exchange.set(exchange);
+    }
+}
+
+/// Gives a member the commands from before its start. Without them, each follower would have to
+/// assume that it has missed a purge, and would clear its cache.
+async fn restore_commands(context: &AdminContext, postgres: Option<&PostgresStore>) {
+    let log = CommandLog::of(&context.services);
+    if context.peers.cluster().is_some() {
+        // The records of a cluster have them all.
+        return log.set_complete_since(0);
+    }
+    if let Some(postgres) = postgres {
+        // A node that starts from its copy mustn't wait for the database again.
+        let table = postgres.command_table();
+        if let Some(table) = table.filter(|_| postgres.health().has_caught_up()) {
+            log_earlier_commands(context, &table).await;
+        }
+        return;
+    }
+
+    let disk = context.services.disk_cache.clone();
+    if let Some(saved) = disk.load(SAVED_COMMANDS).await {
+        log.restore(saved);
+    }
+    let mut changes = log.changes();
+    actix_rt::spawn(async move {
+        loop {
+            if let Err(error) = disk.save(SAVED_COMMANDS, &log.contents()).await {
+                tracing::warn!(%error, "cannot save the commands for followers");
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    });
+}
+
+async fn update_metrics(link: Arc<MemberLink>, metrics: Arc<Metrics>) {
+    let gauge = |name, help| metrics.gauge(name, help, &[]).with_label_values(&[""; 0]);
+    let counter = |name, help| metrics.counter(name, help, &[]).with_label_values(&[""; 0]);
+
+    let connected = gauge(
+        "troop_follower_connected",
+        "1 if this follower is connected to a member",
+    );
+    let last_contact = gauge(
+        "troop_follower_last_contact_timestamp_seconds",
+        "When a member has last confirmed this follower's configuration, or 0",
+    );
+    let connections = counter(
+        "troop_follower_connections_total",
+        "Connections that this follower has made to members",
+    );
+    let received_rows = counter(
+        "troop_follower_received_entities_total",
+        "Entities that this follower has received from members",
+    );
+
+    let mut changes = link.connections();
+    loop {
+        let status = link.status();
+        connected.set(link.is_connected().into());
+        last_contact.set((status.last_contact.unwrap_or(0) / 1000) as i64);
+        connections.inc_by(status.connections.saturating_sub(connections.get()));
+        received_rows.inc_by(status.received_rows.saturating_sub(received_rows.get()));
+
+        let _ = tokio::time::timeout(METRICS_INTERVAL, changes.changed()).await;
+    }
+}
+
+/// Tells a follower's member that it stops on purpose. It may be killed before it has finished.
+pub fn begin_stop(services: &Services) {
+    if let Some(exchange) = follower_parts(services).exchange.get() {
+        exchange.begin_stop();
+    }
+}
+
+/// Gives a follower's member what would otherwise be lost. Call it after the last request.
+pub async fn finish(services: &Services) {
+    if let Some(exchange) = follower_parts(services).exchange.get() {
+        exchange.finish().await;
+    }
+}
