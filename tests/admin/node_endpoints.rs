@@ -392,10 +392,7 @@ fn series_are_limited_to_what_is_kept() {
             "of=target&id=x",
             "id: expected an IP address and a port, such as 10.0.0.1:80",
         ),
-        (
-            "of=node&id=x",
-            "id: only for services, routes, targets and consumers",
-        ),
+        ("of=node&id=x", "id: expected a node's ID"),
     ] {
         let response = node.admin.get(&format!("/series?{query}")).expect(400);
         assert_eq!(response["message"], message, "{query}");

@@ -1,5 +1,7 @@
 //! Certificates and state of a cluster.
 
+mod followers;
+
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
@@ -441,12 +443,16 @@ fn release(location: &NodeLocation, name: Program) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Succeeds if all known nodes are ready.
+/// Succeeds if all known members are ready. Followers come and go, so they have no part in that.
 fn status(is_json: bool, location: &NodeLocation, name: Program) -> CommandResult {
-    let status = call(location, name, "GET", "/cluster/status")?;
+    let status = call(location, name, "GET", "/cluster/status?followers=all")?;
     let mut nodes = status["nodes"].as_array().cloned().unwrap_or_default();
     // only each node itself knows this; a node that is still joining can't ask the others
-    let reports = call(location, name, "GET", "/cluster/nodes").unwrap_or_else(|error| {
+    let reports = match status.get("accepts_writes") {
+        Some(_) => call(location, name, "GET", "/cluster/nodes"),
+        None => Ok(Value::Null),
+    };
+    let reports = reports.unwrap_or_else(|error| {
         print_error(&format!("cannot tell which nodes are draining: {error:#}"));
         Value::Null
     });
@@ -465,9 +471,12 @@ fn status(is_json: bool, location: &NodeLocation, name: Program) -> CommandResul
     let is_well = nodes
         .iter()
         .all(|node| node["alive"] == true && node["ready"] == true);
-    match is_json {
-        true => print_json(&nodes.into()),
-        false => print_nodes(&nodes),
+    if is_json {
+        nodes.extend(followers::as_nodes(&status["followers"]));
+        print_json(&nodes.into());
+    } else {
+        print_nodes(&nodes);
+        followers::print(&status["followers"]);
     }
     Ok(ExitCode::from(u8::from(!is_well)))
 }

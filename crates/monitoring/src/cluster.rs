@@ -1,5 +1,7 @@
-//! `/cluster`: the state of the cluster. Only available with `cluster = on`.
+//! `/cluster`: the state of the cluster. Without `cluster = on`, a node that accepts followers only
+//! has the status.
 
+mod followers;
 pub mod history;
 pub mod nodes;
 
@@ -13,10 +15,14 @@ use cluster::{ClusterError, NodeStopped, Overview};
 use serde_json::{Value, json};
 use troop_admin_core::conflicts::kind;
 use troop_admin_core::context::TROOP_VERSION;
+use troop_admin_core::followers::directory::FollowerAnnouncement;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
+use troop_admin_core::running_node::Readiness;
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_authority::replication::{Replication, in_time};
+use troop_plugin::entities::ENTITIES;
+use uuid::Uuid;
 
 /// Default and maximum timeout of a barrier, in seconds.
 const BARRIER_TIMEOUT: f64 = 10.0;
@@ -27,8 +33,10 @@ pub fn endpoints(table: &mut EndpointTable) {
     table.answer::<nodes::NodeLoadQuery>();
     table.answer::<nodes::DrainCommand>();
     table.answer::<history::LostVersionQuery>();
+    table.answer::<FollowerAnnouncement>();
     table
         .set("/cluster/status", "GET", handler(status))
+        .parameters(&[followers::PARAMETER])
         .for_operators();
     table
         .set("/cluster/barrier", "POST", handler(barrier))
@@ -78,15 +86,63 @@ pub fn endpoints(table: &mut EndpointTable) {
         .summary("Make a node that is cut off serve its own configuration");
 }
 
+/// For a single node, or one with PostgreSQL, that accepts followers.
+pub fn endpoints_outside_of_cluster(table: &mut EndpointTable) {
+    table
+        .set("/cluster/status", "GET", handler(own_status))
+        .parameters(&[followers::PARAMETER])
+        .for_operators();
+}
+
+/// The status in the same form as that of a cluster, with this node as its only member.
+async fn own_status(call: AdminRequest) -> AdminResult {
+    let (node, running) = (&call.context.node, &call.context.running);
+    let own = json!({
+        "id": node.id,
+        "name": node.name(),
+        "self": true,
+        "member": true,
+        "address": null,
+        "version": TROOP_VERSION,
+        "commit": node.commit,
+        "alive": true,
+        "ready": running.readiness() == Readiness::Ready,
+        "digest": null,
+        "lag": null,
+        "clock_offset_ms": null,
+        "last_error": running.store_problem(),
+    });
+    let catalog = call.context.catalog.load();
+    let sizes = ENTITIES.iter().map(|entity| catalog.len(entity.name));
+    Ok(AdminResponse::ok(&json!({
+        "nodes": [own],
+        "followers": followers::status(&call)?,
+        "records": sizes.sum::<usize>(),
+        "conflicts": 0,
+        "quarantined": [],
+    })))
+}
+
 fn cluster(call: &AdminRequest) -> Result<Arc<Replication>, AdminResponse> {
     let cluster = call.context.peers.cluster().cloned();
     cluster.ok_or_else(AdminResponse::not_found)
 }
 
-/// The node in the path.
+/// The member in the path.
 fn node(call: &AdminRequest) -> Result<NodeId, AdminResponse> {
-    let id = call.param("node").parse();
-    id.map_err(|_| AdminResponse::message(400, "expected a node ID"))
+    let id = call.param("node").parse::<NodeId>();
+    let id = id.map_err(|_| AdminResponse::message(400, "expected a node ID"))?;
+
+    let overview = call.context.peers.overview();
+    let is_member = overview.is_some_and(|own| own.status.members.contains(&id));
+    match troop_admin_core::followers::name_of(&call.context, Uuid::from_u128(id.0)) {
+        Some(name) if !is_member => {
+            let message = format!("{name} is a follower, and this only works for members");
+            let hint = "send commands to the follower itself; it needs no removal after it stops";
+            Err(AdminResponse::message(400, message).hint(hint))
+        }
+        _ => Ok(id),
+    }
 }
 
 fn stopped<E: std::fmt::Display>(error: E) -> AdminResponse {
@@ -197,6 +253,7 @@ async fn status(call: AdminRequest) -> AdminResult {
     Ok(AdminResponse::ok(&json!({
         "name": overview.cluster_name,
         "nodes": nodes,
+        "followers": followers::status(&call)?,
         "accepts_writes": status.accepts_writes,
         "repairing": status.repairing.map(|node| node.to_string()),
         "records": status.digest.count,

@@ -45,6 +45,10 @@ impl NodeQuery for InspectionQuery {
     const NAME: &'static str = "inspection";
     type Response = Option<Value>;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, context: &AdminContext) -> Option<Value> {
         let inspection = registry::plugin(&self.plugin)?.inspection?;
         Some((inspection.report)(

@@ -39,6 +39,8 @@ pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     alerts::endpoints(table);
     if context.peers.cluster().is_some() {
         cluster::endpoints(table);
+    } else if context.running.followers().is_some() {
+        cluster::endpoints_outside_of_cluster(table);
     }
     events::endpoints(table);
     inspection::endpoints(table, context);

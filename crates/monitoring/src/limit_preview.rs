@@ -72,6 +72,10 @@ impl NodeQuery for LimitQuery {
     const NAME: &'static str = "limited requests";
     type Response = LimitedRequests;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, context: &AdminContext) -> LimitedRequests {
         let mut found = LimitedRequests::default();
         let configuration = context.services.configuration.load();

@@ -19,12 +19,16 @@ pub fn endpoints(table: &mut EndpointTable) {
     table
         .set("/debug/node/log-level/{log_level}", "PUT", handler(put))
         .summary("Change the log level for some time");
-    for pattern in [
+    table.set(
         "/debug/cluster/log-level/{log_level}",
+        "PUT",
+        handler(put_on_all_nodes),
+    );
+    table.set(
         "/debug/cluster/control-planes-nodes/log-level/{log_level}",
-    ] {
-        table.set(pattern, "PUT", handler(put_on_all_nodes));
-    }
+        "PUT",
+        handler(put_on_members),
+    );
 }
 
 async fn get(call: AdminRequest) -> AdminResult {
@@ -45,6 +49,14 @@ async fn put(call: AdminRequest) -> AdminResult {
 
 async fn put_on_all_nodes(call: AdminRequest) -> AdminResult {
     let change = LogLevelChange::read(&call)?;
+    spread(&call, change.including_followers()).await
+}
+
+async fn put_on_members(call: AdminRequest) -> AdminResult {
+    spread(&call, LogLevelChange::read(&call)?).await
+}
+
+async fn spread(call: &AdminRequest, change: LogLevelChange) -> AdminResult {
     let _turn = all_nodes::turn().await?;
     let all = all_nodes::ask(&call.context, change.clone()).await;
     let response = change.response(all.responses.iter().any(|(_, has_changed)| *has_changed));

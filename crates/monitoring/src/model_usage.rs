@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use schema::{EntitySchema, EntityType};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use troop_admin_core::all_nodes::{self, NodeQuery};
+use troop_admin_core::all_nodes::{self, NodeLabel, NodeQuery};
 use troop_admin_core::changes::times;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::declaration::Parameter;
@@ -69,6 +69,29 @@ struct NodeModelUsage {
 impl NodeQuery for ModelUsageQuery {
     const NAME: &'static str = "model usage";
     type Response = NodeModelUsage;
+
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
+    fn combine(&self, responses: &mut [(NodeLabel, NodeModelUsage)]) {
+        let mut sums = UsageSums::default();
+        for (_, usage) in responses.iter_mut() {
+            let without_counts = NodeModelUsage {
+                total: ModelUsageCounts::default(),
+                models: Vec::new(),
+                consumers: Vec::new(),
+                ..*usage
+            };
+            sums.add(std::mem::replace(usage, without_counts));
+        }
+
+        if let Some((_, first)) = responses.first_mut() {
+            first.total = sums.total;
+            first.models = largest(sums.models, MAX_ENTRIES);
+            first.consumers = largest(sums.consumers, MAX_ENTRIES);
+        }
+    }
 
     fn respond(self, context: &AdminContext) -> NodeModelUsage {
         let (usage, steps) = (ModelUsage::of(&context.services), self.first..=self.last);

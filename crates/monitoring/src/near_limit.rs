@@ -46,6 +46,10 @@ impl NodeQuery for NearLimitQuery {
     const NAME: &'static str = "near limit";
     type Response = LimitCounters;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, context: &AdminContext) -> LimitCounters {
         let configuration = context.services.configuration.load();
         let Some(configuration) = configuration.as_ref() else {
@@ -95,6 +99,10 @@ struct LimitPeaksQuery;
 impl NodeQuery for LimitPeaksQuery {
     const NAME: &'static str = "limit peaks";
     type Response = Vec<LimitPeak>;
+
+    fn reaches_followers(&self) -> bool {
+        true
+    }
 
     fn respond(self, context: &AdminContext) -> Vec<LimitPeak> {
         LimitPeaks::of(&context.services).recent()

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use schema::{EntitySchema, EntityType};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use troop_admin_core::all_nodes::{self, NodeQuery};
+use troop_admin_core::all_nodes::{self, NodeLabel, NodeQuery};
 use troop_admin_core::changes::times;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::declaration::Parameter;
@@ -52,6 +52,24 @@ pub struct RequestsQuery(pub RequestFilter);
 impl NodeQuery for RequestsQuery {
     const NAME: &'static str = "requests";
     type Response = Vec<Value>;
+
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
+    /// Keeps the newest requests of all followers together.
+    fn combine(&self, responses: &mut [(NodeLabel, Vec<Value>)]) {
+        let mut all = Vec::new();
+        for (index, (_, requests)) in responses.iter_mut().enumerate() {
+            let objects = requests.drain(..).filter(Value::is_object);
+            all.extend(objects.map(|request| (index, request)));
+        }
+
+        all.sort_by(|(_, a), (_, b)| position_of(b).cmp(&position_of(a)));
+        for (index, request) in all.into_iter().take(self.0.size) {
+            responses[index].1.push(request);
+        }
+    }
 
     fn respond(self, context: &AdminContext) -> Vec<Value> {
         let found = context.services.recent_requests.find(&self.0);

@@ -10,7 +10,7 @@ use schema::{EntitySchema, EntityType};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use troop_admin_core::access::permissions::AdminAction;
-use troop_admin_core::all_nodes::{self, NodeQuery};
+use troop_admin_core::all_nodes::{self, NodeLabel, NodeQuery};
 use troop_admin_core::changes::times;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::declaration::Parameter;
@@ -159,8 +159,31 @@ impl NodeQuery for TrafficQuery {
     /// Since when the node counts, and its series.
     type Response = (u64, Vec<(String, FoundSeries)>);
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
+    fn combine(&self, responses: &mut [(NodeLabel, Self::Response)]) {
+        if self.of == TrafficSubject::Node {
+            return;
+        }
+
+        let mut sums = HashMap::<String, FoundSeries>::new();
+        for (_, (_, series)) in responses.iter_mut() {
+            for (id, found) in series.drain(..) {
+                sums.entry(id).or_default().add(&found);
+            }
+        }
+        if let Some((_, (_, first))) = responses.first_mut() {
+            *first = busiest(Vec::from_iter(sums));
+        }
+    }
+
     fn respond(self, context: &AdminContext) -> Self::Response {
         let keys = match (self.of, &self.ids) {
+            (TrafficSubject::Node, Some(ids)) if !ids.contains(&context.node.id.to_string()) => {
+                Some(Vec::new())
+            }
             (TrafficSubject::All | TrafficSubject::Node, _) => Some(vec![TrafficKey::Node]),
             (TrafficSubject::Target, _) | (_, None) => None,
             (of, Some(ids)) => Some(ids.iter().filter_map(|id| of.key(id)).collect()),
@@ -187,10 +210,14 @@ impl NodeQuery for TrafficQuery {
                 found.push((id, result));
             }
         });
-        found.sort_by_key(|(_, series)| std::cmp::Reverse(series.total.requests));
-        found.truncate(MAX_SERIES);
-        (traffic.since(), found)
+        (traffic.since(), busiest(found))
     }
+}
+
+fn busiest(mut found: Vec<(String, FoundSeries)>) -> Vec<(String, FoundSeries)> {
+    found.sort_by_key(|(_, series)| std::cmp::Reverse(series.total.requests));
+    found.truncate(MAX_SERIES);
+    found
 }
 
 /// Which requests the nodes' series contain.
@@ -204,7 +231,9 @@ pub struct SeriesCoverage {
 impl SeriesCoverage {
     /// Whether no node has started after a time, in milliseconds since the Unix epoch.
     pub fn is_complete_since(&self, time: u64) -> bool {
-        self.starts.iter().all(|start| start * 1000 <= time)
+        self.starts
+            .iter()
+            .all(|start| start.saturating_mul(1000) <= time)
     }
 }
 
@@ -376,9 +405,7 @@ async fn series(call: AdminRequest) -> AdminResult {
             let message = "too many points; use a larger step, a shorter period or a smaller size";
             return Err(AdminResponse::message(400, message));
         }
-        if of != TrafficSubject::Node {
-            query.ids = Some(chosen.iter().map(|each| each.id.clone()).collect());
-        }
+        query.ids = Some(chosen.iter().map(|each| each.id.clone()).collect());
         query.steps_before = u32::MAX;
         let (mut found, later) = collect(&call.context, query).await;
         for each in &mut chosen {
@@ -414,7 +441,7 @@ fn response(
         }
         shown
     });
-    let time = |seconds: &u64| times::format(seconds * 1000);
+    let time = |seconds: &u64| times::format(seconds.saturating_mul(1000));
     AdminResponse::ok(&json!({
         "of": of,
         "from": times::format(u64::from(period.first) * period.step() * 1000),
@@ -469,8 +496,14 @@ fn ids(call: &AdminRequest, of: TrafficSubject) -> Result<Option<BTreeSet<String
                 })?;
                 address.to_string()
             }
+            None if of == TrafficSubject::Node => {
+                let id = request::uuid(text);
+                let id =
+                    id.ok_or_else(|| AdminResponse::message(400, "id: expected a node's ID"))?;
+                id.to_string()
+            }
             None => {
-                let message = "id: only for services, routes, targets and consumers";
+                let message = "id: only for nodes, services, routes, targets and consumers";
                 return Err(AdminResponse::message(400, message));
             }
         });

@@ -60,6 +60,10 @@ impl NodeQuery for CallerQuery {
     const NAME: &'static str = "callers";
     type Response = Vec<RouteCallers>;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, context: &AdminContext) -> Vec<RouteCallers> {
         let rejecting = self.0.iter().filter(|(_, outcome)| is_rejection(*outcome));
         let mut accepted = accepted(context, rejecting.map(|(route, _)| *route));

@@ -21,6 +21,10 @@ impl NodeQuery for CounterOverflowQuery {
     const NAME: &'static str = "counter_overflows";
     type Response = CounterOverflows;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, context: &AdminContext) -> CounterOverflows {
         let seconds_since = |moment: Moment| row::now().saturating_sub(moment.0) / 1000;
         let local = context.services.counters.last_overflow();

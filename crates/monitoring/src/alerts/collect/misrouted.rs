@@ -96,6 +96,10 @@ impl NodeQuery for StrayQuery {
     const NAME: &'static str = "strays";
     type Response = Vec<ProbedRequests>;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, context: &AdminContext) -> Vec<ProbedRequests> {
         let groups = error_groups(context);
         let all = self.0.iter().map(|probe| {

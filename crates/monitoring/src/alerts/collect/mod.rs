@@ -32,11 +32,13 @@ pub mod report;
 pub mod routes;
 pub mod scan;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use futures_util::future::join3;
 use troop_admin_core::all_nodes::{self, NodeLabel};
 use troop_admin_core::context::AdminContext;
+use troop_admin_core::followers;
 use troop_admin_core::table::EndpointTable;
 use troop_catalog::row;
 
@@ -119,10 +121,31 @@ pub async fn evaluate(
     let mut expiring = rules::expiry::alerts(memory.expiry.rows(context).await, &round);
     expiring.retain(|alert| unusable.iter().all(|other| other.id != alert.id));
     alerts.extend(unusable.into_iter().chain(expiring));
+    add_followers(context, &mut alerts, &round);
 
     let mut missing_nodes = all.missing;
     missing_nodes.extend(context.peers.unknown_nodes());
     at_present(&round).finish(alerts, probed.as_deref(), missing_nodes)
+}
+
+/// Merges the alerts about single followers, and adds those about who is behind or gone.
+fn add_followers(context: &AdminContext, alerts: &mut Vec<Alert>, round: &AlertRound) {
+    // A node that has reported is a follower unless it is a member.
+    let overview = context.peers.overview();
+    let peers = overview.iter().flat_map(|own| {
+        let connected = own.status.peers.iter().map(|peer| peer.node);
+        own.status.members.iter().copied().chain(connected)
+    });
+    let mut members = HashSet::from([context.node.id.to_string()]);
+    members.extend(peers.map(|node| node.to_string()));
+    let reporters = round.reports.iter().map(|(node, _)| node.id.clone());
+
+    let all = followers::all(context);
+    if !all.is_empty() {
+        let ids = reporters.filter(|id| !members.contains(id)).collect();
+        rules::followers::merge(alerts, &ids, round);
+        alerts.extend(rules::followers::alerts(&all, round));
+    }
 }
 
 /// The round with the current time, as each query can take seconds.

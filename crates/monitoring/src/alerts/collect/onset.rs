@@ -28,6 +28,10 @@ impl NodeQuery for OnsetQuery {
     const NAME: &'static str = "onsets";
     type Response = Vec<Vec<u64>>;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, context: &AdminContext) -> Vec<Vec<u64>> {
         let ends = self.0.iter().map(|onset| {
             let requests = &context.services.recent_requests;

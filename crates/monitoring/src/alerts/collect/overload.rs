@@ -27,6 +27,10 @@ impl NodeQuery for OverloadQuery {
     const NAME: &'static str = "service_overloads";
     type Response = Vec<ServiceOverload>;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, _: &AdminContext) -> Vec<ServiceOverload> {
         let mut overloads = Vec::new();
         for account in ServiceAccount::all() {

@@ -73,6 +73,10 @@ impl NodeQuery for PauseQuery {
     const NAME: &'static str = "pauses";
     type Response = Vec<PauseCounts>;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
     fn respond(self, context: &AdminContext) -> Vec<PauseCounts> {
         let requests = &context.services.recent_requests;
         let counts = self.0.iter().map(|pause| {

@@ -167,6 +167,29 @@ impl NodeQuery for ReportQuery {
     const NAME: &'static str = "report";
     type Response = NodeReport;
 
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
+    fn combine(&self, reports: &mut [(NodeLabel, NodeReport)]) {
+        let routes = of_routes(reports);
+        for (_, report) in reports.iter_mut() {
+            report.routes.clear();
+
+            // Followers come and go, and most drain before they stop.
+            report.is_draining = false;
+
+            // Only members know about these.
+            report.conflicts.clear();
+            report.undecodable_peers.clear();
+            report.quarantined = 0;
+        }
+
+        if let Some((_, first)) = reports.first_mut() {
+            first.routes = Vec::from_iter(routes);
+        }
+    }
+
     fn respond(self, context: &AdminContext) -> NodeReport {
         NodeReport {
             store_problem: store_problem(context),

@@ -24,7 +24,7 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
             "too many requests of the new version failed on {}; to continue the release, change \
              the plugin's configuration; to end it, disable the plugin, or a restart will \
              resume it",
-            nodes.join(", ")
+            super::followers::listed(&nodes)
         ));
         alert.extent.show("nodes", nodes);
         Some(alert)

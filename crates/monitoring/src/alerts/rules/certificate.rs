@@ -56,7 +56,7 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
             ),
             _ => {
                 alert.severity = AlertSeverity::Failing;
-                let nodes = Vec::from_iter(without).join(", ");
+                let nodes = super::followers::listed(&Vec::from_iter(without));
                 format!("there is no valid earlier one on {nodes}, so connections fail")
             }
         };

@@ -10,6 +10,7 @@
 //! | [`counters`] | nodes that have no room for all rate-limit counters |
 //! | [`draining`] | nodes that want no requests |
 //! | [`expiry`] | certificates and credentials that expire or are invalid |
+//! | [`followers`] | followers that are behind or gone |
 //! | [`lag`] | nodes that are unreachable or behind |
 //! | [`logs`] | nodes that have lost log records, metrics or spans |
 //! | [`lost_changes`] | changes that PostgreSQL has lost |
@@ -35,6 +36,7 @@ pub mod controller;
 pub mod counters;
 pub mod draining;
 pub mod expiry;
+pub mod followers;
 pub mod lag;
 pub mod logs;
 pub mod lost_changes;
