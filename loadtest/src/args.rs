@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 
 use crate::bench::Effort;
+use crate::followers::FollowerOptions;
 use crate::shared_limits::LimitCostOptions;
 
 /// Compares Troop with other gateways: CPU per request, requests per second, latency, memory.
@@ -65,6 +66,8 @@ pub enum LoadtestCommand {
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         clients: u64,
     },
+    /// Measures what followers cost, how soon they get a change, and whether they share a limit.
+    Followers(FollowerOptions),
     /// Counts the instructions per request with callgrind.
     Instructions {
         /// Fails if a count differs from the committed one by more than 3 %.

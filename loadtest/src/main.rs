@@ -15,7 +15,9 @@
 //! | [`admin`] | calls of the Admin API |
 //! | [`cpu`], [`usage`], [`machine`] | CPUs, what processes use, where this runs |
 //! | [`instructions`] | the gate on instructions for each request |
+//! | [`members`] | a cluster of real nodes |
 //! | [`shared_limits`] | the cost of rate limits in a cluster |
+//! | [`followers`] | the cost of followers, and how soon they get changes |
 //! | [`report`], [`chart`] | the page |
 
 mod admin;
@@ -24,12 +26,14 @@ mod bench;
 mod chart;
 mod cpu;
 mod documents;
+mod followers;
 mod instructions;
 mod live;
 mod load;
 mod machine;
 mod mcp;
 mod measure;
+mod members;
 mod peers;
 mod report;
 mod scenarios;
@@ -92,6 +96,10 @@ async fn run(args: &LoadtestArgs) -> Result<()> {
         let place = TestBed::prepare(Cpus::at_least_one()?).await?;
         return shared_limits::count_many_clients(&place, &binary(args, "release")?, *clients)
             .await;
+    }
+    if let Some(LoadtestCommand::Followers(options)) = &args.command {
+        let place = TestBed::prepare(Cpus::at_least_one()?).await?;
+        return followers::run(&place, &binary(args, "release")?, options).await;
     }
     if let Some(LoadtestCommand::Instructions {
         check,

@@ -224,6 +224,19 @@ impl MainFigure {
     }
 }
 
+/// The median of at least one value, with the range of all.
+pub fn median_and_range(values: impl Iterator<Item = f64>, digits: usize) -> String {
+    let mut values = Vec::from_iter(values);
+    values.sort_by(f64::total_cmp);
+
+    let last = values.len() - 1;
+    let median = values[last / 2].midpoint(values[last.div_ceil(2)]);
+    format!(
+        "{median:.digits$} ({:.digits$} to {:.digits$})",
+        values[0], values[last]
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -40,6 +40,18 @@ impl CpuTimes {
     }
 }
 
+/// The CPU time of a process since its start, including threads that have ended. It is only exact
+/// to 10 ms.
+pub fn of_process(pid: u32) -> Duration {
+    let stat = proc_file(pid, "stat");
+    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
+
+    // These are `utime` and `stime`, in hundredths of a second.
+    let times = fields.split_ascii_whitespace().skip(11).take(2);
+    let ticks: u64 = times.filter_map(|time| time.parse::<u64>().ok()).sum();
+    Duration::from_millis(ticks * 10)
+}
+
 /// CPU time of the calling thread.
 pub fn of_this_thread() -> Duration {
     Duration::from_nanos(on_cpu(

@@ -10,10 +10,12 @@ use clap::{Args, value_parser};
 use serde_json::json;
 
 use crate::bench::say;
+use crate::measure::median_and_range;
+use crate::members::on_all_cpus;
 use crate::peers::TestBed;
 use crate::service::{ChildProcess, free_addresses, program};
 use crate::usage::{self, CpuTimes};
-use nodes::{LimitedCluster, on_all_cpus};
+use nodes::LimitedCluster;
 
 const POLICIES: [&str; 3] = ["local", "redis", "cluster"];
 const CLIENTS: u64 = 5_000;
@@ -76,12 +78,12 @@ pub async fn compare_with_redis(
     for size in &options.nodes {
         let (redis, port) = start_redis(place).await?;
         let mut cluster = LimitedCluster::start(place, binary, *size).await?;
-        let processes = [cluster.processes(), vec![redis.id()]].concat();
+        let processes = [cluster.members.processes(), vec![redis.id()]].concat();
 
         for policy in POLICIES {
             let server = json!({"host": "127.0.0.1", "port": port});
             let config = json!({"minute": 100, "hour": 5_000, "policy": policy, "redis": server});
-            cluster.add_limit(policy, config).await?;
+            cluster.members.add_limit(policy, config).await?;
             cluster.send(policy, CLIENTS, CLIENTS).await?;
         }
         let trips_before = cluster.metrics(&ROUND_TRIPS).await?;
@@ -142,24 +144,11 @@ async fn measure_round(
     Ok(costs)
 }
 
-/// The median of the rounds, with their range.
-fn summary(values: impl Iterator<Item = f64>, digits: usize) -> String {
-    let mut values = Vec::from_iter(values);
-    values.sort_by(f64::total_cmp);
-
-    let last = values.len() - 1;
-    let median = values[last / 2].midpoint(values[last.div_ceil(2)]);
-    format!(
-        "{median:.digits$} ({:.digits$} to {:.digits$})",
-        values[0], values[last]
-    )
-}
-
 fn report(size: usize, rounds: &[[RequestCost; 3]], round_trips: f64) {
     say(&format!("{size} nodes, per request:"));
     for (at, policy) in POLICIES.iter().enumerate() {
-        let cpu = summary(rounds.iter().map(|round| round[at].cpu_us), 0);
-        let switches = summary(rounds.iter().map(|round| round[at].switches), 2);
+        let cpu = median_and_range(rounds.iter().map(|round| round[at].cpu_us), 0);
+        let switches = median_and_range(rounds.iter().map(|round| round[at].switches), 2);
         say(&format!(
             "  {policy:<8} CPU µs {cpu}, context switches {switches}"
         ));
@@ -168,7 +157,10 @@ fn report(size: usize, rounds: &[[RequestCost; 3]], round_trips: f64) {
     let ratios = rounds
         .iter()
         .map(|[_, redis, cluster]| cluster.cpu_us / redis.cpu_us);
-    say(&format!("  CPU of cluster / redis: {}", summary(ratios, 2)));
+    say(&format!(
+        "  CPU of cluster / redis: {}",
+        median_and_range(ratios, 2)
+    ));
     say(&format!("  round trips of cluster: {round_trips:.2}"));
 }
 
@@ -178,7 +170,7 @@ pub async fn count_many_clients(place: &TestBed, binary: &Path, clients: u64) ->
 
     // Like the guide's limit, this takes a short counter and a stored one for each client.
     let config = json!({"minute": 1, "year": 1, "policy": "cluster"});
-    cluster.add_limit("many", config).await?;
+    cluster.members.add_limit("many", config).await?;
 
     let mut is_exact = true;
     for expected in [200, 429] {
@@ -194,10 +186,14 @@ pub async fn count_many_clients(place: &TestBed, binary: &Path, clients: u64) ->
         ));
     }
 
-    let peaks = cluster.processes().into_iter().map(usage::peak_resident_mb);
+    let peaks = cluster
+        .members
+        .processes()
+        .into_iter()
+        .map(usage::peak_resident_mb);
     say(&format!(
         "peak resident MB of a node: {}",
-        summary(peaks, 0)
+        median_and_range(peaks, 0)
     ));
 
     let dropped = cluster
