@@ -230,6 +230,37 @@ autoscaling:
           type: Utilization
           averageUtilization: 80
 
+# More pods for the same services, which get their configuration from the others and have no volume. See "Followers" in README.md.
+followers:
+  enabled: false
+  # Whether members reject all changes from followers, including the tokens and sessions that plugins store.
+  readOnly: false
+  # For a fixed number of followers, give both the same value.
+  minReplicas: 2
+  maxReplicas: 20
+  # The autoscaler's target, in percent of the requested CPU.
+  targetCPUUtilizationPercentage: 70
+  # The autoscaler's metrics, instead of that target.
+  metrics: []
+  behavior: {}
+  podDisruptionBudget:
+    enabled: true
+    maxUnavailable: 25%
+  networkPolicy:
+    # Only allows connections to the ports of the proxy and of the status API.
+    enabled: false
+    # If there are rules here, followers can only connect to what they allow, to members, and to port 53.
+    egress: []
+  # Settings that differ from those in `env`.
+  env: {}
+  # Followers don't take these two from the other pods. Unset: they run on different nodes if possible.
+  affinity: {}
+  topologySpreadConstraints: []
+  # Followers have the following values of the other pods, unless you replace them here: resources, nodeSelector, tolerations,
+  # priorityClassName, podAnnotations, podLabels, customEnv, envFrom, secretVolumes, extraSecrets, lifecycle and
+  # terminationGracePeriodSeconds.
+
+# For all pods but the followers.
 podDisruptionBudget:
   enabled: false
   # maxUnavailable: 1

@@ -2,6 +2,7 @@
 //! So do those of Kong's own chart, if only the image is replaced.
 
 mod controller;
+mod followers;
 mod gitops;
 mod kongs_chart;
 mod replicas;

@@ -8,7 +8,7 @@ shift 5
 ip link set lo up
 mount --bind "$programs" /srv
 mount --bind "$volumes" /mnt
-echo '127.0.0.1 kong-kong-nodes kong-0.kong-kong-nodes' > /mnt/hosts
+echo '127.0.0.1 kong-kong-nodes kong-0.kong-kong-nodes kong-kong-members' > /mnt/hosts
 mount --bind /mnt/hosts /etc/hosts
 mount -o remount,bind,ro /
 unshare --map-user="$user" --map-group="$user" env -i PATH=/srv:/usr/bin:/bin "$@" > /mnt/log 2>&1 &

@@ -14,6 +14,8 @@ render dbless --set "dblessConfig.config=_format_version: '3.0'"
 render high-availability --values tests/helm/high-availability.yaml
 render daemons --set deployment.daemonset=true
 render autoscaling --set autoscaling.enabled=true,resources.requests.cpu=1,podDisruptionBudget.enabled=true
+render followers --set followers.enabled=true,followers.resources.requests.cpu=1,env.ssl_cert_key=key \
+    --set 'followers.networkPolicy.enabled=true,followers.networkPolicy.egress[0].ports[0].port=443'
 render ingress --set 'ingressController.enabled=true,ingressController.watchNamespaces={shop}'
 render public --set admin.enabled=true,proxy.ingress.enabled=true,proxy.ingress.hostname=a.example
 cp deploy/kubernetes/*.yaml "$work"

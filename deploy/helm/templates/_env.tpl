@@ -32,7 +32,13 @@
 {{- if and $values.proxy.enabled $ports -}}
 {{- $_ := set $env "KONG_PORT_MAPS" (join ", " $ports) -}}
 {{- end -}}
-{{- if eq $database "embedded" -}}
+{{- if include "kong.followers.generatesSecret" $ -}}
+{{- $setting := include "kong.followers.secretSetting" $ -}}
+{{- $_ := set $env (printf "KONG_%s" (upper $setting)) (include "kong.secret" (list (printf "%s-followers" $fullname) $setting) | fromYaml) -}}
+{{- end -}}
+{{- if $.IsFollower -}}
+{{- $_ := set $env "KONG_CLUSTER_FOLLOW" (printf "%s-members:8005" $fullname) -}}
+{{- else if eq $database "embedded" -}}
 {{- $_ := set $env "KONG_CLUSTER" "on" -}}
 {{- $_ := set $env "KONG_CLUSTER_NAME" (printf "%s/%s" (include "kong.namespace" $) $.Release.Name) -}}
 {{- $_ := set $env "KONG_CLUSTER_ADVERTISE" "$(POD_IP):8005" -}}
@@ -155,7 +161,7 @@ valueFrom:
     "password" "pg_ro_password" "declarative_config_string" "encryption_keys" "audit_log_signing_key"
     "ssl_cert_key" "admin_ssl_cert_key" "admin_gui_ssl_cert_key" "status_ssl_cert_key" "client_ssl_cert_key"
     "cluster_cert_key" "vault_hcv_token" "vault_hcv_approle_role_id" "vault_hcv_approle_secret_id"
-    "admin_gui_auth_conf" "admin_gui_session_conf"
+    "admin_gui_auth_conf" "admin_gui_session_conf" "cluster_follower_secret" "cluster_read_only_secret"
 -}}
 {{- if not .Values.postgresql.enabled -}}
 {{- $names = append $names "pg_password" -}}

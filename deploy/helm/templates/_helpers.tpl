@@ -214,6 +214,9 @@ labels:
 {{- if include "kong.hasController" $ -}}
 {{- $problems = concat $problems (include "kong.controller.problems" . | fromYamlArray) -}}
 {{- end -}}
+{{- if include "kong.hasFollowers" $ -}}
+{{- $problems = concat $problems (include "kong.followers.problems" . | fromYamlArray) -}}
+{{- end -}}
 {{- if $problems -}}
 {{- fail (printf "\n- %s" (join "\n- " $problems)) -}}
 {{- end -}}

@@ -9,7 +9,7 @@ metadata:
   labels:
     {{- include "kong.selector" $ | nindent 4 }}
     app.kubernetes.io/version: {{ $.Chart.AppVersion | quote }}
-    app.kubernetes.io/component: {{ ternary "store" "app" $keeps }}
+    app.kubernetes.io/component: {{ if $.IsFollower }}follower{{ else }}{{ ternary "store" "app" $keeps }}{{ end }}
     {{- range $name, $value := merge (dict) $values.podLabels $values.extraLabels (dict "app" $.Release.Name) }}
     {{ $name }}: {{ tpl (include "kong.text" $value) $ | quote }}
     {{- end }}
@@ -211,7 +211,8 @@ volumeMounts:
   hostPort: {{ .hostPort }}
   {{- end }}
 {{- end }}
-{{- if eq (include "kong.database" $) "embedded" }}
+{{- $acceptsNodes := or (eq (include "kong.database" $) "embedded") (include "kong.hasFollowers" $) }}
+{{- if and $acceptsNodes (not $.IsFollower) }}
 - name: nodes
   containerPort: 8005
 {{- end }}

@@ -85,8 +85,10 @@ from starting a second cluster meanwhile. At most three, so that scaling above t
 
 {{/*
 Not empty for pods that may use the host's ports: a list of the context, and whether they are in the
-StatefulSet. If there are two kinds of pods, they must be able to run on the same machine.
+StatefulSet. If there are two kinds of pods, they must be able to run on the same machine. So must any number of followers.
 */}}
 {{- define "kong.mayUseHost" -}}
+{{- if not (first .).IsFollower -}}
 {{- if or (not (last .)) (include "kong.replicas" (first .) | fromYaml).equal }}true{{ end -}}
+{{- end -}}
 {{- end -}}

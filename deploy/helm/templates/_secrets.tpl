@@ -24,6 +24,9 @@ see whether there is one already. The Secret must then not be rendered, and the 
 {{- if and (eq (include "kong.database" .) "embedded") (not .Values.env.cluster_secret) -}}
 {{- $_ := set $secrets (include "kong.fullname" .) "cluster_secret" -}}
 {{- end -}}
+{{- if include "kong.followers.generatesSecret" . -}}
+{{- $_ := set $secrets (printf "%s-followers" (include "kong.fullname" .)) (include "kong.followers.secretSetting" .) -}}
+{{- end -}}
 {{- $auth := .Values.postgresql.auth -}}
 {{- if and .Values.postgresql.enabled (not (or $auth.existingSecret $auth.password .Values.env.pg_password)) -}}
 {{- $_ := set $secrets (include "kong.postgresql.name" .) "password" -}}
@@ -39,5 +42,9 @@ see whether there is one already. The Secret must then not be rendered, and the 
 {{/* The name of the Secret for the secrets in `env`. They can't share one with the Job, as applying it could delete the Job's key. */}}
 {{- define "kong.envSecretName" -}}
 {{- $name := include "kong.fullname" . -}}
+{{- if .IsFollower -}}
+{{- $name }}-followers-env
+{{- else -}}
 {{- $name }}{{ if hasKey (include "kong.secretsOfJob" . | fromYaml) $name }}-env{{ end -}}
+{{- end -}}
 {{- end -}}

@@ -57,7 +57,7 @@ spec:
   {{- end }}
   selector:
     matchLabels:
-      {{- include "kong.selector" $ | nindent 6 }}
+      {{- include "kong.memberSelector" $ | nindent 6 }}
 {{- end }}
 {{- end }}
 {{- with .Values.serviceMonitor }}

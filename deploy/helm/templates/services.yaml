@@ -27,7 +27,7 @@ spec:
   {{- end }}
   {{- end }}
   selector:
-    {{- include "kong.selector" $ | nindent 4 }}
+    {{- include (has $name (list "proxy" "udp-proxy") | ternary "kong.selector" "kong.memberSelector") $ | nindent 4 }}
   ports:
     {{- range $kind, $ending := dict "http" "" "tls" "-tls" }}
     {{- with index $service $kind }}

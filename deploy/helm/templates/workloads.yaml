@@ -97,7 +97,7 @@ spec:
   # Nodes must find each other before they are ready.
   publishNotReadyAddresses: true
   selector:
-    {{- include "kong.selector" . | nindent 4 }}
+    {{- include "kong.memberSelector" . | nindent 4 }}
   ports:
     - {name: nodes, port: 8005}
 {{- end }}
