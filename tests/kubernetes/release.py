@@ -190,6 +190,10 @@ class Release:
 
         eventually("clean cluster status", attempt)
         self.check_routes()
+        self.check_limit()
+
+    def check_limit(self) -> None:
+        """The pods behind the service share a limit exactly."""
         self.add_route(f"limited-{secrets.token_hex(4)}")
         name = self.routes.pop()
         limit = "name=rate-limiting&config.policy=cluster&config.limit_by=service&config.year=100"

@@ -16,6 +16,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import autoscaling
+import followers
 import gitops
 import ingress
 import isolation
@@ -267,6 +268,7 @@ SCENARIOS: dict[str, Callable[[Release], None]] = {
     "autoscaling-upgrade": partial(autoscaling.upgrade, sync=Release.deploy),
     "autoscaling-gitops": partial(autoscaling.upgrade, sync=gitops.sync_with_hooks),
     "autoscaling-server-side": partial(autoscaling.upgrade, sync=partial(gitops.sync_with_hooks, server_side=True)),
+    "followers": followers.scale,
     "wrong-secret": isolation.wrong_secret,
     "old-volumes": isolation.old_volumes,
     "two-releases": isolation.two_releases,
