@@ -52,13 +52,19 @@ resource "random_password" "admin_token" {
 }
 
 locals {
+  # Followers have these too.
+  proxy_settings = {
+    TROOP_PROXY_LISTEN  = "0.0.0.0:8000 reuseport, 0.0.0.0:8443 ssl http2 reuseport"
+    TROOP_PORT_MAPS     = "80:8000, 443:8443"
+    TROOP_STATUS_LISTEN = "0.0.0.0:8100"
+  }
+
   settings = merge(
+    local.proxy_settings,
+    local.follower_credential,
     {
-      TROOP_PROXY_LISTEN  = "0.0.0.0:8000 reuseport, 0.0.0.0:8443 ssl http2 reuseport"
-      TROOP_PORT_MAPS     = "80:8000, 443:8443"
-      TROOP_ADMIN_LISTEN  = "0.0.0.0:8001"
-      TROOP_STATUS_LISTEN = "0.0.0.0:8100"
-      TROOP_PASSWORD      = random_password.admin_token.result
+      TROOP_ADMIN_LISTEN = "0.0.0.0:8001"
+      TROOP_PASSWORD     = random_password.admin_token.result
     },
     var.database ? {
       TROOP_DATABASE                    = "postgres"
@@ -75,6 +81,12 @@ locals {
     },
     var.settings,
   )
+
+  # Environment files of systemd.
+  environment_files = {
+    for kind, settings in { nodes = local.settings, followers = local.follower_settings } :
+    kind => join("\n", [for name, value in settings : "${name}=\"${replace(value, "/[\\\\\"]/", "\\$0")}\""])
+  }
 }
 
 resource "aws_secretsmanager_secret" "settings" {
@@ -82,9 +94,8 @@ resource "aws_secretsmanager_secret" "settings" {
 }
 
 resource "aws_secretsmanager_secret_version" "settings" {
-  secret_id = aws_secretsmanager_secret.settings.id
-  # An environment file of systemd.
-  secret_string = join("\n", [for name, value in local.settings : "${name}=\"${replace(value, "/[\\\\\"]/", "\\$0")}\""])
+  secret_id     = aws_secretsmanager_secret.settings.id
+  secret_string = local.environment_files.nodes
 }
 
 # ----- Nodes -----
@@ -104,7 +115,7 @@ resource "aws_launch_template" "node" {
     group=${var.name}
     package=s3://${aws_s3_object.package.bucket}/${aws_s3_object.package.key}
     secret=${aws_secretsmanager_secret.settings.arn}
-    database=${var.database}
+    source=${var.database ? "database" : "cluster"}
     ${file("${path.module}/node.sh")}
   END
   )

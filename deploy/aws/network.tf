@@ -10,11 +10,15 @@ locals {
     proxy = { internal = var.internal, subnets = var.load_balancer_subnet_ids }
     admin = { internal = true, subnets = var.subnet_ids }
   }
-  listeners = {
-    http  = { load_balancer = "proxy", port = 80, node_port = 8000 }
-    https = { load_balancer = "proxy", port = 443, node_port = 8443 }
-    admin = { load_balancer = "admin", port = 8001, node_port = 8001 }
-  }
+  listeners = merge(
+    {
+      http  = { load_balancer = "proxy", port = 80, node_port = 8000 }
+      https = { load_balancer = "proxy", port = 443, node_port = 8443 }
+      admin = { load_balancer = "admin", port = 8001, node_port = 8001 }
+    },
+    # Followers connect to the other nodes through this listener.
+    local.has_followers ? { link = { load_balancer = "admin", port = 8005, node_port = 8005 } } : {},
+  )
 }
 
 # ----- Load balancers -----

@@ -1,4 +1,5 @@
-# Sets up a new node. main.tf puts it into the user data, after the variables region, group, package, secret and database.
+# Sets up a new node. It is in the user data, after the variables region, group, package, secret and source. The last one says
+# where the node gets its configuration: from the `database`, from its `cluster`, or as a follower from the `members`.
 set -euo pipefail
 export AWS_DEFAULT_REGION=$region DEBIAN_FRONTEND=noninteractive
 
@@ -12,7 +13,7 @@ install_packages /var/cache/troop.deb
 (umask 077; aws secretsmanager get-secret-value --secret-id "$secret" --query SecretString --output text > /etc/kong/environment)
 
 mkdir -p /etc/systemd/system/troop.service.d
-if [ "$database" = true ]; then
+if [ "$source" = database ]; then
     curl -sSf --retry 5 -o /etc/kong/rds.pem "https://truststore.pki.rds.amazonaws.com/$region/$region-bundle.pem"
     cat > /etc/systemd/system/troop.service.d/aws.conf << END
 [Unit]
@@ -24,7 +25,7 @@ StartLimitIntervalSec=0
 ExecStartPre=-/usr/bin/troop migrations bootstrap
 ExecStartPre=-/usr/bin/troop migrations up
 END
-else
+elif [ "$source" = cluster ]; then
     # The seeds are all instances of the group.
     cat > /usr/local/sbin/troop-seeds << END
 #!/bin/bash

@@ -18,3 +18,8 @@ output "node_role" {
   description = "The name of the nodes' IAM role. Add policies to it for the `aws` vault or the plugin `aws-lambda`."
   value       = aws_iam_role.node.name
 }
+
+output "follower_role" {
+  description = "The name of the followers' IAM role, if there are followers. It needs the policies that you add to `node_role`."
+  value       = one(aws_iam_role.follower[*].name)
+}

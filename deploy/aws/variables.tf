@@ -52,8 +52,26 @@ variable "max_nodes" {
   default     = 10
 }
 
+variable "followers" {
+  description = "Minimum number of followers, which serve clients beside the nodes, but only copy their configuration. 0: none."
+  type        = number
+  default     = 0
+}
+
+variable "max_followers" {
+  description = "Maximum number of followers. More are started if their CPU usage is above 70%."
+  type        = number
+  default     = 50
+}
+
+variable "read_only_followers" {
+  description = "Whether the nodes reject all changes from followers, including the tokens and sessions that plugins store."
+  type        = bool
+  default     = false
+}
+
 variable "instance_type" {
-  description = "Instance type of the nodes. Its architecture must be that of `package`."
+  description = "Instance type of the nodes and followers. Its architecture must be that of `package`."
   type        = string
   default     = "t3.large"
 }
@@ -84,6 +102,12 @@ variable "ssh_key_name" {
 
 variable "settings" {
   description = "More settings of the nodes, such as { TROOP_LOG_LEVEL = \"info\" }."
+  type        = map(string)
+  default     = {}
+}
+
+variable "follower_settings" {
+  description = "Settings in which followers differ. They have those of `settings`, except for the cluster, the database and the Admin API."
   type        = map(string)
   default     = {}
 }
