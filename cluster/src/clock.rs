@@ -45,6 +45,16 @@ impl Stamp {
         }
     }
 
+    /// The stamp with this [`Self::time`].
+    pub fn from_time(time: u64, node: NodeId) -> Self {
+        Self { time, node }
+    }
+
+    /// The milliseconds and the counter as one number, which orders the stamps of a node.
+    pub fn time(self) -> u64 {
+        self.time
+    }
+
     pub fn millis(self) -> u64 {
         self.time >> 16
     }

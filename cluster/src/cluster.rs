@@ -17,12 +17,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
+use crate::clock::Stamp;
 use crate::contact::SeedFailure;
 use crate::engine::{
     self, Acks, Commit, Draft, EngineResponse, NodeStatus, RecordStatus, Rejection, StoredState,
 };
 use crate::id::{NodeId, RecordKey};
 use crate::membership::Member;
+use crate::mesh::guests::GuestEntrance;
 use crate::mesh::{self, Mesh, MeshError};
 use crate::record::{Record, RecordVersion};
 use crate::replica::{Conflict, Conflicts, RecordChange};
@@ -195,6 +197,8 @@ impl NetworkStats {
 enum Call {
     Engine(engine::Event, Option<oneshot::Sender<EngineResponse>>),
     Status(oneshot::Sender<Overview>),
+    LatestWrites(oneshot::Sender<Vec<Stamp>>),
+    HasApplied(Vec<Stamp>, oneshot::Sender<bool>),
     Records(Vec<RecordKey>, oneshot::Sender<Vec<Option<Record>>>),
     RecordStatus(RecordKey, oneshot::Sender<RecordStatus>),
     Conflicts(oneshot::Sender<Vec<RecordStatus>>),
@@ -222,6 +226,7 @@ pub struct Handle {
     leases: LeaseHandle,
     lease_keeper: KeeperCell,
     queries: QueryHandle,
+    guests: GuestEntrance,
 }
 
 /// Starts a node: loads its records, puts them into effect, and looks for other nodes.
@@ -260,6 +265,7 @@ pub async fn start(
         leases: leases.clone(),
         lease_keeper: KeeperCell::new(lease_keeper),
         queries: queries.clone(),
+        guests: mesh.guests().clone(),
     };
     let driver = driver::Driver::new(
         config, storage, mesh, stored, conflicts, generation, ready, changes, leases, queries,
@@ -409,6 +415,21 @@ impl Handle {
 
     pub async fn status(&self) -> Result<Overview, NodeStopped> {
         self.call(Call::Status).await
+    }
+
+    /// The latest write of each node that has arrived here. It may not be in effect yet.
+    pub async fn latest_writes(&self) -> Result<Vec<Stamp>, NodeStopped> {
+        self.call(Call::LatestWrites).await
+    }
+
+    /// Whether these writes, and all earlier ones of their nodes, are known to be in effect.
+    pub async fn has_applied(&self, writes: Vec<Stamp>) -> Result<bool, NodeStopped> {
+        self.call(|reply| Call::HasApplied(writes, reply)).await
+    }
+
+    /// The connections to this node's port that aren't from members.
+    pub fn guests(&self) -> &GuestEntrance {
+        &self.guests
     }
 
     /// A record of this node, which may be a tombstone.
@@ -604,7 +625,6 @@ fn barrier_result(response: EngineResponse) -> Result<Vec<NodeId>, ClusterError>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Stamp;
 
     #[test]
     fn tokens_are_parsed_as_formatted() {

@@ -347,6 +347,16 @@ impl Engine {
         self.inflight.as_ref().is_some_and(Batch::is_committed)
     }
 
+    /// The latest write of each node that has arrived here. It may not be in effect yet.
+    pub fn latest_writes(&self) -> Vec<crate::clock::Stamp> {
+        self.seen.latest()
+    }
+
+    /// Whether these writes, and all earlier ones of their nodes, are known to be in effect.
+    pub fn has_applied(&self, writes: &[crate::clock::Stamp]) -> bool {
+        self.seen.covers(writes) && !self.is_applying()
+    }
+
     pub fn is_ready(&self) -> bool {
         self.ready
     }

@@ -6,6 +6,7 @@
 pub mod ca;
 mod dial;
 pub mod frame;
+pub mod guests;
 mod inbound;
 mod limit;
 mod names;
@@ -31,6 +32,8 @@ use crate::id::NodeId;
 use crate::wire::Message;
 use dial::{DialError, DialPurpose};
 use frame::{Frame, Greeting, Hello};
+use guests::GuestEntrance;
+pub use inbound::bind;
 use names::{Encounter, NameCheck};
 use peers::PeerLink;
 use refusals::Refusals;
@@ -164,6 +167,7 @@ struct MeshState {
     rejected: Mutex<Option<CertifiedNode>>,
     names: Mutex<NameCheck>,
     refusals: Mutex<Refusals>,
+    guests: GuestEntrance,
 }
 
 /// Limits the log to one message in ten seconds, as strangers can cause rejections. Counts the
@@ -229,6 +233,7 @@ impl Mesh {
         let shared = Arc::new(MeshState {
             names: Mutex::new(NameCheck::new(config.name.clone(), members)),
             refusals: Mutex::default(),
+            guests: GuestEntrance::default(),
             config,
             peers: Mutex::default(),
             events,
@@ -266,6 +271,10 @@ impl Mesh {
 
     pub fn sender(&self) -> MeshSender {
         MeshSender(self.shared.clone())
+    }
+
+    pub fn guests(&self) -> &GuestEntrance {
+        &self.shared.guests
     }
 
     pub fn counters(&self) -> &MeshCounters {

@@ -451,6 +451,8 @@ impl Driver {
                 }
                 self.handle_event(event).await;
             }
+            Call::LatestWrites(reply) => drop(reply.send(self.engine.latest_writes())),
+            Call::HasApplied(writes, reply) => _ = reply.send(self.engine.has_applied(&writes)),
             Call::Status(reply) => {
                 let overview = Overview {
                     node: self.config.mesh.node,

@@ -15,11 +15,12 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::frame::{self, Frame, FrameError, Greeting};
+use super::guests::{begins_with_tls, read_hello};
 use super::limit::ReadLimiter;
 use super::names::Encounter;
 use super::peers::{MAX_INCOMING, learn_contacted, set_incoming};
 use super::refusals::{cause_of, tls_cause};
-use super::tls::MeshStream;
+use super::tls::{MeshStream, TlsError};
 use super::{HANDSHAKE, MeshEvent, MeshState, MessagePermit, REVOKED, Security, lock, wall_millis};
 use crate::MAX_MEMBERS;
 use crate::contact::RefusalCause;
@@ -39,7 +40,7 @@ const BACKLOG: u32 = 1_024;
 
 /// Opens the listener. An unspecified address stands for IPv4 and IPv6, as far as they exist.
 /// `[::ffff:0.0.0.0]` stands for all IPv4 addresses alone, as it does in Linux.
-pub(super) async fn bind(mut address: SocketAddr) -> std::io::Result<TcpListener> {
+pub async fn bind(mut address: SocketAddr) -> std::io::Result<TcpListener> {
     if !address.ip().is_unspecified() {
         // An IPv4-mapped address gets an IPv4 socket, so that it also works without IPv6.
         address.set_ip(address.ip().to_canonical());
@@ -135,7 +136,8 @@ pub(super) async fn listen(shared: Arc<MeshState>, listener: TcpListener) {
     }
 }
 
-/// Performs the handshake. `None` if the peer only wanted to know this node's ID.
+/// Performs the handshake. `None` if the peer only wanted to know this node's ID, or if the
+/// connection was passed on as a guest's.
 async fn accept_handshake(
     shared: &Arc<MeshState>,
     stream: TcpStream,
@@ -144,15 +146,28 @@ async fn accept_handshake(
     stream
         .set_nodelay(true)
         .map_err(|error| error.to_string())?;
+    let failed = |error| source_of(&TlsError::Io(error));
+
     let (mut stream, certified): (Box<dyn MeshStream>, _) = match &shared.config.security {
         Security::Tls(tls) => {
-            let (stream, certified) = tls
-                .accept(stream)
-                .await
-                .map_err(|error| source_of(&error))?;
+            let start = read_hello(stream).await.map_err(failed)?;
+            let Some(start) = shared.guests.sort(start, from)? else {
+                return Ok(None);
+            };
+            let (stream, certified) = tls.accept(start).await.map_err(|error| source_of(&error))?;
             (stream, Some(certified))
         }
-        Security::Plaintext if from.ip().is_loopback() => (Box::new(stream), None),
+        Security::Plaintext if from.ip().is_loopback() => {
+            // Followers always use TLS.
+            if begins_with_tls(&stream).await.map_err(failed)? {
+                let start = read_hello(stream).await.map_err(failed)?;
+                return match shared.guests.sort(start, from)? {
+                    Some(_) => Err("the other node uses TLS, and this one doesn't".to_owned()),
+                    None => Ok(None),
+                };
+            }
+            (Box::new(stream), None)
+        }
         Security::Plaintext => {
             return Err("without TLS, only loopback addresses are allowed".to_owned());
         }

@@ -114,7 +114,8 @@ mod tests {
         let (accepted, connected) = tokio::join!(
             async {
                 let (stream, _) = listener.accept().await.expect("a connection");
-                server.accept(stream).await
+                let start = crate::mesh::guests::read_hello(stream).await?;
+                server.accept(start).await
             },
             async {
                 let stream = TcpStream::connect(address).await.expect("a connection");

@@ -17,7 +17,7 @@ use rustls::{
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{StartHandshake, TlsConnector};
 
 use super::ca::EARLIER;
 use crate::id::NodeId;
@@ -117,14 +117,12 @@ impl Tls {
         self.configs().expires
     }
 
-    /// Accepts a connection and returns the peer.
+    /// Accepts a connection whose first message has been read, and returns the peer.
     pub async fn accept(
         &self,
-        stream: TcpStream,
+        start: StartHandshake<TcpStream>,
     ) -> Result<(Box<dyn MeshStream>, CertifiedNode), TlsError> {
-        let stream = TlsAcceptor::from(self.configs().server.clone())
-            .accept(stream)
-            .await?;
+        let stream = start.into_stream(self.configs().server.clone()).await?;
         let peer = peer(stream.get_ref().1.peer_certificates())?;
         Ok((Box::new(stream), peer))
     }

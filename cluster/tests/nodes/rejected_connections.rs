@@ -10,8 +10,10 @@ use cluster::mesh::ca::{self, CertificateAndKey};
 use cluster::mesh::frame::{self, Frame, Hello};
 use cluster::mesh::tls::{MeshStream, Tls};
 use cluster::mesh::{self, Mesh, MeshError, Security};
+use rustls::server::Acceptor;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
 
 use crate::support::{TestCluster, draft, tls, until};
 
@@ -142,8 +144,9 @@ async fn a_node_whose_clock_is_hours_behind_can_connect() {
         .local_addr()
         .expect("a bound socket has an address");
     let accept = async {
-        one.accept(listener.accept().await.expect("a connection").0)
-            .await
+        let (stream, _) = listener.accept().await.expect("a connection");
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await;
+        one.accept(start.expect("the first message")).await
     };
     let connect = async {
         two.connect(
