@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use cluster::clock::ClockMonitor;
 use cluster::engine::CLOCK_STABLE_AFTER_ALONE;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use troop_authority::replication::local_catalog::{LocalCatalog, UnusableRow};
 use troop_authority::{
     Authority, ChangeOrigin, ChangeSource, WriteConcern, WriteReceipt, validate_limited,
@@ -76,6 +76,7 @@ impl CatalogHandle {
         let current = Arc::new(ArcSwap::from_pointee(catalog));
         let writer = Arc::new(CatalogWriter {
             current,
+            changes: watch::Sender::default(),
             store,
             schemas,
             publish,
@@ -97,6 +98,11 @@ impl CatalogHandle {
     /// A reference that always contains the current catalog.
     pub fn current(&self) -> Arc<ArcSwap<Catalog>> {
         self.writer.current.clone()
+    }
+
+    /// Changes whenever other rows have taken effect.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.writer.changes.subscribe()
     }
 
     /// Puts durable changes of the cluster into effect, with one new snapshot. Returns the rows
@@ -210,7 +216,8 @@ struct CloseCatalog;
 /// Shared by all restarts of the actor.
 struct CatalogWriter {
     current: Arc<ArcSwap<Catalog>>,
-    /// `None` if the cluster decides and stores changes.
+    changes: watch::Sender<()>,
+    /// `None` if the cluster or a follower's member decides changes. They are stored elsewhere.
     store: Option<Arc<dyn Store>>,
     schemas: Schemas,
     publish: Arc<BuildSnapshot>,
@@ -522,6 +529,7 @@ impl CatalogWriter {
         }
         self.current.store(catalog);
         effect();
+        self.changes.send_replace(());
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -205,6 +206,11 @@ impl Connection {
         state.close_reason.get_or_insert_with(|| reason.to_owned());
         self.has_output.notify_one();
         self.closing.notify_one();
+    }
+
+    /// How many bytes of large messages wait to be sent.
+    pub fn backlog(&self) -> usize {
+        self.state.lock().large.bytes
     }
 
     pub fn is_closed(&self) -> bool {
@@ -453,6 +459,15 @@ pub(crate) async fn read_message(
             Err(_) => return Err(ConnectionEnd::Silent),
         }
     }
+}
+
+/// Sends small messages without delay, and keeps the system from queueing much of a large one in
+/// front of them.
+pub(crate) fn tune(socket: &TcpStream) {
+    // Without these options, the connection is only slower.
+    let _ = socket.set_nodelay(true);
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(2 * MAX_PAYLOAD as u32);
 }
 
 /// A text from the other side that is safe to log and to show.

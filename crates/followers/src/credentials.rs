@@ -9,7 +9,7 @@
 //!
 //! A follower calls [`FollowerCredential::connect`]. A member reads the first message of the
 //! handshake with `tokio_rustls::LazyConfigAcceptor`, and calls [`MemberCredentials::accept`]. If
-//! other members connect to the same port, [`is_from_follower`] tells them apart. None of these has
+//! other members connect to the same port, their mesh reads that message. None of these has
 //! a timeout of its own.
 //!
 //! | module | contents |
@@ -37,7 +37,7 @@ use troop_settings::followers::{HybridCertificates, HybridTrust};
 use troop_settings::{Settings, files};
 
 pub use follower::FollowerCredential;
-pub use member::{MemberCredentials, VerifiedFollower, is_from_follower};
+pub use member::{MemberCredentials, VerifiedFollower};
 pub use refusal::HandshakeError;
 pub use token::token_for;
 pub use troop_settings::followers::FollowerRights;
@@ -46,7 +46,7 @@ use trust::Trust;
 
 /// The name of the protocol in ALPN. It stays the same in all versions, which are compared later,
 /// where a mismatch can be explained.
-pub const PROTOCOL: &[u8] = b"troop-follower";
+pub const PROTOCOL: &[u8] = cluster::mesh::guests::FOLLOWER_PROTOCOL;
 
 /// The byte that a member sends when it has accepted a follower's certificate. With TLS 1.3, a
 /// client's handshake ends before the server has looked at it.

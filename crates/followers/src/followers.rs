@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,7 +12,10 @@ use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use troop_catalog::row::now;
 
+use crate::configuration::feed::Feed;
+use crate::configuration::transfer::FollowerTransfer;
 use crate::connection::{CallError, Connection, Handling, Receiver};
+use crate::credentials::VerifiedFollower;
 use crate::greeting::NodeDescription;
 
 /// The maximum number of followers that are listed after they have left. The oldest give way.
@@ -33,7 +36,9 @@ pub struct ConnectedFollower {
     pub is_read_only: bool,
     /// In milliseconds since the Unix epoch.
     pub connected_at: u64,
+    pub(crate) credential: VerifiedFollower,
     pub(crate) connection: Arc<Connection>,
+    pub(crate) transfer: FollowerTransfer,
     pub(crate) progress: Mutex<FollowerProgress>,
 }
 
@@ -85,6 +90,7 @@ impl ConnectedFollower {
             node: Arc::clone(&self.node),
             address: self.address,
             is_read_only: self.is_read_only,
+            certificate_expiry: self.credential.certificate_expiry,
             is_connected: true,
             connected_at: self.connected_at,
             last_seen: progress.last_seen.max(self.connected_at),
@@ -103,6 +109,8 @@ pub struct FollowerStatus {
     pub node: Arc<NodeDescription>,
     pub address: SocketAddr,
     pub is_read_only: bool,
+    /// When the certificate of a data plane expires, in seconds since the Unix epoch.
+    pub certificate_expiry: Option<i64>,
     pub is_connected: bool,
     /// In milliseconds since the Unix epoch.
     pub connected_at: u64,
@@ -135,6 +143,8 @@ pub struct Followers {
     /// How long a follower is listed after it has left.
     keep_for: Duration,
     lists: Mutex<FollowerLists>,
+    /// Set when the member starts to accept followers.
+    pub(crate) feed: OnceLock<Weak<Feed>>,
     calls: RwLock<HashMap<&'static str, CallHandler>>,
     notices: RwLock<HashMap<&'static str, NoticeHandler>>,
     join_listeners: RwLock<Vec<Listener>>,
@@ -146,6 +156,7 @@ impl Followers {
         Self {
             keep_for,
             lists: Mutex::default(),
+            feed: OnceLock::new(),
             calls: RwLock::default(),
             notices: RwLock::default(),
             join_listeners: RwLock::default(),
@@ -222,7 +233,7 @@ impl Followers {
     /// The followers that are connected or have left recently, in the order of their IDs. Each is
     /// listed once, with its newest connection.
     pub fn list(&self) -> Vec<FollowerStatus> {
-        let oldest = now().saturating_sub(self.keep_for.as_millis() as u64);
+        let oldest = now().saturating_sub(self.keep_for.as_millis().try_into().unwrap_or(u64::MAX));
         let mut lists = self.lists.lock();
         lists.departed.retain(|status| status.last_seen >= oldest);
 
@@ -233,6 +244,21 @@ impl Followers {
             newest.insert((status.node.id, status.node.hostname.clone()), status);
         }
         newest.into_values().collect()
+    }
+
+    /// The position that a follower has once it serves the configuration that is now in effect on
+    /// this member. `None` if followers can't get that configuration.
+    pub async fn current_position(&self) -> Option<u64> {
+        let feed = self.feed.get()?.upgrade()?;
+        feed.refresh().await.ok()
+    }
+
+    /// Drops all handlers and listeners, which may refer to the rest of the node.
+    pub(crate) fn clear_handlers(&self) {
+        self.calls.write().clear();
+        self.notices.write().clear();
+        self.join_listeners.write().clear();
+        self.leave_listeners.write().clear();
     }
 
     pub(crate) fn add(&self, follower: &Arc<ConnectedFollower>) {

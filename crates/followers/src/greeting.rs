@@ -1,9 +1,82 @@
-//! What a follower and a member tell each other first.
+//! What a follower and a member tell each other first. The follower speaks, and the member accepts
+//! or refuses it. Both greetings are JSON, so that any two versions can explain a mismatch.
 
 use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use uuid::Uuid;
+
+use crate::configuration::LatestWrites;
+use crate::connection::{ConnectionEnd, read_message, shortened};
+use crate::wire::{MessageHead, MessageReader, OutgoingMessage, WireError};
+
+/// The maximum size of a greeting, in bytes.
+pub const MAX_GREETING: usize = 32 << 10;
+
+/// The versions of the protocol that a node speaks. New topics and new fields in JSON need no new
+/// version. See `docs/internals/formats.md`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProtocolVersions {
+    pub oldest: u32,
+    pub newest: u32,
+}
+
+impl ProtocolVersions {
+    pub const OWN: Self = Self {
+        oldest: 1,
+        newest: 1,
+    };
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FollowerGreeting {
+    pub protocol: ProtocolVersions,
+    pub node: NodeDescription,
+    /// The writes that the follower's configuration may contain.
+    pub writes: LatestWrites,
+    /// Whether the follower has anything for requests.
+    pub is_configured: bool,
+    /// For how long the follower has been looking for a member, in milliseconds.
+    pub waiting_for: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberGreeting {
+    pub protocol: ProtocolVersions,
+    pub node: NodeDescription,
+    /// Why the member doesn't accept the follower. It then closes the connection.
+    pub refusal: Option<String>,
+    pub is_read_only: bool,
+    /// The largest body of a message that the member accepts, in bytes.
+    pub max_body: usize,
+}
+
+pub async fn send(
+    stream: &mut (impl AsyncWrite + Unpin),
+    greeting: &impl Serialize,
+) -> std::io::Result<()> {
+    let body = serde_json::to_vec(greeting).expect("a greeting has a text");
+    let mut message = OutgoingMessage::new(&MessageHead::Greeting, body.into());
+    let mut frames = Vec::new();
+    while !message.write_frame(&mut frames) {}
+
+    stream.write_all(&frames).await?;
+    stream.flush().await
+}
+
+pub async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+    reader: &mut MessageReader,
+) -> Result<T, ConnectionEnd> {
+    let message = read_message(stream, reader).await?;
+    let greeting = serde_json::from_slice(&message.body).ok();
+    let greeting = greeting.filter(|_| message.head == MessageHead::Greeting);
+    Ok(greeting.ok_or(WireError::Malformed)?)
+}
 
 /// A node, as it describes itself. Nothing of this is verified, so it must not decide any rights.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,4 +93,20 @@ pub struct NodeDescription {
     pub labels: BTreeMap<String, String>,
     /// The plugins that are enabled on a follower. A member lists none.
     pub plugins: Vec<String>,
+}
+
+impl NodeDescription {
+    /// Makes the texts of another node safe to log and to show.
+    pub(crate) fn clean(&mut self) {
+        let names = [&mut self.hostname, &mut self.name, &mut self.version];
+        for text in names.into_iter().chain(&mut self.commit) {
+            *text = shortened(text.as_bytes());
+        }
+
+        let labels = self.labels.iter();
+        let labels = labels.map(|(key, value)| (key.as_bytes(), value.as_bytes()));
+        self.labels = labels
+            .map(|(key, value)| (shortened(key), shortened(value)))
+            .collect();
+    }
 }

@@ -15,14 +15,22 @@
 //! | [`member_link`] | on a follower: the connection to its member |
 //! | [`followers`] | on a member: its followers |
 //! | [`limits`] | limits with `policy: cluster` |
+//! | [`client`] | on a follower: finds a member, and connects to it |
+//! | [`server`] | on a member: accepts or refuses followers |
+//! | [`configuration`] | brings the configuration to followers |
+//! | [`writes`] | passes on what the plugins of a follower write |
 
+pub mod client;
+pub mod configuration;
 pub mod connection;
 pub mod credentials;
 pub mod followers;
 pub mod greeting;
 pub mod limits;
 pub mod member_link;
+pub mod server;
 pub mod wire;
+pub mod writes;
 
 pub use connection::CallError;
 pub use followers::{ConnectedFollower, FollowerStatus, Followers};

@@ -4,15 +4,19 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::connection::{CallError, Connection, Handling, Receiver};
 use crate::greeting::NodeDescription;
+
+/// How long a follower waits to serve a change that it has passed on.
+const OWN_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type CallHandler = Arc<dyn Fn(Bytes) -> Handling + Send + Sync>;
 type NoticeHandler = Arc<dyn Fn(Bytes) + Send + Sync>;
@@ -25,9 +29,22 @@ pub struct ConnectedMember {
     /// Whether the member treats this follower as read-only.
     pub is_read_only: bool,
     pub(crate) connection: Arc<Connection>,
+    /// The member's position that the follower serves. It becomes [`Self::ENDED`] at the end.
+    pub(crate) position: watch::Sender<u64>,
 }
 
 impl ConnectedMember {
+    pub(crate) const ENDED: u64 = u64::MAX;
+
+    /// Waits until the follower serves this position of the member's configuration. Returns false
+    /// if the connection ends first, or if that takes too long.
+    pub async fn wait_until_serving(&self, position: u64) -> bool {
+        let mut served = self.position.subscribe();
+        let reached = served.wait_for(|served| *served >= position);
+        let reached = timeout(OWN_CHANGE_TIMEOUT, reached).await;
+        matches!(reached, Ok(Ok(served)) if *served != Self::ENDED)
+    }
+
     /// Sends a call at once, and waits at most `limit` for its response. Calls and notices of up to
     /// about 16 kB arrive in order, and pass larger ones.
     pub fn call(
@@ -70,11 +87,53 @@ pub struct LinkStatus {
 pub struct MemberLink {
     pub(crate) member: watch::Sender<Option<Arc<ConnectedMember>>>,
     pub(crate) status: Mutex<LinkStatus>,
+    pub(crate) serving: watch::Sender<(bool, Option<Instant>)>,
+    /// Whether the follower's own credential is a read-only one.
+    is_read_only: bool,
     calls: RwLock<HashMap<&'static str, CallHandler>>,
     notices: RwLock<HashMap<&'static str, NoticeHandler>>,
 }
 
 impl MemberLink {
+    pub fn new(is_read_only: bool) -> Self {
+        Self {
+            is_read_only,
+            ..Self::default()
+        }
+    }
+
+    /// Whether the follower's credential is a read-only one. Members enforce that themselves.
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
+    /// Whether the follower has a configuration with which it may handle requests, and until when
+    /// if `cluster_max_isolation` limits that.
+    pub fn serving(&self) -> watch::Receiver<(bool, Option<Instant>)> {
+        self.serving.subscribe()
+    }
+
+    /// Whether `cluster_max_isolation` has passed since a member has confirmed the configuration.
+    pub fn is_cut_off(&self) -> bool {
+        let (_, until) = *self.serving.borrow();
+        until.is_some_and(|until| until <= Instant::now())
+    }
+
+    /// Says that there is no connection, and why.
+    pub fn why_not_connected(&self) -> String {
+        let text = "this follower has no connection to a member";
+        match &self.status.lock().problem {
+            Some(problem) => format!("{text}: {problem}"),
+            None => text.to_owned(),
+        }
+    }
+
+    /// Drops all handlers, which may refer to the rest of the node.
+    pub(crate) fn clear_handlers(&self) {
+        self.calls.write().clear();
+        self.notices.write().clear();
+    }
+
     /// The current connection, if there is one.
     pub fn member(&self) -> Option<Arc<ConnectedMember>> {
         self.member.borrow().clone()

@@ -8,11 +8,15 @@
 
 use bincode::{Decode, Encode};
 use bytes::{Buf, Bytes, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 /// The maximum size of a frame's payload, in bytes. The frame then fits into one TLS record.
 pub const MAX_PAYLOAD: usize = 16_000;
 /// The maximum size of a [`MessageHead`] in memory, in bytes.
-const MAX_HEAD: usize = 8 << 10;
+pub const MAX_HEAD: usize = 8 << 10;
+/// The maximum size of a body, in bytes. Members accept less from read-only followers.
+pub const MAX_BODY: usize = 256 << 20;
 /// The size of a frame's kind and length, in bytes.
 const FRAME_HEAD: usize = 3;
 
@@ -193,6 +197,24 @@ impl MessageReader {
         }
         Ok(None)
     }
+}
+
+/// A body that consists of one line of JSON, and of any bytes after it. Later versions can add
+/// fields to the JSON.
+pub fn with_head(head: &impl Serialize, rest: &[u8]) -> Bytes {
+    let mut body = serde_json::to_vec(head).expect("a head has a text");
+    body.reserve_exact(1 + rest.len());
+    body.push(b'\n');
+    body.extend_from_slice(rest);
+    body.into()
+}
+
+/// Reads a body that [`with_head`] has made.
+pub fn split_head<T: DeserializeOwned>(body: &Bytes) -> Result<(T, Bytes), WireError> {
+    let end = body.iter().position(|byte| *byte == b'\n');
+    let end = end.ok_or(WireError::Malformed)?;
+    let head = serde_json::from_slice(&body[..end]).map_err(|_| WireError::Malformed)?;
+    Ok((head, body.slice(end + 1..)))
 }
 
 pub(crate) fn encode(value: &impl Encode) -> Vec<u8> {

@@ -32,6 +32,7 @@ mod audit;
 mod conflicts;
 mod digest;
 mod encrypt_again;
+mod followed;
 mod format;
 mod history;
 mod inspect;

@@ -23,13 +23,6 @@ use super::{ACCEPTED, Credential, CredentialError, HandshakeError, PROTOCOL, pro
 const LINGER: Duration = Duration::from_millis(200);
 const LINGER_BYTES: u64 = 64 * 1024;
 
-/// Whether a connection is meant for [`MemberCredentials::accept`], and not for the mesh of a
-/// cluster. Members send neither ALPN nor a server name. Kong's own data planes count as followers
-/// here, so that they are told why they can't connect.
-pub fn is_from_follower(hello: &ClientHello<'_>) -> bool {
-    hello.alpn().is_some() || hello.server_name().is_some()
-}
-
 /// A follower whose credential a member has accepted.
 #[derive(Clone, Debug)]
 pub struct VerifiedFollower {

@@ -185,7 +185,7 @@ impl PostgresHealth {
     }
 
     /// The version that is in effect on this node.
-    pub(super) fn position(&self) -> Option<Position> {
+    pub fn position(&self) -> Option<Position> {
         *self.position.borrow()
     }
 

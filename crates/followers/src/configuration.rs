@@ -1,0 +1,130 @@
+//! Brings a member's configuration to its followers.
+//!
+//! The follower asks, and the member responds. So a member keeps no queue for any follower, and a
+//! follower gets no more than it can take.
+//!
+//! 1. On each new connection, the follower calls [`COMPARE`] with the checksums of its rows. The
+//!    member names the buckets that differ from its own. For a new follower, that is all of them.
+//! 2. The follower fetches the rows of these buckets with [`ROWS`], and puts them into effect at
+//!    once.
+//! 3. From then on, it calls [`CHANGES`], to which the member responds when it has a change, or
+//!    after a few seconds. A follower that falls behind the member's log starts again at step 1.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`rows`] | rows on the wire |
+//! | [`checksums`] | the checksums that two nodes compare |
+//! | [`feed`] | on a member: the current configuration, and the log of its last changes |
+//! | [`transfer`] | on a member: sends a follower the rows that differ |
+//! | [`mirror`] | on a follower: asks for the configuration, and puts it into effect |
+//! | [`copy`] | on a follower: the copy on disk |
+
+pub mod checksums;
+pub(crate) mod copy;
+pub(crate) mod feed;
+pub(crate) mod mirror;
+pub mod rows;
+pub(crate) mod transfer;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+use troop_catalog::Catalog;
+use uuid::Uuid;
+
+/// The call has the follower's [`checksums::Checksums`], and the response is a [`Difference`].
+pub const COMPARE: &str = "configuration.compare";
+/// The call is empty. The response is a [`PageHead`], followed by rows.
+pub const ROWS: &str = "configuration.rows";
+/// The call is a [`ChangesRequest`]. The response is a [`ChangesHead`], followed by rows.
+pub const CHANGES: &str = "configuration.changes";
+
+/// The latest write of each writer that a configuration may contain. Unlike a position, this means
+/// the same on all members, so it tells whether a member is behind a follower.
+///
+/// In a cluster, these are the nodes with their stamps. With PostgreSQL, it is the database with
+/// its version. A single node names itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LatestWrites(pub Vec<(Uuid, u64)>);
+
+impl LatestWrites {
+    /// Whether each of the other writes is one of these, or an earlier one of the same writer.
+    pub fn covers(&self, other: &Self) -> bool {
+        other.0.iter().all(|(writer, needed)| {
+            let mut own = self.0.iter();
+            own.any(|(known, latest)| known == writer && latest >= needed)
+        })
+    }
+}
+
+/// How a member's configuration relates to the writes that a follower has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    /// The member has all of them.
+    Complete,
+    /// The member lacks some, but certainly has everything that is left. That is so after a
+    /// restore, or if the follower has belonged to other members.
+    Superseded,
+    /// The member lacks some, and so does a majority of its cluster. A node that is down may have
+    /// them.
+    MissingInMajority,
+    /// The member lacks some, and can't find out whether they still exist.
+    Behind,
+}
+
+/// Where a member has its configuration from.
+#[async_trait]
+pub trait ConfigurationSource: Send + Sync {
+    /// The configuration that is in effect.
+    fn catalog(&self) -> Arc<Catalog>;
+
+    /// Why that configuration may be incomplete, so that no follower may get it.
+    fn obstacle(&self) -> Option<String>;
+
+    /// Includes all writes that were in effect when this was called. `None` if the node stops.
+    async fn latest_writes(&self) -> Option<LatestWrites>;
+
+    /// Tries to catch up with these writes, for a few seconds at most.
+    async fn coverage(&self, writes: &LatestWrites) -> Coverage;
+}
+
+/// One state of a member's configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigurationVersion {
+    /// Counts the member's changes since its start, so it only has a meaning on one connection.
+    pub position: u64,
+    /// See [`checksums::Checksums::digest`].
+    pub digest: u128,
+    pub writes: LatestWrites,
+}
+
+/// What a follower must fetch to get to a version.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Difference {
+    pub version: ConfigurationVersion,
+    /// The follower replaces all of its rows in these buckets.
+    pub buckets: Vec<usize>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PageHead {
+    pub is_last: bool,
+}
+
+/// Reports what a follower serves, and asks for what came next.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ChangesRequest {
+    pub position: u64,
+    pub digest: u128,
+    /// How long the member may wait for a change, in milliseconds.
+    pub wait: u64,
+    /// Why the follower can't use all of the configuration.
+    pub problem: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ChangesHead {
+    /// The version that the rows lead to. Without one, the follower must compare again.
+    pub version: Option<ConfigurationVersion>,
+}
