@@ -9,6 +9,7 @@
 //! | [`server`] | the listeners |
 //! | [`console`] | the console, a web page for the Admin API |
 //! | [`transport`] | takes a request to its endpoint |
+//! | [`followers`] | admin calls that a follower passes on to its member |
 //! | [`entities`] | the generated endpoints |
 //! | [`openapi`] | describes the Admin API |
 //! | [`plugins`] | endpoints of plugins |
@@ -24,6 +25,7 @@ pub mod console;
 pub mod dry_run;
 pub mod entities;
 pub mod explain;
+pub mod followers;
 pub mod history;
 pub mod node;
 pub mod openapi;

@@ -23,6 +23,8 @@ use troop_admin_core::context::AdminContext;
 use troop_admin_core::table::EndpointTable;
 
 use crate::console;
+use crate::followers;
+pub use crate::followers::accept::{PassedCalls, accept_passed_calls};
 use crate::transport::{self, AdminService};
 
 /// Pause after an error while accepting a connection.
@@ -69,6 +71,17 @@ pub fn status(
     serve(context, table, listeners, log, false, None)
 }
 
+/// Creates the server for the admin calls that followers pass on. It has no listener.
+pub fn for_followers(
+    context: Arc<AdminContext>,
+    table: Arc<EndpointTable>,
+    calls: PassedCalls,
+) -> AdminServer {
+    AdminServer {
+        requests: ServedRequests::OfFollowers(context, table, calls),
+    }
+}
+
 fn serve(
     context: Arc<AdminContext>,
     table: Arc<EndpointTable>,
@@ -84,23 +97,27 @@ fn serve(
         socket2::SockRef::from(socket)
             .set_tcp_user_timeout(Some(context.options.client_timeout))?;
     }
+    let service = web::Data::new(AdminService {
+        context,
+        table,
+        log,
+        has_users,
+        is_status_api: !has_users,
+        console,
+    });
     Ok(AdminServer {
-        service: web::Data::new(AdminService {
-            context,
-            table,
-            log,
-            has_users,
-            is_status_api: !has_users,
-            console,
-        }),
-        listeners,
+        requests: ServedRequests::OfClients(service, listeners),
     })
 }
 
 /// An API that was not started yet. Its clients wait.
 pub struct AdminServer {
-    service: web::Data<AdminService>,
-    listeners: Vec<AdminListener>,
+    requests: ServedRequests,
+}
+
+enum ServedRequests {
+    OfClients(web::Data<AdminService>, Vec<AdminListener>),
+    OfFollowers(Arc<AdminContext>, Arc<EndpointTable>, PassedCalls),
 }
 
 impl AdminServer {
@@ -109,13 +126,13 @@ impl AdminServer {
         let (stopping, stop) = watch::channel(false);
         let (closing, close) = watch::channel(false);
         let arbiter = Arbiter::new();
-        arbiter.spawn_fn(move || {
-            actix_rt::spawn(serve_until_stopped(
-                self.service,
-                self.listeners,
-                stop,
-                close,
-            ));
+        arbiter.spawn_fn(move || match self.requests {
+            ServedRequests::OfClients(service, listeners) => {
+                actix_rt::spawn(serve_until_stopped(service, listeners, stop, close));
+            }
+            ServedRequests::OfFollowers(context, table, calls) => {
+                actix_rt::spawn(followers::accept::serve(context, table, calls, stop));
+            }
         });
         RunningServer {
             arbiter,
@@ -228,7 +245,7 @@ async fn listen(
     connections
 }
 
-async fn stopped(mut stopping: watch::Receiver<bool>) {
+pub(crate) async fn stopped(mut stopping: watch::Receiver<bool>) {
     // an error means that the server has stopped
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }

@@ -504,6 +504,10 @@ fn has_socket(settings: &Settings) -> bool {
 /// counts.
 fn is_deleted(settings: &Settings) -> bool {
     settings.database != Database::Postgres
+        && !settings
+            .path(node::FOLLOWER_STORE)
+            .try_exists()
+            .unwrap_or(true)
         && !node::STORES
             .iter()
             .any(|store| settings.path(store).try_exists().unwrap_or(true))

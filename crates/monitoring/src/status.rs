@@ -73,6 +73,21 @@ async fn status(call: AdminRequest) -> AdminResult {
     } else {
         body["database"] = json!({"reachable": running.store_reachable()});
     }
+    if let Some(link) = running.member_link() {
+        let status = link.status();
+        body["follower"] = json!({
+            "read_only": link.is_read_only(),
+            "member": link.member().map(|member| member.address),
+            "last_contact": status.last_contact.map(|millis| millis / 1_000),
+            "problem": status.problem,
+            "connections": status.connections,
+            "comparisons": status.comparisons,
+            "received_rows": status.received_rows,
+        });
+        if let Some(digest) = status.digest {
+            body["configuration_hash"] = digest.into();
+        }
+    }
     if running.readiness() == Readiness::Draining {
         body["draining"] = true.into();
     }
@@ -157,6 +172,11 @@ async fn ready(call: AdminRequest) -> AdminResult {
         && let Some(reason) = overview.status.unready.filter(Unready::is_lasting)
     {
         message = format!("{message}: {reason}");
+    }
+    if matches!(readiness, Readiness::CutOff | Readiness::Joining)
+        && let Some(problem) = running.member_link().and_then(|link| link.status().problem)
+    {
+        message = format!("{message}: {problem}");
     }
     if readiness == Readiness::NotFollowing
         && let Some(reason) = running.store_problem()

@@ -173,6 +173,7 @@ pub fn named(path: &Path, error: io::Error) -> io::Error {
 /// The directory of the node's store.
 pub(super) fn store_directory(settings: &Settings) -> PathBuf {
     match settings.database {
+        _ if settings.is_follower() => settings.path(crate::FOLLOWER_STORE),
         Database::Off => settings.path(declared::DIRECTORY),
         Database::Postgres => settings.path(database::DIRECTORY),
         Database::Embedded => settings.prefix.clone(),

@@ -8,6 +8,9 @@ const RESERVED: u64 = 64;
 /// Log a warning if the limit is lower.
 const RECOMMENDED: u64 = 4096;
 
+/// The maximum number of followers of one member.
+const MAX_FOLLOWERS: u64 = 4096;
+
 /// Maximum numbers of concurrent connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
@@ -15,10 +18,12 @@ pub struct ConnectionLimits {
     pub upstreams: u64,
     /// To the Admin API, and the same number to the console and to the status API.
     pub api: u64,
+    /// From followers.
+    pub followers: u64,
 }
 
 /// Raises the process's limit as far as possible, and distributes the unused descriptors.
-pub fn share() -> ConnectionLimits {
+pub fn share(accepts_followers: bool) -> ConnectionLimits {
     let limit = match getrlimit(Resource::RLIMIT_NOFILE) {
         Ok((soft, hard))
             if soft < hard && setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok() =>
@@ -29,11 +34,19 @@ pub fn share() -> ConnectionLimits {
         Err(_) => RECOMMENDED,
     };
     let open = std::fs::read_dir("/proc/self/fd").map_or(RESERVED, |open| open.count() as u64);
-    let shares = shares(limit, open);
+    let followers = match accepts_followers {
+        true => MAX_FOLLOWERS.min(limit / 4),
+        false => 0,
+    };
+    let shares = ConnectionLimits {
+        followers,
+        ..shares(limit - followers, open)
+    };
     let ConnectionLimits {
         clients,
         upstreams,
         api,
+        ..
     } = shares;
     if limit < RECOMMENDED {
         tracing::warn!(
@@ -62,6 +75,7 @@ fn shares(limit: u64, open: u64) -> ConnectionLimits {
         clients: half - spare,
         upstreams: half + spare,
         api,
+        followers: 0,
     }
 }
 
@@ -76,7 +90,8 @@ mod tests {
             ConnectionLimits {
                 clients: 314,
                 upstreams: 354,
-                api: 64
+                api: 64,
+                followers: 0
             }
         );
         assert_eq!(
@@ -84,7 +99,8 @@ mod tests {
             ConnectionLimits {
                 clients: 489_957,
                 upstreams: 555_283,
-                api: 1024
+                api: 1024,
+                followers: 0
             }
         );
         assert_eq!(
@@ -92,7 +108,8 @@ mod tests {
             ConnectionLimits {
                 clients: 8,
                 upstreams: 8,
-                api: 16
+                api: 16,
+                followers: 0
             }
         );
     }

@@ -33,7 +33,7 @@ pub struct FirstUser {
 
 impl FirstUser {
     pub fn new(settings: &Settings) -> Self {
-        let is_awaited = watch::Sender::new(settings.password.is_some());
+        let is_awaited = watch::Sender::new(settings.password.is_some() && !settings.is_follower());
         Self { is_awaited }
     }
 
@@ -49,6 +49,13 @@ impl FirstUser {
 
     /// Starts creating the user, if the settings have a password.
     pub async fn start(&self, context: &Arc<AdminContext>, settings: &Settings) {
+        if settings.is_follower() {
+            if settings.password.is_some() {
+                tracing::info!("the setting password is ignored: only members create users");
+            }
+            return;
+        }
+
         let Some(password) = settings.password.clone() else {
             let catalog = context.catalog.load();
             // the users of a cluster may not have arrived yet

@@ -11,6 +11,7 @@
 //! | [`encrypt_again`] | encrypts the configuration with new keys |
 //! | [`expiry`] | deletes expired changes and audit log entries |
 //! | [`first_user`] | creates the first user of the Admin API |
+//! | [`followers`] | the node as a follower, or as a member that accepts followers |
 //! | [`history_gaps`] | fills gaps in the history of changes from another node |
 //! | [`lost_changes`] | lists, applies and discards what PostgreSQL has lost |
 //! | [`options`] | converts settings to the options of each module |
@@ -53,6 +54,7 @@ mod encrypt_again;
 pub mod endpoints;
 mod expiry;
 mod first_user;
+mod followers;
 mod history_gaps;
 mod listeners;
 mod local_node;
@@ -91,6 +93,8 @@ pub use start::{enabled_plugins, schemas};
 
 /// Where a prefix can contain a node's store, depending on `database`.
 pub const STORES: [&str; 3] = ["data", declared::DIRECTORY, database::DIRECTORY];
+/// Where in its prefix a follower keeps its copy. What the node has stored in another role stays.
+pub const FOLLOWER_STORE: &str = "follower";
 
 /// Why a node cannot start. The message says what to do.
 #[derive(Debug, thiserror::Error)]

@@ -71,7 +71,7 @@ impl LocalNode {
     }
 
     /// Why the node's configuration is incomplete, if it is.
-    fn incomplete(&self) -> Option<Readiness> {
+    pub(crate) fn incomplete(&self) -> Option<Readiness> {
         if self.catalog.load().unsupported().is_some() {
             return Some(Readiness::Unsupported);
         }
@@ -83,6 +83,12 @@ impl LocalNode {
 
     /// Why the node isn't synchronized with the other nodes, unless it is or there are none.
     fn out_of_sync(&self) -> Option<Readiness> {
+        if let Some(link) = &self.member_link {
+            if !link.status().has_configuration {
+                return Some(Readiness::Joining);
+            }
+            return link.is_cut_off().then_some(Readiness::CutOff);
+        }
         if let Some(postgres) = &self.postgres {
             return postgres.behind().map(|_| Readiness::NotFollowing);
         }
@@ -124,11 +130,14 @@ impl RunningNode for LocalNode {
     }
 
     fn readiness(&self) -> Readiness {
+        // With PostgreSQL and on a follower, the store is only a copy.
+        let has_own_store = self.postgres.is_none() && self.member_link.is_none();
+
         if self.draining.load(Ordering::Relaxed) {
             Readiness::Draining
-        } else if self.postgres.is_none() && !self.store.file_exists() {
+        } else if has_own_store && !self.store.file_exists() {
             Readiness::NoStore
-        } else if self.dbless && !self.catalog.load().is_configured() {
+        } else if has_own_store && self.dbless && !self.catalog.load().is_configured() {
             Readiness::NoConfiguration
         } else if let Some(readiness) = self.incomplete() {
             readiness
@@ -169,7 +178,13 @@ impl RunningNode for LocalNode {
                 return Some(reason.to_owned());
             }
         }
-        Some(self.incomplete()?.message().to_owned())
+
+        let message = self.incomplete()?.message();
+        let link = self.member_link.as_ref();
+        Some(match link.and_then(|link| link.status().problem) {
+            Some(problem) => format!("{message}: {problem}"),
+            None => message.to_owned(),
+        })
     }
 
     fn drain(&self, draining: bool) {
@@ -193,6 +208,11 @@ impl RunningNode for LocalNode {
                 Some(error) => Some(error.to_string()),
                 None => self.history_problem().map(str::to_owned),
             },
+            None if self.member_link.is_some() => {
+                let is_saved = self.store.file_exists() && self.store.is_writable();
+                let text = "the copy of the configuration can't be saved; the log has the reason";
+                (!is_saved).then(|| text.to_owned())
+            }
             None if !self.store.file_exists() => Some(Readiness::NoStore.message().to_owned()),
             None => (!self.store.is_writable())
                 .then(|| "the last write to the store failed; the log has the reason".to_owned()),

@@ -58,7 +58,8 @@ impl Node {
             None => None,
         };
         let defaults = options::services(&next)?;
-        let document = if self.admin.options.dbless {
+        troop_followers::credentials::check(&next)?;
+        let document = if self.admin.options.dbless && !self.started.is_follower() {
             self.read_declared(&next).await?
         } else {
             None
@@ -72,6 +73,7 @@ impl Node {
         if let Some((tls, [certificate, key, ca])) = towards_peers {
             cluster::replace(tls, &certificate, &key, &ca)?;
         }
+        let can_accept_followers = self.follower_role.reload(&next)?;
         for (shows, certificate) in shown {
             shows.0.store(certificate);
         }
@@ -79,6 +81,10 @@ impl Node {
         crate::losses::apply(&losses);
         log::ignored_settings(&next);
         let mut waiting = next.waiting_for_a_restart(&self.started);
+        if !can_accept_followers {
+            let secrets = next.follower_secrets();
+            waiting.extend(secrets.iter().map(|secrets| secrets.rights.setting()));
+        }
         // the content of files may have changed although their paths have not
         for (name, changed) in [
             (

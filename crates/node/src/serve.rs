@@ -167,6 +167,7 @@ impl Node {
         if !ended {
             tracing::warn!("requests to the Admin API that have not finished are canceled");
         }
+        self.follower_role.stop().await;
         if let Some((_control, server)) = apis.control {
             server.stop(true).await;
         }

@@ -136,7 +136,8 @@ fn node_marker(request: &ServiceRequest, service: &AdminService) -> Option<Heade
     let context = &service.context;
     let is_signed_in = request.extensions().contains::<TokenOrigin>()
         || !context.options.access.is_enforced(&context.catalog.load());
-    if !is_signed_in || context.peers.can_be_asked() {
+    let is_follower = context.running.member_link().is_some();
+    if !is_signed_in || is_follower || context.peers.can_be_asked() {
         return None;
     }
     HeaderValue::from_str(&context.node.id.to_string()).ok()

@@ -100,7 +100,7 @@ impl AdmittedRequest<'_> {
 
 /// The user who has sent the request, or `None` if it needs no token, and the configuration that
 /// says so.
-async fn authenticate(
+pub async fn authenticate(
     request: &HttpRequest,
     service: &AdminService,
 ) -> Result<(Option<Arc<AdminUser>>, Arc<Catalog>), AdminResponse> {

@@ -8,10 +8,10 @@
 //! | [`compression`] | compresses responses for the console |
 //! | [`request_log`] | logs requests |
 
-mod admit;
+pub(crate) mod admit;
 mod call;
 pub mod compression;
-mod decode;
+pub(crate) mod decode;
 pub(crate) mod request_log;
 
 use std::pin::Pin;
@@ -29,6 +29,7 @@ use troop_admin_core::response::AdminResponse;
 use troop_admin_core::table::EndpointTable;
 use troop_admin_core::workspaces;
 
+use crate::followers::pass_on;
 pub use admit::{reaches_admin_api, token_origin};
 use call::api_response;
 use compression::compress;
@@ -96,7 +97,10 @@ async fn handle(
         .check(request.method(), request.headers(), loopback)
         .err();
     let readable = rejected.is_none();
-    let mut user = None;
+    let endpoint = found.as_ref().map(|(endpoint, _)| *endpoint);
+    let link = pass_on::link_for(&request, &service, endpoint);
+
+    let (mut user, mut passed) = (None, None);
     let (api_response, allow) = match found {
         _ if !readable => (
             AdminResponse::message(403, rejected.unwrap_or_default()),
@@ -104,6 +108,14 @@ async fn handle(
         ),
         Some((endpoint, _)) if request.method() == Method::OPTIONS => {
             (AdminResponse::empty(204), Some(endpoint.allow()))
+        }
+        _ if let Some(link) = link => {
+            // The member writes the entry of the audit log.
+            log.audited = None;
+            match pass_on::send(&request, &mut payload, &service, link).await {
+                Ok(response) => (passed.insert(response).outline(), None),
+                Err(failure) => (failure, None),
+            }
         }
         found => {
             let audited = log.audited.as_mut();
@@ -126,7 +138,9 @@ async fn handle(
         readable,
         took,
     );
-    if service.console.is_some() {
+    if let Some(passed) = passed {
+        response = passed.complete(response);
+    } else if service.console.is_some() {
         response = compress(&request, response);
     }
     response.map_body(|_, body| {

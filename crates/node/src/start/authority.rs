@@ -1,6 +1,8 @@
-//! Chooses who accepts changes and counts shared rate limits: a cluster, PostgreSQL or this node.
+//! Chooses who accepts changes and counts shared rate limits: a cluster, PostgreSQL, this node, or
+//! the member that it follows.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix_rt::Arbiter;
 use cluster::lease::{QuotaStore, StoredWindow};
@@ -8,8 +10,11 @@ use troop_admin_core::context::TROOP_VERSION;
 use troop_authority::entity_writer::PluginChanges;
 use troop_authority::replication::{Commands, Replication};
 use troop_authority::{Authority, Dbless};
+use troop_followers::writes::{MemberAuthority, accept_writes};
 use troop_followers::{Followers, MemberLink};
+use troop_runtime::services::entities::EntityWriter;
 use troop_settings::Settings;
+use troop_settings::followers::FollowerRights;
 use troop_store::EmbeddedStore;
 
 use crate::StartError;
@@ -40,8 +45,14 @@ pub async fn choose(
 ) -> Result<ChosenAuthority, StartError> {
     let (services, configuration) = (&actors.services, &actors.configuration);
     let takeover_problems = TakeoverProblems::default();
-    let followers: Option<Arc<Followers>> = None;
-    let member_link: Option<Arc<MemberLink>> = None;
+    let followers = settings.accepted_followers().map(|accepted| {
+        let keep_for = accepted.forget_after.unwrap_or(Duration::MAX);
+        Arc::new(Followers::new(keep_for))
+    });
+    let member_link = settings.following().map(|following| {
+        let is_read_only = following.rights == FollowerRights::ReadOnly;
+        Arc::new(MemberLink::new(is_read_only))
+    });
 
     if let Some(postgres) = &storage.postgres {
         configuration.follow(postgres);
@@ -96,17 +107,28 @@ pub async fn choose(
         None if !storage.dbless || followers.is_some() => Some(SavedLimits::start(services).await),
         _ => None,
     };
-    let authority: Arc<dyn Authority> = match &replication {
-        Some(replication) => Arc::clone(replication) as Arc<_>,
-        None if storage.dbless => Arc::new(Dbless {
+
+    let of_member = member_link.clone().map(MemberAuthority).map(Arc::new);
+    let authority: Arc<dyn Authority> = match (&of_member, &replication) {
+        (Some(of_member), _) => Arc::clone(of_member) as Arc<_>,
+        (None, Some(replication)) => Arc::clone(replication) as Arc<_>,
+        (None, None) if storage.dbless => Arc::new(Dbless {
             authority: Arc::new(configuration.clone()),
             catalog: configuration.current(),
             schemas: actors.schemas.clone(),
         }),
-        None => Arc::new(configuration.clone()),
+        (None, None) => Arc::new(configuration.clone()),
     };
-    let plugin_changes = PluginChanges(Arc::clone(&authority));
-    services.entities.set(Arc::new(plugin_changes));
+
+    let plugin_writer: Arc<dyn EntityWriter> = match of_member {
+        Some(of_member) => of_member,
+        None => Arc::new(PluginChanges(Arc::clone(&authority))),
+    };
+    if let Some(followers) = &followers {
+        accept_writes(followers, Arc::clone(&plugin_writer));
+    }
+    services.entities.set(plugin_writer);
+
     let authority = Arc::new(SecretAuthority {
         authority,
         configuration: configuration.clone(),

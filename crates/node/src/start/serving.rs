@@ -29,6 +29,7 @@ use crate::certificates::ListenerKind;
 use crate::encrypt_again::encrypt_again;
 use crate::endpoints::{admin_table, status_table};
 use crate::first_user::FirstUser;
+use crate::followers::{FollowerRole, RoleContext};
 use crate::history_gaps::{self, FirstCopy};
 use crate::listeners::ApiListeners;
 use crate::local_node::{LocalNode, watch};
@@ -88,7 +89,7 @@ impl StartingNode {
         sockets: Option<BoundSockets>,
         mut mode: StartMode,
     ) -> Result<Node, StartError> {
-        let shares = descriptors::share();
+        let shares = descriptors::share(self.chosen.followers.is_some());
         let counters = Arc::new(ConnectionCounters::new(shares.clients));
         let running = self.report_status(&counters);
         let awaits_routes = Arc::clone(&running.awaits_routes);
@@ -113,6 +114,17 @@ impl StartingNode {
         let controller = IngressController::start(&self.settings, node).await;
         let controller = controller.map_err(StartError::Settings)?;
 
+        let passed_calls = running.followers.as_ref().map(server::accept_passed_calls);
+        let follower_role = FollowerRole::start(RoleContext {
+            settings: &self.settings,
+            admin: &context,
+            running: &running,
+            configuration: &self.actors.configuration,
+            store: &self.storage.store,
+            max_followers: shares.followers as usize,
+        })
+        .await?;
+
         let mut inherited = Vec::new();
         if let Some(predecessor) = mode.predecessor() {
             predecessor.catch_up(&running).await?;
@@ -127,7 +139,7 @@ impl StartingNode {
             None => BoundSockets::bind(&self.settings, inherited)?,
         };
         let (admin_servers, status_server) =
-            api_servers(&self.settings, &context, table, &mut sockets)?;
+            api_servers(&self.settings, &context, table, &mut sockets, passed_calls)?;
 
         let Self {
             settings,
@@ -137,6 +149,10 @@ impl StartingNode {
             ..
         } = self;
         let replication = chosen.replication;
+        let serving = match (&replication, &chosen.member_link) {
+            (Some(cluster), _) => Some(cluster.handle().serving()),
+            (None, link) => link.as_ref().map(|link| link.serving()),
+        };
         let proxy = Proxy::start(
             &settings,
             (sockets.proxy, actors.listener_sockets),
@@ -144,9 +160,7 @@ impl StartingNode {
             counters,
             ConnectionLimit::new(shares.upstreams),
             Arc::clone(&actors.services),
-            replication
-                .as_ref()
-                .map(|cluster| cluster.handle().serving()),
+            serving,
         )?;
 
         let (upgrade_sender, upgrades) = tokio::sync::mpsc::channel(1);
@@ -210,6 +224,7 @@ impl StartingNode {
             store: storage.store,
             redis: actors.redis,
             replication,
+            follower_role,
             controller,
             first_user: self.first_user,
             first_copy: self.first_copy,
@@ -379,6 +394,7 @@ fn api_servers(
     context: &Arc<AdminContext>,
     table: Arc<EndpointTable>,
     sockets: &mut BoundSockets,
+    passed_calls: Option<server::PassedCalls>,
 ) -> Result<(Vec<server::AdminServer>, Option<server::AdminServer>), StartError> {
     let [admin, console, status] = [
         &mut sockets.admin,
@@ -392,6 +408,13 @@ fn api_servers(
         file.map(|file| file.map(|file| AccessLog::with_format(file, format, redactor.clone())))
     };
     let (mut apis, mut status_api) = (Vec::new(), None);
+    if let Some(calls) = passed_calls {
+        apis.push(server::for_followers(
+            Arc::clone(context),
+            Arc::clone(&table),
+            calls,
+        ));
+    }
     if !admin.is_empty() {
         let log = access_log("admin_access_log", &settings.admin_access_log)?;
         let server = server::admin(Arc::clone(context), Arc::clone(&table), admin, log);

@@ -23,6 +23,8 @@ pub struct Storage {
     /// `None` if the node is not in a cluster.
     pub membership: Option<ClusterIdentity>,
     pub dbless: bool,
+    /// Whether the store is a copy of the configuration that members send.
+    pub is_follower: bool,
     pub encryption: Encryption,
     pub crash: Crash,
     /// Whether the node's previous run has crashed.
@@ -59,6 +61,7 @@ impl Storage {
             postgres,
             membership,
             dbless,
+            is_follower: settings.is_follower(),
             encryption,
             crash,
             crashed,
@@ -73,7 +76,7 @@ impl Storage {
     ) -> Result<(Catalog, String), StartError> {
         let catalog = if let Some(postgres) = &self.postgres {
             load_shared(postgres, settings).await?
-        } else if self.dbless {
+        } else if self.dbless && !self.is_follower {
             let DeclaredConfig { catalog, hash } = store_declared(settings, schemas, &*self.store)?;
             return Ok((catalog, hash));
         } else if self.membership.is_some() {
@@ -84,12 +87,13 @@ impl Storage {
         Ok((catalog, EMPTY_HASH.to_owned()))
     }
 
-    /// Where the catalog's actor writes changes. `None` in a cluster, which stores them itself.
+    /// Where the catalog's actor writes changes. `None` in a cluster and on a follower, which store
+    /// them themselves.
     pub fn catalog_store(&self) -> Option<Arc<dyn Store>> {
         match &self.postgres {
             Some(postgres) => Some(Arc::clone(postgres) as Arc<dyn Store>),
-            None if self.membership.is_none() => Some(Arc::clone(&self.store) as Arc<dyn Store>),
-            None => None,
+            None if self.membership.is_some() || self.is_follower => None,
+            None => Some(Arc::clone(&self.store) as Arc<dyn Store>),
         }
     }
 }

@@ -210,10 +210,9 @@ impl Node {
         let of_settings = of_settings.collect::<Result<Vec<_>, _>>()?;
         let of_entities = self.proxy.sockets_of_entities()?;
 
-        let cluster_listen = self
-            .replication
-            .as_ref()
-            .and(self.started.cluster_listen.first());
+        let has_cluster_port = self.replication.is_some() || self.running.followers.is_some();
+        let cluster_listen = self.started.cluster_listen.first();
+        let cluster_listen = cluster_listen.filter(|_| has_cluster_port);
         let offer = UpgradeOffer {
             is_check,
             settings: candidate.settings.clone(),
@@ -251,6 +250,8 @@ impl Node {
         let resigned = OptionFuture::from(self.controller.as_ref().map(|it| it.resign()));
         tokio::join!(stop_gently(std::mem::take(&mut apis.admin)), resigned);
         save_state(&self.admin, &self.save_usage, self.saved_limits.as_deref()).await;
+
+        self.follower_role.release().await;
 
         // Without its peers, this process can't keep to shared limits, so new clients wait too.
         if let Some(replication) = self.replication.take() {
@@ -325,6 +326,7 @@ impl Node {
 
         let forced = next_stop(&mut self.signals, &self.services);
         self.proxy.stop(limit, forced).await;
+        self.follower_role.stop().await;
 
         let postgres = self.running.postgres.as_ref();
         tokio::join!(

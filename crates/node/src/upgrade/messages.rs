@@ -27,9 +27,14 @@ use super::slots::ActiveRequests;
 pub fn store_settings(settings: &Settings) -> Vec<(String, String)> {
     let database = settings.database.as_str().to_owned();
     let cluster = if settings.cluster { "on" } else { "off" };
+    let role = match settings.is_follower() {
+        true => "follower",
+        false => "member",
+    };
     vec![
         ("database".to_owned(), database),
         ("cluster".to_owned(), cluster.to_owned()),
+        ("the node's role".to_owned(), role.to_owned()),
     ]
 }
 

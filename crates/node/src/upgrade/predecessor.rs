@@ -162,6 +162,9 @@ impl Predecessor {
             ready.map_err(|error| StartError::Cluster(error.to_string()))?;
             node.first_copy.wait().await;
         }
+        if let Some(link) = &node.member_link {
+            crate::followers::first_attempt(link).await;
+        }
 
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         while let Some(reason) = self.shortcoming(node) {

@@ -1,0 +1,186 @@
+//! Starts and stops what a node has as a follower, or as a member that accepts followers.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`source`] | where a member has the configuration for its followers from |
+
+mod source;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use troop_admin_core::context::{AdminContext, TROOP_VERSION};
+use troop_followers::client::{ClientOptions, FollowerClient};
+use troop_followers::credentials::{CredentialError, FollowerCredential, MemberCredentials};
+use troop_followers::server::{Entrance, FollowerServer, ServerOptions};
+use troop_followers::{MemberLink, NodeDescription};
+use troop_settings::Settings;
+use troop_settings::followers::AcceptedFollowers;
+use troop_store::EmbeddedStore;
+
+use crate::StartError;
+use crate::local_node::LocalNode;
+use source::MemberSource;
+use troop_actors::catalog::CatalogHandle;
+
+/// How long the start of a follower waits for its first attempt to get the configuration.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+const FIRST_ATTEMPT_CHECKS: Duration = Duration::from_millis(10);
+
+/// The node's side of the connections between followers and members.
+#[derive(Default)]
+pub enum FollowerRole {
+    #[default]
+    Neither,
+    Member(FollowerServer),
+    Follower(FollowerClient),
+}
+
+/// The parts of a node that either role needs.
+pub struct RoleContext<'a> {
+    pub settings: &'a Settings,
+    pub admin: &'a AdminContext,
+    pub running: &'a Arc<LocalNode>,
+    pub configuration: &'a CatalogHandle,
+    pub store: &'a Arc<EmbeddedStore>,
+    pub max_followers: usize,
+}
+
+impl FollowerRole {
+    pub async fn start(node: RoleContext<'_>) -> Result<Self, StartError> {
+        let (settings, running) = (node.settings, node.running);
+
+        if let (Some(link), Some(following)) = (&running.member_link, settings.following()) {
+            let max_isolation = settings.cluster_max_isolation.0;
+            let plugins = node.admin.plugins.iter();
+            let options = ClientOptions {
+                credential: FollowerCredential::new(&following)?,
+                node: NodeDescription {
+                    labels: following.labels,
+                    plugins: plugins.map(|plugin| plugin.name.to_owned()).collect(),
+                    ..describe(node.admin)
+                },
+                addresses: following.addresses,
+                max_isolation: (!max_isolation.is_zero()).then_some(max_isolation),
+            };
+            let (local, store) = (Arc::new(node.configuration.clone()), Arc::clone(node.store));
+            let client = FollowerClient::start(Arc::clone(link), options, local, store).await?;
+            return Ok(Self::Follower(client));
+        }
+
+        let (Some(followers), Some(accepted)) = (&running.followers, settings.accepted_followers())
+        else {
+            return Ok(Self::Neither);
+        };
+        let options = ServerOptions {
+            node: describe(node.admin),
+            credentials: MemberCredentials::new(&accepted)?,
+            max_followers: node.max_followers,
+            source: Arc::new(MemberSource {
+                id: node.admin.node.id,
+                running: Arc::clone(running),
+                configuration: node.configuration.clone(),
+            }),
+            catalog_changes: node.configuration.changes(),
+        };
+        let entrance = match &running.replication {
+            Some(cluster) => Entrance::Mesh(cluster.handle().guests().open()),
+            None => listen(&accepted).await?,
+        };
+
+        tracing::info!(address = %accepted.listen.address, "accepting followers");
+        let server = FollowerServer::start(Arc::clone(followers), entrance, options);
+        Ok(Self::Member(server))
+    }
+
+    /// Reads the credentials again. A member disconnects the followers that it no longer accepts.
+    /// Returns false if the node has to restart to accept any.
+    pub fn reload(&self, settings: &Settings) -> Result<bool, StartError> {
+        match self {
+            Self::Neither => return Ok(!settings.accepts_followers()),
+            Self::Follower(client) => {
+                if let Some(following) = settings.following() {
+                    client.credential().reload(&following)?;
+                }
+            }
+            Self::Member(server) => {
+                match settings.accepted_followers() {
+                    Some(accepted) => server.credentials().reload(&accepted)?,
+                    None => server.credentials().clear(),
+                }
+                server.check_credentials();
+            }
+        }
+        Ok(true)
+    }
+
+    /// Leaves the port and the copy on disk to the next process of an upgrade. A follower keeps its
+    /// connection for the requests that this process still finishes.
+    pub async fn release(&mut self) {
+        match self {
+            Self::Follower(client) => client.stop_saving().await,
+            Self::Member(_) | Self::Neither => self.stop().await,
+        }
+    }
+
+    pub async fn stop(&mut self) {
+        match std::mem::take(self) {
+            Self::Neither => {}
+            Self::Member(server) => server.stop().await,
+            Self::Follower(client) => client.stop().await,
+        }
+    }
+}
+
+impl From<CredentialError> for StartError {
+    fn from(error: CredentialError) -> Self {
+        Self::Settings(error.to_string())
+    }
+}
+
+/// Waits until a follower has a member's configuration, or has found that it can't get it now.
+pub async fn first_attempt(link: &MemberLink) {
+    let attempted = async {
+        loop {
+            let status = link.status();
+            if status.comparisons > 0 || status.problem.is_some() {
+                break;
+            }
+            sleep(FIRST_ATTEMPT_CHECKS).await;
+        }
+    };
+    let _ = timeout(FIRST_ATTEMPT_TIMEOUT, attempted).await;
+}
+
+fn describe(admin: &AdminContext) -> NodeDescription {
+    NodeDescription {
+        id: admin.node.id,
+        hostname: admin.node.hostname.clone(),
+        name: admin.node.name(),
+        version: TROOP_VERSION.to_owned(),
+        commit: admin.node.commit.map(str::to_owned),
+        ..NodeDescription::default()
+    }
+}
+
+/// Opens `cluster_listen` on a node that isn't in a cluster.
+async fn listen(accepted: &AcceptedFollowers) -> Result<Entrance, StartError> {
+    let address = accepted.listen.address;
+    let bound = match accepted.is_ipv4_only && address.ip().is_unspecified() {
+        true => SocketAddr::new(
+            Ipv4Addr::UNSPECIFIED.to_ipv6_mapped().into(),
+            address.port(),
+        ),
+        false => address,
+    };
+
+    let listener = ::cluster::mesh::bind(bound).await;
+    let listener = listener.map_err(|error| StartError::Listen {
+        setting: "cluster_listen",
+        address,
+        error,
+    })?;
+    Ok(Entrance::Listener(listener))
+}
