@@ -45,7 +45,8 @@ fn changes_reach_all_nodes_and_can_be_read_with_sql() {
 
 /// Changes only wait for nodes that report their versions.
 fn wait_for_reporting_nodes(server: &PostgresServer, count: usize) {
-    let notifying = "SELECT count(*) FROM pg_stat_activity WHERE query ~ '^SELECT (1$|pg_notify)'";
+    let notifying = "SELECT count(*) FROM pg_stat_activity \
+        WHERE query ~ '^SELECT (current_setting|pg_notify)'";
     wait_for("the nodes report their versions", || {
         server.query(notifying) == count.to_string()
     });

@@ -5,6 +5,7 @@ mod following;
 mod going_back;
 mod long;
 mod restored;
+mod switchover;
 mod takeover;
 
 use serde_json::json;

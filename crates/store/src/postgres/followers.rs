@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::server::PostgresServer;
-use super::watch::{CHECK_INTERVAL, RECONNECT_DELAY, subscribe};
+use super::watch::{CHECK_INTERVAL, RECONNECT_DELAY, require_writable, subscribe};
 use super::{PostgresError, PostgresHealth};
 use crate::embedded::position::Position;
 
@@ -139,9 +139,9 @@ impl Followers {
             }
             is_due = tokio::select! {
                 _ = positions.changed() => true,
-                // the network can drop an idle connection silently
+                // The network can drop an idle connection silently, and the server can be demoted.
                 () = tokio::time::sleep(CHECK_INTERVAL) => {
-                    server.within(sqlx::query("SELECT 1").execute(&mut listener)).await?;
+                    require_writable(server, &mut listener).await?;
                     false
                 }
                 received = listener.try_recv() => {

@@ -37,6 +37,8 @@ pub struct PostgresHealth {
     /// When the current write to the node's copy must be done.
     save_deadline: Mutex<Option<Instant>>,
     is_copy_behind: AtomicBool,
+    /// Whether the server was read-only since the node last read changes.
+    may_have_moved: AtomicBool,
 }
 
 struct Outage {
@@ -139,6 +141,15 @@ impl PostgresHealth {
             tracing::error!(%error, "PostgreSQL refuses this node; it handles requests with a \
                 configuration that may be outdated, and its Admin API is closed");
         }
+    }
+
+    /// The server is or was read-only, so open connections may lead to a former primary.
+    pub(super) fn set_may_have_moved(&self) {
+        self.may_have_moved.store(true, Ordering::Release);
+    }
+
+    pub(super) fn take_may_have_moved(&self) -> bool {
+        self.may_have_moved.swap(false, Ordering::Acquire)
     }
 
     pub(super) fn contact(&self) -> Option<i64> {

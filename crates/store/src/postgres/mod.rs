@@ -646,6 +646,10 @@ impl Store for PostgresStore {
 
     fn follow(&self) -> Result<Option<NewChanges>, StoreError> {
         let mut session = self.session.lock();
+        if self.health.take_may_have_moved() {
+            session.disconnect();
+        }
+
         let new = if self.health.known_outage(Duration::ZERO).is_some() {
             self.read_replica(&session)
         } else {

@@ -195,6 +195,22 @@ impl PostgresServer {
         self.connect().await
     }
 
+    /// Fails with `ReadOnly` if a connection can't write. It must not be kept then: after a
+    /// switchover, the former primary can stay up, while new connections lead to the new one.
+    pub async fn require_writable(
+        &self,
+        connection: &mut PgConnection,
+    ) -> Result<(), PostgresError> {
+        let query = sqlx::query_scalar::<_, bool>(
+            "SELECT current_setting('transaction_read_only') = 'off'",
+        );
+        if self.within(query.fetch_one(connection)).await? {
+            return Ok(());
+        }
+        let server = self.name.clone();
+        Err(PostgresError::ReadOnly { server })
+    }
+
     /// A connection for notifications, without [`PostgresServer::preparation`].
     pub async fn listener(&self) -> Result<PgListener, PostgresError> {
         let login = self.login.current();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use sqlx::postgres::PgListener;
-use sqlx::{Acquire, AssertSqlSafe};
+use sqlx::{Acquire, AssertSqlSafe, Connection, PgConnection};
 
 use super::server::PostgresServer;
 use super::{PostgresError, PostgresHealth, log};
@@ -34,7 +34,7 @@ pub async fn run(
     report: impl Fn(DatabaseCheck) + Send + Sync + 'static,
 ) {
     loop {
-        let error = match listen(&server, &health, &report).await {
+        let error = match follow(&server, &health, &report).await {
             Ok(()) => PostgresError::Unavailable {
                 server: server.name.clone(),
                 reason: "connection closed".to_owned(),
@@ -71,7 +71,21 @@ pub async fn subscribe(
     Ok(listener)
 }
 
-/// Listens until the connection is lost.
+/// Checks the server until a connection is lost.
+async fn follow(
+    server: &PostgresServer,
+    health: &PostgresHealth,
+    report: &(impl Fn(DatabaseCheck) + Send + Sync),
+) -> Result<(), PostgresError> {
+    loop {
+        match listen(server, health, report).await {
+            Err(PostgresError::ReadOnly { .. }) => poll(server, health, report).await?,
+            ended => return ended,
+        }
+    }
+}
+
+/// Listens until the connection is lost, or the server turns out to be read-only.
 async fn listen(
     server: &PostgresServer,
     health: &PostgresHealth,
@@ -79,20 +93,69 @@ async fn listen(
 ) -> Result<(), PostgresError> {
     let mut listener = subscribe(server, log::CHANNEL).await?;
     loop {
-        report(check(server, &mut listener, health).await?);
+        let connection = server.within(listener.acquire()).await?;
+        report(check(server, connection, health).await?);
+
+        // Another connection has found the server read-only, and no write may tell when that ends.
+        // This one can't tell either, as old sessions keep the settings of their database.
+        if let Some(error @ PostgresError::ReadOnly { .. }) = health.problem() {
+            return Err(error);
+        }
         if !wait(server, &mut listener).await? {
             return Ok(());
         }
     }
 }
 
+/// Checks a read-only server until it can be written again. A standby gets changes but sends no
+/// notifications. Each check has a new connection, which may lead to a new primary.
+async fn poll(
+    server: &PostgresServer,
+    health: &PostgresHealth,
+    report: &(impl Fn(DatabaseCheck) + Send + Sync),
+) -> Result<(), PostgresError> {
+    loop {
+        let mut connection = server.connect().await?;
+        health.set_may_have_moved();
+        let is_writable = match server.require_writable(&mut connection).await {
+            Ok(()) => {
+                health.writable();
+                true
+            }
+            Err(error @ PostgresError::ReadOnly { .. }) => {
+                health.failed(&error);
+                false
+            }
+            Err(error) => return Err(error),
+        };
+        report(check(server, &mut connection, health).await?);
+
+        // It is closed in any case.
+        let _ = server.within(connection.close()).await;
+        if is_writable {
+            return Ok(());
+        }
+        tokio::time::sleep(RECONNECT_DELAY).await;
+    }
+}
+
+/// [`PostgresServer::require_writable`] for the connection of a listener.
+pub async fn require_writable(
+    server: &PostgresServer,
+    listener: &mut PgListener,
+) -> Result<(), PostgresError> {
+    let connection = server.within(listener.acquire()).await?;
+    server.require_writable(connection).await
+}
+
 /// Waits for notifications, or until the next check is due. False if the connection was closed.
+/// Fails if the server is silent because it has become read-only.
 pub async fn wait(
     server: &PostgresServer,
     listener: &mut PgListener,
 ) -> Result<bool, PostgresError> {
     match tokio::time::timeout(CHECK_INTERVAL, listener.try_recv()).await {
-        Err(_) => {}
+        Err(_) => require_writable(server, listener).await?,
         Ok(Ok(Some(_))) => while listener.next_buffered().is_some() {},
         Ok(Ok(None)) => return Ok(false),
         Ok(Err(error)) => return Err(server.error(&error)),
@@ -102,40 +165,34 @@ pub async fn wait(
 
 async fn check(
     server: &PostgresServer,
-    listener: &mut PgListener,
+    connection: &mut PgConnection,
     health: &PostgresHealth,
 ) -> Result<DatabaseCheck, PostgresError> {
-    let connection = server.within(listener.acquire()).await?;
     let asked = machine_millis();
     let state = log::state(server, connection, false).await?;
     let answered = machine_millis();
-    let has_changed = health.position() != Some(state.position);
-    if !has_changed {
+
+    // A standby that is behind this node has nothing new for it.
+    let is_same = health.position() == Some(state.position);
+    let has_changed = !is_same && (!state.is_replica || health.lacks(state.position));
+    if is_same {
         health.set_contact(state.now);
     }
     if health.disk_hangs() {
         health.fell_behind(&PostgresError::DiskHangs);
-    } else if !has_changed {
+    } else if is_same {
         health.caught_up();
         health.matches();
     }
     health.reached();
-    // a standby may have been promoted, and no write would tell this node
-    if matches!(health.problem(), Some(PostgresError::ReadOnly { .. })) {
-        let query = sqlx::query_scalar("SELECT current_setting('transaction_read_only') = 'off'");
-        // old sessions keep the settings of their database
-        if let Ok(mut new) = server.connect().await
-            && server.within(query.fetch_one(&mut new)).await == Ok(true)
-        {
-            health.writable();
-        }
-    }
+
     if health.problem() == Some(PostgresError::Locked) {
         match try_locks(server).await {
             Ok(()) => health.unlocked(),
             Err(error) => health.failed(&error),
         }
     }
+
     let behind = state.now - (asked + answered) / 2;
     Ok(DatabaseCheck {
         has_changed,
