@@ -178,6 +178,74 @@ fn a_node_that_was_behind_does_not_bring_back_a_key_that_was_revoked_later() {
     assert!(lost_actions(&behind).is_empty());
 }
 
+/// Fails over to a standby that has never had the key `short-lived`. Returns it, a killed node that
+/// has seen the key's revocation, and a suspended one that hasn't.
+fn fail_over_with_a_lagging_node(upstream: &Upstream) -> (PostgresServer, Node, Node) {
+    let mut primary = PostgresServer::start();
+    let (mut ahead, behind) = (primary.node(&[]), primary.node(&[]));
+    configure(&ahead, upstream);
+    let mut standby = primary.stopped_standby();
+
+    add_key(&behind, "short-lived");
+    behind.signal(Signal::SIGSTOP);
+    delete_key(&ahead, "short-lived");
+    ahead.kill();
+    primary.kill();
+
+    // After two minutes, a node that restarts can't tell this from a restore.
+    standby.promote(primary.port);
+    standby.shift_clock(120);
+    (standby, ahead, behind)
+}
+
+#[test]
+#[ignore = "needs faketime, postgres"]
+fn a_node_that_takes_a_failover_for_a_restore_still_keeps_others_from_bringing_back_a_key() {
+    let upstream = Upstream::start("hello");
+    let (_server, ahead, behind) = fail_over_with_a_lagging_node(&upstream);
+
+    let ahead = ahead.restart();
+    behind.signal(Signal::SIGCONT);
+    wait_until_writable(&[&behind, &ahead]);
+    for node in [&ahead, &behind] {
+        assert_eq!(status_with(node, "short-lived"), 401);
+        assert!(lost_actions(node).is_empty());
+    }
+}
+
+#[test]
+#[ignore = "needs faketime, postgres"]
+fn a_node_that_restarts_later_revokes_a_key_that_a_lagging_node_has_written_again() {
+    let upstream = Upstream::start("hello");
+    let (server, ahead, behind) = fail_over_with_a_lagging_node(&upstream);
+
+    behind.signal(Signal::SIGCONT);
+    wait_for("the key is written again", || replays(&server) == "1");
+    let ahead = ahead.restart();
+    assert_eq!(status_with(&ahead, "short-lived"), 401);
+    wait_for_status(&[&behind], "short-lived", 401);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn after_a_restore_no_node_offers_to_create_a_key_that_was_revoked_later() {
+    let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
+    let (mut ahead, mut behind) = (server.node(&[]), server.node(&[]));
+    configure(&ahead, &upstream);
+    let backup = server.dump();
+
+    add_key(&behind, "short-lived");
+    behind.kill();
+    delete_key(&ahead, "short-lived");
+    ahead.kill();
+    server.restore(&backup);
+
+    let behind = behind.restart();
+    assert_eq!(lost_actions(&behind), ["keyauth_credentials created"]);
+    let _ahead = ahead.restart();
+    assert!(lost_actions(&behind).is_empty());
+}
+
 #[test]
 #[ignore = "needs postgres"]
 fn after_a_restore_an_alert_names_the_lost_changes_and_one_command_applies_them() {

@@ -41,6 +41,7 @@ mod lost_rows;
 pub mod position;
 mod read_history;
 pub mod records;
+pub(crate) mod revocations;
 mod usage;
 mod windows;
 

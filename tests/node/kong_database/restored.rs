@@ -1,6 +1,8 @@
 //! A backup of a database that has Kong's tables is restored under a running node.
 
+use nix::sys::signal::Signal;
 use support::{Node, wait_for};
+use tempfile::NamedTempFile;
 
 use super::{UsedByKong, add_key, status_with_key};
 
@@ -71,4 +73,60 @@ fn a_revocation_that_a_later_backup_lacks_can_be_applied_again() {
     let applied = node.run(&["changes", "lost", "--apply"]);
     assert!(applied.success, "{applied:?}");
     assert_kong_is_followed_without_the_revoked_key(&kong, &node);
+}
+
+/// Returns a backup with the key `uncopied`, which Kong has added while no node was running, and a
+/// node that has copied and revoked that key since.
+fn revoke_a_key_that_the_backup_has_not_copied(kong: &UsedByKong) -> (NamedTempFile, Node) {
+    kong.server.bootstrap();
+    kong.server.query(&add_key("uncopied"));
+    let backup = kong.server.dump();
+
+    let node = kong.start(&[]);
+    assert_eq!(status_with_key(&node, "uncopied"), 200);
+    let path = "/consumers/anna/key-auth/uncopied";
+    node.admin.delete(path).expect(204);
+    (backup, node)
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_revoked_key_is_not_copied_again_from_a_backup_of_kongs_tables() {
+    let kong = UsedByKong::without_losses();
+    let (backup, mut node) = revoke_a_key_that_the_backup_has_not_copied(&kong);
+
+    // The node's disk must remember the revocation, also when the restore is repeated.
+    for _ in 0..2 {
+        node.kill();
+        kong.server.restore(&backup);
+        node = node.restart();
+        kong.change(&node, "UPDATE keyauth_credentials SET tags = '{edited}'");
+        assert_eq!(status_with_key(&node, "uncopied"), 401);
+    }
+
+    assert_eq!(status_with_key(&kong.start(&[]), "uncopied"), 401);
+    let for_kong = kong.run(&["changes-for-kong"], &[]);
+    assert!(for_kong.stdout.starts_with("revoked"), "{for_kong:?}");
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_revoked_key_that_a_new_node_has_copied_again_is_a_lost_revocation() {
+    let kong = UsedByKong::without_losses();
+    let (backup, node) = revoke_a_key_that_the_backup_has_not_copied(&kong);
+
+    node.signal(Signal::SIGSTOP);
+    kong.server.restore(&backup);
+    let new = kong.start(&[]);
+    node.signal(Signal::SIGCONT);
+    wait_for("the node lists the revocation", || {
+        let listed = node.run(&["changes", "lost"]);
+        listed.stdout.contains("anna deleted (revocation)")
+    });
+
+    let applied = node.run(&["changes", "lost", "--apply"]);
+    assert!(applied.success, "{applied:?}");
+    wait_for("the key is revoked again", || {
+        status_with_key(&new, "uncopied") == 401
+    });
 }

@@ -9,6 +9,7 @@ use uuid::Uuid;
 use super::lost_rows::LOST_ROWS;
 use super::{
     DatabaseFailure, EmbeddedStore, METADATA, ROWS, begin_write, digest, history, journal,
+    revocations,
 };
 use crate::StoreError;
 
@@ -71,6 +72,7 @@ impl EmbeddedStore {
     ) -> Result<(), StoreError> {
         self.write(|database| {
             self.save(database, changes, history::HistoryOrder::ByTime, |write| {
+                revocations::record(write, changes, history)?;
                 if let Some(shared) = history {
                     clear(write)?;
                     history::save_shared(write, shared, &self.history, &self.encryption)?;

@@ -10,6 +10,7 @@ use troop_catalog::{Catalog, StoredChange};
 use uuid::Uuid;
 
 use super::rows::{MAX_TIME, STATEMENT_ROWS};
+use super::server::PostgresServer;
 use super::{MIGRATION_TIMEOUT, PostgresError, PostgresStore, RETRY_DELAY, history, log, schema};
 use crate::embedded::position::Position;
 
@@ -104,9 +105,10 @@ impl TakeoverConnection {
     }
 
     /// A text that changes when Kong's tables do, and once an hour. Getting it reads none of the
-    /// configuration.
+    /// configuration. Fails on a read-only server, as Kong may now be writing to another one.
     pub fn activity(&mut self) -> Result<String, PostgresError> {
         let (store, connection) = (&self.store, &mut self.connection);
+        store.wait(store.server.require_writable(connection))?;
         store.wait(store.server.within(read_activity(connection)))
     }
 
@@ -217,6 +219,40 @@ impl TakeoverConnection {
         let done = self.store.wait(self.store.server.within(statements));
         done.map(drop)
     }
+}
+
+/// Keeps the rows of Kong with these entities and IDs from being copied, as they were deleted in
+/// Troop. Does nothing if the database wasn't taken over.
+pub(super) async fn keep_out(
+    server: &PostgresServer,
+    connection: &mut PgConnection,
+    deleted: &[(&'static str, Uuid)],
+) -> Result<(), PostgresError> {
+    let has_records =
+        sqlx::query_scalar::<_, bool>("SELECT to_regclass('troop_takeover_rows') IS NOT NULL");
+    if deleted.is_empty()
+        || !server
+            .within(has_records.fetch_one(&mut *connection))
+            .await?
+    {
+        return Ok(());
+    }
+
+    // If Kong has such a row, the next comparison completes its record. If not, it drops the
+    // record, and deletes no entity for it because it has expired.
+    for keys in deleted.chunks(STATEMENT_ROWS) {
+        let entities = Vec::from_iter(keys.iter().map(|(entity, _)| *entity));
+        let ids = Vec::from_iter(keys.iter().map(|(_, id)| id.to_string()));
+        let query = sqlx::query(
+            "INSERT INTO troop_takeover_rows (entity, id, version, digests, expires_at) \
+             SELECT entity, id, -1, ''::bytea, to_timestamp(0) \
+             FROM unnest($1::text[], $2::text[]::uuid[]) AS deleted (entity, id) \
+             ON CONFLICT DO NOTHING",
+        );
+        let query = query.bind(entities).bind(ids);
+        server.within(query.execute(&mut *connection)).await?;
+    }
+    Ok(())
 }
 
 async fn read_state(connection: &mut PgConnection) -> Result<TakeoverState, sqlx::Error> {

@@ -10,9 +10,10 @@ use troop_plugin::entities;
 
 use super::fork::{self, LoggedChange};
 use super::merge::{self, FormerVersion, RowName};
-use super::notes::{OriginNotes, RecoveryNote, discard_mark};
+use super::notes::{OriginNotes, RecoveryNote, creation_mark, discard_mark};
 use crate::embedded::journal::{JournalEntry, change_mark};
 use crate::embedded::position::Position;
+use crate::embedded::revocations::Revocation;
 use crate::postgres::log::{self, DatabaseState, LoggedEdit};
 use crate::postgres::server::PostgresServer;
 use crate::postgres::{PostgresError, history};
@@ -20,6 +21,8 @@ use crate::{EmbeddedStore, Store, StoreError};
 
 /// Number of changes whose edits are read with one query.
 const PAGE: usize = 100;
+/// How far a node's corrected clock may be behind the database's, in milliseconds.
+const CLOCK_TOLERANCE: u64 = 1_000;
 
 /// What a node has on its disk.
 pub struct NodeCopy {
@@ -27,6 +30,7 @@ pub struct NodeCopy {
     pub rows: Vec<Arc<Row>>,
     /// It ends with `position`.
     journal: Vec<JournalEntry>,
+    revocations: Vec<Revocation>,
     /// See [`DatabaseState::tables`].
     tables: Option<u64>,
 }
@@ -50,8 +54,23 @@ impl NodeCopy {
             position,
             rows: store.load()?.rows,
             journal,
+            revocations: store.revocations()?,
             tables: store.tables_id()?,
         })
+    }
+
+    /// The credentials that the node has seen deleted since a time, and that it still lacks.
+    fn revoked_since(&self, time: u64) -> HashSet<RowName> {
+        let recent = self.revocations.iter();
+        let recent = recent.filter(|revoked| revoked.at + CLOCK_TOLERANCE >= time);
+        let mut names: HashSet<RowName> = recent
+            .map(|revoked| (revoked.entity.name, revoked.id))
+            .collect();
+
+        for row in &self.rows {
+            names.remove(&(row.schema.name, row.id));
+        }
+        names
     }
 }
 
@@ -75,6 +94,9 @@ pub struct Comparison {
     pub differences: Vec<ChangedRow>,
     /// Those of them that have a lost change.
     pub lost: Vec<ChangedRow>,
+    /// The credentials whose creation and revocation are both lost, so that neither side has them.
+    /// It leaves out those that another node has already announced.
+    pub vanished: Vec<RowName>,
     /// Tells other nodes that this one has dealt with its lost versions.
     pub note: RecoveryNote,
     /// Whether another node has already said that about all these versions.
@@ -109,8 +131,16 @@ pub async fn compare(
             None => newer.push(change),
         }
     }
-    let (changed, has_all_edits) = changed_rows(server, connection, &newer, fork).await?;
+    let (mut changed, has_all_edits) = changed_rows(server, connection, &newer, fork).await?;
     let is_certain = has_all_edits && log.first().is_none_or(|first| first.version <= fork + 1);
+
+    // If a revoked credential is in the database again, another node has copied it from Kong's
+    // tables without knowing of the revocation. That doesn't count as a newer change.
+    let last_common = log.iter().find(|change| change.version == fork);
+    let mut revoked = own.revoked_since(last_common.map_or(0, |change| change.at));
+    changed.retain(|name, former| {
+        !(matches!(former, FormerVersion::Known(None)) && revoked.contains(name))
+    });
 
     let rows = log::everything(server, connection, latest).await?;
     let rows = rows.into_rows();
@@ -120,6 +150,11 @@ pub async fn compare(
     lost.retain(|row| !discarded.contains(&discard_mark(row)));
     lost.iter_mut().for_each(|row| row.missed |= !is_certain);
 
+    for row in &differences {
+        revoked.remove(&merge::name(row));
+    }
+    revoked.retain(|name| !discarded.contains(&creation_mark(*name)));
+
     // A node that was further ahead knows better, and so does whoever has confirmed the database.
     let is_overtaken = |note: &RecoveryNote| note.until > version || note.discards_all;
     if notes.iter().any(is_overtaken) || !is_same_database && own.rows.is_empty() {
@@ -128,7 +163,8 @@ pub async fn compare(
 
     let (contact, now) = (contact.map(i64::cast_unsigned), state.now.cast_unsigned());
     let has_same_files = is_same_database && own.tables == Some(state.tables);
-    let is_recent = fork::is_within_lag(&own.journal, fork, contact, now);
+    // A node that has restarted can't tell when the database failed, but another one may have.
+    let is_recent = fork::is_within_lag(&own.journal, fork, contact, now) || !notes.is_empty();
     let has_target = has_recovery_target(server, connection).await?;
     let starts_anew = fork == 0 || rows.is_empty();
     let drops_rows = !own.rows.is_empty() && !differences.is_empty();
@@ -157,6 +193,7 @@ pub async fn compare(
         rows,
         differences,
         lost,
+        vanished: Vec::from_iter(revoked),
         note: RecoveryNote {
             database: own.position.database,
             fork: fork.min(version - 1),

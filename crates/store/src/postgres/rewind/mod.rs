@@ -5,6 +5,10 @@
 //! they were gone. What it doesn't write, it saves on its disk first. It doesn't take an empty or
 //! another database until a note in that database's log says that somebody has confirmed it.
 //!
+//! The database can also lose both the creation and the revocation of a credential. The node then
+//! announces the revocation, so that no node with an older copy, and no comparison with Kong's
+//! tables, brings the credential back.
+//!
 //! | module | contents |
 //! |---|---|
 //! | [`compare`] | compares the node's copy with the database |
@@ -28,7 +32,7 @@ use troop_catalog::{Catalog, Edit};
 
 use self::compare::{Comparison, NodeCopy, RewindCause};
 use super::log::{self, DatabaseState};
-use super::{DatabaseSession, PostgresError, PostgresStore, connected};
+use super::{DatabaseSession, PostgresError, PostgresStore, connected, takeover};
 use crate::StoreError;
 pub use merge::{applicable, is_revocation, is_superseded};
 pub(super) use saved::SavedLosses;
@@ -49,7 +53,7 @@ impl PostgresStore {
         let session = &mut DatabaseSession::default();
         self.wait(async {
             let state = self.lock_state(session).await?;
-            let changes = notes::discarding(rows);
+            let changes = notes::discarding(rows.iter().map(notes::discard_mark));
             self.write(session, &changes, state.position).await?;
             Ok(())
         })
@@ -146,9 +150,15 @@ impl PostgresStore {
         log_revocations(&lost);
         saved.add(lost).map_err(|error| unsaved(&error))?;
 
+        let connection = connected(&mut session.connection, &self.server).await?;
+        takeover::keep_out(&self.server, connection, &found.vanished).await?;
+        let mut changes = notes::discarding(found.vanished.into_iter().map(notes::creation_mark));
+
         // Even without edits, the note keeps a node with fewer changes from writing them.
         if found.cause == RewindCause::Failover && (written > 0 || !found.is_noted) {
-            let changes = [found.note.change(edits)];
+            changes.push(found.note.change(edits));
+        }
+        if !changes.is_empty() {
             self.write(session, &changes, state.position).await?;
         }
         session.disconnect();

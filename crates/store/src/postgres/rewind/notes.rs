@@ -8,6 +8,7 @@ use troop_catalog::{Edit, StoredChange, row};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::merge::{self, RowName};
 use crate::embedded::position::Position;
 
 /// Maximum number of rows that one change discards.
@@ -47,7 +48,8 @@ impl RecoveryNote {
 pub struct OriginNotes {
     #[serde(default)]
     pub recovery: Option<RecoveryNote>,
-    /// The [`discard_mark`] of each lost row that somebody has discarded.
+    /// The [`discard_mark`] of each lost row that somebody has discarded, or that a node knows to
+    /// have been revoked later.
     #[serde(default)]
     pub discards: Vec<u64>,
 }
@@ -61,14 +63,23 @@ impl OriginNotes {
 /// Identifies a lost row. If only one node knows of a row's deletion, it keeps that when the change
 /// before it is discarded on another.
 pub fn discard_mark(row: &ChangedRow) -> u64 {
-    let (entity, is_deleted) = (row.entity.name, row.after.is_none());
-    xxh3_64(format!("{entity} {} {is_deleted}", row.id).as_bytes())
+    mark(merge::name(row), row.after.is_none())
 }
 
-/// Changes without edits, which make all nodes forget these lost rows. The history leaves them out.
-pub fn discarding(rows: &[ChangedRow]) -> Vec<StoredChange> {
-    let changes = rows.chunks(MAX_DISCARDED).map(|rows| {
-        let marks = Vec::from_iter(rows.iter().map(discard_mark));
+/// The [`discard_mark`] of a lost change that has created or edited this row.
+pub fn creation_mark(row: RowName) -> u64 {
+    mark(row, false)
+}
+
+fn mark((entity, id): RowName, is_deleted: bool) -> u64 {
+    xxh3_64(format!("{entity} {id} {is_deleted}").as_bytes())
+}
+
+/// Changes without edits, which make all nodes forget the lost rows with these marks. The history
+/// leaves them out.
+pub fn discarding(marks: impl IntoIterator<Item = u64>) -> Vec<StoredChange> {
+    let marks = Vec::from_iter(marks);
+    let changes = marks.chunks(MAX_DISCARDED).map(|marks| {
         let origin = json!({"id": Uuid::new_v4(), "source": "copy", "discards": marks});
         StoredChange {
             origin: origin.to_string().into(),

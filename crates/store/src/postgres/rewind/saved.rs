@@ -190,7 +190,7 @@ mod tests {
         saved.settle(&[StoredChange { origin, edits }]);
         assert_eq!(ids(&saved.list()), [2, 4]);
 
-        saved.settle(&discarding(&rows[3..]));
+        saved.settle(&discarding([discard_mark(&rows[3])]));
         drop(saved);
         assert_eq!(ids(&open(&directory, &["key"]).list()), [2]);
     }
@@ -205,7 +205,7 @@ mod tests {
         let edit = differences(&older, &oldest);
         saved.add(edit.clone()).expect("a commit");
         saved.settle_all(oldest.iter());
-        saved.settle(&discarding(&edit));
+        saved.settle(&discarding(edit.iter().map(discard_mark)));
         assert!(saved.list()[0].after.is_none());
     }
 }
