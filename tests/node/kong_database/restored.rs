@@ -73,6 +73,9 @@ fn a_revocation_that_a_later_backup_lacks_can_be_applied_again() {
     let applied = node.run(&["changes", "lost", "--apply"]);
     assert!(applied.success, "{applied:?}");
     assert_kong_is_followed_without_the_revoked_key(&kong, &node);
+
+    let log = node.log();
+    assert!(!log.contains("cannot follow a change in Kong"), "{log}");
 }
 
 /// Returns a backup with the key `uncopied`, which Kong has added while no node was running, and a

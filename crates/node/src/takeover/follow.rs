@@ -59,6 +59,8 @@ pub struct Follower {
     active_at: Instant,
     /// Whether the database has been seen to be taken over.
     is_following: bool,
+    /// Whether the last check has failed.
+    has_failed: bool,
     problems: TakeoverProblems,
 }
 
@@ -87,6 +89,7 @@ impl Follower {
             compared: None,
             active_at: Instant::now(),
             is_following: false,
+            has_failed: false,
             problems: Arc::clone(problems),
         }
     }
@@ -128,7 +131,9 @@ impl Follower {
 
             let started = Instant::now();
             pause = IDLE_PAUSE;
-            match self.check(Duration::ZERO).await {
+            let checked = self.check(Duration::ZERO).await;
+            self.has_failed &= checked.is_err();
+            match checked {
                 Ok(TakeoverState::Done(marker)) => {
                     self.report(marker.losses);
                     if self.active_at.elapsed() < ACTIVE_FOR {
@@ -208,14 +213,17 @@ impl Follower {
         Ok(result)
     }
 
-    fn report_failure(&self, error: &TakeoverError) {
+    fn report_failure(&mut self, error: &TakeoverError) {
+        // A restore or a failover closes the connection, and the next check works with a new one.
+        let is_repeated = std::mem::replace(&mut self.has_failed, true);
+
         // The store reports an outage itself, and the losses stay the same meanwhile.
         let is_outage = match error {
             TakeoverError::Postgres(error) => error.is_transient(),
             other => matches!(other, TakeoverError::Unavailable(_)),
         };
         let is_known = is_outage && self.store.health().problem().is_some();
-        if is_known || !self.is_following {
+        if !is_repeated || is_known || !self.is_following {
             tracing::debug!(%error, "cannot compare the configuration with Kong's tables");
         } else {
             self.report(vec![format!("cannot compare Kong's tables: {error}")]);
