@@ -15,7 +15,7 @@ use parking_lot::{Mutex, RwLock};
 use troop_base::eviction::{self, EvictionCandidate};
 use troop_runtime::services::counters::{CounterKey, KeyHasher, Moment};
 use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome};
-use troop_store::postgres::{PostgresStore, SharedWindow};
+use troop_store::postgres::{OpenCount, PostgresStore, SharedWindow};
 
 /// Number of shards: enough to avoid contention.
 const SHARDS: usize = 64;
@@ -44,6 +44,23 @@ impl OpenWindow {
     }
 }
 
+/// What other nodes, and Kong, had counted when this node started. A window begins with that count,
+/// and has a newer one after its first exchange.
+#[derive(Default)]
+struct InheritedCounts {
+    by_name: HashMap<u128, OpenCount>,
+    /// When the first of the windows ends. `None` if there are none.
+    first_end: Option<u64>,
+}
+
+impl InheritedCounts {
+    fn new(counts: impl IntoIterator<Item = OpenCount>) -> Self {
+        let by_name: HashMap<_, _> = counts.into_iter().map(|open| (open.name, open)).collect();
+        let first_end = by_name.values().map(|open| open.end).min();
+        Self { by_name, first_end }
+    }
+}
+
 /// The windows of all limits that this node has used.
 pub struct DatabaseLimits {
     shards: Box<[RwLock<WindowShard>]>,
@@ -52,8 +69,8 @@ pub struct DatabaseLimits {
     has_followers: AtomicBool,
     /// What a single node had saved before its start. `None` with PostgreSQL.
     restored: Option<RwLock<HashMap<u128, (u64, i64)>>>,
-    /// What others had counted before this node's start, in the windows that Kong has used.
-    inherited: RwLock<HashMap<u128, i64>>,
+    /// Empty without PostgreSQL.
+    inherited: RwLock<InheritedCounts>,
     /// Whether [`Self::add_counts`] has added some that aren't saved yet.
     has_added: AtomicBool,
     evictions: AtomicUsize,
@@ -142,14 +159,38 @@ impl DatabaseLimits {
     /// starts renews no quota. This blocks.
     #[doc(hidden)]
     pub fn inherit(&self, store: &PostgresStore) {
-        match store.open_counts(SHARDS * MAX_WINDOWS) {
-            Ok(counts) => *self.inherited.write() = HashMap::from_iter(counts),
+        let limit = SHARDS * MAX_WINDOWS;
+        match store.open_counts(limit) {
+            Ok(counts) => {
+                if counts.len() == limit {
+                    tracing::warn!(
+                        limit,
+                        "too many rate-limit counters to read at the start; the lowest ones begin \
+                         at 0 until their first exchange with other nodes"
+                    );
+                }
+                *self.inherited.write() = InheritedCounts::new(counts);
+            }
             Err(error) => tracing::warn!(%error, "cannot read the quotas that clients have used"),
         }
     }
 
     fn names(&self, name: u128) -> &Mutex<NameShard> {
         &self.by_name[name as usize % SHARDS]
+    }
+
+    /// Frees the inherited counts of windows that have ended.
+    fn forget_inherited(&self, now: Moment) {
+        let inherited = self.inherited.read();
+        if inherited.first_end.is_none_or(|end| end > now.0) {
+            return;
+        }
+
+        // Requests can go on reading while the rest is copied.
+        let open = inherited.by_name.values().filter(|open| open.end > now.0);
+        let rest = InheritedCounts::new(open.copied());
+        drop(inherited);
+        *self.inherited.write() = rest;
     }
 
     fn open(&self, window: &LimitWindow) -> OpenWindow {
@@ -180,8 +221,8 @@ impl DatabaseLimits {
         {
             counts.own.store(*count, Ordering::Relaxed);
         }
-        if let Some(count) = self.inherited.read().get(&window.name) {
-            counts.others.store(*count, Ordering::Relaxed);
+        if let Some(inherited) = self.inherited.read().by_name.get(&window.name) {
+            counts.others.store(inherited.count, Ordering::Relaxed);
         }
         counts
     }
@@ -207,6 +248,8 @@ impl DatabaseLimits {
 
     /// The windows that were used since the last call. Deletes expired ones.
     pub fn take_used(&self, now: Moment) -> Vec<Arc<SharedWindow>> {
+        self.forget_inherited(now);
+
         let mut used = Vec::new();
         for shard in &self.shards {
             let mut has_expired = false;
@@ -414,6 +457,24 @@ mod tests {
 
         assert!(limits.last_overflow().is_some());
         assert_eq!(spend(&limits, 100), QuotaOutcome::Left(98));
+    }
+
+    #[test]
+    fn inherited_counts_apply_until_their_window_ends() {
+        let (limits, end) = (DatabaseLimits::default(), NOW.end(Period::Minute));
+        let counts = [(7, end.0), (8, NOW.0)].map(|(name, end)| OpenCount {
+            name,
+            end,
+            count: 3,
+        });
+        *limits.inherited.write() = InheritedCounts::new(counts);
+
+        limits.take_used(NOW);
+        assert_eq!(limits.inherited.read().by_name.len(), 1);
+        assert_eq!(spend(&limits, 5), QuotaOutcome::Left(1));
+
+        limits.take_used(end);
+        assert_eq!(limits.inherited.read().by_name.capacity(), 0);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::rows::MAX_TIME;
 use super::server::PostgresServer;
-use super::{PostgresError, connected};
+use super::{PostgresError, connected, log};
 
 /// How often nodes exchange their counts.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -25,6 +25,17 @@ const BATCH: usize = 1_000;
 const CLEAN_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of windows to delete per query.
 const CLEANED: u64 = 10_000;
+/// Maximum number of rows that a node adds up when it starts, so that it takes about a second.
+const MAX_SUMMED: i64 = 1_000_000;
+
+/// What all nodes have counted in a window that is still open.
+#[derive(Clone, Copy)]
+pub struct OpenCount {
+    pub name: u128,
+    /// The window's end, in milliseconds since the Unix epoch.
+    pub end: u64,
+    pub count: i64,
+}
 
 /// A window of a limit, with the requests that were counted in it.
 pub struct SharedWindow {
@@ -91,25 +102,31 @@ pub async fn run(server: PostgresServer, take_used: impl Fn() -> Vec<Arc<SharedW
     }
 }
 
-/// The names and total counts of the open windows. If there are more than `limit`, those with the
-/// highest counts.
+/// The total counts of the open windows. If there are more than `limit`, those with the highest
+/// counts. Of a very large table, it only reads the rows that end last, which are the long quotas.
 pub async fn open_counts(
     server: &PostgresServer,
     limit: usize,
-) -> Result<Vec<(u128, i64)>, PostgresError> {
-    let query = sqlx::query_as::<_, (String, i64)>(
-        "SELECT name::text, sum(count)::bigint FROM troop_counters WHERE expires_at > now() \
-         GROUP BY name ORDER BY 2 DESC LIMIT $1",
+) -> Result<Vec<OpenCount>, PostgresError> {
+    let query = sqlx::query_as::<_, (String, i64, i64)>(
+        "SELECT name::text, (extract(epoch FROM max(expires_at)) * 1000)::bigint, \
+         sum(count)::bigint AS total \
+         FROM (SELECT name, count, expires_at FROM troop_counters WHERE expires_at > now() \
+             ORDER BY expires_at DESC LIMIT $1) AS latest \
+         GROUP BY latest.name ORDER BY total DESC LIMIT $2",
     );
+    let query = query.bind(MAX_SUMMED);
     let query = query.bind(i64::try_from(limit).unwrap_or(i64::MAX));
     let mut slot = None;
     let connection = connected(&mut slot, server).await?;
     let counts = server.within(query.fetch_all(connection)).await?;
 
-    Ok(counts
-        .into_iter()
-        .filter_map(|(name, count)| Some((Uuid::try_parse(&name).ok()?.as_u128(), count)))
-        .collect())
+    let counts = counts.into_iter().map(|(name, end, count)| OpenCount {
+        name: log::uuid(&name).as_u128(),
+        end: end.cast_unsigned(),
+        count,
+    });
+    Ok(counts.collect())
 }
 
 async fn exchange(

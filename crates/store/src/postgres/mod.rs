@@ -65,7 +65,7 @@ use super::embedded::position::Position;
 use super::{EmbeddedStore, HistoryLimits, Store, StoreError, StoredRows};
 pub use announcements::MAX_ANNOUNCEMENT;
 pub use commands::CommandTable;
-pub use counters::SharedWindow;
+pub use counters::{OpenCount, SharedWindow};
 pub use error::PostgresError;
 pub use health::PostgresHealth;
 pub use kong::KongDatabase;
@@ -272,8 +272,8 @@ impl PostgresStore {
         }
     }
 
-    /// What all nodes have counted in up to `limit` open windows, by their names. This blocks.
-    pub fn open_counts(&self, limit: usize) -> Result<Vec<(u128, i64)>, PostgresError> {
+    /// What all nodes have counted in up to `limit` open windows. This blocks.
+    pub fn open_counts(&self, limit: usize) -> Result<Vec<OpenCount>, PostgresError> {
         self.wait(counters::open_counts(&self.server, limit))
     }
 
