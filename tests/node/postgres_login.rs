@@ -49,8 +49,9 @@ fn a_refused_node_reads_its_password_file_again() {
 
     // A mounted secret often changes a while after the server's password.
     server.query("ALTER ROLE blue PASSWORD 'second-secret'");
-    end_sessions(&server);
     wait_for("the node says that it is refused", || {
+        // A login that was under way still succeeds, and PostgreSQL only lists its session then.
+        end_sessions(&server);
         node.status.get("/status").text().contains("refuses")
     });
     assert_eq!(node.metric("kong_datastore_reachable"), 0.0);
