@@ -12,13 +12,14 @@ use crate::{Setting, Settings, TABLE};
 #[rustfmt::skip]
 const TUNING: &[&str] = &[
     // Processes
-    "accept_mutex*", "daemon", "env", "lmdb_*", "load_module", "lock_file", "master_process",
-    "multi_accept", "pcre_jit", "pid", "thread_pool", "timer_resolution", "use", "user",
-    "worker_*", "working_directory",
+    "accept_mutex*", "daemon", "debug_connection", "debug_points", "env", "epoll_events", "lmdb_*",
+    "load_module", "lock_file", "master_process", "multi_accept", "pcre_jit", "pid", "ssl_engine",
+    "thread_pool", "timer_resolution", "use", "user", "worker_*", "working_directory",
     // Logs and traces
-    "access_log", "error_log", "log_format", "log_not_found", "log_subrequest",
+    "access_log", "datadog_*", "error_log", "log_format", "log_not_found", "log_subrequest",
     "open_log_file_cache", "opentelemetry*", "opentracing*", "otel_*", "rewrite_log",
-    "uninitialized_variable_warn",
+    "uninitialized_variable_warn", "vhost_traffic_status", "vhost_traffic_status_filter*",
+    "vhost_traffic_status_zone",
     // Connections and buffers
     "*_buffer_size", "*_buffering", "*_buffers", "*_hash_bucket_size", "*_hash_max_size",
     "*_socket_keepalive", "*_temp_path", "*_timeout", "aio", "balancer_keepalive",
@@ -27,11 +28,14 @@ const TUNING: &[&str] = &[
     "postpone_output", "proxy_busy_buffers_size", "proxy_http_version",
     "proxy_ignore_client_abort", "proxy_max_temp_file_size", "proxy_next_upstream*",
     "proxy_temp_file_write_size", "request_pool_size", "reset_timedout_connection", "resolver",
-    "sendfile*", "tcp_*",
+    "sendfile*", "tcp_*", "*send_lowat", "aio_write", "client_body_in_file_only", "directio*",
+    "http3*", "proxy_half_close", "quic_gso", "read_ahead",
     // Responses
     "absolute_redirect", "brotli*", "charset*", "default_type", "error_page", "etag", "expires",
     "grpc_pass_header", "gunzip", "gzip*", "port_in_redirect", "proxy_cache*", "proxy_pass_header",
-    "server_name_in_redirect", "server_tokens", "types", "zstd*",
+    "server_name_in_redirect", "server_tokens", "types", "zstd*", "*_ignore_headers",
+    "if_modified_since", "msie_*", "override_charset", "proxy_force_ranges",
+    "recursive_error_pages", "source_charset",
     // TLS. Troop only has secure ciphers.
     "*_ssl_ciphers", "*_ssl_protocols", "*_ssl_server_name",
     "*_ssl_session_reuse", "ssl_ciphers", "ssl_dhparam", "ssl_ecdh_curve",
@@ -39,25 +43,28 @@ const TUNING: &[&str] = &[
     // OpenResty
     "lua_check_client_abort", "lua_code_cache", "lua_kong_error_log_request_id",
     "lua_kong_load_var_index", "lua_max_*", "lua_package_cpath", "lua_regex_*", "lua_socket_*",
-    "lua_ssl_verify_depth",
+    "lua_ssl_verify_depth", "lua_capture_error_log", "lua_malloc_trim", "lua_need_request_body",
+    "lua_sa_restart", "lua_thread_cache_max_entries", "lua_use_default_type",
+    "lua_transform_underscores_in_response_headers", "lua_worker_thread_vm_pool_size",
 ];
 
 /// Directives that do nothing without another one, which is then the loss.
 #[rustfmt::skip]
 const SUPPORTING: &[&str] = &[
-    "allow", "auth_basic_user_file", "limit_conn_log_level", "limit_conn_status",
-    "limit_conn_zone", "limit_req_log_level", "limit_req_status", "limit_req_zone",
-    "modsecurity_rules*", "proxy_ssl_verify_depth", "satisfy", "ssl_client_certificate",
-    "ssl_trusted_certificate", "ssl_verify_depth", "sub_filter_once", "sub_filter_types",
-    "upstream",
+    "allow", "auth_basic_user_file", "auth_delay", "auth_request_set", "limit_conn_*",
+    "limit_rate_after", "limit_req_*", "modsecurity_rules*", "modsecurity_transaction_id",
+    "proxy_ssl_verify_depth", "satisfy", "ssl_client_certificate", "ssl_ocsp_*",
+    "ssl_trusted_certificate", "ssl_verify_depth", "sub_filter_*", "upstream",
 ];
 
 /// Directives that the value `off` disables.
 #[rustfmt::skip]
 const SWITCHES: &[&str] = &[
     "auth_basic", "auth_jwt", "auth_request", "deny", "grpc_ssl_verify", "limit_conn", "limit_req",
-    "modsecurity", "proxy_intercept_errors", "proxy_redirect", "proxy_ssl_verify", "ssl_early_data",
-    "ssl_ocsp", "ssl_verify_client",
+    "grpc_intercept_errors", "ignore_invalid_headers", "merge_slashes", "modsecurity",
+    "proxy_cookie_domain", "proxy_cookie_flags", "proxy_cookie_path", "proxy_intercept_errors",
+    "proxy_redirect", "proxy_ssl_verify", "real_ip_recursive", "ssl_early_data", "ssl_ocsp",
+    "ssl_reject_handshake", "ssl_verify_client",
 ];
 
 /// Plugins read bodies of this size with any `client_body_buffer_size`.
@@ -73,6 +80,8 @@ pub fn is_harmless(directive: &Directive, block: NginxBlock) -> bool {
         "client_body_buffer_size" if reaches_plugins => {
             Size::read("size", value).is_ok_and(|size| size.0 <= READABLE_BODY)
         }
+        // The value 0 means that there is no limit.
+        "client_max_body_size" | "limit_rate" | "proxy_limit_rate" if value == "0" => true,
         "client_max_body_size" => !reaches_plugins && block != NginxBlock::AdminServer,
         // Kong's locations set headers themselves, so they inherit none.
         "proxy_set_header" | "grpc_set_header" => is_before_routes,
@@ -81,7 +90,9 @@ pub fn is_harmless(directive: &Directive, block: NginxBlock) -> bool {
             value.starts_with("kong") || value == "prometheus_metrics" || !reaches_plugins
         }
         "ssl_protocols" => directive.arguments.iter().any(|name| name == "TLSv1.2"),
-        "underscores_in_headers" => value == "on",
+        "proxy_pass_request_body" | "proxy_pass_request_headers" | "underscores_in_headers" => {
+            value == "on"
+        }
         name if name.ends_with("ssl_conf_command") => value.starts_with("Cipher"),
         name if SWITCHES.contains(&name) => value == "off",
         name => {

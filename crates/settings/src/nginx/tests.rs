@@ -159,6 +159,12 @@ fn settings_are_judged_like_the_lines_of_files() {
         ("nginx_proxy_proxy_set_header", "X-User ''", None),
         ("nginx_proxy_ssl_verify_client", "off", None),
         ("nginx_admin_deny", "", None),
+        ("nginx_proxy_client_max_body_size", "0", None),
+        ("nginx_http_limit_rate", "1k", Some("")),
+        ("nginx_proxy_proxy_ignore_headers", "X-Accel-Expires", None),
+        ("nginx_http_ignore_invalid_headers", "off", None),
+        ("nginx_proxy_proxy_pass_request_headers", "off", Some("")),
+        ("nginx_proxy_proxy_cookie_flags", "~ secure", Some("")),
         ("nginx_main_env", "SECRET; env OTHER", None),
     ] {
         let expected = Vec::from_iter(lost.map(|end| format!("setting:{setting}{end}")));
