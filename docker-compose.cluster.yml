@@ -1,6 +1,7 @@
 # A cluster of three nodes with a load balancer, a test service and Prometheus. See docs/reference/cluster.md.
 #   BUILT_FROM_COMMIT=$(git rev-parse HEAD) docker compose -f docker-compose.cluster.yml up -d --build --wait
 #   docker compose -f docker-compose.cluster.yml up -d --scale troop=5 --no-recreate
+#   docker compose -f docker-compose.cluster.yml --profile followers up -d --scale follower=10 --no-recreate
 #   docker compose -f docker-compose.cluster.yml --profile grafana --profile redis up -d
 name: troop
 
@@ -29,8 +30,10 @@ services:
       TROOP_TRUSTED_IPS: 172.30.8.0/24
       # The beginning of the addresses in the network `admin`.
       ADMIN_NETWORK: "172.30.8."
+      # start.sh lets the nodes accept followers, and writes the token for them into this file.
+      FOLLOWER_TOKEN_FILE: /home/kong/token
     networks: [admin, edge]
-    volumes: ["nodes:/var/lib/troop", "./deploy/compose/start.sh:/start.sh:ro"]
+    volumes: ["nodes:/var/lib/troop", "follower-token:/home/kong", "./deploy/compose/start.sh:/start.sh:ro"]
     restart: unless-stopped
     # In-flight requests have 30 seconds to finish.
     stop_grace_period: 40s
@@ -38,12 +41,40 @@ services:
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     tmpfs: [/tmp]
-    healthcheck:
+    healthcheck: &health
       test: ["CMD", "troop", "health"]
       interval: 5s
       timeout: 3s
       start_period: 15s
       retries: 3
+
+  # More nodes for clients, which get their configuration from those above and don't join the cluster. See docs/how-to/followers.md.
+  follower:
+    profiles: [followers]
+    image: troop
+    pull_policy: never
+    deploy:
+      replicas: 2
+    depends_on:
+      troop: {condition: service_healthy}
+    environment:
+      TROOP_CLUSTER_FOLLOW: troop:8005
+      TROOP_CLUSTER_FOLLOWER_SECRET: /home/kong/token
+      TROOP_PREFIX: /tmp/node
+      TROOP_PROXY_LISTEN: 0.0.0.0:8000 proxy_protocol, 0.0.0.0:8443 ssl http2 proxy_protocol
+      TROOP_REAL_IP_HEADER: proxy_protocol
+      TROOP_TRUSTED_IPS: 172.30.8.0/24
+      TROOP_ADMIN_LISTEN: "off"
+    networks: [admin, edge]
+    volumes: ["follower-token:/home/kong:ro"]
+    restart: unless-stopped
+    stop_grace_period: 40s
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    # Without the second entry, each follower would leave a volume behind.
+    tmpfs: [/tmp, /var/lib/troop]
+    healthcheck: *health
 
   load-balancer:
     image: haproxy:3.2-alpine
@@ -113,5 +144,6 @@ networks:
 
 volumes:
   nodes:
+  follower-token:
   prometheus:
   grafana:

@@ -115,9 +115,14 @@ fn environments() -> Vec<(String, BTreeMap<String, String>)> {
 fn containers_have_valid_settings() {
     let image = root().join("deploy/troop.conf");
     let all = environments();
-    assert_eq!(all.len(), 2);
+    assert_eq!(all.len(), 3);
     for (name, mut own) in all {
-        own.insert("TROOP_CLUSTER_SECRET".to_owned(), "s".repeat(64));
+        let is_follower = name == "follower";
+        let secret = match is_follower {
+            true => "TROOP_CLUSTER_FOLLOWER_SECRET",
+            false => "TROOP_CLUSTER_SECRET",
+        };
+        own.insert(secret.to_owned(), "s".repeat(64));
         let sources = Sources {
             defaults: Some(image.clone()),
             environment: own,
@@ -125,8 +130,9 @@ fn containers_have_valid_settings() {
         };
         let settings = Settings::load(&sources).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(settings.without_effect(), [], "{name}");
+        assert_eq!(settings.is_follower(), is_follower, "{name}");
         assert!(
-            settings.cluster && settings.cluster_seeds_complete,
+            is_follower || settings.cluster && settings.cluster_seeds_complete,
             "{name}"
         );
         assert_eq!(

@@ -10,6 +10,6 @@ scrape_configs:
   - job_name: troop
     metrics_path: /metrics
     dns_sd_configs:
-      - names: [troop]
+      - names: [troop, follower]
         type: A
         port: 8100

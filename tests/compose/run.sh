@@ -81,9 +81,10 @@ echo "docker-compose.cluster.yml"
 cat > "$work/ports.yml" <<END
 services:
   troop: {image: $name, build: !reset null}
+  follower: {image: $name}
   load-balancer: {ports: !override ["127.0.0.1::8000", "127.0.0.1::8443", "127.0.0.1::8001"]}
 END
-options=(--progress quiet --project-name "$name-cluster" --file docker-compose.cluster.yml --file "$work/ports.yml")
+options=(--progress quiet --project-name "$name-cluster" --profile followers --file docker-compose.cluster.yml --file "$work/ports.yml")
 compose up --detach --wait --wait-timeout 120 troop load-balancer whoami
 admin=$(compose port load-balancer 8001) proxy=$(compose port load-balancer 8000)
 # Without waiting, as when the commands of docs/reference/cluster.md are pasted.
@@ -135,3 +136,23 @@ request "$admin/services/demo/plugins" --header 'X-Cluster-Wait: all' \
 statuses=$(curl --silent --max-time 10 --output /dev/null --write-out '%{http_code}\n' --header "Connection: close" "$proxy/demo?[1-150]" |
     sort | uniq -c | xargs)
 [ "$statuses" = "100 200 50 429" ] || fail "a limit of 100 gave these counts and statuses: $statuses"
+
+echo "followers"
+compose up --detach --wait --wait-timeout 120 --scale follower=3 --no-recreate follower
+request "$admin/plugins" -d name=post-function \
+    --data-urlencode 'config.header_filter[]=kong.response.set_header("Node", kong.node.get_hostname())' > /dev/null
+request "$admin/services" -d name=open -d url=http://whoami > /dev/null
+request "$admin/services/open/routes" -d 'paths[]=/open' > /dev/null
+# Counts the nodes that respond to 60 requests through the load balancer.
+serving_nodes() {
+    curl --silent --max-time 10 --output /dev/null --write-out '%{http_code} %header{node}\n' --header "Connection: close" "$proxy/open?[1-60]" |
+        sort -u | grep -c '^200 .' || true
+}
+deadline=$((SECONDS + 60))
+until [ "$(serving_nodes)" = 6 ]; do
+    [ "$SECONDS" -lt "$deadline" ] || fail "requests don't reach three members and three followers"
+    sleep 1
+done
+before=$(compose ps --quiet follower)
+SERVICE=follower deploy/compose/upgrade.sh "${options[@]}" > /dev/null
+[ "$(compose ps --quiet follower | grep -cvxF "$before")" = 3 ] || fail "not all followers were replaced"
