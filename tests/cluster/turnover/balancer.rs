@@ -19,6 +19,7 @@ pub struct Target {
     pub endpoints: Endpoints,
     /// Whether the node stops or fails in this round, perhaps together with its disk.
     is_victim: bool,
+    is_follower: bool,
 }
 
 /// Has the nodes that were ready and connected when the round began. Like a real balancer, it
@@ -37,11 +38,16 @@ pub struct Outcome {
 
 impl Balancer {
     pub fn of(fleet: &Fleet, victims: &[&str]) -> Self {
-        let targets = fleet.machines.iter().map(|machine| Target {
-            name: machine.name.clone(),
-            endpoints: machine.endpoints,
-            is_victim: victims.contains(&machine.name.as_str()),
-        });
+        let members = fleet.machines.iter().map(|machine| (machine, false));
+        let followers = fleet.followers.iter().map(|machine| (machine, true));
+        let targets = members
+            .chain(followers)
+            .map(|(machine, is_follower)| Target {
+                name: machine.name.clone(),
+                endpoints: machine.endpoints,
+                is_victim: victims.contains(&machine.name.as_str()),
+                is_follower,
+            });
         Self {
             targets: targets.collect(),
             turn: AtomicUsize::new(fleet.starts),
@@ -51,6 +57,11 @@ impl Balancer {
     /// Takes a node out, as a health check does with one that hangs for seconds.
     pub fn without(mut self, name: Option<&str>) -> Self {
         self.targets.retain(|target| Some(&*target.name) != name);
+        self
+    }
+
+    pub fn without_followers(mut self) -> Self {
+        self.targets.retain(|target| !target.is_follower);
         self
     }
 
@@ -84,7 +95,8 @@ impl Balancer {
                 target.name
             ));
             match status {
-                200..300 => !target.is_victim || copies > victims,
+                // A follower may have passed the change on to a victim.
+                200..300 => !(target.is_victim || target.is_follower) || copies > victims,
                 404 => sent.elapsed() < SILENT_AFTER,
                 _ => status != 503,
             }

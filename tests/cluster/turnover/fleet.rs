@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
+use super::followers::FOLLOWER_SECRET;
 use super::machine::{Endpoints, Machine};
 use super::network::{Network, SERVICE, STATEFUL_PODS};
 use super::quotas::MAX_COUNTERS;
@@ -22,8 +23,11 @@ pub enum Deployment {
 
 pub struct Fleet {
     deployment: Deployment,
-    network: Network,
+    pub network: Network,
+    /// The machines of the members.
     pub machines: Vec<Machine>,
+    /// The machines of the followers, the oldest first.
+    pub followers: Vec<Machine>,
     /// How many machines have been created, and how many processes started.
     pub created: usize,
     pub starts: usize,
@@ -36,6 +40,7 @@ impl Fleet {
             deployment,
             network: Network::create(),
             machines: Vec::new(),
+            followers: Vec::new(),
             created: 0,
             starts: 0,
         }
@@ -125,7 +130,7 @@ impl Fleet {
 
         let switch = |is_on| if is_on { "on" } else { "off" }.to_owned();
         let has_complete_seeds = self.deployment != Deployment::Aws;
-        vec![
+        let mut settings = vec![
             ("cluster", switch(true)),
             ("cluster_name", "trial/turnover".to_owned()),
             ("cluster_secret", crate::replicas::SECRET.to_owned()),
@@ -134,7 +139,11 @@ impl Fleet {
             ("cluster_seeds", seeds.join(",")),
             ("cluster_seeds_complete", switch(has_complete_seeds)),
             ("cluster_ephemeral", switch(self.is_ephemeral(name))),
-        ]
+        ];
+        if !self.followers.is_empty() {
+            settings.push(("cluster_follower_secret", FOLLOWER_SECRET.to_owned()));
+        }
+        settings
     }
 
     /// Starts the nodes that don't run. Returns whether any of them has data from an earlier start.

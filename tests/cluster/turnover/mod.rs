@@ -9,12 +9,15 @@
 //! 4. What a client has used stays used. While a node is missing, the unused rest is divided.
 //! 5. A full table of counters raises an alert, and only harms the limit that has filled it.
 //!
+//! A trial can also have followers, which come and go too, and for which the same rules hold.
+//!
 //! The seed decides the events, but their timing differs from run to run. `TURNOVER_SEED` replaces
 //! the seed, `TURNOVER_NODES` the number of nodes to start, and `TURNOVER_TROOP` the program.
 
 mod balancer;
 mod costs;
 mod fleet;
+mod followers;
 mod machine;
 mod network;
 mod quotas;
@@ -51,12 +54,18 @@ struct Trial {
 }
 
 impl Trial {
-    /// Installs three nodes, and configures them.
-    fn install(deployment: Deployment, seed: u64) -> Self {
+    /// Installs three members and this many followers, and configures them.
+    fn install(deployment: Deployment, followers: usize, seed: u64) -> Self {
         let mut fleet = Fleet::new(deployment);
+        for _ in 0..followers {
+            fleet.add_follower();
+        }
         fleet.add(3);
         fleet.start_nodes();
         fleet.until_clean();
+        until("the followers are ready (rule 2)", || {
+            fleet.followers.iter().all(|follower| follower.is_ready())
+        });
 
         let balancer = Balancer::of(&fleet, &[]);
         let mut trial = Self {
@@ -82,6 +91,9 @@ impl Trial {
         self.fleet.until_connected(None);
         for machine in &self.fleet.machines {
             self.script.until_applied(machine);
+        }
+        for follower in &self.fleet.followers {
+            self.script.until_served(follower);
         }
 
         let members = self.fleet.machines[0].nodes_with("member").len();
@@ -139,12 +151,13 @@ fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
     Some(value.unwrap_or_else(|| panic!("{name} must be a number")))
 }
 
-fn run(deployment: Deployment, seed: u64, nodes: usize) {
+fn run(deployment: Deployment, followers: usize, seed: u64, nodes: usize) {
     let seed = variable("TURNOVER_SEED").unwrap_or(seed);
     let nodes = variable("TURNOVER_NODES").unwrap_or(nodes);
-    let (title, began) = (format!("{deployment:?}, seed {seed}"), Instant::now());
+    let title = format!("{deployment:?}, {followers} followers, seed {seed}");
+    let began = Instant::now();
 
-    let mut trial = Trial::install(deployment, seed);
+    let mut trial = Trial::install(deployment, followers, seed);
     let traffic_at_first = trial.fleet.idle_traffic();
     trial.quotas.use_up(&trial.balancer());
     trial.scale_up_while_all_hang();
@@ -186,7 +199,7 @@ fn run(deployment: Deployment, seed: u64, nodes: usize) {
 }
 
 fn trial(deployment: Deployment, seed: u64, nodes: usize) {
-    support::run_in_namespaces(|| run(deployment, seed, nodes));
+    support::run_in_namespaces(|| run(deployment, 0, seed, nodes));
 }
 
 #[test]
@@ -232,5 +245,11 @@ mod long {
     #[ignore = "takes minutes, needs namespaces"]
     fn a_thousand_nodes_with_the_chart_seed_5() {
         trial(Deployment::Chart, 5, 1_000);
+    }
+
+    #[test]
+    #[ignore = "takes minutes, needs namespaces"]
+    fn a_thousand_nodes_with_the_chart_and_followers_seed_6() {
+        support::run_in_namespaces(|| super::run(Deployment::Chart, 4, 6, 1_000));
     }
 }

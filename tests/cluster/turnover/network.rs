@@ -63,6 +63,11 @@ impl Network {
         address
     }
 
+    /// Gives a machine an address that no name leads to.
+    pub fn attach_unlisted(&mut self) -> Ipv4Addr {
+        self.free.pop_front().expect("a free address")
+    }
+
     pub fn detach(&mut self, address: Ipv4Addr) {
         self.publish(address, &[]);
         self.free.push_back(address);

@@ -10,6 +10,7 @@ use rand::seq::SliceRandom;
 use super::Trial;
 use super::balancer::Balancer;
 use super::fleet::Fleet;
+use super::followers::FollowerFate;
 use super::report::{note, until, violation};
 use super::script::Script;
 
@@ -51,6 +52,8 @@ const FATES: [Fate; 7] = [
 struct Round {
     victims: Vec<(String, Fate)>,
     joins: usize,
+    /// What happens to the oldest follower, if the trial has followers.
+    follower: Option<FollowerFate>,
     /// How long after the first requests the victims meet their fates.
     delay: Duration,
 }
@@ -81,6 +84,9 @@ impl Round {
         }
         fleet.add(self.joins);
         let mut has_old_data = fleet.start_nodes();
+        if let Some(fate) = self.follower {
+            fleet.disturb_follower(fate);
+        }
 
         if let Some(name) = self.victim(Fate::Stall) {
             std::thread::sleep(STALL.saturating_sub(began.elapsed()));
@@ -109,6 +115,10 @@ impl Round {
             }
             waiting.is_empty()
         });
+        if let Some(fate) = self.follower {
+            let may_be_behind = has_old_data && began.elapsed() >= RESTART_PATIENCE;
+            fleet.check_last_follower(fate, script, may_be_behind);
+        }
 
         if let Some(name) = frozen {
             fleet.until_connected(frozen);
@@ -160,6 +170,8 @@ impl Trial {
         Round {
             joins: self.rng.random_range(4..=6_usize).saturating_sub(staying),
             delay: Duration::from_millis(self.rng.random_range(0..40)),
+            follower: (!self.fleet.followers.is_empty())
+                .then(|| FollowerFate::of_round(self.rounds)),
             victims,
         }
     }
@@ -176,8 +188,17 @@ impl Trial {
 
         let victims = Vec::from_iter(round.victims.iter().map(|(name, _)| name.as_str()));
         let frozen = round.victim(Fate::Freeze);
-        let [admins, proxies] =
-            [(); 2].map(|()| Balancer::of(&self.fleet, &victims).without(frozen));
+        let frozen_follower = (round.follower == Some(FollowerFate::Freeze))
+            .then(|| self.fleet.followers[0].name.as_str());
+        let [mut admins, proxies] = [(); 2].map(|()| {
+            let all = Balancer::of(&self.fleet, &victims);
+            all.without(frozen).without(frozen_follower)
+        });
+
+        // The frozen member could get a change from a follower, and apply it after its retry.
+        if frozen.is_some() {
+            admins = admins.without_followers();
+        }
 
         let before = self.script;
         std::thread::scope(|threads| {
@@ -202,6 +223,11 @@ impl Trial {
         }
         for machine in &mut self.fleet.machines {
             machine.until_stopped();
+        }
+
+        // Followers go on serving without any member.
+        for follower in &self.fleet.followers {
+            self.script.check_new_node(follower, false);
         }
 
         self.fleet.add(1);

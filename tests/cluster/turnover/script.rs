@@ -152,6 +152,22 @@ impl Script {
         });
     }
 
+    /// Waits until a follower accepts the last step's key, and rejects the one that it has revoked.
+    /// Its Admin API would only show what its member has.
+    pub fn until_served(&self, follower: &Machine) {
+        let status = |step: usize| {
+            let path = format!("/private?apikey=key-{step}");
+            let response = follower.endpoints.proxy.try_get(&path);
+            response.map(|response| response.status)
+        };
+
+        let what = format!("{} serves step {}", follower.name, self.step);
+        until(&what, || {
+            let is_revoked = self.step <= KEY_LASTS || status(self.step - KEY_LASTS) == Some(401);
+            is_revoked && status(self.step) == Some(200)
+        });
+    }
+
     /// Checks the last step's edits. If a response has said that nodes were silent, one edit may
     /// have replaced the other.
     pub fn check_edits(&self, machines: &[Machine]) {
