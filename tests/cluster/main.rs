@@ -25,6 +25,7 @@ mod one_server;
 mod plugin_entities;
 mod plugin_protection;
 mod postgres;
+mod regions;
 mod replicas;
 mod secret;
 mod sessions;
