@@ -5,10 +5,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from harness import TROOP
+from harness import TROOP, wait_for
 from routes import NewRoute, Route, limit, only_for
 from sdks import TOOLS, CallFailed, Connect, Ports, Provider
-from wire import MODERN, ScriptedServer, WireClient, event, messages
+from wire import LEGACY, MODERN, ScriptedServer, WireClient, event, messages
 
 
 def resource(route: Route, provider: Provider) -> dict:
@@ -202,3 +202,42 @@ def test_a_token_only_passes_a_listener_on_request(route: NewRoute, scripted: Sc
         protect(listener, provider, passthrough_credentials=True)
     assert WireClient(listener.url, Authorization=bearer).initialize().succeeds(f"{notes.name}_search")
     assert {each.headers["Authorization"] for each in scripted.received} == {None if plugin == "openid-connect" else bearer}
+
+
+@pytest.mark.parametrize("era", [LEGACY, MODERN])
+@pytest.mark.parametrize("option", ["passthrough_credentials", "token_exchange"])
+@pytest.mark.parametrize(("of_notes", "of_wiki"), [(None, True), (False, None)], ids=["the wiki asks", "the notes decline"])
+def test_a_listeners_token_only_reaches_the_server_that_it_is_for(
+    route: NewRoute,
+    scripted: ScriptedServer,
+    second: ScriptedServer,
+    provider: Provider,
+    era: str,
+    option: str,
+    of_notes: bool | None,
+    of_wiki: bool | None,
+) -> None:
+    listener = route().listener()
+    notes = route([scripted.port]).behind(listener, server={"forward_client_credentials": of_notes})
+    wiki = route([second.port]).behind(listener, server={"forward_client_credentials": of_wiki})
+    # A plugin that guards a server's route must not make it look as if that route had the login.
+    notes.plugin("key-auth")
+
+    expected = token = provider.token(listener.url)
+    if option == "token_exchange":
+        expected = "for-the-wiki"
+        # A route of the gateway stands in for the provider, which can't exchange tokens.
+        issued = json.dumps({"access_token": expected, "token_type": "Bearer", "expires_in": 3600})
+        endpoint = route().plugin("request-termination", status_code=200, content_type="application/json", body=issued)
+        protect(listener, provider, token_exchange={"enabled": True, "token_endpoint": endpoint.url, "client_auth": "none"})
+    else:
+        protect(listener, provider, passthrough_credentials=True)
+
+    client = WireClient(listener.url, era, Authorization=f"Bearer {token}", apikey="staff-1").initialize()
+    assert [client.succeeds(f"{source.name}_search") for source in (notes, wiki)] == [True, True]
+    if era == LEGACY:
+        client.open("DELETE").close()
+    wait_for("the sessions have ended", lambda: all(server.received[-1].method == "DELETE" for server in (scripted, second)))
+
+    seen = [{each.headers["Authorization"] for each in server.received} for server in (scripted, second)]
+    assert seen == [{None}, {f"Bearer {expected}"}]

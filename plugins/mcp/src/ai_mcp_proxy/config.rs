@@ -239,8 +239,9 @@ pub struct ServerConfig {
     /// Whether a listener passes on the client's headers, apart from [credentials](#credentials).
     #[field(optional, default = true)]
     pub forward_client_headers: bool,
-    /// Whether this source gets the client's `Authorization` and `Cookie` from a listener. It never
-    /// gets the credential that the listener's route has accepted. Unset: it doesn't.
+    /// Whether this source gets [credentials](#credentials) from a listener: the client's
+    /// `Authorization` and `Cookie`, and a token that the listener's route passes on. Unset: it
+    /// only gets such a token, and only if no other source asks for it.
     #[field(extension)]
     pub forward_client_credentials: Option<bool>,
     /// Leaves out the service's name before those of tools and prompts.

@@ -8,6 +8,7 @@ use troop_plugin::inner::PluginRoute;
 
 use super::AiMcpProxy;
 use super::config::ProxyMode;
+use super::listener::credentials::asks_for_credentials;
 use super::listener::sources::Source;
 use super::policy::Policy;
 
@@ -41,6 +42,13 @@ pub fn sources_of(
         let route = &source.route.route;
         (source.name.clone(), route.name.clone(), route.id)
     });
+
+    // Once the operator has named the sources that get credentials, the others get none.
+    if sources.iter().any(|own| asks_for_credentials(&own.policy)) {
+        for source in &mut sources {
+            source.gets_listeners_token = asks_for_credentials(&source.policy);
+        }
+    }
 
     // A service's plugin runs on each of its routes, but the service is one source.
     let mut distinct = Vec::<Source>::new();

@@ -1,5 +1,5 @@
-//! Finds listeners whose sources are missing, identify callers in their place, or can be asked for
-//! any resource.
+//! Finds listeners whose sources are missing, identify callers in their place, share one token, or
+//! can be asked for any resource.
 
 use std::sync::Arc;
 
@@ -49,6 +49,7 @@ pub fn mistakes(
 ) -> Vec<(Uuid, Mistake)> {
     let logins = PluginScope::of_all(configuration, authenticates);
     let has_login = |route: &RouteHandle| logins.iter().any(|scope| scope.covers(route));
+    let token_senders = PluginScope::of_all(configuration, sends_token);
 
     let mut mistakes = Vec::new();
     for route in routes {
@@ -64,6 +65,10 @@ pub fn mistakes(
         }
         mistakes
             .extend(open_unlisted_resources(listener, &sources).map(|found| (listener.id, found)));
+
+        if token_senders.iter().any(|scope| scope.covers(&route.0)) {
+            mistakes.extend(shared_token(&sources).map(|found| (listener.id, found)));
+        }
 
         if has_login(&route.0) {
             continue;
@@ -88,6 +93,31 @@ pub fn mistakes(
 fn authenticates(row: &PluginRow) -> bool {
     registry::plugin(&row.name)
         .is_some_and(|plugin| matches!(plugin.purpose, Purpose::Authentication(_)))
+}
+
+/// Whether it is an MCP login that gives the server the user's token, or one in exchange for it.
+fn sends_token(row: &PluginRow) -> bool {
+    let config = &row.config;
+    row.name == "ai-mcp-oauth2"
+        && (config["passthrough_credentials"] == true
+            || config["token_exchange"]["enabled"] == true)
+}
+
+/// Several sources that get the listener's token, although the operator has named none of them.
+fn shared_token(sources: &[Arc<Source>]) -> Option<Mistake> {
+    let mut unnamed = sources.iter().filter(|source| {
+        let is_named = source.policy.config.server.forward_client_credentials;
+        source.gets_listeners_token && source.forwards_headers && is_named.is_none()
+    });
+    let (first, second) = (&unnamed.next()?.name, &unnamed.next()?.name);
+
+    Some(Mistake {
+        rule: "mcp-shared-token",
+        problem: format!("sends each user's token to both '{first}' and '{second}'"),
+        reason: "one of these servers could use the token at the other",
+        fix: "set config.server.forward_client_credentials on the sources that the token is for"
+            .to_owned(),
+    })
 }
 
 fn without_sources(tag: &str) -> Mistake {

@@ -179,9 +179,10 @@
 //! authentication plugin on its own route that reads this header. All other headers reach all
 //! sources, unless you turn off `server.forward_client_headers`.
 //!
-//! All sources get a credential that a plugin on the listener's route adds or passes on, as
-//! `ai-mcp-oauth2` does with `token_exchange` or `passthrough_credentials`. If it is only for one
-//! server, put that plugin on the server's route.
+//! A plugin on the listener's route can also pass on or add an `Authorization` header, as
+//! `ai-mcp-oauth2` does with `passthrough_credentials` or `token_exchange`. Set
+//! `server.forward_client_credentials` on the sources that this token is for. The others then don't
+//! get it. If no source has the option, all of them get the token, and `troop config lint` warns.
 //!
 //! # Names and options behind a listener
 //! A listener offers a server's tools and prompts as `<service>_<name>`. Resources keep their URIs.

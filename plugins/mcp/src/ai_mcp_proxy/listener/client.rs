@@ -204,7 +204,7 @@ impl<'a> Visit<'a> {
         }
         // A `conversion-listener` is its own source, so its route's credentials are the service's.
         if source.policy.id != self.policy.id {
-            credentials::mark(self.x, &mut request);
+            credentials::mark(self.x, source, &mut request);
         }
 
         let is_verified = self.x.authenticated.credential.is_some();

@@ -1,10 +1,16 @@
 //! Keeps a client's credentials from the sources that they aren't for.
 //!
-//! There are two kinds. Those that the listener's route has accepted are for no source. Anything
-//! else in `Authorization` or `Cookie` is for a source that asks for it, with the option
-//! `server.forward_client_credentials` or with authentication on its own route.
+//! There are three kinds:
 //!
-//! Both stay in an inner request until the source's `ai-mcp-proxy` runs. So authentication on the
+//! - Those that the listener's route has accepted are for no source.
+//! - Anything else that the client has sent in `Authorization` or `Cookie` is for a source that
+//!   asks for it, with the option `server.forward_client_credentials` or with authentication on its
+//!   own route.
+//! - The *listener's token* is an `Authorization` header that a plugin on the listener's route has
+//!   passed on, exchanged or added. It is for the sources with that option. If no source has it,
+//!   the operator hasn't said whose token it is, and all of them get it.
+//!
+//! All stay in an inner request until the source's `ai-mcp-proxy` runs. So authentication on the
 //! source's route can still read them, and `request-transformer` can add others in their place.
 
 use std::sync::Arc;
@@ -17,6 +23,7 @@ use troop_kit::auth::grant::AccessGrant;
 use troop_plugin::exchange::{AcceptedCredential, CredentialLocation};
 use troop_plugin::{Exchange, Purpose};
 
+use super::sources::Source;
 use crate::ai_mcp_proxy::policy::Policy;
 
 const AUTHORIZATION: &str = "authorization";
@@ -31,6 +38,8 @@ pub struct SentCredentials(Option<Arc<Headers>>);
 struct ListenerCredentials {
     accepted: SmallVec<[AcceptedCredential; 1]>,
     sent: SentCredentials,
+    /// The values of `Authorization` in the listener's request, unless they are for this source.
+    tokens: Vec<Vec<u8>>,
 }
 
 /// Notes the credentials in a request to a listener, before later plugins add the gateway's own.
@@ -63,7 +72,7 @@ pub fn is_requested(source: &Policy, name: &[u8]) -> bool {
         && (same(name, AUTHORIZATION.as_bytes()) || same(name, COOKIE.as_bytes()))
 }
 
-fn asks_for_credentials(source: &Policy) -> bool {
+pub fn asks_for_credentials(source: &Policy) -> bool {
     source.config.server.forward_client_credentials == Some(true)
 }
 
@@ -73,11 +82,12 @@ fn has_mcp_login(x: &Exchange) -> bool {
     AccessGrant::of(x).is_some_and(|grant| grant.resource_metadata.is_some())
 }
 
-/// Marks the credentials of `parent` in an inner request that has a copy of its headers.
-pub fn mark(parent: &Exchange, request: &mut Exchange) {
+/// Marks the credentials of `parent` in an inner request to `source`, which has a copy of its
+/// headers.
+pub fn mark(parent: &Exchange, source: &Source, request: &mut Exchange) {
     let accepted = &parent.authenticated.accepted;
     let sent = parent.find_shared::<SentCredentials>();
-    if accepted.is_empty() && sent.is_none() {
+    if accepted.is_empty() && sent.is_none() && source.gets_listeners_token {
         return;
     }
 
@@ -85,6 +95,19 @@ pub fn mark(parent: &Exchange, request: &mut Exchange) {
     marked.accepted.clone_from(accepted);
     if let Some(sent) = sent {
         marked.sent.clone_from(sent);
+    }
+
+    // A token that the client has sent for a server follows the rules for that kind instead.
+    if !source.gets_listeners_token {
+        let sent = sent.and_then(|sent| sent.0.as_deref());
+        let is_from_client = |token: &[u8]| {
+            sent.is_some_and(|sent| sent.get_all(AUTHORIZATION).any(|own| own == token))
+        };
+        let tokens = parent.request.headers.get_all(AUTHORIZATION);
+        marked.tokens = tokens
+            .filter(|token| !is_from_client(token))
+            .map(<[u8]>::to_vec)
+            .collect();
     }
 }
 
@@ -98,6 +121,14 @@ pub fn withhold(source: &Policy, x: &mut Exchange) {
         && !asks_for_credentials(source)
     {
         withhold_sent(sent, x);
+    }
+
+    if !marked.tokens.is_empty() {
+        tracing::debug!(plugin = %source.id, "the listener's token is not for this MCP source");
+        let headers = &mut x.request.headers;
+        headers.retain_alike(AUTHORIZATION.as_bytes(), |_, value| {
+            marked.tokens.iter().all(|token| token.as_slice() != value)
+        });
     }
 
     for AcceptedCredential {

@@ -43,6 +43,9 @@ pub struct Source {
     /// service's `read_timeout` applies in any case.
     pub call_timeout: Option<Duration>,
     pub forwards_headers: bool,
+    /// Whether it gets an `Authorization` header that a plugin on the listener's route has passed
+    /// on, exchanged or added.
+    pub gets_listeners_token: bool,
     /// `None` for an MCP server.
     pub rest_tools: Option<Arc<ServerList>>,
 }
@@ -96,6 +99,7 @@ impl Source {
                 .then(|| Duration::from_millis(timeout as u64)),
             forwards_headers: of_source.forward_client_headers
                 && of_listener.forward_client_headers,
+            gets_listeners_token: of_source.forward_client_credentials != Some(false),
             rest_tools: is_rest.then(|| Arc::new(list_of_rest_tools(policy))),
         }
     }
