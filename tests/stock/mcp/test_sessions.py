@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from harness import Lab, free_port, wait_for
 from routes import NewRoute, Route
-from sdks import PROGRAMS, SDKS, TOOLS, CallFailed, Connect, StockClient
+from sdks import PROGRAMS, SDKS, TOOLS, CallFailed, Connect, Ports, StockClient
 from wire import LEGACY, MODERN, Script, ScriptedServer, WireClient, event, messages
 
 PATIENT = {"timeout": 60_000}
@@ -280,3 +280,29 @@ def test_a_server_is_reminded_of_roots_once_it_can_ask_for_them(
         assert next(messages(stream))["method"] == CHANGED
     assert [each.method for each in notes.received] == ["POST", "GET"] + ["POST"] * reminders
     assert len(notes.calls("notifications/roots/list_changed")) == reminders
+
+
+@pytest.mark.parametrize("sdk", ["python2", "typescript2"])
+def test_a_modern_client_learns_that_an_added_server_needs_a_session(
+    route: NewRoute, servers: Ports, notes: SessionServer, connect: Connect, sdk: str
+) -> None:
+    listener = route().listener(PATIENT)
+    first = route(servers["typescript2"][:1]).behind(listener).name
+    client = connect(sdk, listener.url)
+    assert client.version == MODERN
+
+    added = route([notes.port]).behind(listener).name
+    with pytest.raises(CallFailed, match="needs a session, so connect again"):
+        client.call(f"{added}_search")
+    assert notes.calls() == []
+    assert client.call(f"{first}_search", text="a") == "typescript2 found a"
+
+    client = connect(sdk, listener.url)
+    assert (client.version, client.call(f"{added}_search")) == (LEGACY, "done")
+
+
+def test_a_program_that_was_never_offered_the_modern_era_gets_a_session_for_each_call(route: NewRoute, notes: SessionServer) -> None:
+    listener, (search,) = merge(route, notes)
+    client = WireClient(listener.url, MODERN)
+    assert client.send("server/discover").status == 400
+    assert client.succeeds(search)

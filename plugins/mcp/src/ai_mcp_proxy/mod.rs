@@ -234,6 +234,11 @@
 //! without a session anyway, Troop opens a new session for each call. No state or task then lasts
 //! from one call to the next.
 //!
+//! If you add such a server to a listener that has offered the modern era, connected clients may
+//! not know that they need a session. So their calls to that server get 400, and tell them to
+//! connect again. A node does that for `session_ttl` after its own last offer. To reach the clients
+//! of all nodes, also after a restart, leave 2026-07-28 out of `server.allowed_versions`.
+//!
 //! During a call, a server can ask the client for input, as with elicitation and sampling. A
 //! listener only passes such questions on if the client and the server are of the same era, and a
 //! legacy client also needs a session. Otherwise, the server isn't told that the client can answer,

@@ -12,6 +12,7 @@ use troop_http::Headers;
 use troop_http::syntax::same;
 use troop_plugin::{Exchange, Services};
 use troop_runtime::shared_results::SharedResults;
+use uuid::Uuid;
 
 use super::server_list::ServerList;
 use super::session::ServerLink;
@@ -84,6 +85,9 @@ pub struct ListenerCache {
     pub told: Mutex<Recent<(u64, u64), ()>>,
     /// When a server was last late, by its source's revision and the caller.
     pub late: Mutex<Recent<(u64, u64), Instant>>,
+    /// When a listener last told a client that none of its servers needs a session, by the ID of
+    /// its plugin.
+    pub offered_modern: Mutex<Recent<Uuid, Instant>>,
     pub tokens: SharedResults<Result<Headers, String>>,
 }
 
@@ -100,6 +104,7 @@ impl ListenerCache {
             ended: Mutex::new(recent()),
             told: Mutex::new(recent()),
             late: Mutex::new(recent()),
+            offered_modern: Mutex::new(recent()),
             tokens: SharedResults::new(MAX_TOKENS),
         })
     }

@@ -386,6 +386,12 @@ impl Visit<'_> {
         let is_single_use = !self.session.exists() && link.has_session();
         let opened;
         let link = if is_single_use {
+            self.keep_from_earlier_clients(source)
+                .map_err(|error| ServerFailure {
+                    kind: ServerFault::Answer,
+                    error,
+                })?;
+
             tracing::debug!(
                 server = source.name,
                 "opening an MCP session for a single call"

@@ -113,6 +113,12 @@ impl<'a> Visit<'a> {
             }
         }
 
+        // A server that has rejected this caller may well need sessions for others.
+        let mut results = greetings.iter().map(|(_, greeting)| greeting);
+        if !results.any(|greeting| matches!(greeting, Err(ServerFault::Rejected))) {
+            self.cache.offered_modern.lock().put(self.policy.id, now());
+        }
+
         // Instructions depend on the caller, so a result that has them is never public.
         let instructions = self.instructions(&greetings, caller);
         let hint = self.policy.config.server.cache.discover.as_ref();
@@ -127,6 +133,28 @@ impl<'a> Visit<'a> {
             result["instructions"] = instructions.into();
         }
         Ok(ListenerAnswer::Result(result))
+    }
+
+    /// Fails if this may be a modern client that connected before a server needed sessions, because
+    /// the server was added or has changed since. With a session for each call, that client would
+    /// lose its state without noticing. A client that has never asked knows that it has no session.
+    pub fn keep_from_earlier_clients(&self, source: &Source) -> RpcResult<()> {
+        let lifetime = Duration::from_secs(self.policy.config.server.session.session_ttl as u64);
+        let offered_at = self
+            .cache
+            .offered_modern
+            .lock()
+            .get(&self.policy.id)
+            .copied();
+        if !self.session.is_modern() || offered_at.is_none_or(|time| time.elapsed() >= lifetime) {
+            return Ok(());
+        }
+
+        self.send_to_legacy_era(source).map_err(|mut error| {
+            let (name, advice) = (&source.name, &error.message);
+            error.message = format!("{name} needs a session, so connect again. {advice}");
+            error
+        })
     }
 
     /// Returns the error after which clients send `initialize`, if that gives them a session.
