@@ -29,8 +29,12 @@ pub fn read_head(x: &mut Exchange) -> RpcResult<SessionHeaders> {
         return Err(RpcError::new(403, "This Origin is not allowed"));
     }
     let session = SessionHeaders::read(&x.request.headers)?;
-    // the messages of a WebSocket would pass unread
-    x.request.headers.remove("upgrade");
+
+    // The messages of a WebSocket would pass unread. Looking is cheaper than removing nothing.
+    if x.request.headers.contains("upgrade") {
+        x.request.headers.remove("upgrade");
+    }
+
     let is_post = match x.request.method {
         Method::Post => true,
         Method::Get | Method::Delete | Method::Head | Method::Options => false,

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use troop_http::message::path_of;
+use troop_http::syntax::is_value;
 use troop_kit::form;
 use troop_kit::seal::{MAX_PLAIN, SealKind};
 use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
@@ -244,7 +245,12 @@ fn open_session(
     let data = data.ok_or_else(RpcError::no_session)?;
     let mut id = &data[..];
     let replica = Replica::read(&mut id);
-    x.request.headers.set(SESSION_HEADER, id);
+
+    // The ID was the value of a header when it was sealed, unless somebody has guessed the secret.
+    if !is_value(id) {
+        return Err(RpcError::no_session());
+    }
+    x.request.headers.set_checked(SESSION_HEADER.as_bytes(), id);
     Ok(replica)
 }
 

@@ -79,21 +79,22 @@ fn unreadable(message: &str) -> RpcError {
 impl<'a> ClientMessage<'a> {
     pub fn parse(body: &'a [u8]) -> RpcResult<Self> {
         let text = std::str::from_utf8(body).map_err(|_| unreadable("the body is not UTF-8"))?;
-        if text.starts_with('\u{feff}') {
+        if matches!(body, [0xef, 0xbb, 0xbf, ..]) {
             return Err(unreadable("the body has a byte order mark"));
         }
         let outline = Outline::of(text, Place::Message).map_err(|error| match error {
             JsonError::Syntax(_) | JsonError::TrailingData => unreadable(&error.to_string()),
             _ => invalid(&error.to_string()),
         })?;
-        if text.trim_ascii_start().starts_with('[') {
+        if matches!(body.trim_ascii_start(), [b'[', ..]) {
             return Err(invalid("batches are not supported"));
         }
         if outline.string(Place::JsonRpc).as_deref() != Some("2.0") {
             return Err(invalid("jsonrpc must be \"2.0\""));
         }
         let id = outline.raw(Place::Id);
-        if id.is_some_and(|id| id.len() > MAX_NAME || id.starts_with(['{', '[', 't', 'f'])) {
+        let has_other_type = |id: &str| matches!(id.as_bytes(), [b'{' | b'[' | b't' | b'f', ..]);
+        if id.is_some_and(|id| id.len() > MAX_NAME || has_other_type(id)) {
             return Err(invalid("id must be a number, or a string of at most 1 kB"));
         }
         let is_response = outline

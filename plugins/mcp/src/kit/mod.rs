@@ -48,11 +48,10 @@ pub const RELATED_TASK_KEY: &str = "io.modelcontextprotocol/related-task";
 pub const MAX_BUFFERED: usize = 8 << 20;
 
 pub fn known_version(version: impl AsRef<[u8]>) -> Option<&'static str> {
-    let version = version.as_ref();
-    VERSIONS
-        .iter()
-        .copied()
-        .find(|known| known.as_bytes() == version)
+    // Versions are dates. With a fixed length, comparing them needs no calls.
+    let version: &[u8; 10] = version.as_ref().try_into().ok()?;
+    let mut newest_first = VERSIONS.iter().rev().copied();
+    newest_first.find(|known| known.as_bytes().first_chunk::<10>() == Some(version))
 }
 
 #[cfg(test)]
