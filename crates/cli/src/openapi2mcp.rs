@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{anyhow, ensure};
-use schema::{Object, json};
-use troop_mcp::ai_mcp_proxy::openapi::{ConversionOptions, convert};
+use schema::{Object, Value, json};
+use troop_mcp::ai_mcp_proxy::openapi::{ConversionOptions, ToolService, convert};
 use troop_runtime::services::printable::one_line;
 
 use super::args::NodeLocation;
@@ -52,7 +52,7 @@ pub fn run(options: &OpenApiOptions) -> CommandResult {
     };
     let conversion = convert(&text, &chosen)?;
     ensure!(
-        conversion.service["url"].is_string(),
+        conversion.service.url.is_some(),
         "the description has no absolute server URL; give the API's base URL with --url"
     );
 
@@ -61,20 +61,54 @@ pub fn run(options: &OpenApiOptions) -> CommandResult {
     }
     ensure!(conversion.tool_count() > 0, "there is no tool to write");
 
-    let document = Object::from_iter([
-        ("_format_version".to_owned(), json!("3.0")),
-        ("services".to_owned(), json!([conversion.service])),
-    ]);
-    let text = match config::is_json(&options.output) {
-        true => config::json_text(&document.into()),
-        false => troop_declarative::yaml(&document),
-    };
-
-    // The name, URL and path are only checked here, by the rules for any file.
+    // The name, URL and path are only checked here, by the rules for any file. The conversion has
+    // checked each tool, so one of them is enough.
+    let (service, is_json) = (&conversion.service, config::is_json(&options.output));
+    let sample = file_text(service, service.tools().take(1), is_json);
     let schemas = config::all_schemas(&settings_without_secrets(&NodeLocation::default())?);
-    troop_declarative::parse(&text, &schemas.context())
+    troop_declarative::parse(&sample, &schemas.context())
         .map_err(|error| anyhow!(error.listing()))?;
+
+    let text = file_text(service, service.tools(), is_json);
     config::write(&options.output, &text)?;
     print_error("The route has no authentication yet. Add a plugin such as key-auth.");
     Ok(ExitCode::SUCCESS)
+}
+
+/// A declarative file with the service and these tools.
+///
+/// A tree of values for all tools could take hundreds of megabytes. So the tools are written one
+/// after the other, each into a file of its own, and their texts are joined.
+fn file_text(service: &ToolService, tools: impl Iterator<Item = Value>, is_json: bool) -> String {
+    let file_with = |tool: Value| {
+        let services = Value::from_iter([service.with_tools([tool])]);
+        let document = Object::from_iter([
+            ("_format_version".to_owned(), json!("3.0")),
+            ("services".to_owned(), services),
+        ]);
+        match is_json {
+            true => config::json_text(&document.into()),
+            false => troop_declarative::yaml(&document),
+        }
+    };
+
+    // All of these files have the same lines before and after their tool. An empty tool takes a
+    // single line, which shows where these end and begin.
+    let frame = file_with(json!({}));
+    let lines = Vec::from_iter(frame.split_inclusive('\n'));
+    let is_tool = |line: &&str| matches!(line.trim(), "{}" | "- {}");
+    let at = lines.iter().rposition(is_tool);
+    let at = at.expect("the file has the empty tool");
+    let (head, tail) = (lines[..at].concat(), lines[at + 1..].concat());
+
+    let mut text = head.clone();
+    for (index, tool) in tools.enumerate() {
+        if is_json && index > 0 {
+            // The comma belongs before the line break that ends the previous tool.
+            text.insert(text.len() - 1, ',');
+        }
+        let file = file_with(tool);
+        text.push_str(&file[head.len()..file.len() - tail.len()]);
+    }
+    text + &tail
 }

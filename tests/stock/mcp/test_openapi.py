@@ -1,6 +1,7 @@
 """Tools from an OpenAPI description."""
 
 import json
+import os
 import re
 import subprocess
 from collections.abc import Callable
@@ -279,3 +280,38 @@ def test_the_admin_api_rejects_unknown_options(gateway: Gateway) -> None:
     response = request(gateway.admin_port, "POST", "/ai-mcp-proxy/openapi", {"spec": DESCRIPTION, "tag": ["public"]})
     assert response.status == 400
     assert "unknown field `tag`" in response.json()["message"]
+
+
+def description_with_wide_schemas(operations: int) -> str:
+    """Each of its schemas refers to 12 others, so that each tool gets hundreds of small objects."""
+
+    def reference(number: int) -> dict:
+        return {"$ref": f"#/components/schemas/s{number % 200}"}
+
+    schemas = {f"s{n}": {"type": "object", "properties": {f"f{k}": reference(n + k) for k in range(1, 13)}} for n in range(200)}
+    paths = {f"/p{n}": {"post": {"requestBody": {"content": {"application/json": {"schema": reference(n)}}}}} for n in range(operations)}
+    return json.dumps({"openapi": "3.0.3", "servers": [{"url": "http://127.0.0.1"}], "paths": paths, "components": {"schemas": schemas}})
+
+
+def test_the_tools_take_about_as_much_memory_as_their_text(tmp_path: Path) -> None:
+    def peak_megabytes(operations: int) -> int:
+        description, output = tmp_path / f"{operations}.json", tmp_path / f"tools-{operations}.json"
+        description.write_text(description_with_wide_schemas(operations))
+        process = os.posix_spawn(TROOP, [TROOP, "config", "openapi2mcp", str(description), "-o", str(output)], os.environ)
+        _, status, usage = os.wait4(process, 0)
+
+        assert status == 0
+        assert len(json.loads(output.read_text())["services"][0]["routes"][0]["plugins"][0]["config"]["tools"]) == operations
+        return usage.ru_maxrss // 1024
+
+    assert peak_megabytes(100) - peak_megabytes(1) < 25
+
+
+def test_an_operation_that_is_too_deep_for_a_file_is_skipped(tmp_path: Path) -> None:
+    deep = {"name": "q", "in": "query", "schema": {"default": json.loads("[" * 95 + "]" * 95)}}
+    paths = {"/a": {"get": {}}, "/b": {"get": {"parameters": [deep]}}}
+    (tmp_path / "deep.json").write_text(json.dumps({"openapi": "3.0.3", "paths": paths}))
+
+    result = troop("config", "openapi2mcp", tmp_path / "deep.json", "--url", "http://127.0.0.1")
+    assert "(GET /b): its arguments have more than 90 levels" in result.stderr
+    assert "Converted 1 of 2" in result.stderr

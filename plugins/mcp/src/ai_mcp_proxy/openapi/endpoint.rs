@@ -7,7 +7,11 @@ use troop_plugin::endpoint::{EndpointRequest, EndpointResponse, EndpointResult, 
 use troop_runtime::services::tasks::run_limited;
 
 use super::work::{MAX_TIME, WorkLimit};
-use super::{ConversionOptions, convert_within};
+use super::{Conversion, ConversionOptions, convert_within};
+
+/// Maximum number of objects in the tools of a response, which is a tree of values until it is
+/// sent. Each object takes about 700 bytes of memory.
+const MAX_OBJECTS: usize = 200_000;
 
 /// One conversion runs at a time, so that its limits are also those of the node.
 static CONVERSIONS: Semaphore = Semaphore::const_new(1);
@@ -26,7 +30,7 @@ pub async fn respond(request: EndpointRequest) -> EndpointResult {
     let converting = run_limited(&CONVERSIONS, move || {
         let work = WorkLimit::new(MAX_TIME, is_abandoned);
         match convert_within(&text, &options, &work) {
-            Ok(conversion) => EndpointResponse::json(200, json!(conversion)),
+            Ok(conversion) => response_with(&conversion),
             Err(error) => {
                 tracing::debug!(%error, "cannot convert an OpenAPI description");
                 EndpointResponse::message(400, &error.to_string())
@@ -36,4 +40,19 @@ pub async fn respond(request: EndpointRequest) -> EndpointResult {
     converting
         .await
         .map_err(|_| EndpointResponse::message(500, "An unexpected error occurred"))
+}
+
+fn response_with(conversion: &Conversion) -> EndpointResponse {
+    let service = &conversion.service;
+    if service.object_count() > MAX_OBJECTS {
+        let message = format!(
+            "the tools have more than {MAX_OBJECTS} objects; choose fewer operations, or use \
+             troop config openapi2mcp"
+        );
+        return EndpointResponse::message(400, &message);
+    }
+
+    let mut body = json!({"operations": conversion.operations});
+    body["service"] = service.with_tools(service.tools());
+    EndpointResponse::json(200, body)
 }

@@ -7,17 +7,19 @@
 //! |---|---|
 //! | [`operation`] | turns one operation into an entry of `tools` |
 //! | [`schemas`] | copies schemas without their references, up to a size |
+//! | [`service`] | the resulting service, which keeps its tools as text |
 //! | [`work`] | ends a conversion that takes too long |
 //! | [`endpoint`] | the endpoint of the Admin API |
 
 pub(super) mod endpoint;
 mod operation;
 mod schemas;
+mod service;
 mod work;
 
 use std::sync::Arc;
 
-use schema::{Value, json};
+use schema::Value;
 use serde::{Deserialize, Serialize};
 use troop_json_schema::openapi::{Specification, server_url};
 
@@ -28,6 +30,7 @@ use crate::kit::error::shortened;
 use crate::kit::list::MAX_ENTRIES;
 use operation::{ANY_METHOD, ApiOperation, SkipReason};
 use schemas::SchemaFacts;
+pub use service::ToolService;
 use work::{MAX_TIME, WorkLimit};
 
 /// Maximum size of a description, in bytes.
@@ -57,11 +60,9 @@ pub struct ConversionOptions {
     pub operations: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub struct Conversion {
-    /// As in a declarative file. Its `url` is null if neither the options nor the description have
-    /// an absolute one.
-    pub service: Value,
+    pub service: ToolService,
     /// The chosen operations, including those that were skipped.
     pub operations: Vec<OperationReport>,
 }
@@ -176,10 +177,11 @@ fn convert_within(
         let mut report = operation.report();
         match operation.to_tool(&all, server.as_deref(), &route_path, &mut facts) {
             Ok(converted) => {
-                size += converted.tool.to_string().len();
+                let tool = converted.tool.to_string();
+                size += tool.len();
                 report.shortened = converted.is_shortened;
                 report.warnings = operation.warnings();
-                tools.push(converted.tool);
+                tools.push(tool);
             }
             Err(SkipReason::Ended(error)) => return Err(error),
             Err(reason) => report.skipped = Some(reason.to_string()),
@@ -205,7 +207,7 @@ fn convert_within(
     let absolute = server.filter(|url| url.starts_with("http://") || url.starts_with("https://"));
     let url = options.url.clone().or(absolute);
     Ok(Conversion {
-        service: service(&name, url.as_deref(), &route_path, tools),
+        service: ToolService::new(name, url, route_path, tools),
         operations: reports,
     })
 }
@@ -336,23 +338,6 @@ fn service_name(document: &Value) -> String {
         "" => "api".to_owned(),
         name => name.to_owned(),
     }
-}
-
-fn service(name: &str, url: Option<&str>, route_path: &str, tools: Vec<Value>) -> Value {
-    // This ACL allows everyone. But a route with an ACL rejects plain REST requests, which could
-    // otherwise reach the operations that weren't chosen.
-    let mut config = json!({"mode": "conversion-listener", "default_acl": [{"scope": "tools"}]});
-    config["tools"] = tools.into();
-
-    json!({
-        "name": name,
-        "url": url,
-        "routes": [{
-            "name": format!("{name}-mcp"),
-            "paths": [route_path],
-            "plugins": [{"name": "ai-mcp-proxy", "config": config}],
-        }],
-    })
 }
 
 #[cfg(test)]

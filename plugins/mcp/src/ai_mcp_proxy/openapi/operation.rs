@@ -16,6 +16,9 @@ use crate::ai_mcp_proxy::rest::{
 };
 
 const TOOL_METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+/// Maximum number of objects and lists within each other in a tool. A file in YAML can have 100,
+/// including those around its tools.
+const MAX_LEVELS: usize = 90;
 /// Stands for the methods of a path whose definition can't be read.
 pub const ANY_METHOD: &str = "*";
 
@@ -56,6 +59,8 @@ pub enum SkipReason {
     Reference(String),
     #[error("its arguments exceed {} KiB, even without nested fields", MAX_TOOL_SIZE >> 10)]
     TooLarge,
+    #[error("its arguments have more than {MAX_LEVELS} levels of objects and lists")]
+    TooDeep,
     /// The plugin would reject the tool.
     #[error("{0}")]
     Rejected(String),
@@ -168,6 +173,10 @@ impl<'a> ApiOperation<'a> {
         self.require_server(server)?;
 
         let mut converted = self.deepest_tool(route_path, facts)?;
+        if levels(&converted.tool) > MAX_LEVELS {
+            return Err(SkipReason::TooDeep);
+        }
+
         let excluded = self.excluded_paths(all, route_path);
         if !excluded.is_empty() {
             converted.tool["excluded_paths"] = json!(excluded);
@@ -446,4 +455,14 @@ fn add_undeclared_placeholders(
         }
     }
     Ok(())
+}
+
+/// How many objects and lists a value has within each other. Only fixed values, such as a
+/// `default`, can make a tool deep.
+fn levels(value: &Value) -> usize {
+    match value {
+        Value::Object(fields) => 1 + fields.values().map(levels).max().unwrap_or(0),
+        Value::Array(items) => 1 + items.iter().map(levels).max().unwrap_or(0),
+        _ => 0,
+    }
 }

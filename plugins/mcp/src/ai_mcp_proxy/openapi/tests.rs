@@ -1,3 +1,4 @@
+use schema::json;
 use troop_json_schema::{Draft, ValidationBudget, compile, validate};
 
 use super::*;
@@ -18,8 +19,8 @@ fn converted(document: &Value) -> Conversion {
     convert(&document.to_string(), &ConversionOptions::default()).unwrap()
 }
 
-fn tools(conversion: &Conversion) -> &Value {
-    &conversion.service["routes"][0]["plugins"][0]["config"]["tools"]
+fn tools(conversion: &Conversion) -> Value {
+    conversion.service.tools().collect()
 }
 
 /// The `inputSchema` of the first tool, as clients get it.
@@ -93,7 +94,7 @@ fn an_operation_needs_no_id_description_or_declared_placeholder() {
             {"name": "id", "in": "path", "required": true, "schema": {"type": "string"}},
         ],
     }]);
-    assert_eq!(*tools(&converted(&document(paths, json!({})))), expected);
+    assert_eq!(tools(&converted(&document(paths, json!({})))), expected);
 }
 
 #[test]
@@ -146,12 +147,12 @@ fn the_service_has_the_first_server_if_that_is_absolute() {
     let mut document = document(json!({}), json!({}));
     let variables = json!({"region": {"default": "eu"}, "port": {"default": 8443}});
     document["servers"] = json!([{"url": "https://{region}.test:{port}", "variables": variables}]);
-    let service = converted(&document).service;
+    let service = converted(&document).service.with_tools([]);
     assert_eq!(service["url"], "https://eu.test:8443");
     assert_eq!(service["routes"][0]["paths"], json!(["/shop-api-mcp"]));
 
     document["servers"] = json!([{"url": "/v1"}]);
-    assert_eq!(converted(&document).service["url"], Value::Null);
+    assert_eq!(converted(&document).service.url, None);
 }
 
 #[test]
