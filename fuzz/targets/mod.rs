@@ -11,6 +11,7 @@ mod http2;
 mod log_formats;
 mod manifests;
 mod mcp;
+mod models;
 mod nginx;
 mod shared_limits;
 mod tags;
@@ -33,5 +34,6 @@ pub fn all() -> impl Iterator<Item = &'static FuzzTarget> {
     let clients = clients.chain(log_formats::TARGETS).chain(nginx::TARGETS);
     let clients = clients.chain(manifests::TARGETS).chain(tags::TARGETS);
     let peers = cluster::TARGETS.iter().chain(shared_limits::TARGETS);
-    clients.chain(events::TARGETS).chain(peers)
+    let upstreams = events::TARGETS.iter().chain(models::TARGETS);
+    clients.chain(upstreams).chain(peers)
 }

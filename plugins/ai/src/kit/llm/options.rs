@@ -298,6 +298,8 @@ fn fit_thinking(length: u64, request: &mut JsonFields<'_>, omitted: &mut Omitted
 
 #[cfg(test)]
 mod tests {
+    use troop_plugin::testing::mutations;
+
     use super::*;
 
     #[test]
@@ -318,6 +320,18 @@ mod tests {
             ("glm-4.5", false),
         ] {
             assert_eq!(is_claude_without_effort(name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_prefix_or_a_date_does_not_change_the_verdict_on_a_model() {
+        for bytes in mutations(&["claude-3-7-sonnet", "claude-opus-4-5", "glm-4.5"], 5000) {
+            let name = String::from_utf8_lossy(&bytes);
+            let verdict = is_claude_without_effort(&name);
+            assert!(!verdict || name.contains("claude-"), "{name}");
+
+            let on_bedrock = format!("eu.anthropic.{name}-20250929");
+            assert_eq!(is_claude_without_effort(&on_bedrock), verdict, "{name}");
         }
     }
 }

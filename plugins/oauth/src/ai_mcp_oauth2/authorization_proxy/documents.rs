@@ -325,6 +325,23 @@ mod tests {
         }
     }
 
+    #[test]
+    fn no_header_keeps_a_document_too_long_or_against_no_store() {
+        let seeds = [
+            "public, max-age=60",
+            "Max-Age=99999999999999999999, s-maxage=5",
+        ];
+        for bytes in mutations(&seeds, 5000) {
+            let value = String::from_utf8_lossy(&bytes);
+            let alone = lifetime(std::iter::once(&*value));
+            assert!(alone <= MAX_LIFETIME, "{value}");
+
+            let with_no_store = format!("{value}, no-store");
+            let forbidden = lifetime(std::iter::once(with_no_store.as_str()));
+            assert_eq!(forbidden, Duration::ZERO, "{value}");
+        }
+    }
+
     /// These services have no network, so no request leaves the test.
     #[test]
     fn limits_reject_a_request_until_there_is_room_again() {

@@ -9,7 +9,7 @@
 //! | [`nesting`] | finds the end of the arguments of a tool call |
 
 pub(super) mod frames;
-mod nesting;
+pub mod nesting;
 pub(super) mod relay;
 pub(super) mod scan;
 #[cfg(test)]
