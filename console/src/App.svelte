@@ -19,6 +19,7 @@
   } from "./live.svelte";
   import Overview from "./pages/Overview.svelte";
   import SignIn from "./pages/SignIn.svelte";
+  import { finishSignIn } from "./provider.svelte";
   import Confirm from "./parts/forms/Confirm.svelte";
   import Empty from "./parts/lists/Empty.svelte";
   import Icon, { type IconName } from "./parts/common/Icon.svelte";
@@ -88,6 +89,7 @@
   async function start() {
     clearTimeout(retry);
     try {
+      await finishSignIn();
       await checkSession();
       if (!connection.needsToken) await loadNode();
       [isReady, problem] = [true, null];

@@ -9,6 +9,12 @@ import type { Entity, ErrorBody } from "./responses";
 export const base = new URL(document.baseURI).pathname;
 
 const SESSION = "troop-session";
+/** Where the person who is signed in can sign out of the identity provider. */
+const LOGOUT_URL = "troop-logout-url";
+/** The pause before the next attempt to renew a session, in milliseconds. */
+const RENEWAL_PAUSE = 5_000;
+/** How long a request may need to reach the gateway while its session is valid, in milliseconds. */
+const TRANSIT = 500;
 const SESSION_ENDED = "This wasn't done, as you had to sign in first. Try again.";
 const PROXY_LIMIT = "A proxy rejected the request as too large (413). Raise its body size limit.";
 export const UNCONFIRMED = "The gateway didn't respond. Check whether your change was saved.";
@@ -53,6 +59,10 @@ export const connection = $state({
   mixedUntil: 0,
   /** Whether the sign-in page is needed. */
   needsToken: false,
+  /** The console's address for signing in with the identity provider. Null without one. */
+  signInUrl: null as string | null,
+  /** Why signing in with the provider, or renewing its session, has failed. */
+  signInProblem: null as { message: string; hint?: string } | null,
   /** Whether other machines can use the Admin API without a token. */
   isUnprotected: false,
   /** Whether the page is being loaded again for another user, so that edits aren't protected. */
@@ -63,6 +73,8 @@ export const connection = $state({
   writable: null as { own: Endpoints; roles: [name: string, Endpoints][] } | null,
   /** The entities that this user can't see at all, and `credentials` if these are among them. */
   hidden: [] as string[],
+  /** False for the role `viewer`, which gets asterisks instead of keys and passwords. */
+  seesSecrets: true,
   /** False for roles that only include some entities. */
   includesAllRows: true,
   /** The tag that such a role needs on new entities. */
@@ -170,11 +182,14 @@ function reloadLater(): void {
   }, RELOAD_PAUSE);
 }
 
-async function exchange<Body>(
+export async function exchange<Body>(
   url: string,
   options: RequestInit,
   timeout = TIMEOUT,
 ): Promise<[Body, Response]> {
+  const renewing = renewIfDue();
+  if (renewing && url.startsWith(`${base}api/`)) await renewing;
+
   let response: Response;
   let text: string;
   // `AbortSignal.timeout` would wake the page up after each request
@@ -352,15 +367,78 @@ interface Session {
   hidden?: string[];
   includes_all_rows?: boolean;
   tag?: string | null;
+  sees_secrets?: boolean;
+  sign_in_url?: string;
+  /** For a session of the identity provider: milliseconds until it should be renewed. */
+  renew_in?: number;
+  /** Milliseconds for which such a session permits requests without that. */
+  valid_for?: number;
+}
+
+/** When a session of the identity provider should be renewed, and until when it is valid. */
+let [renewAt, validUntil] = [Infinity, Infinity];
+let renewal: Promise<void> | null = null;
+
+/**
+ * Starts renewing the session if that is due. Returns what a request has to wait for, which is
+ * nothing while the session is still valid.
+ */
+export function renewIfDue(): Promise<void> | null {
+  if (Date.now() >= renewAt) {
+    renewAt = Date.now() + RENEWAL_PAUSE;
+    renewal ??= renew()
+      // If the gateway doesn't respond, other requests say so.
+      .catch(() => {})
+      .finally(() => (renewal = null));
+  }
+  return Date.now() + TRANSIT >= validUntil ? renewal : null;
+}
+
+async function renew(): Promise<void> {
+  // A refresh token may only work once. So the response must also be stored if the page is closed,
+  // and tabs take turns. Browsers only have these locks on HTTPS and localhost.
+  const ask = () =>
+    fetch(`${base}session`, {
+      method: "PUT",
+      headers: sessionHeader(),
+      redirect: "manual",
+      keepalive: true,
+      signal: AbortSignal.timeout(TIMEOUT),
+    });
+  const response = await (navigator.locks ? navigator.locks.request(SESSION, ask) : ask());
+  if (!isFromGateway(response)) return;
+
+  if (response.ok) {
+    const before = JSON.stringify([connection.needsToken, connection.roles]);
+    await readSession();
+    if (JSON.stringify([connection.needsToken, connection.roles]) !== before) connection.changes++;
+    return;
+  }
+
+  const { message, hint } = (await response.json()) as ErrorBody;
+  connection.signInProblem = response.status === 401 ? null : { message: String(message), hint };
+  // Otherwise the provider can't be reached, and the session goes on when it is back.
+  if (response.status < 500) [renewAt, connection.needsToken] = [Infinity, true];
 }
 
 /** Finds out who is signed in. */
 export async function checkSession(): Promise<void> {
+  await readSession();
+  await renewIfDue();
+}
+
+async function readSession(): Promise<void> {
   const [state] = await exchange<Session>(`${base}session`, { headers: sessionHeader() });
+  renewAt = Date.now() + (state.renew_in ?? Infinity);
+  validUntil = Date.now() + (state.valid_for ?? Infinity);
+  connection.signInUrl = state.sign_in_url ?? null;
+  if (state.user) connection.signInProblem = null;
+
   connection.user = state.user;
   connection.isUnprotected = !!state.unprotected;
   [connection.roles, connection.writable] = [state.roles ?? [], state.writable ?? null];
   connection.hidden = state.hidden ?? [];
+  connection.seesSecrets = state.sees_secrets ?? true;
   connection.includesAllRows = state.includes_all_rows ?? true;
   connection.tag = state.tag ?? null;
   connection.needsToken = state.needs_token && !state.user;
@@ -382,6 +460,13 @@ addEventListener("storage", async ({ key, newValue }) => {
   else connection.changes++;
 });
 
+/** Keeps the page's part of a new session, for all tabs. */
+export function keepSession(session: string, logoutUrl: string | null): void {
+  if (logoutUrl) localStorage.setItem(LOGOUT_URL, logoutUrl);
+  else localStorage.removeItem(LOGOUT_URL);
+  localStorage.setItem(SESSION, session);
+}
+
 export async function signIn(token: string): Promise<void> {
   // the browser can't send these in a header
   if (/[^ -~]/.test(token)) {
@@ -392,7 +477,7 @@ export async function signIn(token: string): Promise<void> {
     method: "POST",
     headers,
   });
-  localStorage.setItem(SESSION, state.session);
+  keepSession(state.session, null);
   if (connection.user && connection.user !== state.user) return reset();
   await checkSession();
   connection.changes++;
@@ -400,6 +485,12 @@ export async function signIn(token: string): Promise<void> {
 
 export async function signOut(): Promise<void> {
   await exchange(`${base}session`, { method: "DELETE", headers: sessionHeader() });
+  const logoutUrl = localStorage.getItem(LOGOUT_URL);
+  localStorage.removeItem(LOGOUT_URL);
   localStorage.removeItem(SESSION);
-  reset();
+  if (!logoutUrl) return reset();
+
+  // Otherwise, the provider would sign the next person at this browser in as this one.
+  connection.isResetting = true;
+  location.assign(logoutUrl);
 }

@@ -1,7 +1,7 @@
 // What is wrong now: alerts, nodes that don't respond, and plugins that can't be used.
 
 import { allowed, base, connection, ofAllRows, poll, sessionHeader } from "./api.svelte";
-import { isFromGateway } from "./api.svelte";
+import { isFromGateway, renewIfDue } from "./api.svelte";
 import { clock, gatewayTime, secondsSince, setClock } from "./clock.svelte";
 import { seconds } from "./format";
 import { kindOf, pageOf } from "./kinds";
@@ -349,6 +349,7 @@ export function followEvents(): () => void {
     // the fraction decides between windows that connect at the same time
     since = Date.now() + Math.random();
     windows.postMessage({ since });
+    await renewIfDue();
     const headers = { ...sessionHeader(), Accept: "text/event-stream" };
     const response = await fetch(`${base}api/events`, { headers, signal, redirect: "manual" });
     if (!response.ok && connection.lostAt) return SHORT_PAUSE;

@@ -1,3 +1,5 @@
+// This comes first, as it changes the page's address.
+import "./arrival";
 import { mount } from "svelte";
 import App from "./App.svelte";
 import "./style.css";

@@ -65,13 +65,14 @@ export const needsAllRows: Attachment<HTMLElement> = (element) =>
 
 /** Like `needs`, for a file of the whole configuration. Importing a part would delete the rest. */
 export const needsWholeConfig: Attachment<HTMLElement> = (element) => {
-  const isPart = seesPart(...connection.hidden.filter((name) => !name.startsWith("rbac_")));
+  const hidden = connection.hidden.filter((name) => !name.startsWith("rbac_"));
+  const isPart = seesPart(...hidden) || !connection.seesSecrets;
   return blocked(isPart ? "This needs a role that may read the whole configuration" : "")(element);
 };
 
 /** Whether the user can find the owner of a key. */
 export function mayFindKeys(): boolean {
-  return !seesPart("credentials");
+  return !seesPart("credentials") && connection.seesSecrets;
 }
 
 /** Whether the user can use the history to revert a change. */

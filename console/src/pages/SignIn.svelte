@@ -1,10 +1,21 @@
 <script lang="ts">
-  import type { Snippet } from "svelte";
+  import { onMount, type Snippet } from "svelte";
   import { connection, signIn, type ApiError } from "../api.svelte";
+  import { capitalized } from "../format";
+  import { beginSignIn, rejected, wasAskedToSignIn } from "../provider.svelte";
 
   let { brand }: { brand: Snippet } = $props();
   let token = $state("");
   let error = $state("");
+
+  function useProvider() {
+    connection.signInProblem = null;
+    if (connection.signInUrl) void beginSignIn(connection.signInUrl);
+  }
+
+  onMount(() => {
+    if (wasAskedToSignIn() && !connection.user) useProvider();
+  });
 
   async function submit(event: Event) {
     event.preventDefault();
@@ -25,6 +36,20 @@
   <div class="brand">{@render brand()}</div>
   <h1>Sign in</h1>
   {#if connection.user}<p class="mid">Your session has ended. Your edits are kept.</p>{/if}
+  {#if connection.signInUrl}
+    <button type="button" class="btn solid" onclick={useProvider} {@attach (own) => own.focus()}>
+      Continue with single sign-on
+    </button>
+    {#if connection.signInProblem}
+      {const { message, hint } = $derived(connection.signInProblem)}
+      <div role="alert">
+        <p class="err">{capitalized(message)}</p>
+        {#if hint}<p class="hint">{capitalized(hint)}</p>{/if}
+      </div>
+      {#if rejected.logoutUrl}<p><a href={rejected.logoutUrl}>Use another account</a></p>{/if}
+    {/if}
+    <h2>Or use a token</h2>
+  {/if}
   <form onsubmit={submit}>
     <label class="label" for="token">Token</label>
     <input
@@ -32,7 +57,7 @@
       class="input"
       type="password"
       autocomplete="current-password"
-      {@attach (input) => input.focus()}
+      {@attach (input) => void (connection.signInUrl || input.focus())}
       required
       aria-invalid={!!error}
       aria-describedby="token-hint"
@@ -43,6 +68,6 @@
       The token of a user of the Admin API. <code>troop admin create NAME --role super-admin</code> on
       the gateway creates one.
     </p>
-    <button class="btn solid">Sign in</button>
+    <button class={["btn", !connection.signInUrl && "solid"]}>Sign in</button>
   </form>
 </main>
