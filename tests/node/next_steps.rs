@@ -276,18 +276,6 @@ fn a_listener_without_an_address_gets_a_short_error() {
 }
 
 #[test]
-fn certificates_for_hybrid_mode_come_with_a_warning() {
-    let folder = Folder::create();
-    let (cert, key) = (folder.path("a.crt"), folder.path("a.key"));
-    let created = troop(&["hybrid", "gen_cert", &cert, &key], &[]);
-    assert!(
-        created.success && created.stderr.contains("doesn't support hybrid mode"),
-        "{created:?}"
-    );
-    assert!(!troop(&["--help"], &[]).stdout.contains("hybrid"));
-}
-
-#[test]
 fn sync_takes_files_as_deck_does() {
     let (node, folder) = (Node::start(&[]), Folder::create());
     let [a, b] = ["a", "b"].map(|name| {

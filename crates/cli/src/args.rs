@@ -254,8 +254,7 @@ pub enum Command {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Create a certificate for Kong's hybrid mode, which Troop itself doesn't support.
-    #[command(hide = true)]
+    /// Create the certificate that a control plane shares with its data planes.
     Hybrid {
         #[command(subcommand)]
         command: HybridCommand,
@@ -656,6 +655,15 @@ pub enum ClusterCommand {
         /// Validity of the certificate, in days.
         #[arg(long, default_value_t = 365)]
         days: u32,
+    },
+    /// Print the token with which followers connect. It is derived from the first secret in
+    /// `cluster_follower_secret`, so all members print the same. The node needn't be running.
+    Token {
+        /// Print the token for read-only followers, from `cluster_read_only_secret`.
+        #[arg(long)]
+        read_only: bool,
+        #[command(flatten)]
+        location: NodeLocation,
     },
     /// Release this node's quarantine: use entities again that made it crash.
     Release {

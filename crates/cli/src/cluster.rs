@@ -13,6 +13,7 @@ use ::cluster::mesh::ca::{self, CertificateAndKey, JoinToken};
 use ::cluster::mesh::tls::Tls;
 use serde_json::Value;
 use troop_settings::Settings;
+use troop_settings::followers::FollowerRights;
 
 use super::args::{AuthorityStep, ClusterCommand, NodeLocation};
 use super::output::print_json;
@@ -51,6 +52,10 @@ pub fn run(command: &ClusterCommand, name: Program) -> CommandResult {
         ClusterCommand::Rotate { dir, ca, days } => {
             rotate(dir, ca.as_deref().unwrap_or(dir), days_of(*days))
         }
+        ClusterCommand::Token {
+            read_only,
+            location,
+        } => token(*read_only, location),
         ClusterCommand::Release { location } => release(location, name),
         ClusterCommand::Status { json, location } => status(*json, location, name),
         ClusterCommand::Resume { location } => resume(location, name),
@@ -61,6 +66,24 @@ pub fn run(command: &ClusterCommand, name: Program) -> CommandResult {
             location,
         } => forget(node, *force, location, name),
     }
+}
+
+fn token(is_read_only: bool, location: &NodeLocation) -> CommandResult {
+    let rights = match is_read_only {
+        true => FollowerRights::ReadOnly,
+        false => FollowerRights::ReadWrite,
+    };
+    let mut all_secrets = super::settings(location)?.follower_secrets().into_iter();
+    let Some(secrets) = all_secrets.find(|secrets| secrets.rights == rights) else {
+        return fail(format!(
+            "{} is not set; set it to a random secret on all members, which `openssl rand -hex \
+             32` creates",
+            rights.setting()
+        ));
+    };
+
+    print_line(&troop_node::token_for(&secrets)?);
+    Ok(ExitCode::SUCCESS)
 }
 
 fn days_of(days: u32) -> Duration {

@@ -5,8 +5,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use troop_settings::followers::SHARED_SERVER_NAME;
+
 use super::args::HybridCommand;
-use super::{CommandResult, fail, print_error, print_line};
+use super::{CommandResult, fail, print_line};
 
 pub fn run(command: &HybridCommand) -> CommandResult {
     let HybridCommand::GenCert {
@@ -36,21 +38,17 @@ pub fn run(command: &HybridCommand) -> CommandResult {
         cert.display(),
         key.display()
     ));
-    print_error(
-        "warning: these files are only for Kong, as Troop doesn't support hybrid mode; for a \
-         cluster of Troop nodes, set cluster_secret or run 'troop cluster init'",
-    );
     Ok(ExitCode::SUCCESS)
 }
 
 /// A self-signed certificate for `kong_clustering` and its key, with the curve secp384r1.
 fn generate(days: u32) -> anyhow::Result<(String, String)> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)?;
-    let mut parameters = rcgen::CertificateParams::new(vec!["kong_clustering".to_owned()])?;
+    let mut parameters = rcgen::CertificateParams::new(vec![SHARED_SERVER_NAME.to_owned()])?;
     parameters.distinguished_name = rcgen::DistinguishedName::new();
     parameters
         .distinguished_name
-        .push(rcgen::DnType::CommonName, "kong_clustering");
+        .push(rcgen::DnType::CommonName, SHARED_SERVER_NAME);
     parameters.not_before = time::OffsetDateTime::now_utc();
     parameters.not_after = parameters.not_before + time::Duration::days(days.into());
     parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -193,6 +193,12 @@ pub fn configuration(settings: &Settings) -> Option<Value> {
 
 /// The addresses in the settings of a running node.
 fn listeners(configuration: &Value) -> Vec<Listen> {
+    let has_secret = |name: &str| configuration[name].is_string();
+    let uses_cluster_listen = configuration["cluster"] == true
+        || configuration["role"] == "control_plane"
+        || has_secret("cluster_follower_secret")
+        || has_secret("cluster_read_only_secret");
+
     let mut all = Vec::new();
     for name in [
         "proxy_listen",
@@ -202,7 +208,7 @@ fn listeners(configuration: &Value) -> Vec<Listen> {
         "status_listen",
         "cluster_listen",
     ] {
-        if name != "cluster_listen" || configuration["cluster"] == true {
+        if name != "cluster_listen" || uses_cluster_listen {
             all.extend(
                 configuration[name]
                     .as_array()

@@ -68,6 +68,8 @@ pub fn problems(
     {
         problems.extend(ClusterIdentity::of(settings).err());
     }
+    let credentials = troop_followers::credentials::check(settings);
+    problems.extend(credentials.err().map(StartError::from));
     problems.extend(store(settings, keys).err());
     problems.extend(declarative(settings).err());
     problems.iter().map(ToString::to_string).collect()
