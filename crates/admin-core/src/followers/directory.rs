@@ -310,6 +310,7 @@ mod tests {
             commit: None,
             labels: BTreeMap::new(),
             is_read_only: false,
+            certificate_expiry: None,
             member: Uuid::from_u128(member),
             member_name: format!("gw-{member}"),
             state,

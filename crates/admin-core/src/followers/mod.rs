@@ -71,6 +71,8 @@ pub struct KnownFollower {
     pub commit: Option<String>,
     pub labels: BTreeMap<String, String>,
     pub is_read_only: bool,
+    /// When the certificate of a data plane expires, in seconds since the Unix epoch.
+    pub certificate_expiry: Option<i64>,
     /// The member that it is connected to, or was last.
     pub member: Uuid,
     pub member_name: String,
@@ -111,6 +113,7 @@ impl KnownFollower {
             commit: node.commit.clone(),
             labels: node.labels.clone(),
             is_read_only: status.is_read_only,
+            certificate_expiry: status.certificate_expiry,
             member: context.node.id,
             member_name: context.node.name(),
             state,

@@ -141,6 +141,7 @@ mod tests {
             commit: None,
             labels: BTreeMap::new(),
             is_read_only: false,
+            certificate_expiry: None,
             member: Uuid::nil(),
             member_name: String::new(),
             state,
