@@ -12,7 +12,8 @@ use super::{Catalog, Change, Edit, Plan, Row, WriteError, row};
 /// The additional schema of a plugin or vault: `(entity, name)`.
 pub type FindSubschema = dyn Fn(&str, &str) -> Option<Subschema> + Send + Sync;
 
-/// Fails if the node would reject all requests because it can't use this plugin.
+/// Fails if a valid plugin must not be stored, for example because the node can't use it and would
+/// reject all requests.
 pub type CheckPlugin = dyn Fn(&Row, &Catalog) -> Result<(), Violations> + Send + Sync;
 
 /// What the schemas of entities depend on: the enabled plugins and the node's settings.
@@ -98,16 +99,12 @@ impl Schemas {
             let Some(row) = plan.next.get("plugins", &id).filter(|row| is_checked(row)) else {
                 continue;
             };
-            let Err(mut violations) = (self.check_plugin)(row, &plan.next) else {
+            let Err(violations) = (self.check_plugin)(row, &plan.next) else {
                 continue;
             };
             let before = catalog.get("plugins", &id);
             // a plugin that already can't be used doesn't prevent changes
             if before.is_none_or(|before| (self.check_plugin)(before, catalog).is_ok()) {
-                let name = row.name().unwrap_or_default();
-                let hint =
-                    format!("{name} ({id}) applies to all requests; this node would reject them");
-                violations.1.push(("plugins".to_owned(), hint));
                 return Err(WriteError::schema_violation(violations));
             }
         }

@@ -24,6 +24,7 @@
 //! | [`certificates`] | the node's certificates |
 //! | [`client_verifier`] | verifies the certificates of the Admin API's clients |
 //! | [`cluster`] | cluster options |
+//! | [`control_plane`] | rejects plugins that data planes couldn't run |
 //! | [`proxy`] | the proxy's workers, and their replacement during reloads |
 //! | [`log`] | the node's log |
 //! | [`metrics`] | metrics about the node |
@@ -46,6 +47,7 @@ mod client_verifier;
 mod cluster;
 pub mod commit;
 pub mod control;
+mod control_plane;
 mod crash;
 mod database;
 mod declared;
@@ -90,6 +92,7 @@ pub use database::{connect, forget_copy, has_copy};
 pub use options::{encryption, history_limits};
 pub use setting_secrets::fetch_secrets;
 pub use start::{enabled_plugins, schemas};
+pub use troop_followers::credentials::token_for;
 
 /// Where a prefix can contain a node's store, depending on `database`.
 pub const STORES: [&str; 3] = ["data", declared::DIRECTORY, database::DIRECTORY];

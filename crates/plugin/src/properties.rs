@@ -19,6 +19,7 @@ pub struct PluginProperties {
     limits_cost: Option<fn(&Value) -> bool>,
     serves_mcp: bool,
     serves_metrics: bool,
+    why_not_read_only: Option<fn(&Value) -> Option<&'static str>>,
 }
 
 /// An entity of a plugin that belongs to a consumer, such as an API key.
@@ -45,6 +46,7 @@ impl PluginProperties {
             limits_cost: None,
             serves_mcp: false,
             serves_metrics: false,
+            why_not_read_only: None,
         }
     }
 
@@ -121,6 +123,15 @@ impl PluginProperties {
         self.serves_metrics = true;
         self
     }
+
+    /// The plugin changes entities when clients call it, which a read-only follower can't do.
+    /// `reason` returns a message that names the plugin if a valid configuration depends on that.
+    /// A control plane rejects such a configuration. The plugin must still be safe if it gets one,
+    /// which it finds out with `services.entities.is_read_only()`.
+    pub const fn changing_entities(mut self, reason: fn(&Value) -> Option<&'static str>) -> Self {
+        self.why_not_read_only = Some(reason);
+        self
+    }
 }
 
 /// These methods read properties.
@@ -174,5 +185,11 @@ impl PluginProperties {
     /// See [`Self::serving_metrics`].
     pub fn serves_metrics(&self) -> bool {
         self.serves_metrics
+    }
+
+    /// Why a valid configuration doesn't work on a read-only follower, if that is so: see
+    /// [`Self::changing_entities`].
+    pub fn why_not_read_only(&self, config: &Value) -> Option<&'static str> {
+        self.why_not_read_only.and_then(|reason| reason(config))
     }
 }

@@ -65,12 +65,18 @@ pub fn check_global(
     catalog: &Catalog,
     services: &Arc<Services>,
 ) -> Result<(), Violations> {
-    match row.typed::<PluginRow>() {
-        Some(typed) if guards_all_requests(&typed) => {
-            create(&typed, catalog, &Arc::new(services.for_checks())).map(drop)
-        }
-        _ => Ok(()),
-    }
+    let typed = match row.typed::<PluginRow>() {
+        Some(typed) if guards_all_requests(&typed) => typed,
+        _ => return Ok(()),
+    };
+    let Err(mut violations) = create(&typed, catalog, &Arc::new(services.for_checks())) else {
+        return Ok(());
+    };
+
+    let (name, id) = (row.name().unwrap_or_default(), row.id);
+    let hint = format!("{name} ({id}) applies to all requests; this node would reject them");
+    violations.1.push(("plugins".to_owned(), hint));
+    Err(violations)
 }
 
 /// Whether a node that can't use this plugin rejects all requests.

@@ -18,6 +18,7 @@ use troop_proxy::server::BoundListener;
 use troop_runtime::services::NodeInfo;
 use troop_runtime::services::delivery::Deliveries;
 use troop_runtime::services::disk_cache::DiskCache;
+use troop_runtime::services::entities::Entities;
 use troop_runtime::services::files::LogFiles;
 use troop_runtime::services::http::HttpClient;
 use troop_runtime::services::network::Network;
@@ -25,11 +26,12 @@ use troop_runtime::services::tasks::Tasks;
 use troop_runtime::services::traffic::TrafficHistory;
 use troop_runtime::services::upstream_limits::UpstreamLimits;
 use troop_settings::Settings;
+use troop_settings::followers::FollowerRights;
 use troop_snapshot::instance::check_global;
 use troop_snapshot::{ServiceDefaults, Snapshot, SnapshotBuilder};
 
 use crate::start::storage::Storage;
-use crate::{StartError, allocator, log, options, saved_usage};
+use crate::{StartError, allocator, control_plane, log, options, saved_usage};
 use troop_actors::cache::CacheActor;
 use troop_actors::catalog::{BuildSnapshot, CatalogHandle, PublishSnapshot};
 use troop_actors::circuit_breakers::CircuitBreakers;
@@ -93,7 +95,7 @@ impl Actors {
         let node = NodeInfo {
             id: node_id,
             hostname: identity.hostname.clone(),
-            has_database: !storage.dbless,
+            has_database: !storage.dbless || storage.is_follower,
         };
         let defaults = options::services(settings)?;
         let redis = RedisConnections::new(
@@ -119,8 +121,14 @@ impl Actors {
             .show_targets(Arc::clone(&upstreams) as Arc<_>);
 
         let checked_with = Arc::clone(&services);
+        let has_only_read_only_proxies = control_plane::has_only_read_only_proxies(settings);
         let schemas = Schemas {
-            check_plugin: Arc::new(move |row, catalog| check_global(row, catalog, &checked_with)),
+            check_plugin: Arc::new(move |row, catalog| {
+                if has_only_read_only_proxies {
+                    control_plane::check_for_data_planes(row)?;
+                }
+                check_global(row, catalog, &checked_with)
+            }),
             ..schemas
         };
         let mut builder = SnapshotBuilder::new(
@@ -185,8 +193,14 @@ fn new_services(
     let tasks = Tasks::on(arbiter.clone());
     let files = LogFiles::new(tasks.clone());
     files.protect(options::own_files(settings));
+
+    let entities = match settings.following().map(|following| following.rights) {
+        Some(FollowerRights::ReadOnly) => Entities::read_only(),
+        Some(FollowerRights::ReadWrite) | None => Entities::default(),
+    };
     Arc::new(Services {
         node,
+        entities,
         files,
         deliveries: Deliveries::new(tasks.clone()),
         disk_cache: DiskCache::new(settings.path("cache")),

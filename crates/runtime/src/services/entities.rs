@@ -53,12 +53,29 @@ pub trait EntityWriter: Send + Sync {
 
 /// Access to the node's [`EntityWriter`].
 #[derive(Default)]
-pub struct Entities(OnceLock<Arc<dyn EntityWriter>>);
+pub struct Entities {
+    writer: OnceLock<Arc<dyn EntityWriter>>,
+    is_read_only: bool,
+}
 
 impl Entities {
+    /// For a read-only follower, whose member rejects all changes.
+    pub fn read_only() -> Self {
+        Self {
+            is_read_only: true,
+            ..Self::default()
+        }
+    }
+
+    /// Whether this is a read-only follower, such as a data plane. It has the entities that the
+    /// plugins of other nodes have stored, but can't change any.
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
     /// Sets how changes are made. Only the first call has an effect.
     pub fn set(&self, writer: Arc<dyn EntityWriter>) {
-        if self.0.set(writer).is_err() {
+        if self.writer.set(writer).is_err() {
             tracing::error!("the writer of entities was already set");
         }
     }
@@ -73,7 +90,7 @@ impl Entities {
         changes: Vec<EntityChange>,
         client: Option<IpAddr>,
     ) -> Result<(), EntityError> {
-        match self.0.get() {
+        match self.writer.get() {
             Some(writer) => writer.change(changes, client).await,
             None => Err(EntityError::Failed("the node is starting".to_owned())),
         }

@@ -164,6 +164,11 @@ impl Services {
         }
     }
 
+    /// Whether plugins can [change entities](entities::Entities::change) on this node.
+    pub fn can_change_entities(&self) -> bool {
+        self.node.has_database && !self.entities.is_read_only()
+    }
+
     /// For plugins that are only created to check their configuration, so that they don't affect
     /// those in use.
     pub fn for_checks(&self) -> Self {
@@ -228,6 +233,7 @@ pub fn hostname() -> String {
 pub struct NodeInfo {
     pub id: Uuid,
     pub hostname: String,
-    /// Whether the node can store changes (`database` isn't `off`).
+    /// Whether the configuration comes from a store: the node's own, or that of a member which it
+    /// follows. Otherwise, it comes from a file (`database = off`).
     pub has_database: bool,
 }

@@ -47,7 +47,8 @@
 //!
 //! Tokens are stored with the configuration, so in a [cluster](../reference/cluster.md), all nodes
 //! accept them. Nodes with `database = off` can't issue tokens. They accept those in the
-//! declarative configuration.
+//! declarative configuration. Data planes and other read-only followers can't issue tokens either:
+//! both endpoints respond with 501 there. They accept the tokens that other nodes have issued.
 //!
 //! # Scope
 //! Global, service or route.
@@ -74,14 +75,14 @@ mod token;
 use std::sync::Arc;
 
 use schema::check::Condition;
-use schema::{Check, EntitySchema, EntityType, Object, Record, Value, Violations};
+use schema::{Check, EntitySchema, EntityType, Object, Record, Value, Violations, json};
 use serde::Deserialize;
 use troop_kit::durations::not_negative;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
-use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes, Services};
+use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 use uuid::Uuid;
 
 use endpoint::OAuth2Endpoint;
@@ -179,6 +180,9 @@ fn check_flows(row: &Object) -> Result<(), Violations> {
     Err(Violations::field("config", text))
 }
 
+const NOT_READ_ONLY: &str = "oauth2 can't issue tokens on data planes and other read-only \
+    followers; use followers with cluster_follower_secret, or the plugin openid-connect";
+
 impl Plugin for OAuth2 {
     const NAME: &'static str = "oauth2";
     const LISTING: Listing = Listing::Authentication("OAuth 2.0 tokens that the gateway issues");
@@ -199,6 +203,7 @@ impl Plugin for OAuth2 {
     };
     const PROPERTIES: PluginProperties = PluginProperties::new()
         .copyable()
+        .changing_entities(|_| Some(NOT_READ_ONLY))
         .with_credential(OAuth2Credential::entity, &["name", "client_id"]);
     type Config = Config;
 
@@ -226,6 +231,11 @@ impl Plugin for OAuth2 {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         match OAuth2Endpoint::at(&x.path) {
+            Some(_) if self.services.entities.is_read_only() => {
+                tracing::debug!(plugin = %self.id, "not issuing a token on a read-only follower");
+                let body = json!({"error": "server_error", "error_description": NOT_READ_ONLY});
+                Err(Reply::json(501, &body))
+            }
             Some(endpoint) => Err(Box::pin(self.respond(x, endpoint)).await),
             None => self.authenticate(x).await,
         }

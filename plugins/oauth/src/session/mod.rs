@@ -46,8 +46,8 @@
 //! images and scripts, so avoid `cookie_same_site = None`.
 //!
 //! # Storage
-//! With `storage = cookie`, the cookie contains the whole session. Nodes with `database = off` only
-//! support this.
+//! With `storage = cookie`, the cookie contains the whole session. Nodes with `database = off`,
+//! data planes and other read-only followers only support this.
 //!
 //! With `storage = kong`, sessions are stored with the configuration. Other nodes learn of a login
 //! or logout a little later, usually within 100 ms. Sessions are saved in the background, so a
@@ -115,6 +115,9 @@ use crate::kit::session::{
 use crate::kit::stored_session::StoredSession;
 use config::Config;
 use storage::{PendingSession, PendingSessions};
+
+const NOT_READ_ONLY: &str = "session with storage = kong can't run on data planes and other \
+    read-only followers; set storage to cookie";
 
 /// For how many seconds sessions that never expire are counted.
 const DAY: f64 = 86_400.0;
@@ -218,7 +221,9 @@ impl Plugin for Session {
         features: &[("config", &["bind"])],
         ..EnterpriseOptions::NONE
     };
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .changing_entities(|config| (config["storage"] == "kong").then_some(NOT_READ_ONLY));
     type Config = Config;
 
     fn start(services: &Arc<Services>) {
@@ -229,6 +234,11 @@ impl Plugin for Session {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+        // A client that logs out here would keep its session on all nodes.
+        if config.storage == "kong" && env.services.entities.is_read_only() {
+            return Err(Violations::entity(NOT_READ_ONLY));
+        }
+
         let names = [&*config.cookie_name, &*config.remember_cookie_name];
         env.services.redactor.add(names.into_iter());
         let storage = (config.storage == "kong").then(|| PendingSessions::of(&env.services));

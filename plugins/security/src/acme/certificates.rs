@@ -199,6 +199,19 @@ pub async fn maintain(services: Arc<Services>) {
         let Some(settings) = certificates.settings() else {
             continue;
         };
+
+        // Such a node only responds to the challenges of the orders that a member makes.
+        if services.entities.is_read_only() && matches!(settings.storage, AcmeStorage::Entries(_)) {
+            if let AcmeTask::Order(name) = task {
+                tracing::warn!(
+                    name,
+                    "acme can't order a certificate on a read-only follower; order it with POST \
+                     /acme on a member or control plane, or set storage to redis"
+                );
+            }
+            continue;
+        }
+
         match task {
             AcmeTask::Renew => renew(&services, &settings).await,
             AcmeTask::Order(name) => {
@@ -271,7 +284,7 @@ pub async fn stored_names(
     services: &Services,
     settings: &AcmeSettings,
 ) -> Result<Vec<String>, String> {
-    if !services.node.has_database {
+    if !services.can_change_entities() {
         let names = settings.storage.get(NAMES).await?.unwrap_or_default();
         return Ok(names.split_whitespace().map(str::to_owned).collect());
     }
@@ -295,7 +308,7 @@ pub async fn stored(
     settings: &AcmeSettings,
     name: &str,
 ) -> Result<Option<IssuedCertificate>, String> {
-    if !services.node.has_database {
+    if !services.can_change_entities() {
         let Some(text) = settings.storage.get(&certificate_key(name)).await? else {
             return Ok(None);
         };
@@ -406,7 +419,7 @@ async fn use_stored(
     let Some(stored) = stored(services, settings, name).await? else {
         return Ok(false);
     };
-    if !services.node.has_database {
+    if !services.can_change_entities() {
         AcmeCertificates::of(services).keep(name, &stored)?;
     }
     if replace == Replacement::Always || replace == Replacement::Of(&stored.chain) {
@@ -431,7 +444,7 @@ async fn save(
     name: &str,
     issued: &IssuedCertificate,
 ) -> Result<(), String> {
-    if !services.node.has_database {
+    if !services.can_change_entities() {
         let text = format!("{}\n{}", issued.chain, issued.key);
         let storage: &AcmeStorage = &settings.storage;
         storage.set(&certificate_key(name), &text, FOREVER).await?;

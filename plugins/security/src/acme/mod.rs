@@ -71,6 +71,10 @@
 //! memory, and order new ones after each restart. If there are several, set `storage` to `redis`,
 //! so that each can respond to the ACME server and use the same certificates.
 //!
+//! Data planes and other read-only followers only order certificates with `storage = redis`.
+//! Otherwise, order them with `POST /acme` on a member or control plane, which also renews them.
+//! The followers then respond to the ACME server, and get the certificates with the configuration.
+//!
 //! # Scope
 //! Global.
 //!
@@ -115,6 +119,10 @@ pub struct Acme {
     services: Arc<Services>,
 }
 
+/// As in Kong, `storage = kong` is how an operator agrees to order on the control plane.
+const NOT_READ_ONLY: &str = "acme with storage = shm can't order certificates on data planes; set \
+    storage to redis, or to kong and order them with POST /acme";
+
 impl Plugin for Acme {
     const NAME: &'static str = "acme";
     const SERVES_REQUESTS: bool = true;
@@ -136,7 +144,9 @@ impl Plugin for Acme {
         )],
         ..EnterpriseOptions::NONE
     };
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .changing_entities(|config| (config["storage"] == "shm").then_some(NOT_READ_ONLY));
     type Config = Config;
 
     fn checks() -> Vec<Check> {

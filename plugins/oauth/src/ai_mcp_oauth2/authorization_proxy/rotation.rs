@@ -182,7 +182,7 @@ impl AuthorizationProxy {
         result: Option<RotationRow>,
     ) {
         self.rotations.advance(login, number);
-        if !self.services.node.has_database {
+        if !self.services.can_change_entities() {
             return;
         }
 
