@@ -377,6 +377,9 @@ fn call_node(
 ) -> anyhow::Result<api::ApiResponse> {
     process::must_respond(settings, name)?;
     let response = api::call(settings, method, path, "")?;
+    if response.status == 404 && settings.is_follower() {
+        return fail("this node is a follower, and can't ask a member; run this command on one");
+    }
     if response.status == 404
         && process::configuration(settings).is_some_and(|node| node["cluster"] != true)
     {

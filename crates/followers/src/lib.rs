@@ -14,6 +14,7 @@
 //! | [`greeting`] | what the two sides tell each other first |
 //! | [`member_link`] | on a follower: the connection to its member |
 //! | [`followers`] | on a member: its followers |
+//! | [`endpoints`] | the addresses of Kubernetes pods |
 //! | [`limits`] | limits with `policy: cluster` |
 //! | [`client`] | on a follower: finds a member, and connects to it |
 //! | [`server`] | on a member: accepts or refuses followers |
@@ -24,6 +25,7 @@ pub mod client;
 pub mod configuration;
 pub mod connection;
 pub mod credentials;
+pub mod endpoints;
 pub mod followers;
 pub mod greeting;
 pub mod limits;

@@ -167,11 +167,11 @@ impl Node {
         if !ended {
             tracing::warn!("requests to the Admin API that have not finished are canceled");
         }
-        self.follower_role.stop().await;
         if let Some((_control, server)) = apis.control {
             server.stop(true).await;
         }
         save_state(&self.admin, &self.save_usage, self.saved_limits.as_deref()).await;
+        self.follower_role.stop().await;
         let left = match limit {
             _ if limit_of_apis.is_zero() => Duration::ZERO,
             Some(limit) => limit.saturating_sub(stop_started.elapsed()),

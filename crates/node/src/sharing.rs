@@ -1,7 +1,8 @@
-//! Connects what followers and members share besides the configuration: limits, commands, queries
-//! and the list of followers.
+//! Connects what followers and members share besides the configuration: limits, commands, queries,
+//! the addresses of pods and the list of followers.
 
-use std::sync::{Arc, OnceLock};
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use troop_actors::upstreams::Upstreams;
@@ -12,6 +13,7 @@ use troop_admin_core::followers::{directory, queries};
 use troop_admin_core::peers::database::log_earlier_commands;
 use troop_authority::replication::command_log::{CommandLog, CommandReader};
 use troop_followers::MemberLink;
+use troop_followers::endpoints::{EndpointLog, FollowerEndpoints, TargetEndpoints};
 use troop_followers::limits::{self, FollowerLimits};
 use troop_plugin::Services;
 use troop_runtime::metrics::Metrics;
@@ -21,6 +23,8 @@ use troop_store::postgres::PostgresStore;
 const SAVED_COMMANDS: &str = "commands for followers";
 /// A follower that no member has told the number of nodes knows of itself and one member.
 const FEWEST_NODES: usize = 2;
+/// How often a member looks whether the addresses of pods have changed.
+const ENDPOINTS_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a follower updates its metrics.
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -61,6 +65,12 @@ pub async fn start(
         if let Some(quota) = services.quota.get() {
             limits::member::serve(followers, Arc::clone(quota), services);
         }
+        if context.options.respects_owners {
+            actix_rt::spawn(share_endpoints(
+                Arc::downgrade(context),
+                Arc::clone(upstreams),
+            ));
+        }
     }
 
     let parts = follower_parts(services);
@@ -71,14 +81,21 @@ pub async fn start(
             Arc::clone(&services.metrics),
         ));
 
+        let endpoints = follower_endpoints(services, upstreams);
+
         // There is nothing to set in an upstream without health checks.
         let upstreams = Arc::clone(upstreams);
         let commands = CommandReader::new(
             Arc::clone(services),
             Box::new(move |target, healthy| upstreams.set_health(target, healthy).unwrap_or(true)),
         );
-        let exchange =
-            MemberExchange::start(context, Arc::clone(link), Arc::clone(limits), commands);
+        let exchange = MemberExchange::start(
+            context,
+            Arc::clone(link),
+            Arc::clone(limits),
+            commands,
+            endpoints,
+        );
         let _ = parts.exchange.set(exchange);
     }
 }
@@ -115,6 +132,62 @@ async fn restore_commands(context: &AdminContext, postgres: Option<&PostgresStor
             }
         }
     });
+}
+
+/// Keeps the addresses that the ingress controller knows ready for followers.
+async fn share_endpoints(context: Weak<AdminContext>, upstreams: Arc<Upstreams>) {
+    let (mut last_version, mut last_catalog) = (0, Weak::new());
+    loop {
+        tokio::time::sleep(ENDPOINTS_INTERVAL).await;
+        let Some(context) = context.upgrade() else {
+            return;
+        };
+
+        // A change of the configuration can add a target whose pods were already known.
+        let network = context.services.network.options().ok();
+        let version = network.map_or(0, |network| network.resolver.endpoints_version());
+        let catalog = Arc::downgrade(&context.catalog.load_full());
+        if version == last_version && catalog.ptr_eq(&last_catalog) {
+            continue;
+        }
+        (last_version, last_catalog) = (version, catalog);
+
+        let (log, upstreams) = (EndpointLog::of(&context.services), Arc::clone(&upstreams));
+        let updating = tokio::task::spawn_blocking(move || {
+            let mut current = HashMap::new();
+            for balancer in upstreams.balancers().values() {
+                for (target, addresses) in balancer.current_endpoints() {
+                    let host = target.host.to_string();
+                    current.insert(target.id, TargetEndpoints { host, addresses });
+                }
+            }
+            log.update(current)
+        });
+        if let (Ok(true), Some(followers)) = (updating.await, context.running.followers()) {
+            exchange::announce_news(followers);
+        }
+    }
+}
+
+/// Lets a follower's balancers use the addresses of pods that its member knows.
+fn follower_endpoints(services: &Services, upstreams: &Arc<Upstreams>) -> Arc<FollowerEndpoints> {
+    // The balancers own the resolver, which will own this closure.
+    let upstreams = Arc::downgrade(upstreams);
+    let endpoints = Arc::new(FollowerEndpoints::new(Box::new(move |has_changed| {
+        let Some(upstreams) = upstreams.upgrade() else {
+            return;
+        };
+        for balancer in upstreams.balancers().values() {
+            balancer.endpoints_changed(has_changed);
+        }
+    })));
+
+    if let Ok(network) = services.network.options() {
+        network
+            .resolver
+            .use_endpoints(Arc::clone(&endpoints) as Arc<_>);
+    }
+    endpoints
 }
 
 async fn update_metrics(link: Arc<MemberLink>, metrics: Arc<Metrics>) {

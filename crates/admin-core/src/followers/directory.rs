@@ -1,7 +1,7 @@
 //! What members tell each other about their followers.
 //!
 //! A member announces each change within a second, and repeats its list. So any member can list all
-//! followers without asking, and those of a member that has died are noticed when they don't turn up
+//! followers without asking, and those of a member that has died are missed if they don't turn up
 //! elsewhere. Nodes without followers send nothing.
 
 use std::collections::{BTreeMap, HashMap};

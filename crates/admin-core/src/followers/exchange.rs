@@ -1,8 +1,9 @@
 //! What a follower and its member tell each other regularly, apart from the configuration.
 //!
 //! The follower sends the last uses of credentials and routes, which would otherwise end with it.
-//! It gets the commands that it lacks, such as purges of the cache, and the number of nodes that
-//! share the limits. A member that has a new command tells its followers to ask at once.
+//! It gets the commands that it lacks, such as purges of the cache, the addresses of Kubernetes
+//! pods, and the number of nodes that share the limits. A member that has news tells its followers
+//! to ask at once.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,6 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 use troop_authority::replication::command_log::{
     CommandLog, CommandPosition, CommandReader, UnreadCommands,
 };
+use troop_followers::endpoints::{
+    EndpointChanges, EndpointLog, EndpointPosition, FollowerEndpoints,
+};
 use troop_followers::limits::FollowerLimits;
 use troop_followers::{ConnectedFollower, Followers, MemberLink};
 use troop_plugin::Services;
@@ -30,7 +34,7 @@ use crate::context::AdminContext;
 use crate::last_use;
 
 const TOPIC: &str = "exchange";
-/// The topic of the notice that a member has new commands.
+/// The topic of the notice that a member has new commands or addresses.
 const NEWS_TOPIC: &str = "news";
 /// The key under which a follower saves the number of nodes, for a start without members.
 const SAVED_NODES: &str = "number of nodes";
@@ -53,6 +57,7 @@ const MAX_REPORT: usize = 512 << 10;
 #[derive(Serialize, Deserialize)]
 struct FollowerReport {
     commands: CommandPosition,
+    endpoints: EndpointPosition,
     uses: Vec<LastUse>,
     /// Whether the follower is about to stop on purpose.
     is_stopping: bool,
@@ -63,6 +68,7 @@ struct MemberNews {
     /// The number of members and followers.
     nodes: usize,
     commands: UnreadCommands,
+    endpoints: Option<EndpointChanges>,
 }
 
 /// How many followers of all members may be serving requests.
@@ -106,10 +112,15 @@ pub fn serve(context: &Arc<AdminContext>, followers: &Arc<Followers>) {
     let followers = Arc::clone(followers);
     tokio::spawn(async move {
         while changes.changed().await.is_ok() {
-            followers.notify_all(NEWS_TOPIC, &Bytes::new());
+            announce_news(&followers);
             sleep(NEWS_INTERVAL).await;
         }
     });
+}
+
+/// Makes this node's followers ask for what they lack.
+pub fn announce_news(followers: &Followers) {
+    followers.notify_all(NEWS_TOPIC, &Bytes::new());
 }
 
 fn respond(context: &AdminContext, follower: &ConnectedFollower, body: &[u8]) -> Option<Bytes> {
@@ -139,6 +150,7 @@ fn respond(context: &AdminContext, follower: &ConnectedFollower, body: &[u8]) ->
     let news = MemberNews {
         nodes: members + followers,
         commands: CommandLog::of(services).unread(&report.commands),
+        endpoints: EndpointLog::of(services).changes_since(report.endpoints),
     };
     Some(serde_json::to_vec(&news).ok()?.into())
 }
@@ -183,6 +195,7 @@ pub struct MemberExchange {
     link: Arc<MemberLink>,
     limits: Arc<FollowerLimits>,
     commands: Arc<CommandReader>,
+    endpoints: Arc<FollowerEndpoints>,
     uses: Arc<UnsentUses>,
     /// Starts an exchange before it is due.
     has_news: Arc<Notify>,
@@ -203,6 +216,7 @@ impl MemberExchange {
         link: Arc<MemberLink>,
         limits: Arc<FollowerLimits>,
         commands: CommandReader,
+        endpoints: Arc<FollowerEndpoints>,
     ) -> Arc<Self> {
         let has_news = Arc::new(Notify::new());
         let notified = Arc::clone(&has_news);
@@ -213,6 +227,7 @@ impl MemberExchange {
             link,
             limits,
             commands: Arc::new(commands),
+            endpoints,
             uses: UnsentUses::of(&context.services),
             has_news,
             is_stopping: AtomicBool::new(false),
@@ -241,6 +256,7 @@ impl MemberExchange {
                 return;
             };
             self.commands.apply_overrides(&context.catalog.load());
+            self.endpoints.expire();
         }
     }
 
@@ -249,6 +265,7 @@ impl MemberExchange {
         let _turn = self.turn.lock().await;
         let report = FollowerReport {
             commands: self.commands.position(),
+            endpoints: self.endpoints.position(),
             uses: self.uses.take_some(),
             is_stopping: self.is_stopping.load(Ordering::Relaxed),
         };
@@ -277,6 +294,7 @@ impl MemberExchange {
         };
         let has_other_size = self.limits.nodes() != news.nodes;
         self.limits.set_nodes(news.nodes);
+        self.endpoints.confirm(news.endpoints);
 
         // Clearing a large cache takes some time. A panic is logged.
         let (commands, catalog) = (Arc::clone(&self.commands), context.catalog.load_full());

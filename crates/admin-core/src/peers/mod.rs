@@ -191,6 +191,15 @@ pub struct NoPeers;
 
 impl Peers for NoPeers {}
 
+/// The peers of a follower that responds from its own copy, and not through its member.
+pub struct PeersOfFollower;
+
+impl Peers for PeersOfFollower {
+    fn unknown_nodes(&self) -> Option<String> {
+        Some("the members and their other followers".to_owned())
+    }
+}
+
 /// Delivers a plugin's message to this node.
 async fn receive(
     services: &Arc<Services>,

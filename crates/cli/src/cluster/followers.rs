@@ -1,4 +1,4 @@
-//! The followers in `troop cluster status`. Its functions take `followers` of `GET /cluster/status`.
+//! The followers in `troop cluster status`, from the field `followers` of `GET /cluster/status`.
 
 use serde_json::Value;
 

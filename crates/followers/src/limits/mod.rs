@@ -1,8 +1,8 @@
 //! Limits with `policy: cluster` on followers.
 //!
 //! A follower holds no part of a limit. It asks its member about each request, and the member
-//! decides it like one of its own. So followers add nothing to what members keep or tell each other,
-//! and one that disappears takes no quota with it.
+//! decides it like one of its own. So members keep nothing for each follower, and one that
+//! disappears takes no quota with it.
 //!
 //! | module | contents |
 //! |---|---|

@@ -14,7 +14,7 @@ use troop_admin_core::audit::options::AuditOptions;
 use troop_admin_core::context::{AdminContext, AdminOptions};
 use troop_admin_core::peers::database::DatabasePeers;
 use troop_admin_core::peers::replicated::ClusterPeers;
-use troop_admin_core::peers::{NoPeers, Peers};
+use troop_admin_core::peers::{NoPeers, Peers, PeersOfFollower};
 use troop_admin_core::table::EndpointTable;
 use troop_kubernetes::{ControllerNode, IngressController};
 use troop_monitoring::{alerts, events};
@@ -301,6 +301,7 @@ impl StartingNode {
         let postgres = self.storage.postgres.as_ref();
         match postgres.and_then(|store| store.command_table()) {
             Some(table) => Arc::new(DatabasePeers(table)),
+            None if self.chosen.member_link.is_some() => Arc::new(PeersOfFollower),
             None => Arc::new(NoPeers),
         }
     }

@@ -243,6 +243,8 @@ pub struct DnsCache {
     inserted: AtomicU64,
     pub counts: DnsCounts,
     pub(super) endpoint_source: OnceLock<Arc<dyn EndpointSource>>,
+    /// How often that source has announced a change that concerns a target.
+    pub(super) endpoint_changes: AtomicU64,
 }
 
 type CachedNames = GenericHashMap<Arc<str>, Arc<CachedName>, RandomState, DefaultSharedPtr>;

@@ -8,6 +8,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use troop_model::reserved_tags::ENDPOINTS;
@@ -93,6 +94,12 @@ impl Resolver {
         self.cache().endpoint_source.get_or_init(|| source);
     }
 
+    /// A number that changes whenever the source of endpoints has news about a target.
+    #[doc(hidden)]
+    pub fn endpoints_version(&self) -> u64 {
+        self.cache().endpoint_changes.load(Ordering::Acquire)
+    }
+
     /// The addresses of a target, from the source of endpoints or from DNS.
     pub async fn resolve_target(&self, target: &BalancerTarget) -> DnsResult {
         let outdated = match self.known_endpoints(target) {
@@ -160,10 +167,25 @@ impl Balancer {
     pub fn endpoints_changed(&self, has_changed: &dyn Fn(&str) -> bool) {
         let ring = self.ring.load();
         let mut targets = ring.targets.iter().map(|each| &each.target);
-        if targets.any(|target| target.endpoints_port.is_some() && has_changed(&target.host))
-            && let Some(watcher) = &self.watcher
-        {
+        if !targets.any(|target| target.endpoints_port.is_some() && has_changed(&target.host)) {
+            return;
+        }
+
+        let changes = &self.resolver.cache().endpoint_changes;
+        changes.fetch_add(1, Ordering::Release);
+        if let Some(watcher) = &self.watcher {
             watcher.names_changed();
         }
+    }
+
+    /// The targets for which the source of endpoints has current addresses, each with these.
+    #[doc(hidden)]
+    pub fn current_endpoints(&self) -> Vec<(BalancerTarget, Vec<SocketAddr>)> {
+        let ring = self.ring.load();
+        let found = ring.targets.iter().filter_map(|each| {
+            let known = self.resolver.known_endpoints(&each.target)?;
+            (known.is_current).then(|| (each.target.clone(), known.addresses))
+        });
+        found.collect()
     }
 }
