@@ -6,6 +6,7 @@
 mod bodies;
 mod cluster;
 mod events;
+mod followers;
 mod http;
 mod http2;
 mod log_formats;
@@ -34,6 +35,7 @@ pub fn all() -> impl Iterator<Item = &'static FuzzTarget> {
     let clients = clients.chain(log_formats::TARGETS).chain(nginx::TARGETS);
     let clients = clients.chain(manifests::TARGETS).chain(tags::TARGETS);
     let peers = cluster::TARGETS.iter().chain(shared_limits::TARGETS);
+    let peers = peers.chain(followers::TARGETS);
     let upstreams = events::TARGETS.iter().chain(models::TARGETS);
     clients.chain(upstreams).chain(peers)
 }

@@ -14,6 +14,7 @@ mod commands;
 mod conditions;
 mod deletions;
 mod first_user;
+mod followers;
 mod history;
 mod ipv6;
 mod knowledge;

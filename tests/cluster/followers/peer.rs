@@ -1,0 +1,138 @@
+//! One side of a connection that the test controls, for what a real node of this version never
+//! does.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use rustls::server::Acceptor;
+use support::PATIENCE;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::{LazyConfigAcceptor, TlsStream};
+use troop_followers::credentials::{FollowerCredential, MemberCredentials};
+use troop_followers::greeting::{self, FollowerGreeting, MemberGreeting, ProtocolVersions};
+use troop_followers::wire::{MAX_BODY, Message, MessageHead, MessageReader, OutgoingMessage};
+use troop_settings::Settings;
+
+pub struct Peer {
+    stream: TlsStream<TcpStream>,
+    reader: MessageReader,
+}
+
+impl Peer {
+    fn new(stream: impl Into<TlsStream<TcpStream>>) -> Self {
+        Self {
+            stream: stream.into(),
+            reader: MessageReader::new(MAX_BODY),
+        }
+    }
+
+    /// Connects as a follower, and returns the member's response to this greeting.
+    pub async fn greet(
+        member: SocketAddr,
+        secret: (&str, &str),
+        own: &FollowerGreeting,
+    ) -> (Self, MemberGreeting) {
+        let address = member.to_string();
+        let settings = Settings::from_pairs(&[("cluster_follow", &address), secret]);
+        let following = settings.expect("valid settings").following();
+        let credential = FollowerCredential::new(&following.expect("a follower"));
+        let credential = credential.expect("a credential");
+
+        let socket = TcpStream::connect(member).await.expect("a connection");
+        let secured = credential.connect(&address, socket).await;
+        let mut peer = Self::new(secured.expect("a handshake"));
+        greeting::send(&mut peer.stream, own).await.expect("sent");
+        let response = greeting::receive(&mut peer.stream, &mut peer.reader).await;
+        (peer, response.expect("a greeting"))
+    }
+
+    /// Connects as a new follower.
+    pub async fn follower(member: SocketAddr, secret: (&str, &str)) -> Self {
+        let own = FollowerGreeting {
+            protocol: ProtocolVersions::OWN,
+            ..FollowerGreeting::default()
+        };
+        let (peer, response) = Self::greet(member, secret, &own).await;
+        assert_eq!(response.refusal, None);
+        peer
+    }
+
+    /// Accepts the next follower, as a member of another version.
+    pub async fn member(listener: &TcpListener, secret: (&str, &str)) -> Self {
+        let settings = Settings::from_pairs(&[secret]).expect("valid settings");
+        let accepted = settings.accepted_followers().expect("a member");
+        let credentials = MemberCredentials::new(&accepted).expect("credentials");
+
+        let (socket, _) = listener.accept().await.expect("a connection");
+        let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await;
+        let secured = credentials.accept(start.expect("a hello")).await;
+        let mut peer = Self::new(secured.expect("a handshake").0);
+
+        assert_eq!(peer.receive().await.head, MessageHead::Greeting);
+        let own = MemberGreeting {
+            protocol: ProtocolVersions::OWN,
+            max_body: MAX_BODY,
+            ..MemberGreeting::default()
+        };
+        greeting::send(&mut peer.stream, &own).await.expect("sent");
+        peer
+    }
+
+    /// Returns false if the other side has closed the connection.
+    pub async fn write(&mut self, bytes: &[u8]) -> bool {
+        self.stream.write_all(bytes).await.is_ok() && self.stream.flush().await.is_ok()
+    }
+
+    pub async fn send(&mut self, head: MessageHead, body: Bytes) -> bool {
+        let (mut message, mut frames) = (OutgoingMessage::new(&head, body), Vec::new());
+        while !message.write_frame(&mut frames) {}
+        self.write(&frames).await
+    }
+
+    /// Sends a call, and doesn't read its response.
+    pub async fn ask(&mut self, topic: &str, body: Bytes) -> bool {
+        let topic = topic.to_owned();
+        self.send(MessageHead::Call { id: 0, topic }, body).await
+    }
+
+    pub async fn receive(&mut self) -> Message {
+        loop {
+            if let Some(message) = self.reader.next_message().expect("valid frames") {
+                return message;
+            }
+            let read = timeout(PATIENCE, self.stream.read_buf(&mut self.reader.input)).await;
+            assert!(
+                matches!(read, Ok(Ok(1..))),
+                "the connection ended: {read:?}"
+            );
+        }
+    }
+
+    /// Returns the response, or why the call was refused.
+    pub async fn call(&mut self, topic: &str, body: Bytes) -> Result<Bytes, String> {
+        assert!(self.ask(topic, body).await);
+        loop {
+            let Message { head, body } = self.receive().await;
+            match head {
+                MessageHead::Response { .. } => return Ok(body),
+                MessageHead::Refused { .. } => return Err(String::from_utf8_lossy(&body).into()),
+                MessageHead::Call { .. } | MessageHead::Notice { .. } => {}
+                other => return Err(format!("{other:?}")),
+            }
+        }
+    }
+
+    /// Responds to the next call with this topic, and ignores everything before it.
+    pub async fn respond(&mut self, topic: &str, body: Bytes) {
+        loop {
+            if let MessageHead::Call { id, topic: its } = self.receive().await.head
+                && its == topic
+            {
+                assert!(self.send(MessageHead::Response { id }, body).await);
+                return;
+            }
+        }
+    }
+}
