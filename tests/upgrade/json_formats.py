@@ -109,6 +109,11 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
         ],
         f"store.{versions.store}": ["Position", "ChangeHeader", "ChangeOrigin"],
         f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "ProviderData"],
+        f"followers.{versions.followers}": [
+            *("FollowerGreeting", "MemberGreeting", "CopyNote"),
+            *("Difference", "PageHead", "ChangesRequest", "ChangesHead"),
+            *("WriteRequest", "WriteOutcome", "PassedRequest", "PassedResponse"),
+        ],
         # they have no place for a version, so they can only be extended
         "cookies-and-redis.1": [*cookies, "StoredHead"],
         "mcp-login.1": logins,
@@ -150,6 +155,6 @@ def problems(current: dict[str, set[str]]) -> Iterator[str]:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    for option in ("--protocol", "--store", "--cache"):
+    for option in ("--protocol", "--store", "--cache", "--followers"):
         parser.add_argument(option, required=True, metavar="VERSION")
     sys.exit("\n".join(problems(formats(parser.parse_args()))) or 0)

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use support::root;
+use troop_followers::greeting::ProtocolVersions;
 
 use super::run;
 
@@ -17,5 +18,6 @@ fn json_formats_match_their_versions() {
         format!("--protocol={}", cluster::mesh::frame::PROTOCOL),
         format!("--store={}", troop_store::embedded::FORMAT),
         format!("--cache={}", troop::services::disk_cache::VERSION),
+        format!("--followers={}", ProtocolVersions::OWN.newest),
     ]));
 }
