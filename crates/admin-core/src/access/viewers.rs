@@ -17,6 +17,7 @@ use troop_runtime::services::redact::Redactor;
 use troop_runtime::services::secret_fields;
 
 use super::AdminUser;
+use crate::changes::added_keys;
 use crate::response::AdminResponse;
 use crate::table::PathParams;
 
@@ -77,13 +78,14 @@ fn masked_row(row: &Arc<Row>) -> Arc<Row> {
     let config = config_schema(row.schema, &body);
     secret_fields::hide(row.schema.record, config, &mut body);
 
-    // This node doesn't have the plugin, so any of its options may be secret.
-    if config.is_none()
-        && row.schema.name == "plugins"
-        && let Some(options) = body.get_mut("config")
-    {
-        secret_fields::hide_any(true, options, &Redactor::default());
+    if let Some(options) = body.get_mut("config") {
+        match config {
+            Some(_) => added_keys::hide(options),
+            // This node doesn't know the plugin or vault, so any of its options may be secret.
+            None => secret_fields::hide_any(true, options, &Redactor::default()),
+        }
     }
+
     // Permissions depend on tags, so they must stay even if one looks like a header with a secret.
     if let Some(tags) = stored.get("tags") {
         body.insert("tags".to_owned(), tags.clone());

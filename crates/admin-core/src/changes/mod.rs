@@ -1,5 +1,6 @@
 //! How changes of the configuration are grouped and shown.
 
+pub mod added_keys;
 pub mod deleted;
 pub mod groups;
 pub mod places;

@@ -7,7 +7,7 @@ use troop_catalog::{Row, Schemas};
 use troop_model::pem;
 use troop_runtime::services::secret_fields::{self, HIDDEN};
 
-use super::times;
+use super::{added_keys, times};
 
 /// Says that a row's version before a change may be outdated.
 pub const MISSED: &str = "this node has missed an earlier change of this entity, so a part of the \
@@ -113,6 +113,9 @@ pub fn hide_secrets(entity: &EntitySchema, body: &mut Object, context: &Validati
     let subschema = validate::find_subschema(entity, body, context);
     let config = subschema.ok().flatten().and_then(|part| part.config);
     secret_fields::hide(entity.record, config, body);
+    if let Some(options) = body.get_mut("config") {
+        added_keys::hide(options);
+    }
 }
 
 /// Marks values that have changed and are hidden, fully or in part.

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use serde_json::{Value, json};
+use troop_admin_core::changes::added_keys;
 use troop_admin_core::context::AdminContext;
 use troop_http::Headers;
 use troop_plugin::{Exchange, GENERATED};
@@ -83,7 +84,7 @@ fn names<'a>(headers: impl Iterator<Item = &'a ExplainedHeader>) -> Vec<&'a str>
 fn hidden((name, value): &ExplainedHeader, change: &str, redactor: &Redactor) -> Value {
     let value = if name.eq_ignore_ascii_case("cookie") {
         hide_cookies(value, false)
-    } else if redactor.is_secret(name) {
+    } else if redactor.is_secret(name) || change == "added" && added_keys::suggests_secret(name) {
         REDACTED.to_owned()
     } else {
         redactor.hide(value).into_owned()

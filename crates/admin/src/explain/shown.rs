@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use schema::{Object, RecordSchema};
 use serde_json::{Value, json};
+use troop_admin_core::changes::added_keys;
 use troop_admin_core::rate_limits;
 use troop_authority::owners::owner_name;
 use troop_http::grpc::GrpcStatus;
 use troop_model::{AddressAndPort, PluginRow, Route};
 use troop_plugin::registry::plugin;
 use troop_plugin::reply::ReplyBody;
-use troop_plugin::{Exchange, summary};
+use troop_plugin::{Exchange, Purpose, summary};
 use troop_runtime::services::redact::Redactor;
 use troop_runtime::services::secret_fields;
 use troop_snapshot::analysis::effective::{EffectivePlugin, EffectivePlugins};
@@ -180,8 +181,10 @@ fn effective(
     let mut shown = match &effective.running {
         Some(row) => {
             let mut shown = configured(snapshot, row);
-            let summary = plugin(&row.name).and_then(|own| among.summary_of(row, own));
-            shown["summary"] = summary.into();
+            // What a limit does depends on the plugins around it.
+            if let Some(own) = plugin(&row.name).filter(|own| own.purpose == Purpose::RateLimit) {
+                shown["summary"] = among.summary_of(row, own).into();
+            }
             shown["config"] = config(row).into();
             shown
         }
@@ -217,7 +220,11 @@ fn configured(snapshot: &Snapshot, row: &PluginRow) -> Value {
     }
     let summary = descriptor
         .zip(row.config.as_object())
-        .map(|(descriptor, config)| summary::of(descriptor, config));
+        .map(|(descriptor, config)| {
+            let mut config = config.clone();
+            config.values_mut().for_each(added_keys::hide);
+            summary::of(descriptor, &config)
+        });
     let problem = snapshot.plugin_problems().get(&row.id);
     let mut shown = json!({
         "id": row.id,
@@ -248,6 +255,7 @@ fn config(row: &PluginRow) -> Object {
         Some(descriptor) => secret_fields::hide((descriptor.config)(), None, &mut config),
         None => secret_fields::hide(&RecordSchema::new(), None, &mut config),
     }
+    config.values_mut().for_each(added_keys::hide);
     config
 }
 
@@ -263,7 +271,7 @@ pub fn service(
         upstream.scheme, upstream.host, upstream.port, upstream.target
     );
     let mut shown = reference(snapshot, "services", entry.service.id);
-    shown["url"] = Redactor::default().hide(&url).into();
+    shown["url"] = added_keys::hidden_in_url(&Redactor::default().hide(&url)).into();
     shown["method"] = x.request.method.as_str().into();
     shown["addresses"] = json!(next.addresses);
     shown["problem"] = json!(next.problem);
