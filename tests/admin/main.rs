@@ -49,3 +49,4 @@ mod transport;
 mod unserved_routes;
 mod usage;
 mod validation;
+mod viewers;

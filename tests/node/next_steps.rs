@@ -16,7 +16,10 @@ fn an_unknown_role_lists_the_roles() {
     let node = Node::start(&[]);
     node.admin.add("/rbac/roles", json!({"name": "shop"}));
     let created = node.run(&["admin", "create", "anna", "--role", "reader"]);
-    fails_with(&created, "read-only, operator, admin, super-admin, shop");
+    fails_with(
+        &created,
+        "read-only, operator, admin, super-admin, viewer, shop",
+    );
 }
 
 #[test]

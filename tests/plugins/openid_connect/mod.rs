@@ -1,6 +1,7 @@
 //! Logins and tokens of an identity provider.
 
 mod access;
+mod admin_sign_in;
 mod certified;
 mod mtls;
 mod provider;

@@ -44,6 +44,10 @@ pub struct ProviderState {
     pub issues_opaque: bool,
     /// The groups of all users.
     pub groups: Vec<String>,
+    /// More claims for all tokens.
+    pub claims: Value,
+    /// What responses of the token endpoint lack, such as `id_token`.
+    pub omitted: Option<&'static str>,
     issued: usize,
 }
 
@@ -76,6 +80,8 @@ impl IdentityProvider {
             active: HashSet::new(),
             issues_opaque: false,
             groups: Vec::new(),
+            claims: json!({}),
+            omitted: None,
             issued: 0,
         }));
         let of_server = Arc::clone(&state);
@@ -225,22 +231,28 @@ impl ProviderState {
         let client = client_of(request).expect("a client");
         let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs_f64();
         let claims = json!({"aud": client, "nonce": nonce, "nbf": now});
-        ok(json!({
+        let mut tokens = json!({
             "access_token": access_token,
             "token_type": "Bearer",
             "scope": "openid mail",
             "expires_in": self.lifetime,
             "refresh_token": refresh_token,
             "id_token": self.sign(issuer, 60, claims),
-        }))
+        });
+        if let Some(name) = self.omitted {
+            tokens.as_object_mut().expect("an object").remove(name);
+        }
+        ok(tokens)
     }
 
     fn sign(&self, issuer: &str, lifetime: u64, more: Value) -> String {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let end = now.expect("after 1970").as_secs() + lifetime;
         let mut claims = json!({"iss": issuer, "sub": "u1", "aud": "api", "exp": end});
-        let more = more.as_object().expect("an object").clone();
-        claims.as_object_mut().expect("an object").extend(more);
+        for more in [&self.claims, &more] {
+            let more = more.as_object().expect("an object").clone();
+            claims.as_object_mut().expect("an object").extend(more);
+        }
         if !self.groups.is_empty() {
             claims["groups"] = json!(self.groups);
         }
