@@ -16,6 +16,7 @@ mod deletions;
 mod first_user;
 mod followers;
 mod history;
+mod hybrid;
 mod ipv6;
 mod knowledge;
 mod limits;

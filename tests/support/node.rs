@@ -188,6 +188,10 @@ impl Node {
         environment: Vec<(String, String)>,
         [admin, proxy, tls, status]: [SocketAddr; 4],
     ) -> Self {
+        let mut names_and_values = settings.iter();
+        let is_data_plane =
+            names_and_values.any(|(name, value)| name == "role" && value == "data_plane");
+
         let mut node = Self {
             admin: Client::to(admin),
             proxy: Client::to(proxy),
@@ -202,6 +206,9 @@ impl Node {
         wait_for("the gateway responds", || {
             if let Ok(Some(ended)) = node.process.0.try_wait() {
                 panic!("the gateway ended with {ended}:\n{}", node.log());
+            }
+            if is_data_plane {
+                return node.status.is_ok("/status");
             }
             // with users, it needs a token
             node.admin.is_ok("/status") || node.admin.responds_with(401, "/status")
