@@ -1,4 +1,5 @@
-// The provider and the user of docs/how-to/openid-connect.md. Arguments: `serve`, or `log-in URL`.
+// The provider and the user of the how-tos openid-connect.md and single-sign-on.md.
+// Arguments: `serve`, or `log-in URL`.
 
 import assert from "node:assert/strict";
 
@@ -19,7 +20,11 @@ if (command === "serve") {
     clientCredentials: { enabled: true },
     resourceIndicators: { getResourceServerInfo: () => ({ scope: "", accessTokenFormat: "jwt" }) },
   };
-  new Provider(ISSUER, { clients: [client], features }).listen(new URL(ISSUER).port, "127.0.0.1");
+  const clients = [client, { ...client, client_id: "pipeline" }];
+  const extraTokenClaims = (_, { clientId }) =>
+    clientId === "pipeline" ? { groups: ["pipelines"] } : undefined;
+  const provider = new Provider(ISSUER, { clients, features, extraTokenClaims });
+  provider.listen(new URL(ISSUER).port, "127.0.0.1");
 } else {
   const browser = new Browser();
   const consent = await browser.submit(await browser.open(url), { login: "user", password: "any" });
