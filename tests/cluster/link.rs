@@ -56,7 +56,7 @@ impl Link {
     }
 
     /// Closes the connections of a client and rejects new ones.
-    fn block(&self, who: IpAddr) {
+    pub fn block(&self, who: IpAddr) {
         let mut state = self.state.lock().expect("a lock");
         state.blocked.push(who);
         for (_, ends) in state.connections.extract_if(.., |(from, _)| *from == who) {
@@ -65,7 +65,7 @@ impl Link {
         }
     }
 
-    fn mend(&self) {
+    pub fn mend(&self) {
         self.state.lock().expect("a lock").blocked.clear();
     }
 }

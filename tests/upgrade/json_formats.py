@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 # Types that can be encoded and decoded, but never reach another version.
-LOCAL = {"DecoratorMessage", "NodeLabel", "SupervisedNode"}
+LOCAL = {"DecoratorMessage", "SupervisedNode"}
 # Parts of a plugin's configuration, which are only encoded for the Admin API or for clients.
 LOCAL |= {"AclAttribute", "LimitConfig", "LimitIdentifier", "Pinning", "ProxyMode", "ToolAnnotations"}
 # Tests, and crates that declare no formats.
@@ -97,22 +97,25 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
     commands = ["PluginMessages", "HealthOverrides", "HEALTH_OVERRIDES"]
     # in the response to the query "inspection"
     queries.append("SourceReport")
+    # what a member responds for its followers
+    queries.append("FollowerResponses")
     roots = {
         f"cluster.{versions.protocol}": [*queries, *kinds, *commands, "ChangeOrigin", "Imprint"],
         f"postgres.{migration}": [
             *channels,
             "DatabaseCommand",
+            "FollowerAnnouncement",
             "VersionNotice",
             "LoggedEdit",
             "ChangeOrigin",
             "OriginNotes",
         ],
         f"store.{versions.store}": ["Position", "ChangeHeader", "ChangeOrigin"],
-        f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "ProviderData"],
+        f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "ProviderData", "LoggedCommands"],
         f"followers.{versions.followers}": [
             *("FollowerGreeting", "MemberGreeting", "CopyNote"),
             *("Difference", "PageHead", "ChangesRequest", "ChangesHead"),
-            *("WriteRequest", "WriteOutcome", "PassedRequest", "PassedResponse"),
+            *("WriteRequest", "WriteOutcome", "PassedRequest", "PassedResponse", "FollowerReport", "MemberNews"),
         ],
         # they have no place for a version, so they can only be extended
         "cookies-and-redis.1": [*cookies, "StoredHead"],

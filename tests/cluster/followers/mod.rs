@@ -1,10 +1,13 @@
 //! Followers, with a single node, a cluster or PostgreSQL as their members.
 
 mod admin;
+mod commands;
 mod configuration;
+mod limits;
 mod outages;
 mod peer;
 mod protocol;
+mod status;
 mod wire;
 
 use std::net::SocketAddr;

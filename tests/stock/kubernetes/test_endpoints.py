@@ -26,6 +26,21 @@ def test_requests_follow_the_pods_without_a_change_of_the_configuration(team):
     assert changes(gateway) == before
 
 
+def test_a_follower_gets_the_pods_from_its_member_and_uses_the_cluster_ip_without_one(team):
+    team.application()
+    listen, secret = f"127.0.0.1:{free_port()}", {"cluster_read_only_secret": "0123456789abcdef" * 4}
+    member = team.gateway(cluster_listen=listen, **secret)
+    dns = {name: value for name, value in team.settings().items() if name.startswith("dns_")}
+    follower = team.lab.gateway(cluster_follow=listen, **secret, **dns)
+    wait_for_pods(follower, "10.1.0.1")
+
+    team.endpoints("10.1.0.2", "10.1.0.3")
+    wait_for_pods(follower, "10.1.0.2", "10.1.0.3")
+
+    member.kill()
+    wait_for_pods(follower, "10.96.0.80")
+
+
 def test_the_last_pod_of_a_service_is_forgotten_too(team):
     team.application()
     gateway = team.gateway()
