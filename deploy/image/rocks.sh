@@ -48,6 +48,7 @@ while read -r name version repository commit files; do
     rm -rf "$checkout"
 done <<END
 binaryheap 0.4-1 Tieske/binaryheap.lua 579662c1ac47bec954f29195a1d5fd9b4d5f5cb6 src binaryheap.lua
+kong-classic 2.8.5-1 Kong/kong a69e46c41e9e9e6096b8ffd6bd24e649c1d461d3 . kong/vendor/classic.lua
 lua-resty-counter 0.2.1-1 Kong/lua-resty-counter a0f43bb7bf3c54cf51d33a76a957ccb1fb119cdf lib resty
 lua-resty-jwt 0.2.3-0 cdbattags/lua-resty-jwt b3d5c085643fa95099e72a609c57095802106ff9 lib resty/jwt.lua resty/jwt-validators.lua
 lua-resty-ljsonschema 1.2.0-1 Tieske/lua-resty-ljsonschema 4fd808de66a0029bef62e21867dedf68671d5e91 src resty

@@ -75,6 +75,23 @@ for user in kong 1000; do
         'cp /etc/kong/kong.conf.default /etc/kong/kong.conf; touch /home/kong/a /usr/local/kong/a; exec kong docker-start'
 done
 
+if docker run --rm --network none --entrypoint luarocks "$image" show luatz > /dev/null 2>&1; then
+    echo "the libraries of Kong's image"
+    cat > "$work/libraries.yml" <<END
+_format_version: "3.0"
+routes:
+- paths: [/hello]
+  plugins: [{name: pre-function, config: {access: ['kong.response.exit(200, require "libraries")']}}]
+END
+    install --mode 644 "$(dirname "$0")/libraries.lua" "$work"
+    chmod a+r "$work/libraries.yml"
+    serves --volume "$work/libraries.yml:/kong.yml:ro" --volume "$work/libraries.lua:/usr/local/share/lua/5.1/libraries.lua:ro" \
+        --env KONG_DECLARATIVE_CONFIG=kong.yml --env KONG_UNTRUSTED_LUA=on --env KONG_NGINX_HTTP_LUA_SHARED_DICT="counts 1m" "$image"
+    grep --quiet "all libraries work" <<< "$response" || fail "the libraries weren't used"
+else
+    echo "not tested: the libraries of Kong's image, as this image was built without them"
+fi
+
 echo "a plugin that LuaRocks installs"
 cat > "$work/handler.lua" <<END
 require "resty.http"
