@@ -98,6 +98,8 @@ impl Balancer {
                 // A follower may have passed the change on to a victim.
                 200..300 => !(target.is_victim || target.is_follower) || copies > victims,
                 404 => sent.elapsed() < SILENT_AFTER,
+                // The follower's connection has ended during the change.
+                502 => !target.is_follower,
                 _ => status != 503,
             }
         });
