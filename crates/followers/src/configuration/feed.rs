@@ -10,14 +10,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use schema::EntitySchema;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use troop_catalog::row::now;
 use troop_catalog::{Catalog, Row, is_access_control};
 use troop_plugin::entities::ENTITIES;
-use uuid::Uuid;
 
 use super::checksums::{Checksums, RowHash};
 use super::{
@@ -57,9 +55,19 @@ impl Audience {
 
     /// A read-only follower gets neither the Admin API's users, nor the working data of plugins
     /// that have to write, such as authorization codes and the account of `acme`. It does need the
-    /// sessions, as these also record which logins have ended.
-    pub fn gets(self, entity: &EntitySchema) -> bool {
-        let serves_requests = entity.exported || entity.name == "sessions";
+    /// sessions, as these also record which logins have ended, and the responses to the challenges
+    /// of an ACME server, which may reach any node.
+    pub fn gets(self, row: &Row) -> bool {
+        let entity = row.schema;
+        let serves_requests = match entity.name {
+            "sessions" => true,
+            "acme_storage" => {
+                let fields = row.object();
+                let key = fields.get("key").and_then(|key| key.as_str());
+                key.is_some_and(|key| key.starts_with("challenge:"))
+            }
+            _ => entity.exported,
+        };
         self == Self::Everything || serves_requests && !is_access_control(entity)
     }
 }
@@ -277,8 +285,12 @@ impl Feed {
     }
 }
 
-/// A row that differs between two catalogs, with its new state unless it was deleted.
-type ChangedRow<'a> = (&'static EntitySchema, Uuid, Option<&'a Arc<Row>>);
+/// A row that differs between two catalogs.
+struct ChangedRow<'a> {
+    /// Its new state, or its last one if it was deleted.
+    row: &'a Row,
+    is_deleted: bool,
+}
 
 /// Returns the state with this catalog, and for each audience the change that leads to it. There is
 /// no change if all rows are the same, as after a vault's secret was fetched.
@@ -300,13 +312,20 @@ fn advance(
                 continue;
             }
 
+            let Some(latest) = row.or(former) else {
+                continue;
+            };
+
             let [removed, added] = [former, row].map(|row| row.map(|row| RowHash::of(row)));
-            for audience in Audience::ALL.into_iter().filter(|one| one.gets(entity)) {
+            for audience in Audience::ALL.into_iter().filter(|one| one.gets(latest)) {
                 let checksums = &mut checksums[audience as usize];
                 removed.into_iter().for_each(|hash| checksums.remove(hash));
                 added.into_iter().for_each(|hash| checksums.add(hash));
             }
-            changed.push((entity, id, row));
+            changed.push(ChangedRow {
+                row: latest,
+                is_deleted: row.is_none(),
+            });
         }
     }
 
@@ -332,8 +351,14 @@ fn encode_change(
     version: ConfigurationVersion,
 ) -> Option<LoggedChange> {
     let mut encoded = Vec::new();
-    for (entity, id, row) in changed.iter().filter(|row| audience.gets(row.0)) {
-        rows::write(entity.name, *id, row.map(|row| &**row), &mut encoded);
+    for change in changed.iter().filter(|change| audience.gets(change.row)) {
+        let (row, is_present) = (change.row, !change.is_deleted);
+        rows::write(
+            row.schema.name,
+            row.id,
+            is_present.then_some(row),
+            &mut encoded,
+        );
         if encoded.len() > MAX_CHANGE {
             return None;
         }

@@ -73,7 +73,7 @@ impl Transfer {
                 continue;
             };
             self.next_row += 1;
-            if audience.gets(row.schema) {
+            if audience.gets(row) {
                 rows::write(row.schema.name, row.id, Some(row), page);
             }
         }
