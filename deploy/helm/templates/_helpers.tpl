@@ -187,8 +187,8 @@ labels:
 {{- end -}}
 {{- $missing := dict
     "certificates.enabled" "mount the Secrets that cert-manager creates with secretVolumes, and set env.ssl_cert and env.ssl_cert_key"
-    "cluster.enabled" "it is for Kong's hybrid mode, which Troop doesn't have; its nodes share their configuration without it"
-    "clustertelemetry.enabled" "it is for Kong's hybrid mode, which Troop doesn't have"
+    "cluster.enabled" "this chart has followers.enabled instead of Kong's hybrid mode; to keep that mode, use Kong's chart with Troop's image"
+    "clustertelemetry.enabled" "Troop's followers send their traffic figures without it"
     "podSecurityPolicy.enabled" "Kubernetes no longer has them"
     "enterprise.portal.enabled" "Troop has no developer portal"
     "enterprise.smtp.enabled" "Troop sends no emails"

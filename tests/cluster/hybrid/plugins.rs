@@ -90,7 +90,7 @@ fn a_read_only_follower_closes_only_the_routes_with_stored_sessions() {
     let session = json!({"name": "session", "config": {"storage": "kong"}});
     let session = member.admin.add("/routes/orders/plugins", session);
 
-    wait_for_status(&follower, "/orders", 500);
+    wait_for_status(&follower, "/orders", 503);
     wait_for_log(&follower, "session with storage = kong can't run");
     assert_eq!(follower.proxy.get("/").status, 200);
     assert_eq!(member.proxy.get("/orders").status, 200);
@@ -163,5 +163,5 @@ fn a_data_plane_without_a_plugin_closes_its_route_and_still_gets_other_changes()
     control.admin.add("/routes/guarded/plugins", guard);
     publish(&control, "orders", &upstream);
     wait_for_status(&data, "/orders", 200);
-    assert_eq!(data.proxy.get("/guarded").status, 500);
+    assert_eq!(data.proxy.get("/guarded").status, 503);
 }

@@ -9,7 +9,7 @@ import yaml
 from gateway import Gateway, Json
 from scenario import plugins
 
-# Commands that the help doesn't list.
+# Commands that the help of some versions doesn't list.
 HIDDEN = ["hybrid"]
 # The folders with the gateway's code. Earlier versions lack some.
 SOURCES = ["src", "crates", "plugins"]
