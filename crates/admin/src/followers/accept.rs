@@ -255,9 +255,14 @@ fn build_request(call: &PassedCall) -> Option<Request> {
     head.method = passed.method.parse().ok()?;
     head.uri = passed.target.parse().ok()?;
 
+    // A client on the follower's machine gets that machine's address, in the audit log and in the
+    // count of wrong tokens.
+    let is_remote = |client: &SocketAddr| !client.ip().to_canonical().is_loopback();
+    let client = passed.client.filter(is_remote).unwrap_or(call.follower);
+
     // A request without an address would count as a command on this machine, and one without `Via`
     // could count as a local client. Neither must depend on what a follower says.
-    head.peer_addr = Some(passed.client.unwrap_or(call.follower));
+    head.peer_addr = Some(client);
     for (name, value) in passed.headers.parsed() {
         head.headers.append(name, value);
     }

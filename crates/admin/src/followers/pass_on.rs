@@ -27,16 +27,19 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 const UNCHECKED_BODY: u64 = 64 << 10;
 
 /// The paths that are about the node which gets the request. They match all paths below them too.
-const ABOUT_THIS_NODE: [&str; 9] = [
+const ABOUT_THIS_NODE: [&str; 6] = [
     "/status",
     "/metrics",
     "/timers",
     "/robots.txt",
     "/debug/node",
     "/upstreams/{upstreams}/health",
-    // A follower refuses these, which would otherwise act on whichever member it has.
+];
+/// A follower refuses changes at these paths, which would act on whichever member it has.
+const FOR_ONE_MEMBER: [&str; 4] = [
     "/cluster/leave",
     "/cluster/resume",
+    "/cluster/quarantine",
     "/import",
 ];
 /// The paths about the past, of which a follower has no copy.
@@ -74,7 +77,8 @@ pub fn link_for<'a>(
     let is_command = !service.has_users;
     let pattern = endpoint.map_or("", |endpoint| endpoint.pattern.as_str());
     let is_below = |paths: &[&str]| paths.iter().any(|path| pattern.starts_with(path));
-    if pattern == "/" || is_below(&ABOUT_THIS_NODE) {
+    let is_refused = !request.method().is_safe() && is_below(&FOR_ONE_MEMBER);
+    if pattern == "/" || is_below(&ABOUT_THIS_NODE) || is_refused {
         let is_trusted = !link.is_read_only() || is_command || is_local_request(request);
         return (!is_trusted).then_some(link);
     }

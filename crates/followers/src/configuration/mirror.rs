@@ -102,11 +102,14 @@ impl Mirror {
         member: &ConnectedMember,
         is_same_build: bool,
     ) -> Result<Infallible, MirrorError> {
-        // Several contacts must fit into the time after which the follower closes.
-        let wait = self.max_isolation.map_or(MAX_WAIT, |limit| limit / 4);
+        // Several contacts must fit into the time after which the follower closes. A comparison
+        // can take long, so the contact after it doesn't wait.
+        let usual_wait = self.max_isolation.map_or(MAX_WAIT, |limit| limit / 4);
+        let mut wait = Duration::ZERO;
         let mut version = self.compare(member, is_same_build).await?;
 
         loop {
+            let asked_at = now();
             let request = ChangesRequest {
                 position: version.position,
                 digest: version.digest,
@@ -119,14 +122,15 @@ impl Mirror {
             let next = head.version;
             let Some(next) = next.filter(|_| self.missing.is_none() || rows.is_empty()) else {
                 version = self.compare(member, is_same_build).await?;
+                wait = Duration::ZERO;
                 continue;
             };
             if !rows.is_empty() {
                 let received = read(ReceivedRows::default(), rows, is_same_build).await?;
                 self.apply(last_edits(received)).await;
             }
-            version = next;
-            self.confirm(member, &version);
+            (version, wait) = (next, usual_wait);
+            self.confirm(member, &version, asked_at);
         }
     }
 
@@ -139,6 +143,7 @@ impl Mirror {
         let catalog = self.local.catalog();
         let own = Arc::clone(&catalog);
         let checksums = spawn_blocking(move || Checksums::of(&own).encode()).await?;
+        let asked_at = now();
         let response = member.call(COMPARE, checksums.into(), CALL_TIMEOUT).await?;
         let (Difference { version, buckets }, _) = split_head(&response)?;
 
@@ -151,7 +156,7 @@ impl Mirror {
         self.apply(replaced.await?).await;
 
         self.link.status.lock().comparisons += 1;
-        self.confirm(member, &version);
+        self.confirm(member, &version, asked_at);
         tracing::info!(member = %member.address, rows, "synchronized the configuration");
         Ok(version)
     }
@@ -181,13 +186,14 @@ impl Mirror {
         }
     }
 
-    /// Records that the follower serves this version of a member, which has just responded.
-    fn confirm(&mut self, member: &ConnectedMember, version: &ConfigurationVersion) {
+    /// Records that the follower serves this version of a member. The contact counts from when the
+    /// follower has asked, as a process that was paused can find an old response waiting.
+    fn confirm(&mut self, member: &ConnectedMember, version: &ConfigurationVersion, asked_at: u64) {
         let catalog = self.local.catalog();
         let note = CopyNote {
             digest: version.digest,
             writes: version.writes.clone(),
-            last_contact: now(),
+            last_contact: asked_at,
             unsupported: catalog.unsupported().map(str::to_owned),
         };
 
