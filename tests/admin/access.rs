@@ -15,7 +15,12 @@ pub struct User<'a> {
     token: String,
 }
 
-impl User<'_> {
+impl<'a> User<'a> {
+    pub fn with_token(client: &'a Client, token: &str) -> Self {
+        let token = token.to_owned();
+        Self { client, token }
+    }
+
     #[track_caller]
     pub fn send(&self, method: &str, path: &str, body: Value) -> Response {
         let headers = [JSON[0], ("Kong-Admin-Token", &self.token)];

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use support::{Node, Response, certificates, moment};
+use support::{Node, Response, certificates, free_ports, moment, wait_for};
 
 use crate::access::{User, add_user};
 
@@ -43,6 +43,9 @@ impl Installation {
             private_key: String::new(),
             earlier: String::new(),
         };
+        wait_for("the node is ready", || {
+            this.node.status.is_ok("/status/ready")
+        });
         this.add_services();
         this.add_credentials();
         this.add_private_keys();
@@ -59,6 +62,12 @@ impl Installation {
         let changes = changes["data"].as_array().expect("a list").iter();
         let ids = changes.map(|change| change["id"].as_str().expect("an ID").to_owned());
         this.names.insert("change", ids.collect());
+
+        // The endpoints of a cluster find a record by its kind and ID.
+        let kinds = ["certificates", "keyauth_credentials", "plugins"];
+        let ids = kinds.map(|kind| this.names[kind][0].clone());
+        this.names.insert("kind", kinds.map(str::to_owned).into());
+        this.names.insert("id", ids.into());
         this
     }
 
@@ -204,9 +213,16 @@ fn endpoints(user: &User) -> Vec<String> {
 
 #[test]
 fn no_endpoint_shows_a_secret_or_accepts_a_change() {
-    let installation = Installation::start(&[]);
+    // A cluster has the most endpoints.
+    let [listen] = free_ports();
+    let installation = Installation::start(&[
+        ("cluster", "on"),
+        ("cluster_insecure", "on"),
+        ("cluster_listen", &listen.to_string()),
+    ]);
     let admin = &installation.node.admin;
-    let root = add_user(admin, None, "root", "super-admin");
+    let create = ["admin", "create", "root", "--role", "super-admin"];
+    let root = User::with_token(admin, installation.node.run(&create).stdout.trim());
     let reader = add_user(admin, Some(&root), "rita", "read-only");
     let viewer = add_user(admin, Some(&root), "vera", "viewer");
 
