@@ -253,6 +253,16 @@ export type NodeStatus = {
   };
   configuration_hash?: string;
   differs_from_file?: boolean;
+  /** Only on a follower: its connection to a member */
+  follower?: {
+    read_only: boolean;
+    member: string | null;
+    last_contact: number | null;
+    problem: string | null;
+    connections: number;
+    comparisons: number;
+    received_rows: number;
+  };
   draining?: boolean;
   /** Why the node may not have the current configuration */
   outdated?: string;
@@ -485,6 +495,9 @@ export type NodeSettings = {
   prefix: string;
   troop_store: string;
   cluster?: boolean;
+  role?: string;
+  cluster_follower_secret?: string | string[] | null;
+  cluster_read_only_secret?: string | string[] | null;
   cluster_secret?: string | string[] | null;
   node_name?: string | null;
   rbac_auth_header?: string;
@@ -1010,12 +1023,44 @@ export type Reverted = {
 
 export type ClusterStatus = {
   nodes: ClusterMember[];
+  /** Null if the node accepts no followers, and knows of none */
+  followers?: FollowerList | null;
   records: number;
   conflicts: number;
   quarantined: {
     kind: string;
     id: string;
   }[];
+};
+
+/** The number of followers in each state, and the first ones */
+export type FollowerList = {
+  current: number;
+  behind: number;
+  gone: number;
+  stopped: number;
+  data: Follower[];
+};
+
+export type Follower = {
+  id: string;
+  name: string;
+  state: "behind" | "gone" | "current" | "stopped";
+  address: string;
+  member: {
+    id: string;
+    name: string;
+  };
+  read_only: boolean;
+  version: string;
+  commit?: string | null;
+  labels?: Record<string, string>;
+  digest?: string | null;
+  /** In milliseconds */
+  lag: number | null;
+  changes_behind?: number;
+  last_seen: string;
+  last_error: string | null;
 };
 
 export type ClusterMember = {

@@ -34,6 +34,13 @@ export function mayHavePeers(): boolean {
   return cluster === true || store === "postgres";
 }
 
+/** Whether this node accepts followers, or is one. */
+export function usesFollowers(): boolean {
+  const settings = node.info?.configuration;
+  const secrets = [settings?.cluster_follower_secret, settings?.cluster_read_only_secret];
+  return settings?.role === "control_plane" || secrets.some((secret) => secret?.length);
+}
+
 const COUNTED = ["routes", "upstreams", "consumers", "plugins", "certificates"];
 
 export async function loadCounts(): Promise<void> {

@@ -15,6 +15,7 @@ import type {
 } from "./responses";
 import { to } from "./router.svelte";
 import { isStream } from "./routes";
+import { usesFollowers } from "./state.svelte";
 
 export type Points = (number | null)[];
 
@@ -227,7 +228,11 @@ export function loadOf(
   return load;
 }
 
-export const loadByNode = () => loadTraffic("node", { measure: "requests" }, RECENT);
+/** The requests of these members. Without their IDs, busy followers could take their places. */
+export function loadByNode(members: ClusterMember[]): Promise<Traffic> {
+  const ids = usesFollowers() ? members.map(({ id }) => ["id", id]) : [];
+  return loadTraffic("node", [["measure", "requests"], ...ids], RECENT);
+}
 
 /** A node's requests per second, or a dash if they are unknown. */
 export function rateOfNode(node: ClusterMember, traffic: Traffic | null): string {

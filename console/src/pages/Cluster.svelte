@@ -5,6 +5,7 @@
   import { health, outage, ownMember, ownName, ownVersion, statusOfNode } from "../live.svelte";
   import AddNode from "../parts/cluster/AddNode.svelte";
   import Conflicts from "../parts/cluster/Conflicts.svelte";
+  import Followers from "../parts/cluster/Followers.svelte";
   import NodeProblems from "../parts/cluster/NodeProblems.svelte";
   import Propagation from "../parts/cluster/Propagation.svelte";
   import Range from "../parts/charts/Range.svelte";
@@ -17,13 +18,14 @@
     ClusterConflict,
     ClusterMember,
     ClusterStatus,
+    FollowerList,
     NodeLoad,
     NodeStatus,
     PropagationTimes,
     Reference,
   } from "../responses";
   import { needs, restriction } from "../roles";
-  import { isDbless, keepFresh, node, say, sayError } from "../state.svelte";
+  import { isDbless, keepFresh, node, say, sayError, usesFollowers } from "../state.svelte";
   import { type Traffic, loadByNode, rateOfNode, periodOf } from "../traffic";
 
   const SECONDS = 5;
@@ -38,6 +40,7 @@
   };
   const isClustered = $derived(node.info?.configuration.cluster === true);
   let cluster = $state.raw<ClusterStatus | null>(null);
+  let followers = $state.raw<FollowerList | null>();
   let status = $state.raw<NodeStatus | null>(null);
   let readiness = $state("");
   let isReady = $state(false);
@@ -46,7 +49,12 @@
   keepFresh(async () => {
     try {
       status = await get("/status?scale=0");
-      if (isClustered) cluster = await get("/cluster/status");
+      if (isClustered) {
+        cluster = await get("/cluster/status");
+        followers = cluster.followers;
+      } else if (usesFollowers()) {
+        followers = (await allowed(get("/cluster/status"), null))?.followers;
+      }
       error = "";
     } catch (failure) {
       // the page already says that the gateway doesn't respond
@@ -83,7 +91,7 @@
   }, 30);
 
   let loads = $state.raw<Traffic | null>(null);
-  keepFresh(async () => (loads = await loadByNode()), SECONDS);
+  keepFresh(async () => (loads = await loadByNode(health.nodes)), SECONDS);
 
   /** What the nodes say about themselves. Those that don't respond are missing. */
   let reports: NodeLoad[] = $state.raw([]);
@@ -339,6 +347,7 @@
     </tbody>
   </table>
 {/if}
+{#if followers}<Followers {followers} />{/if}
 {#if cluster}
   <div class="beside joined">
     <Conflicts {conflicts} loading={loadingConflicts} />
@@ -411,7 +420,8 @@
       <p class="mid">
         {#if node.info?.configuration.troop_store === "postgres"}
           Nodes with the same database share their configuration. Traffic, alerts and health are
-          only those of this node.
+          only those of this node{followers ? " and its followers" : ""}.
+        {:else if followers}Followers share the configuration and the rate limits of their member.
         {:else}This node works by itself. Nodes with <code>cluster = on</code> and the same secret share
           their configuration and rate limits.{/if}
       </p>

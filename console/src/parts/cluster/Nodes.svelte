@@ -10,7 +10,7 @@
   /** The nodes of a cluster, with their load. */
   let loads = $state.raw<Traffic | null>(null);
 
-  keepFresh(async () => (loads = await loadByNode()), 5);
+  keepFresh(async () => (loads = await loadByNode(health.nodes)), 5);
 
   const statuses = $derived(health.nodes.map(statusOfNode));
   const unhealthy = $derived(statuses.filter(({ is }) => is === "bad").length);

@@ -1,6 +1,6 @@
 //! Nodes that have lost log records, metrics or spans.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use troop_plugin::{LOG_RECORDS, registry};
 
@@ -10,6 +10,8 @@ use crate::alerts::state::AlertRound;
 
 /// How long lost log records are reported, in milliseconds.
 const SHOW_LOST_FOR: u64 = 300_000;
+/// How many nodes that no longer report are remembered. Followers come and go without end.
+const MAX_SILENT_NODES: usize = 1_000;
 
 /// Log records that nodes have lost, as far as the coordinator has seen.
 #[derive(Default)]
@@ -31,6 +33,11 @@ struct LostRecords {
 impl LostLogs {
     pub fn alerts(&mut self, round: &AlertRound) -> Vec<Alert> {
         let now = round.now;
+        if self.seen.len() > MAX_SILENT_NODES + round.reports.len() {
+            let reporters = BTreeSet::from_iter(round.reports.iter().map(|(node, _)| &node.id));
+            self.seen.retain(|id, _| reporters.contains(id));
+        }
+
         let mut alerts = Vec::new();
         for (node, report) in round.reports.iter() {
             let is_first = !self.seen.contains_key(&node.id);
