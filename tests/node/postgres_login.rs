@@ -5,13 +5,21 @@ use std::sync::{Arc, Mutex};
 use serde_json::json;
 use support::{Folder, Node, PostgresServer, Response, Upstream, wait_for};
 
+/// The password `first` as the server stores it (RFC 5803), with one iteration. With the usual
+/// 4,096, logins of an unoptimized gateway time out on a busy machine instead of being refused.
+const FIRST: &str = "SCRAM-SHA-256$1:c2FsdC1vZi10aGUtdGVzdHMh$\
+    KuFZqKlVl50HzlSitjn6nUNJ9nDjyNs5/3IKMg2AOQA=:dC76KAVRQMFwEqqxCKknM/teJCrer0SquwDu4WO1TFs=";
+/// The same for `second-secret`.
+const SECOND: &str = "SCRAM-SHA-256$1:c2FsdC1vZi10aGUtdGVzdHMh$\
+    lg4M6CVlxIRdC0gvSlKhDzcko0TKWILAAWIl7Bj97+Q=:bbnoHsauzg1p+1AKlJR4CCbeBDCl61uvtlbW72Mc6Tk=";
+
 /// A bootstrapped database with the users `blue` and `green`, whose password is `first`.
 fn database() -> PostgresServer {
     let server = PostgresServer::start();
     server.bootstrap();
     for user in ["blue", "green"] {
         server.query(&format!(
-            "CREATE ROLE {user} LOGIN PASSWORD 'first'; \
+            "CREATE ROLE {user} LOGIN PASSWORD '{FIRST}'; \
              GRANT ALL ON ALL TABLES IN SCHEMA public TO {user}"
         ));
     }
@@ -48,7 +56,7 @@ fn a_refused_node_reads_its_password_file_again() {
     let node = start(&server, &[("pg_user", "blue"), ("pg_password_file", &file)]);
 
     // A mounted secret often changes a while after the server's password.
-    server.query("ALTER ROLE blue PASSWORD 'second-secret'");
+    server.query(&format!("ALTER ROLE blue PASSWORD '{SECOND}'"));
     wait_for("the node says that it is refused", || {
         // A login that was under way still succeeds, and PostgreSQL only lists its session then.
         end_sessions(&server);
@@ -82,8 +90,10 @@ fn a_refused_node_fetches_its_user_and_password_from_the_vault_again() {
         ],
     );
 
-    *secret.lock().expect("no panic") = json!({"user": "green", "password": "second"});
-    server.query("ALTER ROLE green PASSWORD 'second'; ALTER ROLE blue NOLOGIN");
+    *secret.lock().expect("no panic") = json!({"user": "green", "password": "second-secret"});
+    server.query(&format!(
+        "ALTER ROLE green PASSWORD '{SECOND}'; ALTER ROLE blue NOLOGIN"
+    ));
     end_sessions(&server);
     wait_until_connected(&node, &server);
 }
