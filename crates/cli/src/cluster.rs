@@ -377,15 +377,19 @@ fn call_node(
 ) -> anyhow::Result<api::ApiResponse> {
     process::must_respond(settings, name)?;
     let response = api::call(settings, method, path, "")?;
-    if response.status == 404 && settings.is_follower() {
-        return fail("this node is a follower, and can't ask a member; run this command on one");
+    if response.status != 404 {
+        return Ok(response);
     }
-    if response.status == 404
-        && process::configuration(settings).is_some_and(|node| node["cluster"] != true)
-    {
-        return fail("this node isn't part of a cluster; to join one, start it with cluster = on");
+
+    match process::configuration(settings) {
+        Some(node) if node["role"] == "data_plane" || node["cluster_follow"][0].is_string() => {
+            fail("this node is a follower; run this command on a member of a cluster")
+        }
+        Some(node) if node["cluster"] != true => {
+            fail("this node isn't part of a cluster; to join one, start it with cluster = on")
+        }
+        _ => Ok(response),
     }
-    Ok(response)
 }
 
 fn unexpected<T>(response: &api::ApiResponse) -> anyhow::Result<T> {
