@@ -1,7 +1,6 @@
 //! Limits that followers share with members. Windows are long, so that none ends during a test.
 
 use std::io::Write;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -13,6 +12,8 @@ use super::{READ_ONLY, WRITABLE, cluster, follower, member};
 use crate::publish;
 
 const YEAR: u64 = 365 * 24 * 3_600;
+/// How many requests each node gets at a time.
+const BURST: usize = 20;
 const QUESTIONS: &str = "troop_follower_limits_questions_total";
 const LOCAL_ONLY: &str = "troop_follower_limits_local_only_total";
 
@@ -36,42 +37,44 @@ fn add_limits_of_100(node: &Node, upstream: &Upstream) {
     limited(node, upstream, "sliding", "rate-limiting-advanced", sliding);
 }
 
-/// Sends requests to all nodes at once, and checks that they allow exactly `limit` together.
+/// Sends requests to all nodes at once. Returns the number of responses with 200, and with 429.
+fn burst(nodes: &[&Node], path: &str) -> [usize; 2] {
+    let all = std::thread::scope(|scope| {
+        let clients = nodes
+            .iter()
+            .map(|node| scope.spawn(|| statuses(node, path, BURST)));
+        let clients = Vec::from_iter(clients).into_iter();
+        Vec::from_iter(clients.flat_map(|client| client.join().expect("responses")))
+    });
+    [200, 429].map(|wanted| all.iter().filter(|status| **status == wanted).count())
+}
+
+/// Checks that these nodes allow exactly `limit` requests together.
 #[track_caller]
 fn assert_exact(nodes: &[&Node], path: &str, limit: usize) {
-    // On a busy machine, a member may miss the timeout of a request, which is then not exact.
-    let late = || -> usize {
-        let names = [
-            "troop_follower_limits_unanswered_total",
-            "troop_cluster_limits_unanswered_total",
-        ];
+    // On a busy machine, a node may miss its timeout. A fault-tolerant limit then counts locally.
+    let counted_locally = || {
+        let names = [LOCAL_ONLY, "troop_cluster_limits_local_only_total"];
         let each = nodes
             .iter()
             .flat_map(|node| names.map(|it| node.metric(it)));
         each.sum::<f64>() as usize
     };
-    let (late_before, allowed) = (late(), AtomicUsize::new(0));
-    let burst = || {
-        std::thread::scope(|scope| {
-            for node in nodes {
-                scope.spawn(|| {
-                    let statuses =
-                        (0..limit / nodes.len() + 5).map(|_| node.proxy.get(path).status);
-                    let count = statuses.filter(|status| *status == 200).count();
-                    allowed.fetch_add(count, Ordering::Relaxed);
-                });
-            }
-        });
-        allowed.load(Ordering::Relaxed)
-    };
 
-    // A member can hold a part of the limit for a moment.
-    wait_for("the whole limit is used", || {
-        burst() + late() - late_before >= limit
+    // A member can hold a part of the limit for a moment, so one rejection proves nothing.
+    let (local_at_start, mut allowed) = (counted_locally(), 0);
+    wait_for("members reject the requests of all nodes", || {
+        let local_before = counted_locally();
+        let [newly_allowed, rejected] = burst(nodes, path);
+        allowed += newly_allowed;
+        allowed >= limit && rejected == BURST * nodes.len() && counted_locally() == local_before
     });
-    let (allowed, late) = (burst(), late() - late_before);
-    assert!(late <= 2 * nodes.len(), "{late} requests were undecided");
-    assert!(allowed.abs_diff(limit) <= late, "{path} allowed {allowed}");
+
+    let local = counted_locally() - local_at_start;
+    assert!(
+        allowed <= limit + local,
+        "{path} allowed {allowed}, {local} of them locally"
+    );
 }
 
 fn statuses(node: &Node, path: &str, requests: usize) -> Vec<u16> {
@@ -160,14 +163,15 @@ fn the_costs_of_responses_count_on_all_nodes() {
     let [a, b] = [0, 1].map(|member| follower(&[cluster.listens[member]], &[READ_ONLY]));
     let send = |node: &Node, cost| node.proxy.send("GET", "/costs", &[("X-Cost", cost)], "");
 
-    assert_eq!(send(&a, "sms=4").status, 200);
-    assert_eq!(send(&b, "sms=6").status, 200);
+    // A request that isn't decided in time gets 500, and costs nothing.
+    for (node, cost) in [(&a, "sms=4"), (&b, "sms=6")] {
+        wait_for("a request is allowed", || send(node, cost).status == 200);
+    }
 
     for node in cluster.nodes.iter().chain([&a, &b]) {
         wait_for("nothing is left", || {
-            remaining_sms(node).as_deref() == Some("0")
+            remaining_sms(node).as_deref() == Some("0") && send(node, "sms=1").status == 429
         });
-        assert_eq!(send(node, "sms=1").status, 429);
     }
 }
 
@@ -237,7 +241,7 @@ fn an_mcp_session_works_on_all_nodes_and_its_calls_share_a_limit() {
     });
     let (member, address) = member(&[]);
     let limits = json!([{"tool": "search", "limit": 3, "window_size": 24 * 3_600}]);
-    let config = json!({"mode": "passthrough-listener", "limits": limits});
+    let config = json!({"mode": "passthrough-listener", "rate_limiting": {"limits": limits}});
     limited(&member, &server, "mcp", "ai-mcp-proxy", config);
     let [a, b] = [WRITABLE, READ_ONLY].map(|secret| follower(&[address], &[secret]));
 
@@ -318,6 +322,20 @@ fn requests_stop_waiting_for_a_member_that_hangs() {
         let before = follower.metric(LOCAL_ONLY);
         follower.proxy.is_ok("/orders") && follower.metric(LOCAL_ONLY) == before
     });
+}
+
+#[test]
+fn a_request_that_was_rejected_for_lack_of_a_response_uses_no_quota() {
+    let ((member, address), upstream) = (member(&[]), Upstream::start("from upstream"));
+    let config = per_year(5, false);
+    limited(&member, &upstream, "orders", "rate-limiting", config);
+    let follower = follower(&[address], &[READ_ONLY]);
+
+    member.signal(Signal::SIGSTOP);
+    assert_eq!(statuses(&follower, "/orders", 1), [500]);
+    member.signal(Signal::SIGCONT);
+
+    assert_exact(&[&follower], "/orders", 5);
 }
 
 #[tokio::test]

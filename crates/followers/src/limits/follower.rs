@@ -268,15 +268,25 @@ impl FollowerLimits {
         };
 
         for ((question, reply_to), verdict) in batch.questions.iter().zip(replies).zip(verdicts) {
-            // A reservation that no request has got would never be corrected.
-            let undelivered = reply_to.send(verdict).err();
-            if let (Question::Spend(window, cost), Some(Verdict::Allowed(_))) =
-                (question, undelivered)
-            {
-                self.keep_charge(*window, -cost);
-                self.has_charges.notify_one();
+            // A request that has stopped waiting was rejected, canceled or counted on this node.
+            if let Err(Verdict::Allowed(_)) = reply_to.send(verdict) {
+                self.undo(question);
             }
         }
+    }
+
+    /// Returns what the member has counted for a question.
+    fn undo(&self, question: &Question) {
+        match question {
+            Question::CountRequest(windows) => {
+                for window in windows {
+                    self.keep_charge(*window, -1);
+                }
+            }
+            Question::Spend(window, cost) => self.keep_charge(*window, -cost),
+            Question::Check(_) | Question::Read(_) => return,
+        }
+        self.has_charges.notify_one();
     }
 
     /// Adds a cost to those that wait to be sent.
