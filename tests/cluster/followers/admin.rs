@@ -42,7 +42,8 @@ fn calls_about_the_node_stay_on_the_follower() {
 
     assert_ne!(follower.id(), member.id());
     let leave = follower.admin.post("/cluster/leave", json!({}));
-    assert!(leave.status >= 400, "{}", leave.text());
+    assert_eq!(leave.status, 400);
+    assert!(leave.text().contains("this node is a follower"));
 
     let drain = follower
         .admin
@@ -97,14 +98,15 @@ fn large_bodies_and_streams_of_events_pass_through() {
     let (member, address) = member(&[]);
     let follower = follower(&[address], &[WRITABLE]);
 
-    add_consumers(&follower, 50, 20_000);
+    add_consumers(&follower, 5, 220_000);
     let [direct, passed] = [&member, &follower].map(|node| node.admin.get("/consumers"));
     assert!(direct.text().len() > 1_000_000);
     assert!(direct.text() == passed.text());
     assert_eq!(direct.header("Content-Type"), passed.header("Content-Type"));
 
     let mut events = follower.admin.connect();
-    events.send(follower.admin.request("GET", "/events", &[], b""));
+    let accept = [("Accept", "text/event-stream")];
+    events.send(follower.admin.request("GET", "/events", &accept, b""));
     assert!(events.read_until("\r\n\r\n").contains("text/event-stream"));
     member.admin.add("/consumers", json!({"username": "anna"}));
     events.read_until("event: change");

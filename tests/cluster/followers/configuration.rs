@@ -81,9 +81,9 @@ fn a_change_of_several_megabytes_arrives_in_pages() {
     let running = follower(&[address], &[READ_ONLY]);
     let empty = digest(&running);
 
-    add_consumers(&member, 300, 20_000);
+    add_consumers(&member, 10, 500_000);
     wait_for("the follower has the change", || digest(&running) != empty);
-    assert_eq!(count(&running, "received_rows"), 300);
+    assert_eq!(count(&running, "received_rows"), 10);
     assert_eq!(count(&running, "connections"), 1);
 
     let new = follower(&[address], &[READ_ONLY]);
@@ -95,11 +95,11 @@ fn another_member_only_sends_the_difference() {
     let upstream = Upstream::start("from upstream");
     let mut cluster = cluster(3);
     publish_with_key(&cluster.nodes[0], &upstream);
-    add_consumers(&cluster.nodes[1], 300, 1);
+    add_consumers(&cluster.nodes[1], 100, 1);
     cluster.meet();
 
     let follower = follower(&cluster.listens, &[WRITABLE]);
-    assert_eq!(count(&follower, "received_rows"), 305);
+    assert_eq!(count(&follower, "received_rows"), 105);
     let used = link(&follower)["member"].take();
     let used = cluster
         .listens
@@ -115,7 +115,7 @@ fn another_member_only_sends_the_difference() {
 
     wait_for_status(&follower, "/later", 200);
     assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
-    let received = count(&follower, "received_rows") - 305;
+    let received = count(&follower, "received_rows") - 105;
     assert!(received < 30, "{received} rows");
 }
 

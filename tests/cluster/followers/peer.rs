@@ -2,30 +2,57 @@
 //! does.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rustls::server::Acceptor;
+use serde::Serialize;
 use support::PATIENCE;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use troop_followers::credentials::{FollowerCredential, MemberCredentials};
 use troop_followers::greeting::{self, FollowerGreeting, MemberGreeting, ProtocolVersions};
-use troop_followers::wire::{MAX_BODY, Message, MessageHead, MessageReader, OutgoingMessage};
+use troop_followers::wire::{
+    FrameKind, MAX_BODY, Message, MessageHead, MessageReader, OutgoingMessage,
+};
 use troop_settings::Settings;
 
 pub struct Peer {
-    stream: TlsStream<TcpStream>,
+    input: ReadHalf<TlsStream<TcpStream>>,
+    output: Arc<Mutex<WriteHalf<TlsStream<TcpStream>>>>,
     reader: MessageReader,
+    /// Keeps the connection alive while the test waits for a node. It needs a thread of its own.
+    pings: JoinSet<()>,
 }
 
 impl Peer {
     fn new(stream: impl Into<TlsStream<TcpStream>>) -> Self {
+        let (input, output) = tokio::io::split(stream.into());
         Self {
-            stream: stream.into(),
+            input,
+            output: Arc::new(Mutex::new(output)),
             reader: MessageReader::new(MAX_BODY),
+            pings: JoinSet::new(),
         }
+    }
+
+    /// Sends the greeting, and pings from then on.
+    async fn introduce(&mut self, own: &impl Serialize) {
+        let sent = greeting::send(&mut *self.output.lock().await, own).await;
+        sent.expect("the greeting is sent");
+
+        let (output, mut ping) = (Arc::clone(&self.output), Vec::new());
+        FrameKind::Ping.write(&[], &mut ping);
+        self.pings.spawn(async move {
+            while write_to(&output, &ping).await {
+                sleep(Duration::from_secs(1)).await;
+            }
+        });
     }
 
     /// Connects as a follower, and returns the member's response to this greeting.
@@ -43,8 +70,8 @@ impl Peer {
         let socket = TcpStream::connect(member).await.expect("a connection");
         let secured = credential.connect(&address, socket).await;
         let mut peer = Self::new(secured.expect("a handshake"));
-        greeting::send(&mut peer.stream, own).await.expect("sent");
-        let response = greeting::receive(&mut peer.stream, &mut peer.reader).await;
+        peer.introduce(own).await;
+        let response = greeting::receive(&mut peer.input, &mut peer.reader).await;
         (peer, response.expect("a greeting"))
     }
 
@@ -76,13 +103,13 @@ impl Peer {
             max_body: MAX_BODY,
             ..MemberGreeting::default()
         };
-        greeting::send(&mut peer.stream, &own).await.expect("sent");
+        peer.introduce(&own).await;
         peer
     }
 
     /// Returns false if the other side has closed the connection.
     pub async fn write(&mut self, bytes: &[u8]) -> bool {
-        self.stream.write_all(bytes).await.is_ok() && self.stream.flush().await.is_ok()
+        write_to(&self.output, bytes).await
     }
 
     pub async fn send(&mut self, head: MessageHead, body: Bytes) -> bool {
@@ -102,7 +129,7 @@ impl Peer {
             if let Some(message) = self.reader.next_message().expect("valid frames") {
                 return message;
             }
-            let read = timeout(PATIENCE, self.stream.read_buf(&mut self.reader.input)).await;
+            let read = timeout(PATIENCE, self.input.read_buf(&mut self.reader.input)).await;
             assert!(
                 matches!(read, Ok(Ok(1..))),
                 "the connection ended: {read:?}"
@@ -135,4 +162,9 @@ impl Peer {
             }
         }
     }
+}
+
+async fn write_to(output: &Mutex<WriteHalf<TlsStream<TcpStream>>>, bytes: &[u8]) -> bool {
+    let mut output = output.lock().await;
+    output.write_all(bytes).await.is_ok() && output.flush().await.is_ok()
 }

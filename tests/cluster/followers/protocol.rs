@@ -10,7 +10,7 @@ use troop_followers::configuration::{
     CHANGES, COMPARE, ChangesHead, ChangesRequest, ConfigurationVersion, Difference, PageHead, ROWS,
 };
 use troop_followers::greeting::{FollowerGreeting, ProtocolVersions};
-use troop_followers::wire::{split_head, with_head};
+use troop_followers::wire::{MessageHead, OutgoingMessage, split_head, with_head};
 use troop_followers::writes::WRITE;
 
 use super::peer::Peer;
@@ -54,7 +54,7 @@ fn create(entity: &str, fields: Value) -> Bytes {
     with_head(&json!({ "changes": changes }), &[])
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_read_only_follower_is_never_sent_the_users() {
     let (member, address) = member(&[PASSWORD]);
     let put = |path| member.admin.send("PUT", path, &[TOKEN], "").expect(200);
@@ -85,7 +85,7 @@ async fn a_read_only_follower_is_never_sent_the_users() {
     assert!(!rows.contains("rbac_"), "{rows}");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_member_refuses_all_writes_and_admin_calls_of_a_read_only_follower() {
     let (member, address) = member(&[]);
     member.admin.add("/consumers", json!({"username": "anna"}));
@@ -103,7 +103,7 @@ async fn the_member_refuses_all_writes_and_admin_calls_of_a_read_only_follower()
     assert_eq!(member.admin.get("/consumers/anna").status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_followers_credential_is_no_substitute_for_a_token() {
     let (_member, address) = member(&[PASSWORD]);
     let mut peer = Peer::follower(address, WRITABLE).await;
@@ -122,7 +122,7 @@ async fn a_followers_credential_is_no_substitute_for_a_token() {
     assert_eq!(head.status, 401);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_without_a_common_protocol_is_told_what_to_upgrade() {
     let (member, address) = member(&[]);
     let mut own = FollowerGreeting {
@@ -143,11 +143,11 @@ async fn a_follower_without_a_common_protocol_is_told_what_to_upgrade() {
     assert_eq!(Peer::greet(address, READ_ONLY, &own).await.1.refusal, None);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn followers_that_stop_reading_hold_up_nobody() {
     let upstream = Upstream::start("from upstream");
     let (member, address) = member(&[]);
-    add_consumers(&member, 100, 20_000);
+    add_consumers(&member, 10, 200_000);
 
     // These take all turns, and ask for pages that they never read.
     let mut stalled = Vec::new();
@@ -165,13 +165,13 @@ async fn followers_that_stop_reading_hold_up_nobody() {
     wait_for_status(&follower, "/later", 200);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_behind_the_log_is_told_to_compare_again() {
     let (member, address) = member(&[]);
     let mut peer = Peer::follower(address, READ_ONLY).await;
     let (position, _) = fetch_all(&mut peer).await;
 
-    add_consumers(&member, 250, 20_000);
+    add_consumers(&member, 5, 1_000_000);
     let request = ChangesRequest {
         position,
         wait: 5_000,
@@ -182,7 +182,7 @@ async fn a_follower_behind_the_log_is_told_to_compare_again() {
     assert_eq!((head.version, rows.len()), (None, 0));
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_faulty_follower_only_loses_its_own_connection() {
     let upstream = Upstream::start("from upstream");
     let (member, address) = member(&[]);
@@ -201,12 +201,12 @@ async fn a_faulty_follower_only_loses_its_own_connection() {
 
     // Each of these is refused, and the follower reads none of the refusals.
     let mut peer = Peer::follower(address, READ_ONLY).await;
-    let topic = troop_followers::wire::MessageHead::Call {
+    let call = MessageHead::Call {
         id: u64::MAX,
         topic: COMPARE.to_owned(),
     };
     let mut frame = Vec::new();
-    troop_followers::wire::OutgoingMessage::new(&topic, Bytes::new()).write_frame(&mut frame);
+    OutgoingMessage::new(&call, Bytes::new()).write_frame(&mut frame);
     let calls = frame.repeat(1_000);
     for _ in 0..1_000 {
         if !peer.write(&calls).await {
@@ -240,7 +240,7 @@ fn version(position: u64) -> ConfigurationVersion {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_rejects_requests_while_its_member_has_something_of_a_later_version() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let follower = start_follower(&[listener.local_addr().expect("an address")], &[READ_ONLY]);

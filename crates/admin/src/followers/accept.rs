@@ -21,7 +21,9 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use troop_admin_core::access::TokenOrigin;
 use troop_admin_core::context::AdminContext;
+use troop_admin_core::response::AdminResponse;
 use troop_admin_core::table::EndpointTable;
+use troop_admin_core::workspaces;
 use troop_followers::wire::{split_head, with_head};
 use troop_followers::writes::READ_ONLY;
 use troop_followers::{ConnectedFollower, Followers};
@@ -36,6 +38,9 @@ const MAX_WAITING: usize = 1_024;
 const MAX_OPEN: usize = 256;
 /// The size of the parts of a large body, in bytes.
 const PART_SIZE: usize = 128 << 10;
+/// Changes at these paths act on the one member that gets them, and at those below them too. The
+/// client of a follower can't know which member that is.
+const FOR_ONE_MEMBER: [&str; 3] = ["/cluster/leave", "/cluster/resume", "/cluster/quarantine"];
 const STOPPING: &str = "the member is stopping, or has too many requests";
 
 /// The requests of followers, until the [server](crate::server::for_followers) handles them.
@@ -233,17 +238,33 @@ pub(crate) async fn serve(
         };
 
         let (services, stopping) = (Rc::clone(&services), stopping.clone());
+        let request = build_request(&call).ok_or("the method or the target is invalid");
+        let request = request.and_then(|request| require_any_member(request, &table));
         actix_rt::spawn(async move {
             let service = &services[usize::from(call.request.is_from_console)];
-            let response = match build_request(&call) {
-                Some(request) => match service.call(request).await {
+            let response = match request {
+                Ok(request) => match service.call(request).await {
                     Ok(response) => response.into_parts().1,
                     Err(error) => error.error_response(),
                 },
-                None => HttpResponse::BadRequest().finish(),
+                Err(reason) => AdminResponse::message(400, reason).into_http(HttpResponse::Ok()),
             };
             send_response(response, call.respond, stopping).await;
         });
+    }
+}
+
+/// Returns the request unless it is meant for one particular member.
+fn require_any_member(request: Request, table: &EndpointTable) -> Result<Request, &'static str> {
+    let found = table.find(workspaces::without_prefix(request.path()));
+    let is_for_one = found.is_some_and(|(endpoint, _)| {
+        let mut paths = FOR_ONE_MEMBER.iter();
+        paths.any(|path| endpoint.pattern.starts_with(path))
+    });
+
+    match is_for_one && !request.method().is_safe() {
+        true => Err("this node is a follower; send this request to the member that it is about"),
+        false => Ok(request),
     }
 }
 

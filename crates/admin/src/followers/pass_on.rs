@@ -9,7 +9,7 @@ use actix_web::http::{Method, header};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use troop_admin_core::access::TokenOrigin;
+use troop_admin_core::access::{TokenOrigin, is_set_up};
 use troop_admin_core::client::{connection, header_text, is_local_request};
 use troop_admin_core::connections::AdminConnection;
 use troop_admin_core::response::AdminResponse;
@@ -27,19 +27,14 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 const UNCHECKED_BODY: u64 = 64 << 10;
 
 /// The paths that are about the node which gets the request. They match all paths below them too.
-const ABOUT_THIS_NODE: [&str; 6] = [
+const ABOUT_THIS_NODE: [&str; 7] = [
     "/status",
     "/metrics",
     "/timers",
     "/robots.txt",
     "/debug/node",
     "/upstreams/{upstreams}/health",
-];
-/// A follower refuses changes at these paths, which would act on whichever member it has.
-const FOR_ONE_MEMBER: [&str; 4] = [
-    "/cluster/leave",
-    "/cluster/resume",
-    "/cluster/quarantine",
+    // Only the control socket has this one, and a follower refuses it.
     "/import",
 ];
 /// The paths about the past, of which a follower has no copy.
@@ -77,8 +72,7 @@ pub fn link_for<'a>(
     let is_command = !service.has_users;
     let pattern = endpoint.map_or("", |endpoint| endpoint.pattern.as_str());
     let is_below = |paths: &[&str]| paths.iter().any(|path| pattern.starts_with(path));
-    let is_refused = !request.method().is_safe() && is_below(&FOR_ONE_MEMBER);
-    if pattern == "/" || is_below(&ABOUT_THIS_NODE) || is_refused {
+    if pattern == "/" || is_below(&ABOUT_THIS_NODE) {
         let is_trusted = !link.is_read_only() || is_command || is_local_request(request);
         return (!is_trusted).then_some(link);
     }
@@ -86,10 +80,7 @@ pub fn link_for<'a>(
     // The follower's copy can be read when the member can't be. A command has no token for the
     // member, but whoever can run it can read the copy's file anyway.
     let member_would_fail = match is_command {
-        true => {
-            let has_users = context.options.access.is_enforced(&context.catalog.load());
-            has_users || link.is_read_only() || !link.is_connected()
-        }
+        true => is_set_up(&context.catalog.load()) || link.is_read_only() || !link.is_connected(),
         false => !link.is_read_only() && !link.is_connected(),
     };
     let reads_copy = request.method().is_safe() && !is_below(&ONLY_ON_MEMBERS);
