@@ -95,7 +95,9 @@
       [isReady, problem] = [true, null];
     } catch (error) {
       const { message, body, status } = error as ApiError;
-      problem = { message, hint: body?.hint };
+      // The session has run out while the page was loading, so the sign-in page comes next.
+      if (status === 401 && connection.needsToken) [isReady, problem] = [true, null];
+      else problem = { message, hint: body?.hint };
       if (connection.lostAt || status >= 500) retry = window.setTimeout(start, RETRY);
     }
   }

@@ -22,7 +22,8 @@ export async function identityProvider(consoleUrl, port) {
     people: new Map(),
     /** How long new access tokens are valid, in seconds. */
     lifetime: 600,
-    isDown: false,
+    /** Whether requests with a refresh token fail, as if the provider were down. */
+    failsToRenew: false,
     /** How many refresh tokens were accepted, and why requests for tokens were rejected. */
     renewals: 0,
     errors: [],
@@ -65,7 +66,7 @@ export async function identityProvider(consoleUrl, port) {
     renderError: (context, error) => void (context.body = JSON.stringify(error)),
     features: {
       devInteractions: { enabled: false },
-      revocation: { enabled: true },
+      revocation: { enabled: true, allowedPolicy: () => true },
       rpInitiatedLogout: {
         logoutSource(context, form) {
           const button = `<button form="op.logoutForm" name="logout" value="yes">Log out</button>`;
@@ -91,8 +92,12 @@ export async function identityProvider(consoleUrl, port) {
   }
 
   const respond = provider.callback();
-  const server = createServer((request, response) => {
-    if (state.isDown) return request.destroy();
+  const server = createServer(async (request, response) => {
+    if (state.failsToRenew && request.url === "/token") {
+      // The provider uses a body that has been read already if it finds it here.
+      request.body = await text(request);
+      if (request.body.includes("grant_type=refresh_token")) return response.writeHead(503).end();
+    }
     if (request.url.startsWith("/interaction/")) return logIn(request, response);
     return respond(request, response);
   });

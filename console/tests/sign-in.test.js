@@ -86,7 +86,7 @@ before(async () => {
 });
 
 beforeEach(() => {
-  Object.assign(provider, { lifetime: 600, isDown: false, renewals: 0, errors: [] });
+  Object.assign(provider, { lifetime: 600, failsToRenew: false, renewals: 0, errors: [] });
   provider.people = new Map([
     ["anna", ["staff", "default:admin"]],
     ["vera", ["default:viewer"]],
@@ -144,7 +144,8 @@ test("people return to the page that they wanted, and the history names them", a
   const added = await fetch(`${balancer.console}/api/consumers`, { method: "POST", headers, body });
   assert.equal(added.status, 201);
   await page.goto(`${balancer.console}/changes`);
-  await page.locator("main").getByText("oidc:anna@example.com").first().waitFor();
+  const author = page.locator("main").getByText("oidc:anna@example.com");
+  await author.filter({ visible: true }).first().waitFor();
   await close(page);
 });
 
@@ -212,47 +213,56 @@ test("a failed sign-in says why, and doesn't start another", async () => {
   await close(page);
 });
 
-test("open tabs renew their session, and follow the person's groups", async () => {
-  provider.lifetime = 3;
-  const page = await signedIn("anna");
+/** A page whose session has run out, and that waits for the provider to renew it. */
+async function waitingForRenewal(user) {
+  Object.assign(provider, { lifetime: 2, failsToRenew: true });
+  const page = await open(browser, balancer, "/services");
+  await singleSignOn(page).click();
+  await logIn(page, user);
+  await page.getByText("The gateway can't use the identity provider").waitFor();
+  provider.lifetime = 600;
+  return page;
+}
+
+test("tabs renew their session once, and get the person's current groups", async () => {
+  const page = await waitingForRenewal("anna");
   const other = await page.context().newPage();
   await other.goto(`${balancer.console}/consumers`);
-  await other.getByRole("link", { name: "mobile" }).waitFor();
+  await other.getByText("The gateway can't use the identity provider").waitFor();
 
-  // Each renewal reaches another node, and none may use a refresh token twice.
-  await until("the session is renewed", () => provider.renewals >= 3);
   provider.people.set("anna", ["default:viewer"]);
+  provider.failsToRenew = false;
   for (const tab of [page, other]) await sidebar(tab).getByText("viewer").waitFor();
-  assert.deepEqual(provider.errors, []);
 
-  provider.people.delete("anna");
-  await page.getByText("Your session has ended. Your edits are kept.").waitFor();
-  await other.close();
-
-  // Signing in again uses another tab, so that this one keeps its state.
-  provider.people.set("anna", ["default:admin"]);
-  provider.lifetime = 600;
-  await page.evaluate(() => (window.wasKept = true));
-  await singleSignOn(page).click();
-  await singleSignOn(page).waitFor({ state: "detached" });
-  assert.ok(await page.evaluate(() => window.wasKept));
+  // The tabs reach different nodes, and a second use of the refresh token would end the session.
+  assert.deepEqual([provider.renewals, provider.errors], [1, []]);
   await close(page);
 });
 
-test("while the provider is down, tokens work and a session waits for it", async () => {
-  provider.lifetime = 3;
-  const page = await signedIn("anna");
-  provider.isDown = true;
-  await page.getByText("The gateway can't use the identity provider").waitFor();
-
+test("tokens work without the provider, and somebody who has left isn't let back in", async () => {
+  const page = await waitingForRenewal("anna");
   const withToken = await open(browser, balancer, "/services");
   await withToken.getByLabel("Token").fill(OWN_TOKEN);
   await withToken.getByRole("button", { name: "Sign in", exact: true }).click();
   await sidebar(withToken).getByText("kong_admin").waitFor();
   await close(withToken);
 
-  Object.assign(provider, { isDown: false, lifetime: 600 });
+  provider.people.delete("anna");
+  provider.failsToRenew = false;
+  await page.getByText("can't use the identity provider").waitFor({ state: "detached" });
+  await singleSignOn(page).waitFor();
+  assert.deepEqual(await page.context().cookies(balancer.console), []);
+  await close(page);
+});
+
+test("a page whose session has ended signs in again in another tab, and keeps its state", async () => {
+  const page = await signedIn("anna");
+  await page.evaluate(() => (window.wasKept = true));
+  await page.context().clearCookies({ name: /^troop_session/ });
+  await page.getByText("Your session has ended. Your edits are kept.").waitFor();
+
+  await singleSignOn(page).click();
   await singleSignOn(page).waitFor({ state: "detached" });
-  await page.getByRole("link", { name: "shop" }).first().waitFor();
+  assert.ok(await page.evaluate(() => window.wasKept));
   await close(page);
 });

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { onMount, type Snippet } from "svelte";
-  import { connection, signIn, type ApiError } from "../api.svelte";
+  import { connection, renewIfDue, signIn, type ApiError } from "../api.svelte";
   import { capitalized } from "../format";
   import { beginSignIn, rejected, wasAskedToSignIn } from "../provider.svelte";
 
@@ -15,6 +15,10 @@
 
   onMount(() => {
     if (wasAskedToSignIn() && !connection.user) useProvider();
+
+    // A session that is only waiting for the provider goes on when the provider is back.
+    const timer = setInterval(() => void (document.hidden || renewIfDue()), 1_000);
+    return () => clearInterval(timer);
   });
 
   async function submit(event: Event) {
