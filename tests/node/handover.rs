@@ -99,7 +99,9 @@ impl EventStream {
     pub fn open(node: &Node, requests: &Receiver<Connection>) -> Self {
         let mut client = node.proxy.connect();
         client.send(node.proxy.request("GET", "/events", &[], b""));
-        let mut server = requests.recv_timeout(PATIENCE).expect("a request");
+        let mut server = requests.recv_timeout(PATIENCE).unwrap_or_else(|_| {
+            panic!("the gateway has responded: {}", client.response().text());
+        });
         server.send("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n");
 
         let mut stream = Self { client, server };

@@ -5,9 +5,12 @@ use std::io::Write;
 use std::net::TcpListener;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::Signal;
 use serde_json::json;
 use support::http2::{self, Frames, GOAWAY, HEADERS};
-use support::{Client, Connection, HTTP2, Node, Response, Upstream, free_ports, wait_for};
+use support::{
+    Client, Connection, HTTP2, Node, PATIENCE, Response, Upstream, free_ports, wait_for,
+};
 
 use crate::handover::EventStream;
 
@@ -98,6 +101,35 @@ fn a_hanging_service_gets_most_client_connections_but_not_the_last() {
     wait_for("all is released", || {
         held(&node, CLIENTS) + held(&node, UPSTREAMS) == 0
     });
+}
+
+#[test]
+fn a_burst_of_rejected_requests_does_not_hold_back_another_busy_service() {
+    let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
+    let (events, requests) = Upstream::manual();
+    let routes = json!({"paths": ["/events"]});
+    node.admin
+        .add("/services", json!({"name": "events", "url": events.url()}));
+    node.admin.add("/services/events/routes", routes);
+    let _streams = Vec::from_iter((0..15).map(|_| EventStream::open(&node, &requests)));
+    let _connections = hang(&node, &upstream, node.proxy);
+
+    // The worker finds all of these requests at once, as it does when it is short of CPU time.
+    node.signal(Signal::SIGSTOP);
+    let send = |request: &str| {
+        let mut connection = node.proxy.connect();
+        connection.send(request);
+        connection
+    };
+    let mut burst = Vec::new();
+    for _ in 0..3 {
+        burst.extend((0..11).map(|_| send(HANGING_REQUEST)));
+        burst.push(send("GET /events HTTP/1.1\r\nHost: a\r\n\r\n"));
+    }
+    node.signal(Signal::SIGCONT);
+
+    let arrivals = (0..3).map_while(|_| requests.recv_timeout(PATIENCE).ok());
+    assert_eq!(Vec::from_iter(arrivals).len(), 3);
 }
 
 /// Opens streams to another service, which need more connections than were left free.

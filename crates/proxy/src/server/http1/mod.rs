@@ -190,7 +190,12 @@ impl<H: RequestHandler> Http1Server<'_, H> {
         let mut keep_alive = false;
         if end == ExchangeEnd::Complete {
             self.is_turned_away = TurnedAway::marks(&exchange);
-            self.may_send_more &= !self.is_turned_away;
+            if self.is_turned_away {
+                // Its response may wait for a batch of writes. If the connection still counted as
+                // busy, a burst of rejected requests would make other services fail too.
+                self.io.borrow().monitor.enter(ConnectionPhase::Waiting);
+                self.may_send_more = false;
+            }
             let delivery = self.start_response(&original, &mut exchange);
             keep_alive = delivery.keep_alive;
             end = match (exchange.response.tunnel.take(), delivery.framing) {
