@@ -35,7 +35,7 @@ const REGIONS: usize = 3;
 const BETWEEN_REGIONS: Duration = Duration::from_millis(40);
 const WITHIN_A_REGION: Duration = Duration::from_millis(1);
 
-const FOLLOWER_SECRET: &str = "another secret, which only admits followers";
+const FOLLOWER_SECRET: &str = "another secret that only admits followers";
 const KEYS: usize = 100;
 const REVOCATIONS: usize = 20;
 const PATIENCE: Duration = Duration::from_secs(300);

@@ -9,7 +9,7 @@ use super::network::SERVICE;
 use super::report::{note, until};
 use super::script::Script;
 
-pub const FOLLOWER_SECRET: &str = "another secret, which only admits followers";
+pub const FOLLOWER_SECRET: &str = "another secret that only admits followers";
 
 /// What happens to the oldest follower in a round. The rounds take these in turn.
 const FATES: [FollowerFate; 4] = [
