@@ -217,6 +217,27 @@ spec:
           annotations:
             summary: "{{ $labels.instance }} and node {{ $labels.peer }} have had different configurations for {{ $value }} s"
             description: This usually takes seconds to resolve. Check the logs of both nodes.
+        - alert: TroopFollowerDisconnected
+          expr: troop_follower_connected{job="troop"} == 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.instance }} has no connection to a member"
+            description: It gets no changes, and counts shared rate limits by itself. Its GET /status has the reason.
+        - alert: TroopFollowersBehind
+          expr: max by (job, cluster, namespace, gateway) (troop_followers{job="troop", state="behind"}) > 0
+          for: 2m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $value }} followers lack changes of the configuration"
+            description: '"troop cluster status" on a member names them.'
+        - alert: TroopFollowersGone
+          expr: min by (job, cluster, namespace, gateway) (troop_followers{job="troop", state="gone"}) > 0
+          for: 2m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $value }} followers have disappeared without stopping"
+            description: 'They may be serving an outdated configuration. "troop cluster status" on a member names them.'
         - alert: TroopClusterDiffers
           expr: >-
             max by (job, cluster, namespace, gateway) (troop_cluster_records_alive{job="troop"})
