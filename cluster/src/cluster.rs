@@ -621,28 +621,3 @@ fn barrier_result(response: EngineResponse) -> Result<Vec<NodeId>, ClusterError>
         _ => Err(NodeStopped.into()),
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tokens_are_parsed_as_formatted() {
-        let version = RecordVersion {
-            life: 3,
-            stamp: Stamp::new(5, 1, NodeId::random()),
-        };
-        let token = ConsistencyToken {
-            key: RecordKey::new("routes", "a;b"),
-            version,
-        };
-        assert_eq!(
-            token
-                .to_string()
-                .parse::<ConsistencyToken>()
-                .expect("a token"),
-            token
-        );
-        assert!("1;2;3".parse::<ConsistencyToken>().is_err());
-    }
-}

@@ -156,35 +156,3 @@ fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
     }
     Some(bytes)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tokens_are_parsed_as_formatted_and_do_not_log_the_key() {
-        let ca = create("test").expect("an authority");
-        let token = JoinToken::issue(
-            &ca,
-            NodeId::random(),
-            vec!["10.0.0.1:8005".into()],
-            Duration::from_secs(60),
-        )
-        .expect("a token");
-        assert_eq!(
-            JoinToken::from_text(&format!(" {}\n", token.to_text())).expect("a token"),
-            token
-        );
-        assert!(!format!("{token:?}").contains("PRIVATE"));
-        for text in [
-            "",
-            "troop-join-1:",
-            "troop-join-1:0",
-            "troop-join-1:zz",
-            "troop-join-2:00",
-            "troop-join-1:ffffffffffffffffffff",
-        ] {
-            assert!(JoinToken::from_text(text).is_err(), "{text}");
-        }
-    }
-}

@@ -1,7 +1,9 @@
 //! Encodings stay as they were recorded for their version. A recording is never edited: a change
 //! needs a new version, whose file `UPDATE_GOLDEN=1` writes. See docs/internals/formats.md.
 
+mod frames;
 mod samples;
+mod tokens;
 
 use std::collections::BTreeSet;
 use std::path::Path;
