@@ -7,8 +7,8 @@ use crate::value::RbacEnforcement;
 
 pub const ENTERPRISE: &str = "only Kong Gateway Enterprise has it";
 
-const ADMIN_GUI: &str = "people sign in to the console with a token ('troop admin create'), or with \
-    openid-connect unless this loss is accepted";
+const ADMIN_GUI: &str = "people sign in to the console with a token ('troop admin create'), or \
+    with openid-connect unless this loss is accepted";
 
 /// Settings that protect something, and what to do instead. Without them, what the operator has
 /// closed would be open.

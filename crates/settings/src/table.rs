@@ -567,8 +567,8 @@ settings! {
     /// it, set `NEW, OLD` on all nodes first.
     cluster_secret: Vec<String> = "" [secret] [live];
     /// The node's certificate, created with `troop cluster`: a path or PEM text. Not needed with
-    /// `cluster_secret`. In Kong's hybrid mode, this is the certificate with which the control plane
-    /// and the data planes identify themselves.
+    /// `cluster_secret`. In Kong's hybrid mode, this is the certificate with which the control
+    /// plane and the data planes identify themselves.
     cluster_cert: Option<String> = "" [live];
     /// Private key for `cluster_cert`.
     cluster_cert_key: Option<String> = "" [secret] [live];

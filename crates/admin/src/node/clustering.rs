@@ -17,7 +17,8 @@ use troop_settings::value::Role;
 
 const DATA_PLANES: &str = "/clustering/data-planes";
 
-const NO_CONTROL_PLANE: &str = "this endpoint is only available when Kong is configured to run as Control Plane for the cluster";
+const NO_CONTROL_PLANE: &str = "this endpoint is only available when Kong is configured to run as \
+    Control Plane for the cluster";
 
 /// Kong's hash for a data plane that has no configuration yet.
 const EMPTY_HASH: &str = "00000000000000000000000000000000";

@@ -8,8 +8,8 @@ use x509_parser::time::ASN1Time;
 
 use super::trust::Trust;
 
-pub(super) const NOT_A_FOLLOWER: &str = "the client is not a Troop follower; Kong's own data planes \
-    can't connect to Troop, so run Troop on them too";
+pub(super) const NOT_A_FOLLOWER: &str = "the client is not a Troop follower; Kong's own data \
+    planes can't connect to Troop, so run Troop on them too";
 
 pub(super) const NOT_A_MEMBER: &str = "the server doesn't accept Troop's followers; it must be a \
     Troop, not Kong or Konnect, and a load balancer must pass TCP on without ending TLS";
