@@ -369,6 +369,27 @@ fn guesses_are_not_confirmed() {
 }
 
 #[test]
+fn explanations_hide_the_secrets_that_routes_require() {
+    let node = Node::start(&[]);
+    let headers = json!({"x-origin-token": ["s3cret-of-the-cdn"]});
+    let route = json!({"name": "cdn", "paths": ["/cart"], "headers": headers});
+    node.admin.add("/routes", route);
+    let root = add_user(&node.admin, None, "root", "super-admin");
+    let viewer = add_user(&node.admin, Some(&root), "vera", "viewer");
+
+    for headers in [json!({"accept": "*/*"}), json!({"x-origin-token": "wr0ng"})] {
+        let request = json!({"url": "http://shop.test/cart", "headers": headers});
+        let text = viewer.send("POST", "/explain", request).text();
+        assert!(text.contains("/cart x-origin-token: ******"), "{text}");
+        assert!(!text.contains(MARK), "{text}");
+    }
+    for path in ["/routes/cdn?details=1", "/routes/cdn/effective"] {
+        let route = get(&viewer, path).expect(200).to_string();
+        assert!(!route.contains(MARK), "{path}: {route}");
+    }
+}
+
+#[test]
 fn changes_are_followed_without_secrets() {
     let node = Node::start(&[]);
     let root = add_user(&node.admin, None, "root", "super-admin");

@@ -101,9 +101,15 @@ fn conditions(route: &Route) -> String {
     if let Some(expression) = &route.expression {
         return expression.clone();
     }
+
+    // A route can require a shared secret, as when only a CDN may call it.
+    let redactor = Redactor::default();
     let headers = route.headers.iter().flatten();
     let headers: Vec<String> = headers
-        .map(|(name, values)| format!("{name}: {}", values.join(" or ")))
+        .map(|(name, values)| match redactor.is_secret(name) {
+            true => format!("{name}: {}", secret_fields::HIDDEN),
+            false => format!("{name}: {}", values.join(" or ")),
+        })
         .collect();
     let [sources, destinations] =
         [("from", &route.sources), ("to", &route.destinations)].map(|(word, ends)| {
