@@ -193,7 +193,8 @@ fn run(deployment: Deployment, followers: usize, seed: u64, nodes: usize) {
     ));
 
     note("other clients fill the tables of counters (rule 5)");
-    quotas::fill_tables(&trial.balancer());
+    // While a busy member is silent, its followers reject the crowd without creating counters.
+    quotas::fill_tables(&trial.balancer().without_followers());
     trial.quotas.check_all(&trial.balancer());
     assert_eq!(report::violations(), 0, "{title}: rules were broken");
 }
