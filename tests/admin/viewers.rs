@@ -231,7 +231,7 @@ fn no_endpoint_shows_a_secret_or_accepts_a_change() {
         "?details=1".to_owned(),
         format!("?at={}", installation.earlier),
     ];
-    let mut with_secrets = BTreeSet::new();
+    let (mut with_secrets, mut faults) = (BTreeSet::new(), Vec::new());
     for pattern in endpoints(&root) {
         let paths = installation.paths(&pattern);
         let options = admin.send("OPTIONS", &paths[0], &[], "");
@@ -246,7 +246,9 @@ fn no_endpoint_shows_a_secret_or_accepts_a_change() {
                     403
                 };
                 let status = viewer.send(method, &paths[0], json!({})).status;
-                assert_eq!(status, expected, "{method} {pattern}");
+                if status != expected {
+                    faults.push(format!("{method} {pattern}: {status}"));
+                }
             }
         }
 
@@ -258,17 +260,19 @@ fn no_endpoint_shows_a_secret_or_accepts_a_change() {
             for query in &queries {
                 let path = format!("{path}{query}");
                 let (seen, whole) = (get(&viewer, &path), get(&reader, &path));
-                assert!(!installation.has_secret(&seen), "{path}: {}", seen.text());
-
                 let is_closed = CLOSED.iter().any(|start| path.starts_with(start));
                 let expected = if is_closed { 403 } else { whole.status };
-                assert_eq!(seen.status, expected, "{path}: {}", seen.text());
+                if seen.status != expected || installation.has_secret(&seen) {
+                    faults.push(format!("GET {path}: {} {}", seen.status, seen.text()));
+                }
                 if installation.has_secret(&whole) {
                     with_secrets.insert(pattern.clone());
                 }
             }
         }
     }
+
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
 
     // The same requests show secrets to the role `read-only`, so they do reach them.
     for pattern in [

@@ -86,9 +86,13 @@ fn masked_row(row: &Arc<Row>) -> Arc<Row> {
         }
     }
 
-    // Permissions depend on tags, so they must stay even if one looks like a header with a secret.
-    if let Some(tags) = stored.get("tags") {
-        body.insert("tags".to_owned(), tags.clone());
+    // Permissions and paths depend on tags and references. These must stay even if they look like
+    // secrets, as the `credential` of a token does.
+    let references = row.schema.record.foreign_keys();
+    for name in references.map(|(field, _)| field.name).chain(["tags"]) {
+        if let Some(value) = stored.get(name) {
+            body.insert(name.to_owned(), value.clone());
+        }
     }
 
     match body == stored {
