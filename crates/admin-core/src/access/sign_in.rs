@@ -108,7 +108,9 @@ impl SignIn {
             tracing::warn!(
                 user = name,
                 "the identity provider has issued no refresh token, so the session ends with its \
-                 access token; ask for the scope offline_access"
+                 access token; the client must be allowed refresh tokens and ask for the scope \
+                 offline_access, and some providers also need prompt=consent in \
+                 authorization_query_args_names and authorization_query_args_values"
             );
         }
 
