@@ -108,31 +108,6 @@ fn nodes_share_rate_limits_and_count_for_themselves_without_the_database() {
 
 #[test]
 #[ignore = "needs postgres"]
-fn a_node_that_cannot_read_all_counters_at_its_start_still_renews_no_large_quota() {
-    let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
-    let first = server.node(&[]);
-    let service = json!({"name": "s", "url": upstream.url()});
-    first.admin.add("/services", service);
-    let route = json!({"paths": ["/"]});
-    first.admin.add("/services/s/routes", route);
-    first.add_plugin("rate-limiting", json!({"year": 2, "policy": "cluster"}));
-    assert_eq!([0; 3].map(|_| first.proxy.get("/").status), [200, 200, 429]);
-    wait_for("the database has the count", || {
-        server.query("SELECT sum(count) FROM troop_counters") == "2"
-    });
-
-    // As many other clients as a node reads have each made one request.
-    server.query(
-        "INSERT INTO troop_counters SELECT lpad(to_hex(n), 32, '0')::uuid, node, 1, expires_at \
-         FROM troop_counters, generate_series(1, 262144) n",
-    );
-    let second = server.node(&[("pg_timeout", "40000")]);
-    assert_eq!(second.proxy.get("/").status, 429);
-    assert!(second.log().contains("too many rate-limit counters"));
-}
-
-#[test]
-#[ignore = "needs postgres"]
 fn a_node_starts_without_the_database_and_catches_up() {
     let mut server = PostgresServer::start();
     let upstream = Upstream::start("hello");
@@ -370,12 +345,37 @@ fn no_change_is_lost_when_a_standby_takes_over() {
 }
 
 mod long {
-    use super::{Duration, fail_over};
+    use super::*;
 
     #[test]
     #[ignore = "takes minutes, needs postgres"]
     fn none_of_a_thousand_changes_is_lost_when_a_standby_takes_over() {
         fail_over(1_000, Duration::from_secs(60));
+    }
+
+    #[test]
+    #[ignore = "takes minutes, needs postgres"]
+    fn a_node_that_cannot_read_all_counters_at_its_start_still_renews_no_large_quota() {
+        let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
+        let first = server.node(&[]);
+        let service = json!({"name": "s", "url": upstream.url()});
+        first.admin.add("/services", service);
+        let route = json!({"paths": ["/"]});
+        first.admin.add("/services/s/routes", route);
+        first.add_plugin("rate-limiting", json!({"year": 2, "policy": "cluster"}));
+        assert_eq!([0; 3].map(|_| first.proxy.get("/").status), [200, 200, 429]);
+        wait_for("the database has the count", || {
+            server.query("SELECT sum(count) FROM troop_counters") == "2"
+        });
+
+        // As many other clients as a node reads have each made one request.
+        server.query(
+            "INSERT INTO troop_counters SELECT lpad(to_hex(n), 32, '0')::uuid, node, 1, expires_at \
+             FROM troop_counters, generate_series(1, 262144) n",
+        );
+        let second = server.node(&[("pg_timeout", "40000")]);
+        assert_eq!(second.proxy.get("/").status, 429);
+        assert!(second.log().contains("too many rate-limit counters"));
     }
 }
 
