@@ -66,7 +66,7 @@ fn every_endpoint_needs_a_token_and_a_permission() {
     let role = json!({"name": "nothing"});
     root.send("POST", "/rbac/roles", role).expect(201);
     let nobody = add_user(&node.admin, Some(&root), "nobody", "nothing");
-    let unsupported = Regex::new("/filter-chains|^/routes/none/filters/|^/clustering/");
+    let unsupported = Regex::new("/filter-chains|^/routes/none/filters/");
     let unsupported = unsupported.expect("a regex");
     let variable = Regex::new(r"\{\w+\}").expect("a regex");
     for pattern in endpoints(&root) {
