@@ -194,7 +194,7 @@ impl Fleet {
         let messages = (after.totals.messages - before.totals.messages) / seconds;
         let count = self.followers.len() as f64;
         say(&format!(
-            "  an idle follower has {:.1} connections, with {:.0} bytes and {:.2} messages a second",
+            "  an idle follower: {:.1} connections, {:.0} bytes and {:.2} messages a second",
             after.totals.connections / count,
             bytes / count,
             messages / count
