@@ -29,10 +29,12 @@ pub fn endpoints(table: &mut EndpointTable) {
     table
         .set(DATA_PLANES, "GET", handler(data_planes))
         .summary("List the data planes of a control plane")
-        .parameters(&[SIZE, Parameter::OFFSET]);
+        .parameters(&[SIZE, Parameter::OFFSET])
+        .for_operators();
     table
         .set("/clustering/status", "GET", handler(status))
-        .summary("List the data planes of a control plane by their IDs (deprecated)");
+        .summary("List the data planes of a control plane by their IDs (deprecated)")
+        .for_operators();
 }
 
 async fn data_planes(call: AdminRequest) -> AdminResult {
