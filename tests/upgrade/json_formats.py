@@ -120,6 +120,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
         # they have no place for a version, so they can only be extended
         "cookies-and-redis.1": [*cookies, "StoredHead"],
         "mcp-login.1": logins,
+        "sign-in.1": ["ProviderSession"],
         "upgrade.1": ["UpgradeOffer", "SuccessorReply", "DataReleased", "LimitCounts"],
     }
     return {name: with_types(lines) for name, lines in roots.items()}
