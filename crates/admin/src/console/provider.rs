@@ -5,7 +5,7 @@
 //! 1. `POST session/login` returns the provider's login page, and the encrypted secrets of the
 //!    login. The page keeps these in its tab, which ties the login to that browser.
 //! 2. The provider sends the browser back to the page, with a code in the query.
-//! 3. `POST session` with the secrets and that query starts a [session](super::session).
+//! 3. `POST session` with the secrets and that query starts a [session].
 //! 4. `PUT session` renews it every few minutes, and `DELETE session` ends it.
 
 use std::sync::Arc;
