@@ -86,7 +86,7 @@ impl ConnectionLimit {
 
     /// Whether this service may have another connection.
     #[inline]
-    fn allows(&self, account: &ServiceAccount) -> bool {
+    pub(crate) fn allows(&self, account: &ServiceAccount) -> bool {
         let held = account.held(Resource::UpstreamConnections);
         self.supply().allows(held)
     }

@@ -104,6 +104,9 @@ impl ProxyEngine {
                 status: None,
                 error: None,
             });
+            if !self.client.connection_limit.allows(service.account()) {
+                out_of_line(|| self.wait_for_promised_connections(service.account())).await;
+            }
             let attempted = match x.hooks.as_ref().and_then(|hooks| hooks.deadlines) {
                 _ if self.may_be_displaced(service.account()) => {
                     let (own, selected, outgoing) = (&mut *x, &selected, &mut outgoing);

@@ -1,5 +1,8 @@
 //! Ends attempts of a large service, when others need their connections: see [`shortage`].
 
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 use troop_http::Version;
 use troop_plugin::{Exchange, Reply};
 use troop_runtime::services::accounts::{Resource, ServiceAccount};
@@ -12,7 +15,30 @@ use crate::engine::{ErrorReply, ProxyEngine};
 use crate::server::counters::TurnedAway;
 use crate::shortage::{self, OF_CLIENTS, OF_UPSTREAMS};
 
+/// How long a request waits for a connection that a large service is giving back.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
 impl ProxyEngine {
+    /// Waits while a small service may have no connection to its upstream only because requests of
+    /// a large one haven't given way yet.
+    pub(super) async fn wait_for_promised_connections(&self, account: &ServiceAccount) {
+        let limit = &self.client.connection_limit;
+        let deadline = Instant::now() + MAX_WAIT;
+
+        while !limit.allows(account)
+            && !shortage::is_large(account.held(Resource::UpstreamConnections), limit.max())
+            && Instant::now() < deadline
+        {
+            OF_UPSTREAMS.note_use(limit.supply());
+            if OF_UPSTREAMS.promised() == 0 {
+                tracing::debug!("no larger service has a connection to give back");
+                return;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
     /// Whether an attempt that this service starts now may have to give way later.
     #[inline]
     pub(super) fn may_be_displaced(&self, account: &ServiceAccount) -> bool {

@@ -151,7 +151,12 @@ impl ConnectionCounters {
         }
 
         let supply = self.supply_for_requests();
-        let is_allowed = supply.allows(held);
+        let mut expected = supply;
+        if !shortage::is_large(held, supply.limit) {
+            expected.free += shortage::OF_CLIENTS.promised();
+        }
+
+        let is_allowed = expected.allows(held);
         if is_allowed {
             shortage::OF_CLIENTS.note_use(supply);
         }
