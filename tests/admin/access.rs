@@ -700,7 +700,7 @@ fn built_in_roles_can_be_read_but_not_changed() {
     let node = InMemoryNode::start();
     let roles = node.admin.get("/rbac/roles").expect(200);
     let names = roles["data"].as_array().expect("a list");
-    assert_eq!(names.len(), 4);
+    assert_eq!(names.len(), 5);
     node.admin.get("/rbac/roles/operator").expect(200);
     let permission = json!({"endpoint": "*", "actions": "*"});
     node.admin
