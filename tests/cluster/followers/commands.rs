@@ -82,9 +82,7 @@ fn assert_commands_arrive(sender: &Node, member: SocketAddr) {
 
     // Only the follower has these responses.
     let [purge, _] = ["one", "two"].map(|page| cache(&first, page));
-    wait_for("the sender finds the response", || {
-        sender.admin.delete(&purge).status == 204
-    });
+    assert_eq!(sender.admin.delete(&purge).status, 204);
     wait_for("the page is purged", || !is_hit(&first, "one"));
     assert!(is_hit(&first, "two"));
     assert_eq!(sender.admin.delete("/proxy-cache").status, 204);

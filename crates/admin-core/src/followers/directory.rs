@@ -4,7 +4,7 @@
 //! followers without asking, and those of a member that has died are missed if they don't turn up
 //! elsewhere. Nodes without followers send nothing.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -96,13 +96,12 @@ impl FollowerDirectory {
         all.collect()
     }
 
-    /// The other members that have followers now, with their names.
-    pub(super) fn members(&self) -> BTreeMap<Uuid, String> {
-        let mut members = BTreeMap::new();
+    /// The other members that have followers now.
+    pub(super) fn members(&self) -> HashSet<Uuid> {
+        let mut members = HashSet::new();
         for (follower, at) in self.announced.lock().values() {
             if follower.state.is_connected() && at.elapsed() <= MAX_SILENCE {
-                let name = || follower.member_name.clone();
-                members.entry(follower.member).or_insert_with(name);
+                members.insert(follower.member);
             }
         }
         members

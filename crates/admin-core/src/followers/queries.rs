@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::MAX_QUERY_RESPONSE;
-use cluster::id::NodeId;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -54,19 +53,22 @@ pub(crate) async fn ask_all(
     entry: QueryEntry,
     body: &[u8],
 ) -> (Vec<Vec<u8>>, Vec<String>) {
-    // Nodes that share PostgreSQL can't ask each other, and results say so.
-    let mut members = FollowerDirectory::of(&context.services).members();
-    members.retain(|_, _| context.peers.can_be_asked());
-
+    // All members are asked, as one may have a new follower that it hasn't announced yet.
     let topic = format!("{RELAY_PREFIX}{}", entry.name);
-    let asking = (members.keys()).map(|id| context.peers.ask(NodeId(id.as_u128()), &topic, body));
-    let (own, others) = join(ask_own(context, entry, body), join_all(asking)).await;
+    let asking = context.peers.ask_all(&topic, body);
+    let (own, others) = join(ask_own(context, entry, body), asking).await;
+
+    let with_followers = FollowerDirectory::of(&context.services).members();
+    let has_followers = |id: &str| id.parse().is_ok_and(|id| with_followers.contains(&id));
 
     let (mut responses, mut missing) = (Vec::from_iter(own), Vec::new());
-    for (name, response) in members.values().zip(others) {
+    for (member, response) in others {
         match response {
             Some(response) => responses.push(response),
-            None => missing.push(format!("the followers of {name}")),
+            None if has_followers(&member.id) => {
+                missing.push(format!("the followers of {}", member.name));
+            }
+            None => {}
         }
     }
     (responses, missing)
