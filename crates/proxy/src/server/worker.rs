@@ -263,7 +263,10 @@ impl WorkerState {
     fn keep_idle_since(&self) -> u64 {
         // connections count from the last tick: they can be younger than they look
         let idle = MIN_IDLE + self.tick;
-        (self.started.elapsed().saturating_sub(idle).as_millis() as u64) << ORDER_BITS
+        let since = (self.started.elapsed().saturating_sub(idle).as_millis() as u64) << ORDER_BITS;
+
+        // One that offers its room counts as idle since 0, also in the node's first second.
+        since.max(1)
     }
 
     /// Since when this worker's longest idle connection has been idle.
