@@ -625,9 +625,12 @@ impl Driver {
 
     /// Stops connecting to nodes that were removed or never joined.
     fn disconnect_removed(&mut self) {
+        // A node that has just arrived may not be connected yet, and wouldn't arrive again.
+        let new = self.mesh.changed_within(FORGET_EVERY / 2);
         let members = self.engine.members();
         self.mesh.retain(|node| {
             members.contains(node)
+                || new.contains(node)
                 || self.alive.contains_key(node)
                 || self.connected.contains_key(node)
         });

@@ -119,6 +119,13 @@ impl Mesh {
             .collect()
     }
 
+    /// The peers that were added, or have connected or disconnected, within this time.
+    pub(crate) fn changed_within(&self, time: Duration) -> Vec<NodeId> {
+        let peers = lock(&self.shared.peers);
+        let changed = peers.iter().filter(|it| it.1.changed_at.elapsed() < time);
+        changed.map(|(node, _)| *node).collect()
+    }
+
     /// The peer that was last known to have this address.
     pub fn peer_at(&self, address: SocketAddr) -> Option<NodeId> {
         let peers = lock(&self.shared.peers);
