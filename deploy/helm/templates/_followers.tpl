@@ -98,7 +98,7 @@ Turns a copy of the chart's context into that of the followers, with which the t
 {{- $problems = append $problems "followers.enabled requires a database: with a declarative file, use autoscaling.enabled instead" -}}
 {{- end -}}
 {{- if include "kong.hasController" . -}}
-{{- $problems = append $problems "followers.enabled and ingressController.enabled exclude each other: followers don't watch the endpoints of Services; use autoscaling.enabled instead" -}}
+{{- $problems = append $problems "followers.enabled and ingressController.enabled exclude each other in this chart; use autoscaling.enabled instead" -}}
 {{- end -}}
 {{- if ne (toString (.Values.env.role | default "traditional")) "traditional" -}}
 {{- $problems = append $problems "followers.enabled can't be used with env.role: in Kong's hybrid mode, data planes are a release of their own" -}}
