@@ -177,6 +177,16 @@ fn an_earlier_value_is_hidden_if_the_text_around_its_variable_changes_too() {
 }
 
 #[test]
+fn an_earlier_value_is_hidden_if_its_variable_moves_to_another_key() {
+    let route = |header| format!("routes:\n- {{name: hook, headers: {{{header}: ['<S>']}}}}");
+    let pipeline = Pipeline::start();
+    pipeline.sync(&route("x-old"), &[("S", "zqold")]);
+    let text = pipeline.sync(&route("x-new"), &[("S", "zqnew")]);
+    assert_has(&text, &["x-old", "x-new", "${DECK_S}"]);
+    assert_lacks(&text, &["zqold", "zqnew"]);
+}
+
+#[test]
 fn a_value_stays_hidden_when_the_file_no_longer_has_its_variable() {
     let (pipeline, variables) = (Pipeline::start(), [("S", "zq-a-long-secret")]);
     pipeline.sync(&with_headers("'X-A:<S>', 'X-B:b'"), &variables);

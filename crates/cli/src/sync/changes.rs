@@ -171,7 +171,9 @@ impl<'a> Describer<'a> {
         match self.comparison.earlier_variables {
             Some(earlier) => earlier.hide(before, &mut old),
             None => {
-                self.comparison.variables.hide_earlier(before, &mut old);
+                let variables = &self.comparison.variables;
+                variables.hide_earlier(before, &mut old);
+                variables.hide_removed_keys(before, &mut old, &new);
                 old.values_mut().for_each(hide_variables_anywhere);
             }
         }

@@ -119,6 +119,14 @@ impl VariablePlaces {
         });
     }
 
+    /// Hides the earlier values of keys that a map no longer has, if the files have a variable in
+    /// that map. It may have moved there from such a key, as when a header is renamed.
+    pub fn hide_removed_keys(&self, row: &Row, earlier: &mut Object, now: &Object) {
+        if let Some(places) = self.of_row(row) {
+            hide_removed_keys(places, "", earlier, now);
+        }
+    }
+
     /// What the name of a row looks like with any values, if it has variables.
     pub fn name_template(&self, row: &Row) -> Option<Template> {
         let places = self.of_row(row)?;
@@ -398,6 +406,21 @@ fn replace_value(places: &RowPlaces, path: &str, value: &mut Value, replacer: &m
             if shown != text {
                 *value = shown.into();
             }
+        }
+    }
+}
+
+fn hide_removed_keys(places: &RowPlaces, within: &str, earlier: &mut Object, now: &Object) {
+    let start = format!("{within}.");
+    let has_variable = places.keys().any(|path| path.starts_with(&start));
+
+    for (name, value) in earlier {
+        match (value, now.get(name)) {
+            (Value::Object(fields), Some(Value::Object(now))) => {
+                hide_removed_keys(places, &path_of(within, name), fields, now);
+            }
+            (value, None) if has_variable && !value.is_null() => *value = HIDDEN.into(),
+            _ => {}
         }
     }
 }
