@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
-use support::{Folder, Node, Output, free_ports, output, root, troop, wait_for};
+use support::{Folder, Node, Output, free_ports, output, program, root, troop, wait_for};
 
 /// Standard output must have nothing but the JSON.
 fn json_of(done: &Output) -> Value {
@@ -49,6 +49,49 @@ fn users_with_their_roles() {
     assert_eq!(
         json_of(&node.run(&["admin", "list", "--json"])),
         json!([{"name": "ops", "roles": ["admin"], "enabled": true, "expires_at": null}])
+    );
+}
+
+#[test]
+fn new_tokens() {
+    let node = Node::start(&[]);
+    let create = ["admin", "create", "ops", "-r", "admin", "--json"];
+    for command in [&create[..], &["admin", "token", "ops", "--json"]] {
+        let printed = json_of(&node.run(command));
+        assert_eq!(printed["name"], "ops");
+
+        let token = ("Kong-Admin-Token", printed["token"].as_str().expect("text"));
+        let response = node.admin.send("GET", "/services", &[token], "");
+        assert_eq!(response.status, 200);
+    }
+}
+
+#[test]
+fn the_result_of_a_check_with_the_same_exit_code_as_the_text() {
+    let folder = Folder::create();
+    let check = |settings: &str| {
+        let text = format!("prefix = {}\n{settings}", folder.path("prefix"));
+        troop(&["check", &folder.write("troop.conf", text), "--json"], &[])
+    };
+
+    let valid = check("");
+    assert!(valid.success);
+    assert_eq!(json_of(&valid)["valid"], true);
+
+    let invalid = check("log_level = loud");
+    assert!(!invalid.success);
+    let printed = json_of(&invalid);
+    assert_eq!(printed["valid"], false);
+    assert!(printed["errors"][0].to_string().contains("log_level"));
+}
+
+#[test]
+fn a_secret_with_its_line_breaks() {
+    let mut command = Command::new(program());
+    command.args(["vault", "get", "env/two-lines", "--json"]);
+    assert_eq!(
+        json_of(&output(command.env_clear().env("TWO_LINES", "a\nb\n"))),
+        json!({"reference": "{vault://env/two-lines}", "value": "a\nb\n"})
     );
 }
 

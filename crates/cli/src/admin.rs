@@ -24,13 +24,18 @@ pub fn run(command: &AdminCommand, name: Program) -> CommandResult {
             user,
             role,
             days,
+            json,
             location,
-        } => create(user, role, *days, location, name),
+        } => {
+            let token = create(user, role, *days, location, name)?;
+            print_token(user, &token, *json)
+        }
         AdminCommand::Token {
             user,
             days,
+            json,
             location,
-        } => renew(user, *days, location, name),
+        } => print_token(user, &renew(user, *days, location, name)?, *json),
         AdminCommand::List { json, location } => list(*json, location, name),
         AdminCommand::Delete { user, location } => delete(user, location, name),
     }
@@ -73,27 +78,41 @@ fn expires_at(days: u32) -> u64 {
     row::now() / 1000 + DAY * u64::from(days)
 }
 
+/// Creates a user, and returns their token.
 fn create(
     user: &str,
     roles: &[String],
     days: Option<u32>,
     location: &NodeLocation,
     name: Program,
-) -> CommandResult {
+) -> anyhow::Result<String> {
     let body = json!({"name": user, "roles": roles, "expires_at": days.map(expires_at)});
     let response = call(location, name, "POST", "/rbac/users", &body.to_string())?;
     let created: Value = serde_json::from_str(&response.body)?;
-    print_token(created["user_token"].as_str().unwrap_or_default());
-    Ok(ExitCode::SUCCESS)
+    Ok(created["user_token"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned())
 }
 
 /// Only the token is on standard output, so that scripts can use it.
-fn print_token(token: &str) {
-    print_error("The token is not shown again. Send it in the header Kong-Admin-Token:");
-    print_line(token);
+fn print_token(user: &str, token: &str, is_json: bool) -> CommandResult {
+    if is_json {
+        print_json(&json!({"name": user, "token": token}));
+    } else {
+        print_error("The token is not shown again. Send it in the header Kong-Admin-Token:");
+        print_line(token);
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
-fn renew(user: &str, days: Option<u32>, location: &NodeLocation, name: Program) -> CommandResult {
+/// Gives a user a new token, and returns it.
+fn renew(
+    user: &str,
+    days: Option<u32>,
+    location: &NodeLocation,
+    name: Program,
+) -> anyhow::Result<String> {
     let response = call(location, name, "GET", &path(user), "")?;
     let current: Value = serde_json::from_str(&response.body)?;
     if days.is_none() && days_left(&current) == Some(0) {
@@ -110,8 +129,7 @@ fn renew(user: &str, days: Option<u32>, location: &NodeLocation, name: Program) 
     if current["enabled"] == false {
         print_error("warning: the user is disabled; the token only works once you enable the user");
     }
-    print_token(&token);
-    Ok(ExitCode::SUCCESS)
+    Ok(token)
 }
 
 fn list(is_json: bool, location: &NodeLocation, name: Program) -> CommandResult {

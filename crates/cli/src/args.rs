@@ -219,6 +219,9 @@ pub enum Command {
         /// Data directory of the node. Overrides the setting `prefix`.
         #[arg(short, long)]
         prefix: Option<PathBuf>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         verbosity: Verbosity,
         #[command(flatten)]
@@ -715,6 +718,9 @@ pub enum AdminCommand {
         /// Number of days after which the token expires.
         #[arg(short, long)]
         days: Option<u32>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         location: NodeLocation,
     },
@@ -726,6 +732,9 @@ pub enum AdminCommand {
         /// would have.
         #[arg(short, long)]
         days: Option<u32>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         location: NodeLocation,
     },
@@ -751,6 +760,9 @@ pub enum VaultCommand {
     /// Print the value of a reference, such as `{vault://env/my-secret}`.
     Get {
         reference: Option<String>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         location: NodeLocation,
     },

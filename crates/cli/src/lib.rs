@@ -18,6 +18,7 @@
 //! | [`missing_plugins`] | options for files with plugins that Troop doesn't have |
 //! | [`changes`] | the history of changes |
 //! | [`lost_changes`] | the changes that PostgreSQL has lost |
+//! | [`check`] | checks the settings and the stored configuration |
 //! | [`cluster`] | certificates and state of a cluster |
 //! | [`hybrid`] | certificates for Kong's hybrid mode |
 //! | [`kubernetes`] | checks manifests for the ingress controller |
@@ -41,6 +42,7 @@ mod args;
 mod background;
 mod changes;
 mod changes_for_kong;
+mod check;
 mod cluster;
 mod config;
 mod connection;
@@ -165,6 +167,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
             conf,
             file,
             prefix,
+            json,
             verbosity,
             nginx,
         } => {
@@ -174,7 +177,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
                 verbosity,
                 nginx_template: None,
             };
-            check(&with_template(location, &nginx)?)
+            check::run(&with_template(location, &nginx)?, json)
         }
         Command::Version { json: true, .. } => {
             output::print_json(&serde_json::json!({
@@ -219,72 +222,6 @@ fn with_template(location: NodeLocation, nginx: &NginxOptions) -> anyhow::Result
 fn starting_with_template(mut start: StartOptions) -> anyhow::Result<StartOptions> {
     start.location = with_template(start.location, &start.nginx)?;
     Ok(start)
-}
-
-fn check(location: &NodeLocation) -> CommandResult {
-    let (settings, mut errors) = settings_with_errors(location)?;
-    errors.add(settings.overridden_errors());
-    // whether an address is currently in use does not depend on the configuration
-    let keys = process::keys_in_use(&settings);
-    errors.add(node::check::problems(&settings, |_| true, keys));
-    let mut warnings = settings.warnings();
-    if errors.0.is_empty() {
-        let found = configuration_problems(&settings);
-        errors.0.extend(found.errors);
-        warnings.extend(found.warnings);
-    }
-    let missing = node::check::missing_secrets(&settings).into_iter();
-    warnings.extend(missing.map(|secret| secret.message));
-
-    // Losses come last, so that they hide no other error, and no error hides them.
-    let mut losses = node::losses::find(&settings);
-    match node::takeover::losses(&settings) {
-        Ok(of_database) => losses.losses.extend(of_database),
-        Err(error) => errors.0.push(format!("cannot read Kong's tables: {error}")),
-    }
-    errors.0.extend(losses.errors(&settings));
-    for warning in &warnings {
-        let setting = warning.split([' ', ':']).next();
-        if !errors
-            .0
-            .iter()
-            .any(|error| error.split([' ', ':']).next() == setting)
-        {
-            print_error(warning);
-        }
-    }
-    for warning in losses.all_warnings(&settings) {
-        print_error(&warning);
-        warnings.push(warning);
-    }
-
-    if !errors.0.is_empty() {
-        return Err(errors.into());
-    }
-    let valid = match settings.file() {
-        Some(file) => format!("configuration at {} is valid", file.display()),
-        None => {
-            "no configuration file found; the defaults and environment variables are valid".into()
-        }
-    };
-    print_line(&match warnings.len() {
-        0 => valid,
-        1 => format!("{valid}, with 1 warning"),
-        count => format!("{valid}, with {count} warnings"),
-    });
-    Ok(ExitCode::SUCCESS)
-}
-
-/// What this program couldn't use of the stored or declared configuration.
-fn configuration_problems(
-    settings: &Settings,
-) -> node::check::configuration::ConfigurationProblems {
-    node::check::configuration::problems(settings, || {
-        let node = connection::NodeConnection::Local(Box::new(settings.clone()));
-        let rows = running_rows::exported(&node, false, &|_| ());
-        let (rows, _) = rows.map_err(|error| format!("cannot read the configuration: {error}"))?;
-        Ok(rows)
-    })
 }
 
 /// Scripts take all of standard output for the version, so it only has the commit with `--all`.

@@ -9,9 +9,10 @@ use troop_node::upgrade::{DEFAULT_TIMEOUT, Predecessor};
 use troop_settings::Settings;
 
 use super::args::{NodeLocation, StartOptions};
+use super::check::configuration_problems;
 use super::{
-    CommandResult, Program, advice, api, configuration_problems, fail, migrations, print_line,
-    process, running_settings, sources,
+    CommandResult, Program, advice, api, fail, migrations, print_line, process, running_settings,
+    sources,
 };
 
 #[derive(Clone, Debug, clap::Args)]

@@ -10,12 +10,14 @@ use troop_model::VaultKind;
 use troop_settings::Settings;
 
 use super::args::{NodeLocation, VaultCommand};
+use super::output::print_json;
 use super::{CommandResult, api, fail, print_exact, running_settings, sources};
 use troop_node::fetch_secrets;
 
 pub fn run(command: &VaultCommand) -> CommandResult {
     let VaultCommand::Get {
         reference,
+        json: is_json,
         location,
     } = command;
     let Some(reference) = reference else {
@@ -36,7 +38,10 @@ pub fn run(command: &VaultCommand) -> CommandResult {
         Err(VaultError::NoVault(name)) => ask_others(&reference, location, name)?,
         value => value?,
     };
-    print_exact(&value);
+    match is_json {
+        true => print_json(&json!({"reference": reference, "value": value})),
+        false => print_exact(&value),
+    }
     Ok(ExitCode::SUCCESS)
 }
 
