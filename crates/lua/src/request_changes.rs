@@ -289,7 +289,7 @@ fn change_headers(x: &mut Exchange, changes: &RenderedChanges<'_, String>) {
 
 /// Encodes line breaks and NUL in the value of a request header.
 pub fn in_a_header(value: &str) -> Cow<'_, str> {
-    if value.contains(['\r', '\n', '\0']) {
+    if value.bytes().any(|byte| matches!(byte, b'\r' | b'\n' | 0)) {
         let value = value.replace('\r', "%0D").replace('\n', "%0A");
         Cow::Owned(value.replace('\0', "%00"))
     } else {

@@ -28,12 +28,15 @@ use writer::RecordJson;
 
 /// Up to this many names, comparing all with each other is faster than hashing them.
 const MAX_COMPARED: usize = 32;
+/// The usual size of a record without its headers, in bytes.
+const USUAL_SIZE: usize = 1920;
 
 impl FinishedRequest {
     /// The record as JSON, without a line break. Credentials are redacted.
     pub fn record(&self, redactor: &Redactor) -> Bytes {
         let record = self.record.get_or_init(|| {
-            let mut json = RecordJson::with_capacity(2048);
+            let headers = self.headers.size() + self.response_headers.size();
+            let mut json = RecordJson::with_capacity(USUAL_SIZE + headers);
             match self.client.is_stream() {
                 true => json.value(SessionRecord::of(self)),
                 false => json.object(|json| write_record(json, self, redactor)),

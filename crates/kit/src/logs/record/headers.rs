@@ -5,12 +5,13 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
+use smallvec::SmallVec;
 use troop_http::Headers;
 use troop_plugin::exchange::{Delivery, ResponseSource};
 use troop_runtime::services::redact::{REDACTED, Redactor, hide_cookies};
 
 use super::writer::{RecordJson, is_verbatim};
-use super::{grouped, may_repeat_names};
+use super::{MAX_COMPARED, grouped};
 
 /// A thread that knows this many names forgets them all, as clients can invent more.
 const MAX_KNOWN: usize = 256;
@@ -49,15 +50,23 @@ impl LoggedMessage {
 /// Writes the members of the object.
 pub fn write(json: &mut RecordJson, headers: &Headers, kind: LoggedMessage, redactor: &Redactor) {
     let mut fields = Vec::with_capacity(headers.len());
+    let mut hashes = SmallVec::<[u32; MAX_COMPARED]>::new();
+    let mut may_repeat = headers.len() > MAX_COMPARED;
     KNOWN.with_borrow_mut(|known| {
         for (spelled, value) in headers.iter() {
             let name = known.get(spelled, redactor);
-            if !kind.hides(&name.lower_case) {
-                fields.push((name, value));
+            if kind.hides(&name.lower_case) {
+                continue;
             }
+            if !may_repeat {
+                may_repeat = hashes.contains(&name.hash);
+                hashes.push(name.hash);
+            }
+            fields.push((name, value));
         }
     });
-    if may_repeat_names(&fields) {
+
+    if may_repeat {
         for (name, values) in grouped(&fields) {
             json.raw_key(&name.json);
             match &values[..] {
@@ -97,7 +106,9 @@ pub fn write(json: &mut RecordJson, headers: &Headers, kind: LoggedMessage, reda
 #[derive(PartialEq, Eq, Hash)]
 struct LoggedName {
     lower_case: String,
-    /// The same as a JSON string.
+    /// Its hash, which is faster to compare.
+    hash: u32,
+    /// The name as a JSON string.
     json: String,
     is_secret: bool,
 }
@@ -108,6 +119,7 @@ impl LoggedName {
         Self {
             json: serde_json::to_string(&lower_case).expect("any text can be JSON"),
             is_secret: redactor.is_secret(&lower_case),
+            hash: ahash::RandomState::with_seed(0).hash_one(&lower_case) as u32,
             lower_case,
         }
     }

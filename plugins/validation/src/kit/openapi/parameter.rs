@@ -281,11 +281,11 @@ impl Parameter {
             }
             ParameterLocation::Header => {
                 for (name, text) in x.request.headers.iter() {
-                    let is_known = all.iter().any(|parameter| {
+                    let is_known = |parameter: &Parameter| {
                         parameter.location == ParameterLocation::Header
                             && same(name, parameter.name.as_bytes())
-                    });
-                    if same_variable(name, self.name.as_bytes()) && !is_known {
+                    };
+                    if same_variable(name, self.name.as_bytes()) && !all.iter().any(is_known) {
                         texts.push(String::from_utf8_lossy(text));
                     }
                 }
@@ -430,6 +430,11 @@ impl ParameterValue {
         };
         let is_object = matches!(self.shape, ValueShape::Object(..));
         let is_named = self.style == ParameterStyle::Matrix && !(self.explode && is_object);
+        if let (ValueShape::Single(types), false) = (&self.shape, is_named) {
+            // A single value may contain the delimiter.
+            return Ok(types.read(&decoded(text, is_encoded)));
+        }
+
         let mut parts = Vec::new();
         for (at, part) in text.split(delimiter).enumerate() {
             // `;color=a,b` or `;color=a;color=b`
@@ -443,12 +448,10 @@ impl ParameterValue {
             });
         }
         match &self.shape {
-            // a single value may contain the delimiter
-            ValueShape::Single(types) if is_named => {
+            ValueShape::Single(types) => {
                 let value = text.split_once('=').map_or("", |(_, value)| value);
                 Ok(types.read(&decoded(value, is_encoded)))
             }
-            ValueShape::Single(types) => Ok(types.read(&decoded(text, is_encoded))),
             ValueShape::List(types) => Ok(parts
                 .iter()
                 .map(|part| types.read(&decoded(part.trim_matches(' '), is_encoded)))
