@@ -108,6 +108,7 @@ pub struct ConnectionHints {
     address: &'static str,
     login: &'static str,
     database: &'static str,
+    tls: &'static str,
 }
 
 impl ConnectionHints {
@@ -115,16 +116,19 @@ impl ConnectionHints {
         address: "pg_host, pg_port",
         login: "pg_user, pg_password",
         database: "pg_database",
+        tls: "pg_ssl",
     };
     pub const REPLICA: Self = Self {
         address: "pg_ro_host, pg_ro_port",
         login: "pg_ro_user, pg_ro_password",
         database: "pg_ro_database",
+        tls: "pg_ro_ssl",
     };
     pub const URL: Self = Self {
         address: "in the URL",
         login: "the URL's user, the password",
         database: "in the URL",
+        tls: "in the URL",
     };
 }
 
@@ -135,6 +139,7 @@ impl PostgresError {
             address,
             login,
             database,
+            tls,
         } = hints;
         let server = server.to_owned();
         let sqlx::Error::Database(error) = error else {
@@ -146,6 +151,10 @@ impl PostgresError {
                 sqlx::Error::Io(error) => format!(
                     "{error}; check that the server is running and that the address is correct \
                      ({address})"
+                ),
+                sqlx::Error::Tls(error) => format!(
+                    "{error}; Troop never falls back to an unencrypted connection, so turn TLS on \
+                     in the server, or off here ({tls})"
                 ),
                 sqlx::Error::PoolTimedOut => "no connection".to_owned(),
                 error => error.to_string(),
