@@ -78,6 +78,10 @@ pub struct LinkedCluster {
 
 impl LinkedCluster {
     pub fn start(nodes: u8) -> Self {
+        Self::start_with(nodes, &[])
+    }
+
+    pub fn start_with(nodes: u8, settings: &[(&str, &str)]) -> Self {
         let mut linked = Self {
             cluster: Cluster {
                 directory: tempfile::tempdir().expect("a directory"),
@@ -110,7 +114,7 @@ impl LinkedCluster {
                 listen,
                 &seeds,
                 &name,
-                &[("cluster_advertise", &advertise)],
+                &[&[("cluster_advertise", &*advertise)], settings].concat(),
             );
             cluster.listens.push(listen);
             cluster.nodes.push(node);

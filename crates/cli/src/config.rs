@@ -126,7 +126,7 @@ fn import(
 ) -> CommandResult {
     let settings = with_store(location)?;
     must_accept_import(&settings, location, name)?;
-    let schemas = all_schemas(&settings);
+    let schemas = node::for_data_planes(all_schemas(&settings), &settings);
     let (document, text) = read(file, missing, &schemas)?;
     print_line("parse successful, beginning import");
     import_document(

@@ -26,6 +26,9 @@ use crate::greeting::{
 use crate::member_link::{ConnectedMember, MemberLink};
 use crate::wire::{MAX_BODY, MAX_HEAD, MessageReader};
 
+/// How long a follower that starts waits for a member before it serves its copy, which may have
+/// keys that were revoked since. It doesn't wait once all addresses have failed.
+const COPY_DELAY: Duration = Duration::from_secs(3);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Includes the time in which a member catches up with this follower.
@@ -45,12 +48,16 @@ const MAX_QUEUED: usize = 64 << 20;
 /// How long a follower that stops waits for its goodbye to be sent.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Describes a plugin of the configuration that this node can't use, if there is one.
+pub type FindUnusablePlugin = dyn Fn() -> Option<String> + Send + Sync;
+
 pub struct ClientOptions {
     pub node: NodeDescription,
     /// Members or load balancers, each as `host:port`.
     pub addresses: Vec<String>,
     pub credential: FollowerCredential,
     pub max_isolation: Option<Duration>,
+    pub unusable_plugin: Arc<FindUnusablePlugin>,
 }
 
 /// Follows members until it is stopped.
@@ -74,17 +81,20 @@ impl FollowerClient {
         let (copy, note) = DiskCopy::open(store, local.catalog())?;
         let (copy, options) = (Arc::new(copy), Arc::new(options));
         let stored = (Arc::clone(&copy), note);
-        let mirror = Mirror::new(Arc::clone(&link), local, stored, options.max_isolation).await;
+        let mirror = Mirror::new(Arc::clone(&link), local, stored, &options).await;
+        let open_copy = mirror.copy_opener();
 
         let dialer = Dialer {
             link: Arc::clone(&link),
             options: Arc::clone(&options),
             mirror,
             searching_since: Instant::now(),
+            last_member: None,
             logged: None,
         };
         let (mut connecting, mut saving) = (JoinSet::new(), JoinSet::new());
         connecting.spawn(dialer.run());
+        connecting.spawn(sleep(COPY_DELAY).map(|()| open_copy()));
         saving.spawn(Arc::clone(&copy).keep_saving());
         Ok(Self {
             link,
@@ -97,6 +107,11 @@ impl FollowerClient {
 
     pub fn credential(&self) -> &FollowerCredential {
         &self.options.credential
+    }
+
+    /// Whether the follower has started with a read-only credential.
+    pub fn is_read_only(&self) -> bool {
+        self.link.is_read_only()
     }
 
     /// Brings the copy on disk up to date, and leaves it alone from then on.
@@ -136,6 +151,8 @@ struct Dialer {
     mirror: Mirror,
     /// Since when the follower has had no connection.
     searching_since: Instant,
+    /// The address of the last connection.
+    last_member: Option<SocketAddr>,
     /// The problem that was logged last, whether the follower was cut off then, and when that was.
     logged: Option<(String, bool, Instant)>,
 }
@@ -144,9 +161,13 @@ impl Dialer {
     async fn run(mut self) {
         let mut pause = MIN_PAUSE;
         loop {
+            let expiry = self.options.credential.certificate_expiry();
+            self.link.status.lock().certificate_expiry = expiry;
+
             match self.find_member().await {
                 Ok(connection) => {
                     let connected = Instant::now();
+                    self.last_member = Some(connection.address);
                     self.use_connection(connection).await;
                     self.searching_since = Instant::now();
                     if connected.elapsed() >= STABLE_AFTER {
@@ -173,7 +194,9 @@ impl Dialer {
             }
         }
 
+        // The member that was just lost may hang, and would keep the follower waiting again.
         candidates.shuffle(&mut rand::rng());
+        candidates.sort_by_key(|(_, address)| Some(*address) == self.last_member);
         for (name, address) in candidates {
             match self.connect(name, address).await {
                 Ok(connection) => return Ok(connection),
@@ -250,6 +273,10 @@ impl Dialer {
             node: greeting.node,
             address,
             is_read_only: greeting.is_read_only,
+            requires_tokens: match greeting.is_read_only {
+                true => Some(true),
+                false => greeting.requires_tokens,
+            },
             connection: Connection::new(SendLimits {
                 max_body: greeting.max_body,
                 max_queued: MAX_QUEUED,
@@ -295,8 +322,12 @@ impl Dialer {
         }
     }
 
-    /// Shows why no member was found, and logs it unless the log has just said the same.
+    /// Falls back to the copy, and shows why no member was found. That is logged unless the log has
+    /// just said the same.
     fn report(&mut self, problem: String) {
+        let open_copy = self.mirror.copy_opener();
+        open_copy();
+
         let has_configuration = {
             let mut status = self.link.status.lock();
             status.problem = Some(problem.clone());

@@ -82,6 +82,9 @@ pub trait ConfigurationSource: Send + Sync {
     /// Why that configuration may be incomplete, so that no follower may get it.
     fn obstacle(&self) -> Option<String>;
 
+    /// Whether other members may have a newer configuration that this one can't get at the moment.
+    fn may_be_outdated(&self) -> bool;
+
     /// Includes all writes that were in effect when this was called. `None` if the node stops.
     async fn latest_writes(&self) -> Option<LatestWrites>;
 

@@ -78,6 +78,8 @@ pub fn check(settings: &Settings) -> Result<(), CredentialError> {
 struct Credential {
     own: Arc<SingleCertAndKey>,
     trust: Arc<Trust>,
+    /// When its own certificate expires, in seconds since the Unix epoch. Only for hybrid mode.
+    expiry: Option<i64>,
 }
 
 impl Credential {
@@ -85,6 +87,7 @@ impl Credential {
         Self {
             own: Arc::new(own.into()),
             trust: Arc::new(trust),
+            expiry: None,
         }
     }
 
@@ -102,7 +105,12 @@ impl Credential {
             HybridTrust::Shared => Trust::Certificate(own.cert[0].clone()),
             HybridTrust::Authorities(entries) => Trust::Pki(pki::Authorities::load(entries)?),
         };
-        Ok(Self::new(own, trust))
+        let expiry =
+            (trust::parse(&own.cert[0]).ok()).map(|parsed| parsed.validity().not_after.timestamp());
+        Ok(Self {
+            expiry,
+            ..Self::new(own, trust)
+        })
     }
 }
 

@@ -51,6 +51,8 @@ pub struct MemberGreeting {
     /// Why the member doesn't accept the follower. It then closes the connection.
     pub refusal: Option<String>,
     pub is_read_only: bool,
+    /// Whether the member's Admin API requires tokens. `None` if it does as soon as it has users.
+    pub requires_tokens: Option<bool>,
     /// The largest body of a message that the member accepts, in bytes.
     pub max_body: usize,
 }

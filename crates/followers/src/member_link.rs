@@ -28,6 +28,9 @@ pub struct ConnectedMember {
     pub address: SocketAddr,
     /// Whether the member treats this follower as read-only.
     pub is_read_only: bool,
+    /// Whether it takes a token to read what this member sends. `None` if that depends on whether
+    /// there are users among the rows. Those of a read-only follower never say so.
+    pub requires_tokens: Option<bool>,
     pub(crate) connection: Arc<Connection>,
     /// The member's position that the follower serves. It becomes [`Self::ENDED`] at the end.
     pub(crate) position: watch::Sender<u64>,
@@ -80,6 +83,8 @@ pub struct LinkStatus {
     pub comparisons: u64,
     /// The number of rows that have arrived since the node's start.
     pub received_rows: u64,
+    /// When the certificate of a data plane expires, in seconds since the Unix epoch.
+    pub certificate_expiry: Option<i64>,
 }
 
 /// A follower's access to whichever member it is connected to. Any thread can use it.
@@ -88,6 +93,7 @@ pub struct MemberLink {
     pub(crate) member: watch::Sender<Option<Arc<ConnectedMember>>>,
     pub(crate) status: Mutex<LinkStatus>,
     pub(crate) serving: watch::Sender<(bool, Option<Instant>)>,
+    pub(crate) requires_tokens: Mutex<Option<bool>>,
     /// Whether the follower's own credential is a read-only one.
     is_read_only: bool,
     calls: RwLock<HashMap<&'static str, CallHandler>>,
@@ -105,6 +111,12 @@ impl MemberLink {
     /// Whether the follower's credential is a read-only one. Members enforce that themselves.
     pub fn is_read_only(&self) -> bool {
         self.is_read_only
+    }
+
+    /// [`ConnectedMember::requires_tokens`] of the configuration that is in effect. It doesn't
+    /// apply to a read-only follower, which gives none of its configuration to any client.
+    pub fn requires_tokens(&self) -> Option<bool> {
+        self.requires_tokens.lock().filter(|_| !self.is_read_only)
     }
 
     /// Whether the follower has a configuration with which it may handle requests, and until when

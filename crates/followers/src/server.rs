@@ -39,6 +39,13 @@ const MAX_QUEUED: usize = 16 << 20;
 /// How long a follower keeps writes that a majority of the cluster lacks. The node that has them
 /// may only be restarting. After that, getting later changes matters more.
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(30);
+/// A member that may be outdated sends its followers away after this time, and then at this
+/// interval. It takes them back once they have tried the other members for a moment, as it is
+/// better than none.
+const OUTDATED_GRACE: Duration = Duration::from_secs(3);
+const OUTDATED_INTERVAL: Duration = Duration::from_secs(30);
+const OUTDATED_SEARCH: Duration = Duration::from_secs(1);
+const MAY_BE_OUTDATED: &str = "the member can't read its database, so others are tried first";
 /// How often the member checks its own readiness and the transfers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often it checks whether the certificates of connected followers have expired.
@@ -88,6 +95,8 @@ pub struct ServerOptions {
     pub node: NodeDescription,
     pub credentials: MemberCredentials,
     pub max_followers: usize,
+    /// See [`MemberGreeting::requires_tokens`].
+    pub requires_tokens: Option<bool>,
     pub source: Arc<dyn ConfigurationSource>,
     /// Changes whenever another catalog takes effect.
     pub catalog_changes: watch::Receiver<()>,
@@ -179,6 +188,7 @@ impl ServerState {
         let mut checks = interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut credentials_checked = Instant::now();
+        let mut send_away_at = Instant::now() + OUTDATED_GRACE;
 
         loop {
             tokio::select! {
@@ -193,6 +203,13 @@ impl ServerState {
             if let Err(obstacle) = self.feed.refresh().await {
                 self.disconnect_all(&format!("the member isn't ready: {obstacle}"));
             }
+            if !self.options.source.may_be_outdated() {
+                send_away_at = Instant::now() + OUTDATED_GRACE;
+            } else if Instant::now() >= send_away_at {
+                send_away_at = Instant::now() + OUTDATED_INTERVAL;
+                self.disconnect_all(MAY_BE_OUTDATED);
+            }
+
             if credentials_checked.elapsed() >= CREDENTIALS_INTERVAL {
                 credentials_checked = Instant::now();
                 self.check_credentials();
@@ -300,6 +317,7 @@ impl ServerState {
             node: self.options.node.clone(),
             refusal,
             is_read_only: follower.is_read_only,
+            requires_tokens: self.options.requires_tokens,
             max_body,
         };
         let sent = timeout(HANDSHAKE_TIMEOUT, greeting::send(&mut stream, &response)).await;
@@ -365,6 +383,10 @@ impl ServerState {
         let is_configured = self.feed.current().0.catalog.is_configured();
         if let Some(reason) = setback(follower, coverage, is_configured) {
             return Some(reason.to_owned());
+        }
+        let has_searched = Duration::from_millis(follower.waiting_for) >= OUTDATED_SEARCH;
+        if source.may_be_outdated() && !has_searched {
+            return Some(MAY_BE_OUTDATED.to_owned());
         }
 
         let limit = self.options.max_followers;

@@ -248,7 +248,7 @@ pub fn missing_secrets(settings: &Settings) -> Vec<MissingSecret> {
 }
 
 /// The fields of a row whose references can't be resolved.
-fn secret_errors(row: &Row, vaults: &Vaults) -> Vec<(String, VaultError)> {
+pub(crate) fn secret_errors(row: &Row, vaults: &Vaults) -> Vec<(String, VaultError)> {
     let name = row.name().filter(|_| row.schema.name == "plugins");
     let config = name.and_then(|name| Some((plugin(&name)?.config)()));
     vaults.resolve_row(row.schema.record, config, &mut row.object())

@@ -17,7 +17,7 @@ use troop_followers::credentials::{CredentialError, FollowerCredential, MemberCr
 use troop_followers::server::{Entrance, FollowerServer, ServerOptions};
 use troop_followers::{MemberLink, NodeDescription};
 use troop_settings::Settings;
-use troop_settings::followers::AcceptedFollowers;
+use troop_settings::followers::{AcceptedFollowers, FollowerRights};
 use troop_store::EmbeddedStore;
 
 use crate::StartError;
@@ -55,6 +55,7 @@ impl FollowerRole {
         if let (Some(link), Some(following)) = (&running.member_link, settings.following()) {
             let max_isolation = settings.cluster_max_isolation.0;
             let plugins = node.admin.plugins.iter();
+            let snapshot = Arc::clone(&running.snapshot);
             let options = ClientOptions {
                 credential: FollowerCredential::new(&following)?,
                 node: NodeDescription {
@@ -64,6 +65,11 @@ impl FollowerRole {
                 },
                 addresses: following.addresses,
                 max_isolation: (!max_isolation.is_zero()).then_some(max_isolation),
+                unusable_plugin: Arc::new(move || {
+                    let snapshot = snapshot.load();
+                    let problem = snapshot.plugin_problems().values().next()?;
+                    Some(format!("cannot use the plugin {problem}"))
+                }),
             };
             let (local, store) = (Arc::new(node.configuration.clone()), Arc::clone(node.store));
             let client = FollowerClient::start(Arc::clone(link), options, local, store).await?;
@@ -78,8 +84,9 @@ impl FollowerRole {
             node: describe(node.admin),
             credentials: MemberCredentials::new(&accepted)?,
             max_followers: node.max_followers,
+            requires_tokens: node.admin.options.access.options.requires_tokens(),
             source: Arc::new(MemberSource {
-                id: node.admin.node.id,
+                data_id: source::data_id(&node.admin.services.disk_cache).await,
                 running: Arc::clone(running),
                 configuration: node.configuration.clone(),
             }),
@@ -102,6 +109,11 @@ impl FollowerRole {
             Self::Neither => return Ok(!settings.accepts_followers()),
             Self::Follower(client) => {
                 if let Some(following) = settings.following() {
+                    if client.is_read_only() != (following.rights == FollowerRights::ReadOnly) {
+                        let message = "a follower only changes between cluster_follower_secret and \
+                            cluster_read_only_secret with a restart or an upgrade";
+                        return Err(StartError::Settings(message.to_owned()));
+                    }
                     client.credential().reload(&following)?;
                 }
             }

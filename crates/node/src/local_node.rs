@@ -37,6 +37,8 @@ pub struct LocalNode {
     pub catalog: Arc<ArcSwap<Catalog>>,
     /// Whether the node has no database, so that it is only ready when it has a configuration.
     pub dbless: bool,
+    /// A control plane gets no requests, so it needn't be able to use its plugins.
+    pub is_control_plane: bool,
     /// `None` if the node is not in a cluster.
     pub replication: Option<Arc<Replication>>,
     /// `None` if the node accepts no followers.
@@ -68,6 +70,12 @@ impl LocalNode {
         self.postgres.as_ref().is_some_and(|postgres| {
             postgres.has_caught_up() && postgres.is_reachable() && postgres.outdated().is_none()
         })
+    }
+
+    /// Whether the node is a follower that has a connection, and has got a member's configuration.
+    pub(crate) fn follows_member(&self) -> bool {
+        let link = self.member_link.as_ref();
+        link.is_some_and(|link| link.is_connected() && link.status().comparisons > 0)
     }
 
     /// Why the node's configuration is incomplete, if it is.
@@ -145,10 +153,11 @@ impl RunningNode for LocalNode {
             Readiness::Joining
         } else if self.awaits_routes.load(Ordering::Relaxed) {
             Readiness::NoConfiguration
-        } else if self
-            .plugin_problems()
-            .values()
-            .any(PluginProblem::rejects_all)
+        } else if !self.is_control_plane
+            && self
+                .plugin_problems()
+                .values()
+                .any(PluginProblem::rejects_all)
         {
             Readiness::RejectsAll
         } else {

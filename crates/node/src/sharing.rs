@@ -215,6 +215,12 @@ async fn update_metrics(link: Arc<MemberLink>, metrics: Arc<Metrics>) {
     loop {
         let status = link.status();
         connected.set(link.is_connected().into());
+        if let Some(expiry) = status.certificate_expiry {
+            let help = "1 if this data plane is connected to a control plane";
+            gauge("kong_control_plane_connected", help).set(link.is_connected().into());
+            let help = "When this data plane's cluster_cert expires";
+            gauge("kong_data_plane_cluster_cert_expiry_timestamp", help).set(expiry);
+        }
         last_contact.set((status.last_contact.unwrap_or(0) / 1000) as i64);
         connections.inc_by(status.connections.saturating_sub(connections.get()));
         received_rows.inc_by(status.received_rows.saturating_sub(received_rows.get()));

@@ -300,7 +300,7 @@ fn without_members_a_follower_allows_its_share_and_says_so() {
         (follower.log()).contains("no member decides shared rate limits")
     });
 
-    let follower = follower.restart();
+    let follower = super::restart_with_copy(follower);
     assert_eq!(statuses(&follower, "/restarted", 11), a_third);
 }
 

@@ -7,6 +7,7 @@ mod limits;
 mod outages;
 mod peer;
 mod protocol;
+mod rights;
 mod status;
 mod wire;
 
@@ -60,6 +61,13 @@ pub fn start_follower(members: &[SocketAddr], settings: &[(&str, &str)]) -> Node
 pub fn follower(members: &[SocketAddr], settings: &[(&str, &str)]) -> Node {
     let follower = start_follower(members, settings);
     wait_for("the follower is ready", || ready(&follower));
+    follower
+}
+
+/// Restarts a follower that has no member, and waits until it has given up on them.
+fn restart_with_copy(follower: Node) -> Node {
+    let follower = follower.restart();
+    wait_for_problem(&follower, "cannot connect");
     follower
 }
 

@@ -1,12 +1,13 @@
 //! Followers whose members are down, behind, empty or not ready.
 
 use nix::sys::signal::Signal;
-use support::{Node, PostgresServer, Upstream, free_ports, wait_for};
+use support::{Folder, Node, PostgresServer, Upstream, free_ports, wait_for};
 
 use super::{
     KEY, READ_ONLY, WITH_KEY, WRITABLE, cluster, follower, link, member, member_at,
-    publish_with_key, start_follower, wait_for_problem, wait_for_status,
+    publish_with_key, restart_with_copy, start_follower, wait_for_problem, wait_for_status,
 };
+use crate::link::LinkedCluster;
 use crate::{Cluster, proxies, publish, ready};
 
 fn readiness(node: &Node) -> String {
@@ -48,7 +49,7 @@ fn a_follower_serves_without_members_also_after_a_restart() {
     assert!(ready(&follower) && proxies(&follower, "/open"));
 
     assert!(follower.run(&["stop"]).success);
-    let follower = follower.restart();
+    let follower = restart_with_copy(follower);
     assert!(ready(&follower) && proxies(&follower, "/open"));
     assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
 
@@ -68,7 +69,7 @@ fn a_follower_closes_after_cluster_max_isolation_and_a_restart_does_not_open_it(
     wait_for_status(&follower, "/open", 503);
     assert!(readiness(&follower).contains("cut off"));
 
-    let follower = follower.restart();
+    let follower = restart_with_copy(follower);
     assert!(readiness(&follower).contains("cut off"));
     assert_eq!(follower.proxy.get("/open").status, 503);
 
@@ -130,15 +131,61 @@ fn a_member_that_is_behind_does_not_bring_back_a_revoked_key() {
     assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
 }
 
+/// The other members haven't noticed the crash yet when the follower turns to them.
+#[test]
+fn a_crash_of_the_only_member_with_a_revocation_does_not_bring_back_the_key() {
+    let upstream = Upstream::start("from upstream");
+    let mut linked = LinkedCluster::start_with(3, &[READ_ONLY]);
+    publish_with_key(&linked.cluster.nodes[0], &upstream);
+    linked.cluster.meet();
+
+    let follower = follower(&linked.cluster.listens, &[READ_ONLY]);
+    let member = link(&follower)["member"].take();
+    let mut listens = linked.cluster.listens.iter();
+    let used = listens.position(|address| member == address.to_string());
+    let used = used.expect("one of the members");
+
+    linked.cut(used);
+    assert_eq!(linked.cluster.nodes[used].admin.delete(KEY).status, 204);
+    wait_for_status(&follower, WITH_KEY, 401);
+
+    linked.cluster.nodes[used].kill();
+    wait_for_problem(&follower, "a node of the cluster that is down");
+    assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
+}
+
+#[test]
+fn a_follower_that_starts_asks_a_member_before_it_serves_its_copy() {
+    let upstream = Upstream::start("from upstream");
+    let (member, address) = member(&[]);
+    publish_with_key(&member, &upstream);
+    let follower = follower(&[address], &[READ_ONLY]);
+    assert!(follower.run(&["stop"]).success);
+    assert_eq!(member.admin.delete(KEY).status, 204);
+
+    let follower = follower.restart();
+    wait_for("the follower is ready", || ready(&follower));
+    assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
+    assert!(!follower.log().contains("starting with the copy"));
+
+    // A member that hangs only delays that.
+    assert!(follower.run(&["stop"]).success);
+    member.signal(Signal::SIGSTOP);
+    let follower = follower.restart();
+    wait_for("the follower is ready", || ready(&follower));
+    assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
+}
+
 #[test]
 fn a_member_that_has_lost_its_disk_is_only_followed_once_it_has_a_configuration() {
     let upstream = Upstream::start("from upstream");
-    let (lost, address) = member(&[]);
+    let same_id = [("node_id", "00000000-0000-4000-8000-000000000001")];
+    let (lost, address) = member(&same_id);
     publish(&lost, "before", &upstream);
     let follower = follower(&[address], &[READ_ONLY]);
 
     drop(lost);
-    let new = member_at(address, &[]);
+    let new = member_at(address, &same_id);
     wait_for_problem(&follower, "the member has no configuration");
     assert!(proxies(&follower, "/before"));
 
@@ -204,6 +251,53 @@ fn a_member_and_its_follower_can_be_upgraded_in_place() {
     for node in [follower, member] {
         assert!(node.run(&["stop"]).success);
     }
+}
+
+#[test]
+fn an_upgrade_fails_if_the_new_process_cannot_follow() {
+    let ((member, address), folder) = (member(&[]), Folder::create());
+    let secret = folder.write("secret", WRITABLE.1);
+    let follower = follower(&[address], &[(WRITABLE.0, &secret)]);
+
+    folder.write("secret", "a-secret-that-the-member-does-not-know");
+    let upgraded = follower.run(&["upgrade"]);
+    assert!(
+        upgraded.stderr.contains("no connection to a member"),
+        "{upgraded:?}"
+    );
+
+    folder.write("secret", WRITABLE.1);
+    let upstream = Upstream::start("from upstream");
+    publish(&member, "later", &upstream);
+    wait_for_status(&follower, "/later", 200);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_follower_leaves_a_member_that_cannot_read_its_database() {
+    let upstream = Upstream::start("from upstream");
+    let server = PostgresServer::start();
+    server.bootstrap();
+    server.query("CREATE ROLE blue LOGIN SUPERUSER PASSWORD 'first'");
+
+    let addresses = free_ports::<2>();
+    let [first, second] = addresses.map(|address| address.to_string());
+    let login = [("pg_user", "blue"), ("pg_password", "first")];
+    let refused = server.node(&[("cluster_listen", &first), WRITABLE, login[0], login[1]]);
+    publish_with_key(&refused, &upstream);
+    let follower = follower(&addresses, &[WRITABLE]);
+    let current = server.node(&[("cluster_listen", &second), WRITABLE]);
+
+    server.query("ALTER ROLE blue NOLOGIN");
+    wait_for("the first member is refused", || {
+        server
+            .query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'blue'");
+        refused.metric("kong_datastore_reachable") == 0.0
+    });
+    assert_eq!(current.admin.delete(KEY).status, 204);
+
+    wait_for_status(&follower, WITH_KEY, 401);
+    assert_eq!(link(&follower)["member"], second);
 }
 
 #[test]

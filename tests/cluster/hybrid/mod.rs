@@ -124,6 +124,36 @@ fn a_control_plane_only_configures_and_a_data_plane_only_proxies() {
 }
 
 #[test]
+fn both_roles_have_kongs_metrics() {
+    let folder = Folder::create();
+    let (pair, [address]) = (Pair::generate(&folder), free_ports());
+    let control = control_plane(address, &pair, &[]);
+    let id = "00000000-0000-4000-8000-000000000001";
+    let data = data_plane(address, &pair, &[("node_id", id)]);
+
+    wait_for("the data plane says that it is connected", || {
+        data.metric("kong_control_plane_connected") == 1.0
+    });
+    let listed = || data_planes(&control).pop().unwrap_or_default();
+    wait_for("it says when its certificate expires", || {
+        let expiry = data.metric("kong_data_plane_cluster_cert_expiry_timestamp");
+        listed()["cert_details"]["expiry_timestamp"].as_f64() == Some(expiry)
+    });
+
+    let positive_series = || {
+        let text = control.status.get("/metrics").text();
+        let lines = text
+            .lines()
+            .filter(|line| line.starts_with("kong_data_plane_"));
+        lines
+            .filter(|line| line.contains(id) && !line.ends_with(" 0"))
+            .count()
+    };
+    control.admin.add("/consumers", json!({"username": "anna"}));
+    wait_for("the control plane has all three", || positive_series() == 3);
+}
+
+#[test]
 fn a_control_plane_lists_its_data_planes_as_kong_does() {
     let folder = Folder::create();
     let (pair, [address]) = (Pair::generate(&folder), free_ports());

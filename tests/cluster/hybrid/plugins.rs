@@ -3,9 +3,12 @@
 use serde_json::json;
 use support::acme::{AcmeServer, wait_for_certificate};
 use support::oauth2::{self, add_oauth2};
-use support::{Folder, Node, Upstream, free_ports, wait_for};
+use support::{Folder, Node, PostgresServer, Upstream, free_ports, wait_for};
 
-use super::{Pair, control_plane, data_plane, publish, ready, wait_for_log, wait_for_status};
+use super::{
+    Pair, control_plane, data_plane, data_planes, publish, ready, start_data_plane, wait_for_log,
+    wait_for_status,
+};
 
 const READ_ONLY: (&str, &str) = (
     "cluster_read_only_secret",
@@ -164,4 +167,59 @@ fn a_data_plane_without_a_plugin_closes_its_route_and_still_gets_other_changes()
     publish(&control, "orders", &upstream);
     wait_for_status(&data, "/orders", 200);
     assert_eq!(data.proxy.get("/guarded").status, 503);
+}
+
+#[test]
+fn only_data_planes_need_the_secrets_and_one_without_them_is_listed() {
+    let (folder, upstream) = (Folder::create(), Upstream::start("hello"));
+    let (pair, [address]) = (Pair::generate(&folder), free_ports());
+    let control = control_plane(address, &pair, &[]);
+    publish(&control, "orders", &upstream);
+    control.add_plugin("session", json!({"secret": "{vault://env/only-here}"}));
+    assert!(ready(&control));
+
+    let name = address.to_string();
+    let role = [
+        ("role", "data_plane"),
+        ("database", "off"),
+        ("cluster_control_plane", &name),
+    ];
+    let settings = [&role[..], &pair.settings()].concat();
+    let secret = [("ONLY_HERE", "a secret")];
+    let with_secret = Node::start_in(folder.path("data").into(), &settings, &secret);
+    wait_for_status(&with_secret, "/orders", 200);
+
+    let _without = start_data_plane(address, &pair, &[]);
+    wait_for("one data plane says what it lacks", || {
+        let mut listed = data_planes(&control);
+        listed.sort_by_key(|entry| entry["sync_status"].to_string());
+        let [normal, unknown] = &listed[..] else {
+            return false;
+        };
+        let error = unknown["troop_error"].as_str().unwrap_or_default();
+        normal["sync_status"] == "normal"
+            && unknown["sync_status"] == "unknown"
+            && error.contains("cannot use the plugin session")
+    });
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn an_import_to_the_database_of_a_control_plane_rejects_them_too() {
+    let (folder, server) = (Folder::create(), PostgresServer::start());
+    let (pair, [address]) = (Pair::generate(&folder), free_ports::<1>());
+    let listen = address.to_string();
+    let role = [("role", "control_plane"), ("cluster_listen", &*listen)];
+    let control = server.node(&[&role[..], &pair.settings()].concat());
+
+    let plugin = json!({"name": "session", "config": {"storage": "kong"}});
+    let document = json!({"_format_version": "3.0", "plugins": [plugin]});
+    let file = folder.write("kong.json", document.to_string());
+    let imported = control.run(&["config", "db_import", &file]);
+
+    assert!(
+        imported.stderr.contains("session with storage = kong"),
+        "{imported:?}"
+    );
+    assert_eq!(control.admin.get("/plugins").expect(200)["data"], json!([]));
 }

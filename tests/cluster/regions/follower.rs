@@ -90,6 +90,7 @@ impl SimulatedFollower {
             credential: FollowerCredential::new(&following).expect("a valid secret"),
             addresses: following.addresses,
             max_isolation: None,
+            unusable_plugin: Arc::new(|| None),
         };
         let local = Arc::new(MemoryCatalog {
             catalog: ArcSwap::default(),

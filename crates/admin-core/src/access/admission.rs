@@ -13,7 +13,6 @@ use schema::EntityType;
 use troop_authority::ChangeGuard;
 use troop_catalog::{Catalog, Plan, Row, WriteError, is_access_control};
 use troop_model::RbacUser;
-use troop_settings::value::RbacEnforcement;
 
 use super::{AccessControl, AdminUser, has_same_access, is_set_up, now};
 use crate::client::is_local_request;
@@ -40,7 +39,7 @@ pub async fn require_current_users(
         let Some(reason) = running.outdated() else {
             break;
         };
-        let is_off = context.options.access.options.enforcement == Some(RbacEnforcement::Off);
+        let is_off = context.options.access.options.requires_tokens() == Some(false);
         // without users, the node would reject the right token and count it as a guess
         let can_authenticate =
             readiness != Readiness::NoFirstUser && !has_unverifiable_token(request, context);

@@ -45,6 +45,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use troop_authority::ChangeGuard;
 use troop_catalog::{Catalog, Plan, Row, WriteError, is_access_control};
+use troop_followers::MemberLink;
 use troop_model::{RbacUser, RbacUserRole, token_ident};
 use troop_plugin::entities;
 use troop_plugin::exchange::client_network;
@@ -110,6 +111,11 @@ impl AdminAccessOptions {
             is_public: !settings.public_admin_addresses().is_empty(),
         }
     }
+
+    /// Whether the settings require tokens. `None` if they leave that to the users.
+    pub fn requires_tokens(&self) -> Option<bool> {
+        self.enforcement.map(|set| set != RbacEnforcement::Off)
+    }
 }
 
 /// Where a token comes from. Wrong tokens are limited for each origin.
@@ -143,6 +149,8 @@ pub struct AccessControl {
     known: Mutex<LruCache<[u8; 32], KnownUser>>,
     verifiers: Arc<Semaphore>,
     sign_in: Option<SignIn>,
+    /// Set on a follower.
+    member: Option<Arc<MemberLink>>,
     people: Mutex<LruCache<Person, KnownPerson>>,
     masked: MaskedCatalog,
 }
@@ -204,6 +212,7 @@ impl AccessControl {
             known: Mutex::new(LruCache::new(REMEMBERED)),
             verifiers: Arc::new(Semaphore::new(VERIFIERS)),
             sign_in: None,
+            member: None,
             people: Mutex::new(LruCache::new(REMEMBERED)),
             masked: MaskedCatalog::default(),
         }
@@ -215,6 +224,12 @@ impl AccessControl {
         self
     }
 
+    /// On a follower, also requires tokens if its member does.
+    pub fn with_member(mut self, member: Option<Arc<MemberLink>>) -> Self {
+        self.member = member;
+        self
+    }
+
     /// The identity provider, if there is one.
     pub fn sign_in(&self) -> Option<&SignIn> {
         self.sign_in.as_ref()
@@ -222,10 +237,9 @@ impl AccessControl {
 
     /// Whether requests need a token.
     pub fn is_enforced(&self, catalog: &Catalog) -> bool {
-        match self.options.enforcement {
-            Some(enforcement) => enforcement != RbacEnforcement::Off,
-            None => is_set_up(catalog),
-        }
+        let of_member = self.member.as_ref().and_then(|link| link.requires_tokens());
+        let stricter = self.options.requires_tokens().max(of_member);
+        stricter.unwrap_or_else(|| is_set_up(catalog))
     }
 
     /// Says so if everyone controls the gateway.

@@ -258,6 +258,7 @@ fn publish(context: &AdminContext, all: &[KnownFollower]) {
     let is_serving = |it: &&KnownFollower| it.state.is_connected() || it.is_missed(now);
     let serving = Vec::from_iter(all.iter().filter(is_serving));
     super::exchange::set_followers(&context.services, serving.len());
+    super::data_plane_metrics::update(metrics, all);
 
     let help =
         "Followers of all members that are current, behind, or gone for less than 15 minutes";

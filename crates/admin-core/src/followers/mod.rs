@@ -2,10 +2,12 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`data_plane_metrics`] | Kong's metrics about each data plane |
 //! | [`directory`] | what members tell each other about their followers |
 //! | [`queries`] | asks the followers of all members |
 //! | [`exchange`] | passes commands to followers, and their last uses to the member |
 
+mod data_plane_metrics;
 pub mod directory;
 pub mod exchange;
 pub mod queries;
@@ -89,6 +91,13 @@ pub struct KnownFollower {
 }
 
 impl KnownFollower {
+    /// Whether it has a member's configuration, and hasn't reported a problem with it.
+    pub fn can_use_configuration(&self) -> bool {
+        // The problem of one that has left is why it did.
+        let has_problem = self.state.is_connected() && self.problem.is_some();
+        self.digest.is_some() && !has_problem
+    }
+
     /// One of this node's followers.
     fn of(status: FollowerStatus, has_stopped: bool, context: &AdminContext) -> Self {
         let lag = match (status.behind_for, status.position) {

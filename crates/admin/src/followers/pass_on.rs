@@ -12,6 +12,7 @@ use futures_util::{Stream, StreamExt, stream};
 use troop_admin_core::access::{TokenOrigin, is_set_up};
 use troop_admin_core::client::{connection, header_text, is_local_request};
 use troop_admin_core::connections::AdminConnection;
+use troop_admin_core::context::AdminContext;
 use troop_admin_core::response::AdminResponse;
 use troop_admin_core::table::Endpoint;
 use troop_followers::wire::{split_head, with_head};
@@ -80,11 +81,16 @@ pub fn link_for<'a>(
     // The follower's copy can be read when the member can't be. A command has no token for the
     // member, but whoever can run it can read the copy's file anyway.
     let member_would_fail = match is_command {
-        true => is_set_up(&context.catalog.load()) || link.is_read_only() || !link.is_connected(),
+        true => link.is_read_only() || link.member().is_none_or(|it| checks_tokens(&it, context)),
         false => !link.is_read_only() && !link.is_connected(),
     };
     let reads_copy = request.method().is_safe() && !is_below(&ONLY_ON_MEMBERS);
     (!(member_would_fail && reads_copy)).then_some(link)
+}
+
+fn checks_tokens(member: &ConnectedMember, context: &AdminContext) -> bool {
+    let has_users = || is_set_up(&context.catalog.load());
+    member.requires_tokens.unwrap_or_else(has_users)
 }
 
 /// The response of a member.
@@ -118,6 +124,13 @@ pub async fn send(
     let _busy = connection(request).map(AdminConnection::busy);
 
     let member = link.member().ok_or_else(|| not_connected(link))?;
+    let context = &service.context;
+    let promises_tokens = context.options.access.options.requires_tokens() == Some(true);
+    if service.has_users && promises_tokens && !checks_tokens(&member, context) {
+        let message = "this follower's settings require tokens, but its member checks none";
+        return Err(AdminResponse::message(403, message).hint("create a user on the member"));
+    }
+
     let mut rest = OpenRequest {
         member,
         number: LAST_NUMBER.fetch_add(1, Ordering::Relaxed),

@@ -87,8 +87,7 @@ fn entry(follower: &KnownFollower, purge_delay: Duration) -> Value {
     };
     let absence = Duration::from_millis(row::now().saturating_sub(last_seen));
 
-    let has_problem = is_connected && follower.problem.is_some();
-    let is_normal = follower.digest.is_some() && !has_problem;
+    let is_normal = follower.can_use_configuration();
     json!({
         "id": follower.id,
         "hostname": follower.hostname,

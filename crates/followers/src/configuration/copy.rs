@@ -32,6 +32,8 @@ pub struct CopyNote {
     pub last_contact: u64,
     /// A row that is missing because it needs a later version of Troop.
     pub unsupported: Option<String>,
+    /// See [`ConnectedMember::requires_tokens`](crate::ConnectedMember::requires_tokens).
+    pub requires_tokens: Option<bool>,
 }
 
 pub struct DiskCopy {

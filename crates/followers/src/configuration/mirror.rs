@@ -19,6 +19,7 @@ use super::{
     CHANGES, COMPARE, ChangesHead, ChangesRequest, ConfigurationVersion, Difference, LatestWrites,
     PageHead, ROWS,
 };
+use crate::client::{ClientOptions, FindUnusablePlugin};
 use crate::connection::CallError;
 use crate::member_link::{ConnectedMember, MemberLink};
 use crate::wire::{WireError, split_head, with_head};
@@ -47,6 +48,7 @@ pub enum MirrorError {
 pub struct Mirror {
     link: Arc<MemberLink>,
     local: Arc<dyn LocalCatalog>,
+    unusable_plugin: Arc<FindUnusablePlugin>,
     copy: Arc<DiskCopy>,
     max_isolation: Option<Duration>,
     /// Describes the configuration that is in effect, if there is one.
@@ -59,29 +61,42 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Starts to serve the copy that `local` was loaded from, if it has a `note`.
+    /// `local` was loaded from the copy, which isn't served before [`Self::copy_opener`] is called.
     pub async fn new(
         link: Arc<MemberLink>,
         local: Arc<dyn LocalCatalog>,
         (copy, note): (Arc<DiskCopy>, Option<CopyNote>),
-        max_isolation: Option<Duration>,
+        options: &ClientOptions,
     ) -> Self {
-        let mirror = Self {
+        if let Some(note) = &note {
+            local.set_unsupported(note.unsupported.clone()).await;
+            *link.requires_tokens.lock() = note.requires_tokens;
+        }
+
+        Self {
             link,
             local,
+            unusable_plugin: Arc::clone(&options.unusable_plugin),
             copy,
-            max_isolation,
+            max_isolation: options.max_isolation,
             saved_contact: 0,
             missing: None,
             note,
-        };
-
-        if let Some(note) = &mirror.note {
-            tracing::info!("starting with the copy of the configuration");
-            mirror.local.set_unsupported(note.unsupported.clone()).await;
-            mirror.serve(note);
         }
-        mirror
+    }
+
+    /// Returns a function that starts to serve the copy, if there is one and no member has
+    /// confirmed a configuration by then.
+    pub fn copy_opener(&self) -> impl FnOnce() + use<> {
+        let (link, note) = (Arc::clone(&self.link), self.note.clone());
+        let max_isolation = self.max_isolation;
+
+        move || {
+            if let Some(note) = note.filter(|_| !link.status().has_configuration) {
+                tracing::info!("starting with the copy of the configuration");
+                serve(&link, &note, max_isolation);
+            }
+        }
     }
 
     /// The writes that the follower's configuration may contain.
@@ -102,6 +117,11 @@ impl Mirror {
         member: &ConnectedMember,
         is_same_build: bool,
     ) -> Result<Infallible, MirrorError> {
+        // The member's rows need their protection before the first of them is in effect.
+        if member.requires_tokens == Some(true) {
+            *self.link.requires_tokens.lock() = Some(true);
+        }
+
         // Several contacts must fit into the time after which the follower closes. A comparison
         // can take long, so the contact after it doesn't wait.
         let usual_wait = self.max_isolation.map_or(MAX_WAIT, |limit| limit / 4);
@@ -114,7 +134,7 @@ impl Mirror {
                 position: version.position,
                 digest: version.digest,
                 wait: wait.as_millis() as u64,
-                problem: self.missing.clone(),
+                problem: self.problem(),
             };
             let response = member.call(CHANGES, with_head(&request, &[]), CALL_TIMEOUT);
             let (head, rows) = split_head::<ChangesHead>(&response.await?)?;
@@ -132,6 +152,11 @@ impl Mirror {
             (version, wait) = (next, usual_wait);
             self.confirm(member, &version, asked_at);
         }
+    }
+
+    /// Why the follower can't use all of the configuration.
+    fn problem(&self) -> Option<String> {
+        self.missing.clone().or_else(&*self.unusable_plugin)
     }
 
     /// Fetches and applies whatever differs from the member's configuration.
@@ -155,8 +180,8 @@ impl Mirror {
         let replaced = spawn_blocking(move || replace_buckets(&catalog, &buckets, received));
         self.apply(replaced.await?).await;
 
-        self.link.status.lock().comparisons += 1;
         self.confirm(member, &version, asked_at);
+        self.link.status.lock().comparisons += 1;
         tracing::info!(member = %member.address, rows, "synchronized the configuration");
         Ok(version)
     }
@@ -195,11 +220,15 @@ impl Mirror {
             writes: version.writes.clone(),
             last_contact: asked_at,
             unsupported: catalog.unsupported().map(str::to_owned),
+            requires_tokens: member.requires_tokens,
         };
 
         let is_same = self.note.as_ref().is_some_and(|former| {
-            (former.digest, &former.writes, &former.unsupported)
-                == (note.digest, &note.writes, &note.unsupported)
+            let former = CopyNote {
+                last_contact: note.last_contact,
+                ..former.clone()
+            };
+            former == note
         });
         let is_contact_due = self.max_isolation.is_some()
             && note.last_contact.abs_diff(self.saved_contact) >= SAVE_CONTACT_EVERY;
@@ -209,27 +238,29 @@ impl Mirror {
             self.copy.save_soon();
         }
 
-        self.link.status.lock().problem.clone_from(&self.missing);
-        self.serve(&note);
+        let problem = self.problem();
+        self.link.status.lock().problem = problem;
+        *self.link.requires_tokens.lock() = note.requires_tokens;
+        serve(&self.link, &note, self.max_isolation);
         member.position.send_replace(version.position);
         self.note = Some(note);
     }
+}
 
-    /// Lets the workers serve, until `cluster_max_isolation` has passed since the last contact.
-    fn serve(&self, note: &CopyNote) {
-        let passed = Duration::from_millis(now().saturating_sub(note.last_contact));
-        let left = self.max_isolation.map(|limit| limit.saturating_sub(passed));
-        let until = left.and_then(|left| Instant::now().checked_add(left));
-        self.link.serving.send_if_modified(|serving| {
-            let former = std::mem::replace(serving, (true, until));
-            former != *serving
-        });
+/// Lets the workers serve, until `cluster_max_isolation` has passed since the last contact.
+fn serve(link: &MemberLink, note: &CopyNote, max_isolation: Option<Duration>) {
+    let passed = Duration::from_millis(now().saturating_sub(note.last_contact));
+    let left = max_isolation.map(|limit| limit.saturating_sub(passed));
+    let until = left.and_then(|left| Instant::now().checked_add(left));
+    link.serving.send_if_modified(|serving| {
+        let former = std::mem::replace(serving, (true, until));
+        former != *serving
+    });
 
-        let mut status = self.link.status.lock();
-        status.has_configuration = true;
-        status.digest = Some(format!("{:032x}", note.digest));
-        status.last_contact = Some(note.last_contact);
-    }
+    let mut status = link.status.lock();
+    status.has_configuration = true;
+    status.digest = Some(format!("{:032x}", note.digest));
+    status.last_contact = Some(note.last_contact);
 }
 
 /// Fetches all pages of the difference that the member has just named.

@@ -22,6 +22,7 @@ struct LoadedCredential {
     config: Arc<ClientConfig>,
     trust: Arc<Trust>,
     server_name: Option<ServerName<'static>>,
+    expiry: Option<i64>,
 }
 
 impl FollowerCredential {
@@ -34,6 +35,11 @@ impl FollowerCredential {
     pub fn reload(&self, following: &Following) -> Result<(), CredentialError> {
         self.0.store(Arc::new(load(following)?));
         Ok(())
+    }
+
+    /// When the certificate of a data plane expires, in seconds since the Unix epoch.
+    pub fn certificate_expiry(&self) -> Option<i64> {
+        self.0.load().expiry
     }
 
     /// Performs the handshake on a connection to `address`, one of [`Following::addresses`]. When
@@ -94,6 +100,7 @@ fn load(following: &Following) -> Result<LoadedCredential, CredentialError> {
     Ok(LoadedCredential {
         config: Arc::new(config),
         trust: credential.trust,
+        expiry: credential.expiry,
         server_name: name.map_err(|why| CredentialError::of("cluster_server_name", why))?,
     })
 }

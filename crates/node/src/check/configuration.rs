@@ -18,7 +18,7 @@ use troop_store::{EmbeddedStore, Store, StoreError};
 use uuid::Uuid;
 
 use super::{declarative, secret_errors, store_directory};
-use crate::{StartError, database, options, takeover};
+use crate::{StartError, control_plane, database, options, takeover};
 
 /// What is wrong with a configuration.
 #[derive(Default)]
@@ -119,6 +119,12 @@ impl ConfigurationProblems {
         }
 
         for row in catalog.rows("plugins").filter(|row| !row.is_disabled()) {
+            if control_plane::has_only_read_only_proxies(settings)
+                && let Err(violations) = control_plane::check_for_data_planes(row)
+            {
+                let reason = violations.texts().join("; ");
+                self.warnings.push(format!("{source}: {row:?}: {reason}"));
+            }
             if let Some(plugin) = row.typed::<PluginRow>() {
                 let (name, problems) = (
                     &plugin.name,

@@ -14,6 +14,7 @@ use troop_authority::Authority;
 use troop_authority::replication::Replication;
 use troop_catalog::Catalog;
 use troop_followers::configuration::{ConfigurationSource, Coverage, LatestWrites};
+use troop_runtime::services::disk_cache::DiskCache;
 use uuid::Uuid;
 
 use crate::local_node::LocalNode;
@@ -22,8 +23,27 @@ use troop_actors::catalog::CatalogHandle;
 /// How long a member tries to catch up with a follower that is ahead of it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The key under which [`data_id`] is saved.
+const SAVED_DATA_ID: &str = "ID of the data for followers";
+
+/// Identifies the data directory, so that followers notice when a single node has lost it. The
+/// node's own ID can come from a setting, and then outlives the data.
+pub async fn data_id(disk: &DiskCache) -> Uuid {
+    if let Some(id) = disk.load(SAVED_DATA_ID).await {
+        return id;
+    }
+
+    let id = Uuid::new_v4();
+    if let Err(error) = disk.save(SAVED_DATA_ID, &id).await {
+        tracing::warn!(%error, "cannot save the ID of the data; followers will take the next start \
+            of this node for a restore");
+    }
+    id
+}
+
 pub struct MemberSource {
-    pub id: Uuid,
+    /// See [`data_id`].
+    pub data_id: Uuid,
     pub running: Arc<LocalNode>,
     pub configuration: CatalogHandle,
 }
@@ -51,6 +71,10 @@ impl ConfigurationSource for MemberSource {
         Some(readiness.message().to_owned())
     }
 
+    fn may_be_outdated(&self) -> bool {
+        self.running.postgres.is_some() && !self.running.follows_postgres()
+    }
+
     async fn latest_writes(&self) -> Option<LatestWrites> {
         let writes = if let Some(cluster) = &self.running.replication {
             let stamps = cluster.handle().latest_writes().await.ok()?.into_iter();
@@ -60,7 +84,7 @@ impl ConfigurationSource for MemberSource {
             let position = postgres.position();
             Vec::from_iter(position.map(|own| (own.database, own.version.unsigned_abs())))
         } else {
-            vec![(self.id, 0)]
+            vec![(self.data_id, 0)]
         };
         Some(LatestWrites(writes))
     }
@@ -98,18 +122,25 @@ async fn cluster_coverage(cluster: &Replication, writes: &LatestWrites) -> Cover
         return Coverage::Complete;
     }
 
+    let before = handle.status().await;
     let silent = handle.catch_up(CATCH_UP_TIMEOUT).await;
     if handle.has_applied(stamps).await == Ok(true) {
         return Coverage::Complete;
     }
-    let (Ok(silent), Ok(overview)) = (silent, handle.status().await) else {
+    let (Ok(before), Ok(silent), Ok(after)) = (before, silent, handle.status().await) else {
         return Coverage::Behind;
     };
 
-    // This node now has everything that the members which have responded have.
-    let members = &overview.status.members;
+    // This node now has everything that the members which have responded have. Only live peers
+    // were asked, so one that has just died is neither silent nor known to be dead.
+    let members = &after.status.members;
     let has_responded = |member: &&NodeId| {
-        **member == overview.node || overview.alive.contains_key(member) && !silent.contains(member)
+        let [then, now] = [&before, &after].map(|overview| {
+            let mut peers = overview.status.peers.iter();
+            let live = peers.find(|peer| peer.node == **member && peer.live);
+            live.map(|peer| peer.times_lost)
+        });
+        **member == after.node || then.is_some() && then == now && !silent.contains(member)
     };
     match members.iter().filter(has_responded).count() {
         responded if responded == members.len() => Coverage::Superseded,

@@ -27,7 +27,6 @@ use troop_runtime::services::traffic::TrafficHistory;
 use troop_runtime::services::upstream_limits::UpstreamLimits;
 use troop_settings::Settings;
 use troop_settings::followers::FollowerRights;
-use troop_snapshot::instance::check_global;
 use troop_snapshot::{ServiceDefaults, Snapshot, SnapshotBuilder};
 
 use crate::start::storage::Storage;
@@ -120,17 +119,7 @@ impl Actors {
             .metrics
             .show_targets(Arc::clone(&upstreams) as Arc<_>);
 
-        let checked_with = Arc::clone(&services);
-        let has_only_read_only_proxies = control_plane::has_only_read_only_proxies(settings);
-        let schemas = Schemas {
-            check_plugin: Arc::new(move |row, catalog| {
-                if has_only_read_only_proxies {
-                    control_plane::check_for_data_planes(row)?;
-                }
-                check_global(row, catalog, &checked_with)
-            }),
-            ..schemas
-        };
+        let schemas = control_plane::for_running_node(schemas, settings, Arc::clone(&services));
         let mut builder = SnapshotBuilder::new(
             settings.router_flavor,
             defaults.clone(),

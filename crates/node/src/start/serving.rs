@@ -22,7 +22,7 @@ use troop_plugin::Descriptor;
 use troop_proxy::client::connection_limit::ConnectionLimit;
 use troop_proxy::server::{BoundListener, ConnectionCounters};
 use troop_settings::Settings;
-use troop_settings::value::LogTarget;
+use troop_settings::value::{LogTarget, Role};
 use troop_snapshot::listeners::PortNumber;
 
 use crate::certificates::ListenerKind;
@@ -249,6 +249,7 @@ impl StartingNode {
             counters: Arc::clone(counters),
             catalog: actors.configuration.current(),
             dbless: storage.dbless,
+            is_control_plane: self.settings.role == Role::ControlPlane,
             replication: self.chosen.replication.clone(),
             followers: self.chosen.followers.clone(),
             member_link: self.chosen.member_link.clone(),
@@ -329,7 +330,10 @@ impl StartingNode {
             node: actors.identity.clone(),
             options: AdminOptions {
                 connections,
-                access: Arc::new(access_control(settings, &actors.services)?),
+                access: Arc::new(
+                    access_control(settings, &actors.services)?
+                        .with_member(self.chosen.member_link.clone()),
+                ),
                 ..AdminOptions::of(settings)
             },
             plugins: self.plugins.clone(),

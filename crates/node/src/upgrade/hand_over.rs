@@ -160,6 +160,7 @@ impl Node {
     ) -> Result<(Successor, String), UpgradeError> {
         let mut successor = self.offer(candidate, false).await?;
         let follows_postgres = !self.store.is_released() && self.running.follows_postgres();
+        let follows_member = self.running.follows_member();
         if !self.store.is_released() {
             self.release_data(apis).await;
         }
@@ -172,6 +173,7 @@ impl Node {
                 is_draining,
                 unusable_plugins,
                 follows_postgres,
+                follows_member,
                 counts: counts.lock().take_changes(),
             })
         };

@@ -108,6 +108,9 @@ pub struct DataReleased {
     /// Whether the old process gets the changes that other nodes write to PostgreSQL.
     #[serde(default)]
     pub follows_postgres: bool,
+    /// Whether the old process is a follower that gets the changes of a member.
+    #[serde(default)]
+    pub follows_member: bool,
     pub counts: LimitCounts,
 }
 

@@ -184,6 +184,13 @@ impl Predecessor {
             return Some(format!("cannot follow PostgreSQL: {problem}"));
         }
 
+        if let Some(link) = &node.member_link
+            && self.released.follows_member
+            && !node.follows_member()
+        {
+            return Some(link.why_not_connected());
+        }
+
         let (problems, known) = (node.plugin_problems(), &self.released.unusable_plugins);
         let (id, problem) = problems.iter().find(|(id, _)| !known.contains(id))?;
         Some(format!("cannot use the plugin {id}: {}", problem.reason))

@@ -1,0 +1,68 @@
+//! A follower's Admin API is never more open than its member's, or than its own settings say.
+
+use serde_json::json;
+use support::Upstream;
+
+use super::{PASSWORD, READ_ONLY, WRITABLE, follower, member, publish_with_key, wait_for_problem};
+
+const ENFORCED: (&str, &str) = ("enforce_rbac", "on");
+
+/// A member with single sign-on has no users of its own either.
+#[test]
+fn a_follower_requires_tokens_if_its_member_does_without_users() {
+    let (mut member, address) = member(&[ENFORCED]);
+    let follower = follower(&[address], &[WRITABLE]);
+    assert_eq!(follower.admin.get("/").status, 401);
+    let changed = follower.admin.put("/debug/node/log-level/debug", json!({}));
+    assert_eq!(changed.status, 401);
+
+    member.kill();
+    wait_for_problem(&follower, "cannot connect");
+    assert_eq!(follower.admin.get("/key-auths").status, 401);
+
+    assert!(follower.run(&["stop"]).success);
+    let follower = follower.restart();
+    assert_eq!(follower.admin.get("/key-auths").status, 401);
+}
+
+#[test]
+fn a_follower_that_requires_tokens_passes_nothing_on_to_an_open_member() {
+    let (member, address) = member(&[]);
+    publish_with_key(&member, &Upstream::start("from upstream"));
+    let follower = follower(&[address], &[WRITABLE, ENFORCED]);
+
+    assert_eq!(follower.admin.get("/key-auths").status, 403);
+    assert_eq!(follower.admin.delete("/consumers/anna").status, 403);
+    assert_eq!(member.admin.get("/consumers/anna").status, 200);
+}
+
+#[test]
+fn a_follower_requires_no_tokens_if_its_member_has_turned_them_off() {
+    let (_member, address) = member(&[PASSWORD, ("enforce_rbac", "off")]);
+    let follower = follower(&[address], &[WRITABLE]);
+
+    assert_eq!(follower.admin.get("/").status, 200);
+}
+
+#[test]
+fn a_copy_without_the_users_does_not_open_the_admin_api() {
+    let (mut member, address) = member(&[PASSWORD]);
+    let follower = follower(&[address], &[READ_ONLY]);
+    assert!(follower.run(&["stop"]).success);
+    member.kill();
+
+    let follower = follower.restart_with(&[
+        (READ_ONLY.0, String::new()),
+        (WRITABLE.0, WRITABLE.1.to_owned()),
+    ]);
+    assert_eq!(follower.admin.get("/key-auths").status, 401);
+}
+
+#[test]
+fn a_reload_does_not_change_the_kind_of_a_follower() {
+    let (_member, address) = member(&[]);
+    let follower = follower(&[address], &[WRITABLE]);
+
+    let reloaded = follower.run_with(&["reload"], &[(WRITABLE.0, ""), READ_ONLY]);
+    assert!(reloaded.stderr.contains("with a restart"), "{reloaded:?}");
+}
