@@ -215,7 +215,9 @@ fn an_import_to_the_database_of_a_control_plane_rejects_them_too() {
     let plugin = json!({"name": "session", "config": {"storage": "kong"}});
     let document = json!({"_format_version": "3.0", "plugins": [plugin]});
     let file = folder.write("kong.json", document.to_string());
-    let imported = control.run(&["config", "db_import", &file]);
+    let database = server.settings();
+    let settings = [&role[..], &pair.settings(), &crate::borrowed(&database)].concat();
+    let imported = control.run_with(&["config", "db_import", &file], &settings);
 
     assert!(
         imported.stderr.contains("session with storage = kong"),
