@@ -268,7 +268,7 @@ fn preface(bench: &Bench) -> Result<ReportHeader> {
         place.cpus.proxy, place.cpus.load, place.cpus.upstream
     ));
     let effort = bench.effort;
-    facts.push(format!("rounds of {:.1} s", effort.window.as_secs_f64()));
+    facts.push(format!("rounds of {} s", effort.window.as_secs_f64()));
     let words: Vec<String> = std::env::args().skip(1).collect();
     let date = OffsetDateTime::now_utc().format(format_description!("[year]-[month]-[day]"))?;
     Ok(ReportHeader {

@@ -401,9 +401,9 @@ pub static SCENARIOS: &[Scenario] = &[
         figures: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying"))],
         ..beside_unread(RequestProfile { connections: 8, ..CALL }) },
     // what Troop accepts with 20,000 file descriptors
-    Scenario { name: "mcp-streams", title: "7,500 open MCP streams", kind: ScenarioKind::Events,
+    Scenario { name: "mcp-streams", title: "7,000 open MCP streams", kind: ScenarioKind::Events,
         setup: serving(SpecialService::McpStreams), beside: PeerLoad::Nothing,
-        asks: RequestProfile { path: RequestPath::Events, connections: 7_500, ..PLAIN },
+        asks: RequestProfile { path: RequestPath::Events, connections: 7_000, ..PLAIN },
         figures: &[memory("anonymous memory, MB")], ..SCENARIO },
     Scenario { name: "llm-stream", title: "50 chats through ai-proxy, 10 events a second on each",
         kind: ScenarioKind::Events, setup: serving(SpecialService::Chat),
