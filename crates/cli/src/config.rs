@@ -126,8 +126,13 @@ fn import(
 ) -> CommandResult {
     let settings = with_store(location)?;
     must_accept_import(&settings, location, name)?;
-    let schemas = node::for_data_planes(all_schemas(&settings), &settings);
+    let schemas = all_schemas(&settings);
     let (document, text) = read(file, missing, &schemas)?;
+    let unfit = node::unfit_for_data_planes(&document.rows, &settings);
+    if !unfit.is_empty() {
+        return fail(format!("Failed importing:\n{}", unfit.join("\n")));
+    }
+
     print_line("parse successful, beginning import");
     import_document(
         &text,

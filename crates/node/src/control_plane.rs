@@ -14,26 +14,17 @@ use troop_snapshot::instance::check_global;
 
 use crate::check::secret_errors;
 
-/// Makes the schemas of a control plane reject the plugins that its data planes couldn't run.
-pub fn for_data_planes(schemas: Schemas, settings: &Settings) -> Schemas {
-    if !has_only_read_only_proxies(settings) {
-        return schemas;
-    }
-    Schemas {
-        check_plugin: Arc::new(|row, _| check_for_data_planes(row)),
-        ..schemas
-    }
-}
-
-/// The same for a running node, which also rejects a global plugin that it can't create.
-pub fn for_running_node(schemas: Schemas, settings: &Settings, services: Arc<Services>) -> Schemas {
-    let schemas = for_data_planes(schemas, settings);
-    let check_first = Arc::clone(&schemas.check_plugin);
+/// Makes the schemas of a running node reject a global plugin that it can't create, and those of a
+/// control plane the plugins that its data planes couldn't run.
+pub fn with_checks(schemas: Schemas, settings: &Settings, services: Arc<Services>) -> Schemas {
     let is_control_plane = settings.role == Role::ControlPlane;
+    let is_read_only = has_only_read_only_proxies(settings);
 
     Schemas {
         check_plugin: Arc::new(move |row, catalog| {
-            check_first(row, catalog)?;
+            if is_read_only {
+                check_for_data_planes(row)?;
+            }
 
             // Data planes resolve references themselves, and may have secrets that this node lacks.
             let vaults = Vaults::of(catalog, &process_variable);
@@ -46,14 +37,31 @@ pub fn for_running_node(schemas: Schemas, settings: &Settings, services: Arc<Ser
     }
 }
 
+/// Describes each of these rows that the data planes of a node with these settings couldn't run.
+pub fn unfit_for_data_planes<'a>(
+    rows: impl IntoIterator<Item = &'a Arc<Row>>,
+    settings: &Settings,
+) -> Vec<String> {
+    if !has_only_read_only_proxies(settings) {
+        return Vec::new();
+    }
+
+    let plugins = rows.into_iter().filter(|row| row.schema.name == "plugins");
+    let problems = plugins.filter_map(|row| {
+        let violations = check_for_data_planes(row).err()?;
+        Some(format!("{row:?}: {}", violations.texts().join("; ")))
+    });
+    problems.collect()
+}
+
 /// Whether all proxies that this node manages are read-only. Other nodes that accept read-only
 /// followers can serve the same routes themselves, so they reject no plugin.
-pub fn has_only_read_only_proxies(settings: &Settings) -> bool {
+fn has_only_read_only_proxies(settings: &Settings) -> bool {
     settings.role == Role::ControlPlane && settings.cluster_follower_secret.is_empty()
 }
 
 /// Fails if a plugin is enabled, and must store what clients cause.
-pub fn check_for_data_planes(row: &Row) -> Result<(), Violations> {
+fn check_for_data_planes(row: &Row) -> Result<(), Violations> {
     let Some(plugin) = row.typed::<PluginRow>().filter(|plugin| plugin.enabled) else {
         return Ok(());
     };

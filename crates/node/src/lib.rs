@@ -88,7 +88,7 @@ use troop_settings::Settings;
 use serve::ProcessEnd;
 use start::StartMode;
 
-pub use control_plane::for_data_planes;
+pub use control_plane::unfit_for_data_planes;
 pub use database::{connect, forget_copy, has_copy};
 pub use options::{encryption, history_limits};
 pub use setting_secrets::fetch_secrets;

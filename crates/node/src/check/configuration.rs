@@ -118,13 +118,11 @@ impl ConfigurationProblems {
             self.warnings.push(format!("{source}: {problem}"));
         }
 
+        for problem in control_plane::unfit_for_data_planes(catalog.rows("plugins"), settings) {
+            self.warnings.push(format!("{source}: {problem}"));
+        }
+
         for row in catalog.rows("plugins").filter(|row| !row.is_disabled()) {
-            if control_plane::has_only_read_only_proxies(settings)
-                && let Err(violations) = control_plane::check_for_data_planes(row)
-            {
-                let reason = violations.texts().join("; ");
-                self.warnings.push(format!("{source}: {row:?}: {reason}"));
-            }
             if let Some(plugin) = row.typed::<PluginRow>() {
                 let (name, problems) = (
                     &plugin.name,

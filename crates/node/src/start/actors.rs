@@ -119,7 +119,7 @@ impl Actors {
             .metrics
             .show_targets(Arc::clone(&upstreams) as Arc<_>);
 
-        let schemas = control_plane::for_running_node(schemas, settings, Arc::clone(&services));
+        let schemas = control_plane::with_checks(schemas, settings, Arc::clone(&services));
         let mut builder = SnapshotBuilder::new(
             settings.router_flavor,
             defaults.clone(),
