@@ -1,24 +1,5 @@
 //! `cargo run --release -p loadtest -- ...` compares Troop with other gateways. README.md explains
 //! how to use it.
-//!
-//! | module | what it holds |
-//! |---|---|
-//! | [`args`] | the command line |
-//! | [`scenarios`] | the table of scenarios and their main figures |
-//! | [`documents`] | from a row of the table to configurations and requests |
-//! | [`measure`] | metrics, ratios, confidence intervals |
-//! | [`bench`](mod@bench) | runs scenarios |
-//! | [`load`] | the generator |
-//! | [`live`] | the upstream of WebSockets, events, gRPC and MCP |
-//! | [`mcp`] | both sides of an MCP session |
-//! | [`peers`], [`troop`], [`service`] | gateways as processes |
-//! | [`admin`] | calls of the Admin API |
-//! | [`cpu`], [`usage`], [`machine`] | CPUs, what processes use, where this runs |
-//! | [`instructions`] | the gate on instructions for each request |
-//! | [`members`] | a cluster of real nodes |
-//! | [`shared_limits`] | the cost of rate limits in a cluster |
-//! | [`followers`] | the cost of followers, and how soon they get changes |
-//! | [`report`], [`chart`] | the page |
 
 mod admin;
 mod args;

@@ -2,17 +2,6 @@
 //!
 //! A rule is a function of the repository's files. Its test also breaks it, so that a rule which
 //! reads the wrong folders can't pass.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`files`] | Reads the repository |
-//! | [`crates`] | Dependencies, features and sizes of crates |
-//! | [`layers`] | What code may not do, by its place |
-//! | [`plugins`] | Plugins are independent, and listed |
-//! | [`settings`] | Settings have an effect |
-//! | [`style`] | Lengths and comments |
-//! | [`links`] | What documents refer to |
-//! | [`schedule`] | The lists of tests in `.config/nextest.toml` |
 
 mod crates;
 pub mod files;

@@ -1,7 +1,7 @@
 //! Lengths and comments.
 
 use super::check;
-use super::files::{EVERYWHERE, Files, code, regex};
+use super::files::{EVERYWHERE, Files, regex};
 
 fn long_files_and_lines(files: &Files) -> Vec<String> {
     let mut problems = Vec::new();
@@ -25,37 +25,6 @@ fn files_have_at_most_800_lines_and_lines_at_most_100_columns() {
         &[
             ("crates/kit/src/new.rs", &"\n".repeat(800)),
             ("plugins/ai/src/new.rs", &"x".repeat(101)),
-        ],
-    );
-}
-
-/// A table of modules in a `//!` comment contains all of them.
-fn modules_missing_from_tables(files: &Files) -> Vec<String> {
-    let table = regex(r"(?m)^//! \| module \| contents \|");
-    let declaration = regex(r"(?m)^(?:pub\S* )?mod (\w+);");
-    let mut problems = Vec::new();
-    for (path, text) in files.within(EVERYWHERE, ".rs") {
-        if !table.is_match(text) {
-            continue;
-        }
-        for found in declaration.captures_iter(&code(text)) {
-            let name = &found[1];
-            if !text.contains(&format!("[`{name}`]")) {
-                problems.push(format!("{path}: the table of modules lacks {name}"));
-            }
-        }
-    }
-    problems
-}
-
-#[test]
-fn tables_of_modules_are_complete() {
-    let text = "//! | module | contents |\npub(crate) mod a;";
-    check(
-        modules_missing_from_tables,
-        &[
-            ("crates/kit/src/new.rs", text),
-            ("plugins/ai/src/new.rs", text),
         ],
     );
 }

@@ -2,14 +2,6 @@
 //!
 //! A lease pays off for a fast client. For a slow one, the node asks the client's owner to count
 //! each request instead. This module adds that to [`Leases`], and carries the messages of both.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`notes`] | what nodes tell each other |
-//! | [`peers`] | the other nodes, and the notes that wait for them |
-//! | [`view`] | which nodes can own counters |
-//! | [`questions`] | asks owners to count, and responds as one |
-//! | [`handover`] | moves counters when nodes change |
 
 mod handover;
 mod notes;

@@ -7,10 +7,6 @@
 //! A failure is not "no such record". If the query that found a name's records fails, they stay in
 //! use. Other failed queries are skipped, as some servers reject all those for SRV records, but the
 //! next lookup repeats them.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`servers`] | asks the name servers in order |
 
 mod servers;
 

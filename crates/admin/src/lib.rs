@@ -3,22 +3,6 @@
 //! Endpoints of entities are generated from [`troop_plugin::entities::ENTITIES`]; exceptions are in
 //! `overrides/`. This module only reads an immutable catalog. The
 //! [`Authority`](troop_authority::Authority) decides changes.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`server`] | the listeners |
-//! | [`console`] | the console, a web page for the Admin API |
-//! | [`transport`] | takes a request to its endpoint |
-//! | [`followers`] | admin calls that a follower passes on to its member |
-//! | [`entities`] | the generated endpoints |
-//! | [`openapi`] | describes the Admin API |
-//! | [`plugins`] | endpoints of plugins |
-//! | [`node`] | endpoints about the node |
-//! | [`audit`] | `/audit/requests` and `/audit/objects` |
-//! | [`dry_run`] | tries requests without changing anything |
-//! | [`explain`] | what would happen to a request |
-//! | [`history`] | the history of changes |
-//! | [`users`] | users and roles |
 
 pub mod audit;
 pub mod console;

@@ -1,26 +1,5 @@
 //! The configuration of a cluster node. The catalog's actor is still the only one that puts changes
 //! into effect, but the cluster decides which ones.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`records`] | converts rows to records of the cluster, and back |
-//! | [`commands`] | commands to all nodes |
-//! | [`command_log`] | passes these commands on to followers |
-//! | [`storage`] | stores and applies records |
-//! | [`duplicates`] | deletes the duplicates of revoked credentials |
-//! | [`history`] | finds the changes that records belong to |
-//! | [`inactive`] | entities that are stored but not in effect |
-//! | [`load`] | how busy the node is, and how long changes take |
-//! | [`quarantine`] | what replaces entities that have crashed the node |
-//! | [`quota`] | limits shared by nodes |
-//! | [`orphans`] | health overrides of deleted targets |
-//! | [`pause`] | waits for peers after the process was paused |
-//! | [`scrub`] | compares the configuration in effect with the records |
-//! | [`unsupported`] | records that need a later version |
-//! | [`write`](mod@write) | decides changes together with the other nodes |
-//! | [`send`] | sends commands of the Admin API to all nodes |
-//! | [`migrate`] | merges a node's configuration into the cluster |
-//! | [`local_catalog`] | where the cluster's changes take effect |
 
 #[cfg(test)]
 mod bodies_tests;

@@ -1,26 +1,5 @@
 //! A cache for upstreams' responses, which all caching plugins share.
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`config`] | the configuration of `proxy-cache` and `proxy-cache-advanced` |
-//! | [`caching`] | the phases of a caching plugin |
-//! | [`admin`] | endpoints that show and purge responses |
-//! | [`response`] | cached responses and their keys |
-//! | [`key`] | computes the key of a request |
-//! | [`identifying_headers`] | request headers that are part of every key |
-//! | [`cache_control`] | `Cache-Control` (RFC 9111) |
-//! | [`vary`] | `Vary`: request headers that a response depends on |
-//! | [`conditional`] | `If-None-Match` and `If-Modified-Since` |
-//! | [`memory`] | the strategy `memory` |
-//! | [`redis`] | the strategy `redis` |
-//! | [`miss`] | what a request does if it finds no fresh response |
-//! | [`stale`] | when stale responses may be served (RFC 5861) |
-//! | [`locks`] | asks `actors::cache` which request fetches a response |
-//! | [`fetches`] | how `actors::cache` decides that |
-//! | [`offers`] | asks `actors::cache` to store responses |
-//! | [`purge`] | asks `actors::cache` to purge responses |
-//! | [`metrics`] | metrics about the cache |
-//!
 //! A lookup locks one shard just long enough to find an entry. A periodically published, lock-free
 //! view would miss the latest responses, so that a client's second request would not be a hit.
 

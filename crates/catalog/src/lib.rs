@@ -2,33 +2,6 @@
 //!
 //! A [`Catalog`] consists of persistent maps. A clone is cheap and does not change, so readers can
 //! keep one while the writer creates the next version.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`row`] | a row: JSON text, and its typed struct on demand |
-//! | [`table`] | the rows of an entity, with their indexes |
-//! | [`row_index`] | rows by their IDs or unique values |
-//! | [`sorted_rows`] | rows in the order of their IDs or parents |
-//! | [`fields`] | reads the indexed fields of a row |
-//! | [`text`] | reads some fields from a row's text |
-//! | [`page`] | pages of rows, by ID and tag |
-//! | [`change`] | changes and their results |
-//! | [`plan`] | validates changes and finds the affected rows |
-//! | [`delete`] | deletes rows and those that depend on them |
-//! | [`condition`] | the versions of rows, and changes that depend on them |
-//! | [`audit`] | the audit log, as the store keeps it |
-//! | [`history`] | what past changes did, as the store keeps it |
-//! | [`invariants`] | checks the catalog after each change in debug builds |
-//! | [`restore`] | restores backups |
-//! | [`search`] | searches, filters and sorts rows |
-//! | [`similar`] | corrects misspelled words of searches |
-//! | [`schemas`] | what the schemas of entities depend on |
-//! | [`secret`] | the secrets of vaults on other servers |
-//! | [`versions`] | rows that an earlier or later version has stored |
-//! | [`error`] | errors for rejected changes, in Kong's format |
-//! | [`vault`] | resolves references such as `{vault://env/my-secret}` |
-//! | [`view`] | the catalog, as plugins see it |
-//! | [`replace_rows`] | puts known versions of rows in place of others |
 
 pub mod audit;
 pub mod change;

@@ -1,38 +1,4 @@
 //! The command line. If the program is called `kong`, it uses this name in its output.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`admin`] | users of the Admin API |
-//! | [`advice`] | suggestions for invalid command lines |
-//! | [`args`] | commands and their options |
-//! | [`background`] | runs the gateway in the background, as `kong start` does |
-//! | [`process`] | start, stop, quit, reload, restart, health, drain |
-//! | [`upgrade`] | replaces the program of a running node |
-//! | [`migrate_from_kong`] | copies the configuration of a Kong database |
-//! | [`changes_for_kong`] | lists what has changed since the takeover of a Kong database |
-//! | [`migrations`] | Kong's commands for database migrations |
-//! | [`connection`] | connects to the Admin API of a node |
-//! | [`explain`] | explains what would happen to a request |
-//! | [`config`] | declarative configuration: init, parse, import, export |
-//! | [`file_schema`] | a JSON Schema of declarative files, for editors |
-//! | [`missing_plugins`] | options for files with plugins that Troop doesn't have |
-//! | [`changes`] | the history of changes |
-//! | [`lost_changes`] | the changes that PostgreSQL has lost |
-//! | [`check`] | checks the settings and the stored configuration |
-//! | [`cluster`] | certificates and state of a cluster |
-//! | [`hybrid`] | certificates for Kong's hybrid mode |
-//! | [`kubernetes`] | checks manifests for the ingress controller |
-//! | [`environment`] | lets a restart keep the environment of the running gateway |
-//! | [`reference`](mod@reference) | completion scripts for shells, and man pages |
-//! | [`output`] | prints text, with control characters escaped |
-//! | [`privileges`] | lets root create files for the owner of a directory |
-//! | [`running_rows`] | reads the configuration of a running node |
-//! | [`sync`] | compares the configuration of a node with files, and changes it |
-//! | [`lint`] | finds mistakes in a configuration |
-//! | [`openapi2mcp`] | writes MCP tools for an OpenAPI description |
-//! | [`vault`] | reads secrets from vaults |
-//! | [`api`] | calls the Admin API of a running node |
-//! | [`api_text`] | reads what errors of the Admin API only say in their text |
 
 mod admin;
 mod advice;

@@ -1,8 +1,4 @@
 //! Kong's commands for database migrations. The embedded store needs none.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`postgres`] | migrations of a PostgreSQL database |
 
 pub mod postgres;
 

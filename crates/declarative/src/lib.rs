@@ -1,26 +1,4 @@
 //! Declarative configuration in YAML and JSON, for all entities.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`tree`] | finds the entities in a document |
-//! | [`limits`] | limits for documents sent to the Admin API |
-//! | [`ids`] | IDs derived from names |
-//! | [`generated`] | options of plugins that a document leaves to the gateway |
-//! | [`load`](mod@load) | converts entities to rows, or returns all errors |
-//! | [`service_url`] | the parts of a service's `url` that Kong ignores |
-//! | [`short_booleans`] | `y` and `n` in fields that are booleans |
-//! | [`error`], [`flatten`] | errors in Kong's formats |
-//! | [`problem`], [`source_lines`] | errors for users, with names and lines |
-//! | [`export`](mod@export) | exports rows to YAML |
-//! | [`dump`] | writes rows as people write them |
-//! | [`deck`] | reads files for decK |
-//! | [`variables`] | where files for decK have variables |
-//! | [`shell_variables`] | variables such as `$API_KEY` that were not replaced |
-//! | [`missing_plugins`] | leaves out plugins that Troop doesn't have |
-//! | [`diff`] | compares configurations by field |
-//! | [`import`] | adds a document to a configuration |
-//! | [`import_ids`] | IDs of imported entities that have none |
-//! | [`match_existing`] | recognizes entities that exist already |
 
 pub mod deck;
 pub mod diff;

@@ -9,15 +9,6 @@
 //!    once.
 //! 3. From then on, it calls [`CHANGES`], to which the member responds when it has a change, or
 //!    after a few seconds. A follower that falls behind the member's log starts again at step 1.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`rows`] | rows on the wire |
-//! | [`checksums`] | the checksums that two nodes compare |
-//! | [`feed`] | on a member: the current configuration, and the log of its last changes |
-//! | [`transfer`] | on a member: sends a follower the rows that differ |
-//! | [`mirror`] | on a follower: asks for the configuration, and puts it into effect |
-//! | [`copy`] | on a follower: the copy on disk |
 
 pub mod checksums;
 pub(crate) mod copy;

@@ -11,15 +11,6 @@
 //! handshake with `tokio_rustls::LazyConfigAcceptor`, and calls [`MemberCredentials::accept`]. If
 //! other members connect to the same port, their mesh reads that message. None of these has
 //! a timeout of its own.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`follower`] | the client's side of the handshake |
-//! | [`member`] | the server's side of the handshake |
-//! | [`token`] | the keys that are derived from a secret, and the token that has some of them |
-//! | [`trust`] | decides whether the other side's certificate is accepted |
-//! | [`pki`] | verifies certificates of an authority, and their names |
-//! | [`refusal`] | explains why a handshake has failed |
 
 mod follower;
 mod member;

@@ -5,21 +5,6 @@
 //! A follower has a [`MemberLink`], and a member has its [`Followers`]. Each side can make calls to
 //! the other, which have a response, and send notices, which have none. Both have a topic, which
 //! selects the handler, and a body of bytes, whose format belongs to the topic.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`wire`] | the frames and messages of a connection |
-//! | [`connection`] | calls and notices on one connection, on both sides |
-//! | [`credentials`] | how followers and members prove to each other who they are |
-//! | [`greeting`] | what the two sides tell each other first |
-//! | [`member_link`] | on a follower: the connection to its member |
-//! | [`followers`] | on a member: its followers |
-//! | [`endpoints`] | the addresses of Kubernetes pods |
-//! | [`limits`] | limits with `policy: cluster` |
-//! | [`client`] | on a follower: finds a member, and connects to it |
-//! | [`server`] | on a member: accepts or refuses followers |
-//! | [`configuration`] | brings the configuration to followers |
-//! | [`writes`] | passes on what the plugins of a follower write |
 
 pub mod client;
 pub mod configuration;

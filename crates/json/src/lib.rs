@@ -10,18 +10,6 @@
 //! Parsers disagree about a key that is repeated, or written in another case (RFC 8259, section 4).
 //! So that nobody reads a value that the gateway has missed, a check rejects such a key, and a
 //! change applies to each of its occurrences. Escapes in keys are always decoded first.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`reader`] | the syntax of JSON |
-//! | [`keys`] | which keys are the same, and where they lead |
-//! | [`outline`] | checks a text, and finds its known values |
-//! | [`fields`](mod@fields) | changes the fields of an object |
-//! | [`paths`] | changes values at any depth |
-//! | [`scanner`] | reads and changes a text in chunks |
-//! | [`tree`] | parses a whole text |
-//! | [`memory`] | the node's memory for parsing |
-//! | [`canonical`](mod@canonical) | the canonical form of a text |
 
 mod canonical;
 mod fields;

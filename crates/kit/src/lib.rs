@@ -1,28 +1,4 @@
 //! What several plugins share.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`auth`] | authentication plugins: consumers, identity headers, credentials, tokens |
-//! | [`durations`] | durations in configurations |
-//! | [`form`] | request bodies with named fields |
-//! | [`form_part`] | how upstreams read a part of a multipart form |
-//! | [`gzip`] | compressed bodies |
-//! | [`json_value`] | JSON in which a repeated name gets its last value |
-//! | [`limits`] | rate-limiting plugins: identifiers of clients, keys of counters, shared limits |
-//! | [`logs`] | log plugins: the log record of a request |
-//! | [`mcp_call`] | an MCP message, for metrics and traces |
-//! | [`media_type`] | media types of bodies and in configurations |
-//! | [`pattern`] | regular expressions in configurations |
-//! | [`redis_options`] | `redis` options of Kong Gateway Enterprise |
-//! | [`replace_response`] | replaces responses in header filters |
-//! | [`request_json`] | headers and parameters as JSON |
-//! | [`request_variables`] | texts with variables such as `$host` |
-//! | [`seal`] | encrypts what clients carry from node to node |
-//! | [`tracing`] | tracing plugins: headers, servers |
-//! | [`transform`] | transformer plugins: changes to headers, parameters and fields of bodies |
-//! | [`worker_cache`] | results that each worker remembers |
-//! | [`cloud_functions`] | plugins that call functions of cloud providers |
-//! | [`llm_usage`] | what a request has cost |
 
 pub mod auth;
 pub mod cloud_functions;

@@ -2,16 +2,6 @@
 //!
 //! A [`Translator`] turns [`Objects`] into rows and problems. It does no I/O, so it works the same
 //! for a cluster and for files. The [`IngressController`] feeds it from the API server.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`check`](mod@check) | says what manifests would serve, without a cluster |
-//! | [`controller`] | watches the API server, and writes the configuration and the status |
-//! | [`interner`] | keeps one copy of equal values |
-//! | [`objects`] | the kinds and fields that are read |
-//! | [`owner`] | tags that connect rows with objects |
-//! | [`problem`] | what is wrong with an object |
-//! | [`translate`] | turns objects into rows |
 
 mod check;
 mod controller;

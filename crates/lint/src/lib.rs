@@ -1,22 +1,5 @@
 //! Finds mistakes in configurations that are valid: routes that never get a request, plugins that
 //! never run, secrets that are easy to guess.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`budgets`] | budgets for language models that don't hold |
-//! | [`certificates`] | certificates that expire |
-//! | [`files`] | duplicate keys and shell variables |
-//! | [`generated`] | values that differ between nodes that load the same file |
-//! | [`health_checks`] | health checks that don't notice a target that is down |
-//! | [`lua`] | modules that Lua code may not load |
-//! | [`plugins`] | plugins that never run, and what plugins find themselves |
-//! | [`routes`] | routes without requests or limits, services and upstreams that can't work |
-//! | [`secrets`] | secrets that are easy to guess |
-//! | [`served_urls`] | URLs of plugins that no route leads to |
-//! | [`streams`] | TCP, TLS and UDP routes |
-//! | [`tags`] | mistakes in the tags that start with `troop:` |
-//! | [`templates`] | typos in the templates of plugins |
-//! | [`vaults`] | references to vaults that don't work |
 
 mod budgets;
 mod certificates;

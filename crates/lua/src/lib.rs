@@ -3,35 +3,6 @@
 //! Each worker has a LuaJIT state, in which the code of all plugins runs. Functions in Rust give
 //! the code access to the current request; the libraries in `library/` turn them into `kong` and
 //! `ngx`. Code that waits, for example for the request's body, is a coroutine that yields.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`phases`] | code for the phases of a request, as in `pre-function` |
-//! | [`callout_context`] | what the plugin `request-callout` shares with code |
-//! | [`custom_fields`] | `custom_fields_by_lua` of log plugins |
-//! | [`body_functions`] | functions that change JSON bodies |
-//! | [`exit_functions`] | functions that change the gateway's own responses |
-//! | [`custom_plugin`] | plugins with files of their own |
-//! | [`kong_files`] | finds files that replace Kong's own modules |
-//! | [`template`] | text with `$(expression)` |
-//! | [`timer`] | functions that run later |
-//! | [`events`] | events for all workers |
-//! | [`dictionary`] | values that all workers share |
-//! | [`socket`] | connections to other servers |
-//! | [`spans`] | what code adds to traces |
-//! | [`log`] | the messages that code writes |
-//! | [`process`] | the settings, and the IDs of workers |
-//! | [`library`] | the parts of the library that are loaded on demand |
-//! | [`request_changes`] | changes to requests, with templates as values |
-//! | [`scan`] | finds what code uses, without running it |
-//! | [`source`] | code that workers load |
-//! | [`worker`] | loads and runs code |
-//! | [`current`] | the request whose code is running |
-//! | [`limits`] | run time and memory |
-//! | [`native`] | the functions in Rust |
-//! | [`pattern`] | Lua patterns with limited work |
-//! | [`regular_expression`] | regular expressions with limited work |
-//! | [`json`] | converts between Lua values and JSON |
 
 pub mod body_functions;
 pub mod callout_context;

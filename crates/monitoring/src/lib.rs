@@ -1,19 +1,4 @@
 //! Endpoints that show how the gateway is doing.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`alerts`] | current problems |
-//! | [`cluster`] | `/cluster`: the state of the cluster |
-//! | [`events`] | what has happened, as a list or stream |
-//! | [`inspection`] | what plugins have seen on a route, such as its MCP tools |
-//! | [`limit_preview`] | the requests that a limit would have rejected in the last hour |
-//! | [`log_level`] | `/debug/node/log-level`: reads and temporarily changes the log level |
-//! | [`metrics`] | `/metrics`: the node's metrics in Prometheus' text format |
-//! | [`model_usage`] | the tokens and the cost of language models, by model and by consumer |
-//! | [`near_limit`] | the consumers that have used most of a rate limit in the last hour |
-//! | [`requests`] | recent requests that have failed or were rejected, and a sample of others |
-//! | [`series`] | requests, failures and latencies over time, of all nodes together |
-//! | [`status`] | `/status` and the paths below it |
 
 pub mod alerts;
 pub mod cluster;

@@ -1,8 +1,4 @@
 //! Starts and stops what a node has as a follower, or as a member that accepts followers.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`source`] | where a member has the configuration for its followers from |
 
 mod source;
 

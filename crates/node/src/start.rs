@@ -1,11 +1,4 @@
 //! Starts a node, in four steps.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`storage`] | opens the store and loads the configuration |
-//! | [`actors`] | starts actors, services and plugins |
-//! | [`authority`] | chooses who accepts changes |
-//! | [`serving`] | starts the APIs and the proxy |
 
 mod actors;
 mod authority;

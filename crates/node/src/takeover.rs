@@ -4,17 +4,6 @@
 //! row that it has copied, so that later comparisons only apply what Kong has changed since. The
 //! first comparison stores everything or nothing. A later one can't refuse, so it stores what it
 //! can, and blocks the requests that the rest is about.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`differences`] | reads what Kong has that Troop hasn't taken over |
-//! | [`incoming`] | validates a row of Kong, and finds the fields that Kong has changed |
-//! | [`findings`] | collects what can't be carried over |
-//! | [`merge`] | applies Kong's changes to Troop's configuration |
-//! | [`blockers`] | rejects the requests that a later loss is about |
-//! | [`counts`] | converts the counters of rate limits |
-//! | [`follow`] | repeats the comparison while a node runs |
-//! | [`going_back`] | lists what Troop has changed since the takeover |
 
 mod blockers;
 mod counts;

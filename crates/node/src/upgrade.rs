@@ -2,17 +2,6 @@
 //!
 //! The node starts the new program as its successor, which so inherits its user, environment and
 //! limits. Both can have the listening sockets, but only one can have the data directory.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`hand_over`] | the steps of the old process |
-//! | [`successor`] | the new process, as the old one sees it |
-//! | [`predecessor`] | the old process, as the new one sees it |
-//! | [`messages`] | what both tell each other |
-//! | [`channel`] | carries messages and file descriptors |
-//! | [`counts`] | moves the counts of rate limits |
-//! | [`slots`] | moves the counts of requests in progress |
-//! | [`first_process`] | keeps the node's process ID alive |
 
 mod channel;
 mod counts;

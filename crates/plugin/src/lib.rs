@@ -7,35 +7,6 @@
 //! A plugin can also have entities, endpoints in the Admin API and background tasks. Everything has
 //! a default, so most plugins only need a few of the methods of [`Plugin`].
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`exchange`] | a request and its response, as plugins see them |
-//! | [`reply`] | the gateway's own responses |
-//! | [`forwarded`] | the headers that tell an upstream about the client |
-//! | [`endpoint`] | endpoints in the Admin API |
-//! | [`enterprise`] | fields and options that only Kong Enterprise has |
-//! | [`identity`] | how a configuration finds consumers and groups, or checks them |
-//! | [`identity_provider`] | the provider with which people sign in to the Admin API |
-//! | [`inner`] | requests that a plugin sends to a route |
-//! | [`inspection`] | what a plugin has seen on its routes |
-//! | [`instance`] | configured plugins with a common interface |
-//! | [`limits`] | limits in a common form, to try them on past requests |
-//! | [`lint`] | what a plugin tells `troop config lint` |
-//! | [`listing`] | how lists show a plugin |
-//! | [`log_format`] | formats of access logs |
-//! | [`variables`] | nginx's variables, for access logs and Lua code |
-//! | [`limit_peaks`] | which consumers have nearly used up a limit of tokens, costs or calls |
-//! | [`model_usage`] | the tokens and the cost of language models over the last week |
-//! | [`panics`] | handles panics of plugins |
-//! | [`properties`] | facts that a plugin declares about itself |
-//! | [`summary`] | what a configuration does, in a few words |
-//! | [`testing`] | for unit tests of plugins |
-//! | [`timed`] | records how long plugins take |
-//! | [`unusable`] | replaces invalid configurations |
-//! | [`entities`] | all entities: those of [`troop_model`], and those of plugins |
-//! | [`registry`] | all plugins of this program |
-//! | [`unverified`] | removes unverified credentials |
-//!
 //! [`Services`] gives access to everything else: counters, Redis, log files, metrics. What several
 //! plugins share is in `crates/kit/src/` and `crates/lua/src/`.
 

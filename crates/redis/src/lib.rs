@@ -3,17 +3,6 @@
 //! Plugins use [`RedisConnections`]. Each connection has an actor, which opens, monitors and
 //! reopens it. Requests send their commands directly. Each group of counters that is synchronized
 //! periodically has a [`CounterSync`].
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`client`] | what single servers and clusters have in common |
-//! | [`connection`] | a connection that is reopened when it is lost |
-//! | [`connect`] | opens a connection |
-//! | [`sentinel`] | finds the master of a Sentinel group |
-//! | [`cluster`] | Redis Cluster |
-//! | [`slots`] | which node of a cluster has a key |
-//! | [`queue`] | commands that nobody waits for |
-//! | [`failures`] | counts and logs failures |
 
 mod client;
 mod cluster;

@@ -1,30 +1,4 @@
 //! Schemas of entities and plugin configurations, declared as Rust structs.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`field`] | fields: kind, default, rules |
-//! | [`record`] | records and entities |
-//! | [`reach`] | fields whose effect reaches beyond their entity |
-//! | [`check`] | rules for several fields: at least one of, conditional, mutually required, ... |
-//! | [`types`] | Rust types for fields: `Option`, `Vec`, `Set`, ... |
-//! | [`text`] | text types: `Host`, `Path`, `HeaderName`, ... |
-//! | [`host`], [`url`] | host names with ports, URLs |
-//! | [`validate`] | validates input and returns a complete row or all errors |
-//! | [`complete`] | the first step of validation: shorthands, defaults, merging |
-//! | [`new_id`] | IDs of new entities |
-//! | [`stored`] | missing and unknown fields of records that other versions have stored |
-//! | [`infer`] | converts form fields to the types in the schema |
-//! | [`hints`] | suggestions for errors |
-//! | [`closest`](mod@closest) | finds similar names for misspelled ones |
-//! | [`rules`] | rules for a value, with their messages |
-//! | [`references`] | finds references to vaults that wouldn't be resolved |
-//! | [`json_value`] | parses JSON without the special names of `serde_json` |
-//! | [`lua`] | Lua patterns and Lua's table format |
-//! | [`violations`] | a tree of errors, and Kong's message for it |
-//! | [`located`] | errors with the fields that they are about |
-//! | [`form`] | what forms need to know about a field: title, group, unit |
-//! | [`describe`] | formats schemas like `GET /schemas/...` |
-//! | [`walk`] | visits the values of a document together with their fields |
 
 #[cfg(test)]
 extern crate self as schema;

@@ -1,28 +1,4 @@
 //! The node's settings. All of them are declared in one table, with their types.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`table`] | the table: name, type, default, documentation; and the resulting [`Settings`] |
-//! | [`admin_api`] | who can reach the Admin API |
-//! | [`sign_in`] | signing in to the console and the Admin API with an identity provider |
-//! | [`ignored`] | Kong's settings that have no effect |
-//! | [`enterprise`] | settings of Kong Gateway Enterprise |
-//! | [`source`] | reads values from files, environment and command line |
-//! | [`environment`] | which environment variables are settings |
-//! | [`vaults`] | references to vaults on other servers, and their settings |
-//! | [`value`] | the types of settings and how they are parsed |
-//! | [`directives`] | values of nginx directives |
-//! | [`listen`] | addresses and options of listeners |
-//! | [`log_formats`] | the formats of access logs |
-//! | [`headers`] | which headers the gateway adds |
-//! | [`memory`] | the node's limit of memory, and the defaults that follow it |
-//! | [`check`] | validates combinations of settings |
-//! | [`followers`] | whether the node is a follower, and whether it accepts followers |
-//! | [`ingress`] | validates the settings of the ingress controller |
-//! | [`inherited`] | the settings that a process passes to its successor in an upgrade |
-//! | [`losses`] | parts of a Kong installation that Troop can't carry over |
-//! | [`nginx`] | finds such parts in nginx directives, included files and templates |
-//! | [`files`] | files that settings refer to or that a node creates |
 
 mod admin_api;
 mod check;

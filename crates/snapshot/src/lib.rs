@@ -1,35 +1,6 @@
 //! An immutable view of the configuration for requests: router, plugin plans, services, lookup
 //! tables. It is rebuilt when the configuration changes, reusing unchanged parts, and replaced
 //! atomically.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`authentication`] | what authentication plugins can find out about a client |
-//! | [`build`] | builds a snapshot from a catalog |
-//! | [`certificate_requests`] | which clients are asked for a certificate |
-//! | [`certificates`] | certificates for clients, by server name |
-//! | [`check_transport`] | the protocol and TLS options of health checks |
-//! | [`instance`] | creates plugins, and replaces those that can't be used |
-//! | [`kept_config`] | what a long request keeps of its snapshot |
-//! | [`latencies`] | how long the plugins of a route take |
-//! | [`lazy_route`] | a route that is parsed on first use |
-//! | [`listeners`] | listeners, with their routes and certificates |
-//! | [`offline`] | snapshots without a node |
-//! | [`plan`] | which plugin configurations run on a request |
-//! | [`plan_parts`] | joins a route's own plugins with the global ones |
-//! | [`references`] | what entities refer to without a foreign key |
-//! | [`route_table`] | routes by number |
-//! | [`service`] | services |
-//! | [`shared_route`] | routes that share their requests |
-//! | [`split_counters`] | lets the routes of a split share their counters |
-//! | [`streams`] | TCP, TLS and UDP routes, and their plugins |
-//! | [`tag_mistakes`] | mistakes in reserved tags, and the traffic that they close |
-//! | [`target`] | selects the address for a request |
-//! | [`tls_failure`] | explains TLS errors in logs |
-//! | [`upstream_names`] | the names that the certificates of upstreams must have |
-//! | [`upstream_tls`] | TLS connections to upstreams |
-//! | [`weighted_routes`] | routes that divide their requests by weight |
-//! | [`analysis`] | finds out what a configuration does, without a request |
 
 pub mod analysis;
 pub mod authentication;

@@ -1,12 +1,4 @@
 //! Saves the configuration to disk.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`embedded`] | the embedded store: a file in the prefix |
-//! | [`encryption`] | encrypts what stores save |
-//! | [`health`] | monitors the store |
-//! | [`memory`] | a store for tests |
-//! | [`postgres`] | a PostgreSQL database that nodes share |
 
 pub mod embedded;
 mod encryption;

@@ -1,13 +1,4 @@
 //! Clients for vaults on other servers.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`aws`] | AWS Secrets Manager |
-//! | [`azure`] | Azure Key Vault |
-//! | [`google`] | Google Cloud Secret Manager |
-//! | [`hashicorp`] | HashiCorp Vault |
-//! | [`lease`] | when a token of HashiCorp Vault is renewed or replaced |
-//! | [`request`] | requests to vaults, and logins |
 
 mod aws;
 mod azure;

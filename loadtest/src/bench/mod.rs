@@ -1,13 +1,5 @@
 //! Runs scenarios: starts the required processes, measures in interleaved rounds, and stops
 //! everything.
-//!
-//! | module | what it holds |
-//! |---|---|
-//! | [`requests`] | requests as fast as they are answered |
-//! | [`events`] | open streams of server-sent events |
-//! | [`changes`] | changes of the configuration, under load and alone |
-//! | [`hanging`] | a healthy service beside one that hangs |
-//! | [`stored`] | many consumers on idle nodes, their lists, and writes in a cluster |
 
 pub mod changes;
 mod events;

@@ -1,16 +1,4 @@
 //! The load generator: one thread that sends requests over many connections.
-//!
-//! | module | what it holds |
-//! |---|---|
-//! | [`schedule`] | when requests are due in an open loop |
-//! | [`turns`] | several gateways, in short turns |
-//! | [`response`] | HTTP/1.1 answers, read with little work |
-//! | [`events`] | many open streams of server-sent events |
-//! | [`http1`] | requests over HTTP/1.1, in clear and over TLS |
-//! | [`http2`] | requests over HTTP/2 |
-//! | [`grpc`] | gRPC calls |
-//! | [`websocket`] | messages that an echo sends back |
-//! | [`tls`] | the client's side of TLS |
 
 pub mod events;
 pub mod grpc;

@@ -3,18 +3,6 @@
 //! This crate reads source code without compiling it, so it works for any version of Troop. Its
 //! tests compare today's source with the recording of each release. See
 //! `docs/internals/formats.md`.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`source`] | reads the crates of a workspace |
-//! | [`attributes`] | reads `cfg` and other attributes that change an item |
-//! | [`macros`] | expands the `macro_rules!` that declare items |
-//! | [`names`] | resolves paths, through imports and re-exports |
-//! | [`signatures`] | writes types and signatures in one normal form |
-//! | [`members`] | lists what a program can use of a declaration |
-//! | [`recorder`] | collects the items that a program can reach |
-//! | [`interface`] | the result, and its format as text |
-//! | [`compare`] | finds the breaks between two interfaces |
 
 mod attributes;
 mod compare;

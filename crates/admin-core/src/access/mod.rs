@@ -4,19 +4,6 @@
 //! do everything, unless `enforce_rbac` says otherwise. The control socket needs no token: only the
 //! node's own user can open it. With `admin_gui_auth`, people can also come from an identity
 //! provider.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`admission`] | when requests are checked, and nodes whose users may be outdated |
-//! | [`people`] | who the identity provider vouches for, and the roles of their groups |
-//! | [`permissions`] | what a user may read and change |
-//! | [`reach`] | values whose effect reaches beyond their entity |
-//! | [`redaction`] | keeps hidden entities out of errors |
-//! | [`roles`] | the built-in roles, and the permissions of a user's roles |
-//! | [`sessions`] | the sessions of people who have signed in with the identity provider |
-//! | [`shared_names`] | names that connect entities of different users |
-//! | [`sign_in`] | logins at the identity provider, and its tokens |
-//! | [`viewers`] | the configuration without its secrets, for the role `viewer` |
 
 pub mod admission;
 mod people;

@@ -3,15 +3,6 @@
 //!
 //! Entries are saved in the background, and only changes wait for that. Each node has the
 //! requests that it has handled.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`batch`] | summarizes the requests of a batch |
-//! | [`entries`] | the fields of an entry |
-//! | [`options`] | the settings `audit_log_*` |
-//! | [`rejected`] | limits the entries of clients without a valid token |
-//! | [`secrets`] | hides the fields that schemas mark as secret |
-//! | [`writer`] | saves entries |
 
 mod batch;
 mod entries;

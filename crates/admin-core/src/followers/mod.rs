@@ -1,11 +1,4 @@
 //! The followers of all members, and what they share with them besides the configuration.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`data_plane_metrics`] | Kong's metrics about each data plane |
-//! | [`directory`] | what members tell each other about their followers |
-//! | [`queries`] | asks the followers of all members |
-//! | [`exchange`] | passes commands to followers, and their last uses to the member |
 
 mod data_plane_metrics;
 pub mod directory;

@@ -1,9 +1,4 @@
 //! The other nodes of the gateway, however they are reached.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`database`] | nodes that share a PostgreSQL database: they get commands, but can't respond |
-//! | [`replicated`] | the nodes of a cluster |
 
 pub mod database;
 pub mod replicated;

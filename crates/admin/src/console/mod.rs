@@ -3,13 +3,6 @@
 //! The page itself contains nothing about the gateway. Requests to the Admin API need the token of
 //! a user, as everywhere. As long as there are no users, they must come from this machine, or from
 //! a client that can use the Admin API anyway.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`files`] | the files of the page |
-//! | [`provider`] | signs people in with the identity provider |
-//! | [`restrictions`] | what the signed-in user may not do, and who may |
-//! | [`session`] | keeps users signed in |
 
 mod files;
 mod provider;

@@ -1,10 +1,5 @@
 //! Lets a follower take admin calls. It passes each one on to its member as it came, with the
 //! client's token. The member authenticates, authorizes and audits it like a call of its own.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`pass_on`] | on a follower: chooses the calls to pass on, and sends them |
-//! | [`accept`] | on a member: handles them |
 
 pub mod accept;
 pub(crate) mod pass_on;

@@ -2,21 +2,6 @@
 //!
 //! Each node has the history of its own store. It shows secrets as `******`, as they may have been
 //! replaced or deleted because others know them.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`copy`] | fetches the history of another node |
-//! | [`fold`] | lists only the newest changes of large groups |
-//! | [`list`] | the list of changes |
-//! | [`lookback`] | what else has changed since the rows of a revert were in effect |
-//! | [`one`] | a change or group, with its rows |
-//! | [`only`] | limits a revert to one entity |
-//! | [`past`] | the configuration at an earlier time |
-//! | [`restored`] | the routes and consumers that a revert restores without a restriction |
-//! | [`revert`] | reverts a change or group |
-//! | [`revived`] | the credentials and secrets that a revert brings back |
-//! | [`sample`] | the rows to list if a dry run has too many |
-//! | [`search`] | finds changes by words, or by what their entities belong to |
 
 pub mod copy;
 mod fold;

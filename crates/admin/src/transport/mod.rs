@@ -1,12 +1,4 @@
 //! Handles requests: finds the endpoint, calls it, and adds common headers.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`call`] | the steps from a request to its endpoint's response, in order |
-//! | [`admit`] | who has sent a request, and whether they may |
-//! | [`decode`] | reads the query, the body and the conditions |
-//! | [`compression`] | compresses responses for the console |
-//! | [`request_log`] | logs requests |
 
 pub(crate) mod admit;
 mod call;

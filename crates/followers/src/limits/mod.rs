@@ -3,13 +3,6 @@
 //! A follower holds no part of a limit. It asks its member about each request, and the member
 //! decides it like one of its own. So members keep nothing for each follower, and one that
 //! disappears takes no quota with it.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`messages`] | the questions of a follower, and the responses |
-//! | [`follower`] | asks the member, and decides what happens without one |
-//! | [`windows`] | what a follower remembers about the windows that it has asked about |
-//! | [`member`] | responds to followers |
 
 pub mod follower;
 pub mod member;

@@ -1,15 +1,4 @@
 //! Shared by rate-limiting plugins: identifiers of clients, keys of counters, and validation.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`advanced`] | limits whose windows can have any length and can slide |
-//! | [`budget`] | limits with different clients and costs, counted together and corrected later |
-//! | [`headers`] | the headers that tell clients their limits |
-//! | [`owner`] | the identity under which a plugin counts |
-//! | [`shared`] | limits shared by a cluster's nodes |
-//! | [`store`] | where counters are kept |
-//! | [`testing`] | for tests of rate-limiting plugins |
-//! | [`window`] | windows of any length |
 
 pub mod advanced;
 pub mod budget;

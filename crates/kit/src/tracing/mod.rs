@@ -1,10 +1,4 @@
 //! Shared by tracing plugins: the headers that connect the spans of different services.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`propagation`] | which formats of headers are read and written |
-//! | [`extract`] | finds the trace that a request belongs to |
-//! | [`inject`] | adds the headers for the upstream |
 
 pub mod extract;
 pub mod inject;

@@ -1,12 +1,4 @@
 //! Changes that transformer plugins make to headers, query parameters and fields of bodies.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`headers`] | changes headers |
-//! | [`arguments`] | changes parameters of queries and forms |
-//! | [`json`] | changes fields of JSON |
-//! | [`json_response`] | JSON bodies of responses that are changed as a whole |
-//! | [`buffered_body`] | holds back chunks until a body is complete |
 
 pub mod arguments;
 pub mod buffered_body;

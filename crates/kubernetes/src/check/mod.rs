@@ -1,9 +1,5 @@
 //! `troop kubernetes check`: says what manifests would serve and what would be refused, without a
 //! cluster.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`manifests`] | reads objects from files |
 
 pub(crate) mod manifests;
 

@@ -2,23 +2,6 @@
 //!
 //! It has a thread of its own. Every node follows EndpointSlices, and competes for a Lease. The
 //! node that holds it watches the other kinds, writes the configuration, and reports back.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`api`] | requests to the API server |
-//! | [`watch`] | lists a collection, and follows its changes |
-//! | [`slices`] | the addresses of Services, for this node's balancers |
-//! | [`detours`] | the Services that lead to Troop's own ports |
-//! | [`lease`] | elects the leader |
-//! | [`cache`] | what the leader knows about the cluster |
-//! | [`leader`] | keeps the configuration in line with the objects |
-//! | [`steps`] | divides a change into parts that are safe one by one |
-//! | [`services`] | gives each Gateway a Service |
-//! | [`barrier`] | finds out what all nodes of the cluster have |
-//! | [`status`] | writes the status of objects |
-//! | [`gateway_status`] | merges our part into the status of an object of Gateway API |
-//! | [`events`] | reports problems as Events |
-//! | [`metrics`] | the controller's metrics |
 
 mod api;
 mod barrier;

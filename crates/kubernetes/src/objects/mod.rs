@@ -1,12 +1,4 @@
 //! Kubernetes objects, reduced to the fields that are translated.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`gateway`] | the fields of the kinds of Gateway API |
-//! | [`http_rules`] | the rules of HTTPRoutes and GRPCRoutes |
-//! | [`kind`] | the kinds, and where the API server has them |
-//! | [`prefixes`] | which ingress controller an annotation is meant for |
-//! | [`spec`] | the fields of each kind |
 
 pub(crate) mod gateway;
 pub(crate) mod http_rules;

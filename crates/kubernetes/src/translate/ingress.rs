@@ -2,13 +2,6 @@
 //!
 //! As in Kong, the paths of an Ingress that have the same host and backend share a route. A refused
 //! path gets a route of its own, which responds with 503.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`annotated_plugins`] | the plugins that annotations add to a route |
-//! | [`default_backends`] | the routes for the requests that no rule matches |
-//! | [`nginx_routes`] | applies the annotations of ingress-nginx |
-//! | [`refusals`] | the routes of refused paths |
 
 mod annotated_plugins;
 mod default_backends;

@@ -4,27 +4,6 @@
 //! Otherwise the older one wins, as objects are translated from the oldest to the newest. What
 //! can't be translated is refused: it gets rows that reject its requests, so that they are neither
 //! served without a plugin nor by a broader route.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`annotations`] | which annotations there are, and the fields that they set |
-//! | [`backends`] | services, upstreams and targets |
-//! | [`certificates`] | certificates, SNIs and CA certificates |
-//! | [`claims`] | lets the object that gets some requests keep them |
-//! | [`consumers`] | consumers, their credentials and groups |
-//! | [`frozen`] | keeps the last state of namespaces that can't be read |
-//! | [`gateway`] | the kinds of Gateway API |
-//! | [`ingress`] | the routes of Ingresses |
-//! | [`isolation`] | keeps objects within their namespace |
-//! | [`lookups`] | notes which objects a part of the translation has read |
-//! | [`nginx`] | what the annotations of ingress-nginx mean |
-//! | [`path_claims`] | which Ingress gets a host and path that several have |
-//! | [`paths`] | the path types of Ingresses, as paths of routes |
-//! | [`plugin_config`] | the configuration of a plugin, with values from Secrets |
-//! | [`plugins`] | applies plugins to routes, services, consumers and groups |
-//! | [`present_routes`] | which requests an object gets at present |
-//! | [`rows`] | validates rows, and keeps their unique values apart |
-//! | [`upstream_policy`] | KongUpstreamPolicy, as fields of an upstream |
 
 mod annotations;
 mod backends;

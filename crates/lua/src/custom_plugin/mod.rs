@@ -1,13 +1,4 @@
 //! Custom plugins in Lua, with `kong/plugins/<name>/handler.lua` and `schema.lua`, as in Kong.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`bundled`] | the handlers and schemas of Troop's own plugins, for plugins that wrap them |
-//! | [`calls`] | runs the phases of bundled plugins that code calls |
-//! | [`schema_file`] | converts `schema.lua` |
-//! | [`schema_rules`] | the rules of a schema that need Lua or JSON Schema |
-//! | [`typedefs`] | the types of `kong.db.schema.typedefs` |
-//! | [`unavailable`] | finds what a plugin uses although Troop doesn't have it |
 
 pub(crate) mod bundled;
 pub(crate) mod calls;

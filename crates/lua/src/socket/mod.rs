@@ -1,8 +1,4 @@
 //! The connections of `ngx.socket`. They belong to a request or a timer, and close when it ends.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`pool`] | idle connections |
 
 pub mod pool;
 

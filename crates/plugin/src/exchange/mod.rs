@@ -1,9 +1,4 @@
 //! A request and its response, as plugins see them.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`hooks`] | how a plugin takes part in attempts and streamed responses |
-//! | [`upstream`] | where and how a request is sent |
 
 pub mod hooks;
 mod upstream;

@@ -1,12 +1,4 @@
 //! The HTTP client for upstreams. Each worker has its own connections.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`http1`] | HTTP/1.1 |
-//! | [`http2`] | HTTP/2 |
-//! | [`connection_limit`] | limits the number of connections |
-//! | [`private`] | connections that belong to one client |
-//! | [`single`] | one request outside of a worker, for health checks |
 
 pub mod connection_limit;
 pub mod http1;

@@ -2,39 +2,6 @@
 //!
 //! rewrite -> route -> access -> upstream -> response -> header filters -> body filters -> log. If
 //! the gateway responds itself, the upstream isn't contacted. Filters and log still run.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`access`] | the access phase |
-//! | [`admission`] | shares the connections of clients between services |
-//! | [`displacement`] | takes connections back from a service that holds too many |
-//! | [`response_headers`] | response headers |
-//! | [`response_phase`] | the `response` phase |
-//! | [`filters`] | header filters and body filters |
-//! | [`error_body`] | bodies of the gateway's own responses |
-//! | [`request_headers`] | the headers of the request to the upstream |
-//! | [`real_ip`] | the client's address behind trusted proxies |
-//! | [`rejected`] | logs and counts rejected requests and connections |
-//! | [`recorder`] | records failed and rejected requests |
-//! | [`sampler`] | measures how long plugins take |
-//! | [`traffic`] | counts requests |
-//! | [`usage`] | reports which credentials are used |
-//! | [`attempts`] | attempts and retries |
-//! | [`send`] | one attempt, with HTTP/1.1 or HTTP/2 |
-//! | [`failures`] | what a failed attempt means |
-//! | [`hooks`] | pinned targets and failover, for plugins |
-//! | [`inner`] | requests that plugins send to routes |
-//! | [`fork`] | copies of requests that continue without a client |
-//! | [`mirror`] | copies of requests for other services |
-//! | [`deadlines`] | deadlines for requests and attempts |
-//! | [`buffering`] | `request_buffering` and `response_buffering` |
-//! | [`memory`] | charges bodies to their service |
-//! | [`long_requests`] | frees the snapshots of long requests |
-//! | [`calls`] | follows gRPC calls to their status |
-//! | [`compression`] | gzip for responses |
-//! | [`config_refs`] | reuses references to the configuration |
-//! | [`protocols`] | the protocols and upgrades that a route allows |
-//! | [`options`] | the engine's options |
 
 mod access;
 mod admission;

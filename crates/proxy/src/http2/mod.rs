@@ -1,14 +1,5 @@
 //! HTTP/2 (RFC 9113) without I/O. The server and the client for upstreams share it.
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`frame`] | the syntax of frames |
-//! | [`hpack`] | the compression of fields |
-//! | [`fields`] | decoded fields, and which are malformed |
-//! | [`session`] | the state of a connection and its streams |
-//! | [`memory`] | the node's limit for buffers |
-//! | [`abuse`] | detects floods from clients |
-//!
 //! A connection may carry the requests of many users: those to an upstream always do, and so do
 //! those from a load balancer. An error therefore ends only its stream, unless the frames or the
 //! compression table can no longer be followed, or the peer floods the connection.

@@ -1,10 +1,5 @@
 //! Serves the entities `listeners`, whose ports open and close with the configuration.
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`sockets`] | opens and closes the ports of a node |
-//! | [`by_name`] | TLS ports, where the server name selects the listener |
-//!
 //! In each worker, a port has servers of its own. They shut down like those from before a reload,
 //! so a port can drain its connections while the other ports go on.
 

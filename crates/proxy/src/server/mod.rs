@@ -1,17 +1,5 @@
 //! HTTP servers for clients. They strictly parse requests, pass them to a
 //! [`RequestHandler`](crate::handler::RequestHandler) and send its responses.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`listener`] | listening sockets and accepting connections |
-//! | [`connection`] | detects the protocol of a connection |
-//! | [`proxy_protocol`] | the PROXY protocol |
-//! | [`tls`] | TLS versions and certificates |
-//! | [`tls_listener`] | TLS handshakes, and requests for client certificates |
-//! | [`worker`] | what a worker's connections share: clock, timeouts, buffers, shutdown |
-//! | [`counters`] | counts connections and requests |
-//! | [`http1`] | HTTP/1.1 and 1.0 |
-//! | [`http2`] | HTTP/2 |
 
 pub mod connection;
 pub mod counters;

@@ -2,16 +2,6 @@
 //!
 //! A session is a TCP connection, or the datagrams of one client address. It is routed once, and
 //! keeps its target until it ends.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`session`] | routing, plugins, attempts and logs |
-//! | [`tcp`] | connections, with or without TLS |
-//! | [`client_hello`] | reads the server name before TLS is terminated or passed on |
-//! | [`relay`] | moves bytes in both directions |
-//! | [`pipes`] | moves bytes without copying them |
-//! | [`udp`] | sessions of datagrams |
-//! | [`datagrams`] | a UDP socket that replies from the address that was asked |
 
 pub(crate) mod client_hello;
 mod datagrams;

@@ -3,23 +3,6 @@
 //! A [`Balancer`] belongs to an upstream in one configuration and is part of the snapshot. All
 //! workers use it, without locks or waiting. Its ring is replaced by the upstream's actor when DNS
 //! results change. The states of addresses are atomics shared by rings and configurations.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`policy`] | the configuration of an upstream and its targets |
-//! | [`ring`] | the addresses of an upstream, and the four algorithms |
-//! | [`address`] | addresses and their statistics |
-//! | [`health`] | counters, limits and states of health checks |
-//! | [`transitions`] | when addresses became healthy or unhealthy |
-//! | [`hash`] | the hashed value for consistent-hashing |
-//! | [`service_records`] | the records that Kubernetes has for its Services |
-//! | [`sticky`] | the cookie of sticky-sessions |
-//! | [`weighted_round_robin`] | exact shares by weight |
-//! | [`clock`] | converts instants to numbers |
-//! | [`dns`] | DNS results and access to them |
-//! | [`endpoints`] | addresses that come from another source than DNS |
-//! | [`names`] | selects addresses of targets that have host names |
-//! | [`upstream_health`] | reads and sets the health of targets |
 
 pub mod address;
 mod clock;

@@ -1,18 +1,4 @@
 //! Finds the route of a request. Does no I/O.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`upstream_path`](mod@upstream_path) | combines the service's path and the request's |
-//! | [`pattern`] | hosts, server names and header values in routes |
-//! | [`entry`] | the conditions of a route, and its priority |
-//! | [`index`] | finds entries by host and path prefix |
-//! | [`expressions`] | expression routes |
-//! | [`condition`] | evaluates simple expressions without the engine |
-//! | [`streams`] | routes for TCP, TLS and UDP |
-//! | [`comparison`] | explains why routes don't get a request |
-//! | [`normal_form`] | whether two routes have the same conditions |
-//! | [`overlap`] | whether a route can take requests away from another one |
-//! | [`ambiguous_paths`] | paths that a service could interpret as other paths |
 
 pub mod ambiguous_paths;
 pub mod comparison;

@@ -1,9 +1,4 @@
 //! Amazon Web Services.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`credentials`] | finds credentials, and remembers temporary ones until they expire |
-//! | [`signature`] | signs requests |
 
 pub mod credentials;
 pub mod signature;

@@ -3,13 +3,6 @@
 //! Each node has one registry. Code that counts something creates a counter once and keeps it:
 //! `services.metrics.counter("troop_things_total", "Number of things", &["kind"])`. Values that
 //! already exist elsewhere are read by a [`Collector`] when metrics are scraped.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`accounts`] | what each service holds, and its rejections and retries |
-//! | [`family`] | creates metrics in the encoder's format |
-//! | [`health`] | the health of upstreams' targets |
-//! | [`targets`] | the health of upstreams' targets |
 
 pub mod accounts;
 pub mod family;

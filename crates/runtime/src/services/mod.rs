@@ -1,40 +1,4 @@
 //! What plugins can use besides the request and its response.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`accounts`] | what each service holds of the node's connections and memory |
-//! | [`call_scope`] | counts the calls of plugins for their service |
-//! | [`circuits`] | the circuits of circuit breakers |
-//! | [`config_view`] | looks up entities in the configuration |
-//! | [`connection_login`] | schemes that log in a whole connection, such as NTLM |
-//! | [`counter_owners`] | whose counters the plugins on the routes of a split use |
-//! | [`counters`] | counters for fixed windows, shared by all workers |
-//! | [`delivery`] | sends log records to other servers |
-//! | [`disk_cache`] | keeps what was fetched from other servers across restarts |
-//! | [`encoder`] | encodes log records in the background |
-//! | [`entities`] | changes entities |
-//! | [`failure_window`] | counts requests and failures in a sliding window |
-//! | [`files`] | log files |
-//! | [`http`] | HTTP client |
-//! | [`log_messages`] | recent messages of the node's log |
-//! | [`mailbox`] | sends messages to actors |
-//! | [`network`] | TCP and UDP connections |
-//! | [`own_ports`] | keeps connections away from the gateway's own APIs |
-//! | [`printable`] | escapes control characters in text |
-//! | [`queue`] | queues of log records |
-//! | [`quota`] | limits shared by a cluster's nodes |
-//! | [`recent_requests`] | recent failed and rejected requests |
-//! | [`redact`] | hides credentials in logs |
-//! | [`redis`] | Redis connections |
-//! | [`redis_counters`] | counters for fixed windows in Redis |
-//! | [`secret_fields`] | hides secrets in entities |
-//! | [`shared_state`] | state that all configurations of a plugin share |
-//! | [`tasks`] | background tasks |
-//! | [`traffic`] | numbers of requests over time |
-//! | [`tunnel`] | tunnels through HTTP proxies |
-//! | [`upstream_limits`] | limits of concurrent requests, and budgets for retries |
-//! | [`usage`] | when credentials and consumers were last used |
-//! | [`failing_secrets`] | secrets that their vault does not return |
 
 pub mod accounts;
 pub mod call_scope;

@@ -1,12 +1,5 @@
 //! Reads the nginx configuration that Kong would run with: directives in settings, included files
 //! and templates. Each directive is applied, harmless, or a [loss](crate::losses).
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`syntax`] | parses nginx's configuration files |
-//! | [`files`] | finds and reads included files |
-//! | [`effects`] | which directives are harmless, and which settings replace others |
-//! | [`template`] | Kong's templates, and what is Kong's own in them |
 
 mod effects;
 mod files;

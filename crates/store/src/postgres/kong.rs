@@ -1,9 +1,4 @@
 //! Reads the tables of a Kong database. Nothing here writes to them.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`convert`] | turns a row of Kong into the fields of an entity |
-//! | [`snapshot`] | the tables as they were at one moment |
 
 mod convert;
 mod snapshot;

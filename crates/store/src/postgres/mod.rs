@@ -3,28 +3,6 @@
 //! The database decides: a node locks the state, reads what others have changed, plans its own
 //! changes against that, and commits. Other nodes are notified and read the log of changes. Each
 //! node keeps a copy on disk, so that it also starts when PostgreSQL is not available.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`announcements`] | short texts that nodes repeat to each other |
-//! | [`commands`] | commands to all nodes |
-//! | [`copy`] | the node's copy |
-//! | [`counters`] | rate limits that nodes share |
-//! | [`encrypt_again`] | encrypts the database with new keys |
-//! | [`error`] | errors, and what to do about them |
-//! | [`followers`] | which version the other nodes have |
-//! | [`health`] | whether PostgreSQL is available |
-//! | [`history`] | the history of changes, which is the same for all nodes |
-//! | [`kong`] | reads Kong's own tables |
-//! | [`log`] | reads and writes the configuration and its changes |
-//! | [`login`] | the user and password, which can change |
-//! | [`pooling`] | notices a pooler that shares sessions |
-//! | [`rewind`] | agrees again with a database that has gone back in time |
-//! | [`rows`] | reads and writes the table of entities |
-//! | [`schema`] | tables and migrations |
-//! | [`server`] | connections with timeouts |
-//! | [`takeover`] | stores the takeover of a Kong database |
-//! | [`watch`] | waits for changes of other nodes |
 
 mod announcements;
 mod commands;

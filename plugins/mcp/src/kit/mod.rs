@@ -3,17 +3,6 @@
 //! It has two eras. *Legacy* clients start with `initialize` and may get a session. *Modern* ones
 //! send their version with each request. Messages are never parsed into types, which would cost
 //! time and lose unknown fields.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`outline`] | where the parts of a message are, and changes to them |
-//! | [`message`] | a client's message and its headers |
-//! | [`error`] | errors of the gateway |
-//! | [`list`] | lists of tools, prompts and resources |
-//! | [`scan`] | the parts of a server's messages that are read or changed |
-//! | [`events`] | scans a response, which can be a stream of events |
-//! | [`replica`] | the address of a replica in sealed texts |
-//! | [`uri`] | the spellings of a resource's URI |
 
 pub mod error;
 pub mod events;

@@ -5,10 +5,6 @@
 //!
 //! A cloud releases the address of a load balancer with its Service. So a Service is only deleted
 //! when its Gateway is gone, or belongs to another controller.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`manifest`] | what a Service should look like |
 
 mod manifest;
 

@@ -2,23 +2,6 @@
 //!
 //! Each listener becomes a row with a port of the pods, and each route names the listeners that it
 //! is attached to. The status that each object should have is a result of the translation too.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`attached`] | what the translation of rules is given, and reports back |
-//! | [`backend_tls`] | BackendTLSPolicies |
-//! | [`conflicts`] | finds the listeners that can't share their port |
-//! | [`gateways`] | GatewayClasses, Gateways and ListenerSets |
-//! | [`hostnames`] | how host names with wildcards relate |
-//! | [`http`] | the rules of HTTPRoutes and GRPCRoutes |
-//! | [`listeners`] | checks a listener, and adds its row |
-//! | [`memos`] | skips the routes whose inputs haven't changed |
-//! | [`pod_ports`] | gives each port of a Gateway a port of the pods |
-//! | [`references`] | grants, allowed namespaces, and the backends of routes |
-//! | [`routes`] | attaches routes to listeners |
-//! | [`status`] | what the status of objects should say |
-//! | [`streams`] | the rules of TLSRoutes, TCPRoutes and UDPRoutes |
-//! | [`wanted`] | the Services that Gateways need |
 
 pub(super) mod attached;
 mod backend_tls;

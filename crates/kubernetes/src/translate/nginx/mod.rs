@@ -1,12 +1,5 @@
 //! What the annotations of ingress-nginx mean. They are only followed with the setting
 //! `ingress_nginx_annotations`.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`effects`] | turns the values of annotations into configurations of plugins |
-//! | [`hosts`] | what an Ingress means for all paths of its hosts |
-//! | [`snippet`] | reads the directives of nginx that change headers |
-//! | [`table`] | declares the annotations, and lists them for the manual |
 
 pub mod effects;
 pub mod hosts;

@@ -1,15 +1,5 @@
 //! Finds the change that has caused a problem, without I/O. This module decides which changes can
 //! affect a route.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`ranking`] | chooses among the changes that can be the cause |
-//! | [`escalation`] | the later change that made a problem worse |
-//! | [`start`] | when a problem began |
-//! | [`reasons`] | the fields that the reason of a failure points to |
-//! | [`routing`] | the changes that affect which requests a route matches |
-//! | [`dependents`] | the plugins that need an entity or a Redis server |
-//! | [`still_in_effect`] | whether a change is still in effect |
 
 pub mod dependents;
 pub mod escalation;

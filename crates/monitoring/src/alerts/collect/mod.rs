@@ -1,21 +1,4 @@
 //! Asks the nodes, reads the history and the clock, and passes the results to the rules.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`report`] | what each node knows |
-//! | [`routes`] | what the rules about requests need beyond that |
-//! | [`callers`] | the consumers that a problem is about |
-//! | [`onset`] | the moment in which a problem began |
-//! | [`pause`] | whether a problem had ended between two changes |
-//! | [`recovery`] | whether a revert has ended a problem |
-//! | [`misrouted`] | where the requests of a route get errors now |
-//! | [`changes`] | the changes that can have caused a problem |
-//! | [`scan`] | reads the relevant rows of recent changes |
-//! | [`remote`] | the edits that only other nodes know of |
-//! | [`controller`] | whether an ingress controller is stuck |
-//! | [`expiry`] | the certificates and credentials in use |
-//! | [`counters`] | whether rate-limit counters were dropped |
-//! | [`overload`] | which services hold too much of a node |
 
 pub mod callers;
 pub mod changes;

@@ -1,32 +1,4 @@
 //! Decides what is a problem, and describes it. Rules do no I/O, and get the time as an argument.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`canary`] | canary releases that were rolled back |
-//! | [`certificate`] | certificates that nodes can't load |
-//! | [`client_errors`] | routes whose upstream has returned 4xx or is too slow since a change |
-//! | [`conflict`] | entities that were changed on several nodes at the same time |
-//! | [`controller`] | nodes whose ingress controller is stuck |
-//! | [`counters`] | nodes that have no room for all rate-limit counters |
-//! | [`draining`] | nodes that want no requests |
-//! | [`expiry`] | certificates and credentials that expire or are invalid |
-//! | [`followers`] | followers that are behind or gone |
-//! | [`lag`] | nodes that are unreachable or behind |
-//! | [`logs`] | nodes that have lost log records, metrics or spans |
-//! | [`lost_changes`] | changes that PostgreSQL has lost |
-//! | [`lost_requests`] | routes that have lost their requests in a change |
-//! | [`mcp`] | MCP servers that fail, change their tools or have the same names |
-//! | [`overload`] | services that hold too many connections or too much memory |
-//! | [`quarantine`] | nodes with quarantined entities |
-//! | [`redis`] | nodes that can't use a Redis server |
-//! | [`reload`] | nodes whose last reload has failed |
-//! | [`requests`] | routes with too many failed, unanswered or rejected requests |
-//! | [`store`] | nodes that can't store changes |
-//! | [`takeover`] | changes in Kong's tables that a node hasn't taken over |
-//! | [`targets`] | upstreams with unhealthy targets |
-//! | [`traffic_unit`] | what a route's traffic consists of, for the words of its alerts |
-//! | [`undecodable`] | nodes whose messages can't be decoded |
-//! | [`vault`] | vaults that don't return secrets |
 
 pub mod canary;
 pub mod certificate;

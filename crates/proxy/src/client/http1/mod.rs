@@ -1,10 +1,4 @@
 //! HTTP/1.1. Requests need no timer and no buffers of their own.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`connection`] | sends a request and reads the response's headers |
-//! | [`body`] | the body of a response |
-//! | [`pool`] | idle connections |
 
 mod body;
 pub mod connection;

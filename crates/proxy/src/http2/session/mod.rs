@@ -1,15 +1,5 @@
 //! The state of a connection and its streams. It does no I/O and knows no time: received bytes go
 //! in, and bytes to send come out.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`receive`] | dispatches frames, and handles those that control the connection |
-//! | [`headers`] | assembles and decodes field blocks |
-//! | [`data`] | receives bodies, and opens windows as they are read |
-//! | [`response_window`] | grows the windows of large responses |
-//! | [`send`] | sends messages, in turns and within the peer's windows |
-//! | [`server`] | what only a server does: accepts requests |
-//! | [`client`] | what only a client does: opens streams and receives responses |
 
 mod client;
 mod data;

@@ -1,12 +1,4 @@
 //! HTTP/1.1 and 1.0. Each connection is a task that processes one request after the other.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`frames`] | finds the boundaries of WebSocket frames |
-//! | [`io`] | the data of a connection |
-//! | [`response_head`] | writes response headers |
-//! | [`output`] | the output buffer |
-//! | [`tunnel`] | connections that have switched protocols |
 
 pub mod frames;
 pub mod io;

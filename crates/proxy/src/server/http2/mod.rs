@@ -2,14 +2,6 @@
 //! each stream. Flow-control windows provide back-pressure in both directions. The protocol itself
 //! is in [`crate::http2`].
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`io`] | writes and closes the socket |
-//! | [`stream`] | what the tasks share |
-//! | [`exchange`] | serves one stream |
-//! | [`request`] | reads requests |
-//! | [`response`] | sends responses |
-//!
 //! Everything that a client can make the server store or do is limited:
 //!
 //! | what | limited by | in |

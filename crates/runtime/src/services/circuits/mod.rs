@@ -1,11 +1,6 @@
 //! The circuits of circuit breakers. Workers count results, and `actors::circuit_breakers` opens
 //! and closes the circuits.
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`circuit`] | the state of a circuit, as requests see it |
-//! | [`monitor`] | the rules for opening and closing a circuit |
-//!
 //! A circuit that needs a decision joins a list before its message is sent, and every message makes
 //! the actor take the whole list. So a full mailbox loses nothing.
 

@@ -3,13 +3,6 @@
 //!
 //! Workers count in memory of their own, and send the result every second. A background task adds
 //! it to the series, so that requests never wait.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`clients`] | the requests of each consumer to each route |
-//! | [`counts`] | what is counted |
-//! | [`series`] | counts over time |
-//! | [`sparse`] | counts in little memory |
 
 pub mod clients;
 pub mod counts;

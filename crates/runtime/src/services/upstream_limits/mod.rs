@@ -1,10 +1,5 @@
 //! Limits that operators set to protect upstreams. Workers count in atomics, and
 //! `actors::upstream_limits` decides who leaves a queue and when counts expire.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`concurrency`] | limits of requests in progress |
-//! | [`retries`] | budgets for retries |
 
 pub mod concurrency;
 pub mod retries;

@@ -8,15 +8,6 @@
 //! The database can also lose both the creation and the revocation of a credential. The node then
 //! announces the revocation, so that no node with an older copy, and no comparison with Kong's
 //! tables, brings the credential back.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`compare`] | compares the node's copy with the database |
-//! | [`fork`] | finds the last version that both have had |
-//! | [`guard`] | keeps new nodes from starting with a replaced database |
-//! | [`merge`] | which rows are lost, and which of them can be applied |
-//! | [`notes`] | what nodes tell each other about lost changes |
-//! | [`saved`] | the lost changes that wait for a decision |
 
 mod compare;
 mod fork;

@@ -1,30 +1,4 @@
 //! Requests to large language models.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`config`] | the configuration of plugins that ask a model |
-//! | [`enterprise`] | options that only Kong Enterprise has |
-//! | [`model`] | a configured model, and where it is |
-//! | [`template`] | takes the name of a model from a request's path, query or headers |
-//! | [`login`] | credentials of clouds |
-//! | [`endpoint`] | what a client asks for |
-//! | [`request`] | a client's request |
-//! | [`options`] | sets the configured options in a request |
-//! | [`conversation`] | keeps a conversation with the account that has its state |
-//! | [`target`] | builds the request for a provider |
-//! | [`proxy`] | sends the requests of clients to models |
-//! | [`client`] | asks a model to change a text |
-//! | [`convert`] | chooses the converters between two formats |
-//! | [`hints`] | the fields that a request can do without |
-//! | [`openai`], [`anthropic`], [`bedrock`], [`ollama`], [`llama2`] | the formats |
-//! | [`format`](mod@format) | the converters for `serde_json`'s values |
-//! | [`answer`] | what a model has generated |
-//! | [`stream`] | streamed responses |
-//! | [`errors`] | errors in the client's format |
-//! | [`tokens`] | counts and estimates tokens |
-//! | [`conditions`] | which requests a budget or an ACL applies to |
-//! | [`budgets`] | reserves and settles budgets |
-//! | [`json`](mod@json) | the tree that the converters work on |
 
 mod answer;
 pub mod anthropic;

@@ -8,33 +8,6 @@
 //!    of both plugins allow that. Handshakes, lists and streams are joined from all sources.
 //! 4. Each request to a source is an inner request, which runs the plugins of that source's route.
 //! 5. The response is edited as it passes to the client. The log phase cancels what still runs.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`sources`] | the routes whose tools it serves |
-//! | [`table`] | remembers them until the configuration changes |
-//! | [`answer`] | its response to a client |
-//! | [`session`] | what the ID of a legacy client holds |
-//! | [`legacy`] | what only legacy clients do |
-//! | [`handshake`] | `initialize` and `server/discover` |
-//! | [`gather`] | asks several servers, without waiting for one that hangs |
-//! | [`lateness`] | what a node knows about a server's late responses |
-//! | [`lists`] | fetches and joins lists |
-//! | [`server_list`] | the list of one source |
-//! | [`find`] | finds the source of a name |
-//! | [`forward`] | passes a request on to one source |
-//! | [`unlisted`] | calls of MCP Apps, and resources that no list has |
-//! | [`peek`] | reads the first message of a response |
-//! | [`relay`] | what changes in its messages |
-//! | [`notifications`] | joins the streams of all servers |
-//! | [`client`] | requests to sources |
-//! | [`credentials`] | keeps the client's credentials from sources |
-//! | [`detached`] | requests to sources that outlast the client's |
-//! | [`cleanup`] | cancels calls that nobody waits for, and ends their sessions |
-//! | [`links`] | which session a request uses, and when a client must start a new one |
-//! | [`connect`] | eras of servers, and handshakes with them |
-//! | [`list_auth`] | tokens for fetching lists |
-//! | [`cache`] | what a node remembers |
 
 mod answer;
 mod cache;

@@ -2,14 +2,6 @@
 //!
 //! `troop config openapi2mcp` and the console both use this. It does no I/O, so references to other
 //! documents are never followed.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`operation`] | turns one operation into an entry of `tools` |
-//! | [`schemas`] | copies schemas without their references, up to a size |
-//! | [`service`] | the resulting service, which keeps its tools as text |
-//! | [`work`] | ends a conversion that takes too long |
-//! | [`endpoint`] | the endpoint of the Admin API |
 
 pub(super) mod endpoint;
 mod operation;

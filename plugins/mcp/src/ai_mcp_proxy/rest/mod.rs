@@ -1,11 +1,4 @@
 //! An operation of a REST API as a tool.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`names`] | names that the APIs of models accept |
-//! | [`route`] | its route, method and path |
-//! | [`request`] | turns arguments into a request |
-//! | [`result`] | turns the response into a result |
 
 pub mod names;
 mod request;

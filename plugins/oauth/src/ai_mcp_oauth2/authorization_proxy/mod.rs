@@ -10,22 +10,6 @@
 //!
 //! What a later step must know travels with the client or the browser. Only the use of refresh
 //! tokens is stored.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`addresses`] | tells public addresses from others |
-//! | [`callback`] | step 3 |
-//! | [`consent`] | step 2 |
-//! | [`documents`] | fetches the metadata of clients whose ID is a URL |
-//! | [`messages`] | parameters of requests, and errors |
-//! | [`options`] | the configuration |
-//! | [`pages`] | HTML for users |
-//! | [`redirect_uris`] | decides where a code may go |
-//! | [`registration`] | step 1 |
-//! | [`rotation`] | lets each refresh token work only once |
-//! | [`scopes`] | translates scopes, and limits a token to those that the user has approved |
-//! | [`sealed`] | the values that clients and browsers carry |
-//! | [`token`] | step 4, and refreshing |
 
 mod addresses;
 mod callback;

@@ -1,16 +1,4 @@
 //! What `openid-connect` and `ai-mcp-oauth2` share to work with an identity provider.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`claims`] | turns claims into consumers, groups and headers |
-//! | [`client`] | authenticates the gateway at the provider |
-//! | [`client_options`] | the options for that |
-//! | [`discovery`] | fetches the provider's endpoints and keys |
-//! | [`issued`] | tokens from the token endpoint |
-//! | [`messages`] | requests to the provider, and what its responses mean |
-//! | [`proxies`] | reaches the provider through a proxy |
-//! | [`resource`] | tells clients where to get a token |
-//! | [`signatures`] | verifies tokens with the provider's keys |
 
 pub mod claims;
 pub mod client;

@@ -3,10 +3,6 @@
 //! This is an instance of the plugin that belongs to no route. It only does what concerns the
 //! provider: it starts logins, redeems codes and refresh tokens, and verifies tokens. The Admin API
 //! has sessions of its own.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`options`] | turns `admin_gui_auth_conf` into a configuration of the plugin |
 
 mod options;
 

@@ -6,15 +6,6 @@
 //!
 //! What can't be served gets a route without a service that responds with an error. Otherwise its
 //! requests would go to a broader rule, which may lack its plugins.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`audiences`] | the listeners and host names that one route can serve |
-//! | [`filters`] | filters and timeouts, as configurations of plugins |
-//! | [`holders`] | keeps a match with the namespace that has it |
-//! | [`matches`](mod@matches) | matches, as expressions with priorities |
-//! | [`routes`] | the rows of routes and of their plugins |
-//! | [`services`] | the services of backends, with their protocols and TLS options |
 
 mod audiences;
 mod filters;

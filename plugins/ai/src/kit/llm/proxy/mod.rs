@@ -1,15 +1,4 @@
 //! What `ai-proxy` and `ai-proxy-advanced` do in each phase.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`acl`] | which clients may use which models |
-//! | [`attempts`] | sends a request to one target after the other |
-//! | [`balancer`] | the order of targets, and their health |
-//! | [`call`] | logs and settles the use of a model |
-//! | [`headers`] | which headers reach a provider |
-//! | [`observed`] | counts the tokens of responses that pass unread |
-//! | [`response`] | reads and converts responses |
-//! | [`selection`] | the API and the targets that a request asks for |
 
 pub mod acl;
 mod attempts;

@@ -1,12 +1,4 @@
 //! Streamed responses.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`relay`] | passes a stream on or converts it, and counts its tokens |
-//! | [`scan`] | looks at events without parsing them |
-//! | [`frames`] | streams that aren't server-sent events |
-//! | [`writer`] | writes an answer as events |
-//! | [`nesting`] | finds the end of the arguments of a tool call |
 
 pub(super) mod frames;
 pub mod nesting;
