@@ -20,23 +20,6 @@
 //!
 //! Sliding windows need to know how much was used, not how much was granted. For such a count, the
 //! owner first recalls all unused quota.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`grant`] | the quota that requests use |
-//! | [`demand`] | how much quota a node gets in advance, and when it returns it |
-//! | [`holder`] | requests quota from owners |
-//! | [`leaving`] | returns quota when the node stops |
-//! | [`storage`] | what is stored for a restart of all nodes |
-//! | [`owner`] | grants quota to nodes |
-//! | [`ledger`] | the quota granted for a window |
-//! | [`folding`] | how the use of former members is sent and stored |
-//! | [`overflow`] | makes room when there are too many windows |
-//! | [`placement`] | which nodes own a window |
-//! | [`sharing`] | the protocol for slow clients, and the frames that carry all messages |
-//! | [`counting`] | how an owner decides the request of a slow client |
-//! | [`table`] | the counters of slow clients |
-//! | [`count`] | how copies of such a counter are merged |
 
 mod count;
 mod counting;
@@ -138,21 +121,15 @@ impl QuotaWindow {
 
     /// Whether nodes get quota in advance. Otherwise, the owner decides each request.
     fn is_divided(&self, members: usize) -> bool {
-        self.possible_share(members) > 0
+        self.limit >= DIVIDED_FROM * members.max(1) as u64
     }
 
     /// What each member may use without telling anyone. A crash loses it for every client, so long
     /// windows have none.
     fn initial_share(&self, members: usize) -> u64 {
-        match self.end.saturating_sub(self.start) <= MAX_SHORT_WINDOW {
-            true => self.possible_share(members),
-            false => 0,
+        if self.end.saturating_sub(self.start) > MAX_SHORT_WINDOW {
+            return 0;
         }
-    }
-
-    /// The initial share of a member whose version isn't known. Nodes of version 0.1.0 take one in
-    /// long windows too.
-    fn possible_share(&self, members: usize) -> u64 {
         self.limit / (DIVIDED_FROM * members.max(1) as u64)
     }
 }

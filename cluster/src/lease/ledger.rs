@@ -261,13 +261,6 @@ impl Ledger {
         i64::try_from(cap).unwrap_or(i64::MAX)
     }
 
-    /// The quota that can't be granted. A live node that hasn't reported its totals may be of an
-    /// earlier version, so its possible share is held back until it has responded to a recall.
-    pub fn reserved(&self, members: &BTreeSet<NodeId>, live: &BTreeSet<NodeId>) -> i64 {
-        let possible = self.outstanding_with(self.window.possible_share(members.len()), live);
-        possible.max(self.outstanding(members))
-    }
-
     /// What all nodes hold or have used, and this share for each of these nodes that has no row.
     pub fn outstanding_with(&self, share: u64, nodes: &BTreeSet<NodeId>) -> i64 {
         let initial = nodes
@@ -339,7 +332,7 @@ impl Ledger {
                 Some(row) => {
                     row.totals.outstanding() > 0 && !std::mem::replace(&mut row.recalled, true)
                 }
-                None => self.window.possible_share(members) > 0,
+                None => self.window.initial_share(members) > 0,
             };
             if holds {
                 holders.insert(node);

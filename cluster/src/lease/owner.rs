@@ -176,7 +176,7 @@ impl Leases {
                 None => {
                     let need = i64::try_from(request.need).unwrap_or(i64::MAX);
                     if request.is_count
-                        || cap.saturating_sub(ledger.reserved(&self.members, &self.live)) < need
+                        || cap.saturating_sub(ledger.outstanding(&self.members)) < need
                     {
                         if request.from != me {
                             let own = self.held.get_mut(&id).map(|lease| {
@@ -209,9 +209,7 @@ impl Leases {
                             break;
                         }
                     }
-                    let pool = cap
-                        .saturating_sub(ledger.reserved(&self.members, &self.live))
-                        .max(0) as u64;
+                    let pool = cap.saturating_sub(ledger.outstanding(&self.members)).max(0) as u64;
                     let spare = match ledger.window.is_divided(members) && !request.is_count {
                         true => ledger.measure_demand(request.from, now).max(share),
                         false => 0,

@@ -92,16 +92,13 @@ fn describe(request: &RecentRequest) -> Value {
 }
 
 /// Leaves `unreachable` only on the requests that have failed for lack of a connection to their
-/// upstream. Nodes before version 0.3.0 don't send this field, so their reason has to be read.
+/// upstream.
 fn mark_unreachable(request: &mut Value) {
     let is_of_upstream = request["outcome"] == "failed" && request["plugin"].is_null();
-    let is_unreachable = request["unreachable"].as_bool().unwrap_or_else(|| {
-        request["reason"].as_str().and_then(FailureKind::in_text) == Some(FailureKind::Connect)
-    });
-
-    if is_of_upstream && is_unreachable {
-        request["unreachable"] = true.into();
-    } else if let Some(fields) = request.as_object_mut() {
+    if is_of_upstream && request["unreachable"] == true {
+        return;
+    }
+    if let Some(fields) = request.as_object_mut() {
         fields.retain(|name, _| name != "unreachable");
     }
 }
@@ -287,15 +284,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_reasons_of_older_nodes_are_read() {
-        let mut of_older_node = json!({"outcome": "failed", "reason": "connect: refused"});
-        let mut of_current_node = of_older_node.clone();
-        of_current_node["unreachable"] = false.into();
+    fn the_wording_of_a_reason_does_not_make_an_upstream_unreachable() {
+        for (sent, shown) in [(true, Some(&Value::Bool(true))), (false, None)] {
+            let mut request = json!({"outcome": "failed", "reason": "connect: refused"});
+            request["unreachable"] = sent.into();
 
-        mark_unreachable(&mut of_older_node);
-        mark_unreachable(&mut of_current_node);
-        assert_eq!(of_older_node["unreachable"], true);
-        assert_eq!(of_current_node.get("unreachable"), None);
+            mark_unreachable(&mut request);
+            assert_eq!(request.get("unreachable"), shown);
+        }
     }
 
     #[test]

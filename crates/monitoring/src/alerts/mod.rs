@@ -4,26 +4,12 @@
 //! finds the problems. The others get the result from it, so all nodes say the same. When another
 //! node takes over, it continues with the last result. A coordinator that has just started merges
 //! its copy on disk with the results of the others, as each can lack alerts.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`collect`] | asks the nodes, reads the history, and passes the results to the rules |
-//! | [`rules`] | what is a problem |
-//! | [`cause`] | which change has caused it |
-//! | [`state`] | opens, keeps and ends alerts |
-//! | [`alert`] | alerts and their list |
-//! | [`extent`] | the measurements of a problem |
-//! | [`endpoint`] | what clients see |
-//! | [`saved`] | the copy on disk |
-//! | [`older_nodes`] | reads the messages of release 008ec616 |
-//! | `testing` | values for unit tests |
 
 pub mod alert;
 mod cause;
 pub mod collect;
 mod endpoint;
 mod extent;
-mod older_nodes;
 pub mod rules;
 pub mod saved;
 pub mod state;

@@ -14,7 +14,6 @@ use troop_catalog::Catalog;
 use super::alert::{Alert, AlertEntity, AlertList, AlertSeverity, alert_id};
 use super::collect::report::{self, NodeReport, WINDOW};
 use super::extent::AlertExtent;
-use super::older_nodes;
 use super::rules::lost_requests::MIN_REQUESTS;
 use super::rules::{AlertRule, RuleProperty};
 
@@ -183,8 +182,7 @@ fn unconfirmed(alert: &Alert, when: &str) -> Alert {
     if !alert.has_ended() {
         alert.extent.idle = Some(true);
         alert.detail = None;
-        let past = alert.past_message.take();
-        if let Some(past) = past.or_else(|| older_nodes::past_message(&alert)) {
+        if let Some(past) = alert.past_message.take() {
             alert.message = format!("{past} {when}");
         }
     }

@@ -175,7 +175,7 @@ mod tests {
             let (kind, reason) = (kind(&failure), reason(&failure, &timeouts));
             assert_eq!(FailureKind::in_text(&reason), kind, "{reason}");
             let marker = kind.map_or("", FailureKind::marker);
-            assert_eq!(FailureKind::in_text(marker), kind, "{reason}");
+            assert_eq!(FailureKind::of_marker(marker), kind, "{reason}");
         }
     }
 }

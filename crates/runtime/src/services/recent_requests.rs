@@ -58,7 +58,7 @@ pub enum FailureKind {
 }
 
 impl FailureKind {
-    /// Part of the cluster protocol: release 008ec616 looks for these in other nodes' reasons.
+    /// The names of the kinds in the cluster protocol.
     const MARKERS: [(Self, &'static str); 9] = [
         (Self::ReadTimeout, "(read_timeout)"),
         (Self::WriteTimeout, "(write_timeout)"),
@@ -77,7 +77,13 @@ impl FailureKind {
         found.map_or("", |(_, marker)| marker)
     }
 
-    /// Reads the kind from a message of another node: a marker, or an older version's sentence.
+    /// The kind that another node has named with [`FailureKind::marker`].
+    pub fn of_marker(marker: &str) -> Option<Self> {
+        let mut all = Self::MARKERS.into_iter();
+        all.find_map(|(kind, known)| (known == marker).then_some(kind))
+    }
+
+    /// Guesses the kind from the text of a reason. This only remains for the plugins that call it.
     pub fn in_text(reason: &str) -> Option<Self> {
         let mut all = Self::MARKERS.into_iter();
         all.find_map(|(kind, marker)| reason.contains(marker).then_some(kind))

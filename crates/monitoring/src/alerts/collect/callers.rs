@@ -32,7 +32,7 @@ pub struct RouteCallers {
     /// The consumers with requests that weren't rejected.
     accepted: Vec<Uuid>,
     /// Why the last requests of the problem have failed. Empty for those that a plugin has ended.
-    /// Each is a [`FailureKind::marker`], or a whole sentence from release 008ec616.
+    /// Each is a [`FailureKind::marker`].
     #[serde(default)]
     reasons: Vec<String>,
     #[serde(default)]
@@ -143,7 +143,7 @@ impl ProblemCallers {
         let failures = callers
             .reasons
             .iter()
-            .map(|text| FailureKind::in_text(text));
+            .map(|marker| FailureKind::of_marker(marker));
         Self {
             unidentified: match counts.contains_key(&None) {
                 true => callers.accepted.into_iter().collect(),

@@ -194,7 +194,6 @@ fn describe(mut alert: Alert, counts: &ResponseCounts, usual: f64, unit: Traffic
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alerts::older_nodes;
     use crate::alerts::testing::route_alert;
 
     /// Successes and 404s in each step before step 100, and from then until step 111.
@@ -279,11 +278,11 @@ mod tests {
     }
 
     #[test]
-    fn the_past_tense_of_older_nodes_is_the_same() {
+    fn the_message_has_a_past_tense() {
         let counts = ResponseCounts::default();
         let alert = route_alert(AlertRule::ClientErrors);
         let alert = describe(alert, &counts, 0.0, TrafficUnit::HttpRequest);
-        let past = older_nodes::past_message(&alert).expect("a known verb");
-        assert_eq!(alert.past_message, Some(past));
+        let past = alert.past_message.expect("a past tense");
+        assert!(past.contains(" was "), "{past}");
     }
 }

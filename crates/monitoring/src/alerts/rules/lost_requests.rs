@@ -318,7 +318,6 @@ mod tests {
 
     use super::*;
     use crate::alerts::collect::misrouted::StepCounts;
-    use crate::alerts::older_nodes;
     use crate::alerts::testing::route_alert;
 
     /// The time of a change in step 100, and the end of step 103.
@@ -413,12 +412,12 @@ mod tests {
     }
 
     #[test]
-    fn the_past_tense_of_older_nodes_is_the_same() {
+    fn the_message_has_a_past_tense() {
         let found = requests([100, 0], None, [0, 100]);
         let loss = loss(&found, None).expect("a loss");
         let alert = route_alert(AlertRule::LostRequests);
         let alert = describe(alert, loss, &found, &Catalog::default(), AT, NOW);
-        let past = older_nodes::past_message(&alert).expect("a known verb");
-        assert_eq!(alert.past_message, Some(past));
+        let past = alert.past_message.expect("a past tense");
+        assert!(past.contains(" lost requests, which got "), "{past}");
     }
 }

@@ -1,7 +1,6 @@
 //! Tests of the rules for failed, unanswered and rejected requests.
 
 use super::*;
-use crate::alerts::older_nodes;
 use crate::alerts::testing::{new_alert, row_of};
 
 fn totals(rule: AlertRule, (requests, count): (u64, u64)) -> RequestTotals {
@@ -317,7 +316,7 @@ fn an_outage_in_the_only_earlier_step_is_not_usual() {
 }
 
 #[test]
-fn the_past_tense_of_older_nodes_is_the_same() {
+fn each_message_has_a_past_tense() {
     use AlertRule::{Failures, Rejections, Unanswered};
     let row = Arc::new(row_of("routes", 1, &json!({"name": "pay"})));
     for rule in [Failures, Unanswered, Rejections] {
@@ -326,8 +325,8 @@ fn the_past_tense_of_older_nodes_is_the_same() {
             route.traffic.tail = totals(rule, (10, 5));
             route.traffic.last_two_steps = totals(rule, last);
             let alert = describe(route, &TrafficCounts::default(), TrafficUnit::HttpRequest);
-            let past = older_nodes::past_message(&alert).expect("a known verb");
-            assert_eq!(alert.past_message, Some(past));
+            let past = alert.past_message.expect("a past tense");
+            assert!(past.starts_with("pay was "), "{past}");
         }
     }
 }
