@@ -16,8 +16,8 @@ const ROUTES_EACH = 10;
 const BUSY = 20;
 /** How many requests succeed before something is changed. */
 const BEFORE = 200;
-/** How soon people have to see what is wrong, in milliseconds. */
-const GOAL = 180_000;
+/** How long to wait until the console shows what is wrong, in milliseconds. */
+const ALERT_TIMEOUT = 180_000;
 
 let browser;
 before(async () => (browser = await launch()));
@@ -100,8 +100,8 @@ test("on call: the overview names the change that broke one of 500 routes, and r
     const hasText = new RegExp(`${name}-api\\s+(is|was) returning 504`);
     const incident = page.locator(".alert.first", { hasText });
     const cause = incident.getByText(`read_timeout 60 s → ${TIMEOUT} ms`).first();
-    await cause.waitFor({ timeout: GOAL });
-    assert.ok(Date.now() - traffic.failedAt < GOAL, "the cause is visible in time");
+    await cause.waitFor({ timeout: ALERT_TIMEOUT });
+    assert.ok(Date.now() - traffic.failedAt < ALERT_TIMEOUT, "the cause is visible in time");
     await incident.getByText("No response within 100 ms (read_timeout)").waitFor();
     const revert = incident.getByRole("button", { name: "Revert change" });
     const { y, height } = await revert.boundingBox();
@@ -142,7 +142,7 @@ test("a failure stays first after a revert, with the changes before that one", a
   t.after(traffic.stop);
 
   const page = await open(browser, node, "/");
-  await page.getByText("1 route failing, 1 warning").waitFor({ timeout: GOAL });
+  await page.getByText("1 route failing, 1 warning").waitFor({ timeout: ALERT_TIMEOUT });
   const incident = page.locator(".alert:first-child.first.bad");
   const confirm = page.getByRole("button", { name: "Revert", exact: true });
   await incident.getByRole("button", { name: "Revert change" }).click();
@@ -156,7 +156,7 @@ test("a failure stays first after a revert, with the changes before that one", a
   await confirm.click();
   await incident.getByText("Reverted", { exact: true }).waitFor();
   assert.equal((await node.get("/services/pay")).read_timeout, 60_000);
-  await page.getByText("1 warning, 1 problem ended").waitFor({ timeout: GOAL });
+  await page.getByText("1 warning, 1 problem ended").waitFor({ timeout: ALERT_TIMEOUT });
   await close(page);
 });
 
@@ -170,7 +170,7 @@ test("a dead target makes one alert, without the system's words", async (t) => {
   for (let sent = 0; sent < 12; sent++) await fetch(node.proxy);
   const page = await open(browser, node, "/");
   const hasText = /checkout .*502[^]*pool\s+has 1 unreachable target\s+· 127.0.0.1:9/;
-  await page.locator(".alert", { hasText }).waitFor({ timeout: GOAL });
+  await page.locator(".alert", { hasText }).waitFor({ timeout: ALERT_TIMEOUT });
   assert.equal(await page.locator(".alert").count(), 1);
   await page.getByRole("heading", { name: "1 route failing", exact: true }).waitFor();
   await page.getByRole("link", { name: "checkout" }).first().click();
@@ -609,7 +609,7 @@ test("one cause makes one alert, whose figure is that of all pages", async (t) =
   await traffic.begun;
   await node.send("PATCH", "/services/pay", { read_timeout: TIMEOUT });
   let data = [];
-  for (const deadline = Date.now() + GOAL; data.length < 2; await pause(200)) {
+  for (const deadline = Date.now() + ALERT_TIMEOUT; data.length < 2; await pause(200)) {
     assert.ok(Date.now() < deadline, "both routes have an alert");
     data = (await node.get("/alerts")).data.filter(
       ({ rule, change }) => rule === "failures" && change,

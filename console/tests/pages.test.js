@@ -8,7 +8,7 @@ import { COLOR_RULES, problems, scrollsSideways, start, upstream } from "./suppo
 
 const CONSUMERS = 1_500;
 
-/** The goal for the files that the first view needs, compressed, in bytes. */
+/** The limit for the files that the first view needs, compressed, in bytes. */
 const FIRST_VIEW = 150_000;
 
 let browser;

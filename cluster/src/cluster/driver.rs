@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
+use troop_base::log_throttle::LogThrottle;
 
 use super::conflict_log::ConflictLogWriter;
 use super::{
@@ -36,8 +37,6 @@ const TICK: Duration = Duration::from_millis(20);
 const TICK_AT_REST: Duration = Duration::from_millis(250);
 /// How often to drop nodes that are neither reachable nor members.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
-/// How often to log that changes cannot be stored.
-const LOG_EVERY: Duration = Duration::from_secs(10);
 /// Maximum number of callers that wait for a version.
 const MAX_WAITING: usize = 10_000;
 /// Pause before starting gossip again after an error.
@@ -98,8 +97,7 @@ pub(super) struct Driver {
     running_tasks: usize,
     /// Why the last changes could not be stored.
     unstored: Option<String>,
-    /// When it was last logged that changes cannot be stored.
-    logged_at: Option<Instant>,
+    storage_log: LogThrottle,
     /// Dropped pushes and undecodable peers that were logged.
     dropped: LoggedCounter,
     undecodable: BTreeSet<NodeId>,
@@ -177,7 +175,7 @@ impl Driver {
             stopping: None,
             running_tasks: 0,
             unstored: None,
-            logged_at: None,
+            storage_log: LogThrottle::default(),
             dropped: LoggedCounter::default(),
             undecodable: BTreeSet::new(),
             unready: None,
@@ -330,8 +328,7 @@ impl Driver {
     /// Limits log messages, as peers repeat changes that cannot be stored, and the log may be on
     /// the same full disk.
     fn storage_failed(&mut self, reason: &str) {
-        if self.logged_at.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
-            self.logged_at = Some(Instant::now());
+        if self.storage_log.allow().is_some() {
             tracing::error!(reason, "cannot store cluster changes");
         }
         self.unstored = Some(reason.to_owned());

@@ -12,6 +12,7 @@ use rand::RngExt;
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
+use troop_base::backoff::Backoff;
 
 use super::frame::{self, Frame, FrameError};
 use super::inbound::{process_frame, source_of};
@@ -24,9 +25,8 @@ use crate::id::NodeId;
 const PING_EVERY: Duration = Duration::from_secs(1);
 /// Timeout without a response.
 const SILENCE: Duration = Duration::from_secs(4);
-const MIN_WAIT: Duration = Duration::from_millis(100);
 /// Short, so that connections recover soon after a network failure. Attempts cost almost nothing.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+const REDIAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// How often to try the advertised address of a peer that is connected in another way.
 const DIAL_AGAIN: Duration = Duration::from_secs(10);
 
@@ -46,7 +46,7 @@ pub(super) async fn maintain_connection(
     pending_bytes: Arc<AtomicUsize>,
     wake: Arc<Notify>,
 ) {
-    let mut wait = MIN_WAIT;
+    let mut backoff = REDIAL_BACKOFF;
     loop {
         // the peer may have been removed and added again, in which case another task has its new
         // queue
@@ -72,7 +72,7 @@ pub(super) async fn maintain_connection(
             }
         };
         if let Some(mut connection) = connection {
-            wait = MIN_WAIT;
+            backoff.reset();
             // old messages are outdated
             while let Ok(old) = queue.try_recv() {
                 pending_bytes.fetch_sub(old.len(), Ordering::Relaxed);
@@ -112,11 +112,9 @@ pub(super) async fn maintain_connection(
                 return;
             }
         }
-        // randomized, so that nodes do not all reconnect at once
-        let jitter = rand::rng().random_range(0.5..1.5);
         tokio::select! {
-            () = tokio::time::sleep(wait.mul_f64(jitter)) => wait = (wait * 2).min(MAX_WAIT),
-            () = wake.notified() => wait = MIN_WAIT,
+            () = tokio::time::sleep(backoff.next_delay()) => {}
+            () = wake.notified() => backoff.reset(),
         }
     }
 }

@@ -5,19 +5,19 @@ use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
-    SignatureScheme,
-};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::{StartHandshake, TlsConnector};
+use troop_base::tls_verifier::{
+    CertificateRequest, PeerChain, SignatureCheck, client_verifier, server_verifier,
+};
 
 use super::ca::EARLIER;
 use crate::id::NodeId;
@@ -142,14 +142,9 @@ impl Tls {
         claimed: Arc<OnceLock<ClaimedNode>>,
     ) -> Result<(Box<dyn MeshStream>, CertifiedNode), TlsError> {
         let configs = self.configs();
-        let verifier = NodeVerifier {
-            inner: configs.servers.clone(),
-            claimed,
-        };
+        let verifier = node_verifier(configs.servers.clone(), claimed);
         let mut client = configs.client.clone();
-        client
-            .dangerous()
-            .set_certificate_verifier(Arc::new(verifier));
+        client.dangerous().set_certificate_verifier(verifier);
 
         // not sent: the verifier uses the name in the certificate
         let anyone = ServerName::try_from("node.troop").map_err(|_| TlsError::NoNode)?;
@@ -180,7 +175,7 @@ fn configs(certificate: &[u8], key: &[u8], ca: &[u8]) -> Result<Configs, TlsErro
     let versions = &[&rustls::version::TLS13];
     let mut server = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)?
-        .with_client_cert_verifier(Arc::new(ClientVerifier(clients)))
+        .with_client_cert_verifier(connecting_node_verifier(clients))
         .with_single_cert(chain.clone(), PrivateKeyDer::from_pem_slice(key)?)?;
     // require a full handshake for each connection, so that replaced certificates take effect
     server.send_tls13_tickets = 0;
@@ -241,123 +236,49 @@ fn valid_from(certificate: &CertificateDer<'_>) -> Option<u64> {
 /// The time at which to verify a certificate: now, but not before it becomes valid. If it isn't
 /// valid yet, this node's clock is behind. It must not be cut off for that, because it only learns
 /// the right time from its peers.
-fn not_before(
-    certificate: &CertificateDer<'_>,
-    intermediates: &[CertificateDer<'_>],
-    now: UnixTime,
-) -> UnixTime {
-    let latest = intermediates
+fn not_before(chain: PeerChain<'_>) -> UnixTime {
+    let latest = chain
+        .intermediates
         .iter()
-        .chain([certificate])
+        .chain([chain.certificate])
         .filter_map(|certificate| valid_from(certificate))
         .max()
         .unwrap_or(0);
-    now.max(UnixTime::since_unix_epoch(Duration::from_secs(latest)))
+    chain
+        .now
+        .max(UnixTime::since_unix_epoch(Duration::from_secs(latest)))
 }
 
 /// Verifies the certificates of connecting nodes.
-#[derive(Debug)]
-struct ClientVerifier(Arc<dyn ClientCertVerifier>);
-
-impl ClientCertVerifier for ClientVerifier {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        self.0.verify_client_cert(
-            certificate,
-            intermediates,
-            not_before(certificate, intermediates, now),
-        )
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0
-            .verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0
-            .verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
+fn connecting_node_verifier(inner: Arc<dyn ClientCertVerifier>) -> Arc<dyn ClientCertVerifier> {
+    let request = CertificateRequest {
+        is_mandatory: true,
+        authorities: inner.root_hint_subjects().to_vec(),
+    };
+    client_verifier(request, SignatureCheck::Standard, move |chain| {
+        inner.verify_client_cert(chain.certificate, chain.intermediates, not_before(chain))?;
+        Ok(())
+    })
 }
 
 /// Verifies a certificate for the name that it contains, as any node may respond at an address.
-#[derive(Debug)]
-struct NodeVerifier {
+fn node_verifier(
     inner: Arc<WebPkiServerVerifier>,
     claimed: Arc<OnceLock<ClaimedNode>>,
-}
-
-impl ServerCertVerifier for NodeVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let (node, _) = named(certificate).map_err(|_| {
+) -> Arc<dyn ServerCertVerifier> {
+    server_verifier(SignatureCheck::Standard, move |chain, _| {
+        let (node, _) = named(chain.certificate).map_err(|_| {
             rustls::Error::General("not a certificate of a cluster node".to_owned())
         })?;
-        if let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) {
+        if let Ok((_, parsed)) = x509_parser::parse_x509_certificate(chain.certificate) {
             let issuer = xxhash_rust::xxh3::xxh3_64(parsed.issuer().as_raw());
-            self.claimed.get_or_init(|| ClaimedNode { node, issuer });
+            claimed.get_or_init(|| ClaimedNode { node, issuer });
         }
 
         let name = ServerName::try_from(node.dns_name())
             .map_err(|_| rustls::Error::General("invalid node name".to_owned()))?;
-        self.inner.verify_server_cert(
-            certificate,
-            intermediates,
-            &name,
-            ocsp,
-            not_before(certificate, intermediates, now),
-        )
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner
-            .verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner
-            .verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
+        let time = not_before(chain);
+        inner.verify_server_cert(chain.certificate, chain.intermediates, &name, &[], time)?;
+        Ok(())
+    })
 }

@@ -241,7 +241,7 @@ impl RemoteAddress {
         };
         let path = format!("{}{path}", self.base);
         let head = format!(
-            "{method} {path} HTTP/1.0\r\nHost: {host}\r\n{}{lines}",
+            "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{}{lines}",
             self.headers
         );
         match &self.tls {

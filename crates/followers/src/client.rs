@@ -14,6 +14,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::client::TlsStream;
 use troop_authority::replication::local_catalog::LocalCatalog;
+use troop_base::backoff::Backoff;
+use troop_base::log_throttle::LogThrottle;
 use troop_store::{EmbeddedStore, StoreError};
 
 use crate::configuration::copy::DiskCopy;
@@ -33,14 +35,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Includes the time in which a member catches up with this follower.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The shortest and the longest pause between two rounds through all addresses. It doubles with
-/// each round, and a random part of it is used, so that followers don't all come at once.
-const MIN_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_secs(4);
+/// The pauses between two rounds through all addresses.
+const REDIAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(4));
 /// After a connection that has lasted this long, the pauses begin at the shortest again.
 const STABLE_AFTER: Duration = Duration::from_secs(2);
-/// A problem that lasts is logged this often.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How many addresses are named when none of them works.
 const NAMED_PROBLEMS: usize = 3;
 /// Further large calls fail while this many bytes of them wait to be sent.
@@ -90,7 +88,8 @@ impl FollowerClient {
             mirror,
             searching_since: Instant::now(),
             last_member: None,
-            logged: None,
+            last_problem: None,
+            problem_log: LogThrottle::every(Duration::from_secs(60)),
         };
         let (mut connecting, mut saving) = (JoinSet::new(), JoinSet::new());
         connecting.spawn(dialer.run());
@@ -153,13 +152,14 @@ struct Dialer {
     searching_since: Instant,
     /// The address of the last connection.
     last_member: Option<SocketAddr>,
-    /// The problem that was logged last, whether the follower was cut off then, and when that was.
-    logged: Option<(String, bool, Instant)>,
+    /// Why no member was found in the last round, and whether the follower was cut off then.
+    last_problem: Option<(String, bool)>,
+    problem_log: LogThrottle,
 }
 
 impl Dialer {
     async fn run(mut self) {
-        let mut pause = MIN_PAUSE;
+        let mut backoff = REDIAL_BACKOFF;
         loop {
             let expiry = self.options.credential.certificate_expiry();
             self.link.status.lock().certificate_expiry = expiry;
@@ -171,14 +171,13 @@ impl Dialer {
                     self.use_connection(connection).await;
                     self.searching_since = Instant::now();
                     if connected.elapsed() >= STABLE_AFTER {
-                        pause = MIN_PAUSE;
+                        backoff.reset();
                     }
                 }
                 Err(problem) => self.report(problem),
             }
 
-            sleep(pause.mul_f64(rand::random_range(0.25..1.0))).await;
-            pause = MAX_PAUSE.min(pause * 2);
+            sleep(backoff.next_delay()).await;
         }
     }
 
@@ -313,7 +312,7 @@ impl Dialer {
         let (end, ()) = tokio::join!(running, following);
         member.position.send_replace(ConnectedMember::ENDED);
 
-        self.logged = None;
+        self.last_problem = None;
         match end {
             ConnectionEnd::Goodbye(reason) | ConnectionEnd::Closed(reason) => {
                 tracing::info!(%address, reason, "disconnected from the member");
@@ -335,10 +334,12 @@ impl Dialer {
         };
 
         let is_cut_off = self.link.is_cut_off();
-        let is_known = self.logged.as_ref().is_some_and(|(text, was_cut_off, at)| {
-            *text == problem && *was_cut_off == is_cut_off && at.elapsed() < LOG_INTERVAL
-        });
-        if is_known {
+        let current = Some((problem.clone(), is_cut_off));
+        if self.last_problem != current {
+            self.last_problem = current;
+            self.problem_log.reset();
+        }
+        if self.problem_log.allow().is_none() {
             return;
         }
 
@@ -348,7 +349,6 @@ impl Dialer {
             (true, false) => "requests are served with the last configuration",
         };
         tracing::warn!(problem, consequence, "cannot follow any member; will retry");
-        self.logged = Some((problem, is_cut_off, Instant::now()));
     }
 }
 

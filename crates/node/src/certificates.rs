@@ -10,16 +10,17 @@ use rustls::RootCertStore;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
+use troop_base::tls_verifier::{self, CertificateRequest, PeerChain, SignatureCheck};
 use troop_model::anchors::TrustAnchors;
 use troop_model::pem;
 use troop_settings::Settings;
 use troop_settings::files::{self, create_directory};
 use troop_settings::value::ClientVerification;
 use troop_snapshot::certificates::KeyPairs;
+use webpki::KeyUsage;
 
 use crate::StartError;
 use crate::check::writable;
-use crate::client_verifier::AdminClientVerifier;
 
 /// The listener that uses a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,14 +102,26 @@ pub fn client_verifier(
     roots.add_parsable_certificates(authorities);
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    let builder = if optional {
-        builder.allow_unauthenticated()
-    } else {
-        builder
-    };
     let verifier = builder.build();
     let inner = verifier.map_err(|error| StartError::Settings(format!("{setting}: {error}")))?;
-    Ok(Some(Arc::new(AdminClientVerifier { inner, anchors })))
+
+    let request = CertificateRequest {
+        is_mandatory: !optional,
+        authorities: inner.root_hint_subjects().to_vec(),
+    };
+    let verifier = tls_verifier::client_verifier(request, SignatureCheck::Standard, move |chain| {
+        let PeerChain {
+            certificate,
+            intermediates,
+            now,
+        } = chain;
+        inner.verify_client_cert(certificate, intermediates, now)?;
+
+        // rustls doesn't check the dates of the CA certificates.
+        anchors.check_dates(certificate, intermediates, now, KeyUsage::client_auth())?;
+        Ok(())
+    });
+    Ok(Some(verifier))
 }
 
 /// Finds errors that would prevent a start, for each listener with TLS. Does not create

@@ -1,49 +1,8 @@
 //! A node: starts everything from the settings, and stops it.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`allocator`] | allocates memory, and returns it to the system |
-//! | [`commit`] | the commit that the program was built from |
-//! | [`control`] | the socket for commands |
-//! | [`database`] | the PostgreSQL database that nodes share |
-//! | [`declared`] | the configuration of a node without a database |
-//! | [`descriptors`] | distributes file descriptors |
-//! | [`encrypt_again`] | encrypts the configuration with new keys |
-//! | [`expiry`] | deletes expired changes and audit log entries |
-//! | [`first_user`] | creates the first user of the Admin API |
-//! | [`followers`] | the node as a follower, or as a member that accepts followers |
-//! | [`history_gaps`] | fills gaps in the history of changes from another node |
-//! | [`lost_changes`] | lists, applies and discards what PostgreSQL has lost |
-//! | [`options`] | converts settings to the options of each module |
-//! | [`start`] | starts a node |
-//! | [`takeover`] | takes over the database of a Kong installation |
-//! | [`serve`] | runs a node until it is told to stop, and shuts it down |
-//! | [`listeners`] | sockets and their TLS configuration |
-//! | [`check`] | finds errors that would prevent a start |
-//! | [`losses`] | what a node would lose of a Kong installation's files and settings |
-//! | [`certificates`] | the node's certificates |
-//! | [`client_verifier`] | verifies the certificates of the Admin API's clients |
-//! | [`cluster`] | cluster options |
-//! | [`control_plane`] | rejects plugins that data planes couldn't run |
-//! | [`proxy`] | the proxy's workers, and their replacement during reloads |
-//! | [`log`] | the node's log |
-//! | [`metrics`] | metrics about the node |
-//! | [`local_node`] | information about the running node for the Admin API |
-//! | [`signals`] | signals: stop, quit, reload |
-//! | [`reload`] | reloads settings, certificates and declarative configuration |
-//! | [`upgrade`] | replaces the program of a running node |
-//! | [`saved_limits`] | keeps a single node's rate limits across restarts |
-//! | [`saved_usage`] | keeps when credentials were last used |
-//! | [`setting_secrets`] | fetches the secrets that settings refer to |
-//! | [`sharing`] | what followers and members share besides the configuration |
-//! | [`pid_file`] | the file with the process ID |
-//! | [`crash`] | detects whether the program crashed |
-//! | [`endpoints`] | all endpoints of the Admin API and the status API |
 
 pub mod allocator;
 mod certificates;
 pub mod check;
-mod client_verifier;
 mod cluster;
 pub mod commit;
 pub mod control;

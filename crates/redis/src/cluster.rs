@@ -24,7 +24,7 @@ use troop_runtime::services::redis::{
 use super::RedisConnections;
 use super::client::{RedisBackend, RedisControl, RedisHandle};
 use super::connect::text;
-use super::connection::{FIRST_PAUSE, MAX_PAUSE, RedisConnection, error_kind, result_of};
+use super::connection::{MAX_PAUSE, RECONNECT_BACKOFF, RedisConnection, error_kind, result_of};
 use super::slots::{ClusterTopology, parse_redirection, parse_slots};
 
 /// Number of nodes that are asked for the masters at the same time, so that a dead one costs no
@@ -203,7 +203,7 @@ impl RedisBackend for ClusterConnections {
 
     /// Keeps the list of masters up to date until the cluster isn't used anymore.
     async fn run(&self) {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = RECONNECT_BACKOFF;
         loop {
             let found = tokio::select! {
                 found = self.find_masters() => found,
@@ -213,7 +213,7 @@ impl RedisBackend for ClusterConnections {
             match found {
                 Ok(topology) => {
                     self.publish(topology);
-                    pause = FIRST_PAUSE;
+                    backoff.reset();
                 }
                 Err(reason) => {
                     self.control
@@ -227,13 +227,12 @@ impl RedisBackend for ClusterConnections {
                         }
                         !is_known
                     });
-                    pause = (pause * 2).min(MAX_PAUSE);
                 }
             }
             let mut due = pin!(async {
                 match is_found {
                     true => self.until_outdated().await,
-                    false => sleep(pause).await,
+                    false => sleep(backoff.next_delay()).await,
                 }
             });
             loop {

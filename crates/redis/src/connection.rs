@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use actix_rt::ArbiterHandle;
 use parking_lot::Mutex;
-use rand::RngExt;
 use redis::aio::MultiplexedConnection;
 use redis::{Pipeline, ServerErrorKind, Value};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
+use troop_base::backoff::Backoff;
 use troop_runtime::services::redis::{RedisAddress, RedisError, RedisLocation, RedisResult};
 
 use super::client::{RedisBackend, RedisControl, RedisHandle};
@@ -22,9 +22,9 @@ use super::sentinel::{self, MasterConnection, NamedMaster};
 
 /// Maximum number of requests that wait for one server. Others fail immediately.
 const MAX_WAITING: usize = 4096;
-/// Pause after the first failed attempt. Doubled after each further one.
-pub const FIRST_PAUSE: Duration = Duration::from_millis(50);
+/// The longest pause between two attempts to connect.
 pub const MAX_PAUSE: Duration = Duration::from_secs(1);
+pub const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), MAX_PAUSE);
 /// Minimum pause between attempts that a request waits for.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// A connection that lasted this long is reopened immediately.
@@ -167,7 +167,7 @@ impl RedisBackend for ServerConnection {
 
     /// Keeps the connection open until it should be closed.
     async fn run(&self) {
-        let (mut pause, mut away) = (FIRST_PAUSE, false);
+        let (mut backoff, mut away) = (RECONNECT_BACKOFF, false);
         self.state.send_replace(RedisConnectionState::Connecting);
         // the connection to a new master
         let mut next: Option<DrivenConnection> = None;
@@ -223,7 +223,7 @@ impl RedisBackend for ServerConnection {
                 // for example, the server closes idle connections or was restarted
                 let (redis, why) = (&self.control.failures.name, &*error.reason);
                 tracing::debug!(%redis, why, "redis connection lost, reconnecting");
-                pause = FIRST_PAUSE;
+                backoff.reset();
                 self.state.send_replace(RedisConnectionState::Connecting);
                 continue;
             }
@@ -240,9 +240,7 @@ impl RedisBackend for ServerConnection {
                     since: Instant::now(),
                 }));
             tokio::select! {
-                () = sleep(pause.mul_f64(rand::rng().random_range(0.5..1.5))) => {
-                    pause = (pause * 2).min(MAX_PAUSE);
-                }
+                () = sleep(backoff.next_delay()) => {}
                 () = self.connect_requested.notified() => {}
                 () = self.control.closing.notified() => return,
             }

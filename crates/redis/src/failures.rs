@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use troop_base::log_throttle::LogThrottle;
 use troop_runtime::services::redis::{RedisError, RedisResult};
 
 use super::connection::code_in_script;
 
-/// Minimum time between two log messages about the same servers.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Commands keep failing if this many have failed, over at least this time.
 const MIN_FAILURES: u64 = 3;
 const MIN_DURATION: Duration = Duration::from_secs(5);
@@ -38,7 +37,9 @@ pub struct FailureLog {
     pub name: String,
     /// The node's counter.
     total: Arc<AtomicU64>,
-    unlogged: Mutex<UnloggedFailures>,
+    /// The commands that have failed since the last log message.
+    unlogged: AtomicU64,
+    throttle: LogThrottle,
     streak: Mutex<Option<FailureStreak>>,
 }
 
@@ -56,19 +57,13 @@ impl FailureStreak {
     }
 }
 
-/// Failures that were not logged yet.
-#[derive(Default)]
-struct UnloggedFailures {
-    last: Option<Instant>,
-    failed_commands: u64,
-}
-
 impl FailureLog {
     pub fn new(name: String, total: Arc<AtomicU64>) -> Self {
         Self {
             name,
             total,
-            unlogged: Mutex::default(),
+            unlogged: AtomicU64::new(0),
+            throttle: LogThrottle::default(),
             streak: Mutex::default(),
         }
     }
@@ -76,7 +71,7 @@ impl FailureLog {
     /// Counts a failure. Logs it unless there was a message recently.
     pub fn record(&self, error: &RedisError) {
         self.total.fetch_add(1, Ordering::Relaxed);
-        self.unlogged.lock().failed_commands += 1;
+        self.unlogged.fetch_add(1, Ordering::Relaxed);
         self.extend_streak(error, Instant::now());
         self.log(error);
     }
@@ -119,16 +114,11 @@ impl FailureLog {
 
     /// Logs a failure that isn't one of a command, unless there was a message recently.
     pub fn log(&self, error: &RedisError) {
-        let mut unlogged = self.unlogged.lock();
-        if unlogged
-            .last
-            .is_some_and(|last| last.elapsed() < LOG_INTERVAL)
-        {
+        if self.throttle.allow().is_none() {
             return;
         }
-        let failed_commands = std::mem::take(&mut unlogged.failed_commands);
-        unlogged.last = Some(Instant::now());
-        drop(unlogged);
+
+        let failed_commands = self.unlogged.swap(0, Ordering::Relaxed);
         match error {
             _ if error.is_login() => {
                 tracing::error!(redis = %self.name, %error, failed_commands, "redis rejected the \

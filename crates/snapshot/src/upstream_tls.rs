@@ -4,17 +4,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 
 use ahash::AHashMap;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::SingleCertAndKey;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use sha2::{Digest, Sha256};
 use tokio_rustls::TlsConnector;
+use troop_base::tls_verifier::{ALGORITHMS, PeerChain, SignatureCheck, server_verifier};
 use troop_model::anchors::TrustAnchors;
 use troop_model::pem;
 use webpki::KeyUsage;
@@ -164,7 +162,7 @@ impl UpstreamTls {
         let requires_names = names.has_alternatives();
         let must_verify = options.verify || requires_names;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let verifier: Arc<dyn ServerCertVerifier> = if must_verify {
+        let verifier = if must_verify {
             let mut roots = RootCertStore::empty();
             if options.authorities.is_empty() || options.trusts_system {
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -174,36 +172,22 @@ impl UpstreamTls {
                 tracing::warn!(ignored, "ignored invalid CA certificates");
             }
             if roots.is_empty() {
-                // no authority is trusted, so that each handshake fails
-                Arc::new(RejectAll(
-                    provider
-                        .signature_verification_algorithms
-                        .supported_schemes(),
-                ))
+                reject_all()
             } else {
-                let roots = Arc::new(roots);
-                let inner = WebPkiServerVerifier::builder_with_provider(
-                    Arc::clone(&roots),
-                    Arc::clone(&provider),
-                )
-                .build()
-                .map_err(|e| rustls::Error::General(e.to_string()))?;
-                Arc::new(CertificateVerifier {
-                    inner,
+                let verifier = CertificateVerifier {
                     roots,
-                    algorithms: provider.signature_verification_algorithms,
                     names,
                     max: options.depth,
                     anchors: TrustAnchors::of(&options.authorities),
                     authorities: options.authorities,
+                };
+                server_verifier(SignatureCheck::Standard, move |chain, name| {
+                    verifier.verify(chain, name)
                 })
             }
         } else {
-            Arc::new(NoVerification(
-                provider
-                    .signature_verification_algorithms
-                    .supported_schemes(),
-            ))
+            // This is Kong's default: encryption without authentication.
+            server_verifier(SignatureCheck::Skipped, |_, _| Ok(()))
         };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
@@ -270,14 +254,11 @@ impl UpstreamTls {
     pub fn unusable() -> Arc<Self> {
         static SHARED: LazyLock<Arc<UpstreamTls>> = LazyLock::new(|| {
             let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-            let schemes = provider
-                .signature_verification_algorithms
-                .supported_schemes();
             let config = ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
                 .expect("the provider has the default versions")
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(RejectAll(schemes)))
+                .with_custom_certificate_verifier(reject_all())
                 .with_no_client_auth();
             Arc::new(UpstreamTls {
                 id: 0,
@@ -312,10 +293,7 @@ impl UpstreamTls {
 /// Requires a certificate that is valid for the name and signed by a trusted authority.
 #[derive(Debug)]
 struct CertificateVerifier {
-    /// Verifies the signatures of the handshake.
-    inner: Arc<WebPkiServerVerifier>,
-    roots: Arc<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
+    roots: RootCertStore,
     names: UpstreamNames,
     /// Maximum number of intermediate certificates.
     max: usize,
@@ -344,17 +322,13 @@ impl CertificateVerifier {
         }
         Ok(())
     }
-}
 
-impl ServerCertVerifier for CertificateVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
+    fn verify(&self, chain: PeerChain<'_>, name: &ServerName<'_>) -> Result<(), rustls::Error> {
+        let PeerChain {
+            certificate: end_entity,
+            intermediates,
+            now,
+        } = chain;
         if intermediates.len() > self.max.saturating_add(1) {
             return Err(rustls::Error::General("certificate chain too long".into()));
         }
@@ -370,126 +344,22 @@ impl ServerCertVerifier for CertificateVerifier {
                 &self.roots,
                 intermediates,
                 now,
-                self.algorithms.all,
+                ALGORITHMS.all,
             )?;
             self.anchors
                 .check_dates(end_entity, intermediates, now, KeyUsage::server_auth())?;
         }
 
         self.names.verify(end_entity, name)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        Ok(())
     }
 }
 
-/// Used if `tls_verify` is off, which is Kong's default: encryption without authentication.
-///
-/// The handshake's signature is not checked either. It proves that the server has the certificate's
-/// key, which is meaningless if any certificate is accepted. Checking it would fail for
-/// certificates that rustls cannot parse (X.509 version 1) and keys that it cannot verify (RSA with
-/// 1024 bits, Ed448).
-#[derive(Debug)]
-struct NoVerification(Vec<SignatureScheme>);
-
-impl ServerCertVerifier for NoVerification {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        // for servers without better signature schemes
-        let old = [
-            SignatureScheme::ED448,
-            SignatureScheme::RSA_PKCS1_SHA1,
-            SignatureScheme::ECDSA_SHA1_Legacy,
-        ];
-        self.0.iter().copied().chain(old).collect()
-    }
-}
-
-/// Verification is enabled, but no authority is trusted.
-#[derive(Debug)]
-struct RejectAll(Vec<SignatureScheme>);
-
-impl ServerCertVerifier for RejectAll {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
+/// Makes every handshake fail, for when verification is enabled and no authority is trusted.
+fn reject_all() -> Arc<dyn ServerCertVerifier> {
+    server_verifier(SignatureCheck::Standard, |_, _| {
         Err(CertificateError::UnknownIssuer.into())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(CertificateError::UnknownIssuer.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(CertificateError::UnknownIssuer.into())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.clone()
-    }
+    })
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
+use troop_base::log_throttle::LogThrottle;
 
-use super::{Driver, LOG_EVERY};
+use super::Driver;
 use crate::contact::SeedFailure;
 use crate::engine::Unready;
 
@@ -17,20 +17,19 @@ pub(in crate::cluster) struct ReadinessSenders {
     pub serving: watch::Sender<crate::cluster::Serving>,
 }
 
-/// A counter whose increases are logged, at most once in `LOG_EVERY`.
+/// A counter whose increases are logged.
 #[derive(Default)]
 pub(super) struct LoggedCounter {
-    at: Option<Instant>,
+    throttle: LogThrottle,
     count: u64,
 }
 
 impl LoggedCounter {
     /// The increase since the last report, if it is time for another one.
     fn increase(&mut self, count: u64) -> Option<u64> {
-        if count == self.count || self.at.is_some_and(|at| at.elapsed() < LOG_EVERY) {
+        if count == self.count || self.throttle.allow().is_none() {
             return None;
         }
-        self.at = Some(Instant::now());
         Some(count - std::mem::replace(&mut self.count, count))
     }
 }

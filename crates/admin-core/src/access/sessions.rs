@@ -8,11 +8,6 @@
 //! page renews it before that. Other requests never ask the provider, because the nodes would
 //! otherwise use a refresh token at the same time, which providers take for theft.
 
-use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
-use aws_lc_rs::hmac;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -73,37 +68,5 @@ impl<'a> SessionParts<'a> {
     /// cookie changes with each renewal, and clients could change all other parts.
     pub fn row_id(self) -> Uuid {
         Uuid::new_v5(&Uuid::NAMESPACE_OID, self.key.as_bytes())
-    }
-}
-
-/// Encrypts sessions, and logins that haven't ended yet.
-pub(super) struct SessionCipher(RandomizedNonceKey);
-
-impl SessionCipher {
-    /// Nodes with another `scope` can't read the results, even if they have the same secret.
-    pub(super) fn new(secret: &str, scope: &str) -> Self {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-        let key = hmac::sign(&secret, format!("troop console {scope}").as_bytes());
-        let key = RandomizedNonceKey::new(&AES_256_GCM_SIV, key.as_ref());
-        Self(key.expect("the key has 32 bytes"))
-    }
-
-    /// The result can only be opened for the same `purpose`.
-    pub(super) fn seal(&self, purpose: &str, value: &impl Serialize) -> String {
-        let mut text = serde_json::to_vec(value).expect("the value only has texts and numbers");
-        let purpose = Aad::from(purpose.as_bytes());
-        let nonce = self.0.seal_in_place_append_tag(purpose, &mut text);
-        let nonce = nonce.expect("short texts can be encrypted");
-        URL_SAFE_NO_PAD.encode([&nonce.as_ref()[..], &text].concat())
-    }
-
-    /// `None` if the text was changed, or is from another secret, scope or purpose.
-    pub(super) fn open<T: DeserializeOwned>(&self, purpose: &str, sealed: &str) -> Option<T> {
-        let mut bytes = URL_SAFE_NO_PAD.decode(sealed).ok()?;
-        let (nonce, encrypted) = bytes.split_at_mut_checked(NONCE_LEN)?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let purpose = Aad::from(purpose.as_bytes());
-        let text = self.0.open_in_place(nonce, purpose, encrypted).ok()?;
-        serde_json::from_slice(text).ok()
     }
 }

@@ -9,11 +9,12 @@ use serde_json::json;
 use troop_catalog::{Catalog, row};
 use troop_plugin::Services;
 use troop_plugin::identity_provider::{Confirmation, IdentityProvider, SignInError, StartedLogin};
+use troop_runtime::session_cipher::SessionCipher;
 use troop_settings::sign_in::{SessionSettings, SignInSettings};
 use uuid::Uuid;
 
 use super::people::{Person, has_ended, logged_name, roles_of_groups};
-use super::sessions::{ProviderSession, SessionCipher, SessionParts};
+use super::sessions::{ProviderSession, SessionParts};
 use crate::response::AdminResponse;
 
 /// How long a session permits requests without the provider being asked again, in milliseconds. The
@@ -66,7 +67,10 @@ impl SignIn {
         Ok(Self {
             provider,
             issuer: issuer.to_owned(),
-            cipher: SessionCipher::new(&settings.sessions.secret, &scope),
+            cipher: SessionCipher::new(
+                &settings.sessions.secret,
+                &format!("troop console {scope}"),
+            ),
             console_url: settings.console_url,
             sessions: settings.sessions,
             group_roles: settings.group_roles,

@@ -10,15 +10,16 @@ use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use actix::Message;
 use cluster::lease::{
     CountQuestion, CountVerdict, Decision, Grant, QuotaWindow, WindowId, WindowLabel,
 };
 use cluster::{LeaseHandle, LeaseQuestion, LeaseReply, LeaseStats};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use tokio::sync::oneshot;
+use troop_base::log_throttle::LogThrottle;
 use troop_runtime::services::counters::{CounterKey, KeyHasher, Moment};
 use troop_runtime::services::mailbox::Mailbox;
 use troop_runtime::services::quota::{
@@ -31,8 +32,6 @@ use recent::{ClientSpeeds, UsedUpWindows};
 const SHARDS: usize = 64;
 /// Pause before a request asks again, while the actor's mailbox is full or the actor is restarting.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(5);
-/// Minimum time between two log messages about the same problem.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 type GrantShard = HashMap<CounterKey, Arc<Grant>, BuildHasherDefault<KeyHasher>>;
 
@@ -66,30 +65,8 @@ pub struct SharedLimits {
     grants: Box<[RwLock<GrantShard>]>,
     locally_counted: AtomicU64,
     followers: AtomicUsize,
-    owner_timeouts: Mutex<RepeatedProblem>,
-    too_many_windows: Mutex<RepeatedProblem>,
-}
-
-/// When a problem was last logged, and how often it has occurred since.
-#[derive(Default)]
-struct RepeatedProblem {
-    last_logged: Option<Instant>,
-    suppressed: u64,
-}
-
-impl RepeatedProblem {
-    /// Whether to log the problem, and how often it was not logged.
-    fn should_log(&mut self) -> Option<u64> {
-        if self
-            .last_logged
-            .is_some_and(|logged| logged.elapsed() < LOG_INTERVAL)
-        {
-            self.suppressed += 1;
-            return None;
-        }
-        self.last_logged = Some(Instant::now());
-        Some(std::mem::take(&mut self.suppressed))
-    }
+    owner_timeouts: LogThrottle,
+    too_many_windows: LogThrottle,
 }
 
 /// Statistics about shared limits on this node.
@@ -111,8 +88,8 @@ impl SharedLimits {
             grants,
             locally_counted: AtomicU64::new(0),
             followers: AtomicUsize::new(0),
-            owner_timeouts: Mutex::default(),
-            too_many_windows: Mutex::default(),
+            owner_timeouts: LogThrottle::default(),
+            too_many_windows: LogThrottle::default(),
         }
     }
 
@@ -269,7 +246,7 @@ impl SharedLimits {
     /// Counts and logs a request that was neither allowed nor rejected.
     fn undecided(&self, decision: Decision) -> QuotaOutcome {
         if decision == Decision::Full {
-            if let Some(others) = self.too_many_windows.lock().should_log() {
+            if let Some(others) = self.too_many_windows.allow() {
                 tracing::warn!(
                     others,
                     "too many shared rate-limit counters; new ones are local to this node"
@@ -279,7 +256,7 @@ impl SharedLimits {
         }
 
         self.leases.note_unanswered();
-        if let Some(others) = self.owner_timeouts.lock().should_log() {
+        if let Some(others) = self.owner_timeouts.allow() {
             tracing::warn!(others, "the node that owns a rate limit does not respond");
         }
         QuotaOutcome::Unknown

@@ -90,7 +90,7 @@ fn load(following: &Following) -> Result<LoadedCredential, CredentialError> {
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider supports TLS 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(credential.trust.clone())
+        .with_custom_certificate_verifier(Arc::clone(&credential.trust).server_verifier())
         .with_client_cert_resolver(credential.own);
     config.alpn_protocols = protocols;
     config.resumption = Resumption::disabled();

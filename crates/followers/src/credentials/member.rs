@@ -160,7 +160,7 @@ fn prepare(
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider supports TLS 1.3")
-        .with_client_cert_verifier(credential.trust.clone())
+        .with_client_cert_verifier(Arc::clone(&credential.trust).client_verifier())
         .with_cert_resolver(credential.own);
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
 

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, RootCertStore};
+use troop_base::tls_verifier::ALGORITHMS;
 use troop_model::pem;
 use troop_settings::files;
 use webpki::{EndEntityCert, KeyUsage, RawPublicKeyEntity};
@@ -16,7 +17,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use super::CredentialError;
-use super::trust::{algorithms, check_expiry, parse, unix_time};
+use super::trust::{check_expiry, parse, unix_time};
 
 /// What a certificate is presented for.
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +79,7 @@ impl Authorities {
             Purpose::Client => KeyUsage::client_auth(),
         };
         let verified = EndEntityCert::try_from(certificate).and_then(|end_entity| {
-            let (algorithms, roots) = (algorithms().all, &self.all.roots[..]);
+            let (algorithms, roots) = (ALGORITHMS.all, &self.all.roots[..]);
             end_entity
                 .verify_for_usage(algorithms, roots, intermediates, now, usage, None, None)
                 .map(|_| ())
@@ -121,7 +122,7 @@ fn has_signed(authority: &X509Certificate<'_>, certificate: &X509Certificate<'_>
 
     let signed: &[u8] = certificate.tbs_certificate.as_ref();
     let signature: &[u8] = &certificate.signature_value.data;
-    let mut algorithms = algorithms().all.iter();
+    let mut algorithms = ALGORITHMS.all.iter();
     algorithms.any(|algorithm| key.verify_signature(*algorithm, signed, signature).is_ok())
 }
 

@@ -1,19 +1,22 @@
 //! Decides whether the certificate of the other side is accepted.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, PeerIncompatible, SignatureScheme,
+use rustls::CertificateError;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use troop_base::tls_verifier::{
+    CertificateRequest, SignatureCheck, client_verifier, server_verifier,
 };
 use x509_parser::certificate::X509Certificate;
 use x509_parser::time::ASN1Time;
 
 use super::pki::{self, Authorities, Purpose};
-use super::provider;
+
+/// Kong's `hybrid gen_cert` makes certificates of X.509 version 1, which rustls can't parse.
+const SIGNATURES: SignatureCheck = SignatureCheck::WithKeyFrom(public_key);
 
 /// Which certificates a node accepts.
 #[derive(Debug)]
@@ -56,6 +59,42 @@ impl Trust {
             Self::Pki(authorities) => authorities.verify(certificate, intermediates, purpose, now),
         }
     }
+
+    /// The verifier with which a follower checks members.
+    pub(super) fn server_verifier(self: Arc<Self>) -> Arc<dyn ServerCertVerifier> {
+        server_verifier(SIGNATURES, move |chain, name| {
+            self.verify(
+                chain.certificate,
+                chain.intermediates,
+                Purpose::Server,
+                chain.now,
+            )?;
+
+            // An authority also issues the certificates of the data planes. Only the name keeps
+            // them from posing as the control plane.
+            if matches!(*self, Self::Pki(_)) {
+                pki::verify_name(&parse(chain.certificate)?, name)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// The verifier with which a member checks followers.
+    pub(super) fn client_verifier(self: Arc<Self>) -> Arc<dyn ClientCertVerifier> {
+        let request = CertificateRequest {
+            is_mandatory: true,
+            authorities: Vec::new(),
+        };
+        client_verifier(request, SIGNATURES, move |chain| {
+            self.verify(
+                chain.certificate,
+                chain.intermediates,
+                Purpose::Client,
+                chain.now,
+            )?;
+            Ok(())
+        })
+    }
 }
 
 pub(super) fn parse<'a>(
@@ -83,98 +122,8 @@ pub(super) fn check_expiry(
     Ok(())
 }
 
-pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
-    provider().signature_verification_algorithms
-}
-
-/// Checks that the other side has the key of its certificate. The usual function of rustls rejects
-/// certificates with X.509 version 1, such as those of Kong's `hybrid gen_cert`.
-fn verify_handshake(
-    message: &[u8],
+fn public_key(
     certificate: &CertificateDer<'_>,
-    signature: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, rustls::Error> {
-    let parsed = parse(certificate)?;
-    let key = SubjectPublicKeyInfoDer::from(parsed.public_key().raw);
-    verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms())
-}
-
-impl ServerCertVerifier for Trust {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verify(certificate, intermediates, Purpose::Server, now)?;
-
-        // An authority also issues the certificates of the data planes. Only the name keeps them
-        // from posing as the control plane.
-        if matches!(self, Self::Pki(_)) {
-            pki::verify_name(&parse(certificate)?, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(PeerIncompatible::Tls12NotOfferedOrEnabled.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_handshake(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        algorithms().supported_schemes()
-    }
-}
-
-impl ClientCertVerifier for Trust {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        self.verify(certificate, intermediates, Purpose::Client, now)?;
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(PeerIncompatible::Tls12NotOfferedOrEnabled.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_handshake(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        algorithms().supported_schemes()
-    }
+) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
+    Ok(parse(certificate)?.public_key().raw.to_vec().into())
 }

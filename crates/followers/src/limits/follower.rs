@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
+use troop_base::log_throttle::LogThrottle;
 use troop_runtime::metrics::Metrics;
 use troop_runtime::services::counters::{CounterKey, Moment};
 use troop_runtime::services::quota::{
@@ -36,8 +37,6 @@ const SILENT_AFTER: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to try a silent member again, or to send charges that had to wait.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The minimum time between two log messages about undecided requests, in milliseconds.
-const LOG_INTERVAL: u64 = 10_000;
 
 type WaitingQuestion = (Question, oneshot::Sender<Verdict>);
 
@@ -52,10 +51,10 @@ pub struct FollowerLimits {
     /// The number of batches that have got a response.
     responses: AtomicU64,
     is_member_silent: AtomicBool,
-    /// When a question was first undecided since the last response, or 0. Like `logged_at`, it is
-    /// in milliseconds since the Unix epoch.
+    /// When a question was first undecided since the last response, or 0. It is in milliseconds
+    /// since the Unix epoch.
     undecided_since: AtomicU64,
-    logged_at: AtomicU64,
+    undecided_log: LogThrottle,
     nodes: AtomicUsize,
     metrics: LimitMetrics,
 }
@@ -109,7 +108,7 @@ impl FollowerLimits {
             responses: AtomicU64::new(0),
             is_member_silent: AtomicBool::new(false),
             undecided_since: AtomicU64::new(0),
-            logged_at: AtomicU64::new(0),
+            undecided_log: LogThrottle::default(),
             nodes: AtomicUsize::new(nodes),
             metrics: LimitMetrics::new(metrics),
         });
@@ -148,8 +147,7 @@ impl FollowerLimits {
         let (Moment(now), order) = (now(), Ordering::Relaxed);
         let _ = self.undecided_since.compare_exchange(0, now, order, order);
 
-        let is_due = |last: u64| (now.abs_diff(last) >= LOG_INTERVAL).then_some(now);
-        if self.logged_at.fetch_update(order, order, is_due).is_ok() {
+        if self.undecided_log.allow().is_some() {
             tracing::warn!(
                 nodes = self.nodes(),
                 "no member decides shared rate limits; fault-tolerant ones allow this node's \

@@ -9,10 +9,10 @@ use std::time::Duration;
 use http_body_util::BodyExt;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prometheus::IntGauge;
-use rand::RngExt;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use troop_admin_core::controller_obstacles::Obstacle;
+use troop_base::backoff::Backoff;
 
 use super::ControllerContext;
 use super::api::{ApiError, JSON, items, metadata, with_version};
@@ -119,7 +119,8 @@ pub async fn follow(
         report,
     };
     let path = collection.path.as_str();
-    let (mut pause, mut failing) = (FIRST_PAUSE, None);
+    let mut backoff = Backoff::new(FIRST_PAUSE, context.retry_pause());
+    let mut failing = None;
 
     loop {
         let started = Instant::now();
@@ -158,11 +159,9 @@ pub async fn follow(
         }
 
         if started.elapsed() > WATCH_DURATION {
-            pause = FIRST_PAUSE;
+            backoff.reset();
         }
-        let jittered = pause.mul_f64(rand::rng().random_range(0.5..1.0));
-        sleep(jittered).await;
-        pause = context.retry_pause().min(pause * 2);
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
+use troop_base::backoff::Backoff;
 use troop_base::clock;
 use troop_model::listen::Listen;
 
@@ -20,8 +21,8 @@ use crate::server::Worker;
 use crate::server::connection::{ListenerOptions, serve};
 use crate::server::worker::{ConnectionMonitor, WorkerState};
 
-/// Minimum and maximum pause after an error, for example because there are no file descriptors.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// The pauses after errors, for example because there are no file descriptors.
+const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// The sockets of a listener: one per worker, so that the system distributes connections
 /// (`reuseport`), or one for all.
@@ -221,7 +222,7 @@ async fn accept_all(
     address: SocketAddr,
     open: impl Fn(TcpStream, SocketAddr),
 ) {
-    let mut back_off = BACK_OFF.0;
+    let mut backoff = ACCEPT_BACKOFF;
     loop {
         let accepted = tokio::select! {
             biased;
@@ -230,7 +231,7 @@ async fn accept_all(
         };
         match accepted {
             Ok((tcp, peer)) => {
-                back_off = BACK_OFF.0;
+                backoff.reset();
                 open(tcp, peer);
                 state.wait_for_room().await;
             }
@@ -239,8 +240,7 @@ async fn accept_all(
                 // probably, there are no file descriptors
                 state.close_longest_idle();
                 tracing::error!(%error, %address, "cannot accept connections");
-                tokio::time::sleep(back_off).await;
-                back_off = (back_off * 2).min(BACK_OFF.1);
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -3,16 +3,15 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::pki_types::ServerName;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, ClientHello, NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
+use rustls::{DistinguishedName, Error, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
+use troop_base::tls_verifier::{CertificateRequest, SignatureCheck, client_verifier};
 use troop_model::anchors::TrustAnchors;
 use troop_snapshot::certificates::KeyPairs;
 use troop_snapshot::listeners::ListenerEntry;
@@ -42,7 +41,7 @@ impl TlsListener {
         let mut asking = options.without_sessions(
             Arc::clone(&certificates) as Arc<_>,
             http2,
-            ClientVerifier::new(Vec::new(), None),
+            certificate_verifier(Vec::new(), None),
         )?;
         options.add_sessions(&mut asking)?;
         Ok(Self {
@@ -114,7 +113,7 @@ impl TlsListener {
     /// Only accepts clients with a certificate from these authorities. They can't resume sessions,
     /// as that would skip the verification.
     fn verifying(&self, anchors: &Arc<TrustAnchors>) -> Result<ServerConfig, Error> {
-        let verifier = ClientVerifier::new(anchors.subjects(), Some(Arc::clone(anchors)));
+        let verifier = certificate_verifier(anchors.subjects(), Some(Arc::clone(anchors)));
         let certificates = Arc::clone(&self.certificates) as Arc<_>;
         let mut config = self
             .options
@@ -129,7 +128,7 @@ impl TlsListener {
         let mut config = self.options.without_sessions(
             Arc::clone(&self.certificates) as Arc<_>,
             self.http2,
-            ClientVerifier::new(names, None),
+            certificate_verifier(names, None),
         )?;
         config.session_storage = Arc::clone(&self.asking.session_storage);
         config.ticketer = Arc::clone(&self.asking.ticketer);
@@ -167,67 +166,20 @@ fn choose_certificate(
     }
 }
 
-/// Asks for a certificate, whose key the client must have.
-#[derive(Debug)]
-struct ClientVerifier {
+/// Asks for a certificate, whose key the client must have. Without `required`, any certificate is
+/// accepted, or none. Plugins then verify it once they know the request.
+fn certificate_verifier(
     authorities: Vec<DistinguishedName>,
-    /// Without these, any certificate is accepted, or none. Plugins verify it once they know the
-    /// request.
     required: Option<Arc<TrustAnchors>>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ClientVerifier {
-    fn new(authorities: Vec<DistinguishedName>, required: Option<Arc<TrustAnchors>>) -> Arc<Self> {
-        let provider = rustls::crypto::aws_lc_rs::default_provider();
-        Arc::new(Self {
-            authorities,
-            required,
-            algorithms: provider.signature_verification_algorithms,
-        })
-    }
-}
-
-impl ClientCertVerifier for ClientVerifier {
-    fn client_auth_mandatory(&self) -> bool {
-        self.required.is_some()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.authorities
-    }
-
-    fn verify_client_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        if let Some(anchors) = &self.required {
-            anchors.verify_client(own, intermediates, now)?;
+) -> Arc<dyn ClientCertVerifier> {
+    let request = CertificateRequest {
+        is_mandatory: required.is_some(),
+        authorities,
+    };
+    client_verifier(request, SignatureCheck::Standard, move |chain| {
+        if let Some(anchors) = &required {
+            anchors.verify_client(chain.certificate, chain.intermediates, chain.now)?;
         }
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+        Ok(())
+    })
 }

@@ -10,15 +10,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rand::RngExt;
 use tokio::sync::{Semaphore, watch};
+use troop_base::backoff::Backoff;
+use troop_base::log_throttle::LogThrottle;
 
 use crate::metrics::Metrics;
 use crate::services::queue::{Queue, QueueOptions};
 use crate::services::tasks::Tasks;
 
-/// Minimum time between two log messages about an outbox.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// When the node stops, failed batches are retried with this pause, until the server has accepted
 /// nothing for this long.
 const LAST_RETRIES: Duration = Duration::from_secs(2);
@@ -234,8 +233,8 @@ impl Deliveries {
             send,
             stopping: self.stopping.subscribe(),
             accepted: Mutex::default(),
-            retry_logged: Mutex::default(),
-            drop_logged: Mutex::default(),
+            retry_log: LogThrottle::default(),
+            drop_log: LogThrottle::default(),
         });
         self.tasks
             .start("log delivery", move || Arc::clone(&delivery).run());
@@ -300,10 +299,9 @@ struct LogDelivery<S> {
     batch_permits: Arc<Semaphore>,
     /// When the server last accepted records.
     accepted: Mutex<Option<Instant>>,
-    /// When a retry was last logged.
-    retry_logged: Mutex<Option<Instant>>,
-    /// When dropped records were last logged. A retry's warning must not suppress that error.
-    drop_logged: Mutex<Option<Instant>>,
+    retry_log: LogThrottle,
+    /// Separate, as the warning about a retry must not suppress the error about dropped records.
+    drop_log: LogThrottle,
 }
 
 impl<S, F> LogDelivery<S>
@@ -397,7 +395,10 @@ where
         records: &Arc<[Bytes]>,
         started: Instant,
     ) -> Result<BatchOutcome, DeliveryFailure> {
-        let mut pause = self.options.initial_retry_delay;
+        let mut backoff = Backoff::new(
+            self.options.initial_retry_delay,
+            self.options.max_retry_delay,
+        );
         let mut stopping = self.stopping.clone();
         loop {
             let stopped_at = *stopping.borrow_and_update();
@@ -413,20 +414,19 @@ where
             let remaining = self.options.max_retry_time;
             let remaining = remaining.saturating_sub(started.elapsed());
             let mut requested = requested.min(remaining);
+            let mut delay = backoff.next_delay();
             if stopped_at.is_some() {
-                pause = pause.min(LAST_PAUSE);
+                delay = delay.min(LAST_PAUSE);
                 requested = requested.min(LAST_PAUSE);
             }
-            let jittered = pause.mul_f64(rand::rng().random_range(0.5..1.0));
-            if is_last || jittered >= remaining {
+            if is_last || delay >= remaining {
                 return Err(failure);
             }
             self.log(&failure.reason, None);
             tokio::select! {
-                () = tokio::time::sleep(jittered.max(requested)) => {}
+                () = tokio::time::sleep(delay.max(requested)) => {}
                 Ok(()) = stopping.changed() => {}
             }
-            pause = (pause * 2).min(self.options.max_retry_delay);
         }
     }
 
@@ -452,14 +452,14 @@ where
     }
 
     fn log(&self, error: &str, dropped: Option<u64>) {
-        let mut last_logged = match dropped {
-            Some(_) => self.drop_logged.lock(),
-            None => self.retry_logged.lock(),
+        let throttle = match dropped {
+            Some(_) => &self.drop_log,
+            None => &self.retry_log,
         };
-        if last_logged.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
+        if throttle.allow().is_none() {
             return;
         }
-        *last_logged = Some(Instant::now());
+
         let queue = self.queue.name();
         match dropped {
             Some(records) => {

@@ -5,16 +5,14 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::Notify;
+use troop_base::log_throttle::LogThrottle;
 
 use crate::metrics::{Metrics, QueueDepth};
-
-/// How often to log that a queue is still full.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The options of a queue.
 #[derive(Clone, Debug)]
@@ -43,8 +41,7 @@ struct QueueState<T> {
     /// The reader is woken when there are this many entries.
     awaited: usize,
     closed: bool,
-    /// When it was last logged that the queue is full.
-    last_logged: Option<Instant>,
+    overflow_log: LogThrottle,
 }
 
 /// Metrics of a queue.
@@ -77,7 +74,7 @@ impl<T> Queue<T> {
             taken: 0,
             awaited: usize::MAX,
             closed: false,
-            last_logged: None,
+            overflow_log: LogThrottle::every(Duration::from_secs(60)),
         };
         Self {
             options,
@@ -116,13 +113,7 @@ impl<T> Queue<T> {
                 dropped += 1;
             }
             self.counts.depth.gauge.add(1 - dropped as i64);
-            let remind = dropped > 0
-                && state
-                    .last_logged
-                    .is_none_or(|last_logged| last_logged.elapsed() >= LOG_INTERVAL);
-            if remind {
-                state.last_logged = Some(Instant::now());
-            }
+            let remind = dropped > 0 && state.overflow_log.allow().is_some();
             let wakes = state.entries.len() >= state.awaited;
             if wakes {
                 state.awaited = usize::MAX;

@@ -9,14 +9,12 @@ use actix_rt::ArbiterHandle;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
-use rand::RngExt;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, spawn_blocking};
+use troop_base::backoff::Backoff;
 
-/// Pause before the first restart. Doubled after each further panic.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
-const MAX_PAUSE: Duration = Duration::from_secs(10);
-/// After running this long, a task is restarted with the first pause again.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(10));
+/// After running this long, a task is restarted with the shortest delay again.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 static RESTARTS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
@@ -92,7 +90,7 @@ fn supervise_boxed(name: &'static str, arbiter: &ArbiterHandle, next: NextRun) {
 }
 
 async fn run(name: &'static str, mut next: NextRun) {
-    let (mut pause, mut restarts) = (FIRST_PAUSE, 0);
+    let (mut backoff, mut restarts) = (RESTART_BACKOFF, 0);
     let mut current = next(restarts);
     loop {
         let started = Instant::now();
@@ -104,18 +102,17 @@ async fn run(name: &'static str, mut next: NextRun) {
         restarts += 1;
         *RESTARTS.lock().entry(name).or_default() += 1;
         if started.elapsed() >= STABLE_AFTER {
-            pause = FIRST_PAUSE;
+            backoff.reset();
         }
-        let jittered = pause.mul_f64(rand::rng().random_range(0.5..1.5));
+        let delay = backoff.next_delay();
         tracing::error!(
             task = name,
             restarts,
-            pause_ms = jittered.as_millis() as u64,
+            pause_ms = delay.as_millis() as u64,
             "background task panicked; restarting it"
         );
         current = next(restarts);
-        actix_rt::time::sleep(jittered).await;
-        pause = (pause * 2).min(MAX_PAUSE);
+        actix_rt::time::sleep(delay).await;
     }
 }
 

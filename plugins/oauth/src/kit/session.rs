@@ -5,9 +5,6 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
-use aws_lc_rs::hmac;
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
@@ -17,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use troop_http::cookie;
 use troop_plugin::{Exchange, Services};
+use troop_runtime::session_cipher::SessionCipher;
 
 /// Browsers ignore larger cookies.
 const MAX_COOKIE: usize = 4096;
@@ -26,21 +24,17 @@ const MAX_PARTS: usize = 2;
 /// Troop and many upstreams have 8 KiB by default. The rest is for other cookies.
 pub const MAX_LENGTH: usize = 7 * 1024;
 
-/// Encrypts sessions with AES-256-GCM-SIV.
-pub struct SessionKey(RandomizedNonceKey);
+/// Encrypts the sessions of plugins.
+pub struct SessionKey(SessionCipher);
 
 impl SessionKey {
     pub fn new(secret: &str) -> Self {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-        let key = hmac::sign(&secret, b"troop session");
-        let key = RandomizedNonceKey::new(&AES_256_GCM_SIV, key.as_ref());
-        Self(key.expect("the key has 32 bytes"))
+        Self(SessionCipher::new(secret, "troop session"))
     }
 
     /// Encrypts a value. It can only be decrypted with the same `purpose`.
     pub fn seal(&self, purpose: &str, value: &impl Serialize) -> String {
-        let text = serde_json::to_vec(value).expect("the value has a text");
-        self.seal_bytes(purpose, text)
+        self.0.seal(purpose, value)
     }
 
     /// Like [`SessionKey::seal`], but compresses the value. The length of the result tells how
@@ -49,39 +43,24 @@ impl SessionKey {
         let text = serde_json::to_vec(value).expect("the value has a text");
         let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
         let compressed = encoder.write_all(&text).and_then(|()| encoder.finish());
-        self.seal_bytes(purpose, compressed.expect("writing to memory works"))
-    }
-
-    fn seal_bytes(&self, purpose: &str, mut text: Vec<u8>) -> String {
-        let purpose = Aad::from(purpose.as_bytes());
-        let nonce = self.0.seal_in_place_append_tag(purpose, &mut text);
-        let nonce = nonce.expect("short texts can be encrypted");
-        BASE64_URL_SAFE_NO_PAD.encode([nonce.as_ref().as_slice(), &text].concat())
+        self.0
+            .seal_bytes(purpose, compressed.expect("writing to memory works"))
     }
 
     /// `None` if the text was changed, or encrypted with another secret or purpose.
     pub fn open<T: DeserializeOwned>(&self, purpose: &str, text: &str) -> Option<T> {
-        serde_json::from_slice(&self.open_bytes(purpose, text)?).ok()
+        self.0.open(purpose, text)
     }
 
     /// Like [`SessionKey::open`], for a value of [`SessionKey::seal_compressed`].
     pub fn open_compressed<T: DeserializeOwned>(&self, purpose: &str, text: &str) -> Option<T> {
-        let compressed = self.open_bytes(purpose, text)?;
+        let compressed = self.0.open_bytes(purpose, text)?;
         let mut text = Vec::new();
         // not limited, as only the gateway can have encrypted it
         DeflateDecoder::new(&*compressed)
             .read_to_end(&mut text)
             .ok()?;
         serde_json::from_slice(&text).ok()
-    }
-
-    fn open_bytes(&self, purpose: &str, text: &str) -> Option<Vec<u8>> {
-        let mut bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (nonce, encrypted) = bytes.split_at_mut_checked(NONCE_LEN)?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let purpose = Aad::from(purpose.as_bytes());
-        let text = self.0.open_in_place(nonce, purpose, encrypted).ok()?;
-        Some(text.to_vec())
     }
 }
 
@@ -332,7 +311,7 @@ mod tests {
             let changed = String::from_utf8(changed).expect("a text");
             assert_eq!(key.open::<String>("a", &changed), None, "{at}");
         }
-        for text in ["", "abc", "!", &sealed[..NONCE_LEN]] {
+        for text in ["", "abc", "!", &sealed[..aws_lc_rs::aead::NONCE_LEN]] {
             assert_eq!(key.open::<String>("a", text), None, "{text}");
         }
     }

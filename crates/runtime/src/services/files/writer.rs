@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use nix::fcntl::OFlag;
+use troop_base::log_throttle::LogThrottle;
 
 use crate::services::files::own_files::OwnFiles;
 use crate::services::files::{LineQueue, LogLine};
@@ -27,8 +28,6 @@ const BATCH_SIZE: usize = 1000;
 const MAX_KEPT: usize = 1 << 20;
 /// How long to wait for a blocked pipe or terminal.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often to log that a file still cannot be written.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Writes lines until the queue is closed and empty.
 pub async fn write(path: Arc<str>, lines: Arc<LineQueue>, own: Arc<ArcSwap<OwnFiles>>) {
@@ -70,8 +69,7 @@ struct FileWriter {
     text: Vec<u8>,
     /// The last write ended within a line.
     incomplete: bool,
-    /// When it was last logged that the file cannot be written.
-    last_logged: Option<Instant>,
+    error_log: LogThrottle,
 }
 
 impl FileWriter {
@@ -82,7 +80,7 @@ impl FileWriter {
             file: None,
             text: Vec::new(),
             incomplete: false,
-            last_logged: None,
+            error_log: LogThrottle::every(Duration::from_secs(60)),
         }
     }
 
@@ -116,17 +114,13 @@ impl FileWriter {
         }
         match result {
             Ok(()) => {
-                if self.last_logged.take().is_some() {
+                if self.error_log.reset() {
                     tracing::info!(path = &*self.path, "log file is writable again");
                 }
             }
             Err(error) => {
                 self.file = None;
-                if self
-                    .last_logged
-                    .is_none_or(|last_logged| last_logged.elapsed() >= LOG_INTERVAL)
-                {
-                    self.last_logged = Some(Instant::now());
+                if self.error_log.allow().is_some() {
                     tracing::error!(%error, path = &*self.path, "cannot write to log file; log \
                         records lost");
                 }
@@ -368,7 +362,7 @@ mod tests {
     fn a_full_disk() {
         let mut output = FileWriter::new("/dev/full".into(), Arc::default());
         assert_eq!(output.write(&[line("a"), line("b")]), 0);
-        assert!(output.last_logged.is_some() && !output.incomplete);
+        assert!(output.error_log.reset() && !output.incomplete);
     }
 
     #[test]
