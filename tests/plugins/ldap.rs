@@ -6,8 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::json;
 use support::{Client, Folder, Node, Upstream, free_ports, output, tool_path, wait_for};
 
@@ -81,8 +80,7 @@ impl OpenLdap {
 
 impl OpenLdap {
     fn signal(&self, signal: Signal) {
-        let id = i32::try_from(self.process.id()).expect("process IDs are small");
-        kill(Pid::from_raw(id), signal).expect("the process is running");
+        support::send_signal(&self.process, signal);
     }
 }
 
@@ -115,7 +113,8 @@ fn only_new_passwords_need_the_server() {
     let config = json!({
         "ldap_host": "127.0.0.1", "ldap_port": server.encrypted.port(), "ldaps": true,
         "base_dn": "dc=test", "attribute": "uid", "header_type": "basic",
-        "timeout": 300, "cache_ttl": 600, "anonymous": "nobody",
+        // The first login must succeed within this too, including its TLS handshake.
+        "timeout": 2000, "cache_ttl": 600, "anonymous": "nobody",
     });
     node.add_plugin("ldap-auth", config);
     assert_eq!(log_in(&node, RIGHT), 200);

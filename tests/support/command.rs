@@ -1,7 +1,11 @@
 //! Commands that tests run.
 
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
+
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use nix::unistd::Pid;
 
 /// What nodes of tests get instead of the system's certificate authorities. That makes them the
 /// same on every machine, and reading the real ones is most of the work of an unoptimized start.
@@ -11,7 +15,7 @@ pub(crate) const SYSTEM_AUTHORITIES: (&str, &str) = (
 );
 
 const NEEDS_TOOLS: &str = "A test that uses a tool needs a mark such as \
-    `#[ignore = \"needs curl\"]`. It then finds the tool under `./test` and `./test with`.";
+    `#[ignore = \"needs curl\"]`. It then finds the tool under `./test all` and `./test with`.";
 
 /// The program under test. Cargo puts it beside the folder that has the binaries of tests.
 pub fn program() -> &'static str {
@@ -21,6 +25,18 @@ pub fn program() -> &'static str {
         folder.with_file_name("troop").display().to_string()
     });
     &PROGRAM
+}
+
+/// Sends a signal. After SIGSTOP, it waits until all threads have stopped: on a busy machine, they
+/// can otherwise still respond to the next request.
+pub fn send_signal(process: &Child, signal: Signal) {
+    let pid = Pid::from_raw(i32::try_from(process.id()).expect("process IDs are small"));
+    kill(pid, signal).expect("the process is running");
+
+    if signal == Signal::SIGSTOP {
+        let until = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
+        waitid(Id::Pid(pid), until).expect("the process is a child of this one");
+    }
 }
 
 /// The path in one of the variables that `tests/tools/environment.sh` sets.

@@ -27,7 +27,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 pub use client::{Client, Connection, JSON};
-pub use command::{Output, curl, output, program, shell, tool_path, troop};
+pub use command::{Output, curl, output, program, send_signal, shell, tool_path, troop};
 pub use folder::Folder;
 pub use message::{Request, Response};
 pub use namespaces::{in_namespaces, run_in_namespaces};

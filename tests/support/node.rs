@@ -6,12 +6,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Client, Output, Upstream, free_ports, program, troop, wait_for};
+use super::{Client, Output, Upstream, free_ports, program, send_signal, troop, wait_for};
 
 /// The files of a default certificate. A gateway creates them at its first start, which takes
 /// longer than the rest of the start.
@@ -27,8 +26,7 @@ pub struct Process(pub Child);
 
 impl Process {
     pub fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.0.id()).expect("process IDs are small");
-        kill(Pid::from_raw(pid), signal).expect("the process is running");
+        send_signal(&self.0, signal);
     }
 
     pub fn kill(&mut self) {

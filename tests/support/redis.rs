@@ -5,8 +5,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use redis::{FromRedisValue, IntoConnectionInfo, ToRedisArgs};
 
 use super::{PATIENCE, certificates, free_ports, wait_for};
@@ -187,11 +186,7 @@ impl RedisServer {
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill(
-            Pid::from_raw(i32::try_from(self.child.id()).expect("process ids are small")),
-            signal,
-        )
-        .expect("the process is there");
+        super::send_signal(&self.child, signal);
     }
 
     /// Runs a command in database 0, on a new connection.
