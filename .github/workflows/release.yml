@@ -1,4 +1,4 @@
-# Publishes packages, an image and the Helm chart for a tag such as v0.3.0.
+# Publishes packages, an image and the Helm chart for a tag such as v0.4.0.
 name: release
 
 on:

@@ -86,7 +86,7 @@ pub enum LoadtestCommand {
         #[arg(long, default_value_t = 200)]
         requests: usize,
         /// Cargo profile to build Troop with. The committed counts are for the default.
-        #[arg(long, default_value = "dev")]
+        #[arg(long, default_value = "optimized")]
         profile: String,
         /// Folder in which to keep callgrind's files, for callgrind_annotate.
         #[arg(long)]

@@ -51,6 +51,7 @@ mod signals;
 mod start;
 mod sync;
 mod sync_ids;
+mod three_nodes;
 mod tls;
 mod traffic;
 mod unusable_plugins;

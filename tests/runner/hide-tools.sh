@@ -1,6 +1,6 @@
 #!/bin/sh
-# Starts a Rust test for rust_tests.py. A test that isn't marked as ignored only finds the programs that every Linux
-# with Rust has. So if it lacks its mark, it fails here as it would under a plain `cargo test` on another machine.
+# Starts a Rust test for rust_tests.py and strict.sh. A test that isn't marked as ignored only finds the programs that
+# every Linux with Rust has. So if its mark is missing, it fails here as it would under ./test on another machine.
 case " $* " in
     *" --ignored "*) ;;
     *)

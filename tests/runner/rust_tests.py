@@ -1,8 +1,9 @@
 """Runs the Rust tests whose needs this machine can meet, and records the others for report.py.
 
-A test names its needs in its mark, as in `#[ignore = "needs postgres, curl"]`. The tests of a module
-named `long` only run with --long. Nextest runs the tests if it is installed. Otherwise this script
-does so in the same way: each test in a process of its own, with a second attempt if it fails.
+A test names its needs in its mark, as in `#[ignore = "needs postgres, curl"]`, or is marked as `slow`.
+The tests of a module named `long` only run with --long. Nextest runs the tests if it is installed.
+Otherwise this script does so in the same way: each test in a process of its own, with a second
+attempt if it fails, unless TEST_RETRIES is 0.
 """
 
 import argparse
@@ -23,12 +24,10 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 HIDE_TOOLS: Path = Path(__file__).resolve().with_name("hide-tools.sh")
+LINK_BASIC_PROGRAMS: Path = HIDE_TOOLS.with_name("basic-programs.sh")
 TOOL_SCRIPTS: Path = Path(__file__).resolve().parents[1] / "tools"
 
-# Tests without a mark may run the programs of these packages of Debian, and the compilers.
-BASIC_PACKAGES: list[str] = ["bash", "bsdutils", "coreutils", "dash", "diffutils", "findutils", "grep", "gzip", "sed", "tar"]
-BASIC_PROGRAMS: list[str] = ["ar", "as", "cargo", "cc", "flock", "ld", "make", "rustc", "rustdoc", "sh"]
-
+MAY_RETRY: bool = os.environ.get("TEST_RETRIES") != "0"
 TIMEOUT_SECONDS: int = 12 * 60
 LONG_TIMEOUT_SECONDS: int = 60 * 60
 
@@ -46,6 +45,8 @@ class Test:
     folder: Path
     # The reason in `#[ignore]`, or None if the test isn't ignored.
     mark: str | None
+    # Whether a plain `cargo test` builds the target. It doesn't if the manifest says `test = false`.
+    is_default_target: bool
 
     def __str__(self) -> str:
         return f"{self.target} {self.name}"
@@ -53,8 +54,12 @@ class Test:
     def is_long(self) -> bool:
         return "long" in self.name.split("::")[:-1]
 
+    def is_quick(self) -> bool:
+        """Whether ./test runs it."""
+        return self.is_default_target and self.mark is None
+
     def needs(self) -> tuple[str, ...]:
-        if self.mark == ("takes minutes" if self.is_long() else None):
+        if self.mark in (["takes minutes"] if self.is_long() else [None, "slow"]):
             return ()
 
         prefix = "takes minutes, needs " if self.is_long() else "needs "
@@ -91,7 +96,7 @@ def find_tests(selection: list[str]) -> list[Test]:
         built = json.loads(line)
         if built.get("executable") and built["profile"]["test"]:
             target, program, folder = built["target"]["name"], built["executable"], Path(built["manifest_path"]).parent
-            tests += [Test(name, target, program, folder, mark) for name, mark in read_marks(program).items()]
+            tests += [Test(name, target, program, folder, mark, built["target"]["test"]) for name, mark in read_marks(program).items()]
     return tests
 
 
@@ -104,22 +109,21 @@ def remedy_for(needs: tuple[str, ...]) -> str:
     return done.stdout.strip()
 
 
-def link_basic_programs(folder: Path) -> None:
-    files = map(Path, output("dpkg", "--listfiles", *BASIC_PACKAGES).splitlines())
-    for name in {file.name for file in files if file.parent.name == "bin"}.union(BASIC_PROGRAMS):
-        if program := shutil.which(name):
-            (folder / name).symlink_to(program)
-
-
-def run_with_nextest(arguments: list[str], excluded: list[Test], junit: Path) -> bool:
+def run_with_nextest(arguments: list[str], tests: list[Test], found: list[Test], junit: Path) -> bool:
     host = output("rustc", "--print", "host-tuple").upper().replace("-", "_")
     env = os.environ | {f"CARGO_TARGET_{host}_RUNNER": str(HIDE_TOOLS)}
+
+    # Tests are selected by name, and another program may have a test of the same name.
+    names = {test.name for test in tests}
+    excluded = {test for test in found if test.name in names} - set(tests)
     others = " | ".join(f"(binary(={test.target}) & test(={test.name}))" for test in excluded) or "none()"
 
     written = Path("target/nextest/default/junit.xml")
     written.unlink(missing_ok=True)
     command = ["cargo", "nextest", "run", "--cargo-quiet", "--run-ignored=all", "--filterset", f"not ({others})", *arguments]
-    status = subprocess.call(command, env=env)
+    if not MAY_RETRY:
+        command.append("--retries=0")
+    status = subprocess.call([*command, "--", "--exact", *sorted(names)], env=env)
 
     if written.exists():
         shutil.copy(written, junit)
@@ -157,7 +161,7 @@ def run_test(test: Test) -> ElementTree.Element:
 
     # A long trial looks for rare faults, which a second attempt would hide.
     if not attempt(test):
-        passed_on_retry = not test.is_long() and attempt(test)
+        passed_on_retry = MAY_RETRY and not test.is_long() and attempt(test)
         ElementTree.SubElement(case, "flakyFailure" if passed_on_retry else "failure")
 
     case.set("time", f"{time.monotonic() - started:.3f}")
@@ -200,10 +204,15 @@ def main() -> int:
     parser.add_argument("--filter", default="", help="a part of the names of the tests")
     parser.add_argument("--install", action="store_true", help="first install what these tests need")
     parser.add_argument("--long", action="store_true", help="run the long trials, one at a time")
+    parser.add_argument("--rest", action="store_true", help="omit the tests that ./test runs")
+    parser.add_argument("--profile", default="dev", help="the profile with which Cargo builds")
     options, selection = parser.parse_known_args()
 
-    found = [test for test in find_tests(selection) if options.filter in test.name]
-    tests, errors = choose(found, options.long, options.junit.with_name("left-out"))
+    found = find_tests(["--profile", options.profile, *selection])
+    wanted = [test for test in found if options.filter in test.name]
+    tests, errors = choose(wanted, options.long, options.junit.with_name("left-out"))
+    if options.rest:
+        tests = [test for test in tests if not test.is_quick()]
     needs = sorted({need for test in tests for need in test.needs()})
     if options.install and needs:
         subprocess.check_call([TOOL_SCRIPTS / "install.sh", *needs])
@@ -215,13 +224,13 @@ def main() -> int:
     # If the runner writes no results, the report names this empty file.
     options.junit.write_text("")
     with tempfile.TemporaryDirectory() as basic_programs:
-        link_basic_programs(Path(basic_programs))
+        subprocess.check_call([LINK_BASIC_PROGRAMS, basic_programs])
         os.environ["BASIC_PROGRAMS"] = basic_programs
 
         if options.long:
             has_passed = run_without_nextest(tests, 1, options.junit)
-        elif Path(os.environ["TOOLS"], "conda/bin/cargo-nextest").exists():
-            has_passed = run_with_nextest([*selection, options.filter], list(set(found) - set(tests)), options.junit)
+        elif tests and Path(os.environ["TOOLS"], "conda/bin/cargo-nextest").exists():
+            has_passed = run_with_nextest(["--cargo-profile", options.profile, *selection], tests, found, options.junit)
         else:
             has_passed = run_without_nextest(tests, 2 * len(os.sched_getaffinity(0)), options.junit)
 

@@ -9,7 +9,7 @@ set -euo pipefail
 [[ -z ${CARGO_PRIMARY_PACKAGE-} || ${CARGO_CRATE_NAME-} != build_script_build ]] || exec clippy-driver "$@"
 
 # Tests start thousands of processes. With a fixed address, the loader needn't relocate 10 MB of each.
-[[ " $* " != *" --crate-type bin "*"/debug/deps "* ]] || exec "$@" -C relocation-model=static
+[[ " $* " != *" --crate-type bin "*"/deps "* ]] || exec "$@" -C relocation-model=static
 [[ " $* " == *" --test "* ]] || exec "$@"
 
 # Collect the arguments that rustdoc needs, and those that name the result.
@@ -28,7 +28,7 @@ for index in "${!arguments[@]}"; do
 done
 
 # Optimizing tests would take longer than they run. Cargo's profiles can't say that.
-# Lints only warn, so that a test can use `dbg!` while you work. `./test` fails for any warning.
+# Lints only warn, so that a test can use `dbg!` while you work. `./test all` fails for any warning.
 clippy-driver "$@" --cap-lints warn -C opt-level=0 -C relocation-model=static
 
 # Cargo only sets this variable for integration tests, which have no documentation.
@@ -38,5 +38,5 @@ if [ -z "${CARGO_TARGET_TMPDIR-}" ]; then
     rustdoc "${for_rustdoc[@]}" --document-private-items --out-dir "$pages"
 fi
 
-# A test that a plain `cargo test` has built lacks this mark, and `./test` builds it again.
+# A test that a plain `cargo test` has built lacks this mark, and `./test all` builds it again.
 touch "$folder/$crate$suffix.linted"

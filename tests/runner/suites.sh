@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Builds and runs the suites of tests for ./test. Each writes a JUnit file into $RESULTS, for report.py.
-# A test that fails gets one more attempt, and the report names it. Exits with 77 if the suite can't run here.
+# Builds and runs the suites of tests for `./test all`. Each writes a JUnit file into $RESULTS, for report.py.
+# Unless TEST_RETRIES is 0, a test that fails gets one more attempt, and the report names it.
+# Exits with 77 if the suite can't run here.
 #   tests/runner/suites.sh FUNCTION [ARGUMENT...]
 set -euo pipefail
 shopt -s inherit_errexit
@@ -9,12 +10,13 @@ cd "$(dirname "$self")/../.."
 : "${RESULTS:?is set by ./test}"
 . tests/runner/left-out.sh
 . tests/tools/lists.sh
+profile=(--profile "${TEST_PROFILE:-dev}")
 
 # Runs a command of Cargo that only prints warnings and errors, and fails if it prints anything.
 # Cargo repeats the warnings of crates that it doesn't compile again.
 without_warnings() {
     local output status=0
-    output=$(cargo "$@" --locked --quiet 2>&1) || status=$?
+    output=$(cargo "$@" "${profile[@]}" --locked --quiet 2>&1) || status=$?
     [ -z "$output" ] || { echo "$output"; return 1; }
     return "$status"
 }
@@ -30,7 +32,7 @@ build_tests() {
     without_warnings test --no-run "$@"
     ! is_left_out "lints of Rust" clippy || return 0
 
-    cargo test --no-run --quiet --message-format json "$@" | jq -r 'select(.profile.test).executable' | while read -r program; do
+    cargo test --no-run --quiet --message-format json "${profile[@]}" "$@" | jq -r 'select(.profile.test).executable' | while read -r program; do
         [[ -e $program.linted && ! $program -nt $program.linted ]] || rm "$program"
     done
     without_warnings test --no-run "$@"
@@ -40,7 +42,7 @@ build_tests() {
 rust() {
     # Nextest reads the manifests of all dependencies, and can't download them with the authorities of the tests.
     cargo fetch --locked --quiet --target host-tuple
-    python3 tests/runner/rust_tests.py "$RESULTS/$1.xml" "${@:2}"
+    python3 tests/runner/rust_tests.py "$RESULTS/$1.xml" "${profile[@]}" "${@:2}"
 }
 
 # twice_at_most SUITE FUNCTION ARGUMENT
@@ -56,7 +58,7 @@ twice_at_most() {
     else
         echo "$output"
         # Without results of the first attempt, the report couldn't name what has failed.
-        [ -s "$RESULTS/$1.xml" ] && "${@:2}" "$RESULTS/$1.retry.xml"
+        [[ ${TEST_RETRIES-} != 0 && -s $RESULTS/$1.xml ]] && "${@:2}" "$RESULTS/$1.retry.xml"
     fi
 }
 

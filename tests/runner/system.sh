@@ -35,8 +35,7 @@ require "apt with Debian's keys" "use Debian, or on Ubuntu apt-get install debia
 require "a clone whose path has no spaces" "move it, as the installed scripts contain their paths" has_plain_path
 
 if [ "$missing" != 0 ]; then
-    echo "./test can't run here. On any Linux with Rust, a C compiler and make, ./run works, and so does"
-    echo "'cargo test --workspace', which runs the tests that need no other program."
+    echo "This form of ./test can't run here. On any Linux with Rust, a C compiler and make, ./run and ./test without arguments work."
     exit 1
 fi
 

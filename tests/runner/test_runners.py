@@ -1,6 +1,7 @@
 """Lets the real runners fail in awkward ways, and checks what the report says about their results."""
 
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -34,6 +35,7 @@ fn run_git() { std::process::Command::new("git").arg("--version").output().unwra
 #[test] fn fails_once() { assert!(std::fs::create_dir("attempted").is_err()); }
 #[test] fn lacks_its_mark() { run_git(); }
 #[test] #[ignore = "needs git"] fn has_its_mark() { run_git(); }
+#[test] #[ignore = "slow"] fn is_slow() {}
 #[test] #[ignore = "needs helm"] fn uses_helm() {}
 #[test] #[ignore = "needs gti"] fn wrong_need() {}
 #[test] #[ignore] fn wrong_reason() {}
@@ -56,7 +58,7 @@ class Runners(unittest.TestCase):
 
     def expect(self, command: list[str | Path], status: int, *parts: str, **variables: str) -> None:
         """Runs a command in the folder, and checks its exit status and parts of its output."""
-        env = os.environ | {"CI": "", "RUSTC_WRAPPER": "", "CARGO_TARGET_DIR": str(self.folder / "target")} | variables
+        env = os.environ | {"CI": "", "TEST_RETRIES": "", "RUSTC_WRAPPER": "", "CARGO_TARGET_DIR": str(self.folder / "target")} | variables
         done = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, errors="replace", check=False)
 
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
@@ -85,7 +87,7 @@ class Runners(unittest.TestCase):
         report = subprocess.run([sys.executable, HERE / "report.py", self.folder, "1"], capture_output=True, text=True, check=False)
         for outcome, name in ("FAILED", "fails"), ("FAILED", "exits"), ("FAILED", "lacks_its_mark"), ("ONLY PASSED ON RETRY", "fails_once"):
             self.assertRegex(report.stdout, f"!! {outcome}: suite: a.b {name}\n")
-        self.expect_report(1, "rust: a_b uses_helm", "2 passed, 3 failed, 1 skipped")
+        self.expect_report(1, "rust: a_b uses_helm", "3 passed, 3 failed, 1 skipped")
 
     def test_nextest(self) -> None:
         self.check_rust(os.environ["TOOLS"])
@@ -94,6 +96,14 @@ class Runners(unittest.TestCase):
     def test_rust_without_nextest(self) -> None:
         self.check_rust(str(self.folder))
         self.assertFalse((self.folder / "target/nextest").exists())
+
+    def test_the_rest_omits_what_cargo_test_runs(self) -> None:
+        self.expect(self.rust_command("--rest"), 1, TOOLS=str(self.folder), ONLY_SMALL_TOOLS="yes")
+        self.assertEqual(set(re.findall('<testcase[^>]* name="([^"]*)"', self.junit.read_text())), {"has_its_mark", "is_slow"})
+
+    def test_without_retries(self) -> None:
+        self.expect(self.rust_command("--filter=fails_once"), 1, TEST_RETRIES="0")
+        self.expect_report(1, "0 passed, 1 failed, 0 skipped")
 
     def test_long_trials(self) -> None:
         self.expect(self.rust_command("--long", "--filter=trial"), 0, "--- passed: a_b long::trial")
