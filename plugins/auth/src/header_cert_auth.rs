@@ -52,10 +52,10 @@ use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
+use uuid::Uuid;
 
-use crate::kit::client_certificate::CertificateAuth;
 use crate::kit::client_certificate::config::CertificateConfig;
-use crate::kit::client_certificate::mapping::subject_mapping;
+use crate::kit::client_certificate::{CertificateAuth, SubjectMapping};
 
 pub struct HeaderCertAuth {
     auth: CertificateAuth,
@@ -94,10 +94,38 @@ impl RecordType for Config {
     }
 }
 
-subject_mapping! {
-    #[entity(name = "header_cert_auth_credentials", noun = "header-cert-auth credential")]
-    #[entity(admin_name = "header-cert-auths", nested_name = "header-cert-auth")]
-    HeaderCertAuthCredential
+/// A name in certificates that belongs to a consumer.
+#[derive(Clone, Debug, Deserialize, Entity)]
+#[entity(
+    name = "header_cert_auth_credentials",
+    cache_key = &["subject_name", "ca_certificate"],
+    admin_name = "header-cert-auths",
+    nested_name = "header-cert-auth",
+)]
+#[entity(noun = "header-cert-auth credential")]
+pub struct HeaderCertAuthCredential {
+    #[field(auto)]
+    pub id: Id,
+    #[field(auto, timestamp)]
+    pub created_at: i64,
+    #[field(parent("consumers"), cascade)]
+    pub consumer: Option<ForeignKey>,
+    /// The subject alternative name or, if there is none, the common name.
+    pub subject_name: String,
+    /// The CA certificate that must have issued the certificate. Unset: any.
+    #[field(parent("ca_certificates"), cascade, unset_reaches_all_services)]
+    pub ca_certificate: Option<ForeignKey>,
+    pub tags: Option<Tags>,
+}
+
+impl SubjectMapping for HeaderCertAuthCredential {
+    fn id(&self) -> Uuid {
+        self.id
+    }
+
+    fn consumer(&self) -> Option<Uuid> {
+        self.consumer.map(|consumer| consumer.id)
+    }
 }
 
 impl Plugin for HeaderCertAuth {

@@ -82,8 +82,7 @@ use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 use uuid::Uuid;
 
 use crate::kit::client_certificate::config::CertificateConfig;
-use crate::kit::client_certificate::mapping::subject_mapping;
-use crate::kit::client_certificate::{CertificateAuth, CertificateAuthOptions};
+use crate::kit::client_certificate::{CertificateAuth, CertificateAuthOptions, SubjectMapping};
 
 pub struct MtlsAuth {
     auth: CertificateAuth,
@@ -117,10 +116,38 @@ impl RecordType for Config {
     }
 }
 
-subject_mapping! {
-    #[entity(name = "mtls_auth_credentials", noun = "mtls-auth credential")]
-    #[entity(admin_name = "mtls-auths", nested_name = "mtls-auth")]
-    MtlsAuthCredential
+/// A name in certificates that belongs to a consumer.
+#[derive(Clone, Debug, Deserialize, Entity)]
+#[entity(
+    name = "mtls_auth_credentials",
+    cache_key = &["subject_name", "ca_certificate"],
+    admin_name = "mtls-auths",
+    nested_name = "mtls-auth",
+)]
+#[entity(noun = "mtls-auth credential")]
+pub struct MtlsAuthCredential {
+    #[field(auto)]
+    pub id: Id,
+    #[field(auto, timestamp)]
+    pub created_at: i64,
+    #[field(parent("consumers"), cascade)]
+    pub consumer: Option<ForeignKey>,
+    /// The subject alternative name or, if there is none, the common name.
+    pub subject_name: String,
+    /// The CA certificate that must have issued the certificate. Unset: any.
+    #[field(parent("ca_certificates"), cascade, unset_reaches_all_services)]
+    pub ca_certificate: Option<ForeignKey>,
+    pub tags: Option<Tags>,
+}
+
+impl SubjectMapping for MtlsAuthCredential {
+    fn id(&self) -> Uuid {
+        self.id
+    }
+
+    fn consumer(&self) -> Option<Uuid> {
+        self.consumer.map(|consumer| consumer.id)
+    }
 }
 
 impl Plugin for MtlsAuth {

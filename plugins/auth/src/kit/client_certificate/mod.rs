@@ -7,7 +7,6 @@
 pub mod config;
 mod constraints;
 mod list;
-pub mod mapping;
 mod ocsp;
 pub mod revocation;
 mod signed;
@@ -21,7 +20,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use lru::LruCache;
 use parking_lot::Mutex;
-use schema::{Object, json};
+use schema::{EntityType, Object, json};
 use sha2::{Digest, Sha256};
 use troop_http::syntax::same_variable;
 use troop_kit::auth::certificate::names::CertificateNames;
@@ -33,7 +32,6 @@ use troop_runtime::shared_results::ResultKey;
 use uuid::Uuid;
 use x509_parser::parse_x509_certificate;
 
-pub use mapping::SubjectMapping;
 use revocation::{RevocationChecker, RevocationOptions, RevocationSources};
 use trust::TrustStore;
 
@@ -48,6 +46,13 @@ const MAX_CHAIN: usize = 6;
 const REJECTED_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of remembered chains.
 const CACHE: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
+
+/// Assigns the name in a certificate to a consumer. The entity's `cache_key` must be `subject_name`
+/// and `ca_certificate`.
+pub trait SubjectMapping: EntityType + Send + Sync + 'static {
+    fn id(&self) -> Uuid;
+    fn consumer(&self) -> Option<Uuid>;
+}
 
 /// What to do if it can't be found out whether a certificate is revoked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
