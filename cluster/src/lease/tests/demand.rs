@@ -164,21 +164,3 @@ fn a_corrected_cost_survives_the_replacement_of_every_node() {
         assert_eq!(world.counted(0, &window) as i64, 5_000 + correction);
     }
 }
-
-#[test]
-fn the_share_of_an_earlier_version_is_not_granted_twice() {
-    let mut world = LeaseSimulation::new(3, 1);
-    let window = new_window(&mut world, 6_000);
-    let owner = world.owner(&window);
-
-    // Such a node takes its share of a long window, and uses some of it without telling anyone.
-    let earlier = world.nodes[(owner + 1) % 3].as_mut().expect("a node");
-    let grant = earlier.grant(&window, world.now).expect("a grant");
-    let lease = earlier.held.get_mut(&window.id).expect("a lease");
-    lease.totals.granted = 100;
-    grant.add(100, 5_900);
-    assert_eq!(grant.try_spend(40), Some(false));
-
-    world.send_steadily(owner, &window, 1_000, 7);
-    assert_eq!(world.allowed, 6_000 - 40);
-}

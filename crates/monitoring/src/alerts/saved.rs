@@ -120,18 +120,16 @@ mod tests {
 
     #[test]
     fn a_restored_alert_is_in_the_past_tense() {
-        for (saved, past) in [
-            ("7 is returning 502", "7 was returning 502"),
-            ("7 has not been responding", "7 was not responding"),
-        ] {
-            let mut list = list_with(AlertRule::Failures);
-            (list.restored_at, list.alerts[0].message) = (1, saved.to_owned());
-            for now in [1, 2] {
-                let mut found = Vec::new();
-                keep_restored(&mut found, &list, &[], now);
-                assert_eq!(found[0].message, format!("{past} before the restart"));
-                list.alerts = found;
-            }
+        let mut list = list_with(AlertRule::Failures);
+        list.restored_at = 1;
+        list.alerts[0].message = "7 is returning 502".to_owned();
+        list.alerts[0].past_message = Some("7 was returning 502".to_owned());
+
+        for now in [1, 2] {
+            let mut found = Vec::new();
+            keep_restored(&mut found, &list, &[], now);
+            assert_eq!(found[0].message, "7 was returning 502 before the restart");
+            list.alerts = found;
         }
     }
 
