@@ -109,8 +109,14 @@ impl Client {
         // A server that rejects a request may close the connection before it has read the body.
         let _ = connection.write_all(&request);
         let response = connection.response_to(method).ok()?;
-        // The gateway closes the connection when it has logged the request.
-        let _ = connection.0.read_to_end(&mut Vec::new());
+
+        // If it was asked to, the gateway closes the connection when it has logged the request.
+        let stays_open = headers.iter().any(|(name, value)| {
+            name.eq_ignore_ascii_case("Connection") && !value.contains("close")
+        });
+        if !stays_open {
+            let _ = connection.0.read_to_end(&mut Vec::new());
+        }
         Some(response)
     }
 
