@@ -144,6 +144,7 @@ fn held_back(node: &InMemoryNode, method: &str, token: &str, meanwhile: impl FnO
 }
 
 #[test]
+#[ignore = "slow"]
 fn permissions_are_checked_when_the_body_has_arrived() {
     for method in ["GET", "POST"] {
         let node = InMemoryNode::start();

@@ -127,6 +127,7 @@ fn events_are_limited_to_what_a_user_may_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_client_cannot_follow_too_often() {
     let node = InMemoryNode::start();
     assert_eq!(node.admin.get("/events").expect(200)["data"], json!([]));

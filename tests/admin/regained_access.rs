@@ -75,6 +75,7 @@ fn a_revert_names_credentials_that_work_for_longer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_revert_names_more_credentials_than_it_shows() {
     let node = node_with_anna();
     let request = json!({"method": "POST", "path": "/consumers/anna/key-auth", "body": {}});

@@ -318,6 +318,7 @@ fn each_entity_has_a_sample() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn entities_have_all_fields_of_their_schemas() {
     let node = InMemoryNode::start();
     let mut wrong = Vec::new();

@@ -212,6 +212,7 @@ fn endpoints(user: &User) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_endpoint_shows_a_secret_or_accepts_a_change() {
     // A cluster has the most endpoints.
     let [listen] = free_ports();

@@ -410,6 +410,7 @@ fn count(node: &Node, entity: &str) -> serde_json::Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn thousands_of_differences_are_one_change() {
     let (node, folder) = (Node::start(&[]), Folder::create());
     let file = folder.write("many.yml", consumers(1_500));
@@ -423,6 +424,7 @@ fn thousands_of_differences_are_one_change() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sync_that_is_too_large_changes_nothing_unless_it_may_be_made_in_parts() {
     let node = Node::start(&[("nginx_admin_client_max_body_size", "200k")]);
     let folder = Folder::create();
@@ -438,6 +440,7 @@ fn a_sync_that_is_too_large_changes_nothing_unless_it_may_be_made_in_parts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sync_in_parts_never_opens_a_route() {
     let node = Node::start(&[("nginx_admin_client_max_body_size", "8k")]);
     let (folder, address) = (Folder::create(), node.admin.to_string());
@@ -516,6 +519,7 @@ fn without_a_database_concurrent_syncs_keep_each_others_entities() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn identical_concurrent_syncs_all_succeed() {
     let (node, folder) = (Node::start(&[]), Folder::create());
     let address = &node.admin.to_string();

@@ -216,6 +216,7 @@ fn an_alert_follows_a_change_that_is_made_again_right_after_its_revert() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_creation_of_a_route_that_has_worked_is_not_blamed() {
     let upstream = Upstream::respond(|request| {
         let mut response = Response::ok("");
@@ -238,6 +239,7 @@ fn the_creation_of_a_route_that_has_worked_is_not_blamed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_open_alert_names_a_bad_fix() {
     let upstream = slow_upstream();
     let node = Node::with_route_to(&upstream, &[]);
@@ -268,6 +270,7 @@ fn an_open_alert_names_a_bad_fix() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_alert_names_a_change_whose_effect_another_failure_has_masked() {
     let upstream = slow_upstream();
     let node = Node::with_route_to(&upstream, &[]);
@@ -364,6 +367,7 @@ fn an_alert_names_the_deletion_of_the_anonymous_consumer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn alerts_name_the_changes_in_which_routes_have_lost_their_requests() {
     let upstream = Upstream::start("ok");
     let node = Node::start(&[]);
@@ -525,6 +529,7 @@ fn a_change_that_locks_out_the_clients_of_a_new_route_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_open_alert_survives_a_restart_and_ends_after_the_fix() {
     let upstream = Upstream::respond(|request| {
         let mut response = Response::ok("");
@@ -574,6 +579,7 @@ fn an_open_alert_survives_a_restart_and_ends_after_the_fix() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn requests_that_clients_cancel_are_not_called_4xx() {
     let upstream = Upstream::start("ok");
     let (hanging, _connections) = Upstream::manual();

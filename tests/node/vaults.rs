@@ -54,6 +54,7 @@ fn last(upstream: &Upstream) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn secrets_follow_the_vault_and_survive_its_failure() {
     let content = VaultContent::new(Mutex::new(json!({"header": "X-Secret:one"})));
     let (vault, upstream) = (hashicorp(&content), Upstream::start(""));

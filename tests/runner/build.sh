@@ -2,5 +2,5 @@
 # Sets how Cargo builds for the forms of ./test that have arguments. Read this file from the top folder of the repository.
 
 # This would override the profile whose instruction counts are recorded.
-unset CARGO_INCREMENTAL
+[ "${TEST_PROFILE-}" != optimized ] || unset CARGO_INCREMENTAL
 [ -n "$(tests/tools/needs.sh clippy)" ] || export RUSTC_WRAPPER=$PWD/tests/runner/rustc.sh

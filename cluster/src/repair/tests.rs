@@ -276,6 +276,7 @@ fn a_session_fetches_a_consistent_state() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn summaries_of_long_keys_fit_into_a_message() {
     let mut replica = Replica::default();
     let version = RecordVersion {

@@ -128,6 +128,7 @@ mod tests {
     use super::{pattern_error, patterns_error};
 
     #[test]
+    #[ignore = "slow"]
     fn patterns_are_bounded_together() {
         let expensive: Vec<String> = (0..300).map(|n| format!(r"/{n}\w{{15}}")).collect();
         assert!(

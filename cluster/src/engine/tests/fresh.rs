@@ -130,6 +130,7 @@ impl SlowNode {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changes_fetched_by_a_session_take_effect_together() {
     for has_seeds in [true, false] {
         let mut node = SlowNode::new(

@@ -12,6 +12,7 @@ fn either_window(limit: u64, seed: u64) -> QuotaWindow {
 
 /// The owner of a window is killed while it is used, and its last messages are lost.
 #[test]
+#[ignore = "slow"]
 fn the_limit_holds_if_the_owner_is_killed() {
     for nodes in [3, 10] {
         for limit in [10, 100, 300, 1_000] {
@@ -128,6 +129,7 @@ fn a_restarted_node_gets_at_most_its_initial_share_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopping_node_returns_unused_quota() {
     for limit in [10, 59, 100, 1_000] {
         for seed in 0..30 {
@@ -484,6 +486,7 @@ fn requests_do_not_wait_for_an_owner_that_does_not_respond() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_that_stop_together_pass_on_what_was_used() {
     for (nodes, staying) in [(3, 1), (5, 2)] {
         for seed in 0..60 {

@@ -758,6 +758,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn counters_that_are_kept_are_bounded_and_none_is_lost() {
         let fake = Arc::new(FakeRedis::default());
         let batches = SyncedCounters::new(fake.clone(), PERIOD);

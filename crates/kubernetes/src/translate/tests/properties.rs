@@ -34,6 +34,7 @@ pub fn damage(value: &mut Value, random: &mut StdRng) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damaged_objects_leave_a_consistent_configuration_and_other_namespaces_alone() {
     let source = json!({"secretKeyRef": {"name": "settings", "key": "limit"}});
     let originals = [

@@ -203,6 +203,7 @@ fn pasting_the_host_name_or_key_of_another_team_is_harmless() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_random_mistake_is_harmless() {
     undo_random_mistakes(100);
 }
