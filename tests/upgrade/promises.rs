@@ -82,6 +82,25 @@ fn a_cluster_node_has_all_released_names_and_writes_the_released_store() {
 }
 
 #[test]
+#[ignore = "needs python"]
+fn a_follower_writes_the_released_copy() {
+    let current = Folder::create();
+    let member = "embedded.tar.gz";
+    std::fs::copy(last_release().join(member), current.path(member)).expect("a copy");
+
+    let mut command = Command::new("python3");
+    command.args([
+        "-B",
+        "tests/upgrade/record/followers.py",
+        "record",
+        program(),
+    ]);
+    run(command.arg(current.as_ref()).current_dir(root()));
+
+    assert_same_store(&current, "follower", "follower");
+}
+
+#[test]
 #[ignore = "needs postgres, python"]
 fn a_node_writes_the_released_rows_to_postgres() {
     let server = restored(&last_release());

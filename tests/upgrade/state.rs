@@ -1,6 +1,6 @@
 //! What clients got from a release still holds after an upgrade: sealed MCP IDs reach their
-//! replica, pins approve the same tools, and a used budget counts. The assertions are in
-//! `record/state.py`, beside the code that has made the recordings.
+//! replica, pins approve the same tools, a used budget counts, and people stay signed in. The
+//! assertions are in the scripts in `record/` that have made the recordings.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -64,5 +64,33 @@ fn logins_of_mcp_clients_and_response_ids_hold() {
         command.args(["-B", "tests/upgrade/record/sealed.py", "check", program()]);
         command.arg(fixtures(version).join("state"));
         run(command.current_dir(root()));
+    }
+}
+
+/// Single sign-on is from 8cc40bf3. The assertions are in `record/sessions.py`.
+#[test]
+#[ignore = "needs faketime, openssl, python"]
+fn sessions_of_the_console_hold() {
+    for version in &RELEASES[3..] {
+        let mut command = Command::new("python3");
+        command.args(["-B", "tests/upgrade/record/sessions.py", "check", program()]);
+        command.arg(fixtures(version).join("state"));
+        run(command.current_dir(root()));
+    }
+}
+
+/// Followers are from 8cc40bf3. The assertions are in `record/followers.py`.
+#[test]
+#[ignore = "needs python"]
+fn copies_and_tokens_of_followers_hold() {
+    for version in &RELEASES[3..] {
+        let mut command = Command::new("python3");
+        command.args([
+            "-B",
+            "tests/upgrade/record/followers.py",
+            "check",
+            program(),
+        ]);
+        run(command.arg(fixtures(version)).current_dir(root()));
     }
 }

@@ -189,6 +189,11 @@ fn the_traffic_of_3338ef70_is_decoded_whole() {
     assert_decoded_whole(include_str!("traffic-3338ef70.txt"));
 }
 
+#[test]
+fn the_traffic_of_8cc40bf3_is_decoded_whole() {
+    assert_decoded_whole(include_str!("traffic-8cc40bf3.txt"));
+}
+
 /// A recording has frames from the connections between three nodes with `cluster_insecure = on`,
 /// while they joined, replicated changes, shared a rate limit, restarted and stopped.
 fn assert_decoded_whole(traffic: &str) {

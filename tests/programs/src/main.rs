@@ -9,10 +9,12 @@
 mod release_008ec616;
 mod release_3338ef70;
 mod release_741415d9;
+mod release_8cc40bf3;
 
 fn main() -> std::process::ExitCode {
     release_008ec616::add_plugins();
     release_741415d9::add_plugins();
     release_3338ef70::add_plugins();
+    release_8cc40bf3::add_plugins();
     troop::cli::run()
 }

@@ -3,7 +3,7 @@
 use schema::json;
 use support::{Node, Response, Upstream};
 
-fn authenticate_limit_cache_and_filter(release: &str) {
+fn authenticate_limit_cache_and_filter(release: &str) -> Node {
     let upstream = Upstream::respond(|_| Response::ok("hello").with("Content-Type", "text/plain"));
     let node = Node::start_program(env!("CARGO_BIN_EXE_frozen-programs"), &[]);
     node.admin
@@ -32,6 +32,7 @@ fn authenticate_limit_cache_and_filter(release: &str) {
     let requests = upstream.requests();
     assert_eq!(requests.len(), 1, "the second response is from the cache");
     assert_eq!(requests[0].header("X-Consumer-Username"), Some("app"));
+    node
 }
 
 #[test]
@@ -47,4 +48,20 @@ fn the_plugins_for_741415d9_work() {
 #[test]
 fn the_plugins_for_3338ef70_work() {
     authenticate_limit_cache_and_filter("3338ef70");
+}
+
+#[test]
+fn the_plugins_for_8cc40bf3_work() {
+    let node = authenticate_limit_cache_and_filter("8cc40bf3");
+
+    // This release's plugins also store badges, and know why a request has failed.
+    node.admin.add("/consumers", json!({"username": "visitor"}));
+    node.admin
+        .add("/consumers/visitor/badge", json!({"key": "5678"}));
+    let closed = json!({"url": "http://127.0.0.1:9", "retries": 0});
+    node.admin.patch("/services/s", closed).expect(200);
+
+    let response = node.proxy.send("GET", "/new", &[("X-Badge", "5678")], "");
+    assert_eq!(response.status, 502);
+    assert_eq!(response.header("X-Unreachable"), Some("yes"));
 }

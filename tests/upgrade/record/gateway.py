@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import random
 import socket
 import subprocess
 import time
@@ -16,6 +17,14 @@ Strings = dict[str, str]
 # Users, encryption, and a history that doesn't expire. Versions without a setting ignore it.
 SETTINGS: Strings = json.loads(Path(__file__).with_name("settings.json").read_text())
 TIMEOUT = 60
+
+
+class StartError(Exception):
+    """The program has ended before it was ready."""
+
+    def __init__(self, exit_code: int, log: str) -> None:
+        super().__init__(f"the gateway has ended with {exit_code}:\n{log}")
+        self.exit_code, self.log = exit_code, log
 
 
 @dataclass
@@ -36,15 +45,20 @@ def send(address: str, method: str, path: str, headers: Strings, body: Json = No
         connection.close()
 
 
+def loopback_address() -> str:
+    """Returns a random address on loopback, whose ports nobody else uses. It always has the same length."""
+    return f"127.{random.randrange(100, 255)}.{random.randrange(100, 255)}.{random.randrange(100, 255)}"
+
+
 class Gateway:
     def __init__(self, program: Path, prefix: Path, settings: Strings) -> None:
         self.program, self.prefix = program, prefix
         self.settings = {"prefix": str(prefix), "nginx_worker_processes": "1", **settings}
-        self.settings["admin_gui_listen"] = "off"
+        self.settings.setdefault("admin_gui_listen", "off")
         with ExitStack() as sockets:
             for name in ("admin_listen", "proxy_listen", "status_listen", "cluster_listen"):
                 free = sockets.enter_context(socket.create_server(("127.0.0.1", 0)))
-                self.settings[name] = f"127.0.0.1:{free.getsockname()[1]}"
+                self.settings.setdefault(name, f"127.0.0.1:{free.getsockname()[1]}")
         self.environment = {f"KONG_{name.upper()}": text for name, text in self.settings.items()}
 
     def command(self, *arguments: str) -> str:
@@ -68,15 +82,17 @@ class Gateway:
         return False
 
     @contextmanager
-    def running(self) -> Iterator["Gateway"]:
+    def running(self, *arguments: str) -> Iterator["Gateway"]:
         log = self.prefix.with_suffix(".log")
         with log.open("a") as output:
-            command = [self.program, "start"]
+            command = [self.program, "start", *arguments]
             process = subprocess.Popen(command, env=self.environment, stdout=output, stderr=output)
         try:
             deadline = time.monotonic() + TIMEOUT
             while not self.is_ready():
-                if process.poll() is not None or time.monotonic() > deadline:
+                if process.poll() is not None:
+                    raise StartError(process.returncode, log.read_text())
+                if time.monotonic() > deadline:
                     raise RuntimeError(f"the gateway doesn't start:\n{log.read_text()}")
                 time.sleep(0.05)
             yield self

@@ -32,7 +32,7 @@ def use(node: Gateway) -> list[Json]:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         target = f"127.0.0.1:{server.server_port}"
         scenario.configure(node, target)
-        sent = scenario.requests(node)
+        sent = scenario.requests(node, scenario.plugins(node))
         server.shutdown()
     node.call("PATCH", f"/upstreams/pool/targets/{target}", {"target": "127.0.0.1:9"})
     # a command to all nodes
@@ -42,9 +42,14 @@ def use(node: Gateway) -> list[Json]:
 
 def pack(node: Gateway, archive: Path) -> None:
     with tarfile.open(archive, "w:gz", compresslevel=6) as tar:
-        for name in ("data", "declared", "postgres", "cache", "node.id"):
+        for name in ("data", "declared", "postgres", "follower", "cache", "node.id"):
             if (node.prefix / name).exists():
                 tar.add(node.prefix / name, name)
+
+
+def unpack(archive: Path, prefix: Path) -> None:
+    prefix.mkdir()
+    subprocess.run(["tar", "-xzof", archive, "-C", prefix], check=True)
 
 
 def compress(file: Path, text: str) -> None:

@@ -101,8 +101,8 @@ def jwt() -> str:
     return (signed + b"." + encoded(hmac.digest(b"secret", signed, "sha256"))).decode()
 
 
-def requests(node: Gateway) -> list[Json]:
-    """Calls each route without credentials, and some with them."""
+def requests(node: Gateway, names: list[str]) -> list[Json]:
+    """Calls the routes of these plugins without credentials, and some with them."""
     credentials: dict[str, list[Strings]] = {
         "acl": [{"apikey": "key"}],
         "basic-auth": [{"Authorization": "Basic " + base64.b64encode(b"app:password").decode()}],
@@ -112,7 +112,7 @@ def requests(node: Gateway) -> list[Json]:
         "oauth2": [{"Authorization": "Bearer token"}],
     }
     sent: list[Json] = []
-    for name in plugins(node):
+    for name in names:
         for headers in [{}, *credentials.get(name, [])]:
             response = send(node.settings["proxy_listen"], "GET", f"/{name}", headers)
             usual = (

@@ -11,19 +11,16 @@ import http.client
 import json
 import random
 import re
-import subprocess
 import tempfile
-import threading
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import asdict, dataclass
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from gateway import TIMEOUT, Gateway, Json, Strings
-from record import pack
-from state import PORT, RECORDED_AT, ReplicaServer, gateway, post
+from record import pack, unpack
+from state import PORT, RECORDED_AT, gateway, post, serving
 
 # A code is only valid for five minutes.
 CHECKED_AT = RECORDED_AT + 60
@@ -48,7 +45,17 @@ class Recording:
     response_ids: Strings
 
 
-class Servers(BaseHTTPRequestHandler):
+class JsonServer(BaseHTTPRequestHandler):
+    def respond(self, body: Json) -> None:
+        text = json.dumps(body).encode()
+        self.send_response_only(200)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text)
+
+
+class Servers(JsonServer):
     """An identity provider, the MCP server that it protects, and a language model with two accounts."""
 
     def do_GET(self) -> None:
@@ -70,22 +77,6 @@ class Servers(BaseHTTPRequestHandler):
             self.respond({"id": f"resp_{account}", "object": "response", "status": "completed", "output": [], "metadata": seen})
         else:
             self.respond({"jsonrpc": "2.0", "id": 1, "result": {}})
-
-    def respond(self, body: Json) -> None:
-        text = json.dumps(body).encode()
-        self.send_response_only(200)
-        self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(text)))
-        self.end_headers()
-        self.wfile.write(text)
-
-
-@contextmanager
-def servers(address: str) -> Iterator[None]:
-    with ReplicaServer((address, PORT), Servers) as server:
-        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
-        yield
-        server.shutdown()
 
 
 def configure(node: Gateway, origin: str) -> None:
@@ -211,7 +202,7 @@ def check_response_ids(node: Gateway, recording: Recording) -> None:
 
 def record(options: argparse.Namespace, prefix: Path) -> None:
     address = f"127.{random.randrange(1, 255)}.{random.randrange(256)}.3"
-    with servers(address), gateway(options, prefix, RECORDED_AT).running() as node:
+    with serving(address, Servers), gateway(options, prefix, RECORDED_AT).running() as node:
         configure(node, f"http://{address}:{PORT}")
         recording = use(node, address)
 
@@ -222,10 +213,9 @@ def record(options: argparse.Namespace, prefix: Path) -> None:
 
 def check(options: argparse.Namespace, prefix: Path) -> None:
     recording = Recording(**json.loads((options.folder / "sealed.json").read_text()))
-    prefix.mkdir()
-    subprocess.run(["tar", "-xzof", options.folder / "sealed.tar.gz", "-C", prefix], check=True)
+    unpack(options.folder / "sealed.tar.gz", prefix)
 
-    with servers(recording.address), gateway(options, prefix, CHECKED_AT).running() as node:
+    with serving(recording.address, Servers), gateway(options, prefix, CHECKED_AT).running() as node:
         check_logins(node, recording)
         check_response_ids(node, recording)
 

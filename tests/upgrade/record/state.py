@@ -25,7 +25,7 @@ from socketserver import ThreadingTCPServer
 from typing import Any
 
 from gateway import SETTINGS, TIMEOUT, Gateway, Json, Strings
-from record import CLUSTER, dump_database, pack, postgres_settings
+from record import CLUSTER, dump_database, pack, postgres_settings, unpack
 
 # The start of the year 2100. With PostgreSQL, nodes follow the database's clock instead.
 RECORDED_AT = 4_102_444_800
@@ -115,8 +115,8 @@ class ReplicaServer(ThreadingTCPServer):
 
 
 @contextmanager
-def replica(address: str) -> Iterator[None]:
-    with ReplicaServer((address, PORT), Replica) as server:
+def serving(address: str, handler: type[BaseHTTPRequestHandler]) -> Iterator[None]:
+    with ReplicaServer((address, PORT), handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
         yield
         server.shutdown()
@@ -314,6 +314,14 @@ def libfaketime() -> str:
     return str(library)
 
 
+def set_clock(node: Gateway, unix_time: int) -> None:
+    node.environment |= {
+        "LD_PRELOAD": libfaketime(),
+        "FAKETIME": f"{unix_time - int(time.time()):+}",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+    }
+
+
 def gateway(options: argparse.Namespace, prefix: Path, unix_time: int) -> Gateway:
     """Returns a node with the chosen store, whose clock continues from `unix_time`."""
     settings = SETTINGS | (CLUSTER if options.store == "cluster" else {})
@@ -321,11 +329,7 @@ def gateway(options: argparse.Namespace, prefix: Path, unix_time: int) -> Gatewa
         settings |= postgres_settings(options.database)
 
     node = Gateway(options.program.resolve(), prefix, settings)
-    node.environment |= {
-        "LD_PRELOAD": libfaketime(),
-        "FAKETIME": f"{unix_time - int(time.time()):+}",
-        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-    }
+    set_clock(node, unix_time)
     return node
 
 
@@ -341,7 +345,7 @@ def record(options: argparse.Namespace, prefix: Path) -> None:
     if options.store == "postgres":
         node.command("migrations", "bootstrap")
 
-    with replica(recording.first_replica), replica(recording.second_replica), node.running():
+    with serving(recording.first_replica, Replica), serving(recording.second_replica, Replica), node.running():
         configure(node, recording)
         use(node, recording)
         if options.store == "postgres":
@@ -363,13 +367,10 @@ def check(options: argparse.Namespace, prefix: Path) -> None:
     if options.store == "postgres":
         node.command("migrations", "up")
     else:
-        prefix.mkdir()
-        subprocess.run(
-            ["tar", "-xzof", options.folder / f"{options.store}.tar.gz", "-C", prefix], check=True
-        )
+        unpack(options.folder / f"{options.store}.tar.gz", prefix)
 
     Replica.has_changed = True
-    with replica(recording.first_replica), replica(recording.second_replica), node.running():
+    with serving(recording.first_replica, Replica), serving(recording.second_replica, Replica), node.running():
         check_sealed_ids(node, recording)
         check_pins(node)
         check_budget(node)

@@ -11,7 +11,7 @@ use troop_interface::{
 };
 
 /// The releases, from the first to the latest.
-const RELEASES: &[&str] = &["008ec616", "741415d9", "3338ef70"];
+const RELEASES: &[&str] = &["008ec616", "741415d9", "3338ef70", "8cc40bf3"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
