@@ -8,6 +8,7 @@ mod format_1;
 mod later;
 mod messages;
 mod promises;
+mod setups;
 mod state;
 
 use std::collections::BTreeMap;
