@@ -2,21 +2,27 @@
 //!
 //! - `X-Cluster-Wait` says how many nodes a change waits for.
 //! - `X-Cluster-Applied`, `X-Cluster-Pending` and `X-Cluster-Unconfirmed` say which nodes have it.
+//! - `X-Cluster-Followers-Behind` counts the followers that lack it.
 //! - `X-Config-Stamp` identifies it, so that `X-Config-Min-Stamp` can wait for it on another node.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix_web::http::Method;
 use actix_web::http::header::HeaderMap;
 use cluster::ConsistencyToken;
 use cluster::engine::Acks;
+use cluster::id::NodeId;
 use troop_authority::replication::Replication;
 use troop_authority::{WriteConcern, WriteReceipt};
 
+use crate::context::AdminContext;
+use crate::followers;
 use crate::response::AdminResponse;
 
 /// How long to wait for the nodes that a client requests.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of followers in `X-Cluster-Pending`.
+const MAX_NAMED_FOLLOWERS: usize = 50;
 /// How long to wait for the change that a client wants to read.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -77,16 +83,50 @@ pub fn after(response: AdminResponse, receipt: &WriteReceipt) -> AdminResponse {
         "X-Cluster-Applied",
         format!("{}/{}", receipt.applied, receipt.members),
     );
-    if !receipt.pending.is_empty() {
-        let ids = Vec::from_iter(receipt.pending.iter().map(ToString::to_string));
-        response = response.header("X-Cluster-Pending", ids.join(", "));
-    }
+    response = with_pending(response, &receipt.pending);
     if receipt.silent_peers > 0 {
         response = response.header("X-Cluster-Unconfirmed", receipt.silent_peers.to_string());
     }
     match receipt.token() {
         Some(token) => response.header("X-Config-Stamp", token.to_string()),
         None => response,
+    }
+}
+
+fn with_pending(response: AdminResponse, pending: &[NodeId]) -> AdminResponse {
+    if pending.is_empty() {
+        return response;
+    }
+    let ids: Vec<String> = pending.iter().map(ToString::to_string).collect();
+    response.header("X-Cluster-Pending", ids.join(", "))
+}
+
+/// Whether the client wants its change to be in effect on all nodes, including followers.
+pub fn waits_for_all(headers: &HeaderMap) -> bool {
+    let wait = headers.get("x-cluster-wait");
+    wait.and_then(|value| concern(value.to_str().ok()?.trim())) == Some(Acks::All)
+}
+
+/// Like [`after`], but first waits for the followers of a change that began at `began`. Only a node
+/// of a cluster has a receipt.
+pub async fn after_followers(
+    mut response: AdminResponse,
+    receipt: Option<WriteReceipt>,
+    context: &AdminContext,
+    began: Instant,
+) -> AdminResponse {
+    let lagging = receipt.as_ref().map(|receipt| receipt.pending.clone());
+    let mut pending = lagging.unwrap_or_default();
+    let behind = followers::wait::behind(context, &pending, began + WAIT_TIMEOUT).await;
+
+    if !behind.is_empty() {
+        response = response.header("X-Cluster-Followers-Behind", behind.len().to_string());
+    }
+    let named = behind.iter().take(MAX_NAMED_FOLLOWERS);
+    pending.extend(named.map(|id| NodeId(id.as_u128())));
+    match receipt {
+        Some(receipt) => after(response, &WriteReceipt { pending, ..receipt }),
+        None => with_pending(response, &pending),
     }
 }
 

@@ -18,6 +18,7 @@ use crate::access::AdminUser;
 use crate::access::admission::Admission;
 use crate::body::DecodedBody;
 use crate::context::AdminContext;
+use crate::followers::proposals::{self, FORCE_HEADER};
 use crate::query::QueryParams;
 use crate::response::AdminResponse;
 use crate::table::PathParams;
@@ -100,6 +101,15 @@ impl AdminRequest {
         change: Change,
         mut origin: ChangeOrigin,
     ) -> Result<Written, WriteError> {
+        // A part of a batch has no headers. Followers are asked about the batch as a whole.
+        let is_forced = self
+            .headers
+            .get(FORCE_HEADER)
+            .is_some_and(|it| it == "true");
+        if !is_forced && !self.headers.is_empty() {
+            proposals::check(&self.context, &change, &origin).await?;
+        }
+
         let options = &self.write_options;
         self.context.groups.join(&mut origin, options.command);
         let (user, catalog) = (self.user.as_ref(), &self.context.catalog);

@@ -1,4 +1,5 @@
-//! `changes lost`: lists, applies and discards the changes that PostgreSQL has lost.
+//! `changes lost`: lists, applies and discards the changes that PostgreSQL has lost, or that only
+//! followers still have.
 
 use std::process::ExitCode;
 
@@ -15,14 +16,15 @@ use super::{
 /// Options of `changes lost`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LostOptions {
-    /// Make the lost changes again. If the database is empty, fill it from this node's copy.
+    /// Make the lost changes again. If the database is empty, fill it from this node's copy. If
+    /// followers keep a configuration that this node lacks, take over their copy.
     #[arg(long, conflicts_with = "discard")]
     apply: bool,
     /// With --apply, also overwrite newer changes of the same entities.
     #[arg(long, requires = "apply")]
     force: bool,
-    /// Give up the lost changes on all nodes. If the database is empty, give up the whole
-    /// configuration.
+    /// Give up the lost changes on all nodes. If the database is empty, or followers keep a
+    /// configuration that this node lacks, give up that whole configuration.
     #[arg(long)]
     discard: bool,
     /// Print JSON.
@@ -64,7 +66,11 @@ pub fn run(options: &LostOptions, name: Program) -> CommandResult {
 
 fn print_result(body: &Value, options: &LostOptions, name: Program) {
     let (done, left) = (rows(body, "data"), rows(body, "left"));
-    if done.is_empty() && left.is_empty() {
+    let is_of_followers = body["kept_by_followers"] == true;
+    if is_of_followers && options.discard {
+        return print_error("followers now replace their copies with this node's configuration");
+    }
+    if done.is_empty() && left.is_empty() && !is_of_followers {
         return print_error("this node knows of no lost changes");
     }
     done.iter().for_each(|row| print_line(&line(row)));
@@ -74,10 +80,18 @@ fn print_result(body: &Value, options: &LostOptions, name: Program) {
         count => format!("{count} changes"),
     };
     let command = format!("{} changes lost", name.command);
-    print_error(&if options.apply {
+    let follower = body["follower"].as_str().unwrap_or_default();
+    print_error(&if options.apply && is_of_followers {
+        format!("applied {count} from the copy of follower {follower}")
+    } else if options.apply {
         format!("applied {count}")
     } else if options.discard {
         format!("discarded {count}")
+    } else if is_of_followers {
+        format!(
+            "follower {follower} keeps a configuration that this node lacks. '{command} --apply' \
+             takes it over, with {count}; with --discard, followers use this node's as it is"
+        )
     } else if body["database_replaced"] == true {
         format!(
             "the database is empty or was replaced. '{command} --apply' gives it this node's \

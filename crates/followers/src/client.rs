@@ -1,46 +1,38 @@
 //! Connects a follower to one of its members, and to another one when that connection ends.
 
+mod search;
+
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
-use futures_util::future::join_all;
-use rand::seq::SliceRandom;
-use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::client::TlsStream;
 use troop_authority::replication::local_catalog::LocalCatalog;
 use troop_base::backoff::Backoff;
 use troop_base::log_throttle::LogThrottle;
 use troop_store::{EmbeddedStore, StoreError};
 
+use self::search::{AcceptedConnection, MemberSearch};
 use crate::configuration::copy::DiskCopy;
 use crate::configuration::mirror::Mirror;
-use crate::connection::{Connection, ConnectionEnd, SendLimits, shortened, tune};
-use crate::credentials::{FollowerCredential, HandshakeError};
-use crate::greeting::{
-    self, FollowerGreeting, MAX_GREETING, MemberGreeting, NodeDescription, ProtocolVersions,
-};
+use crate::connection::{Connection, ConnectionEnd, SendLimits};
+use crate::credentials::FollowerCredential;
+use crate::greeting::NodeDescription;
 use crate::member_link::{ConnectedMember, MemberLink};
-use crate::wire::{MAX_BODY, MAX_HEAD, MessageReader};
 
 /// How long a follower that starts waits for a member before it serves its copy, which may have
-/// keys that were revoked since. It doesn't wait once all addresses have failed.
+/// keys that were revoked since. This begins when no address is left to try, and the follower
+/// doesn't wait once all have failed.
 const COPY_DELAY: Duration = Duration::from_secs(3);
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Includes the time in which a member catches up with this follower.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pauses between two rounds through all addresses.
 const REDIAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(4));
 /// After a connection that has lasted this long, the pauses begin at the shortest again.
 const STABLE_AFTER: Duration = Duration::from_secs(2);
-/// How many addresses are named when none of them works.
-const NAMED_PROBLEMS: usize = 3;
 /// Further large calls fail while this many bytes of them wait to be sent.
 const MAX_QUEUED: usize = 64 << 20;
 /// How long a follower that stops waits for its goodbye to be sent.
@@ -54,6 +46,9 @@ pub struct ClientOptions {
     /// Members or load balancers, each as `host:port`.
     pub addresses: Vec<String>,
     pub credential: FollowerCredential,
+    pub cluster_name: Option<String>,
+    /// Whether other machines need a client certificate for this follower's Admin API.
+    pub requires_certificates: bool,
     pub max_isolation: Option<Duration>,
     pub unusable_plugin: Arc<FindUnusablePlugin>,
 }
@@ -79,13 +74,21 @@ impl FollowerClient {
         let (copy, note) = DiskCopy::open(store, local.catalog())?;
         let (copy, options) = (Arc::new(copy), Arc::new(options));
         let stored = (Arc::clone(&copy), note);
-        let mirror = Mirror::new(Arc::clone(&link), local, stored, &options).await;
-        let open_copy = mirror.copy_opener();
+        let mirror = Mirror::new(Arc::clone(&link), Arc::clone(&local), stored, &options).await;
+        let search = MemberSearch::new(Arc::clone(&link), Arc::clone(&options), local);
+
+        let (open_copy, all_tried) = (mirror.copy_opener(), search.all_tried());
+        let open_copy_later = async move {
+            all_tried.await;
+            sleep(COPY_DELAY).await;
+            open_copy();
+        };
 
         let dialer = Dialer {
             link: Arc::clone(&link),
             options: Arc::clone(&options),
             mirror,
+            search,
             searching_since: Instant::now(),
             last_member: None,
             last_problem: None,
@@ -93,7 +96,7 @@ impl FollowerClient {
         };
         let (mut connecting, mut saving) = (JoinSet::new(), JoinSet::new());
         connecting.spawn(dialer.run());
-        connecting.spawn(sleep(COPY_DELAY).map(|()| open_copy()));
+        connecting.spawn(open_copy_later);
         saving.spawn(Arc::clone(&copy).keep_saving());
         Ok(Self {
             link,
@@ -136,18 +139,11 @@ impl FollowerClient {
     }
 }
 
-/// A connection on which a member has accepted the follower.
-struct AcceptedConnection {
-    stream: TlsStream<TcpStream>,
-    reader: MessageReader,
-    greeting: MemberGreeting,
-    address: SocketAddr,
-}
-
 struct Dialer {
     link: Arc<MemberLink>,
     options: Arc<ClientOptions>,
     mirror: Mirror,
+    search: MemberSearch,
     /// Since when the follower has had no connection.
     searching_since: Instant,
     /// The address of the last connection.
@@ -164,11 +160,13 @@ impl Dialer {
             let expiry = self.options.credential.certificate_expiry();
             self.link.status.lock().certificate_expiry = expiry;
 
-            match self.find_member().await {
-                Ok(connection) => {
+            let found = self.search.find(self.searching_since, self.last_member);
+            match found.await {
+                Ok(mut connection) => {
                     let connected = Instant::now();
-                    self.last_member = Some(connection.address);
-                    self.use_connection(connection).await;
+                    while let Some(better) = self.use_connection(connection).await {
+                        connection = better;
+                    }
                     self.searching_since = Instant::now();
                     if connected.elapsed() >= STABLE_AFTER {
                         backoff.reset();
@@ -181,90 +179,10 @@ impl Dialer {
         }
     }
 
-    /// Tries all addresses in random order. Names are resolved anew each time.
-    async fn find_member(&self) -> Result<AcceptedConnection, String> {
-        let names = &self.options.addresses;
-        let lookups = join_all(names.iter().map(|name| resolve(name))).await;
-        let (mut candidates, mut problems) = (Vec::new(), Vec::new());
-        for (name, lookup) in names.iter().zip(lookups) {
-            match lookup {
-                Ok(found) => candidates.extend(found.into_iter().map(|address| (name, address))),
-                Err(problem) => problems.push(format!("{name}: {problem}")),
-            }
-        }
-
-        // The member that was just lost may hang, and would keep the follower waiting again.
-        candidates.shuffle(&mut rand::rng());
-        candidates.sort_by_key(|(_, address)| Some(*address) == self.last_member);
-        for (name, address) in candidates {
-            match self.connect(name, address).await {
-                Ok(connection) => return Ok(connection),
-                Err(problem) => {
-                    tracing::debug!(name, %address, problem, "cannot follow this member");
-                    problems.push(format!("{address}: {problem}"));
-                }
-            }
-        }
-
-        // The same problems must give the same text, so that they are logged once.
-        problems.sort();
-        problems.truncate(NAMED_PROBLEMS);
-        Err(problems.join("; "))
-    }
-
-    async fn connect(&self, name: &str, address: SocketAddr) -> Result<AcceptedConnection, String> {
-        let socket = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-            Ok(Ok(socket)) => socket,
-            Ok(Err(error)) => return Err(format!("cannot connect: {error}")),
-            Err(_) => return Err("cannot connect: timed out".to_owned()),
-        };
-        tune(&socket);
-
-        let handshake = timeout(HANDSHAKE_TIMEOUT, self.handshake(name, address, socket)).await;
-        handshake.unwrap_or_else(|_| Err("the handshake has timed out".to_owned()))
-    }
-
-    async fn handshake(
-        &self,
-        name: &str,
-        address: SocketAddr,
-        socket: TcpStream,
-    ) -> Result<AcceptedConnection, String> {
-        let secured = self.options.credential.connect(name, socket).await;
-        let mut stream = secured.map_err(|error| match error {
-            HandshakeError::Rejected(reason) => reason,
-            error => format!("{error}; the member may be starting, or accept no followers"),
-        })?;
-
-        let own = FollowerGreeting {
-            protocol: ProtocolVersions::OWN,
-            node: self.options.node.clone(),
-            writes: self.mirror.writes(),
-            is_configured: self.mirror.is_configured(),
-            waiting_for: self.searching_since.elapsed().as_millis() as u64,
-        };
-        let mut reader = MessageReader::new(MAX_GREETING);
-        let exchange = async {
-            greeting::send(&mut stream, &own).await?;
-            greeting::receive::<MemberGreeting>(&mut stream, &mut reader).await
-        };
-        let mut greeting = exchange.await.map_err(|error| error.to_string())?;
-        if let Some(refusal) = &greeting.refusal {
-            return Err(shortened(refusal.as_bytes()));
-        }
-
-        greeting.node.clean();
-        reader.max_message = MAX_BODY + MAX_HEAD;
-        Ok(AcceptedConnection {
-            stream,
-            reader,
-            greeting,
-            address,
-        })
-    }
-
-    /// Follows the member until the connection ends.
-    async fn use_connection(&mut self, accepted: AcceptedConnection) {
+    /// Follows the member until the connection ends. If the follower ends it because the member is
+    /// outdated, this returns the connection to a better one.
+    async fn use_connection(&mut self, accepted: AcceptedConnection) -> Option<AcceptedConnection> {
+        self.last_member = Some(accepted.address);
         let (address, greeting, own) = (accepted.address, accepted.greeting, &self.options.node);
         let is_same_build =
             greeting.node.version == own.version && greeting.node.commit == own.commit;
@@ -272,10 +190,9 @@ impl Dialer {
             node: greeting.node,
             address,
             is_read_only: greeting.is_read_only,
-            requires_tokens: match greeting.is_read_only {
-                true => Some(true),
-                false => greeting.requires_tokens,
-            },
+            requires_tokens: (greeting.is_read_only.then_some(true)).or(greeting.requires_tokens),
+            is_stricter: greeting.requires_certificates && !self.options.requires_certificates,
+            may_be_outdated: watch::Sender::new(false),
             connection: Connection::new(SendLimits {
                 max_body: greeting.max_body,
                 max_queued: MAX_QUEUED,
@@ -309,7 +226,14 @@ impl Dialer {
             let Err(error) = mirror.follow(&member, is_same_build).await;
             member.connection.close(&error.to_string());
         };
-        let (end, ()) = tokio::join!(running, following);
+        let mut used = pin!(async { tokio::join!(running, following).0 });
+        let (end, better) = tokio::select! {
+            end = &mut used => (end, None),
+            better = self.search.replace_when_outdated(&member) => {
+                member.connection.close("the follower has found a member that is current");
+                (used.await, Some(better))
+            }
+        };
         member.position.send_replace(ConnectedMember::ENDED);
 
         self.last_problem = None;
@@ -319,6 +243,10 @@ impl Dialer {
             }
             error => tracing::warn!(%address, %error, "lost the connection to the member"),
         }
+
+        // The next member hasn't promised to have a change that arrived after its greeting.
+        let writes = link.note().unwrap_or_default().writes;
+        better.filter(|better| better.writes == writes)
     }
 
     /// Falls back to the copy, and shows why no member was found. That is logged unless the log has
@@ -349,13 +277,5 @@ impl Dialer {
             (true, false) => "requests are served with the last configuration",
         };
         tracing::warn!(problem, consequence, "cannot follow any member; will retry");
-    }
-}
-
-async fn resolve(name: &str) -> Result<Vec<SocketAddr>, String> {
-    match timeout(LOOKUP_TIMEOUT, lookup_host(name)).await {
-        Ok(Ok(addresses)) => Ok(addresses.collect()),
-        Ok(Err(error)) => Err(format!("cannot resolve the name: {error}")),
-        Err(_) => Err("cannot resolve the name: timed out".to_owned()),
     }
 }

@@ -6,13 +6,14 @@
 //! 1. On each new connection, the follower calls [`COMPARE`] with the checksums of its rows. The
 //!    member names the buckets that differ from its own. For a new follower, that is all of them.
 //! 2. The follower fetches the rows of these buckets with [`ROWS`], and puts them into effect at
-//!    once.
+//!    once. If they fit into one page, they come with the response to step 1.
 //! 3. From then on, it calls [`CHANGES`], to which the member responds when it has a change, or
 //!    after a few seconds. A follower that falls behind the member's log starts again at step 1.
 
 pub mod checksums;
 pub(crate) mod copy;
 pub(crate) mod feed;
+pub mod kept;
 pub(crate) mod mirror;
 pub mod rows;
 pub(crate) mod transfer;
@@ -24,7 +25,10 @@ use serde::{Deserialize, Serialize};
 use troop_catalog::Catalog;
 use uuid::Uuid;
 
-/// The call has the follower's [`checksums::Checksums`], and the response is a [`Difference`].
+use crate::greeting::FollowerGreeting;
+
+/// The call has the follower's [`checksums::Checksums`], and the response is a [`Difference`],
+/// which rows may follow.
 pub const COMPARE: &str = "configuration.compare";
 /// The call is empty. The response is a [`PageHead`], followed by rows.
 pub const ROWS: &str = "configuration.rows";
@@ -55,13 +59,34 @@ pub enum Coverage {
     /// The member has all of them.
     Complete,
     /// The member lacks some, but certainly has everything that is left. That is so after a
-    /// restore, or if the follower has belonged to other members.
+    /// restore.
     Superseded,
     /// The member lacks some, and so does a majority of its cluster. A node that is down may have
     /// them.
     MissingInMajority,
     /// The member lacks some, and can't find out whether they still exist.
     Behind,
+}
+
+/// Where a follower's configuration comes from, as seen by a member.
+#[derive(Clone, Copy, Debug)]
+pub struct Provenance {
+    /// Whether it is a state of the member's own configuration. Otherwise, the follower may have
+    /// its last copy.
+    pub is_own: bool,
+    /// Whether an operator has allowed the member to replace it.
+    pub is_released: bool,
+}
+
+/// What a member knows about its configuration, besides the rows.
+#[derive(Clone, Debug, Default)]
+pub struct SourceState {
+    pub writes: LatestWrites,
+    /// Identifies a configuration through all of its changes. A member that starts without data
+    /// has a new one, unless it gets the configuration from other members or from its database.
+    pub origin: Option<Uuid>,
+    /// Whether other members may have a newer configuration that this one can't get at the moment.
+    pub may_be_outdated: bool,
 }
 
 /// Where a member has its configuration from.
@@ -73,11 +98,11 @@ pub trait ConfigurationSource: Send + Sync {
     /// Why that configuration may be incomplete, so that no follower may get it.
     fn obstacle(&self) -> Option<String>;
 
-    /// Whether other members may have a newer configuration that this one can't get at the moment.
-    fn may_be_outdated(&self) -> bool;
-
     /// Includes all writes that were in effect when this was called. `None` if the node stops.
-    async fn latest_writes(&self) -> Option<LatestWrites>;
+    async fn state(&self) -> Option<SourceState>;
+
+    /// Afterwards, [`Self::state`] has an origin.
+    async fn provenance(&self, follower: &FollowerGreeting) -> Provenance;
 
     /// Tries to catch up with these writes, for a few seconds at most.
     async fn coverage(&self, writes: &LatestWrites) -> Coverage;
@@ -91,6 +116,11 @@ pub struct ConfigurationVersion {
     /// See [`checksums::Checksums::digest`].
     pub digest: u128,
     pub writes: LatestWrites,
+    /// See [`SourceState::origin`].
+    pub origin: Option<Uuid>,
+    /// See [`SourceState::may_be_outdated`].
+    #[serde(default)]
+    pub may_be_outdated: bool,
 }
 
 /// What a follower must fetch to get to a version.
@@ -99,6 +129,9 @@ pub struct Difference {
     pub version: ConfigurationVersion,
     /// The follower replaces all of its rows in these buckets.
     pub buckets: Vec<usize>,
+    /// Whether all rows of these buckets follow in the same response.
+    #[serde(default)]
+    pub includes_rows: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

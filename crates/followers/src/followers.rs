@@ -3,15 +3,20 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+use tokio::time::timeout;
 use troop_catalog::row::now;
+use uuid::Uuid;
 
-use crate::configuration::feed::Feed;
+use crate::configuration::feed::{Audience, Feed};
+use crate::configuration::kept::{KeptCopy, WantedCopy};
 use crate::configuration::transfer::FollowerTransfer;
 use crate::connection::{CallError, Connection, Handling, Receiver};
 use crate::credentials::VerifiedFollower;
@@ -35,10 +40,14 @@ pub struct ConnectedFollower {
     pub is_read_only: bool,
     /// In milliseconds since the Unix epoch.
     pub connected_at: u64,
+    /// See [`REVISION`](crate::greeting::REVISION).
+    pub(crate) revision: u32,
     pub(crate) credential: VerifiedFollower,
     pub(crate) connection: Arc<Connection>,
     pub(crate) transfer: FollowerTransfer,
     pub(crate) progress: Mutex<FollowerProgress>,
+    /// Changes when the follower reports its position, and when its connection ends.
+    pub(crate) progressed: watch::Sender<()>,
 }
 
 /// How far a follower has come with the configuration.
@@ -80,6 +89,10 @@ impl ConnectedFollower {
         !self.connection.is_closed()
     }
 
+    fn serves(&self, position: u64) -> bool {
+        self.progress.lock().position >= Some(position)
+    }
+
     pub fn status(&self) -> FollowerStatus {
         let progress = self.progress.lock().clone();
         let own_position = progress.lacking.map(|(position, _)| position);
@@ -98,6 +111,7 @@ impl ConnectedFollower {
             changes_behind: positions.map_or(0, |(own, its)| own.saturating_sub(its)),
             behind_for: progress.lacking.map(|(_, since)| since.elapsed()),
             problem: progress.problem,
+            kept_copy: None,
         }
     }
 }
@@ -128,6 +142,8 @@ pub struct FollowerStatus {
     /// Why the follower can't use all of the configuration, as it says itself. For one that has
     /// left or was turned away, it is the reason for that.
     pub problem: Option<String>,
+    /// Set if the follower was turned away because it has another configuration.
+    pub kept_copy: Option<KeptCopy>,
 }
 
 #[derive(Default)]
@@ -144,6 +160,9 @@ pub struct Followers {
     lists: Mutex<FollowerLists>,
     /// Set when the member starts to accept followers.
     pub(crate) feed: OnceLock<Weak<Feed>>,
+    pub(crate) wanted_copy: Mutex<Option<WantedCopy>>,
+    /// See [`Self::set_in_doubt`].
+    pub(crate) is_in_doubt: AtomicBool,
     calls: RwLock<HashMap<&'static str, CallHandler>>,
     notices: RwLock<HashMap<&'static str, NoticeHandler>>,
     leave_listeners: RwLock<Vec<Listener>>,
@@ -155,6 +174,8 @@ impl Followers {
             keep_for,
             lists: Mutex::default(),
             feed: OnceLock::new(),
+            wanted_copy: Mutex::default(),
+            is_in_doubt: AtomicBool::new(false),
             calls: RwLock::default(),
             notices: RwLock::default(),
             leave_listeners: RwLock::default(),
@@ -228,6 +249,44 @@ impl Followers {
         feed.refresh().await.ok()
     }
 
+    /// The [`FollowerStatus::digest`] of a follower of this kind that is up to date.
+    pub fn current_digest(&self, is_read_only: bool) -> Option<String> {
+        let (state, _) = self.feed.get()?.upgrade()?.current();
+        let digest = state.checksums(Audience::of(is_read_only)).digest();
+        Some(format!("{digest:032x}"))
+    }
+
+    /// When this member's configuration last changed.
+    pub fn changed_at(&self) -> Option<Instant> {
+        self.feed.get()?.upgrade()?.current().0.changed_at
+    }
+
+    /// Waits at most `limit` until the connected followers serve the configuration that is now in
+    /// effect on this member. Returns the IDs of those that don't.
+    pub async fn wait_until_current(&self, limit: Duration) -> Vec<Uuid> {
+        let position = self.current_position().await.unwrap_or(u64::MAX);
+        let mut followers = self.connected();
+
+        let waiting = async {
+            for follower in &followers {
+                let mut progress = follower.progressed.subscribe();
+                while follower.is_connected() && !follower.serves(position) {
+                    let _ = progress.changed().await;
+                }
+            }
+        };
+        let _ = timeout(limit, waiting).await;
+
+        followers.retain(|follower| !follower.serves(position));
+        followers.iter().map(|follower| follower.node.id).collect()
+    }
+
+    /// Sets whether followers keep another configuration, and none has this member's. New followers
+    /// are refused meanwhile, because they would be ready without the routes of the others.
+    pub fn set_in_doubt(&self, is_in_doubt: bool) {
+        self.is_in_doubt.store(is_in_doubt, Ordering::Relaxed);
+    }
+
     /// Drops all handlers and listeners, which may refer to the rest of the node.
     pub(crate) fn clear_handlers(&self) {
         self.calls.write().clear();
@@ -249,6 +308,7 @@ impl Followers {
             ..follower.status()
         });
         self.lists.lock().connected.remove(&follower.number);
+        follower.progressed.send_replace(());
 
         let listeners = self.leave_listeners.read().clone();
         listeners.iter().for_each(|listener| listener(follower));

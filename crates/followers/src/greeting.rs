@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -30,17 +31,32 @@ impl ProtocolVersions {
     };
 }
 
+/// The revision of the protocol that this version of Troop has. With revision 1, a follower leaves
+/// an outdated member by itself, reads rows that come with a difference, and can send its copy.
+pub const REVISION: u32 = 1;
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FollowerGreeting {
     pub protocol: ProtocolVersions,
+    /// See [`REVISION`].
+    pub revision: u32,
+    pub cluster_name: Option<String>,
     pub node: NodeDescription,
     /// The writes that the follower's configuration may contain.
     pub writes: LatestWrites,
+    /// See [`SourceState::origin`](crate::configuration::SourceState::origin).
+    pub origin: Option<Uuid>,
+    /// The digest of the follower's configuration.
+    pub digest: Option<u128>,
+    /// When a member last confirmed that configuration, in milliseconds since the Unix epoch.
+    pub last_contact: u64,
     /// Whether the follower has anything for requests.
     pub is_configured: bool,
     /// For how long the follower has been looking for a member, in milliseconds.
     pub waiting_for: u64,
+    /// Whether a member that may be outdated should refuse the follower.
+    pub needs_current: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -50,7 +66,13 @@ pub struct MemberGreeting {
     pub node: NodeDescription,
     /// Why the member doesn't accept the follower. It then closes the connection.
     pub refusal: Option<String>,
+    /// Whether the refusal is only due to [`FollowerGreeting::needs_current`].
+    pub may_be_outdated: bool,
+    /// Whether the follower should send all of its rows after the refusal, in one message.
+    pub wants_copy: bool,
     pub is_read_only: bool,
+    /// Whether other machines need a client certificate for the member's Admin API.
+    pub requires_certificates: bool,
     /// Whether the member's Admin API requires tokens. `None` if it does as soon as it has users.
     pub requires_tokens: Option<bool>,
     /// The largest body of a message that the member accepts, in bytes.
@@ -62,11 +84,21 @@ pub async fn send(
     greeting: &impl Serialize,
 ) -> std::io::Result<()> {
     let body = serde_json::to_vec(greeting).expect("a greeting has a text");
-    let mut message = OutgoingMessage::new(&MessageHead::Greeting, body.into());
-    let mut frames = Vec::new();
-    while !message.write_frame(&mut frames) {}
+    send_message(stream, &MessageHead::Greeting, body.into()).await
+}
 
-    stream.write_all(&frames).await?;
+pub(crate) async fn send_message(
+    stream: &mut (impl AsyncWrite + Unpin),
+    head: &MessageHead,
+    body: Bytes,
+) -> std::io::Result<()> {
+    let mut message = OutgoingMessage::new(head, body);
+    let (mut frame, mut is_last) = (Vec::new(), false);
+    while !is_last {
+        frame.clear();
+        is_last = message.write_frame(&mut frame);
+        stream.write_all(&frame).await?;
+    }
     stream.flush().await
 }
 

@@ -15,6 +15,7 @@ pub mod followers;
 pub mod greeting;
 pub mod limits;
 pub mod member_link;
+pub mod proposals;
 pub mod server;
 pub mod wire;
 pub mod writes;

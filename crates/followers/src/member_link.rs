@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::configuration::copy::CopyNote;
 use crate::connection::{CallError, Connection, Handling, Receiver};
 use crate::greeting::NodeDescription;
 
@@ -31,6 +32,9 @@ pub struct ConnectedMember {
     /// Whether it takes a token to read what this member sends. `None` if that depends on whether
     /// there are users among the rows. Those of a read-only follower never say so.
     pub requires_tokens: Option<bool>,
+    /// Whether the member's Admin API requires client certificates, and the follower's doesn't.
+    pub is_stricter: bool,
+    pub(crate) may_be_outdated: watch::Sender<bool>,
     pub(crate) connection: Arc<Connection>,
     /// The member's position that the follower serves. It becomes [`Self::ENDED`] at the end.
     pub(crate) position: watch::Sender<u64>,
@@ -38,6 +42,12 @@ pub struct ConnectedMember {
 
 impl ConnectedMember {
     pub(crate) const ENDED: u64 = u64::MAX;
+
+    /// [`Self::requires_tokens`] for the calls that the follower responds to itself. A client that
+    /// needs no certificate here must show a token instead.
+    pub(crate) fn tokens_for_copy(&self) -> Option<bool> {
+        self.is_stricter.then_some(true).or(self.requires_tokens)
+    }
 
     /// Waits until the follower serves this position of the member's configuration. Returns false
     /// if the connection ends first, or if that takes too long.
@@ -92,6 +102,8 @@ pub struct LinkStatus {
 pub struct MemberLink {
     pub(crate) member: watch::Sender<Option<Arc<ConnectedMember>>>,
     pub(crate) status: Mutex<LinkStatus>,
+    /// Describes the configuration that the follower has, if it has one.
+    pub(crate) note: Mutex<Option<CopyNote>>,
     pub(crate) serving: watch::Sender<(bool, Option<Instant>)>,
     pub(crate) requires_tokens: Mutex<Option<bool>>,
     /// Whether the follower's own credential is a read-only one.
@@ -138,6 +150,10 @@ impl MemberLink {
             Some(problem) => format!("{text}: {problem}"),
             None => text.to_owned(),
         }
+    }
+
+    pub(crate) fn note(&self) -> Option<CopyNote> {
+        self.note.lock().clone()
     }
 
     /// Drops all handlers, which may refer to the rest of the node.

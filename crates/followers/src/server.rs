@@ -1,51 +1,33 @@
 //! Accepts followers on a member, and keeps their connections.
 
+mod admission;
+
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use rustls::server::Acceptor;
-use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-use tokio_rustls::server::TlsStream;
-use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
-use troop_catalog::row::now;
+use tokio_rustls::StartHandshake;
 
 use crate::configuration::feed::Feed;
 use crate::configuration::transfer::{self, Transfers};
-use crate::configuration::{CHANGES, COMPARE, ConfigurationSource, Coverage, ROWS};
-use crate::connection::{Connection, ConnectionEnd, SendLimits, tune};
-use crate::credentials::{FollowerRights, HandshakeError, MemberCredentials, VerifiedFollower};
-use crate::followers::{
-    ConnectedFollower, FollowerProgress, FollowerReceiver, FollowerStatus, Followers,
-};
-use crate::greeting::{
-    self, FollowerGreeting, MAX_GREETING, MemberGreeting, NodeDescription, ProtocolVersions,
-};
-use crate::wire::{MAX_BODY, MAX_HEAD, MessageReader};
+use crate::configuration::{CHANGES, COMPARE, ConfigurationSource, ROWS};
+use crate::connection::ConnectionEnd;
+use crate::credentials::MemberCredentials;
+use crate::followers::{ConnectedFollower, FollowerReceiver, Followers};
+use crate::greeting::NodeDescription;
 
-/// The maximum number of connections whose credentials aren't known yet, and how long they have.
+/// The maximum number of connections whose credentials aren't known yet.
 const MAX_HANDSHAKES: usize = 256;
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest body that a read-only follower may send, in bytes.
-const MAX_READ_ONLY_BODY: usize = 8 << 20;
-/// A follower is disconnected if this many bytes of large messages wait for it.
-const MAX_QUEUED: usize = 16 << 20;
-/// How long a follower keeps writes that a majority of the cluster lacks. The node that has them
-/// may only be restarting. After that, getting later changes matters more.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(30);
-/// A member that may be outdated sends its followers away after this time, and then at this
-/// interval. It takes them back once they have tried the other members for a moment, as it is
-/// better than none.
-const OUTDATED_GRACE: Duration = Duration::from_secs(3);
+/// A member that may be outdated disconnects the followers that don't leave by themselves, at this
+/// interval. They then try the other members.
 const OUTDATED_INTERVAL: Duration = Duration::from_secs(30);
-const OUTDATED_SEARCH: Duration = Duration::from_secs(1);
-const MAY_BE_OUTDATED: &str = "the member can't read its database, so others are tried first";
+pub(crate) const MAY_BE_OUTDATED: &str = "the member can't reach its database or a majority of its \
+    cluster, so other members are preferred";
 /// How often the member checks its own readiness and the transfers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often it checks whether the certificates of connected followers have expired.
@@ -95,8 +77,11 @@ pub struct ServerOptions {
     pub node: NodeDescription,
     pub credentials: MemberCredentials,
     pub max_followers: usize,
-    /// See [`MemberGreeting::requires_tokens`].
+    pub cluster_name: Option<String>,
+    /// See [`MemberGreeting::requires_tokens`](crate::greeting::MemberGreeting::requires_tokens).
     pub requires_tokens: Option<bool>,
+    /// Whether other machines need a client certificate for the Admin API.
+    pub requires_certificates: bool,
     pub source: Arc<dyn ConfigurationSource>,
     /// Changes whenever another catalog takes effect.
     pub catalog_changes: watch::Receiver<()>,
@@ -112,6 +97,8 @@ struct ServerState {
     options: ServerOptions,
     followers: Arc<Followers>,
     feed: Arc<Feed>,
+    /// When followers could first get the configuration.
+    ready_since: OnceLock<Instant>,
     last_number: AtomicU64,
     is_stopping: AtomicBool,
 }
@@ -128,6 +115,7 @@ impl FollowerServer {
             options,
             followers,
             feed,
+            ready_since: OnceLock::new(),
             last_number: AtomicU64::new(0),
             is_stopping: AtomicBool::new(false),
         });
@@ -188,7 +176,7 @@ impl ServerState {
         let mut checks = interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut credentials_checked = Instant::now();
-        let mut send_away_at = Instant::now() + OUTDATED_GRACE;
+        let mut send_away_at = Instant::now();
 
         loop {
             tokio::select! {
@@ -200,14 +188,19 @@ impl ServerState {
                 }
             }
 
-            if let Err(obstacle) = self.feed.refresh().await {
-                self.disconnect_all(&format!("the member isn't ready: {obstacle}"));
+            match self.feed.refresh().await {
+                Ok(_) => _ = self.ready_since.get_or_init(Instant::now),
+                Err(obstacle) => self.disconnect_all(&not_ready(&obstacle)),
             }
-            if !self.options.source.may_be_outdated() {
-                send_away_at = Instant::now() + OUTDATED_GRACE;
+            if !self.feed.current().1.may_be_outdated {
+                send_away_at = Instant::now();
             } else if Instant::now() >= send_away_at {
                 send_away_at = Instant::now() + OUTDATED_INTERVAL;
-                self.disconnect_all(MAY_BE_OUTDATED);
+                for follower in self.followers.connected() {
+                    if follower.revision == 0 {
+                        follower.disconnect(MAY_BE_OUTDATED);
+                    }
+                }
             }
 
             if credentials_checked.elapsed() >= CREDENTIALS_INTERVAL {
@@ -277,185 +270,10 @@ impl ServerState {
             error => tracing::warn!(%id, name, %address, %error, "lost a follower's connection"),
         }
     }
-
-    /// Checks a connection's credential and greeting. Refusals are logged.
-    async fn admit(
-        &self,
-        arrival: Arrival,
-        address: SocketAddr,
-    ) -> Option<(TlsStream<TcpStream>, MessageReader, Arc<ConnectedFollower>)> {
-        let mut reader = MessageReader::new(MAX_GREETING);
-        let handshake = timeout(HANDSHAKE_TIMEOUT, self.handshake(arrival, &mut reader)).await;
-        let (mut stream, credential, mut greeting) = match handshake {
-            Ok(Ok(shaken)) => shaken,
-            Ok(Err(HandshakeError::Rejected(reason))) => {
-                tracing::warn!(%address, reason, "follower rejected");
-                return None;
-            }
-            // Load balancers connect like this to see whether the port is open.
-            Ok(Err(HandshakeError::Connection(error))) => {
-                tracing::debug!(%address, %error, "the handshake of a follower has failed");
-                return None;
-            }
-            Err(_) => {
-                tracing::debug!(%address, "the handshake of a follower has timed out");
-                return None;
-            }
-        };
-
-        greeting.node.clean();
-        let refusal = self.refusal(&greeting).await;
-        let follower = self.new_follower(greeting.node, address, credential);
-        let max_body = match follower.is_read_only {
-            true => MAX_READ_ONLY_BODY,
-            false => MAX_BODY,
-        };
-        reader.max_message = max_body + MAX_HEAD;
-
-        let response = MemberGreeting {
-            protocol: ProtocolVersions::OWN,
-            node: self.options.node.clone(),
-            refusal,
-            is_read_only: follower.is_read_only,
-            requires_tokens: self.options.requires_tokens,
-            max_body,
-        };
-        let sent = timeout(HANDSHAKE_TIMEOUT, greeting::send(&mut stream, &response)).await;
-        let Some(reason) = response.refusal else {
-            return matches!(sent, Ok(Ok(()))).then_some((stream, reader, follower));
-        };
-
-        let (id, name) = (follower.node.id, follower.node.name.as_str());
-        tracing::warn!(%id, name, %address, reason, "follower rejected");
-        self.followers.add_departed(FollowerStatus {
-            is_connected: false,
-            problem: Some(reason),
-            ..follower.status()
-        });
-        let _ = timeout(HANDSHAKE_TIMEOUT, stream.shutdown()).await;
-        None
-    }
-
-    async fn handshake(
-        &self,
-        arrival: Arrival,
-        reader: &mut MessageReader,
-    ) -> Result<(TlsStream<TcpStream>, VerifiedFollower, FollowerGreeting), HandshakeError> {
-        let start = match arrival {
-            Arrival::Started(start) => *start,
-            Arrival::Unread(socket) => LazyConfigAcceptor::new(Acceptor::default(), socket)
-                .await
-                .map_err(HandshakeError::Connection)?,
-        };
-        let (mut stream, credential) = self.options.credentials.accept(start).await?;
-        tune(stream.get_ref().0);
-
-        let greeting = greeting::receive(&mut stream, reader).await;
-        let greeting = greeting.map_err(|error| HandshakeError::Rejected(error.to_string()))?;
-        Ok((stream, credential, greeting))
-    }
-
-    /// Why this follower must not follow this member, at least for now.
-    async fn refusal(&self, follower: &FollowerGreeting) -> Option<String> {
-        let (own, its) = (ProtocolVersions::OWN, follower.protocol);
-        if its.oldest > own.newest || its.newest < own.oldest {
-            let older = if its.newest < own.oldest {
-                "follower"
-            } else {
-                "member"
-            };
-            return Some(format!(
-                "the follower has Troop {} and the member has {}, which have no version of the \
-                 protocol in common; upgrade the {older}",
-                follower.node.version, self.options.node.version
-            ));
-        }
-
-        let source = &self.options.source;
-        let not_ready = |obstacle: String| format!("the member isn't ready: {obstacle}");
-        if let Some(obstacle) = source.obstacle() {
-            return Some(not_ready(obstacle));
-        }
-        let coverage = source.coverage(&follower.writes).await;
-        if let Err(obstacle) = self.feed.refresh().await {
-            return Some(not_ready(obstacle));
-        }
-        let is_configured = self.feed.current().0.catalog.is_configured();
-        if let Some(reason) = setback(follower, coverage, is_configured) {
-            return Some(reason.to_owned());
-        }
-        let has_searched = Duration::from_millis(follower.waiting_for) >= OUTDATED_SEARCH;
-        if source.may_be_outdated() && !has_searched {
-            return Some(MAY_BE_OUTDATED.to_owned());
-        }
-
-        let limit = self.options.max_followers;
-        if self.followers.connected_count() >= limit {
-            return Some(format!(
-                "the member has its maximum of {limit} followers; add members, or raise its limit \
-                 of file descriptors"
-            ));
-        }
-        let is_stopping = self.is_stopping.load(Ordering::Relaxed);
-        is_stopping.then(|| "the member is stopping".to_owned())
-    }
-
-    fn new_follower(
-        &self,
-        node: NodeDescription,
-        address: SocketAddr,
-        credential: VerifiedFollower,
-    ) -> Arc<ConnectedFollower> {
-        let position = self.feed.current().0.position;
-        Arc::new(ConnectedFollower {
-            number: self.last_number.fetch_add(1, Ordering::Relaxed) + 1,
-            node: Arc::new(node),
-            address,
-            is_read_only: credential.rights == FollowerRights::ReadOnly,
-            connected_at: now(),
-            credential,
-            connection: Connection::new(SendLimits {
-                max_body: MAX_BODY,
-                max_queued: MAX_QUEUED,
-            }),
-            transfer: transfer::FollowerTransfer::default(),
-            progress: Mutex::new(FollowerProgress {
-                lacking: Some((position, Instant::now())),
-                ..FollowerProgress::default()
-            }),
-        })
-    }
 }
 
-/// Why a member's configuration would take a follower back, unless it wouldn't or has to.
-fn setback(
-    follower: &FollowerGreeting,
-    coverage: Coverage,
-    is_configured: bool,
-) -> Option<&'static str> {
-    let has_waited = Duration::from_millis(follower.waiting_for) >= MAJORITY_PATIENCE;
-    match coverage {
-        Coverage::Complete => None,
-        Coverage::Behind => Some(
-            "the follower has changes that the member lacks, and the member can't reach its \
-             database or a majority of its cluster",
-        ),
-        Coverage::MissingInMajority if !has_waited => Some(
-            "the follower has changes that the member lacks; a node of the cluster that is down \
-             may still bring them",
-        ),
-        // A member that has lost its disk looks like this, and would take away all routes.
-        _ if follower.is_configured && !is_configured => Some(
-            "the member has no configuration, and the follower has one from elsewhere; it follows \
-             once you have given the member a configuration",
-        ),
-        Coverage::MissingInMajority | Coverage::Superseded => {
-            tracing::warn!(id = %follower.node.id, name = follower.node.name,
-                "a follower has changes that this member lacks, as after a restore; it gets this \
-                 member's configuration instead");
-            None
-        }
-    }
+fn not_ready(obstacle: &str) -> String {
+    format!("the member isn't ready: {obstacle}")
 }
 
 /// Takes a follower off the list when its task ends, also after a panic.

@@ -1,5 +1,5 @@
 //! `/cluster`: the state of the cluster. Without `cluster = on`, a node that accepts followers only
-//! has the status.
+//! has the status and the barrier.
 
 mod followers;
 pub mod history;
@@ -7,7 +7,7 @@ pub mod nodes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster::engine::{NodeState, PeerStatus, Rejection, Unready};
 use cluster::id::{NodeId, RecordKey};
@@ -16,6 +16,8 @@ use serde_json::{Value, json};
 use troop_admin_core::conflicts::kind;
 use troop_admin_core::context::TROOP_VERSION;
 use troop_admin_core::followers::directory::FollowerAnnouncement;
+use troop_admin_core::followers::origins::OriginLists;
+use troop_admin_core::followers::wait;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::running_node::Readiness;
@@ -34,6 +36,7 @@ pub fn endpoints(table: &mut EndpointTable) {
     table.answer::<nodes::DrainCommand>();
     table.answer::<history::LostVersionQuery>();
     table.answer::<FollowerAnnouncement>();
+    table.answer::<OriginLists>();
     table
         .set("/cluster/status", "GET", handler(status))
         .parameters(&[followers::PARAMETER])
@@ -91,6 +94,9 @@ pub fn endpoints_outside_of_cluster(table: &mut EndpointTable) {
     table
         .set("/cluster/status", "GET", handler(own_status))
         .parameters(&[followers::PARAMETER])
+        .for_operators();
+    table
+        .set("/cluster/barrier", "POST", handler(barrier))
         .for_operators();
 }
 
@@ -323,7 +329,6 @@ fn extend(
 }
 
 async fn barrier(call: AdminRequest) -> AdminResult {
-    let cluster = cluster(&call)?;
     let stated = call.query.get("timeout").map(str::parse::<f64>);
     let seconds = match stated {
         None => BARRIER_TIMEOUT,
@@ -335,12 +340,17 @@ async fn barrier(call: AdminRequest) -> AdminResult {
             ));
         }
     };
-    let missing = cluster
-        .handle()
-        .barrier(Duration::from_secs_f64(seconds))
-        .await
-        .map_err(stopped)?;
-    let missing: Vec<String> = missing.iter().map(NodeId::to_string).collect();
+    let limit = Duration::from_secs_f64(seconds);
+    let deadline = Instant::now() + limit;
+
+    let members = match call.context.peers.cluster() {
+        Some(cluster) => cluster.handle().barrier(limit).await.map_err(stopped)?,
+        None => Vec::new(),
+    };
+    let followers = wait::behind(&call.context, &members, deadline).await;
+
+    let mut missing: Vec<String> = members.iter().map(NodeId::to_string).collect();
+    missing.extend(followers.iter().map(Uuid::to_string));
     Ok(AdminResponse::json(
         if missing.is_empty() { 200 } else { 504 },
         &json!({"reached": missing.is_empty(), "missing": missing}),

@@ -1,5 +1,7 @@
 //! Starts and stops what a node has as a follower, or as a member that accepts followers.
 
+pub mod kept_copy;
+mod proposals;
 mod source;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,13 +10,15 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use troop_admin_core::context::{AdminContext, TROOP_VERSION};
+use troop_admin_core::followers::origins::Origins;
 use troop_followers::client::{ClientOptions, FollowerClient};
 use troop_followers::credentials::{CredentialError, FollowerCredential, MemberCredentials};
 use troop_followers::server::{Entrance, FollowerServer, ServerOptions};
 use troop_followers::{MemberLink, NodeDescription};
 use troop_settings::Settings;
 use troop_settings::followers::{AcceptedFollowers, FollowerRights};
-use troop_store::EmbeddedStore;
+use troop_settings::value::ClientVerification;
+use troop_store::{EmbeddedStore, StoreError};
 
 use crate::StartError;
 use crate::local_node::LocalNode;
@@ -37,7 +41,7 @@ pub enum FollowerRole {
 /// The parts of a node that either role needs.
 pub struct RoleContext<'a> {
     pub settings: &'a Settings,
-    pub admin: &'a AdminContext,
+    pub admin: &'a Arc<AdminContext>,
     pub running: &'a Arc<LocalNode>,
     pub configuration: &'a CatalogHandle,
     pub store: &'a Arc<EmbeddedStore>,
@@ -60,6 +64,8 @@ impl FollowerRole {
                     ..describe(node.admin)
                 },
                 addresses: following.addresses,
+                cluster_name: settings.cluster_name.clone(),
+                requires_certificates: requires_certificates(settings),
                 max_isolation: (!max_isolation.is_zero()).then_some(max_isolation),
                 unusable_plugin: Arc::new(move || {
                     let snapshot = snapshot.load();
@@ -67,9 +73,18 @@ impl FollowerRole {
                     Some(format!("cannot use the plugin {problem}"))
                 }),
             };
+            proposals::serve(link, node.configuration);
             let (local, store) = (Arc::new(node.configuration.clone()), Arc::clone(node.store));
             let client = FollowerClient::start(Arc::clone(link), options, local, store).await?;
             return Ok(Self::Follower(client));
+        }
+
+        // Any member of a cluster may be the last one that knows the origins.
+        if running.followers.is_some() || running.replication.is_some() {
+            let cluster = running.replication.as_ref();
+            let is_new = cluster.is_some_and(|it| it.first_join().is_some() && !it.is_migrating());
+            let has_configuration = !is_new && node.configuration.catalog().is_configured();
+            Origins::start(node.admin, has_configuration).await;
         }
 
         let (Some(followers), Some(accepted)) = (&running.followers, settings.accepted_followers())
@@ -80,9 +95,12 @@ impl FollowerRole {
             node: describe(node.admin),
             credentials: MemberCredentials::new(&accepted)?,
             max_followers: node.max_followers,
+            cluster_name: settings.cluster_name.clone(),
+            requires_certificates: requires_certificates(settings),
             requires_tokens: node.admin.options.access.options.requires_tokens(),
             source: Arc::new(MemberSource {
-                data_id: source::data_id(&node.admin.services.disk_cache).await,
+                context: Arc::downgrade(node.admin),
+                origins: Origins::of(&node.admin.services),
                 running: Arc::clone(running),
                 configuration: node.configuration.clone(),
             }),
@@ -160,6 +178,32 @@ pub async fn first_attempt(link: &MemberLink) {
         }
     };
     let _ = timeout(FIRST_ATTEMPT_TIMEOUT, attempted).await;
+}
+
+/// Moves a follower's copy out of the way if `error` says that it can't be read. Returns whether
+/// the follower can now start, and fetch the configuration from a member.
+pub fn set_unreadable_copy_aside(error: &StartError) -> bool {
+    let StartError::Store(StoreError::Damaged { path, .. } | StoreError::MissingKey { path, .. }) =
+        error
+    else {
+        return false;
+    };
+
+    let moved = path.with_extension("unreadable");
+    if let Err(error) = std::fs::rename(path, &moved) {
+        tracing::error!(%error, "cannot move the unreadable copy of the configuration");
+        return false;
+    }
+    tracing::error!(%error, moved_to = %moved.display(),
+        "cannot read the copy of the configuration; starting without it");
+    true
+}
+
+/// Whether other machines can only use the Admin API with a client certificate.
+fn requires_certificates(settings: &Settings) -> bool {
+    settings.nginx_admin_ssl_verify_client == ClientVerification::On
+        && settings.admin_listen.iter().any(|listen| listen.ssl)
+        && settings.public_admin_addresses().is_empty()
 }
 
 fn describe(admin: &AdminContext) -> NodeDescription {

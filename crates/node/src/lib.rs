@@ -146,7 +146,7 @@ fn run_as(
             ("admin_listen", settings.admin_listen.clone()),
             ("status_listen", settings.status_listen.clone()),
         ];
-        let node = start::Node::start(settings, mode).await?;
+        let node = start_node(settings, mode).await?;
         for (setting, listeners) in listening {
             listeners.iter().for_each(|listen| {
                 tracing::info!(setting, address = %listen.address,
@@ -173,6 +173,28 @@ fn run_as(
     // Dropping the runtime would wait for blocking work, however long that takes.
     std::mem::forget(runtime);
     outcome
+}
+
+/// A follower can get the configuration again, so a copy that it can't read doesn't stop it. In an
+/// upgrade it does, because the previous process can go on serving.
+async fn start_node(settings: Settings, mut mode: StartMode) -> Result<start::Node, StartError> {
+    let mut second_attempt = match mode {
+        _ if !settings.is_follower() => None,
+        StartMode::Library => Some(StartMode::Library),
+        StartMode::CommandLine => Some(StartMode::CommandLine),
+        StartMode::Successor(_) => None,
+    };
+
+    loop {
+        let error = match start::Node::start(settings.clone(), mode).await {
+            Ok(node) => return Ok(node),
+            Err(error) => error,
+        };
+        match second_attempt.take() {
+            Some(again) if followers::set_unreadable_copy_aside(&error) => mode = again,
+            _ => return Err(error),
+        }
+    }
 }
 
 #[cfg(test)]

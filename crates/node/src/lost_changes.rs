@@ -1,6 +1,7 @@
 //! `/lost-changes`, with which `troop changes lost` lists, applies and discards what PostgreSQL has
-//! lost. Only the control socket has it: the changes can be those of the Admin API's own users, and
-//! a node that has started with a replaced database keeps its Admin API closed.
+//! lost, or what only followers still have. Only the control socket has it: the changes can be
+//! those of the Admin API's own users, and a node that has started with a replaced database keeps
+//! its Admin API closed.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -15,6 +16,9 @@ use troop_catalog::history::ChangedRow;
 use troop_catalog::{Catalog, Change, WriteError, is_access_control};
 use troop_store::postgres::rewind::{applicable, is_revocation, is_superseded};
 use troop_store::postgres::{PostgresError, PostgresStore};
+use uuid::Uuid;
+
+use crate::followers::kept_copy::{self, FetchedCopy};
 
 #[derive(Clone, Copy)]
 enum LostAction {
@@ -42,8 +46,20 @@ async fn respond(
     database: Option<Arc<PostgresStore>>,
     action: LostAction,
 ) -> AdminResult {
+    // What a node has saved of its own database comes first, as followers have no more than that.
+    let has_own =
+        (database.as_ref()).is_some_and(|it| it.is_replaced() || !it.lost_rows().is_empty());
+    let kept = kept_copy::origins(&call.context);
+    if !has_own && !kept.is_empty() {
+        return respond_about_followers(&call, &kept, action).await;
+    }
+
     let Some(database) = database else {
-        let message = "only nodes with database = postgres can have lost changes";
+        if call.context.running.followers().is_some() {
+            let nothing = json!({"database_replaced": false, "data": [], "left": []});
+            return Ok(AdminResponse::ok(&nothing));
+        }
+        let message = "only nodes with database = postgres or with followers can have lost changes";
         return Err(AdminResponse::message(400, message));
     };
 
@@ -75,6 +91,30 @@ async fn respond(
         "data": shown(&call, &catalog, &done, is_replaced),
         "left": shown(&call, &catalog, &left, is_replaced),
     })))
+}
+
+/// `kept` are the origins of the followers' copies. In the response, `follower` is the one whose
+/// copy was used. Discarding needs none.
+async fn respond_about_followers(
+    call: &AdminRequest,
+    kept: &[Uuid],
+    action: LostAction,
+) -> AdminResult {
+    let mut body = json!({"database_replaced": false, "kept_by_followers": true, "data": [],
+        "left": []});
+
+    if !matches!(action, LostAction::Discard) {
+        let copy = FetchedCopy::fetch(&call.context).await?;
+        if matches!(action, LostAction::Apply) {
+            copy.take_over(call).await?;
+        }
+        body["data"] = shown(call, &call.catalog, &copy.changes, true).into();
+        body["follower"] = copy.follower.into();
+    }
+    if !matches!(action, LostAction::List) {
+        kept_copy::release(&call.context, kept).await;
+    }
+    Ok(AdminResponse::ok(&body))
 }
 
 /// Makes one change of the rows that fit. Returns them, and the others.

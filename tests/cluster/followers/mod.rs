@@ -4,11 +4,14 @@ mod admin;
 mod commands;
 mod configuration;
 mod limits;
+mod origins;
 mod outages;
 mod peer;
+mod proposals;
 mod protocol;
 mod rights;
 mod status;
+mod versions;
 mod wire;
 
 use std::net::SocketAddr;

@@ -177,36 +177,44 @@ fn a_follower_that_starts_asks_a_member_before_it_serves_its_copy() {
 }
 
 #[test]
-fn a_member_that_has_lost_its_disk_is_only_followed_once_it_has_a_configuration() {
+fn a_follower_sets_a_copy_aside_that_it_cannot_read() {
     let upstream = Upstream::start("from upstream");
-    let same_id = [("node_id", "00000000-0000-4000-8000-000000000001")];
-    let (lost, address) = member(&same_id);
-    publish(&lost, "before", &upstream);
-    let follower = follower(&[address], &[READ_ONLY]);
+    let (member, address) = member(&[]);
+    publish_with_key(&member, &upstream);
+    let mut follower = follower(
+        &[address],
+        &[READ_ONLY, ("encryption_keys", &"a".repeat(32))],
+    );
+    let copy = follower.prefix().join("follower/data/troop.redb");
 
-    drop(lost);
-    let new = member_at(address, &same_id);
-    wait_for_problem(&follower, "the member has no configuration");
-    assert!(proxies(&follower, "/before"));
+    for (length, key) in [(Some(0), "a"), (Some(5_000), "a"), (None, "b")] {
+        assert!(follower.run(&["stop"]).success);
+        follower.exit_code();
+        if let Some(length) = length {
+            let file = std::fs::File::options().write(true).open(&copy);
+            file.and_then(|file| file.set_len(length)).expect("a file");
+        }
 
-    publish(&new, "after", &upstream);
-    wait_for_status(&follower, "/after", 200);
-    assert_eq!(follower.proxy.get("/before").status, 404);
+        follower = follower.restart_with(&[("encryption_keys", key.repeat(32))]);
+        wait_for_status(&follower, WITH_KEY, 200);
+        std::fs::remove_file(copy.with_extension("unreadable")).expect("the former copy");
+    }
 }
 
 #[test]
-fn a_follower_moves_to_a_new_cluster() {
-    let upstream = Upstream::start("from upstream");
-    let (old, new) = (cluster(1), cluster(1));
-    publish(&old.nodes[0], "before", &upstream);
-    publish(&new.nodes[0], "after", &upstream);
-    let follower = follower(&old.listens, &[READ_ONLY]);
-    assert!(follower.run(&["stop"]).success);
+fn a_follower_keeps_its_connection_to_the_last_member_of_a_cluster() {
+    let mut cluster = cluster(2);
+    let follower = follower(&cluster.listens[..1], &[WRITABLE]);
 
-    let follower = follower.restart_with(&[("cluster_follow", new.listens[0].to_string())]);
-    wait_for_status(&follower, "/after", 200);
-    assert_eq!(follower.proxy.get("/before").status, 404);
-    assert!(new.nodes[0].log().contains("as after a restore"));
+    cluster.nodes[1].kill();
+    wait_for_problem(&follower, "a majority of its cluster");
+    publish(&follower, "later", &Upstream::start("from upstream"));
+    assert_eq!(link(&follower)["connections"], 1);
+
+    let _back = cluster.nodes.remove(1).restart();
+    wait_for("the member is current", || {
+        link(&follower)["problem"].is_null()
+    });
 }
 
 #[test]

@@ -9,7 +9,7 @@ use troop_followers::configuration::checksums::{BUCKETS, Checksums};
 use troop_followers::configuration::{
     CHANGES, COMPARE, ChangesHead, ChangesRequest, ConfigurationVersion, Difference, PageHead, ROWS,
 };
-use troop_followers::greeting::{FollowerGreeting, ProtocolVersions};
+use troop_followers::greeting::{FollowerGreeting, ProtocolVersions, REVISION};
 use troop_followers::wire::{MessageHead, OutgoingMessage, split_head, with_head};
 use troop_followers::writes::WRITE;
 
@@ -166,6 +166,28 @@ async fn followers_that_stop_reading_hold_up_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_difference_that_fits_into_a_page_comes_with_the_comparison() {
+    for (size, fits) in [(10, true), (100_000, false)] {
+        let (member, address) = member(&[]);
+        add_consumers(&member, 2, size);
+        let own = FollowerGreeting {
+            protocol: ProtocolVersions::OWN,
+            revision: REVISION,
+            ..FollowerGreeting::default()
+        };
+        let (mut peer, _) = Peer::greet(address, READ_ONLY, &own).await;
+
+        let compared = peer.call(COMPARE, no_rows()).await.expect("a difference");
+        let (difference, rows) = split_head::<Difference>(&compared).expect("a head");
+        let sent = String::from_utf8_lossy(&rows).matches("user-").count();
+        assert_eq!(
+            (difference.includes_rows, sent),
+            (fits, if fits { 2 } else { 0 })
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_behind_the_log_is_told_to_compare_again() {
     let (member, address) = member(&[]);
     let mut peer = Peer::follower(address, READ_ONLY).await;
@@ -226,6 +248,7 @@ async fn send_all(member: &mut Peer, position: u64, rows: &[u8]) {
     let difference = Difference {
         version: version(position),
         buckets: (0..BUCKETS).collect(),
+        includes_rows: false,
     };
     member.respond(COMPARE, with_head(&difference, &[])).await;
     let page = with_head(&PageHead { is_last: true }, rows);

@@ -1,7 +1,7 @@
 //! A follower's Admin API is never more open than its member's, or than its own settings say.
 
 use serde_json::json;
-use support::Upstream;
+use support::{Folder, Upstream, free_ports};
 
 use super::{PASSWORD, READ_ONLY, WRITABLE, follower, member, publish_with_key, wait_for_problem};
 
@@ -42,6 +42,39 @@ fn a_follower_requires_no_tokens_if_its_member_has_turned_them_off() {
     let follower = follower(&[address], &[WRITABLE]);
 
     assert_eq!(follower.admin.get("/").status, 200);
+}
+
+#[test]
+fn a_follower_needs_client_certificates_or_tokens_if_its_member_requires_certificates() {
+    let pair = rcgen::generate_simple_self_signed(["client".to_owned()]).expect("a certificate");
+    let folder = Folder::create();
+    let authority = folder.write("client.crt", pair.cert.pem());
+    let listeners = free_ports::<2>().map(|address| format!("ADMIN, {address} ssl"));
+    let verifying = |number: usize| {
+        [
+            ("admin_listen", &*listeners[number]),
+            ("nginx_admin_ssl_verify_client", "on"),
+            ("nginx_admin_ssl_client_certificate", &*authority),
+        ]
+    };
+    let (mut member, address) = member(&verifying(0));
+    member.admin.add("/consumers", json!({"username": "anna"}));
+
+    let equal = follower(&[address], &[&verifying(1)[..], &[WRITABLE]].concat());
+    equal.admin.add("/consumers", json!({"username": "bert"}));
+
+    let open = follower(&[address], &[WRITABLE]);
+    let rejection = open.admin.post("/consumers", json!({"username": "eve"}));
+    assert!(
+        rejection
+            .expect(403)
+            .to_string()
+            .contains("client certificates")
+    );
+
+    member.kill();
+    wait_for_problem(&open, "cannot connect");
+    assert_eq!(open.admin.get("/consumers").status, 401);
 }
 
 #[test]

@@ -89,6 +89,8 @@ impl SimulatedFollower {
             },
             credential: FollowerCredential::new(&following).expect("a valid secret"),
             addresses: following.addresses,
+            cluster_name: None,
+            requires_certificates: false,
             max_isolation: None,
             unusable_plugin: Arc::new(|| None),
         };

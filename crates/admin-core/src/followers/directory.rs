@@ -17,6 +17,7 @@ use troop_plugin::Services;
 use troop_store::postgres::{MAX_ANNOUNCEMENT, PostgresStore};
 use uuid::Uuid;
 
+use super::origins::{OriginLists, Origins};
 use super::{FollowerState, KnownFollower, MISSED_FOR};
 use crate::all_nodes::NodeQuery;
 use crate::context::AdminContext;
@@ -96,6 +97,13 @@ impl FollowerDirectory {
         all.collect()
     }
 
+    /// The followers that other members have announced since this time, or ever.
+    pub(super) fn announced_since(&self, since: Option<Instant>) -> Vec<KnownFollower> {
+        let announced = self.announced.lock();
+        let recent = announced.values().filter(|(_, at)| Some(*at) >= since);
+        recent.map(|(follower, _)| follower.clone()).collect()
+    }
+
     /// The other members that have followers now.
     pub(super) fn members(&self) -> HashSet<Uuid> {
         let mut members = HashSet::new();
@@ -153,9 +161,17 @@ pub fn start(context: &Arc<AdminContext>, postgres: Option<&PostgresStore>) {
     let (to_postgres, outgoing) = watch::channel(Vec::new());
     if let Some(postgres) = postgres {
         let (directory, own_id) = (FollowerDirectory::of(&context.services), context.node.id);
-        postgres.exchange_announcements(outgoing, move |text| match serde_json::from_str(text) {
-            Ok(announcement) => directory.add(announcement, own_id),
-            Err(error) => tracing::debug!(%error, "cannot read the followers of another node"),
+        let origins = Origins::of(&context.services);
+        postgres.exchange_announcements(outgoing, move |text| {
+            // Followers are announced in a list, and origins in an object.
+            let read = if text.starts_with('{') {
+                serde_json::from_str::<OriginLists>(text).map(|lists| origins.add_lists(&lists))
+            } else {
+                serde_json::from_str(text).map(|followers| directory.add(followers, own_id))
+            };
+            if let Err(error) = read {
+                tracing::debug!(%error, "cannot read the announcement of another node");
+            }
         });
     }
 
@@ -177,16 +193,28 @@ async fn announce_regularly(
         };
         let directory = FollowerDirectory::of(&context.services);
         let own = directory.own(&context);
-        let all = super::each_once([directory.announced(), own.clone()].concat());
+        let all = super::with_announced(own.clone(), &context);
 
         has_metrics |= context.running.followers().is_some() || !all.is_empty();
         if has_metrics {
             publish(&context, &all);
         }
 
+        if let Some(followers) = context.running.followers() {
+            let is_followed = all.iter().any(|it| it.state.is_connected());
+            let now = row::now();
+            followers.set_in_doubt(!is_followed && all.iter().any(|it| it.keeps_copy(now)));
+        }
+
         let due = take_due(own, &mut last_announced, round);
-        if !due.is_empty() && !to_postgres.is_closed() {
-            to_postgres.send_replace(short_texts(due));
+        if !to_postgres.is_closed() {
+            let mut texts = short_texts(due);
+            if round.is_multiple_of(REPEAT_RECENT) {
+                texts.extend(Origins::of(&context.services).announcement());
+            }
+            if !texts.is_empty() {
+                to_postgres.send_replace(texts);
+            }
         } else if context.peers.can_be_asked() {
             send_to_cluster(&context, &due);
         }
@@ -320,6 +348,7 @@ mod tests {
             changes_behind: 0,
             lag: 0,
             problem: None,
+            kept_origin: None,
         }
     }
 

@@ -3,7 +3,11 @@
 mod data_plane_metrics;
 pub mod directory;
 pub mod exchange;
+pub mod origins;
+pub mod proposals;
 pub mod queries;
+pub(crate) mod relay;
+pub mod wait;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,6 +18,7 @@ use troop_followers::FollowerStatus;
 use uuid::Uuid;
 
 use self::directory::FollowerDirectory;
+use self::origins::Origins;
 use crate::context::AdminContext;
 
 /// A follower that lacks a change for this long is behind, in milliseconds.
@@ -81,6 +86,8 @@ pub struct KnownFollower {
     pub lag: u64,
     /// Why it can't use all of the configuration, or why its connection has ended.
     pub problem: Option<String>,
+    /// The origin of its configuration, if it was turned away so that it keeps that.
+    pub kept_origin: Option<Uuid>,
 }
 
 impl KnownFollower {
@@ -125,12 +132,18 @@ impl KnownFollower {
             changes_behind: status.changes_behind,
             lag: if status.is_connected { lag } else { 0 },
             problem: status.problem.filter(|_| state != FollowerState::Stopped),
+            kept_origin: status.kept_copy.map(|copy| copy.origin),
         }
     }
 
     /// Machines that were cloned from one image can have the same ID.
     fn identity(&self) -> (Uuid, String) {
         (self.id, self.hostname.clone())
+    }
+
+    /// Whether it keeps a configuration that the members lack, until an operator decides.
+    pub fn keeps_copy(&self, now: u64) -> bool {
+        self.kept_origin.is_some() && self.is_missed(now)
     }
 
     /// Whether it has disappeared so recently that it may still be serving requests.
@@ -144,9 +157,25 @@ impl KnownFollower {
 /// announced them, which is about a second after a change. This asks nobody, and never waits.
 pub fn all(context: &AdminContext) -> Vec<KnownFollower> {
     let directory = FollowerDirectory::of(&context.services);
-    let mut found = directory.announced();
-    found.extend(directory.own(context));
+    with_announced(directory.own(context), context)
+}
+
+/// Adds the followers of other members to those of this one.
+fn with_announced(own: Vec<KnownFollower>, context: &AdminContext) -> Vec<KnownFollower> {
+    let mut found = FollowerDirectory::of(&context.services).announced();
+    found.extend(own);
+
+    let origins = Origins::of(&context.services);
+    for follower in &mut found {
+        follower.kept_origin.take_if(|it| origins.is_released(*it));
+    }
     each_once(found)
+}
+
+/// Whether this node accepts followers, or knows another member that has some.
+fn may_exist(context: &AdminContext) -> bool {
+    let directory = FollowerDirectory::of(&context.services);
+    context.running.followers().is_some() || !directory.members().is_empty()
 }
 
 /// Keeps the connection of each follower that is open, or else the last one.

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use actix_web::http::Method;
+use actix_web::http::header::HeaderMap;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -16,10 +18,12 @@ use troop_routing::balancer::upstream_health::{DNS_PENDING, TargetSelector};
 use troop_store::postgres::CommandTable;
 
 use crate::all_nodes::{NodeQuery, QueryEntry};
+use crate::consistency::{WAIT_TIMEOUT, waits_for_all};
 use crate::context::AdminContext;
 use crate::followers::queries::tell_own;
 use crate::log_levels::LogLevelChange;
 use crate::peers::{Peers, deliver, receive, rejection, share_health_with_followers};
+use crate::response::AdminResponse;
 
 /// How long a health override waits for the addresses of its target.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(2);
@@ -81,6 +85,18 @@ impl Peers for DatabasePeers {
 
     async fn share_log_level(&self, change: LogLevelChange) -> Result<(), WriteError> {
         self.share(DatabaseCommand::LogLevel(change)).await
+    }
+
+    async fn before_request(
+        &self,
+        _: &Method,
+        headers: &HeaderMap,
+    ) -> Result<WriteConcern, AdminResponse> {
+        let mut concern = WriteConcern::default();
+        if waits_for_all(headers) {
+            concern.timeout = WAIT_TIMEOUT;
+        }
+        Ok(concern)
     }
 }
 

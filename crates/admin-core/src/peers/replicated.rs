@@ -25,6 +25,7 @@ use uuid::Uuid;
 use crate::all_nodes::{NodeLabel, QueryEntry};
 use crate::context::AdminContext;
 use crate::followers::queries::{self, RELAY_PREFIX};
+use crate::followers::relay;
 use crate::peers::{Peers, rejection};
 use crate::response::AdminResponse;
 use crate::{conflicts, consistency};
@@ -184,6 +185,10 @@ struct NodeQueryHandler(Weak<AdminContext>, Vec<QueryEntry>);
 impl QueryHandler for NodeQueryHandler {
     async fn respond(&self, topic: &str, body: &[u8]) -> Option<Vec<u8>> {
         let context = self.0.upgrade()?;
+        if relay::has_topic(topic) {
+            return relay::respond(&context, topic, body).await;
+        }
+
         let for_followers = topic.strip_prefix(RELAY_PREFIX);
         let name = for_followers.unwrap_or(topic);
         let entry = *self.1.iter().find(|entry| entry.name == name)?;

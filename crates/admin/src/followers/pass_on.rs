@@ -131,6 +131,12 @@ pub async fn send(
         return Err(AdminResponse::message(403, message).hint("create a user on the member"));
     }
 
+    if service.has_users && member.is_stricter && !checks_tokens(&member, context) {
+        let message = "the member requires client certificates, but this follower checks none";
+        let hint = "set nginx_admin_ssl_verify_client on the follower, or create a user";
+        return Err(AdminResponse::message(403, message).hint(hint));
+    }
+
     let mut rest = OpenRequest {
         member,
         number: LAST_NUMBER.fetch_add(1, Ordering::Relaxed),

@@ -130,7 +130,17 @@ async fn respond(
         headers: request.headers().clone(),
     };
 
-    let outcome = handle(admitted, call, is_dry_run).await;
+    let began = Instant::now();
+    let mut outcome = handle(admitted, call, is_dry_run).await;
+    if !admitted.reads()
+        && !is_dry_run
+        && consistency::waits_for_all(request.headers())
+        && let Ok(response) = outcome
+    {
+        let receipt = writing.receipt.lock().take();
+        outcome = Ok(consistency::after_followers(response, receipt, context, began).await);
+    }
+
     let outcome = outcome.map_err(|error| add_hint(admitted, error, &catalog, is_json_as_form));
     finish(admitted, outcome, &admission.catalog, &writing)
 }

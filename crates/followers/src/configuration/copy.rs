@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use troop_catalog::{Catalog, Edit};
 use troop_plugin::entities::ENTITIES;
 use troop_store::{EmbeddedStore, StoreError};
+use uuid::Uuid;
 
 use super::LatestWrites;
 
@@ -28,6 +29,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 pub struct CopyNote {
     pub digest: u128,
     pub writes: LatestWrites,
+    /// See [`SourceState::origin`](super::SourceState::origin).
+    pub origin: Option<Uuid>,
     /// When a member has last confirmed the rows, in milliseconds since the Unix epoch.
     pub last_contact: u64,
     /// A row that is missing because it needs a later version of Troop.

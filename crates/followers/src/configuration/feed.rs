@@ -19,7 +19,7 @@ use troop_plugin::entities::ENTITIES;
 
 use super::checksums::{Checksums, RowHash};
 use super::{
-    ChangesHead, ChangesRequest, ConfigurationSource, ConfigurationVersion, LatestWrites, rows,
+    ChangesHead, ChangesRequest, ConfigurationSource, ConfigurationVersion, SourceState, rows,
 };
 use crate::connection::shortened;
 use crate::followers::{ConnectedFollower, Followers};
@@ -35,6 +35,9 @@ const MAX_LOG_AGE: Duration = Duration::from_secs(60);
 const MAX_JOINED: usize = 64 << 10;
 /// The longest time for which a follower's call waits for a change.
 pub const MAX_WAIT: Duration = Duration::from_secs(5);
+/// A member that was current this recently doesn't count as outdated yet, so that followers don't
+/// move because of a short interruption.
+const OUTDATED_GRACE: Duration = Duration::from_secs(3);
 
 /// Which rows a follower gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,10 +49,11 @@ pub enum Audience {
 impl Audience {
     const ALL: [Self; 2] = [Self::Everything, Self::ReadOnly];
 
-    pub fn of(follower: &ConnectedFollower) -> Self {
-        match follower.is_read_only {
-            true => Self::ReadOnly,
-            false => Self::Everything,
+    pub fn of(is_read_only: bool) -> Self {
+        if is_read_only {
+            Self::ReadOnly
+        } else {
+            Self::Everything
         }
     }
 
@@ -77,6 +81,8 @@ impl Audience {
 pub struct FeedState {
     pub position: u64,
     pub catalog: Arc<Catalog>,
+    /// When the rows last changed. `None` if there have never been any.
+    pub changed_at: Option<Instant>,
     /// By [`Audience`].
     checksums: [Checksums; 2],
 }
@@ -86,11 +92,13 @@ impl FeedState {
         &self.checksums[audience as usize]
     }
 
-    pub fn version(&self, audience: Audience, writes: LatestWrites) -> ConfigurationVersion {
+    pub fn version(&self, audience: Audience, source: SourceState) -> ConfigurationVersion {
         ConfigurationVersion {
             position: self.position,
             digest: self.checksums(audience).digest(),
-            writes,
+            writes: source.writes,
+            origin: source.origin,
+            may_be_outdated: source.may_be_outdated,
         }
     }
 }
@@ -161,7 +169,7 @@ impl ChangeLog {
 #[derive(Default)]
 struct Published {
     state: Arc<FeedState>,
-    writes: LatestWrites,
+    source: SourceState,
     /// By [`Audience`].
     logs: [ChangeLog; 2],
 }
@@ -171,8 +179,9 @@ pub struct Feed {
     followers: Arc<Followers>,
     published: Mutex<Published>,
     position: watch::Sender<u64>,
-    /// Held while the feed catches up with the catalog.
-    turn: tokio::sync::Mutex<()>,
+    /// When the member was last known to be current. It is locked while the feed catches up with
+    /// the catalog.
+    current_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Feed {
@@ -182,20 +191,20 @@ impl Feed {
             followers,
             published: Mutex::default(),
             position: watch::Sender::new(0),
-            turn: tokio::sync::Mutex::default(),
+            current_at: tokio::sync::Mutex::default(),
         }
     }
 
-    /// The state that followers get now, and the writes that it may contain.
-    pub fn current(&self) -> (Arc<FeedState>, LatestWrites) {
+    /// The state that followers get now.
+    pub fn current(&self) -> (Arc<FeedState>, SourceState) {
         let published = self.published.lock();
-        (Arc::clone(&published.state), published.writes.clone())
+        (Arc::clone(&published.state), published.source.clone())
     }
 
     /// Catches up with the configuration that is in effect, and returns its position. Fails while
     /// followers must not get that configuration.
     pub async fn refresh(&self) -> Result<u64, String> {
-        let _turn = self.turn.lock().await;
+        let mut current_at = self.current_at.lock().await;
 
         // The member may become ready, or cease to be, at the moment at which the catalog is read.
         let obstacle = self.source.obstacle();
@@ -203,22 +212,26 @@ impl Feed {
         if let Some(obstacle) = obstacle.or_else(|| self.source.obstacle()) {
             return Err(obstacle);
         }
-        let writes = self.source.latest_writes().await;
-        let writes = writes.ok_or("it is stopping")?;
+        let mut source = self.source.state().await.ok_or("it is stopping")?;
+        if !source.may_be_outdated {
+            *current_at = Some(Instant::now());
+        }
+        source.may_be_outdated &= current_at.is_none_or(|at| at.elapsed() >= OUTDATED_GRACE);
 
-        let (before, _) = self.current();
+        let (before, former_source) = self.current();
+        let has_other_verdict = source.may_be_outdated != former_source.may_be_outdated;
         let (state, changes) = if Arc::ptr_eq(&before.catalog, &catalog) {
             (before, Vec::new())
         } else {
-            let writes = writes.clone();
-            let compared = spawn_blocking(move || advance(&before, catalog, &writes)).await;
+            let source = source.clone();
+            let compared = spawn_blocking(move || advance(&before, catalog, &source)).await;
             compared.map_err(|_| "preparing the configuration has failed unexpectedly")?
         };
 
         let position = state.position;
         let is_new = !changes.is_empty();
         let mut published = self.published.lock();
-        (published.state, published.writes) = (state, writes);
+        (published.state, published.source) = (state, source);
         for (log, change) in published.logs.iter_mut().zip(changes) {
             log.push(change);
         }
@@ -227,6 +240,9 @@ impl Feed {
 
         if is_new {
             self.announce(position);
+        } else if has_other_verdict {
+            // This ends the calls that wait for a change, so followers learn of it immediately.
+            self.position.send_replace(position);
         }
         Ok(position)
     }
@@ -259,16 +275,18 @@ impl Feed {
                 progress.lacking = None;
             }
         }
+        follower.progressed.send_replace(());
 
         if is_current {
             let wait = MAX_WAIT.min(Duration::from_millis(request.wait));
             let _ = timeout(wait, positions.changed()).await;
         }
 
-        let (audience, published) = (Audience::of(follower), self.published.lock());
+        let audience = Audience::of(follower.is_read_only);
+        let published = self.published.lock();
         let state = &published.state;
         if state.position == request.position {
-            let version = Some(state.version(audience, published.writes.clone()));
+            let version = Some(state.version(audience, published.source.clone()));
             return Ok(with_head(&ChangesHead { version }, &[]));
         }
         match published.logs[audience as usize].after(request.position) {
@@ -297,7 +315,7 @@ struct ChangedRow<'a> {
 fn advance(
     before: &FeedState,
     catalog: Arc<Catalog>,
-    writes: &LatestWrites,
+    source: &SourceState,
 ) -> (Arc<FeedState>, Vec<Option<LoggedChange>>) {
     let mut checksums = before.checksums.clone();
     let mut changed: Vec<ChangedRow<'_>> = Vec::new();
@@ -332,12 +350,13 @@ fn advance(
     let state = FeedState {
         position: before.position + u64::from(!changed.is_empty()),
         catalog: Arc::clone(&catalog),
+        changed_at: (changed.first().map(|_| Instant::now())).or(before.changed_at),
         checksums,
     };
     let mut changes = Vec::new();
     if !changed.is_empty() {
         for audience in Audience::ALL {
-            let version = state.version(audience, writes.clone());
+            let version = state.version(audience, source.clone());
             changes.push(encode_change(&changed, audience, version));
         }
     }

@@ -16,12 +16,12 @@ use super::copy::{CopyNote, DiskCopy};
 use super::feed::MAX_WAIT;
 use super::rows::ReceivedRows;
 use super::{
-    CHANGES, COMPARE, ChangesHead, ChangesRequest, ConfigurationVersion, Difference, LatestWrites,
-    PageHead, ROWS,
+    CHANGES, COMPARE, ChangesHead, ChangesRequest, ConfigurationVersion, Difference, PageHead, ROWS,
 };
 use crate::client::{ClientOptions, FindUnusablePlugin};
 use crate::connection::CallError;
 use crate::member_link::{ConnectedMember, MemberLink};
+use crate::server::MAY_BE_OUTDATED;
 use crate::wire::{WireError, split_head, with_head};
 
 /// The timeout of each call. It is long, because a follower may have to wait for its turn, and a
@@ -51,8 +51,6 @@ pub struct Mirror {
     unusable_plugin: Arc<FindUnusablePlugin>,
     copy: Arc<DiskCopy>,
     max_isolation: Option<Duration>,
-    /// Describes the configuration that is in effect, if there is one.
-    note: Option<CopyNote>,
     /// The time of contact that was last saved.
     saved_contact: u64,
     /// Why a row of the member is not in effect here. While that is so, each change is fetched by
@@ -72,6 +70,7 @@ impl Mirror {
             local.set_unsupported(note.unsupported.clone()).await;
             *link.requires_tokens.lock() = note.requires_tokens;
         }
+        *link.note.lock() = note;
 
         Self {
             link,
@@ -81,14 +80,13 @@ impl Mirror {
             max_isolation: options.max_isolation,
             saved_contact: 0,
             missing: None,
-            note,
         }
     }
 
     /// Returns a function that starts to serve the copy, if there is one and no member has
     /// confirmed a configuration by then.
     pub fn copy_opener(&self) -> impl FnOnce() + use<> {
-        let (link, note) = (Arc::clone(&self.link), self.note.clone());
+        let (link, note) = (Arc::clone(&self.link), self.link.note());
         let max_isolation = self.max_isolation;
 
         move || {
@@ -99,17 +97,6 @@ impl Mirror {
         }
     }
 
-    /// The writes that the follower's configuration may contain.
-    pub fn writes(&self) -> LatestWrites {
-        let note = self.note.as_ref();
-        note.map(|note| note.writes.clone()).unwrap_or_default()
-    }
-
-    /// Whether the follower has anything for requests.
-    pub fn is_configured(&self) -> bool {
-        self.note.is_some() && self.local.catalog().is_configured()
-    }
-
     /// Follows a member until that fails. This must not be canceled while the node runs, as rows
     /// that are being applied would then take effect without being noted.
     pub async fn follow(
@@ -118,7 +105,7 @@ impl Mirror {
         is_same_build: bool,
     ) -> Result<Infallible, MirrorError> {
         // The member's rows need their protection before the first of them is in effect.
-        if member.requires_tokens == Some(true) {
+        if member.tokens_for_copy() == Some(true) {
             *self.link.requires_tokens.lock() = Some(true);
         }
 
@@ -170,10 +157,13 @@ impl Mirror {
         let checksums = spawn_blocking(move || Checksums::of(&own).encode()).await?;
         let asked_at = now();
         let response = member.call(COMPARE, checksums.into(), CALL_TIMEOUT).await?;
-        let (Difference { version, buckets }, _) = split_head(&response)?;
+        let (difference, rows) = split_head::<Difference>(&response)?;
+        let (version, buckets) = (difference.version, difference.buckets);
 
         let mut received = ReceivedRows::default();
-        if !buckets.is_empty() {
+        if difference.includes_rows {
+            received = read(received, rows, is_same_build).await?;
+        } else if !buckets.is_empty() {
             received = fetch_rows(member, is_same_build).await?;
         }
         let rows = received.edits.len();
@@ -212,21 +202,28 @@ impl Mirror {
     }
 
     /// Records that the follower serves this version of a member. The contact counts from when the
-    /// follower has asked, as a process that was paused can find an old response waiting.
+    /// follower has asked, as a process that was paused can find an old response waiting. A member
+    /// that may be outdated can't vouch for the configuration, so it doesn't count as contact.
     fn confirm(&mut self, member: &ConnectedMember, version: &ConfigurationVersion, asked_at: u64) {
-        let catalog = self.local.catalog();
+        let (catalog, former) = (self.local.catalog(), self.link.note());
+        let last_contact = if version.may_be_outdated {
+            former.as_ref().map_or(0, |former| former.last_contact)
+        } else {
+            asked_at
+        };
         let note = CopyNote {
             digest: version.digest,
             writes: version.writes.clone(),
-            last_contact: asked_at,
+            origin: version.origin,
+            last_contact,
             unsupported: catalog.unsupported().map(str::to_owned),
-            requires_tokens: member.requires_tokens,
+            requires_tokens: member.tokens_for_copy(),
         };
 
-        let is_same = self.note.as_ref().is_some_and(|former| {
+        let is_same = former.is_some_and(|former| {
             let former = CopyNote {
                 last_contact: note.last_contact,
-                ..former.clone()
+                ..former
             };
             former == note
         });
@@ -238,12 +235,14 @@ impl Mirror {
             self.copy.save_soon();
         }
 
-        let problem = self.problem();
+        let outdated = version.may_be_outdated.then(|| MAY_BE_OUTDATED.to_owned());
+        let problem = outdated.or_else(|| self.problem());
         self.link.status.lock().problem = problem;
         *self.link.requires_tokens.lock() = note.requires_tokens;
         serve(&self.link, &note, self.max_isolation);
         member.position.send_replace(version.position);
-        self.note = Some(note);
+        member.may_be_outdated.send_replace(version.may_be_outdated);
+        *self.link.note.lock() = Some(note);
     }
 }
 
@@ -260,7 +259,7 @@ fn serve(link: &MemberLink, note: &CopyNote, max_isolation: Option<Duration>) {
     let mut status = link.status.lock();
     status.has_configuration = true;
     status.digest = Some(format!("{:032x}", note.digest));
-    status.last_contact = Some(note.last_contact);
+    status.last_contact = (note.last_contact > 0).then_some(note.last_contact);
 }
 
 /// Fetches all pages of the difference that the member has just named.

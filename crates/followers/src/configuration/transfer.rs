@@ -3,7 +3,7 @@
 //! Followers that fetch the same state share one list of its rows, which only points into the
 //! catalog. A few followers fetch at a time, so that the first ones can soon serve when hundreds
 //! start together. One that takes long loses its turn and goes on beside the others, so it holds up
-//! nobody.
+//! nobody. A difference that fits into one page needs no turn, as it comes with the comparison.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use troop_catalog::Row;
 
 use super::checksums::{BUCKETS, all_rows, bucket_of};
@@ -63,6 +63,21 @@ struct Transfer {
 }
 
 impl Transfer {
+    fn new(
+        rows: Arc<RowsByBucket>,
+        difference: &Difference,
+        turn: Option<OwnedSemaphorePermit>,
+    ) -> Self {
+        Self {
+            rows,
+            buckets: difference.buckets.clone(),
+            next_row: 0,
+            turn,
+            started: Instant::now(),
+            last_page: Instant::now(),
+        }
+    }
+
     fn write_page(&mut self, audience: Audience, page: &mut Vec<u8>) {
         while page.len() < PAGE_SIZE
             && let Some(bucket) = self.buckets.last()
@@ -119,10 +134,20 @@ impl Transfers {
         *compared = Some(Instant::now());
 
         // Most followers that connect again have everything, and need no turn.
-        let audience = Audience::of(follower);
-        let (_, difference) = self.difference(audience, &checksums)?;
+        let audience = Audience::of(follower.is_read_only);
+        let (state, mut difference) = self.difference(audience, &checksums)?;
         if difference.buckets.is_empty() {
             return Ok(with_head(&difference, &[]));
+        }
+
+        if follower.revision >= 1 {
+            let mut transfer = Transfer::new(self.rows_of(state).await?, &difference, None);
+            let mut page = Vec::new();
+            transfer.write_page(audience, &mut page);
+            if transfer.buckets.is_empty() {
+                difference.includes_rows = true;
+                return Ok(with_head(&difference, &page));
+            }
         }
 
         // The configuration may have changed while the follower was waiting.
@@ -132,14 +157,8 @@ impl Transfers {
 
         tracing::debug!(follower = %follower.node.id, buckets = difference.buckets.len(),
             "sending a follower the rows that differ");
-        *follower.transfer.transfer.lock() = (!difference.buckets.is_empty()).then(|| Transfer {
-            rows,
-            buckets: difference.buckets.clone(),
-            next_row: 0,
-            turn,
-            started: Instant::now(),
-            last_page: Instant::now(),
-        });
+        *follower.transfer.transfer.lock() =
+            (!difference.buckets.is_empty()).then(|| Transfer::new(rows, &difference, turn));
         Ok(with_head(&difference, &[]))
     }
 
@@ -148,11 +167,12 @@ impl Transfers {
         audience: Audience,
         checksums: &[u8],
     ) -> Result<(Arc<FeedState>, Difference), String> {
-        let (state, writes) = self.feed.current();
+        let (state, source) = self.feed.current();
         let buckets = state.checksums(audience).differing_from(checksums);
         let difference = Difference {
-            version: state.version(audience, writes),
+            version: state.version(audience, source),
             buckets: buckets.map_err(|error| error.to_string())?,
+            includes_rows: false,
         };
         Ok((state, difference))
     }
@@ -167,6 +187,14 @@ impl Transfers {
         let listed = spawn_blocking(move || Arc::new(RowsByBucket::of(&state))).await;
         let rows = listed.map_err(|_| "listing the rows has failed unexpectedly")?;
         *latest = Arc::downgrade(&rows);
+
+        // The followers of a member that has died arrive one after the other, and each is done
+        // with the list in a moment.
+        let shared = Arc::clone(&rows);
+        tokio::spawn(async move {
+            sleep(TURN_TIME).await;
+            drop(shared);
+        });
         Ok(rows)
     }
 }
@@ -180,7 +208,7 @@ pub fn next_page(follower: &ConnectedFollower) -> Bytes {
     if let Some(transfer) = &mut *slot {
         if follower.connection.backlog() < MAX_BACKLOG {
             transfer.last_page = Instant::now();
-            transfer.write_page(Audience::of(follower), &mut page);
+            transfer.write_page(Audience::of(follower.is_read_only), &mut page);
         }
         if transfer.buckets.is_empty() {
             *slot = None;

@@ -1,20 +1,24 @@
 //! Where a member has the configuration for its followers from: a cluster, PostgreSQL or its own
 //! store.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster::clock::Stamp;
 use cluster::id::NodeId;
 use tokio::time::timeout;
+use troop_admin_core::context::AdminContext;
+use troop_admin_core::followers::origins::Origins;
 use troop_admin_core::running_node::Readiness;
 use troop_authority::Authority;
 use troop_authority::replication::Replication;
 use troop_catalog::Catalog;
-use troop_followers::configuration::{ConfigurationSource, Coverage, LatestWrites};
-use troop_runtime::services::disk_cache::DiskCache;
+use troop_followers::configuration::{
+    ConfigurationSource, Coverage, LatestWrites, Provenance, SourceState,
+};
+use troop_followers::greeting::FollowerGreeting;
 use uuid::Uuid;
 
 use crate::local_node::LocalNode;
@@ -23,29 +27,54 @@ use troop_actors::catalog::CatalogHandle;
 /// How long a member tries to catch up with a follower that is ahead of it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The key under which [`data_id`] is saved.
-const SAVED_DATA_ID: &str = "ID of the data for followers";
-
-/// Identifies the data directory, so that followers notice when a single node has lost it. The
-/// node's own ID can come from a setting, and then outlives the data.
-pub async fn data_id(disk: &DiskCache) -> Uuid {
-    if let Some(id) = disk.load(SAVED_DATA_ID).await {
-        return id;
-    }
-
-    let id = Uuid::new_v4();
-    if let Err(error) = disk.save(SAVED_DATA_ID, &id).await {
-        tracing::warn!(%error, "cannot save the ID of the data; followers will take the next start \
-            of this node for a restore");
-    }
-    id
-}
-
 pub struct MemberSource {
-    /// See [`data_id`].
-    pub data_id: Uuid,
+    pub context: Weak<AdminContext>,
+    pub origins: Arc<Origins>,
     pub running: Arc<LocalNode>,
     pub configuration: CatalogHandle,
+}
+
+impl MemberSource {
+    fn may_be_outdated(&self) -> bool {
+        if self.running.postgres.is_some() {
+            return !self.running.follows_postgres();
+        }
+
+        let cluster = self.running.replication.as_ref();
+        let Some(overview) = cluster.and_then(|cluster| cluster.overview()) else {
+            return false;
+        };
+        let (members, peers) = (&overview.status.members, &overview.status.peers);
+        let others = members.iter().filter(|node| **node != overview.node);
+        let (live, unreachable): (Vec<&NodeId>, Vec<&NodeId>) =
+            others.partition(|node| peers.iter().any(|peer| peer.node == **node && peer.live));
+        unreachable.len() > live.len()
+    }
+
+    async fn latest_writes(&self) -> Option<LatestWrites> {
+        let writes = if let Some(cluster) = &self.running.replication {
+            let stamps = cluster.handle().latest_writes().await.ok()?.into_iter();
+            let writes = stamps.map(|stamp| (Uuid::from_u128(stamp.node.0), stamp.time()));
+            writes.collect()
+        } else if let Some(postgres) = &self.running.postgres {
+            let position = postgres.position();
+            Vec::from_iter(position.map(|own| (own.database, own.version.unsigned_abs())))
+        } else {
+            vec![(self.origins.current()?, 0)]
+        };
+        Some(LatestWrites(writes))
+    }
+
+    /// A node only changes to another database if an operator has confirmed that, so all that it
+    /// has used count as its own.
+    fn origin(&self) -> Option<Uuid> {
+        let Some(postgres) = &self.running.postgres else {
+            return self.origins.current();
+        };
+        let database = postgres.position()?.database;
+        self.origins.add_own(database);
+        Some(database)
+    }
 }
 
 #[async_trait]
@@ -71,22 +100,24 @@ impl ConfigurationSource for MemberSource {
         Some(readiness.message().to_owned())
     }
 
-    fn may_be_outdated(&self) -> bool {
-        self.running.postgres.is_some() && !self.running.follows_postgres()
+    async fn state(&self) -> Option<SourceState> {
+        Some(SourceState {
+            writes: self.latest_writes().await?,
+            origin: self.origin(),
+            may_be_outdated: self.may_be_outdated(),
+        })
     }
 
-    async fn latest_writes(&self) -> Option<LatestWrites> {
-        let writes = if let Some(cluster) = &self.running.replication {
-            let stamps = cluster.handle().latest_writes().await.ok()?.into_iter();
-            let writes = stamps.map(|stamp| (Uuid::from_u128(stamp.node.0), stamp.time()));
-            writes.collect()
-        } else if let Some(postgres) = &self.running.postgres {
-            let position = postgres.position();
-            Vec::from_iter(position.map(|own| (own.database, own.version.unsigned_abs())))
-        } else {
-            vec![(self.data_id, 0)]
+    async fn provenance(&self, follower: &FollowerGreeting) -> Provenance {
+        let (Some(context), Some(state)) = (self.context.upgrade(), self.state().await) else {
+            // The node is stopping, and refuses the follower for that reason.
+            return Provenance {
+                is_own: true,
+                is_released: false,
+            };
         };
-        Some(LatestWrites(writes))
+        let judging = self.origins.provenance(follower, &state.writes, &context);
+        judging.await
     }
 
     async fn coverage(&self, writes: &LatestWrites) -> Coverage {

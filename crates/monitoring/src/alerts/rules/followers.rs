@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashSet};
 use troop_admin_core::followers::{FollowerState, KnownFollower};
 
 use super::AlertRule;
-use crate::alerts::alert::{Alert, AlertEntity, NODES};
+use crate::alerts::alert::{Alert, AlertEntity, AlertSeverity, NODES};
 use crate::alerts::state::AlertRound;
 
 /// A follower may lack a change for this long, in milliseconds.
@@ -35,12 +35,38 @@ pub fn alerts(followers: &[KnownFollower], round: &AlertRound) -> Vec<Alert> {
     // One that is turned away keeps trying, so it has always just been seen.
     let gone = Vec::from_iter(followers.iter().filter(|follower| {
         let absence = round.now.saturating_sub(follower.last_seen);
-        follower.is_missed(round.now) && (absence >= MAX_ABSENCE || follower.digest.is_none())
+        let is_lasting = absence >= MAX_ABSENCE || follower.digest.is_none();
+        follower.is_missed(round.now) && is_lasting && !follower.keeps_copy(round.now)
     }));
 
     let behind = describe("followers-behind", "behind", &behind, round);
     let gone = describe("followers-gone", "not connected", &gone, round);
-    behind.into_iter().chain(gone).collect()
+    let kept = kept_copies(followers, round);
+    kept.into_iter().chain(behind).chain(gone).collect()
+}
+
+/// The alert about followers that keep a configuration which the members lack.
+fn kept_copies(followers: &[KnownFollower], round: &AlertRound) -> Option<Alert> {
+    let keeping = || followers.iter().filter(|it| it.keeps_copy(round.now));
+    let member = &keeping().max_by_key(|it| it.last_seen)?.member_name;
+    let names: Vec<&str> = keeping().map(|follower| follower.name.as_str()).collect();
+
+    let mut alert = round.open(AlertRule::Store, entity("followers-configuration"));
+    alert.severity = AlertSeverity::Failing;
+    alert.message = match names[..] {
+        [name] => format!("follower {name} keeps a configuration that its member lacks"),
+        _ => format!(
+            "{} followers keep a configuration that their members lack",
+            names.len()
+        ),
+    };
+    alert.detail = Some(format!(
+        "No change reaches {}. On {member}, `troop changes lost` lists what is missing, `--apply` \
+         takes it over, and `--discard` gives it up",
+        listed(&names)
+    ));
+    show_names(&mut alert, &names);
+    Some(alert)
 }
 
 fn describe(
@@ -155,6 +181,7 @@ mod tests {
             changes_behind: 0,
             lag: if is_connected { seconds * 1000 } else { 0 },
             problem: None,
+            kept_origin: None,
         }
     }
 

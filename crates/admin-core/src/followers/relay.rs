@@ -1,0 +1,80 @@
+//! Lets a member of a cluster wait for the followers of the other members, and ask them about a
+//! change. Unlike a [`NodeQuery`](crate::all_nodes::NodeQuery), this can take several seconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster::id::NodeId;
+use tokio::sync::Semaphore;
+use troop_followers::proposals::{self, Proposal, Verdicts};
+
+use crate::context::AdminContext;
+
+/// The query is a timeout in milliseconds. The response has the IDs of the followers that still
+/// lack the member's configuration.
+pub(super) const WAIT: &str = "followers.wait";
+/// The query is a [`Proposal`]. The response is a list with the fields of [`Verdicts`].
+pub(super) const CHECK: &str = "followers.check";
+
+/// The longest timeout of [`WAIT`]. A member has ten seconds for any query.
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(5);
+/// How much longer than its followers a member is waited for.
+const MEMBER_MARGIN: Duration = Duration::from_secs(1);
+/// A member declines further queries of these kinds, so that a follower that hangs can't make them
+/// crowd out all others.
+static RUNNING: Semaphore = Semaphore::const_new(16);
+
+/// Asks the live members other than `skipped`, whose followers get `limit` to respond. Members of
+/// an earlier version decline, and are missing in the result.
+pub(super) async fn ask(
+    context: &AdminContext,
+    topic: &str,
+    body: &[u8],
+    limit: Duration,
+    skipped: &[NodeId],
+) -> BTreeMap<NodeId, Vec<u8>> {
+    let Some(cluster) = context.peers.cluster() else {
+        return BTreeMap::new();
+    };
+
+    let overview = cluster.latest_overview().await;
+    let peers = overview.iter().flat_map(|own| &own.status.peers);
+    let asked = peers.filter(|peer| peer.live && !skipped.contains(&peer.node));
+    let asked: BTreeSet<NodeId> = asked.map(|peer| peer.node).collect();
+
+    let queries = cluster.handle().queries();
+    queries
+        .ask(&asked, topic, body, limit + MEMBER_MARGIN)
+        .await
+}
+
+pub(crate) fn has_topic(topic: &str) -> bool {
+    topic == WAIT || topic == CHECK
+}
+
+/// Responds to the query of another member.
+pub(crate) async fn respond(context: &AdminContext, topic: &str, body: &[u8]) -> Option<Vec<u8>> {
+    let _permit = RUNNING.try_acquire().ok()?;
+    let followers = context.running.followers()?;
+
+    if topic == WAIT {
+        let limit = Duration::from_millis(serde_json::from_slice(body).ok()?);
+        let behind = followers.wait_until_current(limit.min(MAX_WAIT)).await;
+        return serde_json::to_vec(&behind).ok();
+    }
+
+    let proposal = Proposal::decode(&Bytes::copy_from_slice(body)).ok()?;
+    let verdicts = proposals::ask(followers, &proposal).await;
+    serde_json::to_vec(&(verdicts.able, verdicts.unable, verdicts.example)).ok()
+}
+
+/// Reads a response to [`CHECK`].
+pub(super) fn verdicts(response: &[u8]) -> Option<Verdicts> {
+    let (able, unable, example) = serde_json::from_slice(response).ok()?;
+    Some(Verdicts {
+        able,
+        unable,
+        example,
+    })
+}

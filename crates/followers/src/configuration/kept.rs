@@ -1,0 +1,140 @@
+//! The copy that a follower keeps because its member has another configuration, as after the loss
+//! of a disk. The member refuses such a follower until an operator takes the copy over or discards
+//! it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use troop_catalog::row::now;
+use troop_catalog::{Catalog, Edit};
+use uuid::Uuid;
+
+use super::checksums::all_rows;
+use super::feed::Audience;
+use super::rows::{self, ReceivedRows};
+use crate::followers::{FollowerStatus, Followers};
+use crate::greeting::FollowerGreeting;
+
+/// The topic of the message with which a refused follower sends its rows.
+pub(crate) const COPY: &str = "configuration.copy";
+
+/// A follower that was refused longer ago than this has stopped retrying, in milliseconds.
+const RETRIES_WITHIN: u64 = 30_000;
+/// Followers that lose their member at the same moment differ by less than this in their last
+/// contact, in milliseconds.
+const SAME_CONTACT: u64 = 10_000;
+/// How long a follower may take to retry, and to send its copy.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// What a follower says about the copy that it keeps.
+#[derive(Clone, Copy, Debug)]
+pub struct KeptCopy {
+    /// The origin of the configuration. For a follower that knows none, it is its latest writer.
+    pub origin: Uuid,
+    latest_write: u64,
+    last_contact: u64,
+    can_be_sent: bool,
+}
+
+impl KeptCopy {
+    pub(crate) fn of(follower: &FollowerGreeting) -> Self {
+        let latest = follower.writes.0.iter().max_by_key(|(_, stamp)| *stamp);
+        let (writer, latest_write) = latest.copied().unwrap_or_default();
+        Self {
+            origin: follower.origin.unwrap_or(writer),
+            latest_write,
+            last_contact: follower.last_contact,
+            can_be_sent: follower.revision >= 1,
+        }
+    }
+}
+
+/// The follower whose copy an operator waits for, and the receiver of its rows.
+pub(crate) struct WantedCopy {
+    pub follower: Uuid,
+    pub rows: oneshot::Sender<Bytes>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    #[error(
+        "no follower that keeps a copy is trying to connect to this node; run the command on the \
+         member that `troop cluster status` lists for such a follower"
+    )]
+    NoFollower,
+    #[error(
+        "the followers' version of troop can't send a copy; upgrade one of them, or run `troop \
+         config db_export` there and import the file here"
+    )]
+    EarlierVersion,
+    #[error("follower {0} didn't send a readable copy; try again")]
+    NotReceived(String),
+    #[error("the copy needs a later version of troop: {0}")]
+    Unsupported(String),
+}
+
+/// Gets the newest copy that a refused follower keeps. Returns it with that follower's name.
+pub async fn fetch(followers: &Followers) -> Result<(String, Catalog), FetchError> {
+    let chosen = newest(followers.list())?;
+    let (name, audience) = (chosen.node.name.clone(), Audience::of(chosen.is_read_only));
+    let not_received = || FetchError::NotReceived(name.clone());
+
+    let (rows, arriving) = oneshot::channel();
+    let follower = chosen.node.id;
+    *followers.wanted_copy.lock() = Some(WantedCopy { follower, rows });
+    let Ok(Ok(bytes)) = timeout(FETCH_TIMEOUT, arriving).await else {
+        return Err(not_received());
+    };
+
+    let reading = spawn_blocking(move || {
+        let mut received = ReceivedRows::default();
+        received.read(&bytes, false).ok()?;
+
+        // A read-only follower was never sent the Admin API's users, so it must not supply any.
+        let rows = received.edits.into_iter().filter_map(|edit| match edit {
+            Edit::Put(row) if audience.gets(&row) => Some(row),
+            _ => None,
+        });
+        Some((Catalog::of(rows), received.unsupported))
+    });
+    match reading.await.ok().flatten().ok_or_else(not_received)? {
+        (_, Some(what)) => Err(FetchError::Unsupported(what)),
+        (copy, None) => Ok((name, copy)),
+    }
+}
+
+/// Chooses the follower with the newest copy, as an older one may lack a revocation. Among equals,
+/// one that isn't read-only is better, because it also has the users.
+fn newest(listed: Vec<FollowerStatus>) -> Result<FollowerStatus, FetchError> {
+    let mut offers: Vec<(KeptCopy, FollowerStatus)> = listed
+        .into_iter()
+        .filter(|follower| now().saturating_sub(follower.last_seen) < RETRIES_WITHIN)
+        .filter_map(|follower| Some((follower.kept_copy?, follower)))
+        .collect();
+    if offers.is_empty() {
+        return Err(FetchError::NoFollower);
+    }
+    offers.retain(|(copy, _)| copy.can_be_sent);
+
+    let contacts = offers.iter().map(|(copy, _)| copy.last_contact);
+    let last_contact = contacts.max().unwrap_or(0);
+    let best = offers.into_iter().max_by_key(|(copy, follower)| {
+        let is_recent = last_contact - copy.last_contact < SAME_CONTACT;
+        let has_users = !follower.is_read_only;
+        (is_recent, copy.latest_write, has_users, copy.last_contact)
+    });
+    let (_, follower) = best.ok_or(FetchError::EarlierVersion)?;
+    Ok(follower)
+}
+
+/// The body of the message with the topic [`COPY`].
+pub(crate) fn encode(catalog: &Catalog) -> Bytes {
+    let mut encoded = Vec::new();
+    for row in all_rows(catalog) {
+        rows::write(row.schema.name, row.id, Some(row), &mut encoded);
+    }
+    encoded.into()
+}

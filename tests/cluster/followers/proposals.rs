@@ -1,0 +1,64 @@
+//! Changes that some followers couldn't run.
+
+use serde_json::json;
+use support::{Folder, Node, Upstream, wait_for};
+
+use super::{READ_ONLY, follower, member};
+use crate::{publish, ready, status};
+
+#[test]
+fn a_global_plugin_is_only_rejected_if_most_followers_lack_it() {
+    let (member, address) = member(&[]);
+    publish(&member, "orders", &Upstream::start("from upstream"));
+    let settings = [READ_ONLY, ("plugins", "acl"), ("node_name", "edge")];
+    let _lacking = follower(&[address], &settings);
+
+    let plugin = json!({"name": "key-auth"});
+    let batch = json!({"requests": [{"method": "POST", "path": "/plugins", "body": plugin}]});
+    for (path, body) in [
+        ("/plugins", &plugin),
+        ("/plugins?dry_run=1", &plugin),
+        ("/batch", &batch),
+    ] {
+        let rejection = member
+            .admin
+            .post(path, body.clone())
+            .expect(400)
+            .to_string();
+        assert!(
+            rejection.contains("edge: the plugin key-auth is not enabled"),
+            "{rejection}"
+        );
+    }
+    member.admin.add("/routes/orders/plugins", plugin.clone());
+
+    let _healthy = follower(&[address], &[READ_ONLY]);
+    member.admin.add("/plugins", plugin);
+}
+
+#[test]
+fn a_vault_must_keep_the_secrets_that_followers_use() {
+    let (folder, [address]) = (Folder::create(), support::free_ports());
+    let address = address.to_string();
+    let start = |name: &str, setting: &str, variables: &[(&str, &str)]| {
+        let settings = [(setting, &*address), READ_ONLY];
+        Node::start_in(folder.path(name).into(), &settings, variables)
+    };
+    let secrets = [("OLD_SECRET", "the old one"), ("NEW_SECRET", "the new one")];
+    let member = start("member", "cluster_listen", &secrets);
+    let vault = |prefix| json!({"name": "env", "prefix": "team", "config": {"prefix": prefix}});
+    member.admin.add("/consumers", json!({"username": "anna"}));
+    let follower = start("follower", "cluster_follow", &secrets[..1]);
+    wait_for("the follower is current", || {
+        ready(&follower) && status(&member)["followers"]["current"] == 1
+    });
+
+    member.admin.add("/vaults", vault("OLD_"));
+    member.add_plugin("session", json!({"secret": "{vault://team/secret}"}));
+    let rejection = member
+        .admin
+        .patch("/vaults/team", vault("NEW_"))
+        .expect(400);
+    assert!(rejection.to_string().contains("NEW_SECRET"), "{rejection}");
+    assert!(ready(&follower));
+}

@@ -1,0 +1,96 @@
+//! Rolling upgrades and rollbacks. With the path of an earlier version's program in
+//! `PREVIOUS_TROOP`, members and followers of both versions work together here.
+
+use serde_json::json;
+use support::{Node, Upstream, free_ports, program, wait_for};
+
+use super::{KEY, WITH_KEY, WRITABLE, link, publish_with_key, wait_for_problem, wait_for_status};
+use crate::replicas::SECRET;
+use crate::{agree, nodes, proxies, publish, write};
+
+fn previous() -> String {
+    std::env::var("PREVIOUS_TROOP").unwrap_or_else(|_| program().to_owned())
+}
+
+#[test]
+fn followers_get_all_changes_at_each_step_of_a_rollout() {
+    let (previous, upstream) = (previous(), Upstream::start("from upstream"));
+    let addresses = free_ports::<2>().map(|address| address.to_string());
+    let seeds = addresses.join(",");
+
+    // The first two nodes are members, and each of the others follows one of them.
+    let mut all = Vec::new();
+    for address in &addresses {
+        let own = [("cluster_listen", &**address), ("cluster_seeds", &seeds)];
+        let settings = [
+            &own[..],
+            &[("cluster", "on"), ("cluster_secret", SECRET), WRITABLE],
+        ]
+        .concat();
+        all.push(Node::start_program(&previous, &settings));
+    }
+    wait_until_members_agree(&all);
+    publish_with_key(&all[0], &upstream);
+    for address in &addresses {
+        let settings = [("cluster_follow", &**address), WRITABLE];
+        all.push(Node::start_program(&previous, &settings));
+    }
+
+    let upgrade = [0, 3, 1, 2].map(|number| (number, program()));
+    let rollback = [2, 1, 3, 0].map(|number| (number, &*previous));
+    for (number, next) in upgrade.into_iter().chain(rollback) {
+        // The node misses a revocation.
+        let mut node = all.remove(number);
+        assert!(node.run(&["stop"]).success);
+        node.exit_code();
+        assert_eq!(all[0].admin.delete(KEY).status, 204);
+        all.insert(number, node.restart_program(next, &[]));
+        wait_until_members_agree(&all[..2]);
+        for node in &all {
+            wait_for_status(node, WITH_KEY, 401);
+        }
+
+        wait_for("the follower passes a change on", || {
+            write(&all[2], "PUT", KEY, "all", json!({})).status == 200
+        });
+        for node in &all {
+            wait_for_status(node, WITH_KEY, 200);
+            wait_for("the barrier is reached", || {
+                node.admin.post("/cluster/barrier", json!({})).status == 200
+            });
+        }
+    }
+}
+
+fn wait_until_members_agree(members: &[Node]) {
+    for member in members {
+        wait_for("the members agree", || {
+            let known = nodes(member);
+            known.len() == members.len() && agree(&known)
+        });
+    }
+}
+
+#[test]
+fn a_follower_of_an_earlier_version_keeps_its_copy_too() {
+    let (previous, upstream) = (previous(), Upstream::start("from upstream"));
+    let [address] = free_ports::<1>().map(|address| address.to_string());
+    let settings = [("cluster_listen", &*address), WRITABLE];
+    let member = Node::start_program(&previous, &settings);
+    publish(&member, "before", &upstream);
+    let follower = Node::start_program(&previous, &[("cluster_follow", &address), WRITABLE]);
+    wait_for_status(&follower, "/before", 200);
+
+    let member = member.restart();
+    publish(&member, "upgraded", &upstream);
+    wait_for_status(&follower, "/upgraded", 200);
+
+    drop(member);
+    let empty = Node::start(&settings);
+    publish(&empty, "after", &upstream);
+    wait_for_problem(&follower, "the follower keeps its own");
+    assert!(link(&follower)["member"].is_null() && proxies(&follower, "/before"));
+
+    assert!(empty.run(&["changes", "lost", "--discard"]).success);
+    wait_for_status(&follower, "/after", 200);
+}
