@@ -15,6 +15,7 @@ mod conditions;
 mod deletions;
 mod first_user;
 mod followers;
+mod guarantees;
 mod history;
 mod hybrid;
 mod ipv6;

@@ -1,0 +1,224 @@
+//! The guarantees about changes, revocations, the last copy and the Admin API.
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use support::{JSON, Node, Response, wait_for};
+
+use super::topology::{Gateway, KEY, Topology, WITH_KEY, follower_id, listed, member_of};
+use crate::{proxies, publish, ready, write};
+
+pub fn a_change_is_in_effect_wherever_its_response_says(topology: Topology) {
+    let gateway = Gateway::start(topology);
+    let admins = gateway.admins();
+    let mut confirmed = 0;
+
+    for admin in admins.iter().cycle().take(10) {
+        for (method, status) in [("DELETE", 401), ("PUT", 200)] {
+            let written = write(admin, method, KEY, "all", json!({}));
+            assert!(written.status < 300, "{}", written.text());
+
+            // On a busy machine, a node may not confirm the change in time.
+            if written.header("X-Cluster-Pending").is_some() {
+                gateway.wait_for_all(WITH_KEY, status);
+                continue;
+            }
+            confirmed += 1;
+            for node in gateway.proxies().into_iter().rev() {
+                assert_eq!(node.proxy.get(WITH_KEY).status, status, "after {method}");
+            }
+        }
+    }
+    assert!(confirmed >= 10, "only {confirmed} changes were confirmed");
+}
+
+pub fn a_follower_that_lacks_a_change_is_named(topology: Topology) {
+    let gateway = Gateway::start(topology);
+    let (admin, paused, id) = (&gateway.members[0], &gateway.followers[1], follower_id(2));
+    let barrier = |seconds: u8| {
+        let path = format!("/cluster/barrier?timeout={seconds}");
+        admin.admin.post(&path, json!({}))
+    };
+
+    paused.signal(Signal::SIGSTOP);
+    let deleted = write(admin, "DELETE", KEY, "all", json!({}));
+    paused.signal(Signal::SIGCONT);
+    let pending = deleted.header("X-Cluster-Pending").unwrap_or_default();
+    assert!(pending.contains(&id), "{pending}");
+    assert!(deleted.header("X-Cluster-Followers-Behind").is_some());
+    gateway.wait_for_all(WITH_KEY, 401);
+    wait_for("all nodes have the deletion", || {
+        member_of(paused).is_some() && barrier(10).status == 200
+    });
+
+    paused.signal(Signal::SIGSTOP);
+    let created = admin.admin.put(KEY, json!({}));
+    let missing = barrier(1).expect(504)["missing"].take();
+    paused.signal(Signal::SIGCONT);
+    assert_eq!(created.header("X-Cluster-Followers-Behind"), None);
+    assert!(missing.to_string().contains(&id), "{missing}");
+}
+
+pub fn a_node_that_returns_rejects_a_revoked_key_although_a_member_hangs(topology: Topology) {
+    let mut gateway = Gateway::start(topology);
+    let is_follower = !gateway.followers.is_empty();
+    let returning = gateway.followers.pop().or_else(|| gateway.members.pop());
+    let mut returning = returning.expect("a node");
+    assert!(returning.run(&["stop"]).success);
+    returning.exit_code();
+
+    let deleted = write(&gateway.members[0], "DELETE", KEY, "all", json!({}));
+    assert_eq!(deleted.status, 204);
+
+    // A follower nearly always tries the member that hangs first.
+    let mut settings = Vec::new();
+    if let [_, hanging, ..] = &gateway.members[..] {
+        hanging.signal(Signal::SIGSTOP);
+        let addresses = [&[gateway.addresses[1]; 9][..], &gateway.addresses[..1]].concat();
+        settings.extend(is_follower.then(|| ("cluster_follow", listed(&addresses))));
+    }
+    let returned = returning.restart_with(&settings);
+    wait_for("the node is ready", || ready(&returned));
+    assert_eq!(returned.proxy.get(WITH_KEY).status, 401);
+}
+
+pub fn followers_leave_a_member_that_is_cut_off(topology: Topology) {
+    let gateway = Gateway::start(topology);
+    let limited = gateway.start_follower(3, &gateway.addresses[..1]);
+    let limited = limited.restart_with(&[("cluster_max_isolation", "8".to_owned())]);
+    wait_for("the follower serves", || proxies(&limited, WITH_KEY));
+
+    gateway.cut_off_first_member();
+    wait_for("another member deletes the key", || {
+        gateway.members[1].admin.delete(KEY).status == 204
+    });
+    let moving = &gateway.followers[0];
+    wait_for("the follower rejects the key", || {
+        moving.proxy.responds_with(401, WITH_KEY)
+    });
+
+    // A follower that knows no other member stays, but that doesn't count as contact.
+    wait_for("the follower closes", || {
+        limited.proxy.responds_with(503, WITH_KEY)
+    });
+    assert_eq!(member_of(&limited), Some(gateway.addresses[0]));
+
+    let addresses = [&[gateway.addresses[0]; 4][..], &gateway.addresses[1..2]].concat();
+    let new = gateway.start_follower(4, &addresses);
+    wait_for("the new follower is ready", || ready(&new));
+    assert_eq!(new.proxy.get(WITH_KEY).status, 401);
+}
+
+/// Lets the members lose their data and get a first change. Returns a follower that has started
+/// since.
+fn lose_data_and_write(gateway: &mut Gateway) -> Node {
+    gateway.lose_all_data();
+    let member = &gateway.members[0];
+    wait_for("the member accepts a change", || {
+        member.admin.put("/consumers/signed-up", json!({})).status == 200
+    });
+    publish(member, "later", &gateway.upstream);
+
+    wait_for("an alert names both followers", || {
+        let alerts = member.admin.get("/alerts").expect(200);
+        let mut alerts = alerts["data"].as_array().into_iter().flatten();
+        alerts.any(|alert| {
+            alert["id"] == "store:followers-configuration" && alert["extent"]["followers"] == 2
+        })
+    });
+    let new = gateway.start_follower(3, &gateway.addresses[..1]);
+    wait_for("the new follower says why it isn't ready", || {
+        let readiness = new.status.get("/status/ready");
+        assert_eq!(readiness.status, 503);
+        readiness.text().contains("other followers keep")
+    });
+
+    for follower in &gateway.followers {
+        assert!(ready(follower) && proxies(follower, WITH_KEY));
+    }
+    new
+}
+
+#[track_caller]
+fn changes_lost(member: &Node, options: &[&str]) -> String {
+    let done = member.run(&[&["changes", "lost"], options].concat());
+    assert!(done.success, "{done:?}");
+    done.stdout
+}
+
+pub fn followers_keep_the_last_copy_until_it_is_taken_over(topology: Topology) {
+    let mut gateway = Gateway::start(topology);
+    let new = lose_data_and_write(&mut gateway);
+    gateway.followers.push(new);
+
+    let member = &gateway.members[0];
+    let lost = changes_lost(member, &[]);
+    assert!(
+        lost.contains("route orders") && !lost.contains("annas-key"),
+        "{lost}"
+    );
+    assert_eq!(member.admin.get("/routes/orders").status, 404);
+
+    changes_lost(member, &["--apply"]);
+    gateway.wait_for_all("/later", 200);
+    gateway.wait_for_all(WITH_KEY, 200);
+    gateway.wait_for_all("/orders", 401);
+    assert_eq!(member.admin.get("/consumers/signed-up").status, 200);
+}
+
+pub fn followers_keep_the_last_copy_until_it_is_discarded(topology: Topology) {
+    let mut gateway = Gateway::start(topology);
+    let new = lose_data_and_write(&mut gateway);
+    gateway.followers.push(new);
+
+    changes_lost(&gateway.members[0], &["--discard"]);
+    gateway.wait_for_all("/later", 200);
+    gateway.wait_for_all(WITH_KEY, 404);
+}
+
+/// Adds a global plugin whose secret is this reference.
+fn add_session(node: &Node, reference: &str, headers: &[(&str, &str)]) -> Response {
+    let body = json!({"name": "session", "config": {"secret": reference}}).to_string();
+    let headers = [JSON, headers].concat();
+    node.admin.send("POST", "/plugins", &headers, body)
+}
+
+fn remove(node: &Node, plugin: &Value) {
+    let path = format!("/plugins/{}", plugin["id"].as_str().expect("an ID"));
+    assert_eq!(write(node, "DELETE", &path, "all", json!({})).status, 204);
+}
+
+pub fn a_change_that_followers_cannot_run_is_rejected_by_name(topology: Topology) {
+    let gateway = Gateway::start(topology);
+    let only_members = "{vault://env/kong-cluster-listen}";
+
+    for admin in gateway.admins() {
+        let rejection = add_session(admin, only_members, &[]).expect(400);
+        let message = rejection["message"].as_str().expect("a message");
+        assert!(message.contains(only_members), "{message}");
+    }
+    assert!(gateway.proxies().into_iter().all(ready));
+
+    // Only a control plane needn't resolve a reference itself.
+    let member = &gateway.members[0];
+    let resolvable = match topology {
+        Topology::Hybrid => "{vault://env/kong-cluster-control-plane}",
+        _ => "{vault://env/path}",
+    };
+    remove(member, &add_session(member, resolvable, &[]).expect(201));
+
+    add_session(member, only_members, &[("X-Cluster-Force", "true")]).expect(201);
+    wait_for("the follower closes", || !ready(&gateway.followers[0]));
+}
+
+pub fn the_admin_api_needs_a_token_on_every_node(topology: Topology) {
+    let gateway = Gateway::start(topology);
+    let created = gateway.members[0].run(&["admin", "create", "otto", "--role", "super-admin"]);
+    assert!(created.success, "{created:?}");
+
+    for node in gateway.admins() {
+        wait_for("the node needs a token", || {
+            node.admin.responds_with(401, "/") && node.admin.responds_with(401, "/key-auths")
+        });
+        assert_eq!(node.admin.delete(KEY).status, 401);
+    }
+}
