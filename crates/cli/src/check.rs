@@ -36,6 +36,7 @@ pub fn run(location: &NodeLocation, is_json: bool) -> CommandResult {
         Err(error) => errors.0.push(format!("cannot read Kong's tables: {error}")),
     }
     errors.0.extend(losses.errors(&settings));
+    warnings.extend(node::takeover::unused_tables(&settings));
 
     // A setting that has an error needs no warning as well.
     warnings.retain(|warning| {

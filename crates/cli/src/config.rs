@@ -189,9 +189,12 @@ pub fn import_document(
 ) -> anyhow::Result<()> {
     let reset = advice::command(name, "migrations reset", settings);
     if settings.database == Database::Postgres {
-        let store = node::connect(settings, None)?;
+        let store = Arc::new(node::connect(settings, None)?);
+        if let Err(error) = node::takeover::before_import(&store, settings, &print_line) {
+            return fail(format!("Failed importing:\n{error}"));
+        }
         import_to(
-            &store,
+            &*store,
             text,
             missing,
             schemas,

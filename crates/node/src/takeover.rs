@@ -30,7 +30,7 @@ use troop_store::postgres::{PostgresError, PostgresStore};
 use troop_store::{StoreError, load};
 
 use self::differences::KongDifferences;
-use self::findings::Findings;
+use self::findings::{Findings, count_of_rows};
 pub use self::findings::{loss, workspace_loss};
 use crate::{database, enabled_plugins, schemas};
 
@@ -170,6 +170,49 @@ pub(crate) fn before_start(
     }
     let log = |step: &str| tracing::info!(step, "taking over Kong's database");
     take_over(store, settings, START_PATIENCE, &log)
+}
+
+/// Takes over Kong's rows before an import, if that is due. The import would otherwise become the
+/// first configuration, and Kong's plugins would never be copied. Blocks.
+pub fn before_import(
+    store: &Arc<PostgresStore>,
+    settings: &Settings,
+    progress: Progress<'_>,
+) -> Result<(), TakeoverError> {
+    // Unlike `state`, this fails if the state is unknown.
+    if store.migrations()?.has_only_kong
+        && TakeoverConnection::open(store)?.state()? == TakeoverState::Due
+    {
+        take_over(store, settings, START_PATIENCE, progress)?;
+    }
+    Ok(())
+}
+
+/// A warning if the database has entities of Kong that Troop has never taken over, and never will.
+pub fn unused_tables(settings: &Settings) -> Option<String> {
+    if settings.database != Database::Postgres {
+        return None;
+    }
+    let store = Arc::new(database::connect(settings, None).ok()?);
+    if state(&store)? != TakeoverState::OwnConfiguration {
+        return None;
+    }
+
+    let mut kong = KongSnapshot::open(&store, WORKSPACE).ok()?;
+    let mut rows = 0;
+    for (_, table) in kong.entity_tables() {
+        rows += kong.count(&table).ok()?;
+    }
+    kong.close();
+
+    (rows > 0).then(|| {
+        format!(
+            "Kong's tables have {} that Troop doesn't use, as it had a configuration before it \
+             could take them over; to replace that with Kong's, run `troop migrations bootstrap \
+             --force`, or to keep it, rename Kong's table schema_meta",
+            count_of_rows(rows)
+        )
+    })
 }
 
 /// What a node with these settings would lose of Kong's database, whether `accept_losses` names it

@@ -1,7 +1,7 @@
 //! The first start on a database of Kong.
 
 use serde_json::json;
-use support::{Folder, free_ports};
+use support::{Folder, Output, free_ports};
 
 use super::{EXPRESSIONS, UsedByKong, add_plugin, status_with_key};
 
@@ -127,6 +127,13 @@ fn a_job_without_the_custom_plugins_leaves_the_takeover_to_the_nodes() {
         "0"
     );
 
+    // An import would become the first configuration, and the routes would lose their plugins.
+    let imported = import_open_route(&kong);
+    assert!(
+        !imported.success && imported.stderr.contains("plugin:in-house"),
+        "{imported:?}"
+    );
+
     let code = Folder::create();
     std::fs::create_dir_all(code.path("kong/plugins/in-house")).expect("created");
     code.write(
@@ -140,6 +147,96 @@ fn a_job_without_the_custom_plugins_leaves_the_takeover_to_the_nodes() {
     let path = code.path("?.lua");
     let node = kong.start(&[("plugins", "bundled,in-house"), ("lua_package_path", &path)]);
     assert_eq!(node.proxy.get("/open").status, 402);
+    assert_eq!(node.proxy.get("/key-auth").status, 401);
+}
+
+/// Imports a route without plugins, which also matches the requests of Kong's routes.
+fn import_open_route(kong: &UsedByKong) -> Output {
+    let service = json!({"name": "seed", "url": kong.upstream.url(), "routes": [{"paths": ["/"]}]});
+    let document = json!({"_format_version": "3.0", "services": [service]});
+    kong.folder.write("seed.json", &document.to_string());
+    kong.run(
+        &["config", "db_import", &kong.folder.path("seed.json")],
+        &[],
+    )
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn an_import_takes_over_first() {
+    let kong = UsedByKong::without_losses();
+    kong.server.query(&add_plugin("in-house", "open", "{}"));
+    assert!(kong.run(&["migrations", "bootstrap"], &[]).success);
+    kong.server
+        .query("DELETE FROM plugins WHERE name = 'in-house'");
+
+    let imported = import_open_route(&kong);
+    assert!(imported.success, "{imported:?}");
+    let node = kong.start(&[]);
+    assert_eq!(node.proxy.get("/key-auth").status, 401);
+    assert_eq!(status_with_key(&node, "permanent"), 200);
+    assert_eq!(node.proxy.get("/anything").status, 200);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn the_tables_that_kong_enterprise_fills_by_itself_are_no_loss() {
+    let kong = UsedByKong::without_losses();
+    let tables = [
+        "license_data",
+        "oic_jwks",
+        "rbac_role_endpoints",
+        "rbac_roles",
+        "vitals_locks",
+        "workspace_entities",
+    ];
+    let tables = tables.map(|name| format!("CREATE TABLE {name} AS SELECT ws() AS ws_id"));
+    kong.server.query(&tables.join(";"));
+    kong.server.query("CREATE TABLE rbac_users (id uuid)");
+    assert_eq!(status_with_key(&kong.start(&[]), "permanent"), 200);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn an_empty_option_is_unset_and_an_invalid_one_names_the_route_that_would_open() {
+    let kong = UsedByKong::without_losses();
+    kong.server
+        .query(&add_plugin("key-auth", "open", r#"{"anonymous": 1}"#));
+    let refused = kong.run(&["check"], &[]);
+    let consequence = "requests that it would reject are proxied, for route 'open'";
+    assert!(refused.stderr.contains(consequence), "{refused:?}");
+
+    kong.server.query(
+        r#"UPDATE plugins SET config = '{"anonymous": ""}' WHERE id = id('key-auth of open')"#,
+    );
+    let node = kong.start(&[]);
+    assert_eq!(node.proxy.get("/open").status, 401);
+    assert_eq!(node.proxy.get("/open?apikey=permanent").status, 200);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn an_unreadable_table_is_one_loss_and_does_not_stop_the_comparison() {
+    let kong = UsedByKong::without_losses();
+    kong.server.query(
+        "CREATE ROLE gateway LOGIN PASSWORD 'gateway'; GRANT ALL ON SCHEMA public TO gateway; \
+         GRANT SELECT ON ALL TABLES IN SCHEMA public TO gateway; \
+         CREATE TABLE app_users AS SELECT id('other') AS ws_id",
+    );
+    let login = [("pg_user", "gateway"), ("pg_password", "gateway")];
+    let refused = kong.run(&["migrations", "bootstrap"], &login);
+    assert!(
+        !refused.success && refused.stderr.contains("add table:app_users to"),
+        "{refused:?}"
+    );
+
+    let node = kong.start(&[login[0], login[1], ("accept_losses", "table:app_users")]);
+    assert_eq!(status_with_key(&node, "permanent"), 200);
+    kong.change(
+        &node,
+        "CREATE TABLE app_orders (id uuid); DELETE FROM keyauth_credentials",
+    );
+    assert_eq!(status_with_key(&node, "permanent"), 401);
 }
 
 #[test]
@@ -156,6 +253,11 @@ fn a_database_that_troop_has_configured_stays_as_it_is() {
     assert!(kong.run(&["migrations", "up"], &[]).success);
     let node = node.restart();
     assert_eq!(node.proxy.get("/open").status, 404);
+    let checked = kong.run(&["check"], &[]);
+    assert!(
+        checked.success && checked.stderr.contains("that Troop doesn't use"),
+        "{checked:?}"
+    );
 
     node.admin.delete("/consumers/own").expect(204);
     assert!(kong.run(&["migrations", "bootstrap"], &[]).success);

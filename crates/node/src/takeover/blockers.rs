@@ -52,11 +52,8 @@ impl Blocker {
         match row.schema.name {
             "routes" => vec![itself, Self::Route(Arc::clone(row))],
             "services" | "consumers" => vec![itself],
-            "plugins" => {
-                let known = plugin_name(row).and_then(|name| registry::plugin(&name));
-                let can_reject = !row.is_disabled() && known.is_none_or(|known| known.can_reject());
-                Vec::from_iter(can_reject.then(|| Self::Scope(row.parents())))
-            }
+            "plugins" if can_reject(row) => vec![Self::Scope(row.parents())],
+            "plugins" => Vec::new(),
             // A credential's earlier secret may be revoked, and a group may be on a list to deny.
             entity if is_present || entity == "acls" || entity == MEMBERSHIPS => {
                 let parents = row.parents().into_iter();
@@ -66,6 +63,12 @@ impl Blocker {
             _ => Vec::new(),
         }
     }
+}
+
+/// Whether the row of a plugin may make Kong reject requests.
+pub fn can_reject(plugin: &Row) -> bool {
+    let known = plugin_name(plugin).and_then(|name| registry::plugin(&name));
+    !plugin.is_disabled() && known.is_none_or(|known| known.can_reject())
 }
 
 /// Whether a row was created by [`replace`].

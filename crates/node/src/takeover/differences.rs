@@ -95,7 +95,9 @@ fn find_other_workspaces(
     findings: &mut Findings,
 ) -> Result<(), PostgresError> {
     let mut sizes = BTreeMap::<String, i64>::new();
-    for table in kong.tables() {
+    let mut tables = kong.tables();
+    tables.retain(|table| table.entity.is_some() || !findings.accepts("table", &table.name));
+    for table in tables {
         for (workspace, rows) in kong.count_by_other_workspace(&table)? {
             *sizes.entry(workspace).or_default() += rows;
         }
@@ -127,22 +129,38 @@ fn find_unknown_rows(
     table: &KongTable,
     findings: &mut Findings,
 ) -> Result<(), PostgresError> {
+    let name = &table.name;
+    if table.is_foreign {
+        let description = format!(
+            "pg_user may not read the table {name}, so Troop can't tell whether a plugin of Kong \
+             rejects requests with it"
+        );
+        findings.add(loss("table", name, description));
+        return Ok(());
+    }
+    if findings.accepts("table", name) {
+        let description = format!("Troop doesn't read the table {name}");
+        findings.add(loss("table", name, description));
+        return Ok(());
+    }
+
     let rows = kong.count(table)?;
     if rows == 0 {
         return Ok(());
     }
 
-    let (name, rows) = (&table.name, count_of_rows(rows));
+    let rows = count_of_rows(rows);
     let description = match name.starts_with("rbac_") {
         true => format!(
             "Kong's table {name} has {rows}, and Troop doesn't take over users and roles of the \
              Admin API; set enforce_rbac and password, and create them again"
         ),
-        false => format!("Kong's table {name} has {rows}, and Troop has no such entities"),
+        false => format!(
+            "Kong's table {name} has {rows}, and Troop has no such entities; without them, \
+             requests that they would reject are proxied"
+        ),
     };
-    if findings.add(loss("table", name, description)) {
-        return Ok(());
-    }
+    findings.add(loss("table", name, description));
 
     for (route, service) in kong.attachments(table)? {
         let route = route.map(|id| ("routes", id));

@@ -7,7 +7,7 @@ use troop_declarative::match_existing::label;
 use troop_settings::losses::{Loss, loss_name};
 
 use super::TakeoverError;
-use super::blockers::Blocker;
+use super::blockers::{Blocker, can_reject};
 
 /// A loss, with what is known about its cause.
 pub struct Finding {
@@ -41,6 +41,11 @@ impl Findings {
             found: BTreeMap::new(),
             blockers: Vec::new(),
         }
+    }
+
+    /// Whether the loss with this kind and subject is accepted.
+    pub fn accepts(&self, kind: &str, subject: &str) -> bool {
+        self.accepted.contains(&loss_name(kind, subject))
     }
 
     /// Records a loss, and returns whether it is accepted.
@@ -102,6 +107,31 @@ pub fn row_loss(row: &Row, problem: &str) -> Loss {
     let subject = format!("{}/{}", row.schema.name, row.id);
     let label = label(row, &Catalog::default());
     loss("row", &subject, format!("Kong's {label} {problem}"))
+}
+
+/// Adds to the loss of a row which requests get through without it. `catalog` has its parents.
+pub fn add_consequence(loss: &mut Loss, row: &Row, catalog: &Catalog) {
+    if loss.name != row_loss(row, "").name {
+        return;
+    }
+
+    match row.schema.name {
+        "routes" => loss.description += "; without it, a more general route may get its requests",
+        "plugins" if can_reject(row) => {
+            let parents = row.parents().into_iter().map(|(entity, id)| {
+                let parent = catalog.get(entity, &id);
+                parent.map_or_else(|| format!("{entity}/{id}"), |row| label(row, catalog))
+            });
+            let parents: Vec<_> = parents.collect();
+            let scope = match parents.as_slice() {
+                [] => "all routes".to_owned(),
+                parents => parents.join(" and "),
+            };
+            loss.description +=
+                &format!("; without it, requests that it would reject are proxied, for {scope}");
+        }
+        _ => {}
+    }
 }
 
 pub fn count_of_rows(rows: i64) -> String {

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::blockers::Blocker;
 use super::differences::KongDifferences;
-use super::findings::{Findings, row_loss};
+use super::findings::{Findings, add_consequence, row_loss};
 use super::incoming::IncomingRow;
 
 /// Troop's configuration with Kong's changes.
@@ -224,7 +224,8 @@ impl Merge<'_> {
     /// The row to store for a row of Kong. `None` if it is left out.
     fn storable(&mut self, incoming: &mut IncomingRow) -> Option<Arc<Row>> {
         let mut is_accepted = true;
-        for finding in incoming.findings.drain(..) {
+        for mut finding in incoming.findings.drain(..) {
+            add_consequence(&mut finding.loss, &incoming.row, &self.merged.catalog);
             is_accepted &= self.findings.add(finding);
         }
         let present = self.present(&incoming.row);

@@ -39,6 +39,11 @@ impl KongSnapshot<'_> {
 
         for table in self.tables() {
             let name = &table.name;
+            if table.is_foreign {
+                read.left_out.push(format!("{name}: permission denied"));
+                continue;
+            }
+
             let others: i64 = self.count_by_other_workspace(&table)?.values().sum();
             if others > 0 {
                 let others = format!("{name}: {others} rows of other workspaces");

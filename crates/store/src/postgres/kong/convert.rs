@@ -1,7 +1,7 @@
 //! Turns a row of Kong into the fields of an entity.
 
-use schema::{EntitySchema, Field, FieldKind, Object, Rule, Value, json};
-use troop_plugin::entities;
+use schema::{EntitySchema, Field, FieldKind, Object, RecordSchema, Rule, Value, json};
+use troop_plugin::{entities, registry};
 
 /// The members of consumer groups. This table of Kong Enterprise has no `id` and no `ws_id`.
 pub const MEMBERSHIPS: &str = "consumer_group_consumers";
@@ -66,22 +66,51 @@ pub fn convert(entity: &EntitySchema, mut row: Object) -> KongFields {
 
     if entity.name == "plugins" {
         upgrade_plugin(fields);
+        unset_empty_options(fields);
     }
     converted
 }
 
 /// The value that Kong uses for what is in a column.
 fn as_kong_reads(field: &Field, value: Value) -> Value {
-    let may_be_empty = || {
-        let mut rules = field.rules.iter();
-        rules.any(|rule| matches!(rule, Rule::LenMin(0)))
-    };
     match (&field.kind, value.as_f64()) {
         // Some times have fractions.
         (FieldKind::Integer, Some(number)) => json!(number.floor() as i64),
-        // This isn't done for secrets, where a missing one would be replaced by a new one.
-        (FieldKind::String, _) if value == "" && !field.auto && !may_be_empty() => Value::Null,
+        _ if stands_for_null(field, &value) => Value::Null,
         _ => value,
+    }
+}
+
+/// Whether this is an empty string that Kong reads as null. Secrets are excluded, as a missing one
+/// would be replaced by a new one.
+fn stands_for_null(field: &Field, value: &Value) -> bool {
+    let mut rules = field.rules.iter();
+    matches!(field.kind, FieldKind::String)
+        && *value == ""
+        && !field.auto
+        && !rules.any(|rule| matches!(rule, Rule::LenMin(0)))
+}
+
+/// Early versions of Kong stored unset options, such as `anonymous`, as empty strings.
+fn unset_empty_options(plugin: &mut Object) {
+    let name = plugin.get("name").and_then(Value::as_str);
+    if let Some(known) = name.and_then(registry::plugin)
+        && let Some(record) = known.subschema().config
+        && let Some(Value::Object(config)) = plugin.get_mut("config")
+    {
+        unset_empty_strings(record, config);
+    }
+}
+
+fn unset_empty_strings(record: &RecordSchema, values: &mut Object) {
+    for field in &record.fields {
+        match (&field.kind, values.get_mut(field.name)) {
+            (FieldKind::Record(inner), Some(Value::Object(values))) => {
+                unset_empty_strings(inner, values);
+            }
+            (_, Some(value)) if stands_for_null(field, value) => *value = Value::Null,
+            _ => {}
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Kong's tables as they were at one moment. Calls block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use schema::{EntitySchema, Object};
@@ -14,25 +14,36 @@ use crate::postgres::log::uuid;
 use crate::postgres::server::quoted;
 use crate::postgres::{PostgresError, PostgresStore};
 
-/// Tables with Kong's own state, which other gateways don't need.
+/// Tables with Kong's own state, without which no request is treated differently.
 const INTERNAL: &[&str] = &[
+    "audit_objects",
+    "audit_requests",
     "cluster_ca",
     "cluster_events",
-    "clustering_data_planes",
-    "clustering_rpc_requests",
-    "clustering_sync_delta",
-    "clustering_sync_lock",
-    "clustering_sync_version",
     "keyring_meta",
+    "license_data",
+    "license_llm_data",
+    "licenses",
     "locks",
+    // These cache the documents of identity providers, and hold keys that every installation has.
+    "oic_issuers",
+    "oic_jwks",
     "parameters",
+    // Every installation of Kong Enterprise has roles. They only matter with rows in `rbac_users`.
+    "rbac_role_endpoints",
+    "rbac_role_entities",
+    "rbac_roles",
     "rl_counters",
     "schema_meta",
     "schema_migrations",
     "tags",
+    "workspace_entities",
     "workspace_entity_counters",
     "workspaces",
+    "ws_migrations_backup",
 ];
+/// What the names of further such tables start with, and those of Troop's own.
+const INTERNAL_PREFIXES: [&str; 3] = ["clustering_", "troop_", "vitals_"];
 /// The tables with the counters of `policy: cluster`, and the plugins that they belong to.
 const COUNTERS: [(&str, &str); 2] = [
     ("ratelimiting_metrics", "rate-limiting"),
@@ -51,6 +62,8 @@ pub struct KongSnapshot<'a> {
     connection: PgConnection,
     /// The columns of each table, with their types.
     columns: BTreeMap<String, BTreeMap<String, String>>,
+    /// The tables that the user may not read.
+    unreadable: BTreeSet<String>,
     /// The names of all workspaces.
     workspaces: BTreeMap<Uuid, String>,
     workspace: Uuid,
@@ -64,6 +77,8 @@ pub struct KongTable {
     pub entity: Option<&'static EntitySchema>,
     /// The names of the columns, with their types.
     pub columns: BTreeMap<String, String>,
+    /// Whether Troop doesn't know it and may not read it, as with another application's table.
+    pub is_foreign: bool,
 }
 
 /// Which rows of a table to read. Expired ones are never read.
@@ -121,6 +136,7 @@ impl<'a> KongSnapshot<'a> {
             store,
             connection: store.wait(store.server.connect())?,
             columns: BTreeMap::new(),
+            unreadable: BTreeSet::new(),
             workspaces: BTreeMap::new(),
             workspace: Uuid::nil(),
         };
@@ -136,14 +152,18 @@ impl<'a> KongSnapshot<'a> {
         ))?;
 
         // `information_schema` would hide the tables and columns that the user may not read.
-        let columns: Vec<(String, String, String)> = snapshot.query(
-            "SELECT relname::text, attname::text, format_type(atttypid, NULL) FROM pg_attribute \
+        let columns: Vec<(String, String, String, bool)> = snapshot.query(
+            "SELECT relname::text, attname::text, format_type(atttypid, NULL), \
+             has_table_privilege(pg_class.oid, 'SELECT') FROM pg_attribute \
              JOIN pg_class ON pg_class.oid = attrelid \
              JOIN pg_namespace ON pg_namespace.oid = relnamespace \
              WHERE nspname = current_schema() AND relkind IN ('r', 'p') AND attnum > 0 \
              AND NOT attisdropped",
         )?;
-        for (table, column, kind) in columns {
+        for (table, column, kind, is_readable) in columns {
+            if !is_readable {
+                snapshot.unreadable.insert(table.clone());
+            }
             let columns = snapshot.columns.entry(table).or_default();
             columns.insert(column, kind);
         }
@@ -192,13 +212,17 @@ impl<'a> KongSnapshot<'a> {
             let has_counters = COUNTERS.iter().any(|(table, _)| *table == name.as_str());
             // While Kong is upgraded to 3.0, it has the vaults twice.
             let is_replaced = *name == "vaults_beta" && self.has_table("sm_vaults");
-            let is_internal = INTERNAL.contains(&name.as_str()) || name.starts_with("troop_");
+            let is_internal = INTERNAL.contains(&name.as_str())
+                || INTERNAL_PREFIXES
+                    .iter()
+                    .any(|start| name.starts_with(start));
             !has_counters && !is_replaced && !is_internal
         });
         let tables = tables.map(|(name, columns)| KongTable {
             name: name.clone(),
             entity: entity_of(name),
             columns: columns.clone(),
+            is_foreign: entity_of(name).is_none() && self.unreadable.contains(name),
         });
         tables.collect()
     }
@@ -236,7 +260,7 @@ impl<'a> KongSnapshot<'a> {
         &mut self,
         table: &KongTable,
     ) -> Result<BTreeMap<String, i64>, PostgresError> {
-        if self.workspaces.len() == 1 || !table.columns.contains_key("ws_id") {
+        if self.workspaces.len() == 1 || table.is_foreign || !table.columns.contains_key("ws_id") {
             return Ok(BTreeMap::new());
         }
         let (name, workspace) = (quoted(&table.name), self.workspace);
