@@ -33,6 +33,7 @@ mod lost_prefix;
 mod metrics;
 mod missing_plugins;
 mod next_steps;
+mod nginx_directives;
 mod overload;
 mod ownership;
 mod paths;

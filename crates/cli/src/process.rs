@@ -449,6 +449,18 @@ pub fn prepare(settings: &Settings, name: Program) -> CommandResult {
             ));
         }
     }
+
+    // As with Kong, `start` may get the prefix's nginx.conf in the place of the template.
+    let prepared = settings.path("nginx.conf");
+    if let Some(template) = settings
+        .nginx_template
+        .as_ref()
+        .filter(|path| path.is_file())
+        && template.canonicalize().ok() != prepared.canonicalize().ok()
+    {
+        let text = std::fs::read(template)?;
+        as_owner(&settings.prefix, || Ok(std::fs::write(&prepared, text)?))?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -250,7 +250,7 @@ impl Settings {
         // keep the original paths, as the node may change its directory
         settings.sources = sources.clone();
         settings.prefix = std::path::absolute(&settings.prefix).unwrap_or(settings.prefix);
-        settings
+        settings.with_directives()
     }
 
     /// Reads the settings again, optionally from another `file`. `environment` contains the
@@ -618,7 +618,7 @@ impl Settings {
                 Some(NOT_CLUSTERED)
             }
             Some(_) => None,
-            None if vaults::is_vault_setting(name) || nginx::is_applied(name) => None,
+            None if vaults::is_vault_setting(name) || nginx::is_applied(self, name) => None,
             None if enterprise::has(name) => Some(enterprise::ENTERPRISE),
             None if matches!(
                 source::directive(name),

@@ -296,11 +296,7 @@ fn the_sign_in_of_enterprise_is_a_loss_unless_roles_are_enforced() {
 #[test]
 fn misspelt_directives_are_unknown_settings() {
     let body_size = Some("nginx_http_client_max_body_size");
-    for name in [
-        "nginx_http_client_max_body_siz",
-        "nginx_proxy_client_max_body_size",
-        "client_max_body_size",
-    ] {
+    for name in ["nginx_http_client_max_body_siz", "client_max_body_size"] {
         let settings = Settings::from_pairs(&[(name, "1m")]).expect("a warning");
         assert_eq!(
             (settings.without_effect(), similar_setting(name)),

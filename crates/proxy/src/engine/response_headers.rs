@@ -118,7 +118,8 @@ pub fn add_latencies(x: &mut Exchange, added: &AddedHeaders, attempted: bool) {
     }
 }
 
-/// Adds the headers of `nginx_proxy_add_header`.
+/// Adds the headers of `nginx_proxy_add_header`, in their order. An entry without a value removes
+/// a header instead, as `more_clear_headers` does.
 #[inline(never)]
 pub fn add_fixed(response: &mut Response, fixed: &[FixedHeader]) {
     // as in nginx
@@ -128,8 +129,21 @@ pub fn add_fixed(response: &mut Response, fixed: &[FixedHeader]) {
     );
     for header in fixed.iter().filter(|header| is_success || header.always) {
         let (name, value) = (header.name.as_bytes(), header.value.as_bytes());
-        response.headers.append_checked(name, value);
+        if value.is_empty() {
+            remove_matching(&mut response.headers, name);
+        } else {
+            response.headers.append_checked(name, value);
+        }
     }
+}
+
+/// Removes the headers with a name, in which a final `*` stands for any ending.
+fn remove_matching(headers: &mut Headers, pattern: &[u8]) {
+    let is_match = |name: &[u8]| match pattern.strip_suffix(b"*") {
+        Some(start) => name[..start.len().min(name.len())].eq_ignore_ascii_case(start),
+        None => name.eq_ignore_ascii_case(pattern),
+    };
+    headers.retain(|name, _| !is_match(name));
 }
 
 /// Adds the headers that `Kong-Debug` asks for.

@@ -3,8 +3,8 @@
 //! nginx and its modules have thousands of directives, so this lists the harmless ones. Any other
 //! may protect something.
 
-use super::NginxBlock;
 use super::syntax::{self, Directive};
+use super::{NginxBlock, headers};
 use crate::value::{SettingValue, Size};
 use crate::{Setting, Settings, TABLE};
 
@@ -16,10 +16,10 @@ const TUNING: &[&str] = &[
     "load_module", "lock_file", "master_process", "multi_accept", "pcre_jit", "pid", "ssl_engine",
     "thread_pool", "timer_resolution", "use", "user", "worker_*", "working_directory",
     // Logs and traces
-    "access_log", "datadog_*", "error_log", "log_format", "log_not_found", "log_subrequest",
-    "open_log_file_cache", "opentelemetry*", "opentracing*", "otel_*", "rewrite_log",
-    "uninitialized_variable_warn", "vhost_traffic_status", "vhost_traffic_status_filter*",
-    "vhost_traffic_status_zone",
+    "access_log", "datadog_*", "error_log", "log_by_lua*", "log_format", "log_not_found",
+    "log_subrequest", "open_log_file_cache", "opentelemetry*", "opentracing*", "otel_*",
+    "rewrite_log", "uninitialized_variable_warn", "vhost_traffic_status",
+    "vhost_traffic_status_filter*", "vhost_traffic_status_zone",
     // Connections and buffers
     "*_buffer_size", "*_buffering", "*_buffers", "*_hash_bucket_size", "*_hash_max_size",
     "*_socket_keepalive", "*_temp_path", "*_timeout", "aio", "balancer_keepalive",
@@ -36,6 +36,8 @@ const TUNING: &[&str] = &[
     "server_name_in_redirect", "server_tokens", "types", "zstd*", "*_ignore_headers",
     "if_modified_since", "msie_*", "override_charset", "proxy_force_ranges",
     "recursive_error_pages", "source_charset",
+    // Kong's locations serve no files, and use none of these protocols.
+    "autoindex*", "fastcgi_*", "index", "root", "scgi_*", "uwsgi_*",
     // TLS. Troop only has secure ciphers.
     "*_ssl_ciphers", "*_ssl_protocols", "*_ssl_server_name",
     "*_ssl_session_reuse", "ssl_ciphers", "ssl_dhparam", "ssl_ecdh_curve",
@@ -83,6 +85,8 @@ pub fn is_harmless(directive: &Directive, block: NginxBlock) -> bool {
         // The value 0 means that there is no limit.
         "client_max_body_size" | "limit_rate" | "proxy_limit_rate" if value == "0" => true,
         "client_max_body_size" => !reaches_plugins && block != NginxBlock::AdminServer,
+        "add_header" => !headers::is_protective(value),
+        "proxy_hide_header" => headers::is_protective(value),
         // Kong's locations set headers themselves, so they inherit none.
         "proxy_set_header" | "grpc_set_header" => is_before_routes,
         // Troop has Kong's dictionaries, and runs no Lua code for streams.
@@ -99,6 +103,43 @@ pub fn is_harmless(directive: &Directive, block: NginxBlock) -> bool {
             let mut patterns = TUNING.iter().chain(SUPPORTING);
             patterns.any(|pattern| matches_pattern(name, pattern))
         }
+    }
+}
+
+/// What happens if Troop runs without a directive that isn't harmless, as a clause.
+pub fn consequence(directive: &str, block: NginxBlock) -> String {
+    let requests = match block {
+        NginxBlock::AdminServer => "requests to the Admin API",
+        NginxBlock::StatusServer => "requests to the status API",
+        NginxBlock::GuiServer => "requests to the console",
+        NginxBlock::Stream => "TCP and UDP connections",
+        NginxBlock::ProxyServer | NginxBlock::ProxyLocation | NginxBlock::InternalLocation => {
+            "requests to the proxy"
+        }
+        NginxBlock::Main | NginxBlock::Events | NginxBlock::Http | NginxBlock::Upstream => {
+            "requests"
+        }
+    };
+
+    match directive {
+        "location" => format!("{requests} for its paths are served like all others"),
+        "server" => "Troop may serve its requests without its restrictions".to_owned(),
+        "client_max_body_size" => format!("{requests} with larger bodies get through"),
+        "client_body_buffer_size" => "plugins may not get to check large bodies".to_owned(),
+        "geo" | "map" | "set" | "split_clients" => {
+            format!("{requests} that Lua code would reject for its variable get through")
+        }
+        "set_real_ip_from" | "real_ip_header" | "real_ip_recursive" => {
+            "allow lists and limits see the address of your load balancer".to_owned()
+        }
+        "add_header" | "more_set_headers" => "responses lack the headers that it sets".to_owned(),
+        "grpc_hide_header" | "more_clear_headers" | "proxy_hide_header" => {
+            "clients get the headers that it removes".to_owned()
+        }
+        name if name.ends_with("_set_header") || name.ends_with("_input_headers") => {
+            "upstreams get the client's own value of the header".to_owned()
+        }
+        _ => format!("{requests} that it would reject or change get through as they are"),
     }
 }
 

@@ -32,6 +32,15 @@ pub fn belongs_to_kong(included: &str, prefix: &Path) -> bool {
     lacks_types || GENERATED.iter().any(|name| in_prefix == Path::new(name))
 }
 
+/// Whether this is the missing `nginx.conf` of a prefix. Kong's `prepare` always writes that file,
+/// and Troop's only if it has a template.
+pub fn is_left_to_prepare(template: &Path, prefix: &Path) -> bool {
+    let is_prefix = |folder: &Path| folder == prefix || folder.join("pids").is_dir();
+    template.ends_with("nginx.conf")
+        && template.parent().is_some_and(is_prefix)
+        && template.try_exists().is_ok_and(|exists| !exists)
+}
+
 /// The files that `include` names, in nginx's order. As in nginx, a pattern may match no file. A
 /// path without wildcards is returned even if there is no such file.
 pub fn matching(included: &str, prefix: &Path) -> io::Result<Vec<PathBuf>> {

@@ -1,8 +1,11 @@
 //! Reads the nginx configuration that Kong would run with: directives in settings, included files
 //! and templates. Each directive is applied, harmless, or a [loss](crate::losses).
 
+mod apply;
+mod blocks;
 mod effects;
 mod files;
+mod headers;
 pub mod syntax;
 pub mod template;
 
@@ -13,6 +16,8 @@ use troop_plugin::variables::Variable;
 
 use crate::losses::{Loss, LossReport, loss_name};
 use crate::{IGNORED, Settings, TABLE, directives, similar_setting};
+use apply::Inheritance;
+use blocks::BlockContext;
 use syntax::Directive;
 use template::Template;
 
@@ -45,6 +50,12 @@ pub enum NginxBlock {
 impl NginxBlock {
     fn is_proxy_location(self) -> bool {
         matches!(self, Self::ProxyLocation | Self::InternalLocation)
+    }
+
+    /// The position among the blocks that all requests to the proxy pass, from the outermost.
+    fn depth(self) -> Option<usize> {
+        let blocks = [Self::Http, Self::ProxyServer, Self::ProxyLocation];
+        blocks.iter().position(|block| *block == self)
     }
 }
 
@@ -86,38 +97,56 @@ pub fn block_of_module(path: &Path) -> Option<NginxBlock> {
     modules.find_map(|(name, block)| path.ends_with(name).then_some(block))
 }
 
+/// The directive that Kong makes of a setting, and its block.
+fn directive_and_block(setting: &str) -> Option<(&str, NginxBlock)> {
+    let mut prefixes = BLOCKS_OF_SETTINGS.into_iter();
+    prefixes.find_map(|(prefix, block)| Some((setting.strip_prefix(prefix)?, block)))
+}
+
 /// Whether this setting is for a directive that Troop carries out, although it isn't in the table.
-pub(crate) fn is_applied(setting: &str) -> bool {
-    let mut prefixes = BLOCKS_OF_SETTINGS.iter();
-    prefixes.any(|(prefix, _)| setting.strip_prefix(prefix) == Some("include"))
-        || matches!(setting, "nginx_proxy_set" | "nginx_location_set")
+pub(crate) fn is_applied(settings: &Settings, setting: &str) -> bool {
+    let Some((name, block)) = directive_and_block(setting) else {
+        return false;
+    };
+    if name == "include" || matches!(setting, "nginx_proxy_set" | "nginx_location_set") {
+        return true;
+    }
+
+    let Some(text) = settings.texts.get(setting) else {
+        // A reload asks this before it gives the setting a value.
+        return effects::replacing_setting(name, block).is_some()
+            || block.depth().is_some() && headers::DIRECTIVES.contains(&name);
+    };
+    let found = effects::of_setting(name, text).unwrap_or_default();
+    let mut directives = found.iter();
+    directives.any(|directive| apply::is_in_effect(settings, directive, block))
 }
 
 /// Reads everything that the settings name. `modules` are the user's copies of Kong's templates.
 pub(crate) fn read(settings: &Settings, modules: &[(PathBuf, NginxBlock)]) -> LossReport {
-    let mut reader = Reader {
-        settings,
-        report: LossReport::default(),
-        lost: BTreeMap::new(),
-        ignored: BTreeMap::new(),
-        files_read: 0,
-    };
-
-    for (prefix, block) in BLOCKS_OF_SETTINGS {
-        for (name, text) in &settings.texts {
-            if let Some(directive) = name.strip_prefix(prefix).filter(|_| !text.is_empty()) {
-                reader.read_setting(name, directive, text, block);
-            }
-        }
-    }
-    if let Some(path) = &settings.nginx_template {
-        reader.read_file(path, FileKind::Template, NginxBlock::Main, 0);
-    }
-    for (path, block) in modules {
-        reader.read_file(path, FileKind::Module, *block, 0);
-    }
-
+    let mut reader = Reader::read(settings, modules);
+    reader.judge_directives();
     reader.into_report()
+}
+
+/// The user's directives in the settings, and in the files that these name.
+fn find_directives(settings: &Settings) -> Vec<FoundDirective> {
+    Reader::read(settings, &[]).found
+}
+
+/// Whether a variable belongs to nginx or Kong. Its name must be in lower case.
+fn is_variable_of_kong(name: &str) -> bool {
+    let first_word = name.split('_').next().unwrap_or_default();
+    RESERVED_VARIABLES.contains(&first_word) || Variable::named(name).is_some()
+}
+
+/// Arguments as they can be written in a setting.
+fn quoted(arguments: &[String]) -> String {
+    let words = arguments.iter().map(|word| {
+        let escaped = word.replace('\\', "\\\\").replace('"', "\\\"");
+        format!("\"{escaped}\"")
+    });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 #[derive(Clone, Copy)]
@@ -147,9 +176,33 @@ struct Surroundings<'a> {
     depth: usize,
 }
 
+impl Surroundings<'_> {
+    /// Whether some requests or some installations don't get a directive in this place.
+    fn is_conditional(self, directive: &Directive) -> bool {
+        let is_in_branch =
+            |template: &Template| template.is_conditional(directive.line, self.block_line);
+        self.block == NginxBlock::InternalLocation || self.template.is_some_and(is_in_branch)
+    }
+}
+
+/// A directive that isn't one of Kong's own, and is yet to be judged.
+struct FoundDirective {
+    directive: Directive,
+    origin: Origin,
+    block: NginxBlock,
+    /// Whether Kong writes it just like this, and for all requests of its server.
+    is_certain: bool,
+}
+
+impl FoundDirective {
+    fn loss_name(&self) -> String {
+        name_of_loss(&self.origin, &self.directive.name)
+    }
+}
+
 /// The directives with one name that are lost in one file or setting.
-#[derive(Default)]
 struct LostDirectives {
+    block: NginxBlock,
     lines: BTreeSet<usize>,
     advice: Option<String>,
 }
@@ -157,13 +210,40 @@ struct LostDirectives {
 struct Reader<'a> {
     settings: &'a Settings,
     report: LossReport,
+    found: Vec<FoundDirective>,
     lost: BTreeMap<(Origin, String), LostDirectives>,
     /// The harmless directives of each file, as its warning lists them.
     ignored: BTreeMap<String, BTreeSet<String>>,
     files_read: usize,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    fn read(settings: &'a Settings, modules: &[(PathBuf, NginxBlock)]) -> Self {
+        let mut reader = Self {
+            settings,
+            report: LossReport::default(),
+            found: Vec::new(),
+            lost: BTreeMap::new(),
+            ignored: BTreeMap::new(),
+            files_read: 0,
+        };
+
+        for (prefix, block) in BLOCKS_OF_SETTINGS {
+            for (name, text) in &settings.texts {
+                if let Some(directive) = name.strip_prefix(prefix).filter(|_| !text.is_empty()) {
+                    reader.read_setting(name, directive, text, block);
+                }
+            }
+        }
+        if let Some(path) = &settings.nginx_template {
+            reader.read_template(path);
+        }
+        for (path, block) in modules {
+            reader.read_file(path, FileKind::Module, *block, 0);
+        }
+        reader
+    }
+
     fn read_setting(&mut self, name: &str, directive: &str, text: &str, block: NginxBlock) {
         // A known setting reads its own value. Only what follows after a `;` is in doubt.
         let is_known = TABLE.iter().any(|setting| setting.name == name)
@@ -193,6 +273,14 @@ impl Reader<'_> {
             depth: 0,
         };
         self.read_directives(&found, surroundings);
+    }
+
+    fn read_template(&mut self, path: &Path) {
+        if files::is_left_to_prepare(path, &self.settings.prefix) {
+            let warning = format!("{} is missing, so it has no effect", path.display());
+            return self.report.warnings.push(warning);
+        }
+        self.read_file(path, FileKind::Template, NginxBlock::Main, 0);
     }
 
     fn read_file(&mut self, path: &Path, kind: FileKind, block: NginxBlock, depth: usize) {
@@ -232,7 +320,10 @@ impl Reader<'_> {
         let line = line.map_or_else(String::new, |line| format!(":{line}"));
         self.report.losses.push(Loss {
             name: loss_name("nginx", file),
-            description: format!("{file}{line}: cannot read this nginx configuration: {problem}"),
+            description: format!(
+                "{file}{line}: cannot read this nginx configuration: {problem}; without it, \
+                 requests that it would reject get through"
+            ),
         });
     }
 
@@ -257,7 +348,7 @@ impl Reader<'_> {
             match directive.name.as_str() {
                 "include" => self.include(directive, surroundings),
                 "set" => self.set_variable(directive, surroundings),
-                _ => self.leave_out(directive, surroundings),
+                _ => self.keep_for_later(directive, surroundings),
             }
         }
     }
@@ -295,7 +386,7 @@ impl Reader<'_> {
         let block = surroundings.block;
         if block != NginxBlock::ProxyServer && !block.is_proxy_location() {
             // No plugin reads the variables of other servers.
-            return self.ignore(directive, surroundings, None);
+            return self.ignore(directive, surroundings.origin, None);
         }
 
         let name = directive.argument(0).strip_prefix('$');
@@ -308,60 +399,86 @@ impl Reader<'_> {
         };
         let name = name.to_ascii_lowercase();
 
-        let first_word = name.split('_').next().unwrap_or_default();
-        if RESERVED_VARIABLES.contains(&first_word) || Variable::named(&name).is_some() {
+        if is_variable_of_kong(&name) {
             let advice = "the variable belongs to nginx or Kong";
             return self.lose(directive, surroundings, Some(advice));
         }
 
-        let is_conditional = block == NginxBlock::InternalLocation
-            || surroundings.template.is_some_and(|template| {
-                template.is_conditional(directive.line, surroundings.block_line)
-            });
         let is_unchanged = self.report.variables.get(&name) == Some(value);
-        if value.contains('$') || is_conditional && !is_unchanged {
+        if value.contains('$') || surroundings.is_conditional(directive) && !is_unchanged {
             let advice = "only a constant for all requests is applied";
             return self.lose(directive, surroundings, Some(advice));
         }
         self.report.variables.insert(name, value.clone());
     }
 
-    /// Records a directive that Troop doesn't apply, unless a setting does the same.
-    fn leave_out(&mut self, directive: &Directive, surroundings: Surroundings) {
-        let setting = effects::replacing_setting(&directive.name, surroundings.block);
-        if setting.is_some_and(|setting| effects::has_value(self.settings, setting, directive)) {
-            return;
-        }
+    /// Keeps a directive until all are read, as its effect can depend on the others.
+    fn keep_for_later(&mut self, directive: &Directive, surroundings: Surroundings) {
+        let is_filled_in = template::is_filled_in(&directive.arguments.concat());
+        self.found.push(FoundDirective {
+            directive: directive.clone(),
+            origin: surroundings.origin.clone(),
+            block: surroundings.block,
+            is_certain: !is_filled_in && !surroundings.is_conditional(directive),
+        });
+    }
 
-        let advice = setting.map(|setting| format!("give {} the same value", setting.name));
-        if !effects::is_harmless(directive, surroundings.block) {
-            self.lose(directive, surroundings, advice.as_deref());
-        } else if !template::is_filled_in(&directive.arguments.concat()) {
-            self.ignore(directive, surroundings, advice.as_deref());
+    /// Records each directive that isn't in effect: with a warning if omitting it lets nobody in
+    /// and exposes nothing, and otherwise as a loss.
+    fn judge_directives(&mut self) {
+        let (settings, all) = (self.settings, std::mem::take(&mut self.found));
+        let (inheritance, blocks) = (Inheritance::of(&all), BlockContext::of(settings, &all));
+
+        for found in &all {
+            let (directive, origin, block) = (&found.directive, &found.origin, found.block);
+            if apply::is_in_effect(settings, directive, block) {
+                continue;
+            }
+
+            let setting = effects::replacing_setting(&directive.name, block);
+            let advice = setting.map(|setting| format!("give {} the same value", setting.name));
+            if inheritance.is_overridden(settings, found) {
+                self.ignore(directive, origin, Some("an inner block overrides it"));
+            } else if !effects::is_harmless(directive, block) && !blocks.is_harmless(directive) {
+                self.lose_in(directive, origin, block, advice.as_deref());
+            } else if !template::is_filled_in(&directive.arguments.concat()) {
+                self.ignore(directive, origin, advice.as_deref());
+            }
         }
     }
 
-    fn ignore(&mut self, directive: &Directive, surroundings: Surroundings, advice: Option<&str>) {
+    fn ignore(&mut self, directive: &Directive, origin: &Origin, advice: Option<&str>) {
         // Settings without an effect have warnings of their own.
-        if let Origin::File(file) = surroundings.origin {
+        if let Origin::File(file) = origin {
             let listed = format!("{}{}", directive.name, in_parentheses(advice));
             self.ignored.entry(file.clone()).or_default().insert(listed);
         }
     }
 
     fn lose(&mut self, directive: &Directive, surroundings: Surroundings, advice: Option<&str>) {
-        let key = (surroundings.origin.clone(), directive.name.clone());
-        let lost = self.lost.entry(key).or_default();
+        self.lose_in(directive, surroundings.origin, surroundings.block, advice);
+    }
+
+    fn lose_in(
+        &mut self,
+        directive: &Directive,
+        origin: &Origin,
+        block: NginxBlock,
+        advice: Option<&str>,
+    ) {
+        let key = (origin.clone(), directive.name.clone());
+        let lost = self.lost.entry(key).or_insert_with(|| LostDirectives {
+            block,
+            lines: BTreeSet::new(),
+            advice: None,
+        });
         lost.lines.insert(directive.line);
         lost.advice = lost.advice.take().or(advice.map(str::to_owned));
     }
 
     fn into_report(mut self) -> LossReport {
         for ((origin, directive), lost) in self.lost {
-            self.report.losses.push(match origin {
-                Origin::Setting(setting) => loss_in_setting(&setting, &directive, lost),
-                Origin::File(file) => loss_in_file(&file, &directive, &lost),
-            });
+            self.report.losses.push(loss(&origin, &directive, lost));
         }
 
         for (file, names) in self.ignored {
@@ -386,38 +503,47 @@ fn is_read_by_setting(first: &str, directive: &Directive) -> bool {
         || directives::is_supported(first) && directives::is_supported(&directive.name)
 }
 
-fn loss_in_setting(setting: &str, directive: &str, lost: LostDirectives) -> Loss {
-    // A directive that only follows the setting's own needs its own consent.
-    let is_own = setting.ends_with(&format!("_{directive}"));
-    let name = match is_own {
-        true => loss_name("setting", setting),
-        false => loss_name("setting", &format!("{setting}:{directive}")),
-    };
+/// Whether a directive is the one that a setting is named after, and not one that follows a `;`.
+fn is_own_directive(setting: &str, directive: &str) -> bool {
+    setting.ends_with(&format!("_{directive}"))
+}
 
-    let meant = similar_setting(setting).filter(|_| is_own);
-    let advice = lost.advice;
-    let advice = advice.or(meant.map(|meant| format!("did you mean {meant}?")));
-    let advice = in_parentheses(advice.as_deref());
-    Loss {
-        name,
-        description: format!("{setting}: cannot apply the nginx directive {directive}{advice}"),
+fn name_of_loss(origin: &Origin, directive: &str) -> String {
+    match origin {
+        Origin::Setting(name) if is_own_directive(name, directive) => loss_name("setting", name),
+        Origin::Setting(name) => loss_name("setting", &format!("{name}:{directive}")),
+        Origin::File(file) => loss_name("nginx", &format!("{file}:{directive}")),
     }
 }
 
-fn loss_in_file(file: &str, directive: &str, lost: &LostDirectives) -> Loss {
-    let named = lost.lines.iter().take(MAX_NAMED_LINES);
-    let mut lines = Vec::from_iter(named.map(usize::to_string)).join(",");
-    if lost.lines.len() > MAX_NAMED_LINES {
-        lines += &format!(" and {} more", lost.lines.len() - MAX_NAMED_LINES);
-    }
+fn loss(origin: &Origin, directive: &str, lost: LostDirectives) -> Loss {
+    let (place, meant) = match origin {
+        Origin::Setting(name) => {
+            let meant = similar_setting(name).filter(|_| is_own_directive(name, directive));
+            (name.clone(), meant)
+        }
+        Origin::File(file) => (format!("{file}:{}", list_lines(&lost.lines)), None),
+    };
 
-    let advice = in_parentheses(lost.advice.as_deref());
+    let meant = meant.map(|meant| format!("did you mean {meant}?"));
+    let advice = in_parentheses(lost.advice.or(meant).as_deref());
+    let consequence = effects::consequence(directive, lost.block);
     Loss {
-        name: loss_name("nginx", &format!("{file}:{directive}")),
+        name: name_of_loss(origin, directive),
         description: format!(
-            "{file}:{lines}: cannot apply the nginx directive {directive}{advice}"
+            "{place}: cannot apply the nginx directive {directive}{advice}; without it, \
+             {consequence}"
         ),
     }
+}
+
+fn list_lines(lines: &BTreeSet<usize>) -> String {
+    let named = lines.iter().take(MAX_NAMED_LINES).map(usize::to_string);
+    let mut list = named.collect::<Vec<_>>().join(",");
+    if lines.len() > MAX_NAMED_LINES {
+        list += &format!(" and {} more", lines.len() - MAX_NAMED_LINES);
+    }
+    list
 }
 
 fn in_parentheses(advice: Option<&str>) -> String {

@@ -74,8 +74,8 @@ fn restrictions_and_unknown_directives_are_losses_in_every_block() {
 #[test]
 fn a_long_list_is_one_loss_whose_values_are_not_shown() {
     let found = included("nginx_http_include", &"deny 192.0.2.1;\n".repeat(5000));
-    let expected =
-        "a.conf:1,2,3,4,5,6,7,8,9,10 and 4990 more: cannot apply the nginx directive deny";
+    let expected = "a.conf:1,2,3,4,5,6,7,8,9,10 and 4990 more: cannot apply the nginx directive deny; \
+         without it, requests that it would reject or change get through as they are";
     assert_eq!(found.losses.len(), 1);
     assert_eq!(found.losses[0].description, expected);
 }
@@ -83,61 +83,151 @@ fn a_long_list_is_one_loss_whose_values_are_not_shown() {
 #[test]
 fn harmless_directives_are_one_warning() {
     let text = "gzip on; tcp_nopush on; auth_basic off; proxy_read_timeout 5s; gzip_vary on;";
-    let found = included("nginx_proxy_include", text);
+    let pairs = [
+        ("nginx_proxy_include", "a.conf"),
+        ("nginx_proxy_gzip", "off"),
+    ];
+    let found = report(&pairs, &[("a.conf", text)], None);
     assert_eq!(found.losses, []);
     let expected = "a.conf: these nginx directives have no effect: auth_basic, \
                     gzip (give nginx_proxy_gzip the same value), proxy_read_timeout, tcp_nopush";
     assert_eq!(found.warnings, [expected]);
 }
 
+/// The settings with a file that `include` names, which must have no loss.
+fn applied(include: &str, text: &str, pairs: &[(&str, &str)]) -> Settings {
+    let folder = folder(&[("a.conf", text)]);
+    let settings = settings_in(&folder, &[pairs, &[(include, "a.conf")]].concat());
+    assert_eq!(in_settings(&settings, &[]).losses, [], "{text}");
+    settings
+}
+
 #[test]
-fn a_directive_is_no_loss_once_a_setting_has_its_value() {
-    let hsts = "Strict-Transport-Security 'max-age=1; preload'";
-    for (directive, value, setting, same, other) in [
+fn a_directive_gives_its_value_to_the_setting_that_does_the_same() {
+    for (directive, value, setting) in [
         (
             "client_max_body_size",
-            "1m",
+            "1k",
             "nginx_http_client_max_body_size",
-            "1m",
-            "9m",
         ),
-        (
-            "client_body_buffer_size",
-            "9m",
-            "client_body_buffer_size",
-            "9m",
-            "2m",
-        ),
-        (
-            "set_real_ip_from",
-            "10.0.0.0/8",
-            "trusted_ips",
-            "::1, 10.0.0.0/8",
-            "::1",
-        ),
-        ("add_header", hsts, "nginx_proxy_add_header", hsts, "A b"),
-        (
-            "lua_shared_dict",
-            "b 1m",
-            "nginx_http_lua_shared_dict",
-            "a 1m; b 1m",
-            "a 1m",
-        ),
-        (
-            "ssl_protocols",
-            "TLSv1.3",
-            "ssl_protocols",
-            "TLSv1.3",
-            "TLSv1.2 TLSv1.3",
-        ),
+        ("client_body_buffer_size", "9m", "client_body_buffer_size"),
+        ("set_real_ip_from", "10.0.0.0/8", "trusted_ips"),
+        ("lua_shared_dict", "b 1m", "nginx_http_lua_shared_dict"),
+        ("ssl_protocols", "TLSv1.3", "ssl_protocols"),
+        ("keepalive_timeout", "5s", "nginx_http_keepalive_timeout"),
     ] {
         let text = format!("{directive} {value};");
-        let with = |value| {
-            let pairs = [("nginx_http_include", "a.conf"), (setting, value)];
-            report(&pairs, &[("a.conf", &text)], None).losses
-        };
-        assert_eq!(with(same), [], "{directive}");
-        assert!(with(other)[0].description.contains(setting), "{directive}");
+        for include in ["nginx_http_include", "nginx_proxy_include"] {
+            assert_eq!(applied(include, &text, &[]).texts[setting], value);
+        }
+
+        let name = format!("nginx_proxy_{directive}");
+        let settings = Settings::from_pairs(&[(&name, value)]).expect("valid settings");
+        assert_eq!(settings.texts[setting], value);
+        assert_eq!(settings.without_effect(), []);
+    }
+}
+
+#[test]
+fn an_inner_block_wins_and_a_contradiction_is_a_loss() {
+    let (text, outer) = (
+        "client_max_body_size 1k;",
+        ("nginx_http_client_max_body_size", "9m"),
+    );
+    let settings = applied("nginx_proxy_include", text, &[outer]);
+    assert_eq!(settings.nginx_http_client_max_body_size.0, 1024);
+
+    let inner = ("nginx_location_client_max_body_size", "0");
+    let settings = applied("nginx_proxy_include", text, &[inner]);
+    assert_eq!(settings.nginx_http_client_max_body_size.0, 0);
+
+    let found = report(
+        &[outer, ("nginx_http_include", "a.conf")],
+        &[("a.conf", text)],
+        None,
+    );
+    assert!(found.losses[0].description.contains(outer.0));
+}
+
+#[test]
+fn only_the_addresses_that_nginx_would_trust_are_added() {
+    let text = "set_real_ip_from 10.0.0.0/8; set_real_ip_from 192.0.2.1; real_ip_header A;";
+    let given = [("trusted_ips", "::1")];
+    let settings = applied("nginx_location_include", text, &given);
+    assert_eq!(settings.texts["trusted_ips"], "::1, 10.0.0.0/8, 192.0.2.1");
+    assert_eq!(settings.real_ip_header, "A");
+
+    // Kong writes its settings into the proxy's `server`, which then inherits neither.
+    let settings = applied("nginx_http_include", text, &given);
+    assert_eq!(settings.texts["trusted_ips"], "::1");
+    assert_eq!(settings.real_ip_header, "X-Real-IP");
+}
+
+#[test]
+fn an_unusable_value_spoils_no_other() {
+    let text = "keepalive_timeout 65 60; client_max_body_size 1k; add_header A $a; add_header B 2;";
+    let settings = applied("nginx_proxy_include", text, &[]);
+    assert_eq!(settings.nginx_http_keepalive_timeout.0.as_secs(), 75);
+    assert_eq!(settings.nginx_http_client_max_body_size.0, 1024);
+    assert_eq!(settings.nginx_proxy_add_header.added[0].name, "B");
+}
+
+#[test]
+fn a_directive_whose_loss_is_accepted_stays_without_effect() {
+    let settings = Settings::from_pairs(&[
+        ("nginx_proxy_client_max_body_size", "1k"),
+        ("accept_losses", "setting:nginx_proxy_client_max_body_size"),
+    ]);
+    let settings = settings.expect("valid settings");
+    assert_eq!(settings.nginx_http_client_max_body_size.0, 0);
+}
+
+#[test]
+fn headers_that_cannot_be_applied_are_losses_if_they_protect() {
+    for (text, is_loss) in [
+        ("add_header X-Request-ID $request_id;", false),
+        ("proxy_hide_header X-Frame-Options;", false),
+        ("add_header Content-Security-Policy $policy;", true),
+        ("proxy_hide_header Access-Control-Allow-Origin;", true),
+        ("more_clear_headers -s 404 Server;", true),
+        ("more_clear_headers 'Content-*';", true),
+        ("more_set_headers 'Server: $host';", true),
+    ] {
+        let settings = settings_in(&folder(&[("a", text)]), &[("nginx_proxy_include", "a")]);
+        assert_eq!(settings.nginx_proxy_add_header.added, [], "{text}");
+        let found = included("nginx_proxy_include", text);
+        assert_eq!(found.losses.len(), usize::from(is_loss), "{text}");
+    }
+}
+
+#[test]
+fn a_server_is_a_loss_if_troop_would_get_its_requests() {
+    for (body, is_loss) in [
+        ("listen 9080; location / { root /srv; }", false),
+        ("listen [::]:9080 ssl; listen unix:/a; deny all;", false),
+        ("listen 9080; listen 8000; server_name a; deny all;", true),
+        ("server_name a; deny all;", true),
+        ("listen 9080; include ports.conf;", true),
+        ("listen 9080; access_by_lua_block { Kong.access() }", true),
+    ] {
+        let found = included("nginx_http_include", &format!("server {{ {body} }}"));
+        let counts = (found.losses.len(), found.warnings.len());
+        assert_eq!(counts, (is_loss.into(), (!is_loss).into()), "{body}");
+    }
+}
+
+#[test]
+fn a_map_is_a_loss_if_only_lua_code_can_read_it() {
+    let map = "map $status $shown { 200 0; default 1; }";
+    for (more, log, is_loss) in [
+        ("access_log /dev/stdout combined if=$shown;", "off", false),
+        ("log_format short '${shown}';", "off", false),
+        ("", "/dev/stdout combined if=$shown", false),
+        ("log_format short '$shown_too';", "off", true),
+    ] {
+        let pairs = [("nginx_http_include", "a.conf"), ("proxy_access_log", log)];
+        let found = report(&pairs, &[("a.conf", &format!("{map} {more}"))], None);
+        assert_eq!(found.losses.len(), usize::from(is_loss), "{more} {log}");
     }
 }
 
@@ -147,7 +237,8 @@ fn settings_are_judged_like_the_lines_of_files() {
         ("nginx_admin_deny", "all", Some("")),
         ("nginx_sproxy_deny", "all", Some("")),
         ("nginx_proxy_modsecurity", "on", Some("")),
-        ("nginx_proxy_client_max_body_size", "1m", Some("")),
+        ("nginx_proxy_client_max_body_size", "1m", None),
+        ("nginx_proxy_client_max_body_size", "large", Some("")),
         ("nginx_location_proxy_set_header", "X-User ''", Some("")),
         ("nginx_proxy_gzip", "on; } server { deny all", Some("")),
         ("keyring_enabled", "on", Some("")),
@@ -182,7 +273,7 @@ fn accepting_one_loss_accepts_no_other() {
     let accepting = settings_in(&folder, &[("accept_losses", &found.losses[1].name)]);
     let errors = found.errors(&accepting);
     assert!(errors.len() == 1 && errors[0].contains("a%20b%2C%23.conf:auth_request"));
-    assert!(found.all_warnings(&accepting)[0].ends_with("deny; this loss is accepted"));
+    assert!(found.all_warnings(&accepting)[0].ends_with("they are; this loss is accepted"));
 }
 
 #[test]
