@@ -335,6 +335,13 @@ fn targets_are_found_by_id_and_address() {
         ["127.0.0.1:9101", "127.0.0.1:8000"]
     );
     assert_eq!(listed_targets(&node, "/upstreams/u/targets/all").len(), 2);
+    let first_page = node
+        .admin
+        .get("/upstreams/u/targets/all?size=1")
+        .expect(200);
+    let next = first_page["next"].as_str().expect("a link");
+    assert!(next.starts_with("/upstreams/u/targets/all?"), "{next}");
+    assert_eq!(listed_targets(&node, next).len(), 1);
     let page = node.admin.get("/upstreams/u/targets?size=1").expect(200);
     assert_eq!(
         (&page["offset"], &page["next"]),

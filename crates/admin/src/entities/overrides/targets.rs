@@ -53,13 +53,25 @@ pub fn endpoints(table: &mut EndpointTable) {
 pub fn read_endpoints(table: &mut EndpointTable) {
     table.set(COLLECTION, "GET", handler(list));
     table
-        .set(
-            &format!("{COLLECTION}/all"),
-            "GET",
-            handler(|call| collection::list(call, subject())),
-        )
+        .set(&format!("{COLLECTION}/all"), "GET", handler(list_all))
         .for_operators();
     table.set(ELEMENT, "GET", handler(get));
+}
+
+/// Lists the targets by their IDs. The offsets of these pages mean nothing to [`list`].
+async fn list_all(call: AdminRequest) -> AdminResult {
+    let upstream_id = upstream(&call)?.id;
+    let key = page::escape(call.param("upstreams"));
+    let path = format!("/upstreams/{key}/targets/all");
+    if search::is_requested(&call.query) {
+        let scope = subject().scope(&call)?;
+        return search::list(call, Target::entity(), scope, None, &path).await;
+    }
+
+    let asked = page::requested(&call)?;
+    let catalog = &call.catalog;
+    let rows = catalog.children_page("targets", "upstream", upstream_id, &asked);
+    Ok(page::answer(&call, &path, &rows))
 }
 
 fn subject() -> EntityPath {
