@@ -53,6 +53,8 @@ pub struct ObjectCache {
     pub statuses: BTreeMap<ObjectRef, ObservedStatus>,
     /// The addresses that Ingresses should show, once they are known.
     pub addresses: Option<Value>,
+    /// Whether requests seem to come from the nodes of Kubernetes, whoever has sent them.
+    pub hides_client_addresses: bool,
     /// What the last update of the configuration has put into effect.
     pub applied: Option<Rc<AppliedObjects>>,
     /// Counts the writes that some node of the cluster hasn't confirmed in time.

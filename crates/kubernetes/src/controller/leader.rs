@@ -332,6 +332,7 @@ impl ConfigWriter<'_> {
             let cache = self.term.cache.borrow();
             translator.service_ports = cache.service_ports.clone();
             translator.denied_namespaces = cache.denied_namespaces();
+            translator.hides_client_addresses = cache.hides_client_addresses;
             translator.version_problem = Kind::ALL
                 .iter()
                 .find_map(|kind| cache.version_problem(*kind));

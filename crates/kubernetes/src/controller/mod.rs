@@ -75,6 +75,8 @@ struct ControllerContext {
     watches_cluster_objects: bool,
     publish_service: Option<String>,
     publish_addresses: Vec<String>,
+    /// Whether a load balancer may report the addresses of clients.
+    has_trusted_ips: bool,
     /// `None` if Gateways get no Services.
     gateway_services: Option<ServiceTemplate>,
     lease_name: String,
@@ -186,6 +188,7 @@ impl ControllerContext {
             watches_cluster_objects: settings.ingress_watch_cluster_objects,
             publish_service,
             publish_addresses: settings.ingress_publish_addresses.clone(),
+            has_trusted_ips: !settings.trusted_ips.nets.is_empty(),
             gateway_services: ServiceTemplate::of(settings),
             lease_name: settings.ingress_lease.clone(),
             failover_timeout: settings.ingress_failover_timeout.0,

@@ -45,7 +45,7 @@ pub async fn report(term: &LeaderTerm<'_>) {
     );
 }
 
-/// Finds the addresses that Ingresses show.
+/// Finds the addresses that Ingresses show, and whether the proxy's Service hides those of clients.
 async fn follow_addresses(term: &LeaderTerm<'_>) {
     let context = term.context;
     let publish = |addresses: Vec<&str>| {
@@ -60,7 +60,7 @@ async fn follow_addresses(term: &LeaderTerm<'_>) {
     };
 
     if !context.publish_addresses.is_empty() {
-        return publish(
+        publish(
             context
                 .publish_addresses
                 .iter()
@@ -79,13 +79,31 @@ async fn follow_addresses(term: &LeaderTerm<'_>) {
     };
     // Ingresses keep the last address while the Service is gone, as DNS records may depend on it.
     let apply = |event: WatchEvent<'_>| match event {
-        WatchEvent::Changed(service) => publish(addresses_of(service)),
+        WatchEvent::Changed(service) => {
+            if context.publish_addresses.is_empty() {
+                publish(addresses_of(service));
+            }
+
+            let hides = !context.has_trusted_ips && replaces_client_addresses(service);
+            let mut cache = term.cache.borrow_mut();
+            if std::mem::replace(&mut cache.hides_client_addresses, hides) != hides {
+                cache.revision += 1;
+                term.news.send_replace(());
+            }
+        }
         WatchEvent::Listed(names) if names.is_empty() => {
             tracing::warn!(service = name, "ingress_publish_service doesn't exist yet");
         }
         _ => {}
     };
     watch::follow(context, collection, &apply).await;
+}
+
+/// Whether kube-proxy gives the connections to a Service the address of a node as their source.
+fn replaces_client_addresses(service: &Value) -> bool {
+    let spec = &service["spec"];
+    let is_external = spec["type"] == "LoadBalancer" || spec["type"] == "NodePort";
+    is_external && spec["externalTrafficPolicy"] != "Local"
 }
 
 /// Where clients reach a Service. A load balancer has no address until it is provisioned.

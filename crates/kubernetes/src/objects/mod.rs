@@ -28,6 +28,8 @@ use spec::{ConsumerSpec, IngressClassSpec, IngressSpec, PluginSpec, SecretData, 
 
 /// The key under which a ConfigMap or Secret has CA certificates.
 pub(crate) const CA_KEY: &str = "ca.crt";
+/// The annotation with which a Service lets the Ingresses of all namespaces name it in `auth-url`.
+pub(crate) const SHARED_AUTH: &str = "troop.internal/shared-auth";
 
 /// Identifies an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -166,6 +168,7 @@ fn relevant_entries(
     let mut entries = BTreeMap::new();
     for (name, value) in metadata[field].as_object().into_iter().flatten() {
         let is_relevant = name == "global"
+            || name == SHARED_AUTH
             || CLASS_PARTS.iter().any(|part| name.contains(part))
             || prefixes::of_other_controller(name).is_some()
             || prefixes::is_for_kong(name);

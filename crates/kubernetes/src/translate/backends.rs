@@ -23,6 +23,9 @@ const EXTERNAL_NAME: &str = "ExternalName";
 /// How many intermediate certificates a BackendTLSPolicy allows, unless an annotation says it.
 const POLICY_VERIFY_DEPTH: u8 = 8;
 
+/// ingress-nginx makes three attempts by default.
+pub const NGINX_RETRIES: u32 = 2;
+
 /// What the names of the gateway's container ports start with, other than the proxy's.
 const PROTECTED_PORT_NAMES: [&str; 4] = ["admin", "cluster", "manager", "status"];
 
@@ -31,6 +34,7 @@ const PROTECTED_PORT_NAMES: [&str; 4] = ["admin", "cluster", "manager", "status"
 pub struct BackendVariant {
     pub protocol: Option<&'static str>,
     pub cookie: Option<SessionCookie>,
+    pub retries: Option<u32>,
 }
 
 /// The cookie that keeps a client on its pod.
@@ -67,7 +71,11 @@ impl<'a> Pass<'a> {
         let Body::Service(spec) = &service.body else {
             return Err(Fault::depends_on("", &id, service.fault.as_slice()));
         };
-        let port = find_port(spec, &backend.port).ok_or_else(|| {
+        let port = match find_port(spec, &backend.port) {
+            None if self.options.nginx_annotations => find_target_port(spec, &backend.port),
+            port => port,
+        };
+        let port = port.ok_or_else(|| {
             let message = match backend.port.name.as_str() {
                 "" => format!("{id} has no TCP port {}", backend.port.number),
                 name => format!("{id} has no TCP port named '{name}'"),
@@ -111,6 +119,11 @@ impl<'a> Pass<'a> {
         if let Some(protocol) = variant.protocol.filter(|protocol| *protocol != annotated) {
             suffix = format!(".as-{protocol}");
             fields.insert("protocol".to_owned(), protocol.into());
+        }
+
+        if let Some(retries) = variant.retries {
+            suffix += &format!(".retries-{retries}");
+            fields.insert("retries".to_owned(), retries.into());
         }
 
         if let Some(cookie) = &variant.cookie {
@@ -171,6 +184,10 @@ impl<'a> Pass<'a> {
             if fields.get(field).is_none() {
                 fields[field] = value.clone();
             }
+        }
+
+        if self.options.nginx_annotations && fields["retries"].is_null() {
+            fields["retries"] = NGINX_RETRIES.into();
         }
 
         fields["name"] = format!("{namespace}.{name}.{number}{variant}").into();
@@ -414,10 +431,22 @@ pub fn replace_tags(fields: &mut Value, starts: &[&str], added: Vec<String>) {
     fields["tags"] = tags.into();
 }
 
-fn find_port(spec: &ServiceSpec, wanted: &BackendPort) -> Option<ServicePort> {
+fn tcp_ports(spec: &ServiceSpec) -> impl Iterator<Item = &ServicePort> {
     let ports = spec.ports.iter();
-    let mut tcp_ports = ports.filter(|port| matches!(port.protocol.as_str(), "" | "TCP"));
-    let listed = tcp_ports.find(|port| match wanted.name.as_str() {
+    ports.filter(|port| matches!(port.protocol.as_str(), "" | "TCP"))
+}
+
+/// ingress-nginx also accepts the number or name of the pods' port.
+fn find_target_port(spec: &ServiceSpec, wanted: &BackendPort) -> Option<ServicePort> {
+    let found = tcp_ports(spec).find(|port| match wanted.name.as_str() {
+        "" => port.target_number() == Some(wanted.number),
+        name => port.target_port == name,
+    });
+    found.cloned()
+}
+
+fn find_port(spec: &ServiceSpec, wanted: &BackendPort) -> Option<ServicePort> {
+    let listed = tcp_ports(spec).find(|port| match wanted.name.as_str() {
         "" => port.port == wanted.number,
         name => port.name == name,
     });

@@ -1,9 +1,10 @@
 //! Certificates, SNIs and CA certificates, all from Secrets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schema::references::contains_reference;
 use schema::{Value, json};
+use troop_model::pem;
 use uuid::{Builder, Uuid, Version};
 
 use super::annotations::{self, CA_CERTIFICATES, CLIENT_CERTIFICATE};
@@ -16,7 +17,7 @@ use crate::{Kind, Object, ObjectRef, Reason, owner_of};
 
 const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
 
-/// A host in the `spec.tls` of an Ingress.
+/// A host that an entry in the `spec.tls` of an Ingress is for.
 pub struct WantedServerName<'a> {
     ingress: &'a Object,
     /// The index of its entry in `spec.tls`.
@@ -24,6 +25,17 @@ pub struct WantedServerName<'a> {
     host: &'a str,
     /// `None` if the Secret can't be used.
     certificate: Option<Uuid>,
+    source: NameSource,
+}
+
+/// Why an entry of `spec.tls` is for a host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NameSource {
+    Listed,
+    /// No entry lists this host of a rule, but the entry's certificate is valid for it.
+    Certificate,
+    /// The entry lists it, and relies on the default certificate of ingress-nginx.
+    WithoutSecret,
 }
 
 impl<'a> Pass<'a> {
@@ -35,16 +47,30 @@ impl<'a> Pass<'a> {
         spec: &'a IngressSpec,
     ) -> Vec<&'a str> {
         let rule_hosts = || spec.rules.iter().map(|rule| rule.host.as_str());
+        let follows_nginx = self.options.nginx_annotations;
         let mut uncertified = Vec::new();
 
         for (index, tls) in spec.tls.iter().enumerate() {
-            // Without a Secret, the hosts get the gateway's default certificate.
-            if tls.secret_name.is_empty() {
-                continue;
-            }
             let mut hosts = Vec::from_iter(tls.hosts.iter().map(String::as_str));
             if hosts.is_empty() {
                 hosts.extend(rule_hosts());
+            }
+
+            let wanted = |host, certificate, source| WantedServerName {
+                ingress,
+                index,
+                host,
+                certificate,
+                source,
+            };
+            hosts.retain(|host| !host.is_empty());
+
+            // Without a Secret, the hosts get the gateway's default certificate.
+            if tls.secret_name.is_empty() {
+                let hosts = hosts.into_iter().filter(|_| follows_nginx);
+                let names = hosts.map(|host| wanted(host, None, NameSource::WithoutSecret));
+                self.server_names.extend(names);
+                continue;
             }
 
             let field = format!("spec.tls[{index}].secretName");
@@ -52,29 +78,66 @@ impl<'a> Pass<'a> {
             let certificate = self.certificate(ingress, &field, namespace, &tls.secret_name);
             let certificate = certificate.unwrap_or_else(|faults| {
                 self.report(ingress, faults);
-                let is_covered = |host: &&str| hosts.iter().any(|name| covers(name, host));
+                let is_covered = |host: &&str| {
+                    tls.hosts.is_empty() || hosts.iter().any(|name| covers(name, host))
+                };
                 uncertified.extend(rule_hosts().filter(is_covered));
                 None
             });
 
-            for host in hosts.into_iter().filter(|host| !host.is_empty()) {
-                self.server_names.push(WantedServerName {
-                    ingress,
-                    index,
-                    host,
-                    certificate,
-                });
+            for host in hosts {
+                self.server_names
+                    .push(wanted(host, certificate, NameSource::Listed));
+            }
+
+            // ingress-nginx also uses a Secret for the other hosts that it is valid for.
+            if let Some(id) = certificate.filter(|_| follows_nginx && !tls.hosts.is_empty()) {
+                let listed = || spec.tls.iter().flat_map(|tls| &tls.hosts);
+                let unlisted = rule_hosts()
+                    .filter(|host| !host.is_empty() && !listed().any(|name| covers(name, host)));
+                for host in self.hosts_of_certificate(id, unlisted.collect()) {
+                    self.server_names
+                        .push(wanted(host, certificate, NameSource::Certificate));
+                }
             }
         }
         uncertified
     }
 
+    /// Those of the hosts for which a certificate is valid.
+    fn hosts_of_certificate(&self, id: Uuid, mut hosts: Vec<&'a str>) -> Vec<&'a str> {
+        if hosts.is_empty() {
+            return hosts;
+        }
+        let fields = self.rows.get("certificates", id).map(|row| row.object());
+        let text = fields.as_ref().and_then(|row| row.get("cert")?.as_str());
+        let summaries = json!(pem::summaries(text.unwrap_or_default()));
+
+        let names = summaries[0]["names"].as_array().into_iter().flatten();
+        let names: Vec<_> = names.filter_map(Value::as_str).collect();
+        hosts.retain(|host| names.iter().any(|name| is_valid_for(name, host)));
+        hosts
+    }
+
     /// Adds an SNI for each host that Ingresses have a certificate for.
     pub(super) fn add_server_names(&mut self) {
+        let all = std::mem::take(&mut self.server_names).into_iter();
+        let (listed, others): (Vec<_>, Vec<_>) =
+            all.partition(|wanted| wanted.source == NameSource::Listed);
         let mut by_host: BTreeMap<&str, Vec<WantedServerName>> = BTreeMap::new();
-        for wanted in std::mem::take(&mut self.server_names) {
+        for wanted in listed {
             by_host.entry(wanted.host).or_default().push(wanted);
         }
+
+        // The other names must not take a host from an Ingress that has asked for it.
+        let wildcards = by_host.keys().copied().filter(|name| name.starts_with('*'));
+        let wildcards: Vec<_> = wildcards.collect();
+        let mut unlisted = others;
+        unlisted.retain(|wanted| {
+            !by_host.contains_key(wanted.host)
+                && !wildcards.iter().any(|name| covers(name, wanted.host))
+        });
+        self.add_unlisted_names(&unlisted);
 
         for (host, mut claimants) in by_host {
             if claimants.len() > 1 {
@@ -91,6 +154,35 @@ impl<'a> Pass<'a> {
                     self.add_sni(holder, wanted, certificate);
                 }
             }
+        }
+    }
+
+    /// Gives hosts the certificates that are valid for them, and warns about those that have none.
+    fn add_unlisted_names(&mut self, names: &[WantedServerName]) {
+        let mut certified = BTreeSet::new();
+        for wanted in names {
+            let (owner, host) = (&wanted.ingress.id, wanted.host);
+            if let Some(certificate) = wanted.certificate
+                && certified.insert(host)
+            {
+                // If the operator has created this SNI, that one stays.
+                let sni = json!({"name": host, "certificate": {"id": certificate}});
+                let id = row_id(owner, &format!("sni/{host}"));
+                if self.rows.add(owner, "snis", id, sni).is_err() {
+                    tracing::debug!(%owner, host, "a host already has a certificate");
+                }
+            }
+        }
+
+        for wanted in names.iter().filter(|it| !certified.contains(it.host)) {
+            let message = format!(
+                "is missing, so {} gets the certificate of the setting ssl_cert, which is \
+                 self-signed by default; to share a Secret, list a host such as *.example.com \
+                 with it in any Ingress",
+                wanted.host
+            );
+            let field = format!("spec.tls[{}].secretName", wanted.index);
+            self.warn(wanted.ingress, &field, message);
         }
     }
 
@@ -274,6 +366,14 @@ fn authority_text<'s>(secret: Secret<'s>, field: &str) -> Result<&'s str, Fault>
     secret
         .text("cert", field)
         .or_else(|_| secret.text(CA_KEY, field))
+}
+
+/// Whether a name in a certificate is valid for a host. Its wildcard stands for one label.
+fn is_valid_for(name: &str, host: &str) -> bool {
+    match (name.strip_prefix("*."), host.split_once('.')) {
+        (Some(domain), Some((_, parent))) => domain.eq_ignore_ascii_case(parent),
+        _ => name.eq_ignore_ascii_case(host),
+    }
 }
 
 /// Whether a host of `spec.tls`, which may have a wildcard, stands for the host of a rule.

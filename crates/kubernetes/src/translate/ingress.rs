@@ -4,6 +4,7 @@
 //! path gets a route of its own, which responds with 503.
 
 mod annotated_plugins;
+mod client_addresses;
 mod default_backends;
 mod nginx_routes;
 mod refusals;
@@ -457,6 +458,10 @@ impl<'a> Pass<'a> {
             }
         }
         self.apply_https_redirect(source, draft, &mut route);
+        let nginx = source.nginx_for(draft);
+        if nginx.is_some_and(|it| it.streams_requests) && route["request_buffering"].is_null() {
+            route["request_buffering"] = false.into();
+        }
         if let Some(service) = service {
             route["service"] = json!({"id": service});
         }
@@ -470,6 +475,7 @@ impl<'a> Pass<'a> {
         }
 
         self.attach_to_traffic(ingress, &source.plugins, ("route", id))?;
+        self.warn_about_client_addresses(source, draft);
         self.add_rewrite(source, id)?;
         self.add_nginx_plugins(source, draft, id)
     }

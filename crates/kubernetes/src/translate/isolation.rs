@@ -12,7 +12,7 @@ use troop_snapshot::references::{ReachingValue, named_rows, upstreams_named};
 use uuid::Uuid;
 
 use super::Pass;
-use crate::objects::Body;
+use crate::objects::{Body, SHARED_AUTH};
 use crate::problem::Fault;
 use crate::{Kind, ObjectRef, Reason, owner_of};
 
@@ -61,7 +61,57 @@ impl Pass<'_> {
         if self.options.trusts(namespace) {
             return Ok(());
         }
+        match self.objection_to(namespace, address) {
+            Some(objection) => Err(not_trusted(&address.field, &objection, namespace)),
+            None => Ok(()),
+        }
+    }
 
+    /// Like [`Self::check_address`], but also allows the Services that other namespaces share.
+    pub(super) fn check_auth_server(
+        &self,
+        namespace: &str,
+        address: &Address,
+    ) -> Result<(), Fault> {
+        let Err(fault) = self.check_address(namespace, address) else {
+            return Ok(());
+        };
+        let service = address
+            .host
+            .as_deref()
+            .and_then(|host| self.service_at(host));
+        let service = service.filter(|id| self.objection_to(&id.namespace, address).is_none());
+        let Some(id) = service else {
+            return Err(fault);
+        };
+
+        let service = self.objects.get(&id);
+        if service.is_some_and(|service| service.annotation(SHARED_AUTH) == Some("true")) {
+            return Ok(());
+        }
+        let message = format!(
+            "is an address in another namespace; to allow it, give {id} the annotation \
+             {SHARED_AUTH}: \"true\", and let Troop watch its namespace"
+        );
+        Err(Fault { message, ..fault })
+    }
+
+    /// The Service that a host such as `login.auth` or `login.auth.svc.cluster.local` stands for.
+    fn service_at(&self, host: &str) -> Option<ObjectRef> {
+        let host = host.to_ascii_lowercase();
+        let labels: Vec<_> = host.trim_end_matches('.').split('.').collect();
+        let (&[name, namespace] | &[name, namespace, "svc", ..]) = labels.as_slice() else {
+            return None;
+        };
+
+        let mut domain = labels.iter().skip(3);
+        let is_service = !domain.any(|label| matches!(*label, "svc" | "pod"))
+            && matches!(self.locate(&host), Location::Namespace(home) if home == namespace);
+        is_service.then(|| ObjectRef::new(Kind::Service, namespace, name))
+    }
+
+    /// Why objects of a namespace that isn't trusted may not connect to an address.
+    fn objection_to(&self, namespace: &str, address: &Address) -> Option<String> {
         let host = address.host.as_deref().map(str::to_ascii_lowercase);
         let location = host.as_deref().map(|host| self.locate(host));
 
@@ -84,9 +134,9 @@ impl Pass<'_> {
             {
                 "names a Service that may lead out of the namespace".to_owned()
             }
-            _ => return Ok(()),
+            _ => return None,
         };
-        Err(not_trusted(&address.field, &objection, namespace))
+        Some(objection)
     }
 
     /// Whether a host names a Service of the namespace that is refused or is an ExternalName.

@@ -159,6 +159,8 @@ pub struct Translator {
     pub(crate) denied_namespaces: BTreeSet<String>,
     /// Why the cluster's version of Gateway API isn't supported.
     pub(crate) version_problem: Option<String>,
+    /// Whether requests seem to come from the nodes of Kubernetes, whoever has sent them.
+    pub(crate) hides_client_addresses: bool,
     /// The ports that the existing Services of Gateways have.
     pub(crate) service_ports: Vec<(ObjectRef, WantedPort)>,
 }
@@ -176,6 +178,7 @@ impl Translator {
             reservations: Reservations::default(),
             denied_namespaces: BTreeSet::new(),
             version_problem: None,
+            hides_client_addresses: false,
             service_ports: Vec::new(),
         }
     }
@@ -241,6 +244,7 @@ impl Translator {
             server_names: Vec::new(),
             frozen,
             version_problem: self.version_problem.as_deref(),
+            hides_client_addresses: self.hides_client_addresses,
             gateways: GatewayState::default(),
         };
 
@@ -285,6 +289,7 @@ struct Pass<'a> {
     server_names: Vec<certificates::WantedServerName<'a>>,
     frozen: &'a FrozenState,
     version_problem: Option<&'a str>,
+    hides_client_addresses: bool,
     gateways: GatewayState<'a>,
 }
 

@@ -218,7 +218,7 @@ impl<'a> Pass<'a> {
             isolation::find_addresses("config", &config, &mut addresses);
             for mut address in addresses {
                 address.field = locate(&address.field);
-                self.check_address(namespace, &address)?;
+                self.check_auth_server(namespace, &address)?;
             }
         }
         self.add_annotated_plugin(ingress, route, (name, config), &locate)

@@ -7,7 +7,7 @@ use troop_http::syntax::is_token;
 use super::table::{ANNOTATIONS, Concern, Handling};
 use super::{NginxAnnotations, field};
 use crate::problem::Fault;
-use crate::translate::backends::{BackendVariant, SessionCookie};
+use crate::translate::backends::{BackendVariant, NGINX_RETRIES, SessionCookie};
 use crate::{Object, Reason};
 
 /// The plugin that several annotations share, each with its own filters.
@@ -21,6 +21,8 @@ const DEFAULT_CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,I
 const DEFAULT_CORS_MAX_AGE: u32 = 1_728_000;
 /// The longest timeout that Troop has, in milliseconds.
 const MAX_TIMEOUT: u32 = 2_147_483_646;
+/// The maximum of a service's `retries`.
+const MAX_RETRIES: u32 = 32_767;
 
 /// Reads a group of annotations, of which the Ingress has at least one.
 pub type AnnotationReader = fn(NginxAnnotations, &mut NginxEffects) -> PluginOptions;
@@ -33,6 +35,8 @@ pub type PluginOptions = Result<Option<Value>, Fault>;
 pub struct NginxEffects {
     pub https_redirect: HttpsRedirect,
     pub backend: BackendVariant,
+    /// Whether request bodies are sent on as they arrive.
+    pub streams_requests: bool,
     pub plugins: Vec<AnnotatedPlugin>,
     /// Filters for [`FILTERS`], each with the name of its annotation.
     pub filters: Vec<(&'static str, Value)>,
@@ -209,6 +213,46 @@ pub fn timeouts(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOp
     Ok((!config.is_empty()).then_some(Value::Object(config)))
 }
 
+pub fn retries(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    const TRIES: &str = "proxy-next-upstream-tries";
+
+    let mut retries = match nginx.number(TRIES) {
+        Ok(None) => NGINX_RETRIES,
+        Ok(Some(attempts @ 1..)) => MAX_RETRIES.min(attempts - 1),
+        _ => {
+            effects.warn(TRIES, "has no effect; expected a number above 0");
+            NGINX_RETRIES
+        }
+    };
+
+    let conditions = nginx.text("proxy-next-upstream").unwrap_or("error timeout");
+    let conditions: Vec<_> = conditions.split_whitespace().collect();
+    match conditions[..] {
+        ["error", "timeout"] | ["timeout", "error"] => {}
+        _ if conditions.contains(&"off") => retries = 0,
+        _ => effects.warn(
+            "proxy-next-upstream",
+            "has no effect unless it is 'off'; the setting nginx_proxy_proxy_next_upstream has the \
+             conditions for all Ingresses",
+        ),
+    }
+
+    effects.backend.retries = Some(retries).filter(|retries| *retries != NGINX_RETRIES);
+    Ok(None)
+}
+
+pub fn request_buffering(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    match nginx.text("proxy-request-buffering") {
+        Some("off") => effects.streams_requests = true,
+        Some("on") => {}
+        _ => effects.warn(
+            "proxy-request-buffering",
+            "has no effect; expected on or off",
+        ),
+    }
+    Ok(None)
+}
+
 pub fn affinity(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
     match nginx.text("affinity") {
         None => return effects.lacks(nginx, "affinity"),
@@ -381,9 +425,16 @@ pub fn login_server(nginx: NginxAnnotations, effects: &mut NginxEffects) -> Plug
         None => return Err(Fault::invalid(field("auth-signin"), "needs auth-url")),
     };
 
+    let parameter = nginx.text("auth-signin-redirect-param").unwrap_or("rd");
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if !parameter.chars().all(is_plain) {
+        let message = "expected the name of a query parameter";
+        return Err(Fault::invalid(field("auth-signin-redirect-param"), message));
+    }
+
     Ok(Some(json!({
         "url": url,
-        "signin_redirect": signin.map(with_return_address),
+        "signin_redirect": signin.map(|signin| with_return_address(signin, parameter)),
         "upstream_headers": nginx.list("auth-response-headers"),
         // nginx has this timeout, and verifies no certificate.
         "timeout": 60_000,
@@ -392,13 +443,14 @@ pub fn login_server(nginx: NginxAnnotations, effects: &mut NginxEffects) -> Plug
 }
 
 /// Tells a login page where the user came from, unless its URL does that already.
-fn with_return_address(signin: &str) -> String {
+fn with_return_address(signin: &str, parameter: &str) -> String {
+    let start = format!("{parameter}=");
     let separator = match Url::parse(signin).query {
-        Some(query) if query.split('&').any(|pair| pair.starts_with("rd=")) => {
+        Some(query) if query.split('&').any(|pair| pair.starts_with(&start)) => {
             return signin.to_owned();
         }
         Some(_) => '&',
         None => '?',
     };
-    format!("{signin}{separator}rd=$scheme://$http_host$escaped_request_uri")
+    format!("{signin}{separator}{start}$scheme://$http_host$escaped_request_uri")
 }

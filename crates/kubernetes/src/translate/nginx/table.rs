@@ -131,7 +131,8 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         Concern::Other,
         Some("request-size-limiting"),
         effects::body_size,
-        "Limits bodies to a size such as `8m`. `0` sets no limit.",
+        "Limits bodies to a size such as `8m`. `0` sets no limit, but a chunked body that is \
+         buffered must fit `request_temp_file_size`.",
     ),
     followed(
         &[
@@ -143,6 +144,21 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         Some("upstream-timeout"),
         effects::timeouts,
         "Set the timeouts in seconds. A value with a unit only gets a warning.",
+    ),
+    followed(
+        &["proxy-next-upstream", "proxy-next-upstream-tries"],
+        Concern::Other,
+        None,
+        effects::retries,
+        "Limit the attempts after errors and timeouts, of which there are 3 by default. `off` \
+         allows one. Other conditions only get a warning.",
+    ),
+    followed(
+        &["proxy-request-buffering"],
+        Concern::Other,
+        None,
+        effects::request_buffering,
+        "`off` streams bodies to the backend, so that chunked uploads can have any size.",
     ),
     followed(
         &["affinity", "session-cookie-name", "session-cookie-path"],
@@ -199,7 +215,12 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
          be in the Ingress's namespace. `digest` is refused.",
     ),
     followed(
-        &["auth-url", "auth-signin", "auth-response-headers"],
+        &[
+            "auth-url",
+            "auth-signin",
+            "auth-signin-redirect-param",
+            "auth-response-headers",
+        ],
         Concern::Guard,
         Some("forward-auth"),
         effects::login_server,
@@ -239,8 +260,7 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
             "proxy-buffering",
             "proxy-cookie-*",
             "proxy-http-version",
-            "proxy-next-upstream*",
-            "proxy-request-buffering",
+            "proxy-next-upstream-timeout",
             "service-upstream",
             "session-cookie-*",
             "ssl-ciphers",
@@ -334,7 +354,6 @@ const USUAL_VALUES: &[(&str, &str)] = &[
     ("load-balance", "round_robin"),
     ("proxy-buffering", "off"),
     ("proxy-http-version", "1.1"),
-    ("proxy-request-buffering", "on"),
     ("satisfy", "all"),
 ];
 

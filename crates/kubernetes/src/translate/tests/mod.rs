@@ -101,6 +101,7 @@ impl Cluster {
         let mut translator = Translator::new(self.options.clone(), schemas());
         translator.service_ports = self.translator.service_ports.clone();
         translator.denied_namespaces = self.translator.denied_namespaces.clone();
+        translator.hides_client_addresses = self.translator.hides_client_addresses;
         translator
     }
 

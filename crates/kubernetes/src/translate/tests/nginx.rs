@@ -284,3 +284,171 @@ fn a_guard_covers_its_path_with_encoded_slashes() {
         }
     }
 }
+
+#[test]
+fn what_depends_on_hidden_addresses_of_clients_gets_a_warning() {
+    let allow = json!({"allow": ["10.0.0.0/8"]});
+    let list = plugin("list", "ip-restriction", allow.clone());
+    let global = cluster_plugin("all", "ip-restriction", allow).label("global", "true");
+    for manifests in [
+        vec![web().nginx("whitelist-source-range", "10.0.0.0/8")],
+        vec![web().nginx("limit-rps", "1")],
+        vec![list.clone(), web().with("plugins", "list")],
+        vec![list, web(), service("a").with("plugins", "list")],
+        vec![global, web()],
+    ] {
+        let mut cluster = following(manifests);
+        cluster.assert_no_problems();
+
+        cluster.translator.hides_client_addresses = true;
+        cluster.translate();
+        let message = cluster.assert_problem("Ingress shop/web", "", Reason::Ignored);
+        assert!(message.contains("externalTrafficPolicy"));
+    }
+
+    let mut cluster = following([web()]);
+    cluster.translator.hides_client_addresses = true;
+    cluster.translate().assert_no_problems();
+}
+
+#[test]
+fn a_backend_can_name_the_port_of_the_pods() {
+    let ports = json!([{"port": 80, "targetPort": 8080}, {"port": 81, "targetPort": "pods"}]);
+    for (port, expected) in [
+        (json!({"number": 8080}), "shop.a.80"),
+        (json!({"name": "pods"}), "shop.a.81"),
+    ] {
+        let mut web = web();
+        web.1["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"] = port;
+        let manifests = [service("a").set("spec.ports", ports.clone()), web];
+        assert_eq!(
+            following(manifests.clone()).row("services")["name"],
+            expected
+        );
+        assert_eq!(Cluster::new().apply(manifests).get("shop.test/"), "503");
+    }
+}
+
+#[test]
+fn requests_get_as_many_attempts_as_with_ingress_nginx() {
+    for (web, retries) in [
+        (web(), 2),
+        (web().nginx("proxy-next-upstream", "error timeout"), 2),
+        (web().nginx("proxy-next-upstream", "off"), 0),
+        (web().nginx("proxy-next-upstream-tries", "5"), 4),
+    ] {
+        let cluster = following([web]);
+        cluster.assert_no_problems();
+        assert_eq!(cluster.row("services")["retries"], retries);
+    }
+
+    let annotated = following([web(), service("a").with("retries", "7")]);
+    assert_eq!(annotated.row("services")["retries"], 7);
+    assert_eq!(Cluster::new().apply([web()]).row("services")["retries"], 5);
+}
+
+#[test]
+fn uploads_can_be_streamed() {
+    for (value, is_buffered) in [("on", true), ("off", false)] {
+        let cluster = following([web().nginx("proxy-request-buffering", value)]);
+        cluster.assert_no_problems();
+        assert_eq!(cluster.row("routes")["request_buffering"], is_buffered);
+    }
+}
+
+#[test]
+fn a_login_server_of_another_namespace_must_be_shared() {
+    let private = |name| service(name).namespace("auth");
+    let shared = |name| private(name).with("troop.internal/shared-auth", "true");
+    let detour = json!({"type": "ExternalName", "externalName": "localhost"});
+
+    for (host, is_allowed) in [
+        ("login.auth", true),
+        ("login.auth.svc.cluster.local:4180", true),
+        ("private.auth.svc.cluster.local", false),
+        ("login.auth.svc.private.auth.svc", false),
+        ("login.auth.svc.example.com:8001", false),
+        ("detour.auth.svc", false),
+    ] {
+        let mut cluster = following([]);
+        cluster.options.trusted_namespaces = vec!["auth".to_owned()];
+        cluster.restart().apply([
+            shared("login"),
+            shared("detour").set("spec", detour.clone()),
+            private("private"),
+            web().nginx("auth-url", &format!("http://{host}/check")),
+        ]);
+        assert_eq!(
+            cluster.is_accepted("Ingress shop/web"),
+            is_allowed,
+            "{host}"
+        );
+    }
+
+    let cluster = following([web().nginx("auth-url", "http://login.auth.svc/check")]);
+    let message =
+        cluster.assert_problem("Ingress shop/web", &field("auth-url"), Reason::NotAllowed);
+    assert!(message.contains("Service auth/login the annotation troop.internal/shared-auth"));
+}
+
+#[test]
+fn the_parameter_for_the_return_address_can_be_renamed() {
+    let renamed = web().nginx("auth-signin-redirect-param", "back");
+    assert_eq!(following([renamed.clone()]).get("shop.test/"), "a");
+
+    let cluster = following([renamed
+        .nginx("auth-url", "https://login.test/check")
+        .nginx("auth-signin", "https://login.test/start?rd=1")]);
+    assert_eq!(
+        cluster.row("plugins")["config"]["signin_redirect"],
+        "https://login.test/start?rd=1&back=$scheme://$http_host$escaped_request_uri"
+    );
+}
+
+#[test]
+fn a_secret_also_serves_the_unlisted_hosts_that_it_is_valid_for() {
+    let names = ["shop.test", "*.shop.test"].map(str::to_owned);
+    let pair = rcgen::generate_simple_self_signed(names).unwrap();
+    let data = json!({"tls.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()});
+    let rules = [
+        "Prefix shop.test/ a",
+        "Prefix www.shop.test/ a",
+        "Prefix a.b.shop.test/ a",
+    ];
+    let tls = |host, secret| json!([{"hosts": [host], "secretName": secret}]);
+    let web = ingress("web", &rules).set("spec.tls", tls("shop.test", "wide"));
+
+    let owners = |cluster: &Cluster| {
+        let snis = cluster.catalog.rows("snis");
+        let snis = snis.map(|row| (row.name().unwrap(), crate::owner_of(row).unwrap().name));
+        let mut lines: Vec<_> = snis
+            .map(|(host, owner)| format!("{host} {owner}"))
+            .collect();
+        lines.sort();
+        lines
+    };
+    let mut cluster = following([secret("wide", data), web]);
+    assert_eq!(owners(&cluster), ["shop.test web", "www.shop.test web"]);
+
+    let own = ingress("own", &["Prefix www.shop.test/b b"]);
+    cluster.apply([
+        tls_secret("own"),
+        own.set("spec.tls", tls("www.shop.test", "own")),
+    ]);
+    cluster.assert_no_problems();
+    assert_eq!(owners(&cluster), ["shop.test web", "www.shop.test own"]);
+}
+
+#[test]
+fn a_host_without_any_secret_gets_a_warning() {
+    let mut cluster = following([web().set("spec.tls", json!([{"hosts": ["shop.test"]}]))]);
+    let field = "spec.tls[0].secretName";
+    let message = cluster.assert_problem("Ingress shop/web", field, Reason::Ignored);
+    assert!(message.contains("shop.test"));
+
+    let tls = json!([{"hosts": ["*.test"], "secretName": "all"}]);
+    let wildcard = ingress("all", &["Prefix other.test/ b"]).set("spec.tls", tls);
+    cluster
+        .apply([tls_secret("all"), wildcard])
+        .assert_no_problems();
+}
