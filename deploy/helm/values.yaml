@@ -29,6 +29,8 @@ image:
   repository: troop
   # Unset: the chart's appVersion.
   tag: ""
+  # Pins the image, as `sha256:...`. Kubernetes then ignores the tag.
+  digest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
@@ -48,6 +50,8 @@ persistence:
 proxy:
   enabled: true
   type: LoadBalancer
+  # Only with Local does Troop get the addresses of clients, which allow lists and limits need. Unset: Cluster.
+  # externalTrafficPolicy: Local
   annotations: {}
   labels:
     enable-metrics: "true"
@@ -262,7 +266,8 @@ followers:
 
 # For all pods but the followers.
 podDisruptionBudget:
-  enabled: false
+  # Unset: true if there are at least two such pods, and no other budget covers them.
+  enabled:
   # maxUnavailable: 1
   # minAvailable: "50%"
 

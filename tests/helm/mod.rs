@@ -562,3 +562,21 @@ fn pods_ask_for_no_ids_where_the_platform_assigns_them() {
         assert_eq!(found, expected, "{options:?}");
     }
 }
+
+#[test]
+#[ignore = "needs helm, python"]
+fn a_digest_pins_the_image() {
+    let digest = format!("sha256:{}", "0a".repeat(32));
+    let objects = with_values(&[&format!("image.tag=1,image.digest={digest}")]);
+    let objects = objects.expect("good values");
+    for (kind, name) in [("StatefulSet", "kong"), ("Deployment", "kong-kong")] {
+        let image = &container(find(&objects, kind, name))["image"];
+        assert_eq!(*image, format!("troop:1@{digest}"));
+    }
+
+    let twice = format!("image.tag=1@{digest},image.digest={digest}");
+    for values in ["image.digest=latest", &twice] {
+        let error = with_values(&[values]).expect_err("bad values");
+        assert!(error.contains("digest"), "{error}");
+    }
+}

@@ -217,3 +217,40 @@ fn the_cluster_is_named_after_the_namespace_and_the_release() {
         assert_eq!(name, expected);
     }
 }
+
+#[test]
+#[ignore = "needs helm, python"]
+fn two_or_more_pods_are_evicted_one_at_a_time_by_default() {
+    for (values, has_budget) in [
+        ("", true),
+        ("replicaCount=2", true),
+        ("env.pg_host=a", true),
+        ("env.database=off,autoscaling.enabled=true", true),
+        ("podDisruptionBudget=null", true),
+        ("replicaCount=1", false),
+        ("env.database=off", false),
+        ("deployment.daemonset=true", false),
+        ("podDisruptionBudget.enabled=false", false),
+        ("extraObjects[0].kind=PodDisruptionBudget", false),
+    ] {
+        let objects = with_values(&[values]).expect("good values");
+        let budget = objects.iter().find(|object| {
+            object["kind"] == "PodDisruptionBudget" && object["metadata"]["name"] == "kong-kong"
+        });
+        let limit = budget.map(|budget| budget["spec"]["maxUnavailable"].clone());
+        assert_eq!(limit, has_budget.then(|| json!(1)), "{values}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm, python"]
+fn the_notes_warn_if_the_controller_gets_no_addresses_of_clients() {
+    for (values, warns) in [
+        ("proxy.type=LoadBalancer", true),
+        ("proxy.externalTrafficPolicy=Local", false),
+        ("env.trusted_ips=10.0.0.0/8", false),
+    ] {
+        let text = notes(&format!("ingressController.enabled=true,{values}"));
+        assert_eq!(text.contains("externalTrafficPolicy"), warns, "{values}");
+    }
+}

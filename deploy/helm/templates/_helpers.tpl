@@ -44,6 +44,7 @@ labels:
 {{- with .Values.image -}}
 {{- $repository := list .registry .repository | compact | join "/" -}}
 {{- .unifiedRepoTag | default (printf "%s:%s" $repository (.tag | default $.Chart.AppVersion | include "kong.text")) -}}
+{{- with .digest }}@{{ . }}{{ end -}}
 {{- end -}}
 {{- end -}}
 
@@ -175,7 +176,7 @@ labels:
 {{- if and (ne $database "off") (not (kindIs "invalid" $values.persistence.replicaCount)) (lt (int $values.persistence.replicaCount) 1) -}}
 {{- $problems = append $problems "persistence.replicaCount must be at least 1" -}}
 {{- end -}}
-{{- if and $values.podDisruptionBudget.enabled (eq $database "off") (not $values.autoscaling.enabled) (le (int $values.replicaCount) 1) -}}
+{{- if and ($values.podDisruptionBudget).enabled (eq $database "off") (not $values.autoscaling.enabled) (le (int $values.replicaCount) 1) -}}
 {{- $problems = append $problems "podDisruptionBudget.enabled requires replicaCount of at least 2: it would prevent maintenance" -}}
 {{- end -}}
 {{- if and $values.autoscaling.enabled $values.deployment.daemonset -}}
@@ -204,6 +205,9 @@ labels:
 {{- end -}}
 {{- if has $values.image.repository (list "kong" "kong/kong-gateway") -}}
 {{- $problems = append $problems "image.repository is Kong's image: set Troop's" -}}
+{{- end -}}
+{{- if and $values.image.digest (contains "@" (list $values.image.unifiedRepoTag $values.image.tag | toJson)) -}}
+{{- $problems = append $problems "image.digest is set, and so is a digest in image.tag or image.unifiedRepoTag: remove one" -}}
 {{- end -}}
 {{- if hasKey $values "replicas" -}}
 {{- $problems = append $problems "replicas is unknown: did you mean replicaCount?" -}}

@@ -92,3 +92,36 @@ StatefulSet. If there are two kinds of pods, they must be able to run on the sam
 {{- if or (not (last .)) (include "kong.replicas" (first .) | fromYaml).equal }}true{{ end -}}
 {{- end -}}
 {{- end -}}
+
+{{/*
+Not empty if the members get a PodDisruptionBudget although podDisruptionBudget.enabled is unset. A single pod gets none, as that would
+prevent maintenance. Kubernetes evicts no pod that has two budgets, so one in extraObjects or in the namespace also prevents it.
+*/}}
+{{- define "kong.hasDefaultBudget" -}}
+{{- $values := .Values -}}
+{{- $replicas := include "kong.replicas" . | fromYaml -}}
+{{- $others := dig "deployment" 1 $replicas -}}
+{{- if and $values.autoscaling.enabled (not $replicas.equal) -}}
+{{- $others = $values.autoscaling.minReplicas | default 2 -}}
+{{- end -}}
+{{- $isUnset := kindIs "invalid" ($values.podDisruptionBudget).enabled -}}
+{{- $hasExtra := contains "PodDisruptionBudget" (toYaml $values.extraObjects) -}}
+{{- if and $isUnset (gt (add $replicas.statefulSet $others) 1) (not $values.deployment.daemonset) (not $hasExtra) -}}
+{{- if not (include "kong.hasOtherBudget" .) }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Not empty if the namespace has a budget from elsewhere that may cover the release's pods. */}}
+{{- define "kong.hasOtherBudget" -}}
+{{- $namespace := include "kong.namespace" . -}}
+{{- $fullname := include "kong.fullname" . -}}
+{{- $labels := merge (include "kong.labels" . | fromYaml) (dict "app" (include "kong.memberApp" .)) (.Values.podLabels | default dict) -}}
+{{- range (lookup "policy/v1" "PodDisruptionBudget" $namespace "").items -}}
+{{- $mayCover := not (has .metadata.name (list $fullname (printf "%s-followers" $fullname))) -}}
+{{- range $name, $value := dig "spec" "selector" "matchLabels" dict . -}}
+{{- $isComponent := and (eq $name "app.kubernetes.io/component") (has $value (list "app" "store")) -}}
+{{- $mayCover = and $mayCover (or $isComponent (eq (get $labels $name | toString) $value)) -}}
+{{- end -}}
+{{- if $mayCover }}true{{ end -}}
+{{- end -}}
+{{- end -}}

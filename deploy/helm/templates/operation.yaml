@@ -39,8 +39,8 @@ spec:
   metrics:
     {{- toYaml $metrics | nindent 4 }}
 {{- end }}
-{{- with .Values.podDisruptionBudget }}
-{{- if .enabled }}
+{{- with .Values.podDisruptionBudget | default (dict "enabled" nil) }}
+{{- if or .enabled (include "kong.hasDefaultBudget" $) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -52,7 +52,8 @@ spec:
   {{- else }}
   maxUnavailable: {{ eq (toString .maxUnavailable) "0" | ternary 0 (.maxUnavailable | default 1) }}
   {{- end }}
-  {{- with .unhealthyPodEvictionPolicy }}
+  {{- /* A budget that nobody has asked for doesn't hold up maintenance for a pod that serves nothing. */}}
+  {{- with .unhealthyPodEvictionPolicy | default (empty .enabled | ternary "AlwaysAllow" "") }}
   unhealthyPodEvictionPolicy: {{ . }}
   {{- end }}
   selector:

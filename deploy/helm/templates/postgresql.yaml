@@ -68,7 +68,7 @@ spec:
       {{- include "kong.securityContext" (list $ $security 999) | nindent 6 }}
       containers:
         - name: postgresql
-          image: {{ list .image.registry (printf "%s:%s" .image.repository (include "kong.text" .image.tag)) | compact | join "/" }}
+          image: {{ list .image.registry (printf "%s:%s" .image.repository (include "kong.text" .image.tag)) | compact | join "/" }}{{ with .image.digest }}@{{ . }}{{ end }}
           env:
             - name: POSTGRES_USER
               {{- include "kong.variable" ($.Values.env.pg_user | default .auth.username) | nindent 14 }}
