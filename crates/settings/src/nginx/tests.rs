@@ -74,8 +74,9 @@ fn restrictions_and_unknown_directives_are_losses_in_every_block() {
 #[test]
 fn a_long_list_is_one_loss_whose_values_are_not_shown() {
     let found = included("nginx_http_include", &"deny 192.0.2.1;\n".repeat(5000));
-    let expected = "a.conf:1,2,3,4,5,6,7,8,9,10 and 4990 more: cannot apply the nginx directive deny; \
-         without it, requests that it would reject or change get through as they are";
+    let expected = "a.conf:1,2,3,4,5,6,7,8,9,10 and 4990 more: cannot apply the nginx directive \
+                    deny; without it, requests that it would reject or change get through as they \
+                    are";
     assert_eq!(found.losses.len(), 1);
     assert_eq!(found.losses[0].description, expected);
 }
