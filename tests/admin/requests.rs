@@ -168,3 +168,35 @@ fn a_rejection_says_more_than_the_client_is_told() {
         node.admin.delete("/plugins/p").expect(204);
     }
 }
+
+#[test]
+fn a_rejected_client_has_a_reason_that_an_operator_can_act_on() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("key-auth", json!({}));
+    node.add_plugin("acl", json!({"allow": ["staff", "partners"]}));
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node.admin
+        .add("/consumers/anna/key-auth", json!({"key": "right"}));
+
+    for (key, status, message, reason) in [
+        (
+            "wrong",
+            401,
+            "Unauthorized",
+            "the API key is unknown or has expired",
+        ),
+        (
+            "right",
+            403,
+            "You cannot consume this service",
+            "the client must be in one of these groups: partners, staff",
+        ),
+    ] {
+        let response = node.proxy.get(&format!("/?apikey={key}"));
+        assert_eq!(response.expect(status)["message"], message);
+        let recorded = || newest(&node, &format!("&status={status}"));
+        support::wait_for("the request is recorded", || !recorded().is_null());
+        assert_eq!(recorded()["reason"], reason);
+    }
+}

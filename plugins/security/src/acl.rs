@@ -128,7 +128,7 @@ impl Plugin for Acl {
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let (header, groups) = self.groups_of(x)?;
         if !self.admits(&groups) || self.denies_group_in_token(x) {
-            return Err(Reply::error(403, "You cannot consume this service"));
+            return Err(self.rejection());
         }
         if self.hide_groups_header {
             // an authentication plugin may have set it
@@ -188,6 +188,22 @@ impl Acl {
         groups.iter().any(|group| self.groups.contains(group)) == self.allow
     }
 
+    /// Kong's response. Only `/requests` names the groups.
+    fn rejection(&self) -> Reply {
+        const MAX_NAMED: usize = 10;
+        let named = self.groups.iter().take(MAX_NAMED);
+        let mut named: Vec<&str> = named.map(String::as_str).collect();
+        named.sort_unstable();
+        if self.groups.len() > MAX_NAMED {
+            named.push("...");
+        }
+
+        let count = if self.allow { "one" } else { "none" };
+        let named = named.join(", ");
+        let reason = format!("the client must be in {count} of these groups: {named}");
+        Reply::error(403, "You cannot consume this service").because(reason)
+    }
+
     /// A denied name in `consumer_groups_claim` denies even if no consumer group has that name.
     fn denies_group_in_token(&self, x: &Exchange) -> bool {
         !self.allow && self.include_consumer_groups && !self.admits(TokenGroups::of(x).names())
@@ -205,7 +221,8 @@ impl Acl {
             return match groups {
                 Some(groups) => Ok(("X-Authenticated-Groups", groups)),
                 None if anonymous => Err(Reply::error(401, "Unauthorized")),
-                None => Err(Reply::error(403, "You cannot consume this service")),
+                None => Err(Reply::error(403, "You cannot consume this service")
+                    .because("the client has neither a consumer nor groups")),
             };
         };
         if let Some(groups) = &x.authenticated.external_groups

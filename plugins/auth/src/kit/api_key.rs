@@ -186,7 +186,10 @@ impl ApiKeyAuth {
                 self.unauthorized("No API key found in request"),
             ));
         };
-        let credential = credential.ok_or_else(|| self.unauthorized("Unauthorized"))?;
+        let credential = credential.ok_or_else(|| {
+            let reply = self.unauthorized("Unauthorized");
+            reply.because("the API key is unknown or has expired")
+        })?;
         let (id, consumer) = credential.ids();
         let mut client = AuthenticatedClient::of(x, id, consumer, String::new())?;
         client.identifier = client.credential.id.clone();
