@@ -3,6 +3,7 @@
 
 mod budgets;
 mod certificates;
+mod clients;
 mod files;
 mod generated;
 mod health_checks;
@@ -122,6 +123,7 @@ pub fn lint(
         linter.run(Linter::routes_without_service);
         linter.run(Linter::weights_without_partner);
         linter.run(Linter::unrouted_urls);
+        linter.run(Linter::unrouted_preflights);
     }
     if coverage.has_all_entities {
         linter.run(Linter::missing_entities);
@@ -151,6 +153,7 @@ pub fn lint(
     linter.run(Linter::unnoticed_hangs);
     linter.run(Linter::uncounted_functions);
     linter.run(Linter::competing_cors_plugins);
+    linter.run(Linter::unverified_expiry);
     linter.run(Linter::loose_budgets);
     linter.run(Linter::vault_references);
     linter.run(Linter::weak_secrets);

@@ -21,8 +21,9 @@ const HASHED: &[(&str, &str)] = &[
 ];
 /// Minimum length. Those that the gateway generates have 32 characters.
 const MIN_LENGTH: usize = 16;
-/// Passwords that attackers try first.
+/// Passwords that attackers try first. Stored data can have the placeholder of a secret.
 const COMMON: &[&str] = &[
+    "******",
     "123456",
     "12345678",
     "123456789",

@@ -452,7 +452,7 @@ fn a_shorter_path_with_methods_shadows_a_route() {
     let routes = json!([
         {"name": "read", "paths": ["/"], "methods": ["GET"]},
         {"name": "write", "paths": ["/"]},
-        {"name": "premium", "paths": ["/premium"], "plugins": [{"name": "jwt"}]},
+        {"name": "premium", "paths": ["/premium"], "plugins": [{"name": "key-auth"}]},
     ]);
     let document = json!({"services": [{"name": "s", "host": "s.test", "routes": routes}]});
     assert_eq!(
@@ -641,4 +641,37 @@ fn only_the_route_for_unchecked_preflights_is_open() {
         "plugins": [{"name": "key-auth", "config": {"run_on_preflight": false}}],
     }));
     assert_eq!(found, ["open-route route 'options'"]);
+}
+
+#[test]
+fn a_route_with_cors_needs_a_route_for_preflight_requests() {
+    for (methods, other_path, expected) in [
+        (json!(["GET"]), "/other", true),
+        (json!(["GET"]), "/", false),
+        (json!(["GET", "OPTIONS"]), "/other", false),
+        (Value::Null, "/other", false),
+    ] {
+        let routes = json!([
+            {"name": "r", "paths": ["/orders"], "methods": methods},
+            {"paths": [other_path], "methods": ["OPTIONS"]},
+        ]);
+        let service = json!({"host": "s.test", "routes": routes, "plugins": [{"name": "cors"}]});
+        let found = findings(json!({"services": [service]}));
+        let is_found = found.contains(&"unrouted-preflight route 'r'".to_owned());
+        assert_eq!(is_found, expected, "{methods} {other_path}");
+    }
+}
+
+#[test]
+fn jwt_should_verify_the_expiry() {
+    for (claims, expected) in [
+        (Value::Null, true),
+        (json!(["nbf"]), true),
+        (json!(["exp"]), false),
+    ] {
+        let plugin = json!({"name": "jwt", "config": {"claims_to_verify": claims}});
+        let found = linted(json!({"plugins": [plugin]}));
+        let is_found = found.iter().any(|each| each.rule == "expired-tokens");
+        assert_eq!(is_found, expected, "{claims}");
+    }
 }
