@@ -468,6 +468,8 @@ export type NodeInfo = {
   troop_version: string;
   /** Null if it is unknown */
   troop_commit?: string | null;
+  /** Only present for a viewer */
+  troop_hides_secrets?: boolean;
   hostname: string;
   node_id: string;
   plugins: {
@@ -989,6 +991,8 @@ export type ChangeList = {
   data: Change[];
   next: string | null;
   since: string;
+  /** The user who has sent the request */
+  caller?: string | null;
 };
 
 export type ChangeDetails = {

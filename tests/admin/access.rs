@@ -364,7 +364,6 @@ fn a_team_can_not_control_the_node() {
     for (method, path, body) in [
         ("POST", "/status/ready", drain),
         ("GET", "/audit/requests", Value::Null),
-        ("GET", "/changes", Value::Null),
         ("GET", "/config?at=1h", Value::Null),
         ("GET", "/metrics", Value::Null),
         ("DELETE", "/proxy-cache", Value::Null),

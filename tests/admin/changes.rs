@@ -260,13 +260,13 @@ fn commands_list_show_and_revert_changes() {
     run(&node, &["revert", group]);
     node.admin.get("/consumers/anna").expect(404);
     // the next one restores it, and the one after that deletes it again
-    run(&node, &["undo"]);
+    run(&node, &["undo", "--force"]);
     node.admin.get("/consumers/anna").expect(200);
     run(&node, &["undo"]);
     node.admin.get("/consumers/anna").expect(404);
     let undone = run(&node, &["changes", "-n", "1"]).stdout;
     let revert = undone.split(' ').next().expect("an ID");
-    run(&node, &["revert", revert]);
+    run(&node, &["revert", revert, "--force"]);
     let listed = run(&node, &["changes", "-n", "1"]).stdout;
     assert!(
         listed.contains(&format!("(revert of {revert})")),
@@ -297,11 +297,11 @@ fn undo_reverts_only_the_last_command() {
     // the newest changes are hidden from operators
     let address = format!("http://{}", node.admin);
     let access = ["--address", &address, "--token", created.stdout.trim()];
-    let tried = run(&node, &[&["undo", "--dry-run"], &access[..]].concat());
+    let refused = node.run(&[&["undo", "--dry-run"], &access[..]].concat());
+    let named = refused.stderr.contains("service s created");
     assert!(
-        tried.stdout.contains("service s deleted"),
-        "{}",
-        tried.stdout
+        named && refused.stderr.contains("isn't yours"),
+        "{refused:?}"
     );
     let undone = run(&node, &["undo"]);
     assert!(!undone.stderr.contains("warning"), "{}", undone.stderr);

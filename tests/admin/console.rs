@@ -648,7 +648,7 @@ fn a_revert_names_the_routes_that_it_makes_public() {
         "_format_version: '3.0'\nplugins: [{name: key-auth}]",
     );
     assert!(node.run(&["config", "db_import", &file]).success);
-    let done = node.run(&["undo"]);
+    let done = node.run(&["undo", "--force"]);
     assert!(
         done.success && done.stderr.contains("routes public: shop"),
         "{}",

@@ -207,7 +207,7 @@ fn revoking_a_key_also_revokes_its_duplicate() {
         assert_eq!(conflicts["data"].as_array().map(Vec::len), Some(1));
     }
     admin.delete("/consumers/ann").expect(204);
-    let undone = nodes[1].run(&["undo"]);
+    let undone = nodes[1].run(&["undo", "--force"]);
     assert!(undone.success, "{undone:?}");
     admin.get("/key-auths/tagged").expect(200);
 }

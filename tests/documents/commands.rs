@@ -51,7 +51,9 @@ impl Help {
 
         let mut entries = &mut help.arguments;
         for line in sections.lines().filter(|line| !line.trim().is_empty()) {
-            if line == "Commands:" {
+            if line == "Examples:" {
+                break;
+            } else if line.to_lowercase().ends_with("commands:") && !line.starts_with(' ') {
                 entries = &mut help.commands;
             } else if !line.starts_with(' ') {
                 assert!(line.ends_with(':'), "{words:?}: not a heading: {line}");

@@ -466,13 +466,13 @@ fn an_expired_authority_does_not_prevent_a_restore() {
     let path = format!("/ca_certificates/{id}");
     for command in [
         &["config", "sync", &file][..],
-        &["undo"],
+        &["undo", "--force"],
         &["config", "db_import", &file],
     ] {
         let done = node.run(command);
         assert!(done.success, "{command:?}: {}", done.stderr);
         assert!(
-            command == ["undo"] || done.stderr.contains("has expired"),
+            command[0] == "undo" || done.stderr.contains("has expired"),
             "{done:?}"
         );
         node.admin.get(&path).expect(200);

@@ -1,8 +1,10 @@
 //! Reads entities from request bodies.
 
+use actix_web::http::Method;
 use schema::{EntitySchema, Object};
 use serde_json::Value;
-use troop_catalog::Row;
+use troop_catalog::{Row, RowKey, WriteError};
+use troop_declarative::secrets::placeholder_errors;
 
 use crate::body::DecodedBody;
 use crate::request::AdminRequest;
@@ -40,6 +42,31 @@ pub fn take(
         }
         _ => Object::new(),
     }
+}
+
+/// Like [`take`], for fields that are going to be stored. Fails if one of them has the placeholder
+/// of a hidden secret.
+pub fn take_to_store(
+    call: &mut AdminRequest,
+    entity: &'static EntitySchema,
+    stored: Option<&Row>,
+) -> Result<Object, WriteError> {
+    let input = take(call, entity, stored);
+    let context = call.context.schemas.context();
+    let mut errors = placeholder_errors(entity, &input, stored, &context);
+
+    // A PUT request also stores the key in its path.
+    if call.method == Method::PUT
+        && let Ok(RowKey::Unique { field, value }) = call.key(entity)
+    {
+        let key = Object::from_iter([(field.to_owned(), value.into())]);
+        errors.merge(placeholder_errors(entity, &key, None, &context));
+    }
+
+    if errors.is_empty() {
+        return Ok(input);
+    }
+    Err(WriteError::schema_violation(errors))
 }
 
 /// `ttl` is not a field of the schema.

@@ -264,6 +264,10 @@ pub enum Command {
     },
     /// Explain what would happen to a request, without sending it: route, plugins, target.
     Explain(Box<ExplainOptions>),
+    /// List what is failing, and the change that may have caused it.
+    Alerts(Box<super::troubleshooting::AlertsOptions>),
+    /// List recent requests that have failed or were rejected, and why.
+    Requests(Box<super::troubleshooting::RequestsOptions>),
     /// List the changes of the configuration, newest first.
     #[command(args_conflicts_with_subcommands = true)]
     Changes {
@@ -282,7 +286,7 @@ pub enum Command {
         #[command(flatten)]
         options: RevertOptions,
     },
-    /// Revert the last change, or all changes of the last sync. Run it again to redo.
+    /// Revert your last change, or all changes of your last sync. Run it again to redo.
     Undo {
         #[command(flatten)]
         options: RevertOptions,
@@ -375,7 +379,8 @@ pub enum ChangesCommand {
 /// Options of `revert` and `undo`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct RevertOptions {
-    /// Don't ask, overwrite later changes of the same entities, and allow removing the last user.
+    /// Don't ask, overwrite later changes of the same entities, and allow a revert that gives more
+    /// access or removes the last user.
     #[arg(long)]
     pub force: bool,
     /// Only show what would change.

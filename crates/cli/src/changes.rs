@@ -37,6 +37,15 @@ const REVIVED: [(&str, &str); 4] = [
     ),
     ("memberships", "this restores memberships or permissions"),
 ];
+/// The fields of a dry run's response that name what gets more access.
+const GIVING_ACCESS: [&str; 6] = [
+    "bypassed",
+    "created_public",
+    "lifted_restrictions",
+    "made_public",
+    "restored_unrestricted",
+    "revived",
+];
 /// Fields that say nothing about an entity.
 const LEFT_OUT: &[&str] = &["id", "created_at", "updated_at"];
 
@@ -57,7 +66,7 @@ pub fn run(
 
 /// A line of the list: the changes of a command, or those that a client has made in quick
 /// succession.
-#[derive(Default)]
+#[derive(Clone)]
 struct ListedGroup {
     /// The newest first.
     changes: Vec<Value>,
@@ -103,7 +112,12 @@ impl ListedGroup {
                     .as_array()
                     .is_some_and(|rows| rows.len() == 1) =>
             {
-                described(&change["first"][0])
+                // The summary of an update has the changed fields.
+                let row = &change["first"][0];
+                let summary = change["summary"]
+                    .as_str()
+                    .filter(|_| row["action"] == "updated");
+                summary.map_or_else(|| described(row), str::to_owned)
             }
             changes => counted(changes),
         };
@@ -243,30 +257,61 @@ pub fn revert(
     name: Program,
 ) -> CommandResult {
     let node = NodeConnection::open(&options.node, name)?;
-    revert_in(&node, id, only, None, options, name)
+    revert_in(&node, id, only, Vec::new(), options, name)
 }
 
-/// Reverts the last call of the Admin API, or all calls of the last command.
+/// Reverts the caller's last call of the Admin API, or all calls of their last command.
 pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     let node = NodeConnection::open(&options.node, name)?;
     // the node may not have the last change of a shared database yet
-    let mut last = newest(&node, "&catch_up=1", 1)?.pop().unwrap_or_default();
-    let group = last.id().map(short).unwrap_or_default().to_owned();
-    let earlier = last.keep_last_command();
-    let Some((id, line)) = last.id().and_then(Value::as_str).zip(last.line()) else {
+    let Some(mut last) = newest(&node, "&catch_up=1", 1)?.pop() else {
         return fail("there is no change to undo");
     };
-    if last.may_be_misplaced() {
+    let mut newest_command = last.clone();
+    newest_command.keep_last_command();
+    let newest_line = newest_command.line().unwrap_or_default();
+    if newest_command.may_be_misplaced() {
         return fail(format!(
-            "this change is listed first, but may not be the last one:\n  {line}\n\
+            "this change is listed first, but may not be the last one:\n  {newest_line}\n\
              a clock may have been wrong, or your role may not see a later change; find the \
              change with '{0} changes', and run '{0} revert ID'",
             name.command
         ));
     }
-    let warning =
-        (last.changes.len() > 1).then(|| format!("this reverts {}", counted(&last.changes)));
-    let code = revert_in(&node, id, None, warning, options, name)
+
+    // Nodes of earlier versions don't say who the caller is.
+    let mut warnings = Vec::new();
+    let caller = call(&node, "GET", "/changes?size=1")?
+        .get("caller")
+        .cloned();
+    if let Some(caller) = caller.filter(|caller| *caller != last.changes[0]["user"]) {
+        // Callers without a name can't be told apart, so an earlier change may not be their own.
+        let own = match caller.as_str() {
+            Some(user) => newest(&node, &format!("&user={}", escape(user)), 1)?.pop(),
+            None => None,
+        };
+        let Some(own) = own else {
+            return fail(format!(
+                "the last change isn't yours:\n  {newest_line}\nto revert it anyway: {} revert {}",
+                name.command,
+                newest_command.id().map(short).unwrap_or_default()
+            ));
+        };
+        warnings.push(format!(
+            "later changes of others stay, such as {newest_line}"
+        ));
+        last = own;
+    }
+
+    let group = last.id().map(short).unwrap_or_default().to_owned();
+    let earlier = last.keep_last_command();
+    let Some((id, line)) = last.id().and_then(Value::as_str).zip(last.line()) else {
+        return fail("there is no change to undo");
+    };
+    if last.changes.len() > 1 {
+        warnings.push(format!("this reverts {}", counted(&last.changes)));
+    }
+    let code = revert_in(&node, id, None, warnings, options, name)
         .or_else(|error| fail(format!("cannot undo the last change:\n  {line}\n{error:#}")))?;
     if earlier > 0 && !options.json {
         print_line(&format!(
@@ -279,16 +324,16 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
     Ok(code)
 }
 
-/// Whether warnings have to be confirmed.
-fn asks_first(options: &RevertOptions) -> bool {
-    !options.dry_run && !options.force && std::io::stdin().is_terminal()
+/// Whether a dry run lets in clients or users who are rejected now.
+fn gives_access(tried: &Value) -> bool {
+    GIVING_ACCESS.iter().any(|field| !tried[field].is_null())
 }
 
 fn revert_in(
     node: &NodeConnection,
     id: &str,
     only: Option<Uuid>,
-    warning: Option<String>,
+    mut warnings: Vec<String>,
     options: &RevertOptions,
     name: Program,
 ) -> CommandResult {
@@ -297,18 +342,23 @@ fn revert_in(
     let mut done = call(node, "POST", &format!("{path}&dry_run=true"))?;
     let text = "this restores these routes without authentication";
     let public = with_names(text, &done["created_public"]).map(|text| one_line(&text));
-    let warnings = Vec::from_iter(warning.into_iter().chain(public).chain(warnings_of(&done)));
-    if !warnings.is_empty() {
-        for warning in &warnings {
-            print_error(&format!("warning: {warning}"));
-        }
-        if asks_first(options) {
-            print_error("Continue? [y/N] ");
-            if !super::is_confirmed()? {
-                return Ok(ExitCode::FAILURE);
-            }
-        }
+    warnings.extend(public.into_iter().chain(warnings_of(&done)));
+    for warning in &warnings {
+        print_error(&format!("warning: {warning}"));
     }
+
+    let needs_consent = !warnings.is_empty() && !options.dry_run && !options.force;
+    if needs_consent && std::io::stdin().is_terminal() {
+        print_error("Continue? [y/N] ");
+        if !super::is_confirmed()? {
+            return Ok(ExitCode::FAILURE);
+        }
+    } else if needs_consent && gives_access(&done) {
+        return fail(
+            "nothing was changed, as this gives more access; to do it anyway, add --force",
+        );
+    }
+
     if !options.dry_run {
         done = call(node, "POST", &path)?;
     }

@@ -369,7 +369,13 @@ impl ApiResponse {
         let message = error_message(body).unwrap_or_else(|| "no further information".to_owned());
         let text = format!("{what} failed with {}: {message}", self.status);
         let hint = match (body["hint"].as_str(), self.status) {
-            (_, 401) => "send a valid token with --token @FILE; 'troop admin create' creates one",
+            // The hint can say what is wrong with a token of the identity provider.
+            (Some(hint), 401) => {
+                return format!("{text}; {hint} (with this command: --token @FILE)");
+            }
+            (None, 401) => {
+                "send a valid token with --token @FILE; 'troop admin create' creates one"
+            }
             (_, 404) if what == "GET /" => NOT_ADMIN_API,
             (Some(hint), _) => hint,
             (None, 404) if is_unknown_path(&message) => {

@@ -240,7 +240,7 @@ fn section(out: &mut String, title: &str, rows: Vec<Vec<String>>) {
 }
 
 /// Lines with aligned columns.
-fn columns(rows: &[Vec<String>]) -> String {
+pub fn columns(rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<String>> = rows
         .iter()
         .map(|row| row.iter().map(|cell| one_line(cell)).collect())
@@ -261,15 +261,15 @@ fn columns(rows: &[Vec<String>]) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+pub fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn text_of(value: &Value) -> &str {
+pub fn text_of(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn entity_name(entity: &Value) -> String {
+pub fn entity_name(entity: &Value) -> String {
     let name = ["name", "label", "id"]
         .into_iter()
         .find_map(|field| entity[field].as_str());

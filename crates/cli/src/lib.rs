@@ -15,6 +15,7 @@ mod connection;
 mod environment;
 mod explain;
 mod file_schema;
+mod help;
 mod hybrid;
 mod kubernetes;
 mod lint;
@@ -29,6 +30,7 @@ mod process;
 mod reference;
 mod running_rows;
 mod sync;
+mod troubleshooting;
 mod upgrade;
 mod vault;
 
@@ -37,7 +39,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::anyhow;
-use clap::Parser;
+use clap::FromArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use nix::sys::stat::{Mode, umask};
 #[cfg(test)]
@@ -90,7 +92,8 @@ pub fn run() -> ExitCode {
     let arguments = args::with_kong_syntax(arguments);
     let arguments = advice::with_help_option(arguments);
     let name = Program::of(arguments.first());
-    let args = match Args::try_parse_from(&arguments) {
+    let matches = help::command_line().try_get_matches_from(&arguments);
+    let args = match matches.and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
         Err(e) => return usage_error(e, &arguments, name),
     };
@@ -164,6 +167,8 @@ fn execute(command: Command, name: Program) -> CommandResult {
         Command::ChangesForKong(options) => changes_for_kong::run(&options, name),
         Command::Config { command } => config::run(&command, name),
         Command::Explain(options) => explain::run(&options, name),
+        Command::Alerts(options) => troubleshooting::alerts(&options, name),
+        Command::Requests(options) => troubleshooting::requests(&options, name),
         Command::Hybrid { command } => hybrid::run(&command),
         Command::Kubernetes { command } => kubernetes::run(&command),
         Command::Changes { command, options } => changes::run(command.as_ref(), &options, name),

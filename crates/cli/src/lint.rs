@@ -18,6 +18,7 @@ use super::{
 
 pub fn run(options: &LintOptions, name: Program) -> CommandResult {
     let (mut lua_modules, mut findings) = (None, Vec::new());
+    let mut has_hidden_secrets = false;
     let (catalog, flavor, coverage) = if options.files.is_empty() {
         let state = ConfiguredNode::read(&options.node, name)?;
         let coverage = LintCoverage {
@@ -27,6 +28,7 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
             has_ids: true,
         };
         lua_modules = state.lua_modules;
+        has_hidden_secrets = state.has_hidden_secrets;
         (state.catalog, state.router_flavor, coverage)
     } else {
         let settings = running_settings(&options.node.location)?;
@@ -58,6 +60,10 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         lua_modules.as_deref(),
         i64::try_from(seconds).unwrap_or(i64::MAX),
     ));
+    if has_hidden_secrets {
+        findings.retain(|finding| finding.rule != "weak-secret");
+        print_error("secrets weren't checked, as your role doesn't show them");
+    }
     for finding in &mut findings {
         for text in [
             &mut finding.entity,

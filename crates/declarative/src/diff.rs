@@ -8,6 +8,8 @@ use schema::{Field, FieldKind, Object, RecordSchema, ValidationContext, Value, v
 use troop_catalog::{Catalog, Row, is_access_control, row};
 use troop_plugin::entities::ENTITIES;
 
+use crate::secrets;
+
 /// By how many seconds a `ttl` must be longer than a row's lifetime to differ. The node's clock,
 /// which has set `created_at`, may differ from that of this machine.
 const TTL_TOLERANCE: u64 = 30;
@@ -153,6 +155,25 @@ pub fn differences(
         found.extend(rows.cloned().map(RowDifference::Deleted));
     }
     found
+}
+
+/// Removes the differences that only exist because secrets of the present rows are hidden.
+pub fn ignore_hidden_secrets(found: &mut Vec<RowDifference>, context: &ValidationContext) {
+    let without_secrets = |row: &Row| {
+        let body = secrets::hidden(row.schema, &row.object(), context);
+        Row::new(row.schema, row.id, &body).expiring(row.expires())
+    };
+    found.retain_mut(|difference| match difference {
+        RowDifference::Updated {
+            before,
+            after,
+            fields,
+        } if secrets::may_have_placeholder(before) => {
+            *fields = changed_fields(&without_secrets(before), &without_secrets(after), context);
+            !fields.is_empty()
+        }
+        _ => true,
+    });
 }
 
 /// The rows of somebody else that would be changed: those that exist, but without the tags.

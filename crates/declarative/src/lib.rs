@@ -15,6 +15,7 @@ mod load;
 pub mod match_existing;
 pub mod missing_plugins;
 pub mod problem;
+pub mod secrets;
 mod service_url;
 pub mod shell_variables;
 mod short_booleans;
@@ -72,6 +73,7 @@ pub fn parse_import(
 ) -> Result<Document, DeclarativeError> {
     read(text, false, |value| {
         let mut tree = Tree::read(load::document_of(value)?);
+        load::reject_placeholders(&mut tree, context);
         import_ids::assign(&mut tree, present, context);
         load::load_tree(tree, context)
     })

@@ -21,7 +21,7 @@ use super::ids::{id_of, id_of_content};
 use super::problem::{DECK_ENTITY_FIELDS, DECK_HINT, DocumentError};
 use super::tree::{DocumentEntity, EntityPosition, Tree, similar_list};
 use crate::match_existing::hashed_secrets;
-use crate::{service_url, short_booleans};
+use crate::{secrets, service_url, short_booleans};
 
 /// Maximum `ttl`, in seconds.
 const MAX_TTL: f64 = 100_000_000.0;
@@ -29,7 +29,17 @@ const MAX_TTL: f64 = 100_000_000.0;
 /// Completes and validates all entities of a document. The resulting rows are also consistent with
 /// each other.
 pub fn load(document: Value, context: &ValidationContext) -> Result<Document, DeclarativeError> {
-    load_tree(Tree::read(document_of(document)?), context)
+    let mut tree = Tree::read(document_of(document)?);
+    reject_placeholders(&mut tree, context);
+    load_tree(tree, context)
+}
+
+/// Adds an error for each hidden secret. Call it while the entities are as they were written.
+pub(super) fn reject_placeholders(tree: &mut Tree, context: &ValidationContext) {
+    for item in &mut tree.items {
+        let errors = secrets::placeholder_errors(item.entity, &item.input, None, context);
+        item.problems.extend(errors.0);
+    }
 }
 
 /// The fields of a document.
@@ -394,6 +404,18 @@ fn check(
             Ok(ValidEntity::of(entity, id, body, end, automatic, secrets))
         }
         Ok(_) => Err(wrong),
+        // The document only refers to this stored entity, in which a viewer sees no private key.
+        Err(_) if item.path.is_empty() => {
+            let (entity, id, body) = (item.entity, names.ids[at], item.input.clone());
+            Ok(ValidEntity::of(
+                entity,
+                id,
+                body,
+                end,
+                automatic,
+                Vec::new(),
+            ))
+        }
         Err(mut found) => {
             found.merge(wrong);
             Err(found)

@@ -15,7 +15,10 @@ use uuid::Uuid;
 
 use super::dump::remove_defaults;
 use super::error::DeclarativeError;
-use super::load::{document_of, has_plain_secret, ids, load_tree, written_ids};
+use super::load::{
+    document_of, has_plain_secret, ids, load_tree, reject_placeholders, written_ids,
+};
+use super::secrets::{contains_placeholder, hidden, may_have_placeholder};
 use super::tree::{DocumentEntity, Tree};
 use super::{Document, IdSalt, source_lines};
 
@@ -53,6 +56,7 @@ fn load_tree_onto(
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
     tree.is_edited = true;
+    reject_placeholders(&mut tree, context);
     let mut secrets: Vec<Object> = match tree.transform {
         true => tree.items.iter().map(hashed_secrets).collect(),
         false => Vec::new(),
@@ -61,6 +65,7 @@ fn load_tree_onto(
     let mut known = KnownEntities::new(&tree.items, present, context);
     for entity in ENTITIES.iter() {
         known.candidates = OnceCell::new();
+        known.has_hidden_secrets = OnceCell::new();
         let mut unknown: Vec<usize> = (0..tree.items.len())
             .filter(|at| tree.items[*at].entity.name == entity.name)
             .collect();
@@ -199,6 +204,8 @@ pub(super) struct KnownEntities<'a> {
     named: HashSet<(&'static str, Uuid)>,
     /// The rows of the kind of entity that is being recognized, once one has no name.
     candidates: OnceCell<Candidates>,
+    /// Whether these rows have placeholders, as they do for a viewer.
+    has_hidden_secrets: OnceCell<bool>,
 }
 
 /// The rows of an entity, parsed once and indexed by their values.
@@ -282,6 +289,7 @@ impl<'a> KnownEntities<'a> {
             used: written_ids(items),
             named: named_rows(items, present),
             candidates: OnceCell::new(),
+            has_hidden_secrets: OnceCell::new(),
         }
     }
 
@@ -438,18 +446,31 @@ impl<'a> KnownEntities<'a> {
         // a new consumer must not get the generated credentials of another
         let mut keys = entity.record.foreign_keys();
         let has_new_parent = keys.any(|(field, _)| !parents.contains_key(field.name));
-        if is_named || has_new_parent {
+        if has_new_parent {
             return None;
         }
-        let parse = || Candidates::of(entity, self.present);
-        let candidates = self.candidates.get_or_init(parse);
         let with = |values: &Object| {
+            let parse = || Candidates::of(entity, self.present);
+            let candidates = self.candidates.get_or_init(parse);
             candidates.containing(values, parents).find(|row| {
                 !self.is_used(row)
                     && (matches!(by, ContentMatch::Subset) || has_only(row, values, parents))
             })
         };
+
+        // A row whose secrets are hidden can only be recognized by its other values.
+        let find_hidden = || {
+            self.present
+                .rows(entity.name)
+                .any(|row| may_have_placeholder(row))
+        };
+        if *self.has_hidden_secrets.get_or_init(find_hidden)
+            && let Some(row) = with(&hidden(entity, input, self.context))
+        {
+            return Some(row);
+        }
         match by {
+            _ if is_named => None,
             ContentMatch::Exact => with(input),
             ContentMatch::Subset => with(input).or_else(|| with(&only_name(entity, input)?)),
         }
@@ -580,6 +601,9 @@ fn keep_generated(
         let Some(value) = present.get(field.name) else {
             continue;
         };
+        if field.auto && contains_placeholder(value) {
+            continue;
+        }
         if field.auto && !field.timestamp {
             let given = input.entry(field.name).or_insert(Value::Null);
             if given.is_null() {

@@ -133,9 +133,9 @@ pub struct RbacRoleEntity {
     pub id: Id,
     #[field(parent("rbac_roles"), cascade)]
     pub role: ForeignKey,
-    /// ID of an entity, a tag if `entity_type` is `tags`, or `*` for all entities.
+    /// ID of an entity, a tag if `entity_type` is `tags` or `team_tag`, or `*` for all entities.
     pub entity_id: String,
-    /// The entity's collection, such as `services`; `tags`, or `wildcard` for `*`.
+    /// The entity's collection, such as `services`; `tags`, `team_tag`, or `wildcard` for `*`.
     pub entity_type: String,
     /// The permitted actions.
     #[field(len_min(1), elements(|action| action.one_of(RBAC_ACTIONS)))]

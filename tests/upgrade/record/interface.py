@@ -29,7 +29,7 @@ def commands(node: Gateway, words: list[str]) -> Iterator[str]:
     yield f"command {name}"
     for flags in re.findall(r"^ {2,6}(-[\w-]+(?:, -[\w-]+)*)", text, re.MULTILINE):
         yield from (f"flag {name} {flag}" for flag in flags.split(", "))
-    listed = text.partition("Commands:\n")[2].partition("\n\n")[0]
+    listed = "".join(re.findall(r"^\S.*ommands:\n((?:.+\n)*)", text, re.MULTILINE))
     for word in re.findall(r"^  ([a-z][\w-]*)", listed, re.MULTILINE) + ([] if words else HIDDEN):
         if word != "help":
             yield from commands(node, [*words, word])

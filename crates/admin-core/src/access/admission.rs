@@ -14,7 +14,7 @@ use troop_authority::ChangeGuard;
 use troop_catalog::{Catalog, Plan, Row, WriteError, is_access_control};
 use troop_model::RbacUser;
 
-use super::{AccessControl, AdminUser, has_same_access, is_set_up, now};
+use super::{AccessControl, AdminUser, has_same_access, is_set_up, now, teams};
 use crate::client::is_local_request;
 use crate::context::AdminContext;
 use crate::response::AdminResponse;
@@ -160,6 +160,7 @@ impl ChangeGuard for Admission {
                 let user = self.current_user(user, before).ok_or_else(revoked)?;
                 user.check(before, plan)
             }
-        }
+        }?;
+        teams::check_deleted_roles(before, plan, self.access.sign_in().is_some())
     }
 }

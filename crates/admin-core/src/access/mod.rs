@@ -14,6 +14,7 @@ pub mod roles;
 pub mod sessions;
 mod shared_names;
 pub mod sign_in;
+pub mod teams;
 mod viewers;
 
 use std::collections::HashSet;
@@ -31,7 +32,7 @@ use schema::references::contains_reference;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use troop_authority::ChangeGuard;
-use troop_catalog::{Catalog, Plan, Row, WriteError, is_access_control};
+use troop_catalog::{Catalog, Edit, Plan, Row, WriteError, is_access_control};
 use troop_followers::MemberLink;
 use troop_model::{RbacUser, RbacUserRole, token_ident};
 use troop_plugin::entities;
@@ -167,6 +168,11 @@ pub struct AdminUser {
     masked: Option<MaskedCatalog>,
     /// For a viewer who has other roles too: the same user with only those.
     without_viewer: Option<Arc<AdminUser>>,
+    /// Whether the user has the role `viewer`, even if `roles` leaves it out.
+    is_viewer: bool,
+    /// For a user with team roles and others: the same user with only the team roles. The fields
+    /// below then only have the other roles.
+    team: Option<Arc<AdminUser>>,
     permissions: AdminPermissions,
     /// The entities that the user can't see.
     hidden: HashSet<&'static str>,
@@ -397,29 +403,48 @@ impl AdminUser {
         catalog: &Catalog,
         masked: &MaskedCatalog,
     ) -> Self {
-        let permissions = roles::permissions(catalog, role_ids.iter().copied());
-        let mut user = Self {
+        let viewer = BuiltInRole::viewer().id;
+        let is_viewer = role_ids.contains(&viewer);
+        let with = |roles: &[Uuid], permissions: AdminPermissions, team: Option<Arc<Self>>| Self {
             id,
             name: name.to_owned(),
-            roles: role_ids.to_vec(),
+            roles: roles.to_vec(),
             person: person.cloned(),
             masked: None,
             without_viewer: None,
+            is_viewer,
+            team,
             hidden: permissions.hidden(),
             permissions,
             visible: Mutex::default(),
         };
 
-        let viewer = BuiltInRole::viewer().id;
-        if role_ids.contains(&viewer) {
+        let is_team_role = |role: &Uuid| teams::is_team_role(catalog, *role);
+        let (team_ids, other_ids): (Vec<Uuid>, Vec<Uuid>) =
+            role_ids.iter().copied().partition(is_team_role);
+        let permissions = roles::permissions(catalog, other_ids.iter().copied());
+        let mut team = None;
+        if !team_ids.is_empty() {
+            let of_teams = teams::permissions(catalog, &team_ids, &other_ids);
+            if !permissions.has_endpoints() {
+                return with(role_ids, of_teams, None);
+            }
+            team = Some(Arc::new(with(&team_ids, of_teams, None)));
+        }
+
+        let mut user = with(role_ids, permissions, team.clone());
+        if is_viewer {
             user.masked = Some(masked.clone());
             let all = entities::ENTITIES.iter();
             let internal = all.filter(|entity| viewers::is_internal(entity));
             user.hidden.extend(internal.map(|entity| entity.name));
 
-            let others = Vec::from_iter(role_ids.iter().copied().filter(|role| *role != viewer));
-            user.without_viewer = (!others.is_empty())
-                .then(|| Arc::new(Self::new(id, name, &others, person, catalog, masked)));
+            let others: Vec<Uuid> = other_ids.into_iter().filter(|id| *id != viewer).collect();
+            if !others.is_empty() {
+                let permissions = roles::permissions(catalog, others.iter().copied());
+                let ids = [others, team_ids].concat();
+                user.without_viewer = Some(Arc::new(with(&ids, permissions, team)));
+            }
         }
         user
     }
@@ -471,7 +496,10 @@ impl AdminUser {
         if self.includes_all_rows() || self.permissions.covers(action, row, catalog) {
             return Ok(());
         }
-        Err(AdminResponse::message(403, self.denial(action)))
+        match &self.team {
+            Some(team) => team.require_update(row, catalog),
+            None => Err(AdminResponse::message(403, self.denial(action))),
+        }
     }
 
     /// Whether there are no limits for single entities.
@@ -491,8 +519,14 @@ impl AdminUser {
     /// Whether the user may send GET requests to this path.
     pub fn may_get(&self, path: &[&str]) -> bool {
         let segments = path.iter().filter(|segment| !segment.is_empty());
-        let path: Vec<NamedSegment> = segments.map(|name| vec![(*name).to_owned()]).collect();
-        self.permissions.permits(AdminAction::Read, &path)
+        let named: Vec<NamedSegment> = segments.map(|name| vec![(*name).to_owned()]).collect();
+        self.permissions.permits(AdminAction::Read, &named)
+            || self.team.as_ref().is_some_and(|team| team.may_get(path))
+    }
+
+    /// Whether the user may read at least some entities of this kind.
+    pub fn sees(&self, entity: &str) -> bool {
+        !self.hidden.contains(entity) || self.team.as_ref().is_some_and(|team| team.sees(entity))
     }
 
     /// Whether the user may read all entities of this kind.
@@ -502,9 +536,11 @@ impl AdminUser {
 
     /// Whether the user may read a row of this configuration.
     pub fn may_read_row(&self, row: &Row, catalog: &Catalog) -> bool {
-        !self.hidden.contains(row.schema.name)
+        let is_readable = !self.hidden.contains(row.schema.name)
             && (self.permissions.includes_all_rows()
-                || self.permissions.covers(AdminAction::Read, row, catalog))
+                || self.permissions.covers(AdminAction::Read, row, catalog));
+        let team = self.team.as_ref();
+        is_readable || team.is_some_and(|team| team.may_read_row(row, catalog))
     }
 
     /// Whether the user may store values as they are sent, such as hashes of passwords.
@@ -512,8 +548,8 @@ impl AdminUser {
         self.permissions.includes_imports()
     }
 
-    /// What the user may read.
-    pub async fn visible(
+    /// What `permissions` let the user read.
+    async fn visible_without_team(
         self: &Arc<Self>,
         catalog: &Arc<Catalog>,
     ) -> Result<Arc<Catalog>, AdminResponse> {
@@ -545,18 +581,51 @@ impl AdminUser {
         *self.visible.lock() = Some((Arc::clone(catalog), Arc::clone(&visible)));
         Ok(visible)
     }
+
+    /// Whether `permissions` allow a change.
+    fn permits_without_team(&self, before: &Catalog, plan: &Plan) -> bool {
+        let permissions = &self.permissions;
+        permissions.violation(before, plan).is_none()
+            && permissions.foreign_connection(before, plan).is_none()
+            && permissions.overreach(before, plan).is_none()
+    }
+
+    /// What a team can do about an entity that it may not create.
+    fn hint_for_team(&self, edit: &Edit, catalog: &Catalog) -> Option<String> {
+        let (Edit::Put(row), Some(tag)) = (edit, self.permissions.own_tag()) else {
+            return None;
+        };
+        if row.schema.name == "acls" {
+            let hint = "every service can allow an ACL group, so teams can't assign them; use a \
+                consumer group, and set include_consumer_groups in the plugin acl";
+            return Some(hint.to_owned());
+        }
+        let lacks_tag = row.schema.record.get("tags").is_some()
+            && row.schema.name != "plugins"
+            && row.parents().is_empty()
+            && !self.permissions.covers(AdminAction::Create, row, catalog);
+        lacks_tag.then(|| format!("your role only includes entities with the tag '{tag}'"))
+    }
 }
 
 impl ChangeGuard for AdminUser {
     fn check_inactive(&self, row: &Row, catalog: &Catalog) -> Result<(), WriteError> {
         let (action, permissions) = (AdminAction::Delete, &self.permissions);
-        match permissions.is_unlimited() || permissions.may_change(action, row, None, catalog) {
-            true => Ok(()),
-            false => Err(WriteError::forbidden(self.denial(action))),
+        if permissions.is_unlimited() || permissions.may_change(action, row, None, catalog) {
+            return Ok(());
+        }
+        match &self.team {
+            Some(team) => team.check_inactive(row, catalog),
+            None => Err(WriteError::forbidden(self.denial(action))),
         }
     }
 
     fn check(&self, before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
+        if let Some(team) = &self.team
+            && !self.permits_without_team(before, plan)
+        {
+            return team.check(before, plan);
+        }
         if let Some((action, edit)) = self.permissions.violation(before, plan) {
             tracing::info!(
                 user = self.name,
@@ -565,7 +634,11 @@ impl ChangeGuard for AdminUser {
                 id = %edit.id(),
                 "change rejected: no permission"
             );
-            return Err(WriteError::forbidden(self.denial(action)));
+            let mut message = self.denial(action);
+            if let Some(hint) = self.hint_for_team(edit, &plan.next) {
+                message = format!("{message}; {hint}");
+            }
+            return Err(WriteError::forbidden(message));
         }
         if let Some(entity) = self.permissions.foreign_connection(before, plan) {
             return Err(WriteError::forbidden(format!(
@@ -589,10 +662,11 @@ impl ChangeGuard for AdminUser {
 }
 
 /// Endpoints besides those of entities that only show and change what the user may.
-const GENERAL: [&str; 14] = [
+const GENERAL: [&str; 15] = [
     "",
     "alerts",
     "batch",
+    "changes",
     "config",
     "endpoints",
     "explain",
@@ -607,7 +681,7 @@ const GENERAL: [&str; 14] = [
 ];
 
 /// Whether users who may only use some entities can use an endpoint. Others are about the whole
-/// node, such as its history, caches and metrics.
+/// node, such as its caches and metrics.
 fn is_about_entities(action: AdminAction, pattern: &str) -> bool {
     let path = pattern.trim_matches('/');
     let entities = entities::ENTITIES.iter().map(|entity| entity.path());

@@ -17,6 +17,8 @@ use troop_model::{RBAC_ACTIONS, RbacRoleEndpoint, RbacRoleEntity};
 use troop_plugin::entities::{self, ENTITIES};
 use uuid::Uuid;
 
+use super::teams::TEAM_TAG;
+
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminAction {
@@ -174,13 +176,35 @@ impl AdminPermissions {
         let id = permission.entity_id.clone();
         self.entities.push(EntityRule {
             rows: match permission.entity_type.as_str() {
-                "tags" => EntityRuleTarget::Tag(id),
+                "tags" | TEAM_TAG => EntityRuleTarget::Tag(id),
                 _ if id == "*" => EntityRuleTarget::All,
                 _ => EntityRuleTarget::Id(normalized_id(&id)),
             },
             actions: permission.actions.to_vec(),
             negative: permission.negative,
         });
+    }
+
+    pub(super) fn add_denials_of(&mut self, other: &Self) {
+        let endpoints = other.endpoints.iter().filter(|rule| rule.negative);
+        self.endpoints.extend(endpoints.cloned());
+        let entities = other.entities.iter().filter(|rule| rule.negative);
+        self.entities.extend(entities.cloned());
+    }
+
+    pub(super) fn has_denials(&self) -> bool {
+        self.endpoints.iter().any(|rule| rule.negative)
+            || self.entities.iter().any(|rule| rule.negative)
+    }
+
+    /// Whether any request is permitted.
+    pub(super) fn has_endpoints(&self) -> bool {
+        self.endpoints.iter().any(|rule| !rule.negative)
+    }
+
+    pub(super) fn has_wildcard_entity(&self) -> bool {
+        let mut rules = self.entities.iter();
+        rules.any(|rule| !rule.negative && matches!(rule.rows, EntityRuleTarget::All))
     }
 
     /// Whether a request is permitted.

@@ -11,13 +11,13 @@ use actix_web::http::Method;
 use schema::{EntitySchema, Field, FieldKind, Object, RecordSchema, Value};
 use tokio::sync::Mutex;
 use troop_catalog::{Catalog, Edit, Row};
+use troop_declarative::secrets;
 use troop_plugin::entities::{ENTITIES, built_in_config};
 use troop_plugin::{Descriptor, registry};
 use troop_runtime::services::redact::Redactor;
 use troop_runtime::services::secret_fields;
 
 use super::AdminUser;
-use crate::changes::added_keys;
 use crate::response::AdminResponse;
 use crate::table::PathParams;
 
@@ -76,23 +76,11 @@ fn masked_row(row: &Arc<Row>) -> Arc<Row> {
     let mut body = stored.clone();
 
     let config = config_schema(row.schema, &body);
-    secret_fields::hide(row.schema.record, config, &mut body);
+    secrets::hide(row.schema, config, &mut body);
 
-    if let Some(options) = body.get_mut("config") {
-        match config {
-            Some(_) => added_keys::hide(options),
-            // This node doesn't know the plugin or vault, so any of its options may be secret.
-            None => secret_fields::hide_any(true, options, &Redactor::default()),
-        }
-    }
-
-    // Permissions and paths depend on tags and references. These must stay even if they look like
-    // secrets, as the `credential` of a token does.
-    let references = row.schema.record.foreign_keys();
-    for name in references.map(|(field, _)| field.name).chain(["tags"]) {
-        if let Some(value) = stored.get(name) {
-            body.insert(name.to_owned(), value.clone());
-        }
+    // This node doesn't know the plugin or vault, so any of its options may be secret.
+    if let (None, Some(options)) = (config, body.get_mut("config")) {
+        secret_fields::hide_any(true, options, &Redactor::default());
     }
 
     match body == stored {
@@ -132,6 +120,11 @@ impl AdminUser {
         self.masked.is_none()
     }
 
+    /// Whether some responses may have placeholders for secrets, even if this one has none.
+    pub fn is_viewer(&self) -> bool {
+        self.is_viewer
+    }
+
     /// Whether a plugin may run on a request that the user has made up. Its response would tell
     /// whether a key or password in that request is right.
     pub fn may_try(&self, plugin: &Descriptor) -> bool {
@@ -142,7 +135,8 @@ impl AdminUser {
 
     /// The user as whom a request is handled. The role `viewer` takes nothing away from other
     /// roles, and doesn't let them see more secrets: a request that they permit is handled as if
-    /// the user only had them, and any other request sees no secrets.
+    /// the user only had them, and any other request sees no secrets. A request that only team
+    /// roles permit is handled as if the user only had these.
     pub fn for_request(
         self: &Arc<Self>,
         method: &Method,
@@ -150,8 +144,11 @@ impl AdminUser {
         params: &PathParams,
         catalog: &Catalog,
     ) -> Arc<Self> {
-        let others = self.without_viewer.as_ref();
-        let others = others.filter(|user| user.authorize(method, pattern, params, catalog).is_ok());
-        Arc::clone(others.unwrap_or(self))
+        if self.without_viewer.is_none() && self.team.is_none() {
+            return Arc::clone(self);
+        }
+        let mut users = self.without_viewer.iter().chain([self]).chain(&self.team);
+        let user = users.find(|user| user.authorize(method, pattern, params, catalog).is_ok());
+        Arc::clone(user.unwrap_or(self))
     }
 }

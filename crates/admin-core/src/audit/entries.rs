@@ -79,7 +79,7 @@ impl RequestEntry {
         let redactor = Redactor::default();
         secrets::hide(&mut payload, &redactor);
         secret_fields::hide_any(false, &mut payload, &redactor);
-        crate::changes::added_keys::hide(&mut payload);
+        troop_declarative::secrets::added_keys::hide(&mut payload);
         self.payload = Some(payload.to_string());
     }
 

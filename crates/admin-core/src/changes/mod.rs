@@ -1,6 +1,5 @@
 //! How changes of the configuration are grouped and shown.
 
-pub mod added_keys;
 pub mod deleted;
 pub mod groups;
 pub mod places;
@@ -8,3 +7,4 @@ pub mod sent_row;
 pub mod shown;
 pub mod summary;
 pub mod times;
+pub mod visible;

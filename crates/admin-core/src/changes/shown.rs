@@ -1,13 +1,14 @@
 //! Changes and their rows as JSON, without secrets.
 
-use schema::{EntitySchema, Object, ValidationContext, Value, json, validate};
+use schema::{EntitySchema, Object, ValidationContext, Value, json};
 use troop_catalog::history::{ChangedRow, PastChange};
 use troop_catalog::row::NAMES;
 use troop_catalog::{Row, Schemas};
+use troop_declarative::secrets;
 use troop_model::pem;
-use troop_runtime::services::secret_fields::{self, HIDDEN};
+use troop_runtime::services::secret_fields::HIDDEN;
 
-use super::{added_keys, times};
+use super::times;
 
 /// Says that a row's version before a change may be outdated.
 pub const MISSED: &str = "this node has missed an earlier change of this entity, so a part of the \
@@ -110,12 +111,8 @@ pub fn public(row: &Row, context: &ValidationContext) -> Object {
 }
 
 pub fn hide_secrets(entity: &EntitySchema, body: &mut Object, context: &ValidationContext) {
-    let subschema = validate::find_subschema(entity, body, context);
-    let config = subschema.ok().flatten().and_then(|part| part.config);
-    secret_fields::hide(entity.record, config, body);
-    if let Some(options) = body.get_mut("config") {
-        added_keys::hide(options);
-    }
+    let config = secrets::config_schema(entity, body, context);
+    secrets::hide(entity, config, body);
 }
 
 /// Marks values that have changed and are hidden, fully or in part.

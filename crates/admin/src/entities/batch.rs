@@ -279,9 +279,11 @@ async fn respond(
         .handler(&method)
         .ok_or_else(AdminResponse::method_not_allowed)?;
     let mut catalog = draft.context.catalog.load_full();
-    if let Some(user) = &call.user {
+    let user = call.user.as_ref();
+    let user = user.map(|user| user.for_request(&method, &endpoint.pattern, &params, &catalog));
+    if let Some(user) = &user {
         user.authorize(&method, &endpoint.pattern, &params, &catalog)?;
-        catalog = user.visible(&catalog).await?;
+        catalog = user.visible_for_change(&catalog).await?;
     }
     let query = QueryParams::parse(query)
         .map_err(|error| AdminResponse::message(400, error.to_string()))?;
@@ -302,6 +304,7 @@ async fn respond(
         path: path.to_owned(),
         params,
         query,
+        user,
         ..call.part(body)
     })
     .await

@@ -34,7 +34,7 @@ pub async fn list(call: AdminRequest, subject: EntityPath) -> AdminResult {
 
 pub async fn create(mut call: AdminRequest, subject: EntityPath) -> AdminResult {
     let scope = subject.scope(&call)?;
-    let mut input = input::take(&mut call, subject.entity, None);
+    let mut input = input::take_to_store(&mut call, subject.entity, None)?;
     if let Some(scope) = scope {
         input.insert(scope.field.to_owned(), json!({"id": scope.parent}));
     }

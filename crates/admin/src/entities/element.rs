@@ -33,7 +33,7 @@ pub async fn single(call: &AdminRequest, row: &Row) -> AdminResponse {
 /// Replaces or creates the entity.
 pub async fn put(mut call: AdminRequest, subject: EntityPath) -> AdminResult {
     let (key, scope) = (subject.key(&call)?, subject.scope(&call)?);
-    let mut input = input::take(&mut call, subject.entity, None);
+    let mut input = input::take_to_store(&mut call, subject.entity, None)?;
     if let Some(scope) = scope {
         input.insert(scope.field.to_owned(), json!({"id": scope.parent}));
     }
@@ -56,7 +56,7 @@ pub async fn patch(mut call: AdminRequest, subject: EntityPath) -> AdminResult {
     if scope.is_some() && row.is_none() {
         return Err(AdminResponse::not_found());
     }
-    let input = input::take(&mut call, subject.entity, row.map(|row| &**row));
+    let input = input::take_to_store(&mut call, subject.entity, row.map(|row| &**row))?;
     let written = call
         .write(Change::Update {
             entity: subject.entity,

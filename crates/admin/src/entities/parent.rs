@@ -55,7 +55,7 @@ pub async fn get(call: AdminRequest, subject: EntityPath) -> AdminResult {
 /// Replaces the parent, or creates one.
 pub async fn put(mut call: AdminRequest, subject: EntityPath) -> AdminResult {
     let link = ParentLink::of(&call, subject)?;
-    let input = input::take(&mut call, link.kind, None);
+    let input = input::take_to_store(&mut call, link.kind, None)?;
     let id = link.parent.unwrap_or_else(Uuid::new_v4);
     let parent = Change::Upsert {
         entity: link.kind,
@@ -88,7 +88,7 @@ pub async fn patch(mut call: AdminRequest, subject: EntityPath) -> AdminResult {
         .parent
         .and_then(|id| catalog.get(link.kind.name, &id))
         .ok_or_else(AdminResponse::not_found)?;
-    let input = input::take(&mut call, link.kind, Some(row));
+    let input = input::take_to_store(&mut call, link.kind, Some(row))?;
     let change = Change::Update {
         entity: link.kind,
         key: RowKey::Id(row.id),

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use serde_json::{Value, json};
-use troop_admin_core::changes::added_keys;
 use troop_admin_core::context::AdminContext;
+use troop_declarative::secrets::added_keys;
 use troop_http::Headers;
 use troop_plugin::{Exchange, GENERATED};
 use troop_runtime::services::redact::{REDACTED, Redactor, hide_cookies};

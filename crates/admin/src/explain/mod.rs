@@ -11,6 +11,7 @@ mod shell;
 mod shown;
 mod stream;
 mod tls;
+mod visible;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use troop_admin_core::rate_limits;
 use troop_admin_core::request::{AdminRequest, may_explain};
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
-use troop_catalog::WriteError;
+use troop_catalog::{Catalog, WriteError};
 use troop_http::grpc::{self, GrpcStatus};
 use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, Headers};
@@ -85,6 +86,14 @@ async fn with_snapshot(
     work: impl FnOnce(&Snapshot, &Arc<dyn ConfigView>) -> AdminResult + Send + 'static,
 ) -> AdminResult {
     may_explain(call)?;
+    with_unchecked_snapshot(call, work).await
+}
+
+/// The same for `work` that leaves out what the client may not read.
+async fn with_unchecked_snapshot(
+    call: &AdminRequest,
+    work: impl FnOnce(&Snapshot, &Arc<dyn ConfigView>) -> AdminResult + Send + 'static,
+) -> AdminResult {
     let configuration = call.context.services.configuration.load();
     let done = run_limited(&EXPLANATIONS, move || {
         let snapshot = configuration
@@ -109,11 +118,13 @@ async fn explain(mut call: AdminRequest) -> AdminResult {
         AmbiguousPaths::read("ambiguous_paths", setting).unwrap_or(AmbiguousPaths::RejectTraversal);
     let (user, context) = (call.user.clone(), Arc::clone(&call.context));
     let sender = call.sender();
-    with_snapshot(&call, move |snapshot, configuration| {
+    let visible = visible::entities(&call)?;
+    with_unchecked_snapshot(&call, move |snapshot, configuration| {
+        let visible = visible.as_deref();
         // only now, or all calls that wait for their turn would pass
         let (counters, now) = (&context.services.counters, Moment::from(SystemTime::now()));
         UNKNOWN_CREDENTIALS.check(counters, &sender, now)?;
-        let consumer = consumer(snapshot, &request)?;
+        let consumer = consumer(snapshot, &request, visible)?;
         let (request, client) = request.sent()?;
         let id = RequestId([b'0'; 32]);
         let mut x = Exchange::new(request, client, Arc::clone(configuration), id);
@@ -122,8 +133,16 @@ async fn explain(mut call: AdminRequest) -> AdminResult {
         let arrival = ports::enter_listener(snapshot, &mut x);
         let (consumer, user) = (consumer.as_ref(), user.as_deref());
         let mut explained = match x.client.is_stream() {
-            true => stream::explanation(&context, snapshot, &mut x, user),
-            false => explanation(&context, snapshot, &mut x, consumer, ambiguous_paths, user),
+            true => stream::explanation(&context, snapshot, &mut x, user, visible),
+            false => explanation(
+                &context,
+                snapshot,
+                &mut x,
+                consumer,
+                ambiguous_paths,
+                user,
+                visible,
+            ),
         };
         if let Some(assumptions) = explained["assumptions"].as_array_mut() {
             assumptions.extend(arrival.map(Value::from));
@@ -131,6 +150,9 @@ async fn explain(mut call: AdminRequest) -> AdminResult {
 
         if x.find_shared::<WrongCredential>().is_some() {
             UNKNOWN_CREDENTIALS.count(counters, &sender, now);
+        }
+        if let Some(visible) = visible {
+            visible::require_own_route(&explained, visible)?;
         }
         Ok(AdminResponse::ok(&explained))
     })
@@ -141,15 +163,19 @@ async fn explain(mut call: AdminRequest) -> AdminResult {
 fn consumer(
     snapshot: &Snapshot,
     request: &ExplainedRequest,
+    visible: Option<&Catalog>,
 ) -> Result<Option<Arc<Consumer>>, WriteError> {
     let Some(name) = &request.consumer else {
         return Ok(None);
     };
     let configuration: &dyn ConfigView = snapshot;
-    if let Some(consumer) = configuration.consumer(name) {
+    let catalog = visible.unwrap_or(&snapshot.catalog);
+    if let Some(consumer) = configuration.consumer(name)
+        && catalog.get(Consumer::entity().name, &consumer.id).is_some()
+    {
         return Ok(Some(consumer));
     }
-    let hint = not_found::hint(&snapshot.catalog, Consumer::entity().name, name);
+    let hint = not_found::hint(catalog, Consumer::entity().name, name);
     let text = hint.unwrap_or_else(|| "there is no such consumer".to_owned());
     Err(WriteError::schema_violation(schema::Violations::field(
         "consumer", text,
@@ -177,6 +203,7 @@ fn explanation(
     consumer: Option<&Arc<Consumer>>,
     ambiguous_paths: AmbiguousPaths,
     user: Option<&AdminUser>,
+    visible: Option<&Catalog>,
 ) -> Value {
     let sent = x.request.headers.clone();
     context.running.remove_hop_by_hop(&mut x.request.headers);
@@ -188,11 +215,7 @@ fn explanation(
         prefix = found.prefix;
         Arc::clone(found.entry)
     });
-    let (count, considered) = snapshot.considered_routes(x, entry.as_deref(), MAX_CONSIDERED);
-    let considered: Vec<_> = considered
-        .iter()
-        .map(|route| shown::considered(snapshot, route))
-        .collect();
+    let (count, considered) = visible::considered_routes(snapshot, x, entry.as_deref(), visible);
     let disabled = snapshot.disabled_route(x, entry.as_deref());
     let mut request = shown::request(x);
     let handshake = tls::handshake(snapshot, x, user);
@@ -286,6 +309,9 @@ fn explanation(
                 "unknown": unknown_plugins(snapshot, &trial),
             });
         }
+    }
+    if let Some(visible) = visible {
+        visible::remove_hidden(&mut explanation, visible);
     }
     explanation["summary"] = shown::summary(&explanation, false).into();
     explanation

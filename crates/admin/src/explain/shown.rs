@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use schema::{Object, RecordSchema};
 use serde_json::{Value, json};
-use troop_admin_core::changes::added_keys;
 use troop_admin_core::rate_limits;
 use troop_authority::owners::owner_name;
+use troop_declarative::secrets::added_keys;
 use troop_http::grpc::GrpcStatus;
+use troop_model::mistakes::has_placeholder;
 use troop_model::{AddressAndPort, PluginRow, Route};
 use troop_plugin::registry::plugin;
 use troop_plugin::reply::ReplyBody;
@@ -147,7 +148,20 @@ fn socket(end: &AddressAndPort) -> String {
 pub fn considered(snapshot: &Snapshot, considered: &ConsideredRoute<'_>) -> Value {
     let mismatches = considered.mismatches.iter().map(ToString::to_string);
     let mut shown = route(snapshot, &considered.entry.route);
-    shown["reason"] = mismatches.collect::<Vec<_>>().join(", ").into();
+    let mut reason = mismatches.collect::<Vec<_>>().join(", ");
+    let mut paths = considered.entry.route.paths.iter().flatten();
+    if considered
+        .mismatches
+        .iter()
+        .any(|each| each.kind() == "path")
+        && let Some(path) = paths.find(|path| has_placeholder(path))
+    {
+        reason.push_str(&format!(
+            "; '{path}' is matched literally, so use a prefix such as '/users/', or a regular \
+             expression such as '~/users/[^/]+'"
+        ));
+    }
+    shown["reason"] = reason.into();
     shown["mismatches"] = considered.mismatches.iter().map(|m| m.kind()).collect();
     shown
 }

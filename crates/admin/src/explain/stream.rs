@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use troop_admin_core::access::AdminUser;
 use troop_admin_core::context::AdminContext;
+use troop_catalog::Catalog;
 use troop_plugin::Exchange;
 use troop_plugin::exchange::EntityRef;
 use troop_snapshot::analysis::effective::ClientScope;
@@ -12,21 +13,19 @@ use troop_snapshot::streams::PluginsForAnyone;
 use troop_snapshot::{RouteEntry, Snapshot};
 
 use super::ports::StreamPorts;
-use super::{MAX_CONSIDERED, add_access, assumed, may_try, shown, tls};
+use super::{add_access, assumed, may_try, shown, tls, visible};
 
 pub fn explanation(
     context: &AdminContext,
     snapshot: &Snapshot,
     x: &mut Exchange,
     user: Option<&AdminUser>,
+    visible: Option<&Catalog>,
 ) -> Value {
     x.path.clear();
     let entry = snapshot.find_stream_route(x);
     let selected = entry.map(Arc::as_ref);
-    let (count, considered) = snapshot.considered_routes(x, selected, MAX_CONSIDERED);
-    let considered = considered
-        .iter()
-        .map(|route| shown::considered(snapshot, route));
+    let (count, considered) = visible::considered_routes(snapshot, x, selected, visible);
     let disabled = snapshot.disabled_route(x, selected);
     let mut explanation = json!({
         "tls": null,
@@ -36,7 +35,7 @@ pub fn explanation(
         "authorized_response": null,
         "unchecked": [],
         "route": entry.map(|entry| shown::route(snapshot, &entry.route)),
-        "other_routes": considered.collect::<Vec<_>>(),
+        "other_routes": considered,
         "disabled_route": disabled.map(|route| shown::disabled_route(snapshot, &route)),
         "route_count": count,
         "plugins": [],
@@ -55,6 +54,9 @@ pub fn explanation(
         assumptions.push("The client connects to an address that no route names.".to_owned());
     }
     explanation["assumptions"] = assumptions.into();
+    if let Some(visible) = visible {
+        visible::remove_hidden(&mut explanation, visible);
+    }
     let mut summary = shown::summary(&explanation, true);
     if snapshot.listener_of(x).is_none() && !StreamPorts::of(context).accept(x) {
         let (scheme, port) = (x.client.scheme, x.client.port);

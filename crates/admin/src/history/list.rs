@@ -17,7 +17,7 @@ use troop_plugin::entities::ENTITIES;
 use uuid::Uuid;
 
 use super::search::ChangeSearch;
-use super::{fold, read};
+use super::{fold, read_visible};
 
 /// How many rows of each change the list contains.
 const ROWS: usize = 5;
@@ -41,7 +41,7 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         }
     }
     let mut deleted = DeletedNames::new(&call);
-    let found = read(&call.context, move |history| {
+    let found = read_visible(&call, move |history, all| {
         // before the page, which then has this change even if others are being saved
         let last = history.last_number()?;
         let read_page = |before: Option<HistoryPosition>, size: usize| match &search {
@@ -49,10 +49,10 @@ pub async fn list(call: AdminRequest) -> AdminResult {
             None => history.page(&filter, before, size),
         };
         let (page, folded) = if let Some(per_group) = per_group {
-            fold::page(history, read_page, before, size, per_group)?
+            fold::page(all, read_page, before, size, per_group)?
         } else {
             let mut page = read_page(before, size)?;
-            groups::join_parts(history, &mut page.changes)?;
+            groups::join_parts(all, &mut page.changes)?;
             (page, fold::FoldedCounts::new())
         };
         let mut changes = Vec::with_capacity(page.changes.len());
@@ -97,13 +97,13 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     let last = last.map(|last| last_visible(&call, &changes, last));
     let mut data = Vec::with_capacity(changes.len());
     for (change, mut rows) in changes {
-        rows.retain(|row| call.may_read(row.entity.name));
-        let mut item = shown::change(|entity| call.may_read(entity), &change);
+        rows.retain(|row| call.sees(row.entity.name));
+        let mut item = shown::change(|entity| call.sees(entity), &change);
         if item["entities"] == json!({}) {
             continue;
         }
         let counts = change.rows.iter();
-        let counts = counts.filter(|(entity, _)| call.may_read(entity));
+        let counts = counts.filter(|(entity, _)| call.sees(entity));
         let counts = Vec::from_iter(counts.map(|(entity, counts)| (entity.as_str(), *counts)));
         let total = counts.iter().flat_map(|(_, counts)| counts).sum::<u32>() as usize;
         let places = Places::new(&rows, &call.catalog).with_deleted(&deleted);
@@ -134,6 +134,7 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         data.push(item);
     }
     let mut body = json!({"data": data, "next": null, "since": times::format(since)});
+    body["caller"] = json!(call.user.as_ref().map(|user| &user.name));
     if let Some(next) = next {
         let (offset, link) = link(&call, "/changes", next);
         body["next"] = link.into();
@@ -145,7 +146,7 @@ pub async fn list(call: AdminRequest) -> AdminResult {
 /// The highest number up to `last` that is not that of a hidden change on this page.
 fn last_visible(call: &AdminRequest, changes: &[(PastChange, Vec<ChangedRow>)], last: u64) -> u64 {
     let hidden: HashSet<u64> = (changes.iter())
-        .filter(|(change, _)| !change.rows.keys().any(|entity| call.may_read(entity)))
+        .filter(|(change, _)| !change.rows.keys().any(|entity| call.sees(entity)))
         .map(|(change, _)| change.position.1)
         .collect();
     let visible = (0..=last).rev().find(|number| !hidden.contains(number));

@@ -19,6 +19,7 @@ mod search;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
+use troop_admin_core::changes::visible::PastRowFilter;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::declaration::Parameter;
 use troop_admin_core::request::AdminRequest;
@@ -105,4 +106,18 @@ async fn read<T: Send + 'static>(
     let history = Arc::clone(&context.history);
     let done = run_limited(&READERS, move || work(&*history));
     Ok(done.await.map_err(|_| AdminResponse::unexpected())??)
+}
+
+/// Like [`read`]. `work` gets what the client may see of the history, and then all of it.
+async fn read_visible<T, F>(call: &AdminRequest, work: F) -> Result<T, AdminResponse>
+where
+    T: Send + 'static,
+    F: FnOnce(&dyn ChangeHistory, &dyn ChangeHistory) -> Result<T, WriteError> + Send + 'static,
+{
+    let filter = PastRowFilter::of(call);
+    let done = read(&call.context, move |all| match &filter {
+        Some(filter) => work(&filter.history(all), all),
+        None => work(all, all),
+    });
+    done.await
 }

@@ -1,9 +1,12 @@
 //! `GET /changes/{id}`: a change or group, with its rows before and after.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 use troop_admin_core::changes::deleted::DeletedNames;
 use troop_admin_core::changes::groups::{JoinedGroup, part_of, start_of};
 use troop_admin_core::changes::places::Places;
+use troop_admin_core::changes::visible::{PastRowFilter, counts};
 use troop_admin_core::changes::{shown, times};
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
@@ -34,6 +37,8 @@ pub struct FoundChange {
     steps: Vec<Vec<ChangedRow>>,
     /// Whether this node may lack some of the rows.
     pub is_partial: bool,
+    /// The entities and IDs of the rows that the client may not read.
+    pub hidden: HashSet<(&'static str, Uuid)>,
 }
 
 impl FoundChange {
@@ -47,13 +52,45 @@ impl FoundChange {
             AdminResponse::not_found()
                 .hint("GET /changes lists the changes that this node knows of")
         };
-        let found = read(&call.context, move |history| load(history, first, last)).await?;
-        let found = found.ok_or_else(unknown)??;
-        let mut rows = found.rows.iter();
-        match found.rows.is_empty() || rows.any(|row| call.may_read(row.entity.name)) {
-            true => Ok(found),
-            false => Err(unknown()),
+        let filter = PastRowFilter::of(call);
+        let found = read(&call.context, move |history| {
+            let mut found = load(history, first, last)?;
+            if let (Some(Ok(found)), Some(filter)) = (&mut found, &filter) {
+                found.hide_rows(filter);
+            }
+            Ok(found)
+        });
+        let mut found = found.await?.ok_or_else(unknown)??;
+
+        let rows = found.steps.iter().flatten();
+        let unseen = rows.filter(|row| !call.sees(row.entity.name));
+        found
+            .hidden
+            .extend(unseen.map(|row| (row.entity.name, row.id)));
+
+        let has_rows = found.rows.is_empty() || found.rows.iter().any(|row| found.may_read(row));
+        if has_rows && !found.changes.is_empty() {
+            return Ok(found);
         }
+        Err(unknown())
+    }
+
+    /// Marks the rows that entity permissions hide, and leaves them out of `changes`.
+    fn hide_rows(&mut self, filter: &PastRowFilter) {
+        let key = |row: &ChangedRow| (row.entity.name, row.id);
+        for (change, rows) in self.changes.iter_mut().zip(&self.steps) {
+            let readable = filter.readable(change, rows);
+            change.rows = counts(&readable);
+            let readable: HashSet<_> = readable.iter().map(key).collect();
+            let hidden = rows.iter().map(key).filter(|key| !readable.contains(key));
+            self.hidden.extend(hidden);
+        }
+        self.changes.retain(|change| !change.rows.is_empty());
+    }
+
+    /// Whether the client may read one of the rows.
+    pub fn may_read(&self, row: &ChangedRow) -> bool {
+        !self.hidden.contains(&(row.entity.name, row.id))
     }
 
     /// Leaves some rows out, as if the changes didn't have them.
@@ -136,6 +173,7 @@ fn load(
         changes,
         rows: combined(steps.concat()),
         steps,
+        hidden: HashSet::new(),
     })))
 }
 
@@ -161,7 +199,7 @@ pub async fn get(call: AdminRequest) -> AdminResult {
     let visible: Vec<&ChangedRow> = found
         .rows
         .iter()
-        .filter(|row| call.may_read(row.entity.name))
+        .filter(|row| found.may_read(row))
         .collect();
     let page = visible.iter().copied().skip(skipped).take(size);
     let rows: Vec<ChangedRow> = page.clone().cloned().collect();
@@ -177,8 +215,8 @@ pub async fn get(call: AdminRequest) -> AdminResult {
     let changes = found
         .changes
         .iter()
-        .filter(|change| change.rows.is_empty() || change.rows.keys().any(|of| call.may_read(of)))
-        .map(|change| shown::change(|entity| call.may_read(entity), change));
+        .filter(|change| change.rows.is_empty() || change.rows.keys().any(|of| call.sees(of)))
+        .map(|change| shown::change(|entity| call.sees(entity), change));
     let mut body = json!({"id": found.id, "changes": changes.collect::<Vec<_>>(), "rows": rows,
         "total": visible.len(), "next": null});
     if found.is_partial {

@@ -28,7 +28,7 @@ pub fn select(call: &AdminRequest, found: &mut FoundChange) -> Result<Option<Uui
         _ => return Err(AdminResponse::message(400, "only: expected one ID")),
     };
     let mut rows = found.rows.iter();
-    let Some(first) = rows.find(|row| row.id == id && call.may_read(row.entity.name)) else {
+    let Some(first) = rows.find(|row| row.id == id && found.may_read(row)) else {
         let message = "the change has no entity with this ID";
         return Err(AdminResponse::message(404, message));
     };

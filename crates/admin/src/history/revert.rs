@@ -19,7 +19,7 @@ use troop_model::{RbacRole, RbacUserRole};
 use uuid::Uuid;
 
 use super::one::{FoundChange, PARTIAL, too_large};
-use super::{only, read};
+use super::{only, read, read_visible};
 
 /// Maximum number of later changes to name.
 const MAX_NAMED: usize = 20;
@@ -27,13 +27,16 @@ const MAX_NAMED: usize = 20;
 pub async fn revert(call: AdminRequest) -> AdminResult {
     let mut found = FoundChange::of(&call).await?;
     // tokens that the user may not read stay deleted, as clients can get new ones
-    found.ignore(|row| row.entity.issued && row.after.is_none() && !call.may_read(row.entity.name));
+    let hidden = found.hidden.clone();
+    found.ignore(|row| {
+        row.entity.issued && row.after.is_none() && hidden.contains(&(row.entity.name, row.id))
+    });
     let only = only::select(&call, &mut found)?;
     let in_effect = found.rows_in_effect(&call.context.catalog.load());
     let all = || found.rows.iter().chain(&in_effect);
     // before any validation, whose errors could contain their values
     let mut restored = all().filter(|row| row.before.is_some());
-    if restored.any(|row| !call.may_read(row.entity.name)) {
+    if restored.any(|row| !found.may_read(row)) {
         let message = "this would restore entities that your role doesn't include";
         return Err(AdminResponse::message(403, message));
     }
@@ -90,7 +93,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
     }
     let id = origin.id;
     let is_dry_run = call.query.is_on("dry_run");
-    let visible = rows.iter().filter(|row| call.may_read(row.entity.name));
+    let visible = rows.iter().filter(|row| found.may_read(row));
     let places = Places::new(visible.clone(), &call.catalog);
     let shown: Vec<Value> = visible
         .map(|row| places.shown(row, &call.context.schemas, is_dry_run))
@@ -241,7 +244,12 @@ async fn explained(call: &AdminRequest, found: &FoundChange, error: WriteError) 
     let Some(Value::Array(changed)) = error.changed_rows() else {
         return error.into();
     };
-    let is_readable = |row: &&Value| call.may_read(row["entity"].as_str().unwrap_or_default());
+    let hidden: HashSet<Uuid> = found.hidden.iter().map(|(_, id)| *id).collect();
+    let is_readable = |row: &&Value| {
+        let id = row["id"].as_str().and_then(|id| id.parse().ok());
+        call.sees(row["entity"].as_str().unwrap_or_default())
+            && id.is_some_and(|id: Uuid| !hidden.contains(&id))
+    };
     let entities: Vec<&Value> = changed.iter().filter(is_readable).collect();
     let ids: Vec<Uuid> = entities
         .iter()
@@ -251,7 +259,7 @@ async fn explained(call: &AdminRequest, found: &FoundChange, error: WriteError) 
     let own: Vec<Uuid> = found.changes.iter().map(PastChange::id).collect();
     // others may have made changes between those of a group
     let first = found.changes.first().map_or((0, 0), |first| first.position);
-    let later = read(&call.context, move |history| {
+    let later = read_visible(call, move |history, _| {
         let mut later: Vec<PastChange> = Vec::new();
         for id in ids {
             let filter = HistoryFilter {

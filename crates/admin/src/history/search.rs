@@ -136,9 +136,10 @@ impl ChangeSearch {
             || self.with_shared && (is_global || self.parents.contains(&row.id))
     }
 
+    /// The history itself leaves out the rows that entity permissions hide.
     fn may_read(&self, row: &ChangedRow) -> bool {
         let user = self.user.as_ref();
-        user.is_none_or(|user| user.may_read(row.entity.name))
+        user.is_none_or(|user| user.sees(row.entity.name))
     }
 
     /// Adds the size of the rows that it reads to `bytes`.

@@ -72,6 +72,9 @@ async fn root(call: AdminRequest) -> AdminResult {
         "configuration": &**node.configuration.load(),
         "pids": {"master": std::process::id(), "workers": [std::process::id()]},
     });
+    if call.user.as_ref().is_some_and(|user| user.is_viewer()) {
+        body["troop_hides_secrets"] = true.into();
+    }
     if call.query.is_on("details") {
         body["details"] = json!({
             "searched_fields": SEARCHED,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use schema::{Object, Value, Violations};
+use troop_admin_core::access::teams::TEAM_TAG;
 use troop_admin_core::request::{AdminRequest, uuid};
 use troop_admin_core::response::AdminResult;
 use troop_admin_core::table::{EndpointTable, MethodHandler, handler};
@@ -75,14 +76,14 @@ pub fn check_entity(permission: &Object) -> Result<(), WriteError> {
         .flat_map(|entity| [entity.name, entity.path()]);
     let collections: Vec<&str> = collections.collect();
     match kind {
-        "tags" => Ok(()),
+        "tags" | TEAM_TAG => Ok(()),
         "wildcard" if id == "*" => Ok(()),
         "wildcard" => Err(rejected(
             "entity_id",
             "expected * for all entities".to_owned(),
         )),
         kind if !collections.contains(&kind) => {
-            let others = ["tags", "wildcard"];
+            let others = ["tags", TEAM_TAG, "wildcard"];
             let meant = schema::closest(kind, collections.into_iter().chain(others));
             let error = match meant {
                 Some(meant) => format!("there is no such entity; did you mean {meant}?"),

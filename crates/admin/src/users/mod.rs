@@ -77,7 +77,7 @@ pub fn random_token() -> Result<String, AdminResponse> {
 /// again. The roles can be in `roles`, which Kong doesn't have.
 async fn create_user(mut call: AdminRequest) -> AdminResult {
     let entity = RbacUser::entity();
-    let mut input = input::take(&mut call, entity, None);
+    let mut input = input::take_to_store(&mut call, entity, None)?;
     let roles = match input.remove("roles") {
         Some(roles) => find_roles(&call, &roles)?,
         // as in Kong, a user who is called like a role has it

@@ -4,12 +4,13 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use schema::complete::EffectiveSchema;
-use schema::{FieldKind, Object, RecordSchema, Subschema, Value, validate};
+use schema::{EntitySchema, FieldKind, Object, RecordSchema, Subschema, Value, validate};
 use troop_catalog::row::NAMES;
 use troop_catalog::{Catalog, Edit, Row, Schemas};
 use troop_declarative::diff::{FieldDifference, RowDifference};
 use troop_declarative::dump::remove_defaults;
 use troop_declarative::match_existing::label;
+use troop_declarative::secrets::{self, added_keys};
 use troop_runtime::services::redact::Redactor;
 use troop_runtime::services::secret_fields::{self, HIDDEN};
 use uuid::Uuid;
@@ -148,7 +149,7 @@ impl<'a> Describer<'a> {
             body.insert("ttl".to_owned(), ttl.into());
         }
         self.comparison.variables.hide(row, &mut body);
-        hide_secrets(row.schema.record, config, &mut body);
+        hide_secrets(row.schema, config, &mut body);
 
         let mut found = Vec::new();
         for (name, value) in body {
@@ -180,7 +181,7 @@ impl<'a> Describer<'a> {
         self.comparison.variables.hide(after, &mut new);
         for (row, body) in [(before, &mut old), (after, &mut new)] {
             let config = self.subschema(row).and_then(|subschema| subschema.config);
-            hide_secrets(row.schema.record, config, body);
+            hide_secrets(row.schema, config, body);
         }
 
         let (subschema, context) = (self.subschema(after), self.comparison.schemas.context());
@@ -293,24 +294,31 @@ fn hide_variables_anywhere(value: &mut Value) {
     }
 }
 
-/// Hides what schemas and names show to be secret.
-fn hide_secrets(record: &RecordSchema, config: Option<&RecordSchema>, body: &mut Object) {
+/// Hides the same secrets as the history.
+fn hide_secrets(entity: &EntitySchema, config: Option<&RecordSchema>, body: &mut Object) {
     let original = body.clone();
-    secret_fields::hide(record, config, body);
+    secrets::hide(entity, config, body);
     for (name, hidden) in body {
         hide_only_lines(&original[name.as_str()], hidden);
     }
 }
 
 /// Looks for secrets in each line of a text by itself. In code, `token = ` would otherwise hide
-/// all the lines that follow, and their changes.
+/// all the lines that follow, and their changes. A header whose value is the name of a variable
+/// stays readable.
 fn hide_only_lines(original: &Value, hidden: &mut Value) {
     match (original, hidden) {
+        (Value::String(text), Value::String(hidden))
+            if hidden != HIDDEN && has_variable_as_value(text) =>
+        {
+            text.clone_into(hidden);
+        }
         (Value::String(text), Value::String(hidden))
             if text.contains('\n') && hidden != HIDDEN && hidden != text =>
         {
             let mut lines: Value = text.split('\n').collect();
             secret_fields::hide_any(false, &mut lines, &Redactor::default());
+            added_keys::hide(&mut lines);
             let lines = lines.as_array().into_iter().flatten();
             *hidden = Vec::from_iter(lines.filter_map(Value::as_str)).join("\n");
         }
@@ -326,4 +334,11 @@ fn hide_only_lines(original: &Value, hidden: &mut Value) {
         }
         _ => {}
     }
+}
+
+/// Whether a text is like `X-Gateway-Key:${DECK_GATEWAY_KEY}`.
+fn has_variable_as_value(text: &str) -> bool {
+    let value = text.split_once(':').map(|(_, value)| value.trim_start());
+    let variable = value.and_then(|value| value.strip_prefix("${DECK_")?.strip_suffix('}'));
+    variable.is_some_and(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))
 }

@@ -1,12 +1,13 @@
 //! Reads the files with the desired configuration.
 
+use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use schema::{EntitySchema, Object, ValidationContext};
+use schema::{EntitySchema, Object, ValidationContext, Value};
 use troop_base::text_file;
 use troop_catalog::{Catalog, Row, Schemas, is_access_control};
 use troop_declarative::deck::{DeckDocument, FileTemplate};
@@ -26,6 +27,11 @@ use crate::{fail, print_error};
 
 const UNKNOWN_PLACES: &str = "cannot hide the values of variables, because variables decide which \
     entities the files have; only use them for values, or add --show-variables";
+
+/// The fields of credentials for which the gateway generates a value if they have none.
+const GENERATED_SECRETS: [&str; 3] = ["client_secret", "key", "secret"];
+/// Precedes the name of an empty variable while [`empty_secret`] looks for its place.
+const EMPTY_MARK: &str = "empty-variable-";
 
 /// Files with the desired configuration.
 pub struct StateDocument {
@@ -104,6 +110,11 @@ impl StateDocument {
             };
             let template =
                 FileTemplate::new(&text, &variable).map_err(|error| anyhow!("{named}: {error}"))?;
+            if let Some(name) = empty_secret(&text) {
+                return fail(format!(
+                    "{named}: {name} must have a value, or its credential gets a random secret"
+                ));
+            }
             let (value, warnings) = read_value(&template.text)
                 .map_err(|error| anyhow!("{named}:\n{}", error.listing()))?;
             findings.extend(lint_file(&named.to_string(), &value, warnings));
@@ -245,6 +256,45 @@ impl StateFile {
             self.warnings
                 .push(format!("ignored in the file: {ignored} {what}"));
         }
+    }
+}
+
+/// The name of an empty variable that is the secret of a credential in a file. CI systems often set
+/// the variable of a missing secret to an empty text.
+fn empty_secret(text: &str) -> Option<String> {
+    let has_empty = Cell::new(false);
+    let variable = |name: &str| {
+        let value = std::env::var(name).ok()?;
+        if !value.is_empty() {
+            return Some(value);
+        }
+        has_empty.set(true);
+        Some(format!("{EMPTY_MARK}{name}"))
+    };
+    let template = FileTemplate::new(text, &variable).ok()?;
+    if !has_empty.get() {
+        return None;
+    }
+    let (value, _) = read_value(&template.text).ok()?;
+    marked_secret(&template.fill(value)).map(str::to_owned)
+}
+
+fn marked_secret(value: &Value) -> Option<&str> {
+    match value {
+        Value::Array(list) => list.iter().find_map(marked_secret),
+        Value::Object(fields) => {
+            let secrets = GENERATED_SECRETS
+                .iter()
+                .filter_map(|name| fields.get(*name));
+            let mut names = secrets.filter_map(|secret| secret.as_str()?.strip_prefix(EMPTY_MARK));
+
+            // The secrets in the options of plugins and vaults can be optional.
+            let mut nested = fields.iter().filter(|(name, _)| *name != "config");
+            names
+                .next()
+                .or_else(|| nested.find_map(|(_, value)| marked_secret(value)))
+        }
+        _ => None,
     }
 }
 

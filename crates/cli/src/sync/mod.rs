@@ -19,10 +19,11 @@ use std::sync::Arc;
 use schema::Object;
 use troop_catalog::{Catalog, Row, Schemas};
 use troop_declarative::diff::{
-    Ownership, RowDifference, differences, is_from_acme, not_owned_afterwards, still_referenced,
-    taken_along, taken_over,
+    Ownership, RowDifference, differences, ignore_hidden_secrets, is_from_acme,
+    not_owned_afterwards, still_referenced, taken_along, taken_over,
 };
 use troop_declarative::dump::{DumpOptions, dump};
+use troop_declarative::secrets::may_have_placeholder;
 use troop_declarative::{IdSalt, yaml};
 use troop_lint::tied_routes;
 use troop_model::{EXPRESSIONS, LISTENERS, TRADITIONAL};
@@ -49,6 +50,9 @@ const DIFFERENT: u8 = 2;
 const MAX_NAMED: usize = 10;
 /// How often a sync tries to change a configuration that others change at the same time.
 const MAX_ATTEMPTS: u32 = 5;
+/// What a viewer's dump says about itself.
+const HIDDEN_SECRETS: &str =
+    "secrets are hidden in this dump, so it can't be loaded until you fill them in";
 
 /// A node and its configuration.
 pub struct ConfiguredNode {
@@ -71,6 +75,8 @@ pub struct ConfiguredNode {
     pub catalog: Catalog,
     /// The entities that the user may not read.
     pub forbidden: Vec<&'static str>,
+    /// Whether `catalog` has placeholders for secrets, because the user is a viewer.
+    pub has_hidden_secrets: bool,
 }
 
 impl ConfiguredNode {
@@ -143,6 +149,11 @@ impl ConfiguredNode {
             .find_map(|setting| Some((setting, configuration[setting].as_str()?)))
             .filter(|_| dbless);
         let catalog = Catalog::of(rows);
+        let entities = troop_plugin::entities::ENTITIES.iter();
+        let has_hidden_secrets = root["troop_hides_secrets"] == true
+            && entities
+                .flat_map(|entity| catalog.rows(entity.name))
+                .any(|row| may_have_placeholder(row));
         let modules = configuration["untrusted_lua_sandbox_requires"].clone();
         Ok(Self {
             lua_modules: (configuration["untrusted_lua"] == "sandbox")
@@ -160,6 +171,7 @@ impl ConfiguredNode {
             only_on_node,
             catalog,
             forbidden,
+            has_hidden_secrets,
             connection,
         })
     }
@@ -286,8 +298,13 @@ pub fn diff(
 fn diff_node(options: &SyncOptions, name: Program) -> anyhow::Result<SyncReport> {
     let state = ConfiguredNode::read(&options.node, name)?;
     let document = StateDocument::read(&options.files(), options)?;
-    let file = state.load(&document, options)?;
-    let found = compare(&file, &state)?;
+    let mut file = state.load(&document, options)?;
+    let mut found = compare(&file, &state)?;
+    if state.has_hidden_secrets {
+        ignore_hidden_secrets(&mut found, &state.schemas.context());
+        let note = "secrets weren't compared, as your role doesn't show them";
+        file.warnings.push(note.to_owned());
+    }
     Ok(state.report(&found, &file))
 }
 
@@ -459,9 +476,14 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
     let context = state.schemas.context();
     let document = dump(&state.catalog, &rows, dump_options, &context);
     let file = &options.output;
-    let text = match options.json || is_json(file) {
-        true => json_text(&serde_json::Value::Object(document)),
-        false => yaml(&document),
+    let lacks_secrets =
+        state.has_hidden_secrets && rows.iter().any(|row| may_have_placeholder(row));
+    let text = if options.json || is_json(file) {
+        json_text(&serde_json::Value::Object(document))
+    } else if lacks_secrets {
+        format!("# {HIDDEN_SECRETS}.\n{}", yaml(&document))
+    } else {
+        yaml(&document)
     };
     let is_printed = super::config::is_standard_output(file);
     if file.exists() && !is_printed && !options.force {
@@ -473,6 +495,9 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
     super::config::write(file, &text)?;
     if !is_printed {
         print_error(&format!("{} entities in {}", rows.len(), file.display()));
+    }
+    if lacks_secrets {
+        print_error(&format!("warning: {HIDDEN_SECRETS}"));
     }
     warn_of_lost_order(&state, owned, options.with_id);
     let mut certificates = state.catalog.rows("certificates");

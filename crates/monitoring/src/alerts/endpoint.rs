@@ -1,18 +1,23 @@
 //! `GET /alerts`: shows clients the alerts that they may read.
 
+use std::collections::HashSet;
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 use troop_admin_core::all_nodes;
 use troop_admin_core::changes::places::is_place_readable;
 use troop_admin_core::changes::times;
+use troop_admin_core::changes::visible::PastRowFilter;
 use troop_admin_core::request::{AdminRequest, uuid};
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_authority::owners::owner_name;
 use troop_catalog::row;
 use troop_model::{Route, Service};
 use troop_plugin::entities;
+use uuid::Uuid;
 
 use super::alert::{Alert, AlertEntity, AlertSeverity};
-use super::cause::still_in_effect;
+use super::cause::{described_row, still_in_effect};
 use super::rules::{AlertRule, RuleProperty};
 use super::{Alerts, MAX_AGE, refresh};
 
@@ -28,8 +33,9 @@ pub async fn list(call: AdminRequest) -> AdminResult {
     };
     let alerts = list.alerts.iter().filter(|alert| is_visible(&call, alert));
     let visible: Vec<&Alert> = alerts.collect();
+    let own_changes = changes_of_own_rows(&call, &visible).await?;
     let alerts = visible.iter().map(|alert| {
-        let mut shown = shown(&call, alert);
+        let mut shown = shown(&call, alert, &own_changes);
         if let Some(cause) = cause_of(&call, alert, &visible) {
             shown["caused_by"] = cause.id.as_str().into();
         }
@@ -41,6 +47,43 @@ pub async fn list(call: AdminRequest) -> AdminResult {
         "data": alerts.collect::<Vec<_>>(),
         "missing_nodes": list.missing_nodes,
     })))
+}
+
+/// The ID of an alert's change, and that of the row by which it is described.
+type ChangeAndRow = (Uuid, Uuid);
+
+fn change_and_row(change: &Value) -> Option<ChangeAndRow> {
+    Some((uuid(change["id"].as_str()?)?, described_row(change)?))
+}
+
+/// Those changes of the alerts that entity permissions let the client read.
+async fn changes_of_own_rows(
+    call: &AdminRequest,
+    alerts: &[&Alert],
+) -> Result<HashSet<ChangeAndRow>, AdminResponse> {
+    let Some(filter) = PastRowFilter::of(call) else {
+        return Ok(HashSet::new());
+    };
+    let changes = alerts.iter();
+    let changes = changes.flat_map(|alert| alert.change.iter().chain(&alert.other_changes));
+    let mut changes: HashSet<ChangeAndRow> = changes.filter_map(change_and_row).collect();
+
+    let (history, visible) = (Arc::clone(&call.context.history), Arc::clone(&call.catalog));
+    let is_readable = move |&(id, row): &ChangeAndRow| {
+        let mut found = history.find(id, id).ok()?.into_iter();
+        let (_, change) = found.find(|(_, change)| change.id() == id)?;
+        let row = history.row(&change, row).ok()??;
+
+        // The summary of a change names what its row belongs to.
+        let parents: Vec<_> = row.versions().flat_map(|row| row.parents()).collect();
+        let has_own_parents = parents.iter().all(|(of, id)| visible.get(of, id).is_some());
+        Some(has_own_parents && !filter.readable(&change, &[row]).is_empty())
+    };
+    let found = tokio::task::spawn_blocking(move || {
+        changes.retain(|change| is_readable(change) == Some(true));
+        changes
+    });
+    found.await.map_err(|_| AdminResponse::unexpected())
 }
 
 /// The alert about the targets that a failing route can't use.
@@ -88,7 +131,7 @@ fn has_hidden_targets(call: &AdminRequest, upstream: &AlertEntity) -> bool {
     targets.any(|target| !user.may_read_row(target, &catalog))
 }
 
-fn shown(call: &AdminRequest, alert: &Alert) -> Value {
+fn shown(call: &AdminRequest, alert: &Alert, own_changes: &HashSet<ChangeAndRow>) -> Value {
     let mut shown = json!(alert);
     if let Some(fields) = shown.as_object_mut() {
         fields.remove("loss");
@@ -113,9 +156,10 @@ fn shown(call: &AdminRequest, alert: &Alert) -> Value {
         let mut entities = entities::ENTITIES.iter();
         let entity = entities.find(|entity| change["entity"]["kind"] == entity.path());
         let may_read = |name: &str| call.may_read(name);
-        reads_history
-            && entity
-                .is_some_and(|entity| may_read(entity.name) && is_place_readable(entity, may_read))
+        let reads_all = entity
+            .is_some_and(|entity| may_read(entity.name) && is_place_readable(entity, may_read));
+        let is_own = change_and_row(change).is_some_and(|ids| own_changes.contains(&ids));
+        reads_history && (reads_all || is_own)
     };
     // an earlier change must not look like the cause
     let change = alert.change.as_ref().filter(is_readable);

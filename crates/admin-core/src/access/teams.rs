@@ -1,0 +1,146 @@
+//! Team roles, which add the entities with a tag to what a user's other roles permit.
+//!
+//! Other entity permissions limit all roles of a user, and stored users rely on that. So a user's
+//! team roles are kept apart from the other roles: a request or change is permitted if either side
+//! permits it, and the user sees what both sides see.
+
+use std::sync::Arc;
+
+use schema::EntityType;
+use troop_catalog::{Catalog, Edit, Plan, WriteError};
+use troop_model::{RbacRole, RbacRoleEntity, RbacUser};
+use troop_plugin::entities::ENTITIES;
+use uuid::Uuid;
+
+use super::AdminUser;
+use super::permissions::AdminPermissions;
+use super::roles::{self, BuiltInRole};
+use crate::response::AdminResponse;
+
+/// The `entity_type` of the permission that makes a role a team role. Earlier versions take its tag
+/// for an ID that no entity has, so they permit less.
+pub const TEAM_TAG: &str = "team_tag";
+
+pub(super) fn is_team_role(catalog: &Catalog, role: Uuid) -> bool {
+    let mut permissions = roles::entities_of(catalog, role);
+    permissions.any(|row| {
+        let permission = row.typed::<RbacRoleEntity>();
+        permission.is_some_and(|own| own.entity_type == TEAM_TAG && !own.negative)
+    })
+}
+
+/// The permissions of a user's team roles, with the denials of their other custom roles. Those of
+/// built-in roles only say where these roles end.
+pub(super) fn permissions(catalog: &Catalog, teams: &[Uuid], others: &[Uuid]) -> AdminPermissions {
+    let is_custom = |id: &Uuid| BuiltInRole::all().iter().all(|role| role.id != *id);
+    let custom = roles::permissions(catalog, others.iter().copied().filter(is_custom));
+
+    let mut permissions = roles::permissions(catalog, teams.iter().copied());
+    permissions.add_denials_of(&custom);
+    permissions
+}
+
+impl AdminUser {
+    /// What the user may read.
+    pub async fn visible(
+        self: &Arc<Self>,
+        catalog: &Arc<Catalog>,
+    ) -> Result<Arc<Catalog>, AdminResponse> {
+        let visible = self.visible_without_team(catalog).await?;
+        let entities = ENTITIES.iter().map(|entity| entity.name);
+        let incomplete: Vec<&str> = entities
+            .filter(|entity| !(self.may_read(entity) && self.sees_secrets()))
+            .collect();
+        let Some(team) = self.team.as_ref().filter(|_| !incomplete.is_empty()) else {
+            return Ok(visible);
+        };
+
+        // The team's own rows replace those in which a viewer sees no secrets.
+        let of_team = team.visible_without_team(catalog).await?;
+        let merged = actix_web::rt::task::spawn_blocking(move || {
+            let rows = incomplete.iter().flat_map(|entity| of_team.rows(entity));
+            let rows = rows.filter(|row| visible.get(row.schema.name, &row.id) != Some(*row));
+            let edits: Vec<Edit> = rows.cloned().map(Edit::Put).collect();
+            Arc::new(visible.edited(&edits))
+        });
+        merged.await.map_err(|_| AdminResponse::unexpected())
+    }
+
+    /// Enough of [`AdminUser::visible`] to find what the path of a change names. A batch needs this
+    /// for each of its requests.
+    pub async fn visible_for_change(
+        self: &Arc<Self>,
+        catalog: &Arc<Catalog>,
+    ) -> Result<Arc<Catalog>, AdminResponse> {
+        if self.includes_all_rows() {
+            self.visible_without_team(catalog).await
+        } else {
+            self.visible(catalog).await
+        }
+    }
+}
+
+/// Rejects the deletion of a role if somebody would be permitted more without it. With `has_sso`,
+/// people without a row can have any roles.
+pub(super) fn check_deleted_roles(
+    before: &Catalog,
+    plan: &Plan,
+    has_sso: bool,
+) -> Result<(), WriteError> {
+    let roles_entity = RbacRole::entity().name;
+    let deleted = plan.edits.iter().filter_map(|edit| match edit {
+        Edit::Remove(entity, id) if entity.name == roles_entity => Some(*id),
+        _ => None,
+    });
+
+    for role in deleted.filter(|id| plan.next.get(roles_entity, id).is_none()) {
+        let name = roles::name_of(before, role).unwrap_or_default();
+        for user in plan.next.rows(RbacUser::entity().name) {
+            let mut others: Vec<Uuid> = roles::roles_of(&plan.next, user.id).collect();
+            let has_role = others.contains(&role);
+            others.retain(|other| roles::name_of(&plan.next, *other).is_some());
+            if has_role && restricts(before, role, &others) {
+                let user = user.name().unwrap_or_default();
+                return Err(WriteError::forbidden(format!(
+                    "deleting the role '{name}' would give the user '{user}' more access, as it \
+                     restricts their other roles; change the roles of that user first"
+                )));
+            }
+        }
+
+        let own = roles::permissions(before, [role].into_iter());
+        let limits_others = !own.includes_all_rows() && !is_team_role(before, role);
+        if has_sso && (own.has_denials() || limits_others) {
+            return Err(WriteError::forbidden(format!(
+                "deleting the role '{name}' could give people with single sign-on more access, as \
+                 it restricts their other roles; first delete its negative permissions, and give \
+                 it an entity permission of the type {TEAM_TAG}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a role can take permissions away from the other roles of a user.
+fn restricts(catalog: &Catalog, role: Uuid, others: &[Uuid]) -> bool {
+    let is_team = is_team_role(catalog, role);
+    let same_side = others.iter().copied();
+    let same_side: Vec<Uuid> = same_side
+        .filter(|other| is_team_role(catalog, *other) == is_team)
+        .collect();
+
+    let own = roles::permissions(catalog, [role].into_iter());
+    let denied = if is_team { &same_side[..] } else { others };
+    if own.has_denials() && !denied.is_empty() {
+        return true;
+    }
+
+    // A permission for a tag also wins over one for `*`, and doesn't include global plugins.
+    let rest = roles::permissions(catalog, same_side.iter().copied());
+    !own.includes_all_rows()
+        && rest.has_endpoints()
+        && (rest.includes_all_rows() || rest.has_wildcard_entity())
+}
+
+#[cfg(test)]
+mod tests;

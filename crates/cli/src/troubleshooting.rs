@@ -1,0 +1,178 @@
+//! `alerts` and `requests`: what is failing, and why.
+
+use std::process::ExitCode;
+
+use clap::Args as ClapArgs;
+use serde_json::Value;
+use troop_admin_core::page::escape;
+
+use super::args::NodeAccess;
+use super::connection::NodeConnection;
+use super::explain::{columns, entity_name, list, text_of};
+use super::output::print_json;
+use super::{CommandResult, Program, print_error, print_line, print_lines};
+
+/// Options of `alerts`.
+#[derive(Debug, ClapArgs)]
+pub struct AlertsOptions {
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: NodeAccess,
+}
+
+/// Options of `requests`.
+#[derive(Debug, ClapArgs)]
+pub struct RequestsOptions {
+    /// Show the request with this X-Kong-Request-Id instead of a list.
+    #[arg(conflicts_with_all = ["route", "service", "consumer", "status", "limit"])]
+    id: Option<String>,
+    /// Only requests to the route with this name or ID.
+    #[arg(long)]
+    route: Option<String>,
+    /// Only requests to the service with this name or ID.
+    #[arg(long)]
+    service: Option<String>,
+    /// Only requests of the consumer with this username or ID.
+    #[arg(long)]
+    consumer: Option<String>,
+    /// Only requests with a status such as 504 or 5xx.
+    #[arg(long)]
+    status: Option<String>,
+    /// Maximum number of requests.
+    #[arg(short = 'n', long, default_value_t = 20)]
+    limit: u16,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: NodeAccess,
+}
+
+pub fn alerts(options: &AlertsOptions, name: Program) -> CommandResult {
+    let alerts = get(&options.node, "/alerts", name)?;
+    if options.json {
+        print_json(&alerts);
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    if alerts["data"][0].is_null() {
+        print_error("there are no alerts");
+    }
+    for alert in list(&alerts["data"]) {
+        let [severity, message] = ["severity", "message"].map(|field| text_of(&alert[field]));
+        let entity = entity_name(&alert["entity"]);
+        print_line(&format!("{severity}: {entity}: {message}"));
+        print_line(&format!("  since {}", text_of(&alert["since"])));
+        if let Some(ended) = alert["ended"].as_str() {
+            print_line(&format!("  ended {ended}"));
+        }
+        if let Some(detail) = alert["detail"].as_str() {
+            print_line(&format!("  {detail}"));
+        }
+
+        let change = &alert["change"];
+        if let Some(id) = change["id"].as_str() {
+            print_line(&format!("  after: {}", text_of(&change["summary"])));
+            print_line(&format!("  see: {} changes show {id}", name.command));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn requests(options: &RequestsOptions, name: Program) -> CommandResult {
+    let found = get(&options.node, &path_of(options), name)?;
+    if options.json {
+        print_json(&found);
+    } else if options.id.is_some() {
+        print_lines(&columns(&details(&found)));
+    } else if found["data"][0].is_null() {
+        print_error("no recent requests match");
+    } else {
+        let lines: Vec<_> = list(&found["data"]).map(line).collect();
+        print_lines(&columns(&lines));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn path_of(options: &RequestsOptions) -> String {
+    if let Some(id) = &options.id {
+        return format!("/requests/{}", escape(id));
+    }
+    let mut path = format!("/requests?size={}", options.limit);
+    for (parameter, value) in [
+        ("route", &options.route),
+        ("service", &options.service),
+        ("consumer", &options.consumer),
+        ("status", &options.status),
+    ] {
+        if let Some(value) = value {
+            path.push_str(&format!("&{parameter}={}", escape(value)));
+        }
+    }
+    path
+}
+
+/// Sends a request that asks all nodes, and warns about those that are missing.
+fn get(node: &NodeAccess, path: &str, name: Program) -> anyhow::Result<Value> {
+    let response = NodeConnection::open(node, name)?.call("GET", path, "")?;
+    let body = response.json(&format!("GET {path}"))?;
+    let missing: Vec<&str> = list(&body["missing_nodes"]).map(text_of).collect();
+    if !missing.is_empty() {
+        let missing = missing.join(", ");
+        print_error(&format!("warning: these nodes didn't respond: {missing}"));
+    }
+    Ok(body)
+}
+
+/// `GET shop.test/orders`
+fn target(request: &Value) -> String {
+    let [method, host, path] = ["method", "host", "path"].map(|field| text_of(&request[field]));
+    format!("{method} {host}{path}").trim().to_owned()
+}
+
+fn line(request: &Value) -> Vec<String> {
+    let [id, at, reason] = ["id", "at", "reason"].map(|field| text_of(&request[field]).to_owned());
+    vec![
+        id,
+        at,
+        request["status"].to_string(),
+        target(request),
+        reason,
+    ]
+}
+
+/// A label and a value for each fact that is known about a request.
+fn details(request: &Value) -> Vec<Vec<String>> {
+    let text = |field: &str| text_of(&request[field]).to_owned();
+    let mut facts = vec![
+        ("Request", target(request)),
+        ("Time", text("at")),
+        (
+            "Status",
+            format!("{} ({})", request["status"], text("outcome")),
+        ),
+        ("Reason", text("reason")),
+        ("Plugin", text("plugin")),
+        ("Route", entity_name(&request["route"])),
+        ("Service", entity_name(&request["service"])),
+        ("Consumer", entity_name(&request["consumer"])),
+        ("Client", text("client_ip")),
+        ("Node", entity_name(&request["node"])),
+        ("Duration", format!("{} ms", request["latency"]["total"])),
+    ];
+    for attempt in list(&request["attempts"]) {
+        let error = attempt["error"].as_str().map(str::to_owned);
+        let result = error.unwrap_or_else(|| attempt["status"].to_string());
+        facts.push((
+            "Attempt",
+            format!("{}: {result}", text_of(&attempt["target"])),
+        ));
+    }
+
+    let known = facts.into_iter().filter(|(_, value)| !value.is_empty());
+    known
+        .map(|(label, value)| vec![label.to_owned(), value])
+        .collect()
+}
