@@ -26,6 +26,16 @@ fn request(connection: &mut Connection, path: &str) -> Option<Response> {
 /// Sends this number of requests as fast as possible, over three connections to each node. Returns
 /// the number of responses with each status. A connection that ends is not replaced.
 fn burst(nodes: &[&Node], path: &str, requests: u64) -> BTreeMap<u16, u64> {
+    burst_until(nodes, path, requests, None)
+}
+
+/// Like [`burst`], but a connection sends no more after a response with the status `last`.
+fn burst_until(
+    nodes: &[&Node],
+    path: &str,
+    requests: u64,
+    last: Option<u16>,
+) -> BTreeMap<u16, u64> {
     let left = AtomicU64::new(requests);
     let mut responses = BTreeMap::new();
     std::thread::scope(|scope| {
@@ -47,6 +57,9 @@ fn burst(nodes: &[&Node], path: &str, requests: u64) -> BTreeMap<u16, u64> {
                         match request(&mut connection, path) {
                             Some(response) => statuses.push(response.status),
                             None => return statuses,
+                        }
+                        if statuses.last() == last.as_ref() {
+                            break;
                         }
                     }
                     statuses
@@ -75,27 +88,51 @@ fn allowed(responses: &BTreeMap<u16, u64>) -> u64 {
     responses.get(&200).copied().unwrap_or(0)
 }
 
-/// Like [`burst`], but sends another request for each one that the owner of the limit has not
-/// decided in time, as happens on a busy machine. Returns the number of requests that were allowed.
-/// Fails if more than a few requests were undecided.
-fn decided_burst(nodes: &[&Node], path: &str, requests: u64) -> u64 {
-    // A pause of the owner costs one request on each of the three connections to a node. This
-    // allows two pauses, and one more for every 5,000 requests.
-    let max_resent = 3 * nodes.len() as u64 * (2 + requests / 5_000);
+/// Gets this many requests decided, and returns how many were allowed. `send` sends up to a number
+/// of them over these `connections`, each of which stops at its first 500.
+///
+/// That status means that the owner of the limit has not decided in time, as happens on a busy
+/// machine. Such a request is sent again, but the test fails if there are more than a few.
+fn decided(
+    requests: u64,
+    connections: u64,
+    mut send: impl FnMut(u64) -> BTreeMap<u16, u64>,
+) -> u64 {
+    // A pause of the owner costs one request on each connection. This allows two pauses, and one
+    // more for every 5,000 requests.
+    let max_resent = connections * (2 + requests / 5_000);
 
-    let (mut undecided, mut resent, mut all) = (requests, 0, 0);
-    while undecided > 0 {
-        let responses = burst(nodes, path, undecided);
+    let (mut left, mut resent, mut all) = (requests, 0, 0);
+    loop {
+        let responses = send(left);
         all += allowed(&responses);
+        let Some(undecided) = responses.get(&500) else {
+            return all;
+        };
 
-        undecided = responses.get(&500).copied().unwrap_or(0);
+        left -= responses.values().sum::<u64>() - undecided;
         resent += undecided;
         assert!(
             resent <= max_resent,
-            "the owner failed to decide {resent} times for {requests} requests to {path}"
+            "the owner failed to decide {resent} times for {requests} requests"
         );
+
+        // Until then, a node fails requests at once instead of asking the silent owner again.
+        std::thread::sleep(USED_UP);
     }
-    all
+}
+
+#[test]
+#[should_panic(expected = "the owner failed to decide 3 times")]
+fn an_owner_that_fails_every_other_request_fails_these_tests() {
+    decided(6, 1, |_| BTreeMap::from([(200, 1), (500, 1)]));
+}
+
+/// Sends a burst until all of its requests are [`decided`]. Returns how many were allowed.
+fn decided_burst(nodes: &[&Node], path: &str, requests: u64) -> u64 {
+    decided(requests, 3 * nodes.len() as u64, |left| {
+        burst_until(nodes, path, left, Some(500))
+    })
 }
 
 /// Sends bursts until the limit rejects all requests. Returns how many were allowed.
@@ -552,18 +589,25 @@ fn limit_each_client(node: &Node, upstream: &Upstream, name: &str, limit: u64) {
 /// Lets the nodes decide this many requests of a client in turn. Returns how many were allowed.
 fn allowed_for(nodes: &[Node], path: &str, client: usize, requests: usize) -> usize {
     let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nClient: {client}\r\n\r\n");
-    let mut allowed = 0;
+    let mut turns = nodes.iter().cycle().skip(client).peekable();
 
-    for node in nodes.iter().cycle().skip(client).take(requests) {
-        let mut connection = Connection::open(node.proxy.address).expect("a connection");
-        wait_for("the owner decides the request", || {
+    let allowed = decided(requests as u64, 1, |left| {
+        let mut responses = BTreeMap::new();
+        for _ in 0..left {
+            let mut connection = turns.peek().expect("a node").proxy.connect();
             connection.write_all(request.as_bytes()).expect("written");
             let status = connection.response_to("GET").expect("a response").status;
-            allowed += usize::from(status == 200);
-            matches!(status, 200 | 429)
-        });
-    }
-    allowed
+            *responses.entry(status).or_default() += 1;
+
+            // The same node gets the request again.
+            if status == 500 {
+                break;
+            }
+            turns.next();
+        }
+        responses
+    });
+    allowed as usize
 }
 
 #[test]
