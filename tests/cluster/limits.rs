@@ -369,6 +369,38 @@ fn a_stopped_node_returns_its_unused_share_of_a_rate_limit() {
     }
 }
 
+/// Adds a limit to three nodes, and uses one request of it. Returns its path, and the node that
+/// doesn't know of that request.
+fn limit_unknown_to_a_node(
+    cluster: &Cluster,
+    upstream: &Upstream,
+    name: &str,
+    config: &Value,
+) -> (String, usize) {
+    let all: Vec<&Node> = cluster.nodes.iter().collect();
+    let owned = "troop_cluster_limits_windows{role=\"owned\"}";
+
+    for attempt in 0..20 {
+        let name = format!("{name}-{attempt}-");
+        limited(cluster, upstream, &name, "rate-limiting", config.clone());
+        let (path, before) = (format!("/{name}"), metrics(&all, owned));
+        assert_eq!(decided_burst(&all[..1], &path, 1), 1);
+
+        let mut unaware = Vec::new();
+        wait_for("the owner and its successor count the window", || {
+            let now = metrics(&all, owned);
+            unaware = (0..3).filter(|node| now[*node] <= before[*node]).collect();
+            unaware.len() <= 1
+        });
+
+        // The node that has served the request remembers it for some seconds, so it won't do.
+        if let Some(node) = unaware.pop().filter(|node| *node != 0) {
+            return (path, node);
+        }
+    }
+    panic!("the first node never keeps a count");
+}
+
 /// One of three nodes is disconnected before it knows what the others have used. The two others
 /// allow their share of the rest. The single node allows its share of the whole limit, which is
 /// therefore exceeded.
@@ -378,27 +410,9 @@ fn a_partition_exceeds_a_rate_limit_by_at_most_one_share() {
     let linked = LinkedCluster::start(3);
     let upstream = Upstream::start("from upstream");
     let all: Vec<&Node> = linked.cluster.nodes.iter().collect();
-    let owned = "troop_cluster_limits_windows{role=\"owned\"}";
     let config = json!({"year": limit, "policy": "cluster", "fault_tolerant": false});
     for (name, before, held_back) in [("early", 60, 30), ("late", 270, 0)] {
-        let path = format!("/{name}");
-        limited(
-            &linked.cluster,
-            &upstream,
-            name,
-            "rate-limiting",
-            config.clone(),
-        );
-        let first = metrics(&all, owned);
-        assert_eq!(decided_burst(&all[..1], &path, 1), 1);
-        // the owner and its successor count the window; the third node does not know about it
-        let mut unaware = Vec::new();
-        wait_for("two nodes count the window", || {
-            let now = metrics(&all, owned);
-            unaware = (0..3).filter(|node| now[*node] <= first[*node]).collect();
-            unaware.len() == 1
-        });
-        let alone = unaware[0];
+        let (path, alone) = limit_unknown_to_a_node(&linked.cluster, &upstream, name, &config);
         let one = [all[alone]];
         let mut two = all.clone();
         two.remove(alone);
@@ -420,9 +434,7 @@ fn a_partition_exceeds_a_rate_limit_by_at_most_one_share() {
             (rest * 2 / 3..=rest - held_back).contains(&large),
             "{name}: {before} and {large} of {limit}"
         );
-        // The first node knows of the first request, because it has served it.
-        let known = u64::from(alone == 0);
-        assert_eq!(small, (limit - known) / 3, "{name}");
+        assert_eq!(small, limit / 3, "{name}");
         linked.mend();
         let after = allowed(&burst(&all, &path, limit)) + exhaust(&all, &path);
         assert_eq!(after, 0, "{name}: after {total} of {limit}");

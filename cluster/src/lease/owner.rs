@@ -144,7 +144,7 @@ impl Leases {
         let share = ledger.window.initial_share(members);
         let mut messages = Vec::new();
         let (mut collected, mut changed, mut has_granted) = (false, false, false);
-        while let Some(request) = ledger.requests.front().copied() {
+        while let Some(mut request) = ledger.requests.front().copied() {
             if ledger.is_recalling() {
                 if !ledger.is_recall_over(now) {
                     break;
@@ -167,6 +167,12 @@ impl Leases {
                 ledger.start_recall(others, Some(self.epoch), now);
                 self.recalled.insert(id);
                 continue;
+            }
+
+            // A second portion for this node would replace the unconfirmed one, which would then be
+            // lost. So that one is delivered first, and the node repeats its later request.
+            if let Some((number, _)) = ledger.unconfirmed.filter(|_| request.from == me) {
+                request.number = number;
             }
 
             let cap = ledger.cap(&self.members, &self.live);
@@ -228,11 +234,8 @@ impl Leases {
                 ledger.unconfirmed = Some((request.number, now));
             }
             // no other node would know about quota that this node grants to itself
-            if let (true, Some(to), Some((number, since))) =
-                (request.from == me, successor, ledger.unconfirmed)
-                && number == request.number
-            {
-                if !has_passed(since, RECALL_TIMEOUT, now) {
+            if let Some((number, since)) = ledger.unconfirmed.filter(|_| request.from == me) {
+                if let Some(to) = successor.filter(|_| !has_passed(since, RECALL_TIMEOUT, now)) {
                     messages.push((
                         to,
                         LeaseMessage::ReplicateTotals {
@@ -243,7 +246,7 @@ impl Leases {
                     ));
                     continue;
                 }
-                self.stats.unresponsive_nodes += 1;
+                self.stats.unresponsive_nodes += u64::from(successor.is_some());
                 ledger.unconfirmed = None;
             }
             let outstanding = ledger.outstanding(&self.members);

@@ -60,3 +60,23 @@ fn a_later_failure_divides_what_is_left_then() {
         world.report_use();
     }
 }
+
+#[test]
+fn an_owner_with_a_slow_successor_loses_no_quota_when_nodes_change() {
+    let mut world = LeaseSimulation::new(3, 1);
+    let window = window(30);
+    let (owner, successor) = owner_and_successor(window.id, &ids(0..3));
+    let [owner, successor] = [owner, successor].map(|node| node.expect("a node").0 as usize - 1);
+    assert_eq!(world.serve(owner, &window, 1), 1);
+
+    // The owner is still waiting for the confirmation of its own portion when the third node goes.
+    let state = world.nodes[successor].take();
+    world.request_with_cost(owner, &window, 3);
+    world.see([owner, successor], 0..3);
+    world.settle();
+
+    world.nodes[successor] = state;
+    world.see(0..3, 0..3);
+    world.exhaust(&window);
+    assert_eq!(world.allowed, 2 + 26);
+}
