@@ -3,7 +3,7 @@
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use support::{Folder, Node, PostgresServer, Upstream, troop, wait_for};
+use support::{Folder, Node, PostgresServer, Upstream, program, troop, wait_for};
 
 /// A route that needs a key, and the consumer `anna` with the keys `kept` and `revoked`.
 fn configure(node: &Node, upstream: &Upstream) {
@@ -110,6 +110,86 @@ fn after_a_failover_the_lost_changes_are_written_again_once() {
         assert!(lost_actions(node).is_empty());
     }
     assert_eq!(replays(&standby), "1");
+}
+
+#[test]
+#[ignore = "needs faketime, postgres"]
+fn a_failover_to_a_standby_that_was_far_behind_undoes_no_revocation() {
+    let (mut primary, upstream) = (PostgresServer::start(), Upstream::start("hello"));
+    let (one, other) = (primary.node(&[]), primary.node(&[]));
+    configure(&one, &upstream);
+    let admin = one.admin;
+    admin.add("/consumers", json!({"username": "ben"}));
+    admin.add("/consumers/ben/key-auth", json!({"key": "bens"}));
+    let plugin = json!({"name": "rate-limiting", "config": {"year": 1_000}});
+    admin.add("/consumers/ben/plugins", plugin);
+    let mut standby = primary.stopped_standby();
+
+    // The first lost change is so old that this could also be a restored snapshot.
+    admin.add("/consumers", json!({"username": "carl"}));
+    primary.shift_clock(120);
+    wait_for("the node deletes the consumer", || {
+        admin.delete("/consumers/ben").status == 204
+    });
+    delete_key(&one, "revoked");
+    wait_for_status(&[&other], "revoked", 401);
+    primary.kill();
+    standby.promote(primary.port);
+
+    alert_with(&one, "has lost");
+    for node in [&one, &other] {
+        wait_for("the node follows the new primary", || {
+            node.admin.get("/consumers/carl").status == 404
+        });
+        assert_eq!(status_with(node, "revoked"), 401);
+        assert_eq!(node.admin.get("/consumers/ben").status, 404);
+        assert_eq!(lost_actions(node), ["consumers created"]);
+    }
+    assert_eq!(status_with(&standby.node(&[]), "revoked"), 401);
+
+    // Whoever has restored a snapshot to get the credentials back can still have them.
+    let undone = one.run(&["undo", "--force"]);
+    assert!(undone.success, "{undone:?}");
+    wait_for_status(&[&one, &other], "revoked", 200);
+    wait_for_status(&[&one, &other], "bens", 200);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_used_quota_survives_a_crash_and_a_switchover() {
+    let (mut primary, upstream) = (PostgresServer::start(), Upstream::start("hello"));
+    let previous = std::env::var("PREVIOUS_TROOP").unwrap_or_else(|_| program().to_owned());
+    let mut first = primary.node(&[]);
+    configure(&first, &upstream);
+    first.add_plugin("rate-limiting", json!({"year": 2, "policy": "cluster"}));
+    first.kill();
+
+    // An earlier version has counted the requests, in the table as it has left it.
+    primary.query("ALTER TABLE troop_counters SET UNLOGGED");
+    let first = first.restart_program(&previous, &[]);
+    assert_eq!([0; 3].map(|_| status_with(&first, "kept")), [200, 200, 429]);
+    let mut node = primary.node(&[]);
+    let durable = "SELECT sum(count) FROM troop_counters, pg_class \
+        WHERE relname = 'troop_counters' AND relpersistence = 'p'";
+    wait_for("the count is durable", || primary.query(durable) == "2");
+
+    // The process that has counted the requests ends, so it can't write them again.
+    let mut first = first.restart_program(&previous, &[]);
+    let mut standby = primary.stopped_standby();
+    for is_switchover in [false, true] {
+        first.kill();
+        node.kill();
+        primary.kill();
+        if is_switchover {
+            standby.promote(primary.port);
+        } else {
+            primary.restart();
+        }
+
+        (first, node) = (first.restart_program(&previous, &[]), node.restart());
+        let statuses = [&first, &node].map(|node| status_with(node, "kept"));
+        assert_eq!(statuses, [429; 2], "switchover: {is_switchover}");
+    }
 }
 
 #[test]

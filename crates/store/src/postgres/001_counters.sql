@@ -1,5 +1,5 @@
--- What each node has counted for the rate limits that nodes share. Nodes write their counts again if
--- they are lost.
+-- What each node has counted for the rate limits that nodes share. The first node that starts makes
+-- the table a logged one.
 CREATE UNLOGGED TABLE troop_counters (
     name uuid NOT NULL,
     node uuid NOT NULL,

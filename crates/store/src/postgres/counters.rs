@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::rows::MAX_TIME;
 use super::server::PostgresServer;
-use super::{PostgresError, connected, log};
+use super::{PostgresError, log};
 
 /// How often nodes exchange their counts.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -25,6 +25,9 @@ const BATCH: usize = 1_000;
 const CLEAN_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of windows to delete per query.
 const CLEANED: u64 = 10_000;
+/// How long PostgreSQL may take to rewrite the table, and the pause before another attempt.
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(600);
+const REWRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Maximum number of rows that a node adds up when it starts, so that it takes about a second.
 const MAX_SUMMED: i64 = 1_000_000;
 
@@ -102,6 +105,58 @@ pub async fn run(server: PostgresServer, take_used: impl Fn() -> Vec<Arc<SharedW
     }
 }
 
+/// Makes the counts survive a crash of PostgreSQL, and reach its standbys. The table is created
+/// unlogged. This isn't a migration, as nodes would refuse to start until that has run.
+pub async fn make_durable(server: PostgresServer) {
+    loop {
+        match set_logged(&server).await {
+            Ok(()) => return,
+            Err(error @ PostgresError::Rejected { .. }) => {
+                return tracing::warn!(%error, "a crash or failover of PostgreSQL would reset rate \
+                    limits; as the table's owner, run ALTER TABLE troop_counters SET LOGGED");
+            }
+            // The other connections report outages.
+            Err(error) => tracing::debug!(%error, "cannot make rate-limit counters durable yet"),
+        }
+        tokio::time::sleep(REWRITE_RETRY_DELAY).await;
+    }
+}
+
+async fn set_logged(server: &PostgresServer) -> Result<(), PostgresError> {
+    let mut slot = None;
+    let connection = connected(&mut slot, server).await?;
+
+    // The statement would lock the table even if it had nothing to do.
+    let is_logged = sqlx::query_scalar::<_, bool>(
+        "SELECT relpersistence = 'p' FROM pg_class WHERE oid = 'troop_counters'::regclass",
+    );
+    if server.within(is_logged.fetch_one(&mut *connection)).await? {
+        return Ok(());
+    }
+
+    let no_timeout = sqlx::raw_sql("SET statement_timeout = 0").execute(&mut *connection);
+    server.within(no_timeout).await?;
+    let rewrite = sqlx::raw_sql("ALTER TABLE troop_counters SET LOGGED").execute(connection);
+    server.within_limit(REWRITE_TIMEOUT, rewrite).await?;
+    tracing::info!("rate-limit counters now survive a crash or failover of PostgreSQL");
+    Ok(())
+}
+
+/// Returns a connection whose commits don't wait for a standby. Otherwise, each attempt would leave
+/// a blocked session behind while a synchronous standby is down.
+async fn connected<'a>(
+    slot: &'a mut Option<PgConnection>,
+    server: &PostgresServer,
+) -> Result<&'a mut PgConnection, PostgresError> {
+    let is_new = slot.is_none();
+    let connection = super::connected(slot, server).await?;
+    if is_new {
+        let setting = sqlx::raw_sql("SET synchronous_commit = local").execute(&mut *connection);
+        server.within(setting).await?;
+    }
+    Ok(connection)
+}
+
 /// The total counts of the open windows. If there are more than `limit`, those with the highest
 /// counts. Of a very large table, it only reads the rows that end last, which are the long quotas.
 pub async fn open_counts(
@@ -151,6 +206,7 @@ async fn exchange(
                  AS used (name, count, expires) \
              GROUP BY name \
              ON CONFLICT (name, node) DO UPDATE SET count = excluded.count \
+             WHERE troop_counters.count <> excluded.count \
          ) \
          SELECT name::text, sum(count)::bigint FROM troop_counters \
          WHERE name = ANY ($2::text[]::uuid[]) AND node <> $1::uuid GROUP BY name",

@@ -246,6 +246,7 @@ impl PostgresStore {
         take_used: impl Fn() -> Vec<Arc<SharedWindow>> + Send + Sync + 'static,
     ) {
         if let Some(runtime) = &self.runtime {
+            runtime.spawn(counters::make_durable(self.server.clone()));
             runtime.spawn(counters::run(self.server.clone(), take_used));
         }
     }

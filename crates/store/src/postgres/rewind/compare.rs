@@ -79,7 +79,9 @@ impl NodeCopy {
 pub enum RewindCause {
     /// A standby has taken over without the last changes.
     Failover,
-    /// Somebody may have wanted an earlier state.
+    /// It may be a failover to a standby that was far behind, or a restored snapshot of the disk.
+    FailoverOrRestore,
+    /// Somebody has wanted an earlier state.
     Restore,
     /// It is empty or another database, and nobody has confirmed that.
     Replacement,
@@ -168,10 +170,13 @@ pub async fn compare(
     let has_target = has_recovery_target(server, connection).await?;
     let starts_anew = fork == 0 || rows.is_empty();
     let drops_rows = !own.rows.is_empty() && !differences.is_empty();
-    let cause = if has_same_files && is_recent && !has_target {
+    let may_be_standby = has_same_files && !has_target;
+    let cause = if may_be_standby && is_recent {
         RewindCause::Failover
     } else if starts_anew && drops_rows && notes.is_empty() {
         RewindCause::Replacement
+    } else if may_be_standby {
+        RewindCause::FailoverOrRestore
     } else {
         RewindCause::Restore
     };

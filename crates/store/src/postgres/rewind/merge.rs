@@ -98,6 +98,22 @@ pub fn is_revocation(row: &ChangedRow) -> bool {
     row.before.is_some() && (gives_access || is_trusted && row.after.is_none())
 }
 
+/// The revocations among lost rows, and the deletions that they have caused, such as those of a
+/// consumer's plugins.
+pub fn revocations(lost: &[ChangedRow]) -> Vec<ChangedRow> {
+    let revoked = lost.iter().filter(|row| is_revocation(row));
+    let revoked: HashSet<RowName> = revoked.map(name).collect();
+
+    let has_revoked_parent = |row: &ChangedRow| {
+        let mut parents = row.before.iter().flat_map(|before| before.parents());
+        row.after.is_none() && parents.any(|parent| revoked.contains(&parent))
+    };
+    let rows = lost.iter();
+    rows.filter(|row| is_revocation(row) || has_revoked_parent(row))
+        .cloned()
+        .collect()
+}
+
 /// Puts revocations first, then other deletions, then changes, then new rows. Within each group,
 /// tokens and sessions come last, as there can be many.
 pub fn sort_by_urgency(rows: &mut [ChangedRow]) {

@@ -2,8 +2,9 @@
 //!
 //! The node locks the database and compares it with its own copy. After a failover, it writes the
 //! lost changes again before it takes the database's configuration, so requests never notice that
-//! they were gone. What it doesn't write, it saves on its disk first. It doesn't take an empty or
-//! another database until a note in that database's log says that somebody has confirmed it.
+//! they were gone. If it can't tell a failover from a restore, it only writes the revocations. What
+//! it doesn't write, it saves on its disk first. It doesn't take an empty or another database until
+//! a note in that database's log says that somebody has confirmed it.
 //!
 //! The database can also lose both the creation and the revocation of a credential. The node then
 //! announces the revocation, so that no node with an older copy, and no comparison with Kong's
@@ -128,14 +129,20 @@ impl PostgresStore {
         }
 
         let (state, found) = self.compare(session).await?;
-        if found.cause == RewindCause::Replacement {
-            self.health.refuse_database(state.position);
-            return Err(PostgresError::LostChanges);
-        }
+        let mut lost = found.lost;
+        let wanted = match found.cause {
+            RewindCause::Failover => lost.clone(),
+            RewindCause::FailoverOrRestore => merge::revocations(&lost),
+            RewindCause::Restore => Vec::new(),
+            RewindCause::Replacement => {
+                self.health.refuse_database(state.position);
+                return Err(PostgresError::LostChanges);
+            }
+        };
 
-        let (mut lost, mut edits) = (found.lost, Vec::new());
-        if found.cause == RewindCause::Failover && !lost.is_empty() {
-            edits = replay(&Catalog::of(found.rows), &mut lost);
+        let mut edits = Vec::new();
+        if !wanted.is_empty() {
+            edits = replay(&Catalog::of(found.rows), &wanted, &mut lost);
         }
         let (written, left) = (edits.len(), lost.len());
         log_revocations(&lost);
@@ -148,6 +155,9 @@ impl PostgresStore {
         // Even without edits, the note keeps a node with fewer changes from writing them.
         if found.cause == RewindCause::Failover && (written > 0 || !found.is_noted) {
             changes.push(found.note.change(edits));
+        } else if written > 0 {
+            // A note would make the other nodes write all of their lost changes.
+            changes.push(notes::import(edits));
         }
         if !changes.is_empty() {
             self.write(session, &changes, state.position).await?;
@@ -211,7 +221,7 @@ impl PostgresStore {
         let (state, found) = self.compare(session).await?;
         match found.cause {
             RewindCause::Replacement => Ok((state, found)),
-            RewindCause::Failover | RewindCause::Restore => Err(PostgresError::Conflict),
+            _ => Err(PostgresError::Conflict),
         }
     }
 
@@ -231,10 +241,10 @@ impl PostgresStore {
     }
 }
 
-/// The edits that write lost rows again without undoing newer changes. Leaves the other rows in
-/// `lost`.
-fn replay(catalog: &Catalog, lost: &mut Vec<ChangedRow>) -> Vec<Edit> {
-    let chosen = applicable(catalog, lost, false);
+/// The edits that write the `wanted` rows again without undoing newer changes. Removes those that
+/// it writes from `lost`.
+fn replay(catalog: &Catalog, wanted: &[ChangedRow], lost: &mut Vec<ChangedRow>) -> Vec<Edit> {
+    let chosen = applicable(catalog, wanted, false);
     let names: HashSet<_> = chosen.iter().map(merge::name).collect();
     match merge::plan(catalog, chosen, false) {
         Ok(plan) => {

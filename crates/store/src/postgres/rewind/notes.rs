@@ -43,6 +43,15 @@ impl RecoveryNote {
     }
 }
 
+/// A change without a note, which the history lists as an import.
+pub fn import(edits: Vec<Edit>) -> StoredChange {
+    let origin = json!({"id": Uuid::new_v4(), "source": "import", "at": row::now()});
+    StoredChange {
+        origin: origin.to_string().into(),
+        edits,
+    }
+}
+
 /// The notes in an origin.
 #[derive(Default, Deserialize)]
 pub struct OriginNotes {
