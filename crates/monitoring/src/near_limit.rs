@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use troop_admin_core::all_nodes::{self, NodeLabel, NodeQuery};
 use troop_admin_core::context::AdminContext;
+use troop_admin_core::followers::quotas::QuotaAnnouncement;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
@@ -28,6 +29,7 @@ const MAX_COUNTERS: usize = 1_000;
 pub fn endpoints(table: &mut EndpointTable) {
     table.answer::<NearLimitQuery>();
     table.answer::<LimitPeaksQuery>();
+    table.answer::<QuotaAnnouncement>();
     table
         .set("/near-limit", "GET", handler(list))
         .summary("Consumers that have used most of a rate limit in the last hour")

@@ -9,7 +9,7 @@ use troop_actors::upstreams::Upstreams;
 use troop_admin_core::all_nodes::QueryEntry;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::followers::exchange::{self, MemberExchange};
-use troop_admin_core::followers::{directory, queries};
+use troop_admin_core::followers::{directory, queries, quotas};
 use troop_admin_core::peers::database::log_earlier_commands;
 use troop_authority::replication::command_log::{CommandLog, CommandReader};
 use troop_followers::MemberLink;
@@ -35,6 +35,10 @@ struct FollowerParts {
     exchange: OnceLock<Arc<MemberExchange>>,
 }
 
+/// The context of a member that accepts followers.
+#[derive(Default)]
+struct MemberContext(OnceLock<Weak<AdminContext>>);
+
 fn follower_parts(services: &Services) -> Arc<FollowerParts> {
     services.shared.get(FollowerParts::default)
 }
@@ -43,7 +47,7 @@ fn follower_parts(services: &Services) -> Arc<FollowerParts> {
 pub async fn start_follower_limits(services: &Services, link: &Arc<MemberLink>) {
     let nodes = MemberExchange::saved_nodes(services).await;
     let nodes = nodes.unwrap_or(FEWEST_NODES);
-    let limits = FollowerLimits::start(Arc::clone(link), nodes, &services.metrics);
+    let limits = FollowerLimits::start(Arc::clone(link), nodes, services).await;
 
     let _ = services.quota.set(Arc::clone(&limits) as Arc<_>);
     let _ = follower_parts(services).limits.set(limits);
@@ -62,8 +66,11 @@ pub async fn start(
     if let Some(followers) = context.running.followers() {
         restore_commands(context, postgres).await;
         exchange::serve(context, followers);
+        let member = services.shared.get(MemberContext::default);
+        let _ = member.0.set(Arc::downgrade(context));
         if let Some(quota) = services.quota.get() {
             limits::member::serve(followers, Arc::clone(quota), services);
+            actix_rt::spawn(quotas::announce_regularly(Arc::downgrade(context)));
         }
         if context.options.respects_owners {
             actix_rt::spawn(share_endpoints(
@@ -236,9 +243,16 @@ pub fn begin_stop(services: &Services) {
     }
 }
 
-/// Gives a follower's member what would otherwise be lost. Call it after the last request.
+/// Passes on what would otherwise be lost with this process. Call it after the last request.
 pub async fn finish(services: &Services) {
-    if let Some(exchange) = follower_parts(services).exchange.get() {
+    let parts = follower_parts(services);
+    if let (Some(exchange), Some(limits)) = (parts.exchange.get(), parts.limits.get()) {
         exchange.finish().await;
+        limits.finish().await;
+    }
+
+    let member = services.shared.get(MemberContext::default);
+    if let Some(context) = member.0.get().and_then(Weak::upgrade) {
+        quotas::finish(context).await;
     }
 }

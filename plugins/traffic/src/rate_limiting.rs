@@ -52,10 +52,10 @@
 //! | `cluster` | Shared across a [cluster](../reference/cluster.md#rate-limits-across-nodes) |
 //! | `redis` | In Redis, under Kong's keys, so Troop and Kong can share them |
 //!
-//! With `cluster`, limits are exact while the nodes are connected. Each counter has an owner, one
-//! of the nodes. The others get a share of the limit and ask the owner for more. Limits below 20
-//! per node are checked with the owner on every request. The `Remaining` headers show this node's
-//! view and may be too low. With `database = postgres`, nodes
+//! With `cluster`, limits are exact while the nodes are connected. So are the `Remaining` headers,
+//! until a client is so fast that nodes get
+//! [allowances](../reference/cluster-limits.md#how-requests-are-counted) for it. With
+//! `database = postgres`, nodes
 //! [exchange their counts](../reference/postgres.md#limits) through the database every 200 ms. A
 //! single node with the embedded store saves its counts every 5 to 60 seconds and when it stops.
 //! With `database = off`, this policy works like `local`, whose counts end with a restart.
@@ -71,7 +71,8 @@
 //! Redis is silent, it reconnects in the background, and requests don't wait for that.
 //!
 //! With `cluster`, if the node that owns the counter doesn't respond within 500 ms, each node
-//! counts by itself and allows its proportion of the limit. With either policy, set
+//! counts by itself and allows its proportion of the limit. A follower without a member allows its
+//! [share of what is left](../reference/cluster-limits.md#followers). With either policy, set
 //! `fault_tolerant` to `false` to return 500 instead.
 //!
 //! # Scope
@@ -377,7 +378,13 @@ impl RateLimiting {
             Ok(taken) => Ok(taken),
             Err(OwnerTimeout) if self.config.fault_tolerant => {
                 quota.note_local_count();
-                Ok(limits.take_locally(quota, counters, &self.limits, now))
+                let Some(share) = quota.fallback() else {
+                    return Ok(limits.take_locally(quota, counters, &self.limits, now));
+                };
+
+                // The box keeps this rare case from enlarging the state of every request.
+                let taken = Box::pin(limits.take(&*share, counters, &self.limits, now)).await;
+                taken.map_err(|OwnerTimeout| CountersUnavailable)
             }
             Err(OwnerTimeout) => Err(CountersUnavailable),
         }

@@ -389,6 +389,30 @@ impl ResponseRateLimiting {
         identifier: &Identifier<'_>,
         now: Moment,
     ) -> Result<InitialCounts, CountersUnavailable> {
+        let mut counts = self.read_shared(quota, identifier, now).await;
+        if counts.is_err() {
+            if !self.config.fault_tolerant {
+                return Err(CountersUnavailable);
+            }
+            quota.note_local_count();
+            if let Some(share) = quota.fallback() {
+                counts = self.read_shared(&share, identifier, now).await;
+            }
+        }
+
+        Ok(counts.ok().flatten().unwrap_or_else(|| {
+            let nodes = i64::try_from(quota.nodes()).unwrap_or(1);
+            self.local(local_counters, identifier, now, nodes)
+        }))
+    }
+
+    /// Returns `None` if there are too many windows to share another one.
+    async fn read_shared(
+        &self,
+        quota: &Arc<dyn Quota>,
+        identifier: &Identifier<'_>,
+        now: Moment,
+    ) -> Result<Option<InitialCounts>, OwnerTimeout> {
         let (mut all, mut windows, mut end) = (Vec::new(), Vec::new(), None);
         for limit in &self.limits {
             let cluster_limits = ClusterLimits {
@@ -399,32 +423,21 @@ impl ResponseRateLimiting {
             let key = self.scope.key(identifier, &limit.name);
             let (mut counted, mut of_limit) = ([0; 6], Vec::new());
             for NamedLimitWindow { period, limit, .. } in &limit.windows {
-                match cluster_limits
-                    .counted(&**quota, (*period, *limit), now, &mut end)
-                    .await
-                {
-                    Ok(Some(known)) => counted[*period as usize] = known,
-                    Err(OwnerTimeout) if !self.config.fault_tolerant => {
-                        return Err(CountersUnavailable);
-                    }
-                    missed => {
-                        if missed.is_err() {
-                            quota.note_local_count();
-                        }
-                        let nodes = i64::try_from(quota.nodes()).unwrap_or(1);
-                        return Ok(self.local(local_counters, identifier, now, nodes));
-                    }
-                }
+                let known = cluster_limits.counted(&**quota, (*period, *limit), now, &mut end);
+                let Some(known) = known.await? else {
+                    return Ok(None);
+                };
+                counted[*period as usize] = known;
                 of_limit.push(key.within(*period, now.start(*period)));
             }
             all.push(counted);
             windows.push(of_limit);
         }
-        Ok(InitialCounts {
+        Ok(Some(InitialCounts {
             counted: all,
             client_counters: ClientCounters::Cluster(quota.clone(), windows),
             now,
-        })
+        }))
     }
 
     /// Counts costs in the windows of all periods. For shared limits, only in those that have a

@@ -7,6 +7,7 @@ mod limits;
 mod outages;
 mod peer;
 mod protocol;
+mod quotas;
 mod rights;
 mod status;
 mod wire;

@@ -2,13 +2,13 @@
 //!
 //! The follower sends the last uses of credentials and routes, which would otherwise end with it.
 //! It gets the commands that it lacks, such as purges of the cache, the addresses of Kubernetes
-//! pods, and the number of nodes that share the limits. A member that has news tells its followers
-//! to ask at once.
+//! pods, the time, and the number of nodes that share the limits. A member that has news tells its
+//! followers to ask at once.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use troop_authority::replication::command_log::{
     CommandLog, CommandPosition, CommandReader, UnreadCommands,
 };
+use troop_base::clock;
 use troop_followers::endpoints::{
     EndpointChanges, EndpointLog, EndpointPosition, FollowerEndpoints,
 };
@@ -27,6 +28,7 @@ use troop_followers::{ConnectedFollower, Followers, MemberLink};
 use troop_plugin::Services;
 use troop_runtime::services::quota::Quota;
 use troop_runtime::services::usage::{LastUse, UsageReport, hour};
+use troop_settings::value::Role;
 use uuid::Uuid;
 
 use super::directory::FollowerDirectory;
@@ -48,6 +50,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum time between two notices. Commands that come in between share the next one.
 const NEWS_INTERVAL: Duration = Duration::from_millis(100);
+/// How far a follower's clock may be off before it uses its member's time, as among members.
+const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(500);
 /// The maximum number of uses in a report, and of those that wait on a follower.
 const MAX_SENT_USES: usize = 4_000;
 const MAX_WAITING_USES: usize = 1_000_000;
@@ -65,10 +69,12 @@ struct FollowerReport {
 
 #[derive(Serialize, Deserialize)]
 struct MemberNews {
-    /// The number of members and followers.
+    /// The number of members and followers that proxy.
     nodes: usize,
     commands: UnreadCommands,
     endpoints: Option<EndpointChanges>,
+    /// The cluster's time, in milliseconds since the Unix epoch. Version 0.3.0 doesn't send it.
+    time: Option<u64>,
 }
 
 /// How many followers of all members may be serving requests.
@@ -140,19 +146,46 @@ fn respond(context: &AdminContext, follower: &ConnectedFollower, body: &[u8]) ->
         services.usage.merge(UsageReport { since, uses });
     }
 
-    // The count of all followers can be a second old, so it may lack the one that asks.
-    let of_all = services.shared.get(ServingFollowers::default);
-    let own = context.running.followers()?.connected_count();
-    let followers = own.max(of_all.0.load(Ordering::Relaxed));
-    let overview = context.peers.overview();
-    let members = overview.map_or(1, |overview| overview.status.members.len().max(1));
-
     let news = MemberNews {
-        nodes: members + followers,
+        nodes: proxying_nodes(context, context.running.followers()?),
         commands: CommandLog::of(services).unread(&report.commands),
         endpoints: EndpointLog::of(services).changes_since(report.endpoints),
+        time: Some(clock::unix_millis(SystemTime::now())),
     };
     Some(serde_json::to_vec(&news).ok()?.into())
+}
+
+/// The number of nodes among which followers divide a limit during an outage. The other members are
+/// assumed to have the same role as this one.
+pub(super) fn proxying_nodes(context: &AdminContext, own: &Followers) -> usize {
+    // The count of all followers can be a second old, so it may lack one that has just connected.
+    let of_all = context.services.shared.get(ServingFollowers::default);
+    let followers = own.connected_count().max(of_all.0.load(Ordering::Relaxed));
+
+    let settings = context.node.configuration.load();
+    if settings["role"] == Role::ControlPlane.as_str() || settings["proxy_listen"][0] == "off" {
+        return followers;
+    }
+    let overview = context.peers.overview();
+    followers + overview.map_or(1, |overview| overview.status.members.len().max(1))
+}
+
+/// Makes this follower use its member's time for windows and expiry, if its own is certainly wrong.
+/// The member has read its clock at some point of the `round_trip` that has just ended.
+fn correct_clock(member_time: u64, round_trip: Duration) {
+    let midway = SystemTime::now() - round_trip / 2;
+    let error = Duration::from_millis(member_time.abs_diff(clock::unix_millis(midway)));
+    if error <= MAX_CLOCK_OFFSET + round_trip / 2 {
+        return;
+    }
+
+    let own_time = midway.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let behind_ms = (member_time as i64).saturating_sub(own_time.as_millis() as i64);
+    tracing::warn!(
+        behind_ms,
+        "this follower's time differs from its member's; using the member's"
+    );
+    clock::correct(behind_ms);
 }
 
 /// The last uses that a follower hasn't sent yet.
@@ -271,6 +304,7 @@ impl MemberExchange {
         };
         let body = serde_json::to_vec(&report).unwrap_or_default();
 
+        let sent = Instant::now();
         let response = self.link.call(TOPIC, body.into(), CALL_TIMEOUT).await;
         let news = response
             .map_err(|error| error.to_string())
@@ -278,7 +312,12 @@ impl MemberExchange {
                 serde_json::from_slice::<MemberNews>(&body).map_err(|error| error.to_string())
             });
         match news {
-            Ok(news) => self.apply(news).await,
+            Ok(news) => {
+                if let Some(time) = news.time {
+                    correct_clock(time, sent.elapsed());
+                }
+                self.apply(news).await;
+            }
             Err(error) => {
                 tracing::debug!(error, "cannot get the member's commands; will retry");
                 self.uses.add(&report.uses);

@@ -4,6 +4,7 @@ mod data_plane_metrics;
 pub mod directory;
 pub mod exchange;
 pub mod queries;
+pub mod quotas;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

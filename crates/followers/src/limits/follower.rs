@@ -1,42 +1,50 @@
 //! On a follower: lets the member decide each request of a shared limit.
 //!
-//! Workers queue their questions, and one task sends all that are waiting as a batch. Without a
-//! member that responds, a question is undecided at once. The plugin then does what it does on a
-//! member whose owner is silent: it allows this node's share of the limit, or rejects the request.
+//! Workers queue their questions, and one task sends all that are waiting as a batch. Questions
+//! outlive a connection, so a follower can move to another member without failing any. Once no
+//! member has responded for a while, they are undecided at once. The plugin then uses this node's
+//! share of the limit, or rejects the request.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, SystemTime};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use prometheus::IntCounter;
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use troop_base::log_throttle::LogThrottle;
 use troop_runtime::metrics::Metrics;
+use troop_runtime::services::Services;
 use troop_runtime::services::counters::{CounterKey, Moment};
+use troop_runtime::services::disk_cache::DiskCache;
 use troop_runtime::services::quota::{
     CountFuture, CountOutcome, LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome,
 };
 
 use super::messages::{
-    self, Batch, MAX_BATCH, MAX_COST, MAX_OPEN_BATCHES, NamedWindow, Question, TOPIC, Verdict,
+    self, Batch, MAX_BATCH, MAX_OPEN_BATCHES, NamedWindow, Question, TOPIC, UsedQuota, Verdict,
 };
+use super::share::{LocalShare, SavedShare};
 use super::windows::{KnownWindow, KnownWindows};
-use crate::{CallError, MemberLink};
+use super::{news, now};
+use crate::{CallError, ConnectedMember, MemberLink};
 
 /// The maximum number of questions that wait to be sent. Further ones are undecided.
 const MAX_WAITING: usize = 8_192;
-/// The maximum number of windows with charges that wait to be sent.
-const MAX_CHARGED_WINDOWS: usize = 16_384;
-/// A member that has responded to nothing for this long gets no questions until it does.
+/// Requests stop waiting for a member when there has been no connection or no response this long.
 const SILENT_AFTER: Duration = Duration::from_millis(500);
 /// How long a late response is waited for, although no request needs it any more.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to try a silent member again, or to send charges that had to wait.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The key under which the counts and the waiting charges are saved.
+const SAVED_SHARE: &str = "share of rate limits";
+/// How often they are saved. A large file is saved less often, a second later for this many counts.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+const SAVED_PER_SECOND: usize = 2_000;
+/// How long a follower that stops waits for its disk.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 type WaitingQuestion = (Question, oneshot::Sender<Verdict>);
 
@@ -45,9 +53,9 @@ pub struct FollowerLimits {
     link: Arc<MemberLink>,
     windows: KnownWindows,
     questions: mpsc::Sender<WaitingQuestion>,
-    /// The costs that the member hasn't got yet, by the names of their windows.
-    charges: Mutex<HashMap<u128, (NamedWindow, i64)>>,
-    has_charges: Notify,
+    share: Arc<LocalShare>,
+    /// It is locked during a save, and `None` after the last one.
+    disk: Mutex<Option<DiskCache>>,
     /// The number of batches that have got a response.
     responses: AtomicU64,
     is_member_silent: AtomicBool,
@@ -55,7 +63,6 @@ pub struct FollowerLimits {
     /// since the Unix epoch.
     undecided_since: AtomicU64,
     undecided_log: LogThrottle,
-    nodes: AtomicUsize,
     metrics: LimitMetrics,
 }
 
@@ -90,41 +97,93 @@ impl LimitMetrics {
     }
 }
 
-fn now() -> Moment {
-    SystemTime::now().into()
+fn is_open(member: &Option<Arc<ConnectedMember>>) -> bool {
+    member.as_ref().is_some_and(|it| !it.connection.is_closed())
 }
 
 impl FollowerLimits {
     /// Starts the task that sends questions. Call it on the thread of the link's connection.
-    /// `nodes` is the number of all nodes, as it was last known.
-    pub fn start(link: Arc<MemberLink>, nodes: usize, metrics: &Metrics) -> Arc<Self> {
+    /// `nodes` is the number of nodes that proxy, as it was last known.
+    pub async fn start(link: Arc<MemberLink>, nodes: usize, services: &Services) -> Arc<Self> {
+        let (disk, metrics) = (&services.disk_cache, LimitMetrics::new(&services.metrics));
+        let saved: SavedShare = disk.load(SAVED_SHARE).await.unwrap_or_default();
+        let has_saved_charges = !saved.1.is_empty();
+        let share = Arc::new(LocalShare::new(saved, nodes, metrics.lost_costs.clone()));
+        share.drop_ended();
+        news::follow(&link, Arc::clone(&share));
+
         let (questions, waiting) = mpsc::channel(MAX_WAITING);
         let limits = Arc::new(Self {
             link,
             windows: KnownWindows::default(),
             questions,
-            charges: Mutex::default(),
-            has_charges: Notify::new(),
+            share,
+            disk: Mutex::new(Some(disk.clone())),
             responses: AtomicU64::new(0),
             is_member_silent: AtomicBool::new(false),
             undecided_since: AtomicU64::new(0),
             undecided_log: LogThrottle::default(),
-            nodes: AtomicUsize::new(nodes),
-            metrics: LimitMetrics::new(metrics),
+            metrics,
         });
 
         tokio::spawn(Arc::clone(&limits).send_batches(waiting));
+        tokio::spawn(Arc::clone(&limits).keep_saving(has_saved_charges));
         limits
     }
 
-    /// Notes the number of all nodes, which a member has just told this one.
+    /// Notes the number of nodes that proxy, which a member has just told this one.
     pub fn set_nodes(&self, nodes: usize) {
-        self.nodes.store(nodes, Ordering::Relaxed);
+        self.share.nodes.store(nodes, Ordering::Relaxed);
         self.undecided_since.store(0, Ordering::Relaxed);
     }
 
     fn can_ask(&self) -> bool {
-        !self.is_member_silent.load(Ordering::Relaxed) && self.link.is_connected()
+        !self.is_member_silent.load(Ordering::Relaxed)
+    }
+
+    async fn keep_saving(self: Arc<Self>, mut has_saved_charges: bool) {
+        let mut saved_counts = 0;
+        loop {
+            let delay = Duration::from_secs((saved_counts / SAVED_PER_SECOND) as u64);
+            sleep(SAVE_INTERVAL + delay).await;
+            self.share.drop_ended();
+
+            let disk = self.disk.lock().await;
+            let Some(disk) = disk.as_ref() else {
+                return;
+            };
+
+            // Charges that are about to be sent must not be sent again after a crash.
+            let mut charges = self.share.charges.all();
+            charges.retain(|(window, _)| window.is_long() && !self.can_ask());
+            let has_changed = self.share.used.lock().take_changed();
+            if has_changed || has_saved_charges || !charges.is_empty() {
+                has_saved_charges = !charges.is_empty();
+                saved_counts = self.save(disk, charges).await;
+            }
+        }
+    }
+
+    /// Returns the number of counts.
+    async fn save(&self, disk: &DiskCache, charges: Vec<(NamedWindow, i64)>) -> usize {
+        let saved: SavedShare = (self.share.used.lock().to_saved(), charges);
+        if let Err(error) = disk.save(SAVED_SHARE, &saved).await {
+            tracing::warn!(%error, "cannot save the counts of rate limits");
+        }
+        saved.0.len()
+    }
+
+    /// Leaves the counts and the waiting charges to the next process.
+    pub async fn finish(&self) {
+        let saving = async {
+            let Some(disk) = self.disk.lock().await.take() else {
+                return;
+            };
+            self.save(&disk, self.share.charges.take(usize::MAX)).await;
+        };
+        if timeout(STOP_TIMEOUT, saving).await.is_err() {
+            tracing::warn!("timed out saving the counts of rate limits");
+        }
     }
 
     /// Waits at most `limit` for the member's verdict.
@@ -158,21 +217,29 @@ impl FollowerLimits {
 
     async fn send_batches(self: Arc<Self>, mut waiting: mpsc::Receiver<WaitingQuestion>) {
         let open_batches = Arc::new(Semaphore::new(MAX_OPEN_BATCHES));
+        let mut connections = self.link.connections();
         while let Ok(turn) = Arc::clone(&open_batches).acquire_owned().await {
+            self.wait_for_connection(&mut connections).await;
+
             let mut taken = Vec::new();
-            let is_silent = || self.is_member_silent.load(Ordering::Relaxed);
-            let needs_retry = is_silent() || !self.charges.lock().is_empty();
+            let is_silent = || !self.can_ask();
+            let needs_retry = is_silent() || !self.share.charges.is_empty();
             tokio::select! {
                 biased;
                 _ = waiting.recv_many(&mut taken, MAX_BATCH) => {}
-                () = self.has_charges.notified() => {}
+                () = self.share.charges.added.notified() => {}
+                _ = connections.changed() => {}
                 () = sleep(RETRY_INTERVAL), if needs_retry => {}
             }
 
             // Requests that have stopped waiting must not be counted.
             taken.retain(|(_, reply_to)| !reply_to.is_closed());
             let (questions, replies): (Vec<_>, Vec<_>) = taken.into_iter().unzip();
-            let charges = self.take_charges();
+            let charges = if is_silent() {
+                Vec::new()
+            } else {
+                self.share.charges.take(MAX_BATCH)
+            };
 
             // An empty batch finds out whether a silent member is back. One at a time is enough.
             let is_probe = is_silent() && open_batches.available_permits() == MAX_OPEN_BATCHES - 1;
@@ -195,20 +262,22 @@ impl FollowerLimits {
         }
     }
 
-    /// The charges for the next batch. They wait while there is no member.
-    fn take_charges(&self) -> Vec<(NamedWindow, i64)> {
-        let mut waiting = self.charges.lock();
-        if waiting.is_empty() || !self.can_ask() {
-            return Vec::new();
+    /// Returns at once if there is a connection. Requests only wait for the next one at first.
+    async fn wait_for_connection(
+        &self,
+        connections: &mut watch::Receiver<Option<Arc<ConnectedMember>>>,
+    ) {
+        if is_open(&connections.borrow_and_update()) {
+            return;
         }
 
-        let taken = waiting.extract_if(|_, _| true).take(MAX_BATCH);
-        let taken = Vec::from_iter(taken.map(|(_, charge)| charge));
-        match waiting.is_empty() {
-            true => waiting.shrink_to(MAX_BATCH),
-            false => self.has_charges.notify_one(),
+        let mut connected = std::pin::pin!(async { connections.wait_for(is_open).await.is_ok() });
+        if timeout(SILENT_AFTER, &mut connected).await.is_err() {
+            tracing::debug!("there is no member; requests with limits no longer wait for one");
+            self.is_member_silent.store(true, Ordering::Relaxed);
+            connected.await;
         }
-        taken
+        self.is_member_silent.store(false, Ordering::Relaxed);
     }
 
     /// Waits for a response. If the member is silent, further requests don't wait for it.
@@ -225,17 +294,14 @@ impl FollowerLimits {
                     tracing::debug!("the member is silent; it gets no questions about limits");
                     self.is_member_silent.store(true, Ordering::Relaxed);
                     // This wakes the task that sends batches, which then keeps trying.
-                    self.has_charges.notify_one();
+                    self.share.charges.added.notify_one();
                 }
                 call.await
             }
         };
 
-        // If the connection has ended, the next member deserves a try.
-        if response != Err(CallError::TimedOut) {
-            self.is_member_silent.store(false, Ordering::Relaxed);
-        }
         if response.is_ok() {
+            self.is_member_silent.store(false, Ordering::Relaxed);
             self.responses.fetch_add(1, Ordering::Relaxed);
             self.undecided_since.store(0, Ordering::Relaxed);
         }
@@ -251,21 +317,16 @@ impl FollowerLimits {
     ) {
         let verdicts: Vec<Verdict> = match response {
             Ok(body) => messages::decode(&body).unwrap_or_default(),
-            // The member hasn't seen the charges, so they can be sent again.
-            Err(CallError::NotConnected | CallError::Busy) => {
-                for (window, cost) in batch.charges {
-                    self.keep_charge(window, cost);
-                }
-                return;
-            }
-            Err(error) => {
-                tracing::debug!(%error, "questions about shared limits have failed");
-                self.metrics.lost_costs.inc_by(batch.charges.len() as u64);
-                return;
-            }
+            Err(error) => return self.handle_failure(batch, replies, &error),
         };
 
         for ((question, reply_to), verdict) in batch.questions.iter().zip(replies).zip(verdicts) {
+            let mut used = self.share.used.lock();
+            for (window, left) in question.rests(&verdict) {
+                used.note(UsedQuota::new(window, left));
+            }
+            drop(used);
+
             // A request that has stopped waiting was rejected, canceled or counted on this node.
             if let Err(Verdict::Allowed(_)) = reply_to.send(verdict) {
                 self.undo(question);
@@ -273,29 +334,42 @@ impl FollowerLimits {
         }
     }
 
-    /// Returns what the member has counted for a question.
-    fn undo(&self, question: &Question) {
-        match question {
-            Question::CountRequest(windows) => {
-                for window in windows {
-                    self.keep_charge(*window, -1);
-                }
+    fn handle_failure(
+        &self,
+        batch: Batch,
+        replies: Vec<oneshot::Sender<Verdict>>,
+        error: &CallError,
+    ) {
+        tracing::debug!(%error, "questions about shared limits have failed");
+
+        // Charges are only sent again if the member can't have seen them.
+        if matches!(error, CallError::NotConnected | CallError::Busy) {
+            for (window, cost) in batch.charges {
+                self.share.charges.add(window, cost);
             }
-            Question::Spend(window, cost) => self.keep_charge(*window, -cost),
-            Question::Check(_) | Question::Read(_) => return,
+        } else {
+            self.metrics.lost_costs.inc_by(batch.charges.len() as u64);
         }
-        self.has_charges.notify_one();
+
+        // Counting a request twice is better than failing it. One that doesn't fit is undecided.
+        if matches!(error, CallError::NotConnected | CallError::ConnectionLost) {
+            for waiting in batch.questions.into_iter().zip(replies) {
+                let _ = self.questions.try_send(waiting);
+            }
+        }
     }
 
-    /// Adds a cost to those that wait to be sent.
-    fn keep_charge(&self, window: NamedWindow, cost: i64) {
-        let mut waiting = self.charges.lock();
-        if waiting.len() >= MAX_CHARGED_WINDOWS && !waiting.contains_key(&window.name) {
-            return self.metrics.lost_costs.inc();
+    /// Returns what the member has counted for a question.
+    fn undo(&self, question: &Question) {
+        let cost = match question {
+            Question::CountRequest(_) => 1,
+            Question::Spend(_, cost) => *cost,
+            Question::Check(_) | Question::Read(_) => return,
+        };
+        for window in question.windows() {
+            self.share.charges.add(*window, -cost);
         }
-
-        let (_, sum) = waiting.entry(window.name).or_insert((window, 0));
-        *sum = sum.saturating_add(cost).clamp(-MAX_COST, MAX_COST);
+        self.share.charges.added.notify_one();
     }
 
     async fn decide(
@@ -311,15 +385,11 @@ impl FollowerLimits {
             Verdict::UsedUp(left) if left.len() == 1 => (left[0], false),
             Verdict::TooManyWindows => return QuotaOutcome::TooManyWindows,
 
-            // A limit that was used up stays so, or the client would get this node's share too.
-            _ => {
-                return match self.windows.with_limit(key, window.limit) {
-                    Some(known) if known.left < action.needed() && !is_read => {
-                        QuotaOutcome::UsedUp(known.left)
-                    }
-                    _ => QuotaOutcome::Unknown,
-                };
-            }
+            // A limit that was used up stays so, even if it isn't fault-tolerant.
+            _ => match self.share.rest(&window) {
+                rest if rest < action.needed() && !is_read => (rest, false),
+                _ => return QuotaOutcome::Unknown,
+            },
         };
 
         let known = KnownWindow {
@@ -353,12 +423,10 @@ impl FollowerLimits {
         let known = Vec::from_iter(
             (windows.iter()).map(|(key, window)| self.windows.with_limit(*key, window.limit)),
         );
-        let last_known = || {
-            let each = named.iter().zip(&known);
-            Vec::from_iter(each.map(|(window, known)| known.map_or(window.whole(), |it| it.left)))
-        };
         if known.iter().flatten().any(|known| known.rejects(asked_at)) {
-            return CountOutcome::Rejected(last_known());
+            let each = named.iter().zip(&known);
+            let left = each.map(|(window, known)| known.map_or(window.whole(), |it| it.left));
+            return CountOutcome::Rejected(left.collect());
         }
 
         let (left, is_counted) = match self.ask(Question::CountRequest(named.clone()), limit).await
@@ -366,10 +434,13 @@ impl FollowerLimits {
             Verdict::Allowed(left) if left.len() == named.len() => (left, true),
             Verdict::UsedUp(left) if left.len() == named.len() => (left, false),
             Verdict::TooManyWindows => return CountOutcome::SpendEach,
-            _ if last_known().iter().any(|left| *left < 1) => {
-                return CountOutcome::Rejected(last_known());
+            _ => {
+                let rests: Vec<i64> = named.iter().map(|it| self.share.rest(it)).collect();
+                if rests.iter().all(|rest| *rest > 0) {
+                    return CountOutcome::Unknown;
+                }
+                (rests, false)
             }
-            _ => return CountOutcome::Unknown,
         };
 
         // Most clients never reach a limit, and nothing needs to be kept for them.
@@ -377,11 +448,8 @@ impl FollowerLimits {
         let keys = windows.iter().map(|(key, _)| *key);
         for ((key, window), left) in keys.zip(&named).zip(&left) {
             let known = KnownWindow {
-                window: *window,
-                left: *left,
-                asked_at,
                 was_used_up: !is_counted,
-                last_read: None,
+                ..KnownWindow::new(*window, *left, asked_at)
             };
             match has_reached_limit {
                 true => self.windows.set(key, known),
@@ -465,15 +533,22 @@ impl Quota for FollowerLimits {
     }
 
     fn charge(&self, key: CounterKey, cost: i64) {
-        match self.windows.charge(key, cost) {
-            Some(window) => self.keep_charge(window, cost),
-            None => self.metrics.lost_costs.inc(),
-        }
-        self.has_charges.notify_one();
+        let Some(KnownWindow { window, left, .. }) = self.windows.charge(key, cost) else {
+            return self.metrics.lost_costs.inc();
+        };
+
+        let estimate = UsedQuota::new(window, left);
+        self.share.used.lock().add(cost, estimate);
+        self.share.charges.add(window, cost);
+        self.share.charges.added.notify_one();
     }
 
     fn nodes(&self) -> usize {
-        self.nodes.load(Ordering::Relaxed)
+        self.share.nodes()
+    }
+
+    fn fallback(&self) -> Option<Arc<dyn Quota>> {
+        Some(Arc::clone(&self.share) as Arc<_>)
     }
 
     fn note_local_count(&self) {

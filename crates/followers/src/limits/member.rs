@@ -16,6 +16,7 @@ use troop_runtime::services::counters::{CounterKey, Moment};
 use troop_runtime::services::quota::{CountOutcome, Quota, QuotaAction, QuotaOutcome};
 
 use super::messages::{self, Batch, MAX_OPEN_BATCHES, NamedWindow, Question, TOPIC, Verdict};
+use super::news::QuotaNews;
 use crate::Followers;
 
 /// How long a batch waits for the members that own its counters. A request on the follower waits
@@ -32,8 +33,11 @@ pub fn serve(followers: &Followers, quota: Arc<dyn Quota>, services: &Services) 
     let limits = Arc::new(MemberLimits {
         quota,
         groups: CounterGroups::of(services),
+        news: QuotaNews::of(services),
         questions: questions.with_label_values(&[""; 0]),
     });
+
+    Arc::clone(&limits.news).serve(followers);
 
     let all_turns = Arc::new(Mutex::new(HashMap::<u64, Arc<FollowerTurns>>::new()));
     let of_departing = Arc::clone(&all_turns);
@@ -65,6 +69,7 @@ impl Default for FollowerTurns {
 struct MemberLimits {
     quota: Arc<dyn Quota>,
     groups: Arc<CounterGroups>,
+    news: Arc<QuotaNews>,
     questions: IntCounter,
 }
 
@@ -88,7 +93,19 @@ impl MemberLimits {
         self.questions.inc_by(batch.questions.len() as u64);
         let questions = batch.questions.iter();
         let verdicts = join_all(questions.map(|question| self.decide(question, end))).await;
+
+        for (question, verdict) in batch.questions.iter().zip(&verdicts) {
+            for (window, left) in question.rests(verdict) {
+                self.news.note(self.with_real_group(&window), left);
+            }
+        }
         Ok(messages::encode(&verdicts))
+    }
+
+    /// A follower must not be able to invent groups, which decide what a full table drops.
+    fn with_real_group(&self, window: &NamedWindow) -> NamedWindow {
+        let group = self.key(window).group();
+        NamedWindow { group, ..*window }
     }
 
     fn key(&self, window: &NamedWindow) -> CounterKey {
@@ -102,6 +119,10 @@ impl MemberLimits {
             self.request(window, QuotaAction::Check, end).await;
         }
         self.quota.charge(key, cost);
+
+        if let Some(left) = self.quota.left(key) {
+            self.news.add(self.with_real_group(window), cost, left);
+        }
     }
 
     async fn decide(&self, question: &Question, end: Instant) -> Verdict {

@@ -4,10 +4,18 @@
 
 use bincode::{Decode, Encode, config};
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use troop_runtime::services::counters::{Moment, Period};
 use troop_runtime::services::quota::{LimitWindow, QuotaAction};
 
 pub const TOPIC: &str = "limits";
+/// The topic of a member's notices with a list of [`UsedQuota`], and of calls for a [`QuotaPage`].
+pub const QUOTAS_TOPIC: &str = "quotas";
+/// The maximum number of quotas in a notice or a page. Such a message is small enough to be sent
+/// before a goodbye.
+pub const MAX_QUOTAS: usize = 200;
+/// The minimum length of the windows that are announced and saved, in milliseconds.
+const MIN_LONG_WINDOW: u64 = 3_600_000;
 /// The maximum number of questions in a batch, and also of charges.
 pub const MAX_BATCH: usize = 64;
 /// The maximum number of a follower's batches that have no response yet.
@@ -18,7 +26,7 @@ pub const MAX_COST: i64 = 1 << 40;
 const MAX_DECODED: usize = 128 << 10;
 
 /// A window of a limit, as all nodes know it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 pub struct NamedWindow {
     pub name: u128,
     /// The group of the limit's keys.
@@ -57,6 +65,10 @@ impl NamedWindow {
         i64::try_from(self.limit).unwrap_or(i64::MAX)
     }
 
+    pub fn is_long(&self) -> bool {
+        self.until.saturating_sub(self.since) >= MIN_LONG_WINDOW
+    }
+
     fn is_valid(&self) -> bool {
         self.since < self.until && self.limit <= 1 << 53
     }
@@ -79,6 +91,26 @@ impl Question {
             QuotaAction::Check => Self::Check(window),
             QuotaAction::Count { .. } => Self::Read(window),
         }
+    }
+
+    pub fn windows(&self) -> &[NamedWindow] {
+        match self {
+            Self::CountRequest(windows) => windows,
+            Self::Spend(window, _) | Self::Check(window) | Self::Read(window) => {
+                std::slice::from_ref(window)
+            }
+        }
+    }
+
+    /// What the verdict says is left of each window. It omits those that seem to be unused, as a
+    /// member that rejects a request doesn't look up the client's longer windows.
+    pub fn rests(&self, verdict: &Verdict) -> impl Iterator<Item = (NamedWindow, i64)> {
+        let left = match verdict {
+            Verdict::Allowed(left) | Verdict::UsedUp(left) => left.as_slice(),
+            Verdict::Unknown | Verdict::TooManyWindows => &[],
+        };
+        let rests = self.windows().iter().copied().zip(left.iter().copied());
+        rests.filter(|(window, left)| *left < window.whole())
     }
 
     fn is_valid(&self) -> bool {
@@ -123,6 +155,40 @@ impl Batch {
     }
 }
 
+/// How much all nodes had used of a window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+pub struct UsedQuota {
+    pub window: NamedWindow,
+    pub used: i64,
+    /// When that was, in milliseconds since the Unix epoch.
+    pub at: u64,
+}
+
+impl UsedQuota {
+    /// The count of a window of which this much is left now.
+    pub(super) fn new(window: NamedWindow, left: i64) -> Self {
+        Self {
+            window,
+            used: window.whole().saturating_sub(left),
+            at: super::now().0,
+        }
+    }
+}
+
+/// Asks for the quotas that have changed since a time, beginning with the name `first`.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub struct QuotaPageRequest {
+    pub since: u64,
+    pub first: u128,
+}
+
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub struct QuotaPage {
+    pub quotas: Vec<UsedQuota>,
+    /// The name with which the next page begins, if there is one.
+    pub next: Option<u128>,
+}
+
 pub fn encode(message: &impl Encode) -> Bytes {
     let encoded = bincode::encode_to_vec(message, config::standard());
     encoded.expect("these types can always be encoded").into()
@@ -159,6 +225,19 @@ mod tests {
 
         let verdicts = vec![Verdict::UsedUp(vec![0]), Verdict::TooManyWindows];
         assert_eq!(encode(&verdicts), vec![2, 1, 1, 0, 3]);
+
+        let (since, first) = (7, 8);
+        assert_eq!(encode(&QuotaPageRequest { since, first }), vec![7, 8]);
+        let quota = UsedQuota {
+            window: WINDOW,
+            used: 1,
+            at: 7,
+        };
+        let page = QuotaPage {
+            quotas: vec![quota],
+            next: Some(8),
+        };
+        assert_eq!(encode(&page), [&[1][..], &window, &[2, 7, 1, 8]].concat());
     }
 
     #[test]

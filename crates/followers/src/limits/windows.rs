@@ -1,5 +1,5 @@
 //! What a follower remembers about the windows that it has asked about. Plugins only have a key
-//! when they correct a cost, and a limit that was used up must stay so without a member.
+//! when they correct a cost, and a client whose limit is used up shouldn't cause many questions.
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -33,6 +33,16 @@ pub(super) struct KnownWindow {
 }
 
 impl KnownWindow {
+    pub fn new(window: NamedWindow, left: i64, asked_at: Moment) -> Self {
+        Self {
+            window,
+            left,
+            asked_at,
+            was_used_up: false,
+            last_read: None,
+        }
+    }
+
     pub fn rejects(&self, now: Moment) -> bool {
         self.was_used_up && self.left < 1 && now.0.abs_diff(self.asked_at.0) < REJECTS_FOR
     }
@@ -78,11 +88,11 @@ impl KnownWindows {
     }
 
     /// Subtracts a cost from what is left. Returns the window if it is known.
-    pub fn charge(&self, key: CounterKey, cost: i64) -> Option<NamedWindow> {
+    pub fn charge(&self, key: CounterKey, cost: i64) -> Option<KnownWindow> {
         let mut shard = self.shard(key).lock();
         let known = shard.get_mut(&key)?;
         known.left = known.left.saturating_sub(cost);
-        Some(known.window)
+        Some(*known)
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::services::counters::{CounterKey, Moment};
@@ -137,6 +138,14 @@ pub trait Quota: Send + Sync {
 
     /// Notes that a request was only counted on this node, because the owner has not responded.
     fn note_local_count(&self);
+
+    /// Decides the requests that no other node has decided in time. It allows this node's share of
+    /// what is left, and adds that to the shared counts later. Without one, plugins count a share
+    /// of the whole limit in their local counters.
+    #[doc(hidden)]
+    fn fallback(&self) -> Option<Arc<dyn Quota>> {
+        None
+    }
 
     /// When windows were last dropped before their end, because there were too many.
     fn last_overflow(&self) -> Option<Moment> {

@@ -65,10 +65,33 @@ struct ClusterRequest<'a> {
     now: Moment,
     /// Whether the request counts even if it is rejected.
     has_penalty: bool,
+    /// Whether `quota` is only this node's share, of which no other node has reserved anything.
+    is_alone: bool,
     /// Until when it waits for owners.
     end: Option<Instant>,
     /// The windows in which it has spent its cost.
     spent: Vec<CounterKey>,
+}
+
+impl<'a> ClusterRequest<'a> {
+    fn new(
+        quota: &'a dyn Quota,
+        client: &'a str,
+        cost: i64,
+        now: Moment,
+        has_penalty: bool,
+    ) -> Self {
+        Self {
+            quota,
+            client,
+            cost,
+            now,
+            has_penalty,
+            is_alone: false,
+            end: None,
+            spent: Vec::new(),
+        }
+    }
 }
 
 impl Drop for ClusterRequest<'_> {
@@ -105,17 +128,24 @@ impl LimitCounters {
         now: Moment,
         is_last: bool,
     ) -> (Vec<LimitUsage>, CountedIn) {
-        let mut nodes = 1;
+        let (mut nodes, mut place) = (1, CountedIn::Store);
         let has_penalty = self.has_penalty && is_last;
         let counted = match &self.store {
             CounterStore::Local(_) => None,
             CounterStore::Cluster(services) => match services.quota.get() {
                 Some(quota) => {
-                    let counted = self.take_from_cluster(&**quota, client, cost, now, has_penalty);
-                    let counted = counted.await;
+                    let request = ClusterRequest::new(&**quota, client, cost, now, has_penalty);
+                    let mut counted = self.take_from_cluster(request).await;
                     if counted.is_none() {
                         quota.note_local_count();
-                        nodes = quota.nodes();
+                        (nodes, place) = (quota.nodes(), CountedIn::Node);
+
+                        if let Some(share) = quota.fallback() {
+                            let mut request =
+                                ClusterRequest::new(&*share, client, cost, now, has_penalty);
+                            request.is_alone = true;
+                            counted = self.take_from_cluster(request).await;
+                        }
                     }
                     counted
                 }
@@ -137,7 +167,7 @@ impl LimitCounters {
             }
         };
         let ((counts, is_allowed), place) = match counted {
-            Some(counted) => (counted, CountedIn::Store),
+            Some(counted) => (counted, place),
             None => (
                 self.take_locally(client, cost, now, nodes, has_penalty),
                 CountedIn::Node,
@@ -159,10 +189,15 @@ impl LimitCounters {
                 None => add_in_redis(&**redis, &windows, amount),
             };
         }
+
+        let quota = self.quota().and_then(|quota| match place {
+            CountedIn::Store => Some(Arc::clone(quota)),
+            CountedIn::Node => quota.fallback(),
+        });
         for limit in &self.limits {
             let window = RateWindow::at(at, limit.length);
             let key = self.key(client, window);
-            match self.quota().filter(|_| place == CountedIn::Store) {
+            match &quota {
                 // unlike a refund, this reaches the owner, so that other nodes can use it
                 Some(quota) => quota.charge(key, amount),
                 None => self
@@ -383,28 +418,15 @@ impl LimitCounters {
     /// Counts with all nodes of the cluster. `None` if an owner doesn't respond in time.
     async fn take_from_cluster(
         &self,
-        quota: &dyn Quota,
-        client: &str,
-        cost: i64,
-        now: Moment,
-        has_penalty: bool,
+        mut request: ClusterRequest<'_>,
     ) -> Option<(Vec<WindowCounts>, bool)> {
-        let mut request = ClusterRequest {
-            quota,
-            client,
-            cost,
-            now,
-            has_penalty,
-            end: None,
-            spent: Vec::new(),
-        };
         let mut counts = Vec::with_capacity(self.limits.len());
         for limit in &self.limits {
             counts.push(self.count_in_cluster(*limit, &mut request).await?);
         }
 
-        let is_allowed = self.all_have_room(&counts, cost, now);
-        if is_allowed || has_penalty {
+        let is_allowed = self.all_have_room(&counts, request.cost, request.now);
+        if is_allowed || request.has_penalty {
             // The cost stays counted.
             request.spent.clear();
         }
@@ -462,7 +484,7 @@ impl LimitCounters {
         let count = QuotaAction::Count { since: Moment(0) };
         let earlier_count = || used(quota.attempt(key, whole, count, now));
         let is_undecided = !has_room(counts.current) && earlier_count().is_none_or(has_room);
-        if is_undecided {
+        if is_undecided && !request.is_alone {
             let exact = quota.request(key, shared(), count, time_left(end));
             counts.current = used(exact.await).unwrap_or(counts.current);
         }

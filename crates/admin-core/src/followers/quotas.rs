@@ -1,0 +1,79 @@
+//! Prepares the followers of all members for an outage, in which they divide the rest of each limit
+//! among themselves. For that, they need the counts and the number of nodes.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use troop_followers::limits::QuotaNews;
+use troop_followers::limits::messages::UsedQuota;
+
+use super::exchange;
+use crate::all_nodes::NodeQuery;
+use crate::context::AdminContext;
+
+/// How often a member sends one notice with counts.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// How many notices a member sends when it stops. They must fit into a connection's queue.
+const MAX_LAST_NOTICES: usize = 32;
+/// Followers learn the number of nodes at once if it has changed by one part in this many.
+const NOTICEABLE_CHANGE: usize = 8;
+
+/// Tells the other members what clients have used through the sender's followers.
+#[derive(Serialize, Deserialize)]
+pub struct QuotaAnnouncement(Vec<UsedQuota>);
+
+impl NodeQuery for QuotaAnnouncement {
+    const NAME: &'static str = "quota_announcement";
+    type Response = ();
+
+    fn respond(self, context: &AdminContext) {
+        if context.running.followers().is_some() {
+            QuotaNews::of(&context.services).merge(self.0);
+        }
+    }
+}
+
+/// Runs on a member that accepts followers, until it stops.
+pub async fn announce_regularly(context: Weak<AdminContext>) {
+    let mut announced_nodes = 0;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(context) = context.upgrade() else {
+            return;
+        };
+        let Some(followers) = context.running.followers() else {
+            return;
+        };
+
+        let nodes = exchange::proxying_nodes(&context, followers);
+        if nodes.abs_diff(announced_nodes) > announced_nodes / NOTICEABLE_CHANGE {
+            announced_nodes = nodes;
+            exchange::announce_news(followers);
+        }
+
+        // A silent member must not delay the next notice.
+        if let Some(quotas) = QuotaNews::of(&context.services).announce(followers) {
+            tokio::spawn(tell_members(Arc::clone(&context), quotas));
+        }
+    }
+}
+
+/// Announces what is left to announce. Call it before the member disconnects its followers.
+pub async fn finish(context: Arc<AdminContext>) {
+    let Some(followers) = context.running.followers() else {
+        return;
+    };
+
+    let news = QuotaNews::of(&context.services);
+    let notices = std::iter::from_fn(|| news.announce(followers)).take(MAX_LAST_NOTICES);
+    join_all(notices.map(|quotas| tell_members(Arc::clone(&context), quotas))).await;
+}
+
+async fn tell_members(context: Arc<AdminContext>, quotas: Vec<UsedQuota>) {
+    if !quotas.is_empty() {
+        let body = serde_json::to_vec(&QuotaAnnouncement(quotas)).unwrap_or_default();
+        context.peers.ask_all(QuotaAnnouncement::NAME, &body).await;
+    }
+}
