@@ -9,6 +9,7 @@ mod outages;
 mod peer;
 mod proposals;
 mod protocol;
+mod quotas;
 mod rights;
 mod status;
 mod versions;

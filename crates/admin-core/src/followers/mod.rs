@@ -6,6 +6,7 @@ pub mod exchange;
 pub mod origins;
 pub mod proposals;
 pub mod queries;
+pub mod quotas;
 pub(crate) mod relay;
 pub mod wait;
 
