@@ -54,6 +54,7 @@ mod sync_ids;
 mod three_nodes;
 mod tls;
 mod traffic;
+mod traffic_kinds;
 mod unusable_plugins;
 mod users;
 mod vaults;

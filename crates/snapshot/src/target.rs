@@ -69,6 +69,22 @@ impl SelectedAddress {
     pub fn host_header(&self, tls: bool) -> Option<&str> {
         self.peer.as_ref().map(|peer| peer.host_header(tls))
     }
+
+    /// See [`Peer::counts_as_connection`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn counts_as_connection(&self) -> bool {
+        self.peer.as_ref().is_some_and(Peer::counts_as_connection)
+    }
+
+    /// Ends the attempt's wait without a report. Otherwise, dropping this would count the whole
+    /// time since the selection as the target's latency.
+    #[doc(hidden)]
+    pub fn stop_waiting(&self) {
+        if let Some(peer) = &self.peer {
+            peer.stop_waiting();
+        }
+    }
 }
 
 /// Where a request would be sent.
@@ -256,9 +272,8 @@ impl AddressSelection {
         match (&self.destination, &selected.peer) {
             (Destination::Upstream(balancer), Some(peer)) => {
                 let now = clock::now();
-                let latency =
-                    (!outcome.is_unanswered()).then(|| now.saturating_duration_since(began));
-                balancer.report(peer, outcome, latency, now);
+                let latency = now.saturating_duration_since(began);
+                balancer.report(peer, outcome, Some(latency), now);
             }
             (Destination::Name(resolver), _) if outcome.is_unanswered() => {
                 if let Some(query) = self.resolved.as_ref().and_then(|last| last.query.as_ref()) {

@@ -24,6 +24,10 @@
 //! plugins and the buffering of an upload aren't interrupted, but their time counts toward
 //! `request_timeout`. For a WebSocket, the deadlines only apply to the handshake.
 //!
+//! Passive health checks, `circuit-breaker` and the rollback of `canary` count a missed deadline as
+//! a timeout, if the upstream had the whole request for more than half of the time and sent no
+//! headers. They don't if the request's body is streamed, because the client may be to blame.
+//!
 //! # Scope
 //! Route.
 //!
@@ -36,15 +40,13 @@ use std::time::Duration;
 
 use schema::{Check, Record, Violations};
 use serde::Deserialize;
-use troop_plugin::exchange::hooks::Deadlines;
+use troop_plugin::exchange::hooks::{Deadlines, NO_TIMEOUT};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Scopes};
 
 /// The default `connect_timeout` of services, in milliseconds.
 const DEFAULT_CONNECT_TIMEOUT: u64 = 60_000;
-/// The longest timeout that a service can have, which is about 25 days.
-const LONGEST_TIMEOUT: Duration = Duration::from_millis(2_147_483_646);
 
 pub struct RequestDeadline(Deadlines);
 
@@ -97,7 +99,7 @@ impl Plugin for RequestDeadline {
         // Timeouts that an earlier plugin has chosen for this request stay in effect.
         options
             .timeouts
-            .get_or_insert([connect, LONGEST_TIMEOUT, LONGEST_TIMEOUT]);
+            .get_or_insert([connect, NO_TIMEOUT, NO_TIMEOUT]);
         Ok(())
     }
 }
@@ -119,7 +121,7 @@ mod tests {
         assert_eq!(deadlines.request, None);
         assert_eq!(deadlines.attempt, Some(Duration::from_millis(250)));
         let timeouts = x.upstream.options.and_then(|options| options.timeouts);
-        assert_eq!(timeouts.expect("timeouts")[2], LONGEST_TIMEOUT);
+        assert_eq!(timeouts.expect("timeouts")[2], NO_TIMEOUT);
     }
 
     #[test]

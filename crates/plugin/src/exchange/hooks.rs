@@ -77,6 +77,9 @@ impl PendingMirrors {
     }
 }
 
+/// What [`Deadlines`] put in the place of timeouts. It is the longest that a service can have.
+pub const NO_TIMEOUT: Duration = Duration::from_millis(2_147_483_646);
+
 /// How long it may take until the upstream's response is complete. A request that takes longer gets
 /// 504 and isn't retried, or its response is aborted.
 #[derive(Clone, Copy, Debug)]

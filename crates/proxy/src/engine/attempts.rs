@@ -16,7 +16,7 @@ use crate::client::{ResendableBody, UpstreamError};
 use crate::engine::displacement::give_way;
 use crate::engine::send::{Outgoing, UpstreamProtocol, is_repeatable};
 use crate::engine::{
-    ErrorReply, ProxyEngine, calls, failures, hooks, mirror, protocols, request_headers,
+    ErrorReply, ProxyEngine, calls, failures, hooks, in_flight, mirror, protocols, request_headers,
 };
 use crate::future::out_of_line;
 use crate::handler::ClientConnection;
@@ -135,10 +135,15 @@ impl ProxyEngine {
                     calls::follow(x, selection, selected, requested);
                     return Ok(());
                 }
-                if !x.upstream.inconclusive {
+                if x.upstream.inconclusive {
+                    selected.stop_waiting();
+                } else {
                     selection.report(&selected, HealthReport::Status(status), requested);
                 }
                 if status < 400 || !self.may_retry(x, &outgoing, UpstreamOutcome::Response) {
+                    if selected.counts_as_connection() {
+                        in_flight::hold_target(x, selected);
+                    }
                     return Ok(());
                 }
             }
@@ -171,12 +176,19 @@ impl ProxyEngine {
             account.count_rejection(Resource::UpstreamConnections);
         }
 
+        // The time of a slow or broken upload says nothing about the target.
+        if x.upstream.inconclusive || matches!(failure, UpstreamError::RequestBody(_)) {
+            selected.stop_waiting();
+        }
+
         failures::record(x, outgoing.service, selected, failure);
         let outcome = failures::outcome(failure);
         let was_sent = outcome.is_none_or(UpstreamOutcome::was_sent);
         // healthy servers, such as Socket.IO, drop handshakes for paths that they don't know
         x.upstream.inconclusive |= was_sent && outgoing.upgrade.is_some();
-        match failures::health(failure) {
+        let is_overdue = is_target_overdue(failure, outgoing, requested);
+        let timeout = is_overdue.then_some(HealthReport::Timeout);
+        match failures::health(failure).or(timeout) {
             Some(health) if !x.upstream.inconclusive => {
                 selection.report(selected, health, requested)
             }
@@ -224,6 +236,16 @@ impl ProxyEngine {
         let budget = retry_budget(x).filter(|_| !is_free);
         is_possible && budget.is_none_or(|budget| budget.take_retry(outgoing.service.account()))
     }
+}
+
+/// Whether the target is to blame for missing a deadline that a plugin has set. That requires it to
+/// have had the whole request for most of the time, or a slow client could make it unhealthy.
+fn is_target_overdue(failure: &UpstreamError, outgoing: &Outgoing<'_>, requested: Instant) -> bool {
+    let UpstreamError::Overdue { limit, .. } = failure else {
+        return false;
+    };
+    // A body that is streamed from the client can only be sent once.
+    outgoing.body.can_be_sent() && clock::now().saturating_duration_since(requested) > *limit / 2
 }
 
 #[inline]

@@ -158,6 +158,8 @@ pub(super) fn follow(
     selected: SelectedAddress,
     requested: Instant,
 ) {
+    selected.stop_waiting();
+
     let progress = Rc::new(CallProgress {
         end: Cell::new(CallEnd::Stopped(GrpcStatus::Cancelled)),
         received: Cell::new(ResponsePart::Headers),

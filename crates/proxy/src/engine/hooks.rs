@@ -11,7 +11,7 @@ use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
 use troop_snapshot::{AddressSelection, RouteEntry, SelectedAddress, ServiceEntry, Snapshot};
 
 use crate::engine::failures::LastAttemptFailure;
-use crate::engine::{ErrorReply, ProxyEngine, memory};
+use crate::engine::{ErrorReply, ProxyEngine, in_flight, memory};
 use crate::handler::ClientConnection;
 use crate::server::ShutdownStage;
 
@@ -56,6 +56,7 @@ impl ProxyEngine {
                 return result;
             }
             x.take_shared::<LastAttemptFailure>();
+            in_flight::release_target(x);
             x.set_failure(None);
             x.response = Response::default();
             x.timing.upstream_headers = None;

@@ -17,6 +17,7 @@ mod failures;
 mod filters;
 mod fork;
 mod hooks;
+mod in_flight;
 mod inner;
 mod long_requests;
 mod memory;
@@ -56,7 +57,6 @@ use troop_plugin::variables::VariableSource;
 use troop_plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply};
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use troop_runtime::services::config_view::EmptyConfig;
-use troop_runtime::services::upstream_limits::concurrency::HeldSlot;
 use troop_snapshot::Snapshot;
 use troop_snapshot::listeners::NoListener;
 
@@ -483,7 +483,7 @@ impl RequestHandler for ProxyEngine {
         }
         filters::filter_chunk(x, chunk, last);
         if last {
-            x.take_shared::<HeldSlot>();
+            in_flight::end_of_body(x);
         }
         if self.options.gzip.is_some() {
             compression::filter(x, chunk, last);
@@ -503,7 +503,7 @@ impl RequestHandler for ProxyEngine {
         if let Body::Stream(_) = x.response.body {
             self.buffer_response(x);
         } else if !x.plugins.is_empty() && !long_requests::may_send_long(x) {
-            x.take_shared::<HeldSlot>();
+            in_flight::end_of_body(x);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
@@ -11,6 +11,8 @@ use troop_http::host::split_port;
 
 use super::clock::nanos;
 use super::health::{HealthCounters, HealthReport, HealthThresholds};
+use super::latency::{Responsiveness, is_failure};
+use super::policy::Algorithm;
 use super::transitions::HealthTransitions;
 
 /// Identifies an address while its statistics exist. Used to remember which addresses a request has
@@ -124,6 +126,7 @@ pub struct AddressStats {
     latency: AtomicU64,
     /// When the average was last changed, in nanoseconds of the clock.
     updated_at: AtomicU64,
+    pub(super) responsiveness: Responsiveness,
     /// In a box, so that what requests use stays close together.
     pub transitions: Box<HealthTransitions>,
     /// Results of health checks.
@@ -177,6 +180,7 @@ impl Default for AddressStats {
             failed_at: AtomicU64::new(0),
             latency: AtomicU64::new(0),
             updated_at: AtomicU64::new(0),
+            responsiveness: Responsiveness::default(),
             transitions: Box::default(),
             probes: ProbeCounts::default(),
         }
@@ -261,6 +265,13 @@ impl AddressStats {
         self.updated_at.store(nanos(now), Ordering::Relaxed);
     }
 
+    /// Records an attempt that would have taken at least this long to succeed.
+    fn observe_at_least(&self, latency: Duration, now: Instant) {
+        if latency.as_secs_f64() > self.latency(now) {
+            self.observe(latency, now);
+        }
+    }
+
     /// Starts with the average of other addresses, so that a new one does not get all requests.
     pub fn start_at(&self, average: f64, now: Instant) {
         self.latency.store(average.to_bits(), Ordering::Relaxed);
@@ -273,26 +284,95 @@ impl AddressStats {
     }
 }
 
-/// An address that was selected for an attempt. Counts as a connection until it is dropped.
+/// An address that was selected for an attempt. It owns the attempt's place in the counts of the
+/// address, and frees it when it is dropped.
 #[derive(Debug)]
 pub struct Peer {
     address: Arc<Address>,
     pub addr: SocketAddr,
     /// Whether it stands for more instances that the request hasn't tried. They share its health.
     pub(super) has_others: bool,
-    counted: bool,
+    count: PeerCount,
+}
+
+/// All workers share the counts of an address, so only the one that the algorithm reads is kept.
+#[derive(Debug)]
+enum PeerCount {
+    None,
+    /// For least-connections, until the peer is dropped.
+    Connection,
+    /// For latency, until the attempt has a result.
+    Attempt {
+        began: Instant,
+        is_pending: AtomicBool,
+    },
 }
 
 impl Peer {
-    pub(super) fn new(address: Arc<Address>, addr: SocketAddr, counted: bool) -> Self {
-        if counted {
-            address.stats.connections.fetch_add(1, Ordering::Relaxed);
-        }
+    pub(super) fn new(
+        address: Arc<Address>,
+        addr: SocketAddr,
+        algorithm: Algorithm,
+        now: Instant,
+    ) -> Self {
+        let count = match algorithm {
+            Algorithm::RoundRobin | Algorithm::ConsistentHashing => PeerCount::None,
+            Algorithm::LeastConnections => {
+                address.stats.connections.fetch_add(1, Ordering::Relaxed);
+                PeerCount::Connection
+            }
+            Algorithm::Latency => {
+                address.stats.responsiveness.begin_attempt(now);
+                PeerCount::Attempt {
+                    began: now,
+                    is_pending: AtomicBool::new(true),
+                }
+            }
+        };
         Self {
             address,
             addr,
             has_others: false,
-            counted,
+            count,
+        }
+    }
+
+    /// Whether it has to be kept until the response or tunnel has ended.
+    #[doc(hidden)]
+    #[inline]
+    pub fn counts_as_connection(&self) -> bool {
+        matches!(self.count, PeerCount::Connection)
+    }
+
+    /// Notes that the attempt no longer waits for the address. Returns when it began, if it was
+    /// counted as pending until now.
+    #[doc(hidden)]
+    #[inline]
+    pub fn stop_waiting(&self) -> Option<Instant> {
+        match &self.count {
+            PeerCount::Attempt { began, is_pending }
+                if is_pending.swap(false, Ordering::Relaxed) =>
+            {
+                self.stats.responsiveness.end_attempt();
+                Some(*began)
+            }
+            _ => None,
+        }
+    }
+
+    /// Records the result of the attempt for the algorithm latency.
+    pub(super) fn record_latency(
+        &self,
+        outcome: HealthReport,
+        latency: Option<Duration>,
+        now: Instant,
+    ) {
+        self.stop_waiting();
+        self.stats.responsiveness.record(outcome, now);
+        match latency {
+            Some(latency) if is_failure(outcome) => self.stats.observe_at_least(latency, now),
+            Some(latency) => self.stats.observe(latency, now),
+            None => {}
         }
     }
 }
@@ -307,11 +387,13 @@ impl Deref for Peer {
 
 impl Drop for Peer {
     fn drop(&mut self) {
-        if self.counted {
-            self.address
-                .stats
-                .connections
-                .fetch_sub(1, Ordering::Relaxed);
+        if self.counts_as_connection() {
+            self.stats.connections.fetch_sub(1, Ordering::Relaxed);
+        } else if let Some(began) = self.stop_waiting() {
+            // The attempt was abandoned, because its client has left or its deadline has passed.
+            let now = troop_base::clock::now();
+            let waited = now.saturating_duration_since(began);
+            self.stats.observe_at_least(waited, now);
         }
     }
 }

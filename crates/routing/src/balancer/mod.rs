@@ -10,6 +10,7 @@ pub mod dns;
 pub mod endpoints;
 pub mod hash;
 pub mod health;
+mod latency;
 mod names;
 pub mod policy;
 pub mod ring;
@@ -152,8 +153,8 @@ impl Balancer {
     }
 
     /// Selects an address without waiting. `hash` is only used by consistent-hashing. `tried` are
-    /// the addresses that have failed for this request. Keep the result until the attempt is over,
-    /// as least-connections counts it.
+    /// the addresses that have failed for this request. Keep the result until the response has
+    /// ended, as least-connections counts it.
     pub fn pick(&self, hash: Option<u32>, tried: &[PeerId], now: Instant) -> Result<Peer, NoPeer> {
         self.ring
             .load()
@@ -179,7 +180,7 @@ impl Balancer {
     }
 
     /// Reports the result of an attempt, for passive health checks and latency. `latency` is the
-    /// time until the response's headers, if there was a response. Never waits.
+    /// time until the response's headers or the failure. Never waits.
     pub fn report(
         &self,
         peer: &Peer,
@@ -187,8 +188,8 @@ impl Balancer {
         latency: Option<Duration>,
         now: Instant,
     ) {
-        if let (Algorithm::Latency, Some(latency)) = (self.policy.algorithm, latency) {
-            peer.stats.observe(latency, now);
+        if self.policy.algorithm == Algorithm::Latency {
+            peer.record_latency(outcome, latency, now);
         }
         if outcome.is_unanswered() {
             self.recheck(&peer.target);

@@ -12,7 +12,7 @@ use troop_http::Headers;
 
 use super::dns::REFRESH_TIMEOUT;
 use super::ring::{Ring, RingTarget};
-use super::{Address, Algorithm, Balancer, NoPeer, Peer, PeerId};
+use super::{Address, Balancer, NoPeer, Peer, PeerId};
 
 /// How long a request waits for the first DNS results of the targets.
 const FIRST_RESOLUTION: Duration = Duration::from_secs(10);
@@ -115,13 +115,13 @@ impl Balancer {
 
     fn find_known(&self, wanted: &dyn Fn(SocketAddr) -> bool) -> Option<Peer> {
         let ring = self.ring();
-        let counted = self.policy.algorithm == Algorithm::LeastConnections;
+        let (algorithm, now) = (self.policy.algorithm, troop_base::clock::now());
         addresses(&ring)
             .filter(|address| address.available())
             .find_map(|address| {
                 let mut instances = self.known_instances(address).into_iter();
                 let addr = instances.find(|addr| wanted(*addr))?;
-                Some(Peer::new(Arc::clone(address), addr, counted))
+                Some(Peer::new(Arc::clone(address), addr, algorithm, now))
             })
     }
 

@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 use xxhash_rust::xxh32::xxh32;
 
-use super::NoPeer;
 use super::address::{Address, AddressStats, Peer, PeerId};
 use super::dns::{self, DnsRecordType, ResolvedName};
 use super::policy::{Algorithm, BalancerOptions, BalancerTarget, TargetResolution};
 use super::weighted_round_robin::WeightedRoundRobin;
+use super::{NoPeer, latency};
 
 /// A target and its addresses.
 #[derive(Debug)]
@@ -200,11 +200,7 @@ impl Ring {
     ) -> Result<Peer, NoPeer> {
         let address = self.select(policy, history, hash, tried, now)?;
         let addr = address.socket_address().ok_or(NoPeer::NoneLeft)?;
-        Ok(Peer::new(
-            address.clone(),
-            addr,
-            policy.algorithm == Algorithm::LeastConnections,
-        ))
+        Ok(Peer::new(address.clone(), addr, policy.algorithm, now))
     }
 
     /// The address that the next request gets, unless the algorithm is random. Has no effect on
@@ -365,17 +361,8 @@ impl Ring {
             }
         };
         let (a, b) = (*candidates.get(a)?, *candidates.get(b)?);
-        Some(if self.latency(b, now)? < self.latency(a, now)? {
-            b
-        } else {
-            a
-        })
-    }
-
-    /// The latency of an address, divided by its weight.
-    fn latency(&self, index: usize, now: Instant) -> Option<f64> {
-        let address = self.addresses.get(index)?;
-        Some(address.stats.latency(now) / f64::from(address.weight))
+        let prefers_b = latency::is_better(self.addresses.get(b)?, self.addresses.get(a)?, now);
+        Some(if prefers_b { b } else { a })
     }
 
     fn was_tried(&self, index: usize, tried: &[PeerId]) -> bool {

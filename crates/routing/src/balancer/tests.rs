@@ -328,6 +328,90 @@ fn latency_prefers_the_fast() {
     assert!((1..150).contains(&slow), "{slow} of 1000 to the slow one");
 }
 
+/// Simulates four clients, and two targets that respond in 20 ms until one of them hangs. Returns
+/// how many of the next 80 requests go to that one.
+fn requests_at_a_hanging_target(timeout: Duration, requests_before: usize) -> usize {
+    let balancer = balancer(policy(Algorithm::Latency), targets(&[100, 100]));
+    let (mut now, mut hanging) = (Instant::now(), 0);
+    let mut open: Vec<(Instant, Duration, HealthReport, Peer)> = Vec::new();
+
+    for number in 0..requests_before + 80 {
+        if open.len() == 4 {
+            open.sort_by_key(|(end, ..)| *end);
+            let (end, took, outcome, peer) = open.remove(0);
+            now = end;
+            balancer.report(&peer, outcome, Some(took), now);
+        }
+
+        let peer = balancer.pick(None, &[], now).expect("there is a peer");
+        let (took, outcome) = if number >= requests_before && ip(&peer) == "10.0.0.0" {
+            hanging += 1;
+            (timeout, HealthReport::Timeout)
+        } else {
+            (Duration::from_millis(20), HealthReport::Status(200))
+        };
+        open.push((now + took, took, outcome, peer));
+    }
+    hanging
+}
+
+#[test]
+fn latency_sends_few_requests_to_a_target_that_hangs() {
+    for seconds in [1, 60] {
+        for requests_before in [0, 10, 5_000] {
+            let timeout = Duration::from_secs(seconds);
+            let hanging = requests_at_a_hanging_target(timeout, requests_before);
+            assert!(hanging < 8, "{hanging}: {seconds} s, {requests_before}");
+        }
+    }
+}
+
+#[test]
+fn latency_tries_a_failed_target_again_after_a_pause() {
+    let balancer = balancer(policy(Algorithm::Latency), targets(&[100, 100]));
+    let start = Instant::now();
+    let failed = balancer.pick(None, &[], start).expect("there is a peer");
+    let took = Some(Duration::from_micros(50));
+    balancer.report(&failed, HealthReport::TcpFailure, took, start);
+
+    let mut seconds = 1..60;
+    let tried_again = seconds.find(|second| {
+        let now = start + Duration::from_secs(*second);
+        let peer = balancer.pick(None, &[], now).expect("there is a peer");
+        let took = Some(Duration::from_secs(1));
+        balancer.report(&peer, HealthReport::Status(200), took, now);
+        peer.id() == failed.id()
+    });
+    assert!(matches!(tried_again, Some(10 | 11)), "{tried_again:?}");
+}
+
+#[test]
+fn latency_keeps_using_a_target_that_has_a_long_poll() {
+    let balancer = balancer(policy(Algorithm::Latency), targets(&[100, 100]));
+    let start = Instant::now();
+    let long_poll = balancer.pick(None, &[], start).expect("there is a peer");
+
+    let now = start + Duration::from_secs(30);
+    let other = balancer.pick(None, &[], now).expect("there is a peer");
+    let took = Some(Duration::from_millis(20));
+    balancer.report(&other, HealthReport::Status(200), took, now);
+
+    let burst: Vec<_> = (0..9).flat_map(|_| balancer.pick(None, &[], now)).collect();
+    let beside = burst.iter().filter(|peer| peer.id() == long_poll.id());
+    assert_eq!(beside.count(), 4);
+}
+
+#[test]
+fn latency_counts_the_wait_of_an_abandoned_attempt() {
+    let balancer = balancer(policy(Algorithm::Latency), targets(&[100]));
+    let began = Instant::now() - Duration::from_secs(1);
+    let peer = balancer.pick(None, &[], began).expect("there is a peer");
+    let stats = Arc::clone(&peer.stats);
+
+    drop(peer);
+    assert!(stats.latency(Instant::now()) > 0.0);
+}
+
 fn passive(failures: u32) -> serde_json::Value {
     serde_json::json!({"passive": {"unhealthy": {"http_failures": failures,
         "tcp_failures": failures, "timeouts": failures}}})

@@ -193,17 +193,12 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             end = match (exchange.response.tunnel.take(), delivery.framing) {
                 (Some(tunnel), Framing::None) if exchange.response.status == 101 => {
                     keep_alive = false;
-                    let idle = exchange
-                        .service
-                        .as_ref()
-                        .and_then(|s| s.read_timeout)
-                        .unwrap_or(60_000);
+                    let idle = tunnel::idle_timeout(&exchange);
                     let websocket = exchange
                         .response
                         .headers
                         .get("upgrade")
                         .is_some_and(|to| to.eq_ignore_ascii_case(b"websocket"));
-                    let idle = Duration::from_millis(idle);
                     out_of_line(|| tunnel::run(&self.io, tunnel, idle, websocket)).await
                 }
                 (_, Framing::UntilClose) => {

@@ -14,6 +14,8 @@ use std::time::Duration;
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use troop_http::Tunnel;
+use troop_plugin::Exchange;
+use troop_plugin::exchange::hooks::NO_TIMEOUT;
 
 use crate::handler::ExchangeEnd;
 use crate::server::http1::frames::WebSocketFrames;
@@ -24,6 +26,19 @@ use crate::server::worker::Direction;
 const GOING_AWAY: [u8; 4] = [0x88, 2, 0x03, 0xe9];
 /// Timeout for the client's and the service's closing handshake (RFC 6455, section 7.1.1).
 const CLOSING_HANDSHAKE: Duration = Duration::from_secs(5);
+
+/// How long a tunnel may be silent: the read timeout that a plugin has set, or that of the service.
+pub fn idle_timeout(x: &Exchange) -> Duration {
+    let of_service = x.service.as_ref().and_then(|service| service.read_timeout);
+    let of_service = Duration::from_millis(of_service.unwrap_or(60_000));
+
+    // Deadlines take the place of the timeout, but they end with the handshake.
+    let has_deadlines = x.hooks.as_ref().is_some_and(|set| set.deadlines.is_some());
+    match x.upstream.options.as_ref().and_then(|set| set.timeouts) {
+        Some([_, _, read]) if read != NO_TIMEOUT || !has_deadlines => read,
+        _ => of_service,
+    }
+}
 
 /// Copies data in both directions until both sides have closed the connection, one fails, or
 /// nothing was sent for `idle`.
