@@ -109,6 +109,15 @@ pub fn pattern_error(pattern: &str) -> Option<String> {
         .size_limit(SIZE_LIMIT)
         .build()
         .err()?;
+    if matches!(error, regex::Error::CompiledTooBig(_)) {
+        return Some(format!(
+            "the pattern takes more than {} MiB when compiled. Classes such as \\w and \\d include \
+                all of Unicode: write [0-9A-Za-z_] or [0-9] instead, or replace a count such as \
+                {{1,255}} with +",
+            SIZE_LIMIT >> 20
+        ));
+    }
+
     let text = error.to_string();
     let reason = match text.rsplit_once("error: ").map(|(_, why)| why.trim()) {
         Some("unclosed group") => "missing closing parenthesis",
@@ -154,6 +163,15 @@ mod tests {
         ] {
             let error = pattern_error(pattern).expect("an invalid pattern");
             assert!(error.contains(reason), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_error_for_a_large_pattern_says_how_to_write_it() {
+        let error = pattern_error(r"/u/\w{1,255}$").expect("too large");
+        assert!(error.contains("write [0-9A-Za-z_]"), "{error}");
+        for pattern in [r"/u/[0-9A-Za-z_]{1,255}$", r"/u/\w+$"] {
+            assert_eq!(pattern_error(pattern), None);
         }
     }
 
