@@ -8,6 +8,7 @@
 mod acme;
 mod bodies;
 mod body_memory;
+mod cache_hits;
 mod callouts;
 mod client_certificates;
 mod concurrency;

@@ -19,9 +19,10 @@ use crate::cache_control::Directives;
 use crate::key::KeyOptions;
 use crate::locks::{LOCK_TIMEOUT, LockReleased};
 use crate::miss::FetchRole;
+use crate::original::{BodyCopy, OriginalResponse};
 use crate::response::{CacheKey, CacheStatus, CachedResponse};
 use crate::vary::{Vary, VaryHeaders};
-use crate::{Cache, CacheStorage, CacheUnavailable, ReceivedBody, conditional, stale};
+use crate::{Cache, CacheStorage, CacheUnavailable, conditional, stale};
 pub use troop_kit::CacheHit;
 use troop_kit::form;
 use troop_kit::media_type::MediaType;
@@ -141,7 +142,7 @@ struct ResponseCopy {
     status: CacheStatus,
     headers: Headers,
     vary: Option<Vary>,
-    body: ReceivedBody,
+    body: BodyCopy,
     ttl: u64,
 }
 
@@ -328,6 +329,7 @@ impl ResponseCaching {
         let Some(outcome) = self.access_result.take(x) else {
             return;
         };
+        let original = OriginalResponse::take(x, self.plugin);
         let shown = self.shown(x);
         let AccessResult::Fetch { mut role, lookup } = *outcome else {
             add_cache_headers(&mut x.response, shown, CacheStatus::Bypass, None);
@@ -362,9 +364,14 @@ impl ResponseCaching {
         // A response that depends on other headers than the earlier ones becomes the first.
         slot.other.take_if(|(known, ..)| *known != names);
         add_cache_headers(&mut x.response, shown, status, Some(&slot.key()));
-        let headers = stored_headers(&x.response.headers);
         let vary = (!names.is_empty()).then(|| Vary::new(names, &x.request.headers));
-        let body = ReceivedBody::new(Arc::clone(self.storage.local()), x.response.body.length());
+
+        let (cache, sent) = (self.storage.local(), &x.response.headers);
+        let (original, body) = match original.map(|original| original.into_parts(cache)) {
+            Some((headers, body)) => (Some(self.with_decisions_of(sent, headers)), body),
+            None => (None, BodyCopy::filtered(cache, x.response.body.length())),
+        };
+        let headers = stored_headers(original.as_ref().unwrap_or(sent));
         self.copy.set(
             x,
             ResponseCopy {
@@ -377,6 +384,25 @@ impl ResponseCaching {
                 ttl,
             },
         );
+    }
+
+    /// Brings the original headers in line with those that the cache has judged the response by.
+    fn with_decisions_of(&self, sent: &Headers, mut original: Headers) -> Headers {
+        // A cookie must not reach other clients when the plugin that has removed it is gone.
+        if !sent.contains("set-cookie") {
+            original.remove("set-cookie");
+        }
+
+        // The stored directives say for how long the response may be served stale.
+        if self.serve_stale {
+            original.remove("cache-control");
+            for (name, value) in sent.iter() {
+                if name.eq_ignore_ascii_case(b"cache-control") {
+                    original.append(name, value);
+                }
+            }
+        }
+        original
     }
 
     /// Says what a response that can't be cached means for other requests. Deletes the stale
@@ -418,7 +444,7 @@ impl ResponseCaching {
         let Some(copy) = self.copy.get(x) else {
             return;
         };
-        let fits = copy.body.push(chunk);
+        let fits = copy.body.pass(chunk);
         if fits && !last {
             return;
         }
@@ -556,15 +582,16 @@ impl ResponseCaching {
             status,
             mut headers,
             vary,
-            mut body,
+            body,
             ttl,
         } = copy;
         let (key, epoch) = slot.place();
-        let body = body.take();
-        if !(self.policy.is_cacheable_body)(&headers, &body) {
+        let announced = body.announced_length(&x.response.headers);
+        let body = body.into_bytes();
+        let Some(body) = body.filter(|body| (self.policy.is_cacheable_body)(&headers, body)) else {
             return role.release(LockReleased::NotCacheable);
-        }
-        let announced = x.response.headers.get("content-length");
+        };
+        let announced = announced.as_deref();
         if x.request.method == Method::Head {
             // the length that GET would return
             announced.inspect(|length| headers.append("Content-Length", length));

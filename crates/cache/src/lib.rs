@@ -16,6 +16,7 @@ pub mod memory;
 mod metrics;
 mod miss;
 mod offers;
+mod original;
 mod purge;
 pub mod redis;
 pub mod response;

@@ -16,6 +16,7 @@ use troop_runtime::services::counters::Moment;
 use crate::cache_control::Directives;
 use crate::caching::{AccessResult, CacheLookup, ServedStale, respond_with};
 use crate::locks::{CacheMiss, FetchKind, LockReleased};
+use crate::original::OriginalResponse;
 use crate::response::CacheStatus;
 use crate::stale::{self, StaleWindows};
 use crate::{CacheLock, CachedResponse, FetchGuard, LockKey, ResponseCaching, conditional};
@@ -221,6 +222,7 @@ impl ResponseCaching {
             lookup: lookup.clone(),
         };
         self.access_result.set(&mut copy, fetch);
+        OriginalResponse::request(&mut copy, self.plugin);
 
         // Reading the body runs the body filters, which cache it. The engine logs failures.
         tokio::task::spawn_local(timeout(BACKGROUND_TIMEOUT, async move {
@@ -250,6 +252,7 @@ impl ResponseCaching {
         }
         self.access_result
             .set(x, AccessResult::Fetch { role, lookup });
+        OriginalResponse::request(x, self.plugin);
     }
 
     /// A function that serves the stale response after an error (RFC 5861, section 4). It returns

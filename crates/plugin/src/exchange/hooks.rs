@@ -77,6 +77,28 @@ impl PendingMirrors {
     }
 }
 
+/// Functions that look at the response before any header filter has changed it.
+#[derive(Default)]
+pub struct BeforeFilters(Vec<Box<ResponseHook>>);
+
+type ResponseHook = dyn FnOnce(&mut Exchange);
+
+impl BeforeFilters {
+    /// Has the engine call `hook` once, after the `response` phase.
+    pub fn add(x: &mut Exchange, hook: impl FnOnce(&mut Exchange) + 'static) {
+        x.shared::<Self>().0.push(Box::new(hook));
+    }
+
+    #[inline]
+    pub fn run(x: &mut Exchange) {
+        if let Some(hooks) = x.take_shared::<Self>() {
+            for hook in hooks.0 {
+                hook(x);
+            }
+        }
+    }
+}
+
 /// What [`Deadlines`] put in the place of timeouts. It is the longest that a service can have.
 pub const NO_TIMEOUT: Duration = Duration::from_millis(2_147_483_646);
 

@@ -58,10 +58,15 @@
 //! with a malformed header, all clients get it until it expires.
 //!
 //! # With plugins that change responses
-//! As in Kong, responses are cached as the client gets them, and `response-transformer` and
-//! `response-transformer-advanced` also change cached ones. These changes are then made twice, so
-//! only use those for which that does no harm. `append`, for example, would add its value a second
-//! time. `jq` runs once, before a response is cached: clear the cache after changing its program.
+//! The cache stores the upstream's response, and plugins such as `response-transformer` change each
+//! hit as they changed the miss. So the cache also contains the fields that they remove. Whether a
+//! response can be cached depends on its headers after these changes. `jq` runs once, before a
+//! response is cached: clear the cache after changing its program.
+//!
+//! Some plugins expect to find their own changes in the cache, as in Kong: `pre-function` and your
+//! own plugins if they filter responses, `response-ratelimiting`, `grpc-gateway`, and the proxies
+//! for language models and MCP. Beside one of them, a response is stored with all changes, and a
+//! transformer makes its changes to a hit a second time.
 //!
 //! # Cache-Control
 //! By default, responses are cached for `cache_ttl` seconds. With `cache_control`, upstreams decide
