@@ -10,6 +10,7 @@ mod bodies;
 mod body_memory;
 mod cache_hits;
 mod callouts;
+mod canary;
 mod client_certificates;
 mod concurrency;
 mod cors;

@@ -70,8 +70,9 @@
 //! | `allow` | The consumer's ACL groups: only consumers in one of `groups` get the new version |
 //! | `deny` | The consumer's ACL groups: only consumers in one of `groups` get the old version |
 //!
-//! Without the header, the consumer is used, and without a consumer the IP address. With two
-//! services, the version is selected before the client is authenticated, so consumers are unknown.
+//! Without the header, the consumer is used. Without a consumer, or with the `anonymous` one of an
+//! authentication plugin, the IP address is used. With two services, the version is selected before
+//! the client is authenticated, so consumers are unknown.
 //!
 //! With `canary_by_header_name`, clients can choose themselves: they send the header with the value
 //! `always` or `never`.
@@ -390,9 +391,9 @@ impl Canary {
             Some("header") => {
                 let name = self.config.hash_header.as_deref().unwrap_or_default();
                 let value = x.request.headers.get_str(name);
-                value.map_or_else(|| limits::consumer(x), Identifier::Text)
+                value.map_or_else(|| consumer(x), Identifier::Text)
             }
-            _ => limits::consumer(x),
+            _ => consumer(x),
         };
         let steps = self.config.steps.unwrap_or(1000.0).floor();
         let hash = xxh3_64(identifier.to_string().as_bytes());
@@ -442,6 +443,18 @@ impl Canary {
         };
         let mut wanted = self.config.groups.iter().flatten();
         wanted.any(|group| groups.contains(group))
+    }
+}
+
+/// All clients without valid credentials share one consumer, which says nothing about who they are.
+fn consumer(x: &Exchange) -> Identifier<'_> {
+    let client = &x.authenticated;
+    let is_anonymous = client.credential.is_none()
+        && (!client.unverified.is_empty() || x.request.headers.contains("x-anonymous-consumer"));
+    if is_anonymous {
+        limits::address(x)
+    } else {
+        limits::consumer(x)
     }
 }
 
