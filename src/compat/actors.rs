@@ -57,7 +57,7 @@ pub mod resolver {
 }
 
 pub mod supervise {
-    pub use troop_supervise::{Supervised, supervise};
+    pub use troop_supervise::{Supervised, supervise_foreign as supervise};
 }
 
 pub mod upstream {

@@ -17,14 +17,14 @@ use support::{
 const FAILS_LATE: &str = "ingress_controller = on\ningress_kubeconfig = /missing/kubeconfig\n";
 
 #[track_caller]
-fn upgrade(node: &Node, options: &[&str]) {
+pub fn upgrade(node: &Node, options: &[&str]) {
     let done = node.run(&[&["upgrade"], options].concat());
     assert!(done.success, "{}", done.stderr);
     assert!(done.stdout.contains("upgraded to"), "{}", done.stdout);
 }
 
 #[track_caller]
-fn upgrade_fails(node: &Node, options: &[&str], reason: &str) {
+pub fn upgrade_fails(node: &Node, options: &[&str], reason: &str) {
     let done = node.run(&[&["upgrade"], options].concat());
     assert!(!done.success, "{}", done.stdout);
     assert!(done.stderr.contains(reason), "{}", done.stderr);
@@ -75,7 +75,7 @@ fn under_load(requests: &[(Client, &str, u16)], work: impl FnOnce()) {
 }
 
 /// Adds a service and a route with this name, at `/NAME`.
-fn add_route(node: &Node, name: &str, upstream: &Upstream) {
+pub fn add_route(node: &Node, name: &str, upstream: &Upstream) {
     let service = json!({"name": name, "url": upstream.url(), "read_timeout": 600_000});
     node.admin.add("/services", service);
     let route = json!({"name": name, "paths": [format!("/{name}")]});
@@ -83,7 +83,7 @@ fn add_route(node: &Node, name: &str, upstream: &Upstream) {
 }
 
 /// Adds the route `/events`. The result receives the upstream's side of its requests.
-fn add_events(node: &Node) -> Receiver<Connection> {
+pub fn add_events(node: &Node) -> Receiver<Connection> {
     let (upstream, requests) = Upstream::manual();
     add_route(node, "events", &upstream);
     requests
@@ -117,7 +117,7 @@ impl EventStream {
 }
 
 /// Writes a shell script that can stand in for the program.
-fn script(folder: &Folder, name: &str, commands: &str) -> String {
+pub fn script(folder: &Folder, name: &str, commands: &str) -> String {
     let path = folder.write(name, format!("#!/bin/sh\n{commands}\n"));
     std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("its owner");
     path

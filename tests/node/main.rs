@@ -22,6 +22,7 @@ mod diff;
 mod durability;
 mod grpc;
 mod handover;
+mod handover_state;
 mod health_checks;
 mod host_names;
 mod http2;

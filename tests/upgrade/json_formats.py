@@ -94,6 +94,9 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
     migration = max(name for name in migrations if not name.endswith("_additive"))[:3]
     cookies = ["SessionTicket", "StoredLogin", "OidcTicket", "OidcIdentity", "PendingLogin"]
     logins = re.findall(r"impl SealedValue for (\w+)", SOURCE)
+    state = r'impl Transferable for \w+ \{\s*const NAME: [^=]*= ([^;]*);[^{]*?type Saved = ([^;]*);'
+    states = [f"state {name}: {one_line(saved)}" for name, saved in re.findall(state, SOURCE)]
+    assert len(states) == SOURCE.count("impl Transferable for"), "a state is declared differently"
     commands = ["PluginMessages", "HealthOverrides", "HEALTH_OVERRIDES"]
     # in the response to the query "inspection"
     queries.append("SourceReport")
@@ -121,7 +124,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
         "cookies-and-redis.1": [*cookies, "StoredHead"],
         "mcp-login.1": logins,
         "sign-in.1": ["ProviderSession"],
-        "upgrade.1": ["UpgradeOffer", "SuccessorReply", "DataReleased", "LimitCounts"],
+        "upgrade.1": ["UpgradeOffer", "SuccessorReply", "DataReleased", "LimitCounts", *states],
     }
     return {name: with_types(lines) for name, lines in roots.items()}
 

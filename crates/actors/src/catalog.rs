@@ -245,7 +245,7 @@ struct PendingChange {
     reply: Option<oneshot::Sender<Result<Written, WriteError>>>,
 }
 
-struct CatalogActor {
+pub(crate) struct CatalogActor {
     writer: Arc<CatalogWriter>,
     waiting: VecDeque<PendingChange>,
     busy: bool,

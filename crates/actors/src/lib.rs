@@ -5,6 +5,7 @@ pub mod cache;
 pub mod catalog;
 pub mod circuit_breakers;
 pub mod database_limits;
+mod handover;
 pub mod health_checker;
 pub mod probe;
 pub mod rate_limits;

@@ -161,7 +161,7 @@ struct ReloadNames {
     done: oneshot::Sender<()>,
 }
 
-struct ResolverActor {
+pub(crate) struct ResolverActor {
     client: Arc<DnsClient>,
     cache: Arc<DnsCache>,
     waiting: HashMap<Arc<str>, Vec<oneshot::Sender<DnsResult>>>,

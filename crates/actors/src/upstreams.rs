@@ -1,11 +1,12 @@
 //! All upstreams of a node. Updates their balancers and actors from the catalog, and provides their
 //! health.
 
+mod handover;
 mod health;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use actix_rt::ArbiterHandle;
@@ -43,6 +44,8 @@ struct UpstreamsInner {
     recovery: Option<Duration>,
     counts: Arc<UpstreamCounts>,
     started_at: u64,
+    /// Whether another process has taken over, and checks the targets instead.
+    is_retired: AtomicBool,
     current: Mutex<CurrentUpstreams>,
 }
 
@@ -85,6 +88,7 @@ impl Upstreams {
                 recovery,
                 counts: Arc::default(),
                 started_at: row::now(),
+                is_retired: AtomicBool::new(false),
                 current: Mutex::default(),
             }),
         }
@@ -293,6 +297,9 @@ impl Upstreams {
     }
 
     fn schedule(&self, rows: &UpstreamRows) -> Option<CheckSchedule> {
+        if self.shared.is_retired.load(Ordering::Relaxed) {
+            return None;
+        }
         let checks = &rows.typed.healthchecks;
         CheckSchedule::of(checks, self.shared.recovery, rows.transport.clone())
     }

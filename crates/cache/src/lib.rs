@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use troop_runtime::services::Services;
 use troop_runtime::services::counters::Moment;
+use troop_runtime::services::handover::Transferable;
 use troop_runtime::services::mailbox::Mailbox;
 
 pub use caching::ResponseCaching;
@@ -115,6 +116,20 @@ impl Cache {
             receiving: AtomicUsize::new(0),
             max_receiving: budget / RECEIVING_SHARE,
         }
+    }
+}
+
+/// The next process starts with an empty cache. A replaced one has no more use for its responses.
+impl Transferable for Cache {
+    const NAME: &'static str = "cache";
+    type Saved = ();
+
+    fn save(&self) {}
+
+    fn restore(self: Arc<Self>, (): ()) {}
+
+    fn retire(&self) {
+        self.memory.purge_all();
     }
 }
 

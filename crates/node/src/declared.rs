@@ -2,15 +2,19 @@
 //! `declarative_config_string`, or the last one from `POST /config`.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use schema::ValidationContext;
+use serde::{Deserialize, Serialize};
+use troop_admin_core::context::AdminContext;
 use troop_authority::{ChangeOrigin, ChangeSource};
 use troop_base::text_file;
-use troop_catalog::{Catalog, Change, Schemas, WriteError};
+use troop_catalog::{Catalog, Change, Row, Schemas, WriteError};
 use troop_declarative::{Document, missing_plugins};
-use troop_plugin::entities::ENTITIES;
+use troop_plugin::entities::{self, ENTITIES};
 use troop_settings::Settings;
 use troop_store::{Store, load};
+use uuid::Uuid;
 
 use crate::StartError;
 use troop_actors::catalog::change_stored;
@@ -18,11 +22,79 @@ use troop_actors::catalog::change_stored;
 /// Directory in the prefix for the last configuration from `POST /config`. Separate from the store
 /// of a node with a database, so that changing the mode does not mix their rows.
 pub const DIRECTORY: &str = "declared";
+/// Stands for a path in errors about the rows that the old process of an upgrade has sent.
+const IN_EFFECT: &str = "(the configuration of the previous process)";
 
-/// The catalog of a document, and the hash of its text.
+/// The configuration that a process starts with.
 pub struct DeclaredConfig {
     pub catalog: Catalog,
-    pub hash: String,
+    pub hashes: DeclaredHashes,
+}
+
+/// Hashes of the texts of documents.
+#[derive(Clone, Deserialize, Serialize)]
+pub struct DeclaredHashes {
+    pub in_effect: String,
+    /// That of the configured document, when it was last read.
+    pub file: Option<String>,
+}
+
+impl Default for DeclaredHashes {
+    fn default() -> Self {
+        Self {
+            in_effect: troop_declarative::EMPTY_HASH.to_owned(),
+            file: None,
+        }
+    }
+}
+
+/// What the old process of an upgrade says about its configuration.
+#[derive(Deserialize, Serialize)]
+pub struct DeclaredInEffect {
+    hashes: DeclaredHashes,
+    /// Whether the new process replaces one that has failed, and must not read the file.
+    is_recovery: bool,
+    /// All rows, if a process that has failed may have changed the store.
+    rows: Option<Vec<RowInEffect>>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct RowInEffect {
+    entity: String,
+    id: Uuid,
+    text: String,
+    expires: Option<u64>,
+}
+
+impl DeclaredInEffect {
+    pub fn of(admin: &AdminContext, is_recovery: bool, has_lent_store: bool) -> Self {
+        let rows = has_lent_store.then(|| {
+            let catalog = admin.catalog.load_full();
+            let rows = ENTITIES.iter().flat_map(|entity| catalog.rows(entity.name));
+            rows.map(|row| RowInEffect {
+                entity: row.schema.name.to_owned(),
+                id: row.id,
+                text: row.text().to_owned(),
+                expires: row.expires(),
+            })
+            .collect()
+        });
+
+        Self {
+            hashes: DeclaredHashes {
+                in_effect: admin.configuration_hash.load().to_string(),
+                file: admin.file_hash.load_full().map(|hash| hash.to_string()),
+            },
+            is_recovery,
+            rows,
+        }
+    }
+
+    /// Whether `POST /config` has replaced the document that the old process has read.
+    fn differs_from_file(&self) -> bool {
+        let DeclaredHashes { in_effect, file } = &self.hashes;
+        file.as_ref().is_some_and(|file| file != in_effect)
+    }
 }
 
 /// A parsed and validated document.
@@ -93,37 +165,104 @@ pub fn store_declared(
     schemas: &Schemas,
     store: &dyn Store,
 ) -> Result<DeclaredConfig, StartError> {
+    if let Some(document) = read(settings, schemas)? {
+        return store_document(document, schemas, store);
+    }
+
     let stored = load(store)?;
-    let Some(ParsedDocument {
-        path,
-        document,
-        hash,
-    }) = read(settings, schemas)?
-    else {
+    let mut hashes = DeclaredHashes::default();
+    if !stored.is_empty() {
         let rows: Vec<_> = ENTITIES
             .iter()
             .flat_map(|entity| stored.rows(entity.name))
             .collect();
-        let text = troop_declarative::export(rows);
-        let hash = if stored.is_empty() {
-            troop_declarative::EMPTY_HASH.to_owned()
-        } else {
-            troop_declarative::hash(&text)
-        };
-        return Ok(DeclaredConfig {
-            catalog: stored,
-            hash,
-        });
-    };
-    let change = Change::Replace(document.rows);
-    let origin = ChangeOrigin::new(ChangeSource::DeclarativeConfig, None);
-    match change_stored(store, &stored, schemas, change, &origin)? {
-        Ok(catalog) => Ok(DeclaredConfig { catalog, hash }),
-        Err(WriteError { message, .. }) => Err(StartError::Declarative {
-            path,
-            errors: message,
-        }),
+        hashes.in_effect = troop_declarative::hash(&troop_declarative::export(rows));
     }
+    Ok(DeclaredConfig {
+        catalog: stored,
+        hashes,
+    })
+}
+
+/// Continues with the configuration of the old process of an upgrade. The configured document only
+/// replaces one from `POST /config` if it has been edited since the old process has read it.
+pub fn inherit_declared(
+    settings: &Settings,
+    schemas: &Schemas,
+    store: &dyn Store,
+    previous: DeclaredInEffect,
+) -> Result<DeclaredConfig, StartError> {
+    let mut hashes = previous.hashes.clone();
+    if !previous.is_recovery {
+        match read(settings, schemas)? {
+            None => hashes.file = None,
+            Some(read) if !previous.differs_from_file() => {
+                return store_document(read, schemas, store);
+            }
+            Some(read) if hashes.file.as_ref() != Some(&read.hash) => {
+                tracing::warn!(
+                    path = read.path,
+                    "the declarative configuration has changed, and replaces the last POST /config"
+                );
+                return store_document(read, schemas, store);
+            }
+            Some(_) => tracing::info!("keeping the configuration of the last POST /config"),
+        }
+    }
+
+    let catalog = match previous.rows {
+        None => load(store)?,
+        Some(rows) => replace_stored(parse_rows(rows)?, IN_EFFECT, schemas, store)?,
+    };
+    Ok(DeclaredConfig { catalog, hashes })
+}
+
+fn parse_rows(rows: Vec<RowInEffect>) -> Result<Vec<Arc<Row>>, StartError> {
+    let mut parsed = Vec::with_capacity(rows.len());
+    for row in rows {
+        let schema = entities::entity(&row.entity).ok_or_else(|| StartError::Declarative {
+            path: IN_EFFECT.to_owned(),
+            errors: format!("this version doesn't know {}", row.entity),
+        })?;
+        let stored = Row::from_text(schema, row.id, row.text.into());
+        parsed.push(Arc::new(stored.expiring(row.expires)));
+    }
+    Ok(parsed)
+}
+
+fn store_document(
+    read: ParsedDocument,
+    schemas: &Schemas,
+    store: &dyn Store,
+) -> Result<DeclaredConfig, StartError> {
+    Ok(DeclaredConfig {
+        catalog: replace_stored(read.document.rows, &read.path, schemas, store)?,
+        hashes: DeclaredHashes {
+            file: Some(read.hash.clone()),
+            in_effect: read.hash,
+        },
+    })
+}
+
+/// Replaces all stored rows. `path` says in errors where the new ones are from.
+fn replace_stored(
+    rows: Vec<Arc<Row>>,
+    path: &str,
+    schemas: &Schemas,
+    store: &dyn Store,
+) -> Result<Catalog, StartError> {
+    let origin = ChangeOrigin::new(ChangeSource::DeclarativeConfig, None);
+    let changed = change_stored(
+        store,
+        &load(store)?,
+        schemas,
+        Change::Replace(rows),
+        &origin,
+    )?;
+    changed.map_err(|error| StartError::Declarative {
+        path: path.to_owned(),
+        errors: error.message,
+    })
 }
 
 fn read_text(path: &Path) -> Result<String, StartError> {
@@ -160,7 +299,7 @@ mod tests {
         let settings = Settings::from_pairs(settings).expect("good settings");
         let store = EmbeddedStore::open(folder).expect("a store");
         let declared = store_declared(&settings, &Schemas::bare(), &store).expect("starts");
-        (declared.catalog.len("services"), declared.hash)
+        (declared.catalog.len("services"), declared.hashes.in_effect)
     }
 
     #[test]
@@ -196,7 +335,7 @@ mod tests {
         let text = "_format_version: '3.0'\nservices:\n- name: s\n  host: h.test\n";
         let declared = start(text, "kong.yml").expect("a good file");
         assert_eq!(declared.catalog.len("services"), 1);
-        assert_eq!(declared.hash, troop_declarative::hash(text));
+        assert_eq!(declared.hashes.in_effect, troop_declarative::hash(text));
         let wrong = start(
             "_format_version: '3.0'\nservices: [{name: s}]\n",
             "kong.yml",

@@ -40,7 +40,7 @@ use crate::signals::Signals;
 use crate::start::actors::Actors;
 use crate::start::serving::{BoundSockets, StartingNode};
 use crate::start::storage::Storage;
-use crate::upgrade::{NodeProcess, Predecessor, UpgradeRequest};
+use crate::upgrade::{Inheritance, NodeProcess, Predecessor, UpgradeRequest};
 use crate::{StartError, log};
 use troop_actors::catalog::CatalogHandle;
 use troop_actors::upstreams::Upstreams;
@@ -131,15 +131,19 @@ impl Node {
 
         // A port in use stops a start early. A successor binds last instead: with more workers, it
         // adds sockets to ports that clients are using, and they would wait there.
-        let (sockets, inherited) = match mode.predecessor() {
-            None => (Some(BoundSockets::bind(&settings, Vec::new())?), Vec::new()),
-            Some(predecessor) => (None, std::mem::take(&mut predecessor.sockets_of_entities)),
+        let (sockets, mut inherited) = match mode.predecessor() {
+            None => (
+                Some(BoundSockets::bind(&settings, Vec::new())?),
+                Inheritance::default(),
+            ),
+            Some(predecessor) => (None, predecessor.take_inheritance()),
         };
 
         let storage = Storage::open(&settings)?;
         let plugins = enabled_plugins(&settings);
         let schemas = schemas(&settings, plugins.clone());
-        let (catalog, hash) = storage.first_catalog(&settings, &schemas).await?;
+        let declared = inherited.declared.take();
+        let (catalog, hashes) = storage.first_catalog(&settings, &schemas, declared).await?;
         let actors = Actors::start(
             &settings, &log, &storage, &plugins, schemas, catalog, inherited,
         )
@@ -155,7 +159,7 @@ impl Node {
             first_copy: FirstCopy::pending(),
             settings,
             plugins,
-            hash,
+            hashes,
             chosen,
             actors,
             storage,

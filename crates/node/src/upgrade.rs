@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 
 pub use first_process::supervise;
 pub(crate) use first_process::{FirstProcess, NodeProcess};
+pub(crate) use predecessor::Inheritance;
 pub use predecessor::Predecessor;
 pub(crate) use successor::Successor;
 

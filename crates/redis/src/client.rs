@@ -10,7 +10,7 @@ use actix_rt::ArbiterHandle;
 use redis::Pipeline;
 use tokio::sync::Notify;
 use troop_runtime::services::redis::{RedisClient, RedisError, RedisFuture, RedisResult};
-use troop_supervise::supervise;
+use troop_supervise::{HandOver, NoState, supervise};
 
 use super::failures::FailureLog;
 use super::queue::CommandQueue;
@@ -99,6 +99,11 @@ impl<T: RedisBackend> RedisClient for RedisHandle<T> {
 
 /// The actor of a backend.
 struct RedisBackendActor<T>(Arc<T>);
+
+/// Each process has its own connections.
+impl<T> HandOver for RedisBackendActor<T> {
+    type State = NoState;
+}
 
 impl<T: RedisBackend> Actor for RedisBackendActor<T> {
     type Context = Context<Self>;

@@ -29,7 +29,7 @@ use troop_routing::balancer::Resolver;
 use troop_runtime::services::redis::{RedisAddress, RedisClient, RedisClients, RedisServers};
 use troop_runtime::services::redis_counters::SyncedCounters;
 use troop_snapshot::UpstreamTls;
-use troop_supervise::supervise;
+use troop_supervise::{HandOver, NoState, supervise};
 
 use self::client::RedisBackend;
 use self::cluster::RedisCluster;
@@ -217,6 +217,11 @@ struct CounterSync {
     synced_counters: Weak<SyncedCounters>,
     changed: Arc<tokio::sync::Notify>,
     period: Duration,
+}
+
+/// The counts are in Redis, and a replaced process sends its last ones there.
+impl HandOver for CounterSync {
+    type State = NoState;
 }
 
 impl Actor for CounterSync {

@@ -12,7 +12,35 @@ use actix::dev::channel;
 use actix::{Actor, Addr, Context, Handler, Message};
 use actix_rt::ArbiterHandle;
 use arc_swap::ArcSwap;
+use troop_runtime::services::handover::Transferable;
 use troop_runtime::services::tasks;
+
+/// What becomes of an actor's state in an upgrade. [`supervise`] starts no actor without this.
+pub trait HandOver {
+    /// The [`Transferable`] that has the state, which the node registers when it starts. Otherwise,
+    /// [`NoState`], [`InStore`] or [`InLimitCounts`].
+    type State: ActorState;
+}
+
+/// The choices for [`HandOver::State`].
+pub trait ActorState {}
+
+impl<T: Transferable> ActorState for T {}
+
+/// The next process starts afresh, and no client notices that.
+pub struct NoState;
+
+impl ActorState for NoState {}
+
+/// The next process reads the state from the store.
+pub struct InStore;
+
+impl ActorState for InStore {}
+
+/// Old requests go on changing the state, so it is sent as a stream of counts.
+pub struct InLimitCounts;
+
+impl ActorState for InLimitCounts {}
 
 /// Access to a supervised actor.
 pub struct Supervised<A: Actor> {
@@ -68,6 +96,20 @@ pub fn supervise<A, F>(
     build: F,
 ) -> Supervised<A>
 where
+    A: Actor<Context = Context<A>> + HandOver,
+    F: Fn() -> A + Send + Sync + 'static,
+{
+    supervise_foreign(name, arbiter, capacity, build)
+}
+
+/// The same for the actors of other programs, which were written without [`HandOver`].
+pub fn supervise_foreign<A, F>(
+    name: &'static str,
+    arbiter: &ArbiterHandle,
+    capacity: usize,
+    build: F,
+) -> Supervised<A>
+where
     A: Actor<Context = Context<A>>,
     F: Fn() -> A + Send + Sync + 'static,
 {
@@ -106,6 +148,10 @@ mod tests {
 
     impl Actor for CountingActor {
         type Context = Context<Self>;
+    }
+
+    impl HandOver for CountingActor {
+        type State = NoState;
     }
 
     #[derive(Message)]

@@ -108,11 +108,10 @@
 //!
 //! `GET /canaries` lists the releases that can be rolled back and their numbers, and
 //! `troop_canary_rolled_back` in the [metrics](../reference/metrics.md) is 1 after a rollback,
-//! which is also an [alert](../reference/alerts.md). Each node decides by itself, and forgets its
-//! decision when it restarts, or when the plugin is disabled or created again.
-//!
-//! **A restart continues the release** until enough requests have failed again. To end it for good,
-//! disable or delete the plugin.
+//! which is also an [alert](../reference/alerts.md). Each node decides by itself, and keeps its
+//! decision in its data directory, so it lasts through restarts and upgrades. A new node hasn't
+//! seen the failures, and continues the release until it does. To end it on all nodes, disable the
+//! plugin. When you enable it again, the release continues.
 //!
 //! # Scope
 //! Global, service or route.
@@ -233,7 +232,7 @@ impl Plugin for Canary {
     }
 
     fn start(services: &Arc<Services>) {
-        rollback::show(services);
+        rollback::start(services);
     }
 
     fn endpoints(endpoints: &mut PluginEndpoints) {

@@ -14,12 +14,12 @@ use troop_model::listen::PortRange;
 use troop_plugin::entities::ENTITIES;
 use troop_plugin::{Descriptor, Services};
 use troop_proxy::listeners::ListenerSockets;
-use troop_proxy::server::BoundListener;
 use troop_runtime::services::NodeInfo;
 use troop_runtime::services::delivery::Deliveries;
 use troop_runtime::services::disk_cache::DiskCache;
 use troop_runtime::services::entities::Entities;
 use troop_runtime::services::files::LogFiles;
+use troop_runtime::services::handover::Handover;
 use troop_runtime::services::http::HttpClient;
 use troop_runtime::services::network::Network;
 use troop_runtime::services::tasks::Tasks;
@@ -30,6 +30,7 @@ use troop_settings::followers::FollowerRights;
 use troop_snapshot::{ServiceDefaults, Snapshot, SnapshotBuilder};
 
 use crate::start::storage::Storage;
+use crate::upgrade::Inheritance;
 use crate::{StartError, allocator, control_plane, log, options, saved_usage};
 use troop_actors::cache::CacheActor;
 use troop_actors::catalog::{BuildSnapshot, CatalogHandle, PublishSnapshot};
@@ -71,7 +72,7 @@ impl Actors {
         enabled: &[&'static Descriptor],
         schemas: Schemas,
         catalog: Catalog,
-        inherited_sockets: Vec<BoundListener>,
+        inherited: Inheritance,
     ) -> Result<Self, StartError> {
         let thread = Arbiter::with_tokio_rt(allocator::runtime_with_shrinking_pool);
         let arbiter = thread.handle();
@@ -105,6 +106,12 @@ impl Actors {
         );
         let network = options::network(resolver.clone(), &defaults);
         let services = new_services(settings, log, &arbiter, node, network, &redis);
+        let handover = Handover::of(&services);
+        handover
+            .inherit(inherited.states, &services.disk_cache)
+            .await;
+        handover.register(Arc::clone(&services.circuits));
+        handover.register(Cache::of(&services));
         let _ = CircuitBreakers::start(Arc::clone(&services.circuits), &arbiter);
         let _ = CacheActor::start(Cache::of(&services), &arbiter);
         let _ = UpstreamLimitsActor::start(UpstreamLimits::of(&services), &arbiter);
@@ -133,6 +140,8 @@ impl Actors {
         let snapshot = Arc::new(ArcSwap::from_pointee(
             upstreams.snapshot(&mut builder, &first),
         ));
+        handover.register(Arc::clone(&upstreams));
+        services.circuits.release_inherited();
         let current = Arc::clone(&snapshot);
         services.configuration.set(move || current.load_full());
         for plugin in troop_plugin::registry::PLUGINS.iter() {
@@ -141,10 +150,14 @@ impl Actors {
                 (plugin.start)(&services);
             }
         }
+        let disk = services.disk_cache.clone();
+        let keep_on_disk = move || Arc::clone(&handover).keep_on_disk(disk.clone());
+        services.tasks.start("saved state", keep_on_disk);
+
         let listener_sockets = settings.listener_ports.map(|_| {
             let addresses = settings.listener_addresses.clone();
             let sockets = ListenerSockets::start(addresses, settings.workers(), &services.metrics);
-            sockets.inherit(inherited_sockets);
+            sockets.inherit(inherited.sockets_of_entities);
             sockets.follow(snapshot.load().listeners());
             sockets
         });

@@ -26,6 +26,7 @@ use troop_settings::value::{LogTarget, Role};
 use troop_snapshot::listeners::PortNumber;
 
 use crate::certificates::ListenerKind;
+use crate::declared::DeclaredHashes;
 use crate::encrypt_again::encrypt_again;
 use crate::endpoints::{admin_table, status_table};
 use crate::first_user::FirstUser;
@@ -71,8 +72,8 @@ impl BoundSockets {
 pub struct StartingNode {
     pub settings: Settings,
     pub plugins: Vec<&'static Descriptor>,
-    /// The hash of the first configuration.
-    pub hash: String,
+    /// The hashes of the first configuration.
+    pub hashes: DeclaredHashes,
     pub first_user: FirstUser,
     pub first_copy: FirstCopy,
     pub chosen: ChosenAuthority,
@@ -324,8 +325,6 @@ impl StartingNode {
             ),
             None => AuditLog::default(),
         };
-        let has_file =
-            settings.declarative_config.is_some() || settings.declarative_config_string.is_some();
         Ok(AdminContext {
             node: actors.identity.clone(),
             options: AdminOptions {
@@ -344,8 +343,8 @@ impl StartingNode {
             groups: Arc::default(),
             audit: Arc::new(audit),
             peers: self.peers(),
-            file_hash: has_file.then(|| Arc::new(self.hash.clone())).into(),
-            configuration_hash: ArcSwap::from_pointee(self.hash.clone()),
+            file_hash: self.hashes.file.clone().map(Arc::new).into(),
+            configuration_hash: ArcSwap::from_pointee(self.hashes.in_effect.clone()),
             loading: tokio::sync::Mutex::default(),
             services: Arc::clone(&actors.services),
             health: Arc::clone(&actors.upstreams) as Arc<_>,

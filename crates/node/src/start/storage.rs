@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use troop_authority::replication;
 use troop_catalog::{Catalog, Schemas};
-use troop_declarative::EMPTY_HASH;
 use troop_settings::Settings;
 use troop_settings::value::Database;
 use troop_store::postgres::PostgresStore;
@@ -13,7 +12,9 @@ use troop_store::{EmbeddedStore, Encryption, Store, load};
 use crate::check::store_directory;
 use crate::cluster::ClusterIdentity;
 use crate::crash::Crash;
-use crate::declared::{DeclaredConfig, store_declared};
+use crate::declared::{
+    DeclaredConfig, DeclaredHashes, DeclaredInEffect, inherit_declared, store_declared,
+};
 use crate::{StartError, database, options, takeover};
 
 /// Where a node keeps its data.
@@ -68,23 +69,27 @@ impl Storage {
         })
     }
 
-    /// The configuration to start with, and its hash.
+    /// The configuration to start with, and its hashes. `previous` is from an upgrade.
     pub async fn first_catalog(
         &self,
         settings: &Settings,
         schemas: &Schemas,
-    ) -> Result<(Catalog, String), StartError> {
+        previous: Option<DeclaredInEffect>,
+    ) -> Result<(Catalog, DeclaredHashes), StartError> {
         let catalog = if let Some(postgres) = &self.postgres {
             load_shared(postgres, settings).await?
         } else if self.dbless && !self.is_follower {
-            let DeclaredConfig { catalog, hash } = store_declared(settings, schemas, &*self.store)?;
-            return Ok((catalog, hash));
+            let DeclaredConfig { catalog, hashes } = match previous {
+                Some(previous) => inherit_declared(settings, schemas, &*self.store, previous)?,
+                None => store_declared(settings, schemas, &*self.store)?,
+            };
+            return Ok((catalog, hashes));
         } else if self.membership.is_some() {
             replication::first(&self.store)?
         } else {
             load(&*self.store)?
         };
-        Ok((catalog, EMPTY_HASH.to_owned()))
+        Ok((catalog, DeclaredHashes::default()))
     }
 
     /// Where the catalog's actor writes changes. `None` in a cluster and on a follower, which store

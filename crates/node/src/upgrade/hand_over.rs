@@ -16,6 +16,7 @@ use troop_admin_core::running_node::RunningNode;
 use troop_proxy::server::BoundListener;
 use troop_proxy::server::listener::inherited;
 use troop_runtime::services::counters::transfer;
+use troop_runtime::services::handover::Handover;
 use troop_settings::inherited::InheritedSettings;
 
 use super::channel::ProcessChannel;
@@ -24,6 +25,7 @@ use super::first_process::{FirstProcess, NodeProcess};
 use super::messages::{DataReleased, OfferedListener, UpgradeOffer, store_settings};
 use super::successor::Successor;
 use super::{DEFAULT_TIMEOUT, OWN_PROGRAM, UpgradeError, UpgradeOptions, UpgradeRequest};
+use crate::declared::DeclaredInEffect;
 use crate::serve::{
     API_SHUTDOWN_TIMEOUT, NextPhase, ProcessEnd, RunningApis, minor, next_stop, save_state,
 };
@@ -48,6 +50,8 @@ struct Candidate<'a> {
     program: &'a Path,
     settings: InheritedSettings,
     timeout: Duration,
+    /// Whether it is this program, after another one has failed.
+    is_recovery: bool,
 }
 
 impl Node {
@@ -96,6 +100,7 @@ impl Node {
             program: &options.program,
             settings: InheritedSettings::to_read_again(&self.settings, options.conf.clone()),
             timeout: Duration::from_secs(options.timeout.into()),
+            is_recovery: false,
         };
         // The check builds all plugins. A process of its own keeps their state out of the node.
         drop(self.offer(&candidate, true).await?);
@@ -127,6 +132,7 @@ impl Node {
             program: OWN_PROGRAM.as_ref(),
             settings: InheritedSettings::in_effect(&self.settings, &self.started),
             timeout: Duration::from_secs(options.timeout.max(DEFAULT_TIMEOUT).into()),
+            is_recovery: true,
         };
         match self.hand_over(&own, apis).await {
             Ok((successor, _)) => {
@@ -159,12 +165,16 @@ impl Node {
         apis: &mut RunningApis,
     ) -> Result<(Successor, String), UpgradeError> {
         let mut successor = self.offer(candidate, false).await?;
-        let follows_postgres = !self.store.is_released() && self.running.follows_postgres();
+        let has_lent_store = self.store.is_released();
+        let follows_postgres = !has_lent_store && self.running.follows_postgres();
         let follows_member = self.running.follows_member();
-        if !self.store.is_released() {
+        if !has_lent_store {
             self.release_data(apis).await;
         }
 
+        let states = Handover::of(&self.services).save();
+        let declared = (self.running.dbless && !self.started.is_follower())
+            .then(|| DeclaredInEffect::of(&self.admin, candidate.is_recovery, has_lent_store));
         let is_draining = self.running.draining.load(Ordering::Relaxed);
         let unusable_plugins = self.running.plugin_problems().keys().copied().collect();
         let counts = Arc::clone(&successor.counts);
@@ -175,6 +185,8 @@ impl Node {
                 follows_postgres,
                 follows_member,
                 counts: counts.lock().take_changes(),
+                states,
+                declared,
             })
         };
 
@@ -287,6 +299,7 @@ impl Node {
         // Background work, such as the search for alerts, ends with the context of the Admin API.
         drop((self.admin, self.orders, self.upgrades));
         drop((self.admin_sockets, self.status_sockets));
+        Handover::of(&self.services).retire();
 
         let control = apis.control.map(|(socket_file, server)| {
             // The file is recognized by its inode. Once the server has closed it, the socket of a
@@ -304,7 +317,8 @@ impl Node {
         let mut counts_are_due = pin!(sleep(interval));
         let limit = loop {
             tokio::select! {
-                () = self.proxy.all_closed() => break None,
+                // Earlier processes may still have slots, which only this one can report.
+                () = self.proxy.all_closed(), if !successor.keeps_slots() => break None,
                 () = &mut time_is_up => break Some(Duration::ZERO),
                 // After a crash, a supervisor can only start the node again once this has ended.
                 has_stopped = when_some(later.as_mut().map(|later| later.stopped())) => {

@@ -17,11 +17,13 @@ use troop_model::listen::Listen;
 use troop_proxy::server::BoundListener;
 use troop_proxy::server::listener::inherited;
 use troop_runtime::services::counters::transfer::LocalCount;
+use troop_runtime::services::handover::SavedStates;
 use troop_settings::Settings;
 use troop_settings::inherited::InheritedSettings;
 use uuid::Uuid;
 
 use super::slots::ActiveRequests;
+use crate::declared::DeclaredInEffect;
 
 /// The names and values of the settings that say where a node's configuration comes from.
 pub fn store_settings(settings: &Settings) -> Vec<(String, String)> {
@@ -112,6 +114,11 @@ pub struct DataReleased {
     #[serde(default)]
     pub follows_member: bool,
     pub counts: LimitCounts,
+    /// What actors and plugins have learned, such as the health of targets.
+    #[serde(default)]
+    pub states: SavedStates,
+    /// Set with `database = off`.
+    pub declared: Option<DeclaredInEffect>,
 }
 
 /// What the old process has counted since its last message.
@@ -146,6 +153,7 @@ mod tests {
             {"local": [[340282366920938463463374607431768211455, [2, 3]]], "saved": []}}"#;
         let released: DataReleased = from_str(released).expect("a message");
         assert_eq!(released.counts.local, [(u128::MAX, (2, 3))]);
+        assert!(released.declared.is_none());
 
         let counts = r#"{"local": [], "saved": [], "active": [
             [{"namespace": "n", "subject": {"Address": "192.0.2.1"}}, 2],

@@ -10,6 +10,7 @@ use troop_plugin::Services;
 use troop_proxy::server::BoundListener;
 use troop_proxy::server::listener::inherited;
 use troop_runtime::services::counters::transfer;
+use troop_runtime::services::handover::SavedStates;
 use troop_settings::{Settings, Sources};
 
 use super::channel::ProcessChannel;
@@ -20,6 +21,7 @@ use super::messages::{
 };
 use super::restore_process_name;
 use super::slots::InheritedSlots;
+use crate::declared::DeclaredInEffect;
 use crate::local_node::LocalNode;
 use crate::saved_limits::SavedLimits;
 use crate::start::StartMode;
@@ -36,7 +38,15 @@ pub struct Predecessor {
     released: DataReleased,
     lifelines: Lifelines,
     pub(crate) sockets_of_settings: Vec<BoundListener>,
-    pub(crate) sockets_of_entities: Vec<BoundListener>,
+    sockets_of_entities: Vec<BoundListener>,
+}
+
+/// What a process builds its first snapshot with. It is empty unless the node is being upgraded.
+#[derive(Default)]
+pub struct Inheritance {
+    pub sockets_of_entities: Vec<BoundListener>,
+    pub states: Option<SavedStates>,
+    pub declared: Option<DeclaredInEffect>,
 }
 
 impl Predecessor {
@@ -128,6 +138,14 @@ impl Predecessor {
         };
         let reply = SuccessorReply::Done { version };
         self.channel.send(&reply).map_err(channel_error)
+    }
+
+    pub(crate) fn take_inheritance(&mut self) -> Inheritance {
+        Inheritance {
+            sockets_of_entities: std::mem::take(&mut self.sockets_of_entities),
+            states: Some(std::mem::take(&mut self.released.states)),
+            declared: self.released.declared.take(),
+        }
     }
 
     /// Continues with the counts of the old process, and keeps adding those of its last requests.

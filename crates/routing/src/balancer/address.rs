@@ -246,6 +246,11 @@ impl AddressStats {
         )
     }
 
+    /// Continues with the health that the node's previous process has found.
+    pub(super) fn restore_health(&self, health: HealthCounters) {
+        self.health.store(health.pack(), Ordering::Release);
+    }
+
     pub fn connections(&self) -> u32 {
         self.connections.load(Ordering::Relaxed)
     }

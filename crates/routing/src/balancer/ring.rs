@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use xxhash_rust::xxh32::xxh32;
 
 use super::address::{Address, AddressStats, Peer, PeerId};
 use super::dns::{self, DnsRecordType, ResolvedName};
+use super::health::HealthCounters;
 use super::policy::{Algorithm, BalancerOptions, BalancerTarget, TargetResolution};
 use super::weighted_round_robin::WeightedRoundRobin;
 use super::{NoPeer, latency};
@@ -70,6 +72,16 @@ struct KnownAddress {
     gone: Option<Instant>,
 }
 
+/// The health of an address, as an upgrade hands it over.
+#[derive(Deserialize, Serialize)]
+pub struct SavedHealth {
+    target: String,
+    ip: String,
+    port: u16,
+    /// See [`HealthCounters::pack`].
+    counters: u64,
+}
+
 /// How long the statistics of a removed address are kept.
 const FORGET_AFTER: Duration = Duration::from_secs(300);
 
@@ -91,6 +103,36 @@ impl AddressHistory {
     pub fn clear(&self) {
         for known in self.stats.lock().values() {
             known.stats.set(true);
+        }
+        self.changed();
+    }
+
+    /// The addresses that are unhealthy, or have failures.
+    #[doc(hidden)]
+    pub fn save_health(&self) -> Vec<SavedHealth> {
+        let mut saved = Vec::new();
+        for ((target, ip, port), known) in self.stats.lock().iter() {
+            let health = known.stats.health();
+            if health != HealthCounters::default() {
+                saved.push(SavedHealth {
+                    target: target.to_string(),
+                    ip: ip.to_string(),
+                    port: *port,
+                    counters: health.pack(),
+                });
+            }
+        }
+        saved
+    }
+
+    /// Sets the health of these addresses, even if their targets' names aren't resolved yet.
+    #[doc(hidden)]
+    pub fn restore_health(&self, saved: Vec<SavedHealth>) {
+        let mut known = self.stats.lock();
+        for address in saved {
+            let key = (address.target.into(), address.ip.into(), address.port);
+            let health = HealthCounters::unpack(address.counters);
+            stats(&mut known, &mut Vec::new(), key).restore_health(health);
         }
         self.changed();
     }

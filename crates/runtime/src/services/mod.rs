@@ -14,6 +14,7 @@ pub mod entities;
 pub mod failing_secrets;
 pub mod failure_window;
 pub mod files;
+pub mod handover;
 pub mod http;
 pub mod log_messages;
 pub mod mailbox;

@@ -10,12 +10,15 @@ use std::time::{Duration, SystemTime};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use troop_plugin::Services;
 use troop_plugin::endpoint::{EndpointRequest, EndpointResponse, EndpointResult};
 use troop_runtime::metrics::family::gauge;
 use troop_runtime::services::counters::Moment;
+use troop_runtime::services::handover::{Handover, Transferable};
 use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Config;
 use crate::kit::failure_window::{FailureWindow, PARTS};
@@ -33,6 +36,7 @@ pub struct CanaryRelease {
     results: Mutex<ResultWindow>,
     /// From when on all requests are for the old version, in milliseconds since the Unix epoch.
     rolled_back_at: AtomicU64,
+    handover: Arc<Handover>,
 }
 
 /// Requests and failures of the last seconds.
@@ -76,6 +80,7 @@ impl CanaryRelease {
             config: config.clone(),
             results: Mutex::new(ResultWindow::new(Moment(0))),
             rolled_back_at: AtomicU64::new(u64::MAX),
+            handover: Handover::of(services),
         });
         releases.add(&release);
         release
@@ -116,6 +121,7 @@ impl CanaryRelease {
         if changed.is_ok() {
             tracing::warn!(plugin = %self.plugin, requests, failures, "canary rolled back: too \
                 many requests of the new version failed");
+            self.handover.changed();
         }
     }
 
@@ -123,8 +129,89 @@ impl CanaryRelease {
         *self.results.lock() = ResultWindow::new(Moment(0));
         if self.rolled_back_at.swap(u64::MAX, Ordering::Relaxed) != u64::MAX {
             tracing::info!(plugin = %self.plugin, "canary continues");
+            self.handover.changed();
         }
     }
+}
+
+impl Drop for CanaryRelease {
+    /// A rollback ends with its configuration, so the next start must not find it.
+    fn drop(&mut self) {
+        self.handover.changed();
+    }
+}
+
+/// A release that was rolled back, for the node's next process.
+#[derive(Deserialize, Serialize)]
+struct SavedRollback {
+    plugin: Uuid,
+    /// See [`fingerprint`].
+    config: u64,
+    /// The numbers of requests and failures that led to the rollback.
+    results: (u64, u64),
+}
+
+impl Transferable for CanaryReleases {
+    const NAME: &'static str = "canary rollbacks";
+    const SURVIVES_RESTART: bool = true;
+    type Saved = Vec<SavedRollback>;
+
+    fn save(&self) -> Self::Saved {
+        let releases = self.all().into_iter();
+        releases
+            .filter(|release| release.rolled_back_at.load(Ordering::Relaxed) != u64::MAX)
+            .map(|release| SavedRollback {
+                plugin: release.plugin,
+                config: fingerprint(&release.config),
+                results: release.results.lock().parts.totals(),
+            })
+            .collect()
+    }
+
+    fn restore(self: Arc<Self>, saved: Self::Saved) {
+        for release in self.all() {
+            let release_id = (release.plugin, fingerprint(&release.config));
+            let mut rollbacks = saved.iter();
+            if let Some(rollback) = rollbacks.find(|it| (it.plugin, it.config) == release_id) {
+                let (requests, failures) = rollback.results;
+                release.results.lock().parts.add(requests, failures);
+                release.rolled_back_at.store(0, Ordering::Relaxed);
+                tracing::warn!(plugin = %release.plugin, "canary stays rolled back");
+            }
+        }
+    }
+}
+
+/// Identifies a configuration in all versions. A new option may only be included when it is set.
+fn fingerprint(config: &Config) -> u64 {
+    let Config {
+        start,
+        hash,
+        hash_header,
+        duration,
+        steps,
+        percentage,
+        upstream_host,
+        upstream_port,
+        upstream_uri,
+        upstream_fallback,
+        groups,
+        canary_by_header_name,
+        rollback_error_percentage,
+        rollback_minimum_requests,
+        rollback_window,
+    } = config;
+
+    let host = upstream_host.as_deref();
+    let headers = [hash_header, canary_by_header_name].map(|name| name.as_deref());
+    let options = json!([
+        [start, duration, steps, percentage],
+        [hash, headers, groups],
+        [host, upstream_port, upstream_uri, upstream_fallback],
+        [rollback_error_percentage, rollback_minimum_requests],
+        rollback_window,
+    ]);
+    xxh3_64(options.to_string().as_bytes())
 }
 
 /// The releases on this node that can be rolled back.
@@ -201,9 +288,11 @@ pub async fn delete(request: EndpointRequest) -> EndpointResult {
     Ok(EndpointResponse::empty(204))
 }
 
-/// Adds a metric about releases.
-pub fn show(services: &Services) {
+/// Restores the rollbacks of the node's previous process, and adds a metric about releases. The
+/// plugins of the first configuration already exist.
+pub fn start(services: &Services) {
     let releases = CanaryReleases::of(services);
+    Handover::of(services).register(Arc::clone(&releases));
     services.metrics.register(Box::new(CanaryMetrics(releases)));
 }
 

@@ -198,12 +198,10 @@ impl Circuit {
         }
     }
 
-    /// Opens or closes the circuit. Only the monitor does this.
+    /// Opens or closes the circuit. Once requests use it, only the monitor does this.
     pub(super) fn set(&self, state: CircuitState, now: Instant) {
         if state == CircuitState::Open {
-            let retry_at = now + self.options.pause - self.created;
-            let retry_at = retry_at.as_millis().try_into().unwrap_or(u64::MAX);
-            self.retry_at.store(retry_at, Ordering::Release);
+            self.set_retry_at(now + self.options.pause);
         }
         let is_trial = state == CircuitState::HalfOpen;
         self.update(|gate| {
@@ -215,6 +213,13 @@ impl Circuit {
                 failures: 0,
             })
         });
+    }
+
+    /// Sets when an open circuit becomes half-open.
+    pub(super) fn set_retry_at(&self, retry_at: Instant) {
+        let millis = (retry_at - self.created).as_millis();
+        let millis = millis.try_into().unwrap_or(u64::MAX);
+        self.retry_at.store(millis, Ordering::Release);
     }
 
     /// How many results a trial still needs.

@@ -5,6 +5,7 @@
 //! the actor take the whole list. So a full mailbox loses nothing.
 
 mod circuit;
+mod handover;
 mod monitor;
 
 use std::sync::atomic::Ordering;
@@ -17,6 +18,7 @@ use uuid::Uuid;
 use crate::services::mailbox::Mailbox;
 
 pub use circuit::{Circuit, CircuitOptions, CircuitState, Gate, Permit};
+pub use handover::SavedCircuit;
 pub use monitor::Monitor;
 
 /// A request through a closed circuit has failed.
@@ -40,6 +42,8 @@ pub struct Circuits {
     all: Mutex<Vec<Weak<Circuit>>>,
     /// Those that need a decision, each at most once.
     waiting: Mutex<Vec<Weak<Circuit>>>,
+    /// Keeps the circuits of the previous process alive until their plugins have found them.
+    inherited: Mutex<Vec<Arc<Circuit>>>,
     pub request_failed: Mailbox<RequestFailed>,
     pub trial_finished: Mailbox<TrialFinished>,
     pub traffic_resumed: Mailbox<TrafficResumed>,
