@@ -8,7 +8,9 @@
 mod acme;
 mod bodies;
 mod body_memory;
+mod cache_hits;
 mod callouts;
+mod canary;
 mod client_certificates;
 mod concurrency;
 mod cors;

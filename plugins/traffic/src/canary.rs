@@ -70,8 +70,9 @@
 //! | `allow` | The consumer's ACL groups: only consumers in one of `groups` get the new version |
 //! | `deny` | The consumer's ACL groups: only consumers in one of `groups` get the old version |
 //!
-//! Without the header, the consumer is used, and without a consumer the IP address. With two
-//! services, the version is selected before the client is authenticated, so consumers are unknown.
+//! Without the header, the consumer is used. Without a consumer, or with the `anonymous` one of an
+//! authentication plugin, the IP address is used. With two services, the version is selected before
+//! the client is authenticated, so consumers are unknown.
 //!
 //! With `canary_by_header_name`, clients can choose themselves: they send the header with the value
 //! `always` or `never`.
@@ -107,11 +108,10 @@
 //!
 //! `GET /canaries` lists the releases that can be rolled back and their numbers, and
 //! `troop_canary_rolled_back` in the [metrics](../reference/metrics.md) is 1 after a rollback,
-//! which is also an [alert](../reference/alerts.md). Each node decides by itself, and forgets its
-//! decision when it restarts, or when the plugin is disabled or created again.
-//!
-//! **A restart continues the release** until enough requests have failed again. To end it for good,
-//! disable or delete the plugin.
+//! which is also an [alert](../reference/alerts.md). Each node decides by itself, and keeps its
+//! decision in its data directory, so it lasts through restarts and upgrades. A new node hasn't
+//! seen the failures, and continues the release until it does. To end it on all nodes, disable the
+//! plugin. When you enable it again, the release continues.
 //!
 //! # Scope
 //! Global, service or route.
@@ -232,7 +232,7 @@ impl Plugin for Canary {
     }
 
     fn start(services: &Arc<Services>) {
-        rollback::show(services);
+        rollback::start(services);
     }
 
     fn endpoints(endpoints: &mut PluginEndpoints) {
@@ -390,9 +390,9 @@ impl Canary {
             Some("header") => {
                 let name = self.config.hash_header.as_deref().unwrap_or_default();
                 let value = x.request.headers.get_str(name);
-                value.map_or_else(|| limits::consumer(x), Identifier::Text)
+                value.map_or_else(|| consumer(x), Identifier::Text)
             }
-            _ => limits::consumer(x),
+            _ => consumer(x),
         };
         let steps = self.config.steps.unwrap_or(1000.0).floor();
         let hash = xxh3_64(identifier.to_string().as_bytes());
@@ -442,6 +442,18 @@ impl Canary {
         };
         let mut wanted = self.config.groups.iter().flatten();
         wanted.any(|group| groups.contains(group))
+    }
+}
+
+/// All clients without valid credentials share one consumer, which says nothing about who they are.
+fn consumer(x: &Exchange) -> Identifier<'_> {
+    let client = &x.authenticated;
+    let is_anonymous = client.credential.is_none()
+        && (!client.unverified.is_empty() || x.request.headers.contains("x-anonymous-consumer"));
+    if is_anonymous {
+        limits::address(x)
+    } else {
+        limits::consumer(x)
     }
 }
 

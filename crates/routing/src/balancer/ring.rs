@@ -8,14 +8,16 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use xxhash_rust::xxh32::xxh32;
 
-use super::NoPeer;
 use super::address::{Address, AddressStats, Peer, PeerId};
 use super::dns::{self, DnsRecordType, ResolvedName};
+use super::health::HealthCounters;
 use super::policy::{Algorithm, BalancerOptions, BalancerTarget, TargetResolution};
 use super::weighted_round_robin::WeightedRoundRobin;
+use super::{NoPeer, latency};
 
 /// A target and its addresses.
 #[derive(Debug)]
@@ -70,6 +72,16 @@ struct KnownAddress {
     gone: Option<Instant>,
 }
 
+/// The health of an address, as an upgrade hands it over.
+#[derive(Deserialize, Serialize)]
+pub struct SavedHealth {
+    target: String,
+    ip: String,
+    port: u16,
+    /// See [`HealthCounters::pack`].
+    counters: u64,
+}
+
 /// How long the statistics of a removed address are kept.
 const FORGET_AFTER: Duration = Duration::from_secs(300);
 
@@ -91,6 +103,36 @@ impl AddressHistory {
     pub fn clear(&self) {
         for known in self.stats.lock().values() {
             known.stats.set(true);
+        }
+        self.changed();
+    }
+
+    /// The addresses that are unhealthy, or have failures.
+    #[doc(hidden)]
+    pub fn save_health(&self) -> Vec<SavedHealth> {
+        let mut saved = Vec::new();
+        for ((target, ip, port), known) in self.stats.lock().iter() {
+            let health = known.stats.health();
+            if health != HealthCounters::default() {
+                saved.push(SavedHealth {
+                    target: target.to_string(),
+                    ip: ip.to_string(),
+                    port: *port,
+                    counters: health.pack(),
+                });
+            }
+        }
+        saved
+    }
+
+    /// Sets the health of these addresses, even if their targets' names aren't resolved yet.
+    #[doc(hidden)]
+    pub fn restore_health(&self, saved: Vec<SavedHealth>) {
+        let mut known = self.stats.lock();
+        for address in saved {
+            let key = (address.target.into(), address.ip.into(), address.port);
+            let health = HealthCounters::unpack(address.counters);
+            stats(&mut known, &mut Vec::new(), key).restore_health(health);
         }
         self.changed();
     }
@@ -200,11 +242,7 @@ impl Ring {
     ) -> Result<Peer, NoPeer> {
         let address = self.select(policy, history, hash, tried, now)?;
         let addr = address.socket_address().ok_or(NoPeer::NoneLeft)?;
-        Ok(Peer::new(
-            address.clone(),
-            addr,
-            policy.algorithm == Algorithm::LeastConnections,
-        ))
+        Ok(Peer::new(address.clone(), addr, policy.algorithm, now))
     }
 
     /// The address that the next request gets, unless the algorithm is random. Has no effect on
@@ -365,17 +403,8 @@ impl Ring {
             }
         };
         let (a, b) = (*candidates.get(a)?, *candidates.get(b)?);
-        Some(if self.latency(b, now)? < self.latency(a, now)? {
-            b
-        } else {
-            a
-        })
-    }
-
-    /// The latency of an address, divided by its weight.
-    fn latency(&self, index: usize, now: Instant) -> Option<f64> {
-        let address = self.addresses.get(index)?;
-        Some(address.stats.latency(now) / f64::from(address.weight))
+        let prefers_b = latency::is_better(self.addresses.get(b)?, self.addresses.get(a)?, now);
+        Some(if prefers_b { b } else { a })
     }
 
     fn was_tried(&self, index: usize, tried: &[PeerId]) -> bool {
