@@ -39,12 +39,12 @@ def test_replicas(documented: Documented, connect: Connect) -> None:
 
 
 def test_login(documented: Documented, connect: Connect) -> None:
-    client = connect("python2", documented("Let users log in"), user="staff-1")
+    client = connect("python2", documented("Let users log in with OAuth"), user="staff-1")
     assert (client.names(), client.logins) == (TOOLS, 1)
 
 
 def test_rights_and_limits(documented: Documented, connect: Connect) -> None:
-    client = connect("typescript1", documented("Set rights and limits"), key="replace-this-key")
+    client = connect("typescript1", documented("Set permissions and rate limits"), key="replace-this-key")
     assert client.names() == ["ask", "count", "search"]
     # the window may end in between
     assert next(calls for calls in range(41) if client.result("search", text="a").get("isError")) >= 20
@@ -75,7 +75,7 @@ def test_several_servers(documented: Documented, connect: Connect) -> None:
 
 
 def test_a_server_with_its_own_login(documented: Documented, connect: Connect) -> None:
-    client = connect("typescript2", documented("Use a server that has its own login"), key="replace-this-key")
+    client = connect("typescript2", documented("Use a server that has its own authentication"), key="replace-this-key")
     assert client.call("wiki_search", text="a") == "typescript2 found a"
 
 
