@@ -17,6 +17,7 @@ pub mod replace_response;
 pub mod request_json;
 pub mod request_variables;
 pub mod seal;
+pub mod stored_session;
 pub mod tracing;
 pub mod transform;
 pub mod worker_cache;

@@ -164,11 +164,12 @@ def test_a_token_for_another_server_is_rejected(route: NewRoute, scripted: Scrip
     assert scripted.received == []
 
 
-def test_a_stream_ends_with_its_token(route: NewRoute, scripted: ScriptedServer, provider: Provider) -> None:
+@pytest.mark.parametrize(("version", "body"), [(LEGACY, b"retry: 1500\n\nretry: 10\n\n"), ("2025-06-18", b"")])
+def test_a_stream_ends_with_its_token(route: NewRoute, scripted: ScriptedServer, provider: Provider, version: str, body: bytes) -> None:
     url = protect(route([scripted.port], "brief").mcp(), provider)
-    client = WireClient(url, Authorization=f"Bearer {provider.token(url)}").initialize()
+    client = WireClient(url, version, Authorization=f"Bearer {provider.token(url)}").initialize()
     with client.open("GET") as stream:
-        assert (stream.status, stream.read()) == (200, b"")
+        assert (stream.status, stream.read()) == (200, body)
     assert client.call("search").status == 401
 
 
@@ -241,3 +242,41 @@ def test_a_listeners_token_only_reaches_the_server_that_it_is_for(
 
     seen = [{each.headers["Authorization"] for each in server.received} for server in (scripted, second)]
     assert seen == [{None}, {f"Bearer {expected}"}]
+
+
+@pytest.mark.parametrize("era", [LEGACY, MODERN])
+def test_each_source_can_get_a_token_for_its_own_audience(
+    route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, provider: Provider, era: str
+) -> None:
+    listener, plain = route().listener(), ScriptedServer()
+    servers = {"payroll": scripted, "wiki": second, None: plain}
+    sources = {audience: route([server.port]).behind(listener) for audience, server in servers.items()}
+    for audience in ("payroll", "wiki"):
+        # A route of the gateway stands in for the provider, which can't exchange tokens.
+        issued = json.dumps({"access_token": f"for-{audience}", "token_type": "Bearer", "expires_in": 3600})
+        endpoint = route().plugin("request-termination", status_code=200, content_type="application/json", body=issued)
+        exchange = {"enabled": True, "token_endpoint": endpoint.url, "client_auth": "none", "request": {"audience": [audience]}}
+        sources[audience].plugin("ai-mcp-oauth2", **resource(listener, provider), token_exchange=exchange)
+    url = protect(listener, provider)
+
+    client = WireClient(url, era, Authorization=f"Bearer {provider.token(url)}").initialize()
+    assert [client.succeeds(f"{source.name}_search") for source in sources.values()] == [True] * 3
+    plain.stop()
+    seen = [{each.headers["Authorization"] for each in server.received} for server in servers.values()]
+    assert seen == [{"Bearer for-payroll"}, {"Bearer for-wiki"}, {None}]
+
+
+@pytest.mark.parametrize("mistake", ["another resource", "no exchange"])
+def test_a_source_only_gets_the_listeners_login_to_exchange_it(
+    route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, provider: Provider, mistake: str
+) -> None:
+    listener = route().listener()
+    source = route([scripted.port]).behind(listener)
+    if mistake == "another resource":
+        protect(source, provider, token_exchange={"enabled": True, "token_endpoint": second.url, "client_auth": "none"})
+    else:
+        source.plugin("ai-mcp-oauth2", **resource(listener, provider), passthrough_credentials=True)
+    url = protect(listener, provider)
+
+    assert not WireClient(url, Authorization=f"Bearer {provider.token(url)}").initialize().succeeds(f"{source.name}_search")
+    assert (scripted.received, second.received) == ([], [])

@@ -1,16 +1,20 @@
-"""A client has one session with each server behind a listener, and learns when it needs a new one."""
+"""A client has one session with each server behind a listener, and losing one of them costs it no other."""
 
 import json
+import secrets
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
-from harness import Lab, free_port, wait_for
+from harness import Gateway, Lab, free_port, wait_for
 from routes import NewRoute, Route
 from sdks import PROGRAMS, SDKS, TOOLS, CallFailed, Connect, Ports, StockClient
 from wire import LEGACY, MODERN, Script, ScriptedServer, WireClient, event, messages
 
 PATIENT = {"timeout": 60_000}
 CHANGED = "notifications/tools/list_changed"
+LOST = "All state that earlier calls created there is gone"
 
 
 class SessionServer(ScriptedServer):
@@ -39,7 +43,8 @@ class SessionScript(Script):
 
     def reply(self, status: int, body: bytes, session: str = "") -> None:
         if session:
-            session += self.server.padding
+            # Concurrent requests can be given the same number.
+            session += f"-{secrets.token_hex(4)}{self.server.padding}"
             self.server.sessions.add(session)
         super().reply(status, body, session)
 
@@ -60,72 +65,114 @@ def merge(route: NewRoute, *servers: ScriptedServer) -> tuple[Route, list[str]]:
     return listener, [f"{route([server.port]).behind(listener).name}_search" for server in servers]
 
 
-def test_clients_behave_alike_directly_and_merged_while_nodes_and_servers_restart(
-    lab: Lab, scripted: ScriptedServer, connect: Connect
-) -> None:
-    port = free_port()
-    server = lab.start("node", PROGRAMS / "server.ts", f"typescript1:{port}", port=port)
-    nodes = lab.cluster()
-    listener = Route(nodes[0]).listener({**PATIENT, "preserve_upstream_tool_names": True})
-    Route(nodes[0], [port]).behind(listener)
-    Route(nodes[0], [scripted.port]).behind(listener)
-    scripted.tools = []
-    listener.admin("POST", "/cluster/barrier")
+def reports_loss(result: dict) -> bool:
+    return bool(result.get("isError")) and LOST in result["content"][0]["text"]
 
-    def start_clients() -> dict[str, StockClient]:
-        direct = {f"{sdk} directly": connect(sdk, f"http://127.0.0.1:{port}/mcp") for sdk in SDKS}
-        return direct | {f"{sdk} merged": connect(sdk, listener.url, nodes=[node.url for node in nodes]) for sdk in SDKS}
+
+def member_and_follower(lab: Lab, kind: str = "follower") -> list[Gateway]:
+    address, secret = f"127.0.0.1:{free_port()}", {f"cluster_{kind}_secret": secrets.token_hex(32)}
+    member = lab.gateway(cluster_listen=address, **secret)
+    return [member, lab.gateway(cluster_follow=address, **secret)]
+
+
+def wait_for_tools(nodes: list[Gateway], listener: Route, names: list[str]) -> None:
+    def has_tools(node: Gateway) -> bool:
+        response = WireClient(f"{node.url}/{listener.name}", MODERN).send("tools/list")
+        return all(name.encode() in response.body for name in names)
+
+    wait_for("all nodes have the routes", lambda: all(has_tools(node) for node in nodes))
+
+
+@pytest.mark.parametrize("topology", [Lab.cluster, member_and_follower], ids=["members", "follower"])
+def test_a_restart_only_costs_the_session_with_that_server(lab: Lab, connect: Connect, topology: Callable[[Lab], list[Gateway]]) -> None:
+    ports, nodes = [free_port(), free_port()], topology(lab)
+    restarting, _ = (lab.start("node", PROGRAMS / "server.ts", f"typescript1:{port}", port=port) for port in ports)
+    listener = Route(nodes[0]).listener(PATIENT)
+    wiki, db = (Route(nodes[0], [port]).behind(listener).name for port in ports)
+    tools = [f"{server}_{tool}" for server in (wiki, db) for tool in TOOLS]
+    wait_for_tools(nodes, listener, tools)
+    clients = {sdk: connect(sdk, listener.url, nodes=[node.url for node in nodes]) for sdk in SDKS}
 
     def expect(expected: list, action: Callable[[StockClient], object]) -> None:
-        """Each client repeats the action, so that the merged ones use all nodes."""
+        """Each client repeats the action, so that it uses all nodes."""
+        assert {sdk: [action(client) for _ in expected] for sdk, client in clients.items()} == dict.fromkeys(clients, expected)
 
-        def outcome(client: StockClient) -> object:
-            try:
-                return action(client)
-            except CallFailed as error:
-                return "no session" if "session" in str(error).lower() else str(error)
+    def count(server: str, client: StockClient) -> int | str:
+        """A server counts the calls of each session."""
+        result = client.result(f"{server}_count")
+        return "lost" if reports_loss(result) else int(result["content"][0]["text"].split()[1])
 
-        assert {name: [outcome(client) for _ in expected] for name, client in clients.items()} == dict.fromkeys(clients, expected)
+    expect([1, 2, 3], partial(count, wiki))
+    expect([1, 2, 3], partial(count, db))
 
-    def count(client: StockClient) -> int:
-        """The server counts the calls of each session."""
-        return int(client.call("count").split()[1])
-
-    clients = start_clients()
-    expect([1, 2, 3], count)
+    restarting.restart()
+    expect([tools] * 3, StockClient.names)
+    expect(["lost", 1, 2, 3], partial(count, wiki))
+    expect([4, 5, 6], partial(count, db))
+    expect(["green"] * 3, lambda client: client.call(f"{wiki}_ask"))
 
     nodes[1].restart()
-    expect([4, 5, 6], count)
-    expect(["green"] * 3, lambda client: client.call("ask"))
+    expect([4, 5, 6], partial(count, wiki))
 
-    server.restart()
-    expect(["no session"] * 3, StockClient.names)
-    expect(["no session"] * 3, count)
-
-    clients = start_clients()
-    expect([TOOLS] * 3, StockClient.names)
-    expect([1, 2, 3], count)
-    expect(["green"] * 3, lambda client: client.call("ask"))
+    restarting.restart()
+    expect(["lost", 1, 2, 3], partial(count, wiki))
+    expect([7, 8, 9], partial(count, db))
+    expect(["green"] * 3, lambda client: client.call(f"{db}_ask"))
 
 
 @pytest.mark.parametrize("status", [404, 400])
-@pytest.mark.parametrize("first", ["call", "list"])
-def test_a_lost_session_is_never_replaced(route: NewRoute, notes: SessionServer, wiki: SessionServer, status: int, first: str) -> None:
+@pytest.mark.parametrize("first", ["tools/call", "tools/list", "prompts/get"])
+def test_the_model_is_told_of_a_loss_whichever_request_finds_it(
+    route: NewRoute, notes: SessionServer, wiki: SessionServer, status: int, first: str
+) -> None:
     listener, (of_notes, of_wiki) = merge(route, notes, wiki)
+    notes.results["prompts/list"] = lambda _: {"prompts": [{"name": "search"}]}
     client = WireClient(listener.url).initialize()
     assert client.succeeds(of_notes)
 
     notes.unknown_status = status
     notes.sessions.clear()
-    if first == "list":
-        assert client.send("tools/list").status == 404
-    assert [client.call(of_notes).status for _ in range(3)] == [404] * 3
-    assert client.succeeds(of_wiki)
+    if first == "tools/list":
+        assert {of_notes, of_wiki} <= set(client.tools())
+    elif first == "prompts/get":
+        assert LOST in client.send(first, name=of_notes).json()["error"]["message"]
+        assert "result" in client.send(first, name=of_notes).json()
 
-    # One trial has shown that the server is up, however often the client asks.
-    assert (len(notes.calls()), len(notes.calls("initialize")), notes.sessions) == (1, 2, set())
+    assert reports_loss(client.result("tools/call", name=of_notes))
+    assert len(notes.calls()) == 1
+    assert [client.succeeds(name) for name in (of_notes, of_notes, of_wiki)] == [True] * 3
+    assert [each.headers["Mcp-Session-Id"] for each in notes.calls()[1:]] == list(notes.sessions) * 2
+    assert len(wiki.calls("initialize")) == 1
+
     client.open("DELETE").close()
-    assert wiki.sessions == set()
+    assert (notes.sessions, wiki.sessions) == (set(), set())
+
+
+def test_concurrent_calls_end_up_in_one_new_session(route: NewRoute, notes: SessionServer) -> None:
+    listener, (search,) = merge(route, notes)
+    client = WireClient(listener.url).initialize()
+    assert client.succeeds(search)
+
+    notes.sessions.clear()
+    with ThreadPoolExecutor(4) as pool:
+        results = list(pool.map(lambda _: client.result("tools/call", name=search), range(4)))
+    assert any(map(reports_loss, results))
+    assert client.succeeds(search)
+    assert len(notes.sessions) == 1
+    assert {each.headers["Mcp-Session-Id"] for each in notes.calls()[1:]} == notes.sessions
+
+
+def test_a_node_that_cannot_share_a_new_session_tells_the_client_to_start_again(lab: Lab, notes: SessionServer, wiki: SessionServer) -> None:
+    member, follower = nodes = member_and_follower(lab, "read_only")
+    listener, (of_notes, of_wiki) = merge(partial(Route, member), notes, wiki)
+    wait_for_tools(nodes, listener, [of_notes, of_wiki])
+    client = WireClient(f"{follower.url}/{listener.name}").initialize()
+
+    notes.sessions.clear()
+    assert {of_notes, of_wiki} <= set(client.tools())
+    assert [client.call(of_notes).status for _ in range(2)] == [404, 404]
+    assert (client.succeeds(of_wiki), notes.calls(), notes.sessions) == (True, [], set())
+    assert client.initialize().succeeds(of_notes)
 
 
 def test_a_server_that_is_down_makes_no_client_start_again(lab: Lab, route: NewRoute, wiki: SessionServer) -> None:
@@ -145,9 +192,8 @@ def test_a_server_that_is_down_makes_no_client_start_again(lab: Lab, route: NewR
 
     server.restart()
     assert count in meanwhile.tools()
-    for client in (before, meanwhile):
-        assert client.call(count).status == 404
-        assert client.initialize().succeeds(count)
+    assert reports_loss(before.result("tools/call", name=count))
+    assert [client.succeeds(count) for client in (before, meanwhile)] == [True, True]
 
 
 def test_a_session_outlasts_an_outage_that_the_server_survives(route: NewRoute, notes: SessionServer) -> None:
@@ -175,7 +221,7 @@ def test_a_server_that_loses_each_session_makes_no_client_start_again(route: New
     assert of_wiki in WireClient(listener.url).initialize().tools()
 
 
-def test_an_added_server_is_announced_and_needs_a_new_session(route: NewRoute, notes: SessionServer, wiki: SessionServer) -> None:
+def test_an_added_server_is_announced_and_can_be_called(route: NewRoute, notes: SessionServer, wiki: SessionServer) -> None:
     listener, (of_notes,) = merge(route, notes)
     client, capabilities = WireClient(listener.url), {"roots": {"listChanged": True}}
     started = client.send("initialize", protocolVersion=LEGACY, capabilities=capabilities)
@@ -188,10 +234,9 @@ def test_an_added_server_is_announced_and_needs_a_new_session(route: NewRoute, n
         assert CHANGED in [message["method"] for message in messages(stream)]
 
     assert {of_notes, of_wiki} <= set(client.tools())
-    assert (client.call(of_wiki).status, client.succeeds(of_notes)) == (404, True)
-    assert (wiki.calls(), wiki.sessions) == ([], set())
+    assert [client.succeeds(name) for name in (of_wiki, of_wiki, of_notes)] == [True] * 3
+    assert [each.headers["Mcp-Session-Id"] for each in wiki.calls()] == list(wiki.sessions) * 2
     assert all(json.loads(each.body)["params"]["capabilities"] == capabilities for each in wiki.calls("initialize"))
-    assert client.initialize().succeeds(of_wiki)
 
 
 def test_an_added_server_without_sessions_can_be_used_at_once(route: NewRoute, notes: SessionServer, scripted: ScriptedServer) -> None:
@@ -234,6 +279,27 @@ def test_a_restart_does_not_make_listening_clients_start_again(route: NewRoute, 
     assert len(notes.calls("initialize")) == 1
 
 
+def test_an_open_stream_follows_the_new_session(route: NewRoute, notes: SessionServer) -> None:
+    listener, (search,) = merge(route, notes)
+    client = WireClient(listener.url).initialize()
+
+    def next_question() -> str:
+        notes.events.put(event(id=1, method="ping"))
+        return next(message["id"] for message in messages(stream) if message["method"] == "ping")
+
+    with client.open("GET") as stream:
+        old = next_question()
+        notes.sessions.clear()
+        notes.events.put(b"")
+        assert reports_loss(client.result("tools/call", name=search))
+        new = next_question()
+
+    # Both sessions have used the same ID, and the new one only gets the answer to its own question.
+    for name, question in [("old", old), ("new", new)]:
+        assert client.post(json.dumps({"jsonrpc": "2.0", "id": question, "result": {"to": name}})).status == 202
+    assert (notes.calls("old"), [json.loads(each.body)["id"] for each in notes.calls("new")]) == ([], [1])
+
+
 def test_a_resumed_stream_tells_of_a_loss(route: NewRoute, notes: SessionServer) -> None:
     listener, (search,) = merge(route, notes)
     client = WireClient(listener.url).initialize()
@@ -243,17 +309,19 @@ def test_a_resumed_stream_tells_of_a_loss(route: NewRoute, notes: SessionServer)
     last = client.call(search).body.split()[1].decode()
 
     notes.sessions.clear()
-    with client.open("GET", headers={"Last-Event-ID": last}) as stream:
-        assert stream.status == 404
+    # The second attempt must not resume anything in the new session.
+    for _ in range(2):
+        with client.open("GET", headers={"Last-Event-ID": last}) as stream:
+            assert stream.status == 410
+    assert reports_loss(client.result("tools/call", name=search))
 
 
-def test_a_server_whose_session_does_not_fit_into_the_id_fails_alone(route: NewRoute, notes: SessionServer, wiki: SessionServer) -> None:
+def test_a_server_whose_session_does_not_fit_into_the_id_gets_a_stored_one(route: NewRoute, notes: SessionServer, wiki: SessionServer) -> None:
     notes.padding = wiki.padding = "a" * 2000
     listener, (of_notes, of_wiki) = merge(route, notes, wiki)
     client = WireClient(listener.url).initialize()
-    assert client.succeeds(of_notes)
-    assert "exceed 4 kB" in client.result("tools/call", name=of_wiki)["content"][0]["text"]
-    assert (wiki.calls(), wiki.sessions) == ([], set())
+    assert [client.succeeds(name) for name in (of_notes, of_wiki, of_wiki)] == [True] * 3
+    assert [each.headers["Mcp-Session-Id"] for each in wiki.calls()] == list(wiki.sessions) * 2
 
 
 def test_a_server_hears_once_that_its_client_is_ready_and_not_earlier(route: NewRoute, notes: SessionServer) -> None:

@@ -46,6 +46,36 @@ impl AccessGrant {
     }
 }
 
+/// The token that `ai-mcp-oauth2` has verified and removed from a request. The same plugin on a
+/// source of an MCP listener can exchange it for a token that is only for that source.
+#[derive(Clone, Default)]
+pub struct VerifiedLogin(Option<(Arc<str>, Arc<str>)>);
+
+impl VerifiedLogin {
+    /// `token` is that of the identity provider, and was accepted for `resource`.
+    pub fn new(resource: Arc<str>, token: &str) -> Self {
+        Self(Some((resource, token.into())))
+    }
+
+    /// The login of a request. It has none unless a plugin has set it.
+    pub fn of(x: &Exchange) -> Self {
+        x.find_shared().cloned().unwrap_or_default()
+    }
+
+    /// Makes this the login of a request.
+    pub fn set(self, x: &mut Exchange) {
+        if self.0.is_some() {
+            *x.shared() = self;
+        }
+    }
+
+    /// The token, if it was accepted for exactly this resource.
+    pub fn token_for(&self, resource: &str) -> Option<&str> {
+        let (accepted_for, token) = self.0.as_ref()?;
+        (**accepted_for == *resource).then_some(&**token)
+    }
+}
+
 /// All names in the claim `consumer_groups_claim` of a token, including those that no consumer
 /// group has. A rule that denies such a name must still keep the caller out.
 #[derive(Clone, Debug, Default)]

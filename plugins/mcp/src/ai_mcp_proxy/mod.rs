@@ -53,7 +53,9 @@
 //! next event or comment, if the caller's rights may have changed. That is the case after a change
 //! of the caller's consumer, stored credential or groups, of this plugin, or of a plugin that
 //! controls access to the route or to one of its servers. If the token was verified by
-//! introspection, they likewise end as soon as a request with it would be rejected.
+//! introspection, they likewise end as soon as a request with it would be rejected. When a token
+//! expires, a client of revision 2025-11-25 is told to reconnect after 10 ms. It misses what the
+//! server sends until it is back.
 //!
 //! # Rights
 //! Lists only contain what the caller may use. The ACLs for `prompts` and `resources` also cover
@@ -183,6 +185,8 @@
 //! `ai-mcp-oauth2` does with `passthrough_credentials` or `token_exchange`. Set
 //! `server.forward_client_credentials` on the sources that this token is for. The others then don't
 //! get it. If no source has the option, all of them get the token, and `troop config lint` warns.
+//! To give each source a token of its own, let [ai-mcp-oauth2](ai-mcp-oauth2.md) exchange it on the
+//! source's route instead.
 //!
 //! # Names and options behind a listener
 //! A listener offers a server's tools and prompts as `<service>_<name>`. Resources keep their URIs.
@@ -200,23 +204,26 @@
 //!
 //! # Sessions behind a listener
 //! A legacy client has one session with each server, with its own capabilities and through all
-//! nodes. Its session ID holds them in up to 4 kB, which is enough for about 45 servers. The calls
-//! to further servers with sessions fail. DELETE ends all of the client's sessions.
+//! nodes. Its session ID holds them in up to 4 kB, which is enough for about 45 servers. DELETE
+//! ends all of the client's sessions.
 //!
-//! Troop never replaces one of these sessions. A client that needs a new one gets 404, which tells
-//! it to start again, and its call doesn't run:
+//! If a server loses a client's session, as in a restart, the client keeps its ID and its sessions
+//! with the other servers. Its next call to that server doesn't run, and the result tells the model
+//! that the state there is gone:
 //!
 //! | The server | Lists | Calls to it |
 //! |---|---|---|
-//! | Has lost the client's session, as in a restart | 404 | 404 |
-//! | Was down, late or not yet added when the client started | Have its entries | 404 |
+//! | Has lost the client's session | Have its entries | Use a new session, after the first one |
+//! | Was down or not yet added when the client started | Have its entries | Use a new session |
 //! | Is down now | Have its last entries, if any | Fail with status 200 |
 //!
-//! Calls to other servers keep working with the old ID, and so does a new server that has no
-//! sessions. Before a client gets 404, Troop checks that starting again would help: it opens a
-//! session with the server, and ends it at once. Such a session also provides the lists of a server
-//! that the client has no session with. A client that starts again should send DELETE for its old
-//! ID, or else the other servers keep its sessions until they expire.
+//! Troop stores a new session until the client's ID expires, so all nodes use the same one. If
+//! another request finds the loss first, such as one for a prompt, it fails with the code 410, and
+//! the next call of a tool reports the loss too. Until a client has a new session, each list that
+//! Troop fetches for it uses a session that ends immediately.
+//!
+//! Nodes without a database and read-only followers can't store sessions. There, a call that needs
+//! a new one gets 404. The client must then start again, and loses its state on all servers.
 //!
 //! Servers get `notifications/initialized` when the client sends it. A server that then asks for
 //! the client's roots at once may have no stream for that question yet. So when a client with roots

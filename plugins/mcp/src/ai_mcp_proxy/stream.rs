@@ -20,14 +20,19 @@ use super::call::CallState;
 use super::editor::{CallOutcome, ResponseEditor};
 use super::listener::relay::SERVER_INFO;
 use super::revocation::StreamRights;
-use crate::kit::SUBSCRIPTION_KEY;
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::events::{BodyFormat, BodyScanner};
 use crate::kit::scan::ScanError;
+use crate::kit::{NEWEST_LEGACY, SUBSCRIPTION_KEY, VERSION_HEADER};
 
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The most that a service can have, in milliseconds.
 const LONGEST_TIMEOUT: u64 = 2_147_483_646;
+/// Makes a client reconnect immediately, as it misses the server's questions until then.
+const SHORT_RETRY: &[u8] = b"retry: 10\n\n";
+/// Clients keep the short delay for later streams. They make only two attempts, which then wouldn't
+/// outlast the restart of a node.
+const USUAL_RETRY: &[u8] = b"retry: 1500\n\n";
 
 pub struct ResponseStream {
     /// `None` after its end.
@@ -42,6 +47,10 @@ pub struct ResponseStream {
     subscription: Option<String>,
     next_comment: Instant,
     expires: Option<Instant>,
+    has_expired: bool,
+    /// The `retry` fields that the stream still has to start and end with, if its token expires.
+    first_retry: Option<&'static [u8]>,
+    last_retry: Option<&'static [u8]>,
     /// Only set for an endless stream.
     rights: Option<Box<StreamRights>>,
     /// A chunk that is held back until the caller's token is known to work.
@@ -60,6 +69,11 @@ impl ResponseStream {
             .id
             .clone()
             .filter(|_| !is_endless && format == BodyFormat::Events);
+        let expires = is_endless.then(|| token_expiry(x)).flatten();
+        // Clients of earlier revisions take an event without data for a malformed message.
+        let sends_retry =
+            expires.is_some() && x.request.headers.get_str(VERSION_HEADER) == Some(NEWEST_LEGACY);
+
         let stream = Self {
             body: Some(std::mem::take(&mut x.response.body)),
             scanner: BodyScanner::new(format),
@@ -68,7 +82,10 @@ impl ResponseStream {
             waiting: id.map(|id| (state.call.method, id, state.is_modern)),
             subscription: state.call.id.clone().filter(|_| is_endless),
             next_comment: now() + KEEP_ALIVE,
-            expires: is_endless.then(|| token_expiry(x)).flatten(),
+            expires,
+            has_expired: false,
+            first_retry: sends_retry.then_some(USUAL_RETRY),
+            last_retry: sends_retry.then_some(SHORT_RETRY),
             rights: state.rights.take().filter(|_| is_endless),
             held: None,
             stopping: is_endless.then(|| x.hooks().stopping()),
@@ -113,7 +130,8 @@ impl ResponseStream {
                 return Poll::Ready(Ok(self.end_of_subscription()));
             }
 
-            let is_over = self.expires.is_some_and(|end| end <= now())
+            self.has_expired |= self.expires.is_some_and(|end| end <= now());
+            let is_over = self.has_expired
                 || self
                     .rights
                     .as_deref_mut()
@@ -177,10 +195,11 @@ impl ResponseStream {
             timer.as_mut().reset(next.into());
         }
         ready!(timer.as_mut().poll(cx));
+        self.has_expired = Some(next) == self.expires;
         Poll::Ready(if Some(next) == deadline {
             Err(RpcError::listener_timeout())
         } else {
-            Ok((Some(next) != self.expires).then_some(Bytes::from_static(b":\n\n")))
+            Ok((!self.has_expired).then_some(Bytes::from_static(b":\n\n")))
         })
     }
 
@@ -217,12 +236,22 @@ impl ResponseStream {
 
 impl BodySource for ResponseStream {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        if let Some(retry) = self.first_retry.take() {
+            return Poll::Ready(Some(Ok(Bytes::from_static(retry))));
+        }
+
         let next = ready!(self.poll_permitted(cx));
         if let Ok(Some(chunk)) = next {
             self.next_comment = now() + KEEP_ALIVE;
             return Poll::Ready(Some(Ok(chunk)));
         }
         (self.body, self.stopping) = (None, None);
+        if self.has_expired
+            && self.scanner.is_between_events()
+            && let Some(retry) = self.last_retry.take()
+        {
+            return Poll::Ready(Some(Ok(Bytes::from_static(retry))));
+        }
         Poll::Ready(next.err().and_then(|error| self.fail(error)))
     }
 

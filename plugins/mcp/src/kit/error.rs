@@ -77,11 +77,6 @@ impl RpcError {
         Self::new(404, "Session not found; send initialize to start a new one")
     }
 
-    /// Whether this is [`RpcError::no_session`].
-    pub fn is_no_session(&self) -> bool {
-        self.code == 404 && self.form == ErrorForm::Status
-    }
-
     /// For a status with which a server has turned down a request. Says what to do about the common
     /// ones.
     pub fn from_server(status: u16) -> Self {

@@ -53,6 +53,11 @@
 //! of `authorization_servers` can issue tokens for any consumer and group, so only list those that
 //! you trust.
 //!
+//! To give each server behind an MCP listener its own token, add this plugin to the listener's
+//! route without `token_exchange`, and to each source's route with it. Give all of them the same
+//! `resource`. Each source's plugin then sends the caller's token to its `token_endpoint`, and only
+//! its own server gets the new token.
+//!
 //! # Scope
 //! Global, service or route.
 //!
@@ -77,7 +82,7 @@ mod token_exchange;
 use std::sync::Arc;
 
 use schema::{Check, Object, Value, Violations};
-use troop_kit::auth::grant::AccessGrant;
+use troop_kit::auth::grant::{AccessGrant, VerifiedLogin};
 use troop_kit::auth::header_credentials::after_scheme;
 use troop_kit::auth::{self, AuthFailure, revocable};
 use troop_plugin::exchange::CredentialLocation;
@@ -98,6 +103,8 @@ use token_exchange::TokenExchange;
 pub struct AiMcpOAuth2 {
     config: Config,
     resource: ProtectedResource,
+    /// `config.resource`, which the [`VerifiedLogin`] of each request shares.
+    resource_url: Arc<str>,
     authorization_proxy: Option<AuthorizationProxy>,
     verifier: TokenVerifier,
     token_exchange: Option<TokenExchange>,
@@ -154,6 +161,7 @@ impl Plugin for AiMcpOAuth2 {
                 Some(proxy) => ProtectedResource::with_servers(&config.resource, &[proxy.issuer()]),
                 None => ProtectedResource::new(&config.resource),
             },
+            resource_url: config.resource.resource.0.as_str().into(),
             authorization_proxy,
             verifier: match TokenIntrospection::new(&config, services)? {
                 Some(introspection) => TokenVerifier::Introspection(Box::new(introspection)),
@@ -234,6 +242,7 @@ impl AiMcpOAuth2 {
         groups.add_to(x);
         self.replace_credentials(x, &grant);
         *x.shared::<AccessGrant>() = grant;
+        VerifiedLogin::new(Arc::clone(&self.resource_url), &token).set(x);
         if matches!(self.verifier, TokenVerifier::Introspection(_)) {
             revocable::note(x, IntrospectedToken(token.clone()));
         }
@@ -248,7 +257,10 @@ impl AiMcpOAuth2 {
 
     /// The provider's token in a request, and its claims.
     async fn verify_request(&self, x: &Exchange) -> Result<(String, VerifiedClaims), OidcFailure> {
-        let token = bearer_token(x)?;
+        let token = match bearer_token(x) {
+            Err(OidcFailure::Missing) => return Box::pin(self.verify_listeners_login(x)).await,
+            token => token?,
+        };
 
         if let Some(proxy) = &self.authorization_proxy
             && let Some(opened) = proxy.open_access_token(x, token)?
@@ -267,6 +279,26 @@ impl AiMcpOAuth2 {
             self.check_audience(&verified.claims, &self.config.resource.resource.0)?;
         }
         Ok((token.to_owned(), verified))
+    }
+
+    /// On the source of an MCP listener, takes over the token that the listener's route has
+    /// accepted for the same resource, in order to exchange it.
+    async fn verify_listeners_login(
+        &self,
+        x: &Exchange,
+    ) -> Result<(String, VerifiedClaims), OidcFailure> {
+        let login = VerifiedLogin::of(x);
+        let token = login.token_for(&self.resource_url);
+        let claims = AccessGrant::of(x).and_then(|grant| grant.claims[0].clone());
+        let (Some(token), Some(claims), Some(_)) = (token, claims, &self.token_exchange) else {
+            return Err(OidcFailure::Missing);
+        };
+
+        // The listener has checked the audience, and its claims only have the approved scopes.
+        // This plugin may trust fewer issuers.
+        let server = self.verify(x, token).await?.server;
+        tracing::debug!("accepted the login of an MCP listener for one of its sources");
+        Ok((token.to_owned(), VerifiedClaims { claims, server }))
     }
 
     /// Checks everything about a token except its audience.

@@ -6,4 +6,3 @@ pub mod oauth2_token;
 pub mod old_options;
 pub(crate) mod provider;
 pub mod session;
-pub(crate) mod stored_session;

@@ -97,6 +97,7 @@ use troop_http::query::{self, QueryValue};
 use troop_kit::auth::{self, AuthenticatedClient};
 use troop_kit::durations::seconds;
 use troop_kit::form::FormBody;
+use troop_kit::stored_session::StoredSession;
 use troop_kit::transform::headers;
 use troop_model::Consumer;
 use troop_plugin::enterprise::EnterpriseOptions;
@@ -112,7 +113,6 @@ use uuid::Uuid;
 use crate::kit::session::{
     CookieSettings, EndedSessions, SessionKey, SessionTimeouts, SessionTimes, may_start,
 };
-use crate::kit::stored_session::StoredSession;
 use config::Config;
 use storage::{PendingSession, PendingSessions};
 

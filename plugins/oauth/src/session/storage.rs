@@ -13,12 +13,12 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use schema::{EntityType, Object};
 use tokio::sync::Notify;
+use troop_kit::stored_session::StoredSession;
 use troop_plugin::{Reply, Services};
 use troop_runtime::services::entities::{EntityChange, EntityError};
 use uuid::Uuid;
 
 use super::SessionIdentity;
-use crate::kit::stored_session::StoredSession;
 
 /// Maximum number of sessions that are not written yet.
 const MAX_PENDING: usize = 10_000;

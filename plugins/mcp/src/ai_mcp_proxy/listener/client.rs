@@ -9,7 +9,7 @@ use schema::{Value, json};
 use tokio::time::timeout;
 use troop_http::sse::{EventDecoder, StreamPart};
 use troop_http::{Body, Headers, Method};
-use troop_kit::auth::grant::{AccessGrant, TokenGroups};
+use troop_kit::auth::grant::{AccessGrant, TokenGroups, VerifiedLogin};
 use troop_kit::auth::is_identity;
 use troop_kit::form;
 use troop_kit::mcp_call::BodyTraceParent;
@@ -78,6 +78,8 @@ pub enum ServerFault {
     Gone,
     /// The client must start a new session to use this server.
     NeedsSession,
+    /// It has lost the client's session, and the request hasn't run.
+    SessionLost,
     Status(u16),
     /// The error is meant for the client as it is.
     Answer,
@@ -107,6 +109,18 @@ impl ServerFailure {
         }
     }
 
+    /// The status isn't 404, after which clients would give up their sessions with all servers.
+    pub fn session_lost() -> Self {
+        let message = "The server has restarted or ended this session, so this request was not \
+            run. All state that earlier calls created there is gone, such as selections, open \
+            pages and unsaved work. Restore the state that you need before you repeat the \
+            request. Other servers are not affected.";
+        Self {
+            kind: ServerFault::SessionLost,
+            error: RpcError::new(410, message),
+        }
+    }
+
     /// Reports a failure that the client won't hear of.
     pub fn into_fault(self, source: &Source) -> ServerFault {
         let kind = self.kind;
@@ -126,7 +140,7 @@ impl ServerFailure {
 
         match self.kind {
             ServerFault::Answer | ServerFault::NeedsSession => return self.error,
-            ServerFault::Rejected | ServerFault::Status(400) => {}
+            ServerFault::Rejected | ServerFault::SessionLost | ServerFault::Status(400) => {}
             _ => source.watch.note_failure(&self.error.message),
         }
         let message = format!("{}: {}", source.name, self.error.message);
@@ -198,6 +212,7 @@ impl<'a> Visit<'a> {
         {
             request.shared::<AccessGrant>().clone_from(grant);
             TokenGroups::of(self.x).set(&mut request);
+            VerifiedLogin::of(self.x).set(&mut request);
         }
         if let Some(parent) = self.x.find_shared::<BodyTraceParent>() {
             request.shared::<BodyTraceParent>().clone_from(parent);

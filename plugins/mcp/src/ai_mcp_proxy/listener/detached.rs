@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use troop_http::{Headers, Request};
-use troop_kit::auth::grant::{AccessGrant, TokenGroups};
+use troop_kit::auth::grant::{AccessGrant, TokenGroups, VerifiedLogin};
 use troop_plugin::exchange::{Authenticated, ClientInfo, RequestId};
 use troop_plugin::{ConfigView, Exchange, Instance, inner};
 
 use super::cache::ListenerCache;
 use super::client::Visit;
 use super::credentials::SentCredentials;
+use super::replacements::Replacement;
 use super::session::ClientSession;
+use super::sources::Source;
 use crate::ai_mcp_proxy::policy::Policy;
 
 /// A [`Visit`] that borrows nothing. It only has what inner requests need of the client's request,
@@ -25,6 +27,7 @@ pub struct DetachedVisit {
     grant: Option<AccessGrant>,
     sent_credentials: Option<SentCredentials>,
     token_groups: TokenGroups,
+    login: VerifiedLogin,
     pub passed_plugins: SmallVec<[Instance; 2]>,
     policy: Arc<Policy>,
     cache: Arc<ListenerCache>,
@@ -44,6 +47,7 @@ impl DetachedVisit {
             grant: AccessGrant::of(x).cloned(),
             sent_credentials: x.find_shared::<SentCredentials>().cloned(),
             token_groups: TokenGroups::of(x),
+            login: VerifiedLogin::of(x),
             passed_plugins: inner::passed_plugins(x).into(),
             policy: Arc::clone(visit.policy),
             cache: Arc::clone(visit.cache),
@@ -61,6 +65,12 @@ impl DetachedVisit {
         detached
     }
 
+    /// The generation of the client's current link with a server.
+    pub fn generation(&self, source: &Source) -> u32 {
+        let replacement = Replacement::find(&self.policy, &self.session, source);
+        replacement.map_or(0, |replacement| replacement.link.generation)
+    }
+
     /// A parent for inner requests, which stands for the client's request.
     pub fn exchange(&self) -> Exchange {
         let request = Request {
@@ -75,6 +85,7 @@ impl DetachedVisit {
         if let Some(grant) = &self.grant {
             x.shared::<AccessGrant>().clone_from(grant);
             self.token_groups.clone().set(&mut x);
+            self.login.clone().set(&mut x);
         }
         if let Some(sent) = &self.sent_credentials {
             x.shared::<SentCredentials>().clone_from(sent);

@@ -330,7 +330,7 @@ impl Visit<'_> {
             request.request.headers.set("Last-Event-ID", event);
             self.send(source, link, request).await
         };
-        let resumed = self.with_link(source, LinkUse::Call, resume).await;
+        let resumed = self.with_link(source, LinkUse::Request, resume).await;
         let response = resumed.map_err(|failure| failure.error)?;
         self.relay(
             source,
@@ -349,8 +349,12 @@ impl Visit<'_> {
     ) -> RpcResult<ListenerAnswer> {
         let call = &state.server_call;
         let attempt = async |link: &ServerLink| self.attempt(source, link, &request, call).await;
+        let purpose = match request.message.method {
+            "tools/call" => LinkUse::ToolCall,
+            _ => LinkUse::Request,
+        };
         let sent = {
-            let sending = std::pin::pin!(self.with_link(source, LinkUse::Call, attempt));
+            let sending = std::pin::pin!(self.with_link(source, purpose, attempt));
             match source.call_timeout {
                 None => sending.await,
                 Some(time) => timeout(time, sending)

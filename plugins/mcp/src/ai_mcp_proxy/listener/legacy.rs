@@ -1,11 +1,12 @@
 //! What only legacy clients do: end sessions, answer questions, and send GET.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use troop_http::Method;
 
 use super::answer::ListenerAnswer;
-use super::client::{ServerResult, Visit, for_all_servers, in_time};
+use super::client::{ServerFailure, ServerResult, Visit, for_all_servers, in_time};
 use super::notifications::Interest;
 use super::relay::is_id;
 use super::session::ServerLink;
@@ -20,30 +21,34 @@ use crate::kit::message::ClientMessage;
 use crate::kit::outline::{Outline, Place};
 
 impl<'a> Visit<'a> {
-    /// The legacy servers in the client's session.
-    fn own_links(&self) -> impl Iterator<Item = (&'a Arc<Source>, &'a ServerLink)> + use<'a> {
-        let session = self.session;
-        let links = self
-            .servers()
-            .filter_map(move |source| Some((source, session.link(source.key)?)));
-        links.filter(|(_, link)| !link.is_modern())
+    /// The client's current link with a server, if that is a legacy one.
+    fn legacy_link(&self, source: &Source) -> Option<Cow<'a, ServerLink>> {
+        self.own_link(source).filter(|link| !link.is_modern())
     }
 
-    /// The server that has sent a question or event with this ID, and the ID that it knows.
-    fn sender_of<'i>(&self, id: &'i str) -> Option<(&'a Arc<Source>, &'a ServerLink, &'i str)> {
-        self.own_links()
-            .find_map(|(source, link)| Some((source, link, id.strip_prefix(&*source.id_prefix)?)))
+    /// The server that has sent a question or event with this ID, and the client's link with it.
+    fn sender_of(&self, id: &str) -> Option<(&'a Arc<Source>, Cow<'a, ServerLink>)> {
+        let source = self.servers().find(|source| source.has_sent(id))?;
+        Some((source, self.legacy_link(source)?))
     }
 
     /// Passes on the answer to a server's question.
     pub async fn answer(&self, outline: &Outline<'_>) -> RpcResult<ListenerAnswer> {
         let id = outline.string(Place::Id).unwrap_or_default();
-        let Some((source, link, id)) = self.sender_of(&id).filter(|(_, _, id)| is_id(id)) else {
+        let has_valid_id = id.split_once('.').is_some_and(|(_, id)| is_id(id));
+        let Some((source, link)) = self.sender_of(&id).filter(|_| has_valid_id) else {
             tracing::debug!("rejected an answer whose ID is from no server of this MCP session");
             return Err(RpcError::new(
                 400,
                 "No server has sent a request with this id",
             ));
+        };
+        let Some(id) = id.strip_prefix(&*source.id_prefix(&link)) else {
+            tracing::debug!(
+                server = source.name,
+                "dropped an answer for an MCP session that was lost"
+            );
+            return Ok(ListenerAnswer::Empty(202));
         };
 
         let mut handles = Handles::new(self.x);
@@ -56,7 +61,7 @@ impl<'a> Visit<'a> {
             server = source.name,
             "passing an answer on to an MCP server"
         );
-        let _ = in_time(source, self.tell(source, link, outline.edited(edits))).await;
+        let _ = in_time(source, self.tell(source, &link, outline.edited(edits))).await;
         Ok(ListenerAnswer::Empty(202))
     }
 
@@ -95,13 +100,15 @@ impl<'a> Visit<'a> {
         &self,
         work: impl AsyncFn(Visit<'_>, &Source, &ServerLink) -> ServerResult<()> + 'static,
     ) {
-        let servers = Vec::from_iter(self.own_links().map(|(source, _)| source));
+        let servers: Vec<_> = self
+            .servers()
+            .filter(|source| self.legacy_link(source).is_some())
+            .collect();
         self.gather(&servers, false, async move |visit, source| {
-            let link = visit
-                .session
-                .link(source.key)
-                .expect("only these servers are asked");
-            let done = in_time(source, work(visit, source, link)).await;
+            let Some(link) = visit.legacy_link(source) else {
+                return Ok(());
+            };
+            let done = in_time(source, work(visit, source, &link)).await;
             done.map_err(|failure| failure.kind)
         })
         .await;
@@ -117,8 +124,13 @@ impl<'a> Visit<'a> {
         match self.x.request.method {
             Method::Get if has_streams => {
                 let last = self.x.request.headers.get_str("last-event-id");
-                if let Some((source, link, event)) = last.and_then(|id| self.sender_of(id)) {
-                    return self.resume(source, link, event, state).await;
+                if let Some(id) = last
+                    && let Some((source, link)) = self.sender_of(id)
+                {
+                    let Some(event) = id.strip_prefix(&*source.id_prefix(&link)) else {
+                        return Err(ServerFailure::session_lost().error);
+                    };
+                    return self.resume(source, &link, event, state).await;
                 }
                 Ok(ListenerAnswer::Body(
                     BodyFormat::Events,

@@ -1,12 +1,15 @@
 //! Chooses the link over which a request goes to a server.
 //!
-//! A client with a session has one session with each server: the one in its ID. No node opens
-//! another for it, because that one would lack the client's state, and other nodes wouldn't know
-//! it. If that session is lost or was never opened, the client gets 404 and starts again.
+//! A client with a session has one session with each server. At first, that is the one in its ID.
+//! If the server has lost it or has never opened one, the next request for that server opens a
+//! [`Replacement`], which all nodes share. The client keeps its sessions with the other servers.
 //!
-//! Starting again costs the client its sessions with all other servers. So it only gets 404 for a
-//! request that needs this server, and only after a *trial* has shown that a new session would
-//! work. A trial is a session that is ended at once. While a server is down, its requests fail.
+//! A new session lacks the state of a lost one. So the next call of a tool doesn't run, and its
+//! result tells the model of the loss. Lists use a *trial* until then, which is a session that is
+//! ended immediately. While a server is down, its requests fail and nothing is replaced.
+//!
+//! A node that can't store a replacement responds with 404 instead, so that the client starts
+//! again. It first checks with a trial that this would help.
 
 use std::time::Instant;
 
@@ -14,6 +17,7 @@ use schema::json;
 
 use super::cache::LinkUsers;
 use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time};
+use super::replacements::Replacement;
 use super::session::ServerLink;
 use super::sources::Source;
 use crate::kit::error::RpcError;
@@ -21,8 +25,10 @@ use crate::kit::error::RpcError;
 /// What a link is needed for.
 #[derive(Clone, Copy, PartialEq)]
 pub enum LinkUse {
-    /// A request that the client has sent for this server.
-    Call,
+    /// The call of a tool. Only its result is sure to reach the model.
+    ToolCall,
+    /// Any other request that the client has sent for this server.
+    Request,
     List,
     /// The server's stream of notifications.
     Stream,
@@ -38,8 +44,7 @@ fn is_turned_down<T>(result: &ServerResult<T>) -> bool {
 }
 
 impl Visit<'_> {
-    /// Does something with a server. Fails with [`ServerFault::NeedsSession`] if the client must
-    /// start a new session for that.
+    /// Does something with a server, in the client's session with it if there is one.
     pub async fn with_link<T>(
         &self,
         source: &Source,
@@ -51,18 +56,27 @@ impl Visit<'_> {
         }
 
         // Rare paths are boxed to keep the future small.
-        if let Some(own) = self.session.link(source.key) {
+        let replacement = self.replacement(source).map(Box::new);
+        let own = match replacement.as_deref() {
+            Some(replacement) if replacement.is_loss_unreported && purpose == LinkUse::ToolCall => {
+                return Err(Box::pin(self.report_earlier_loss(source, &replacement.link)).await);
+            }
+            Some(replacement) => Some(&replacement.link),
+            None => self.session.link(source.key),
+        };
+
+        if let Some(own) = own {
             let result = work(own).await;
-            // A stream can't bring its client a 404, so there is no need to find out more.
+            // A stream replaces no session, so there is no need to find out more.
             if !is_turned_down(&result) || own.has_session() && purpose == LinkUse::Stream {
                 return result;
             }
             if own.has_session() {
                 let failure = result.err().expect("it was turned down");
-                return Err(Box::pin(self.check_for_loss(source, own, purpose, failure)).await);
+                return Box::pin(self.after_rejection(source, own, purpose, failure, work)).await;
             }
         }
-        Box::pin(self.without_own_session(source, purpose, work)).await
+        Box::pin(self.without_own_session(source, own, purpose, work)).await
     }
 
     /// For a request that belongs to no client's session. Its link has no state that anybody relies
@@ -99,42 +113,125 @@ impl Visit<'_> {
     }
 
     /// What the client gets after a server has turned down a request in the client's own session.
-    async fn check_for_loss(
+    async fn after_rejection<T>(
         &self,
         source: &Source,
         own: &ServerLink,
         purpose: LinkUse,
         failure: ServerFailure,
-    ) -> ServerFailure {
+        work: impl AsyncFn(&ServerLink) -> ServerResult<T>,
+    ) -> ServerResult<T> {
         // Servers also respond with 400 to a bad request, and with 404 to a list that they lack.
-        let is_certain = purpose == LinkUse::Call && failure.kind == ServerFault::Status(404);
+        let is_certain = purpose == LinkUse::ToolCall && failure.kind == ServerFault::Status(404);
         if !is_certain && !is_turned_down(&self.ping(source, own).await) {
-            return failure;
+            return Err(failure);
         }
         tracing::debug!(
             server = source.name,
             "an MCP server has lost a client's session"
         );
 
-        if !self.was_told(source) {
-            let trial = async {
-                let link = self.open_trial(source).await?;
-                let pinged = self.ping(source, &link).await;
-                self.end_trial(source, &link).await;
-                pinged
-            };
-            if let Err(failure) = trial.await {
-                return failure;
-            }
+        if purpose != LinkUse::List && self.was_told(source) {
+            return Err(ServerFailure::needs_session());
         }
-        self.tell_to_start_again(source)
+        let link = self.open_for_client(source).await?;
+        if purpose == LinkUse::List {
+            let list = work(&link).await;
+            self.discard(source, &link).await;
+            return list;
+        }
+
+        // A new session is of no use if the server loses each one immediately.
+        if let Err(failure) = self.ping(source, &link).await {
+            self.discard(source, &link).await;
+            return Err(failure);
+        }
+        if !self.can_replace_sessions() {
+            self.discard(source, &link).await;
+            return Err(self.tell_to_start_again(source));
+        }
+
+        // The loss is reported even if the link can't be stored. The next request tries again.
+        let is_loss_unreported = purpose != LinkUse::ToolCall;
+        let _ = self
+            .adopt(source, Some(own), link, is_loss_unreported)
+            .await;
+        Err(ServerFailure::session_lost())
+    }
+
+    /// Tells the model of a loss that another kind of request has found.
+    async fn report_earlier_loss(&self, source: &Source, link: &ServerLink) -> ServerFailure {
+        if !self.can_replace_sessions() {
+            return self.tell_to_start_again(source);
+        }
+
+        let reported = Replacement {
+            link: link.clone(),
+            is_loss_unreported: false,
+        };
+        if let Err(error) = self.store_replacement(source, &reported).await {
+            tracing::error!(server = source.name, %error, "cannot store an MCP session");
+        }
+        ServerFailure::session_lost()
+    }
+
+    /// Makes `link` the successor of the client's link `old`, unless another request has been
+    /// faster. Returns the link that the client now has.
+    async fn adopt(
+        &self,
+        source: &Source,
+        old: Option<&ServerLink>,
+        link: ServerLink,
+        is_loss_unreported: bool,
+    ) -> Option<ServerLink> {
+        let old_generation = old.map_or(0, |old| old.generation);
+        let successor = || {
+            let link = self.replacement(source)?.link;
+            (link.generation != old_generation).then_some(link)
+        };
+        let offered = Replacement {
+            link: ServerLink {
+                is_own: true,
+                generation: rand::random::<u32>() | 1,
+                ..link
+            },
+            is_loss_unreported,
+        };
+
+        // A write also fails if another request has just created the row.
+        if successor().is_none()
+            && let Err(error) = self.store_replacement(source, &offered).await
+            && successor().is_none()
+        {
+            tracing::error!(server = source.name, %error, "cannot store an MCP session");
+        }
+
+        let current = successor();
+        let is_adopted =
+            current.as_ref().map(|link| link.generation) == Some(offered.link.generation);
+        tracing::debug!(
+            server = source.name,
+            is_adopted,
+            "opened a new session with an MCP server for a client"
+        );
+        if !is_adopted {
+            self.discard(source, &offered.link).await;
+        }
+        current
+    }
+
+    /// False without a database, and on a read-only follower. Other nodes wouldn't learn of a new
+    /// session then, and the client's calls would alternate between several.
+    fn can_replace_sessions(&self) -> bool {
+        self.policy.services.can_change_entities()
     }
 
     /// For a server with which the client has no session: it was down or late when the client
-    /// started, was added later, or has had no sessions so far.
+    /// started, was added later, or has had no sessions so far. `own` is the link in the last case.
     async fn without_own_session<T>(
         &self,
         source: &Source,
+        own: Option<&ServerLink>,
         purpose: LinkUse,
         work: impl AsyncFn(&ServerLink) -> ServerResult<T>,
     ) -> ServerResult<T> {
@@ -153,23 +250,30 @@ impl Visit<'_> {
         }
 
         // A server without sessions has no state that could differ between nodes.
-        let link = self.open_trial(source).await?;
+        let link = self.open_for_client(source).await?;
         if !link.has_session() {
             let _ = self.cache.link(key).set(link.clone());
             return work(&link).await;
         }
 
+        // The client has had no state on this server, so its request can run.
+        let is_request = matches!(purpose, LinkUse::ToolCall | LinkUse::Request);
+        if is_request && self.can_replace_sessions() {
+            let message = "The request was not run, as the gateway cannot store a new session";
+            let link = self.adopt(source, own, link, false).await;
+            return work(&link.ok_or_else(|| RpcError::new(503, message))?).await;
+        }
+
         let result = match purpose {
+            LinkUse::List => work(&link).await,
+            LinkUse::Stream => Err(ServerFailure::needs_session()),
             _ if !self.session.has_room_for(&link) => {
                 let message = "The session IDs of all servers together exceed 4 kB";
                 Err(RpcError::new(502, message).into())
             }
-            // The client sees what the server offers, and loses nothing until it wants to use that.
-            LinkUse::List => work(&link).await,
-            LinkUse::Stream => Err(ServerFailure::needs_session()),
-            LinkUse::Call => Err(self.tell_to_start_again(source)),
+            _ => Err(self.tell_to_start_again(source)),
         };
-        self.end_trial(source, &link).await;
+        self.discard(source, &link).await;
         result
     }
 
@@ -182,10 +286,11 @@ impl Visit<'_> {
         in_time(source, handshake).await
     }
 
-    async fn open_trial(&self, source: &Source) -> ServerResult<ServerLink> {
+    /// A new link with the client's capabilities.
+    async fn open_for_client(&self, source: &Source) -> ServerResult<ServerLink> {
         tracing::debug!(
             server = source.name,
-            "trying whether an MCP server would give a client a session"
+            "opening a session with an MCP server for a client"
         );
         let started = Instant::now();
         let capabilities = self.session.declared_capabilities();
@@ -196,7 +301,7 @@ impl Visit<'_> {
         Ok(link)
     }
 
-    async fn end_trial(&self, source: &Source, link: &ServerLink) {
+    async fn discard(&self, source: &Source, link: &ServerLink) {
         let _ = in_time(source, self.end(source, link)).await;
     }
 

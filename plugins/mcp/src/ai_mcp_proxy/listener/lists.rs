@@ -44,12 +44,7 @@ pub enum Freshness {
 
 impl Visit<'_> {
     /// The entries that the caller gets, by name, and whether all callers get the same.
-    /// Fails if a server has lost the client's session.
-    pub async fn joined_list(
-        &self,
-        kind: ListKind,
-        caller: &Caller,
-    ) -> RpcResult<(Vec<String>, bool)> {
+    pub async fn joined_list(&self, kind: ListKind, caller: &Caller) -> (Vec<String>, bool) {
         let lists = self.all_lists(kind, Freshness::ForClients).await;
         if kind.primitive() == Primitive::Resources {
             self.complete_resource_lists().await;
@@ -60,11 +55,7 @@ impl Visit<'_> {
         let (mut collisions, mut without_list) = (Vec::new(), Vec::new());
         for (source, list) in self.sources.iter().zip(&lists) {
             if list.is_none() {
-                let failure = self.list_failure(source, kind);
-                if failure.is_no_session() {
-                    return Err(failure);
-                }
-                without_list.push((source, failure));
+                without_list.push((source, self.list_failure(source, kind)));
             }
             is_public &=
                 !source.policy.has_acls && list.as_ref().is_some_and(|list| list.is_public);
@@ -110,7 +101,7 @@ impl Visit<'_> {
             self.policy.watches.route(route.id).collisions.lock()[kind as usize] = collisions;
         }
         let entries = joined.into_values().filter_map(|(_, text)| text);
-        Ok((entries.collect(), is_public))
+        (entries.collect(), is_public)
     }
 
     /// The name that clients see for a source's own.
@@ -278,11 +269,6 @@ impl Visit<'_> {
             Ok(list) => {
                 owner = owner.filter(|_| !list.is_public);
                 Ok(Arc::new(list))
-            }
-            // The last list would hide the loss from the client.
-            Err(failure) if failure.kind == ServerFault::NeedsSession => {
-                failing_since = Some(asked);
-                Err(failure.error)
             }
             Err(mut failure) => {
                 let is_denied = matches!(failure.kind, ServerFault::Status(401 | 403))

@@ -28,6 +28,7 @@ pub mod lists;
 mod notifications;
 mod peek;
 pub mod relay;
+mod replacements;
 mod server_list;
 pub mod session;
 pub mod sources;
@@ -251,7 +252,7 @@ impl Visit<'_> {
             return Err(invalid_params("cursor").in_form(ErrorForm::Message));
         }
 
-        let (entries, is_public) = self.joined_list(kind, caller).await?;
+        let (entries, is_public) = self.joined_list(kind, caller).await;
         let mut fields = format!(r#""{}":[{}]"#, kind.field(), entries.join(","));
         if self.session.is_modern() {
             let hint = self.policy.config.server.cache.tools_list.as_ref();

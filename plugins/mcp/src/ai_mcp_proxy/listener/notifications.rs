@@ -1,5 +1,6 @@
 //! Joins the notifications of all servers, for GET and `subscriptions/listen`.
 
+use std::future::pending;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::{LocalBoxStream, SelectAll, select_all, unfold};
 use schema::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use troop_http::sse::write_event;
 use troop_http::{Body, BodyError, BodySource, Method};
 
@@ -19,6 +20,7 @@ use super::client::{EventReader, ServerFault, ServerResult, Visit, for_all_serve
 use super::detached::DetachedVisit;
 use super::links::LinkUse;
 use super::relay::Relay;
+use super::replacements::ConfigChanges;
 use super::session::ServerLink;
 use super::sources::Source;
 use super::table::{AddedSources, SourceTable};
@@ -188,7 +190,9 @@ impl Visit<'_> {
                 open: None,
                 // After a pause, the client is told to fetch the lists that it has missed.
                 pause: self.is_late(source).then_some(MIN_PAUSE),
-                is_new_to_client: self.session.exists() && self.session.link(source.key).is_none(),
+                is_new_to_client: self.session.exists() && self.own_link(source).is_none(),
+                generation: 0,
+                awaits_session: false,
                 has_ended: false,
             });
             let events = unfold(feed, |mut feed| async move {
@@ -235,6 +239,10 @@ struct ServerFeed {
     /// Whether the client's session has started without this server, and the stream hasn't
     /// announced its lists yet.
     is_new_to_client: bool,
+    /// The generation of the client's link at the last attempt to open the stream.
+    generation: u32,
+    /// Whether another attempt is useless until the client has a new session with the server.
+    awaits_session: bool,
     /// Whether the server has no stream for this client.
     has_ended: bool,
 }
@@ -269,10 +277,22 @@ impl ServerFeed {
             return None;
         }
         let pause = self.pause;
-        if let Some(pause) = pause {
-            sleep(pause).await;
+        let new_session = self.subscriber.new_session(&self.source, self.generation);
+        if self.awaits_session {
+            new_session.await;
+            self.pause = Some(MIN_PAUSE);
+        } else if let Some(pause) = pause {
+            let has_new_session = timeout(pause, new_session).await.is_ok();
+            self.pause = Some(if has_new_session {
+                MIN_PAUSE
+            } else {
+                MAX_PAUSE.min(2 * pause)
+            });
+        } else {
+            self.pause = Some(MIN_PAUSE);
         }
-        self.pause = Some(pause.map_or(MIN_PAUSE, |pause| MAX_PAUSE.min(2 * pause)));
+        self.generation = self.subscriber.detached.generation(&self.source);
+        self.awaits_session = false;
 
         let may_have_missed_changes = match self.subscriber.open(&self.source).await {
             Ok(open) => {
@@ -280,25 +300,26 @@ impl ServerFeed {
                 pause.is_some()
             }
             Err(failure) => {
-                self.has_ended = matches!(
+                self.has_ended =
+                    matches!(failure.kind, ServerFault::Answer | ServerFault::Status(405));
+                self.awaits_session = matches!(
                     failure.kind,
-                    ServerFault::Answer
-                        | ServerFault::NeedsSession
-                        | ServerFault::Status(400 | 404 | 405)
+                    ServerFault::NeedsSession | ServerFault::Status(400 | 404)
                 );
+                let will_retry = !self.has_ended && !self.awaits_session;
                 tracing::debug!(
                     server = self.source.name,
                     fault = ?failure.kind,
-                    will_retry = !self.has_ended,
+                    will_retry,
                     "cannot open an MCP server's stream"
                 );
-                if !self.has_ended {
+                if will_retry {
                     return Some(Vec::new());
                 }
 
-                // If the server has lost the session, an announcement makes the client list, get
-                // 404 and start again. A restart must not do that to all clients at once. But after
-                // a long outage, their lists may lack this server, so they would never call it.
+                // An announcement makes the client list, which costs the server a session. A
+                // restart must not do that for all clients at once. But after a long outage, their
+                // lists may lack this server, so they would never call it.
                 pause == Some(MAX_PAUSE)
             }
         };
@@ -312,6 +333,16 @@ impl ServerFeed {
 }
 
 impl Subscriber {
+    /// Waits until a request on any node has replaced the client's link of this generation.
+    async fn new_session(&self, source: &Source, generation: u32) {
+        let mut changes = ConfigChanges::subscribe(&source.policy.services);
+        while self.detached.generation(source) == generation {
+            if changes.changed().await.is_err() {
+                return pending().await;
+            }
+        }
+    }
+
     async fn open(&self, source: &Source) -> ServerResult<OpenFeed> {
         let x = self.detached.exchange();
         let visit = self.detached.visit(&x);

@@ -87,7 +87,7 @@ pub fn is_id(text: &str) -> bool {
 impl Relay {
     pub fn of_stream(source: &Source, link: &ServerLink) -> Self {
         Self {
-            prefix: Arc::clone(&source.id_prefix),
+            prefix: source.id_prefix(link),
             expected: None,
             passes_questions: link.is_own && !link.is_modern(),
             needs_complete: false,

@@ -20,6 +20,8 @@ pub struct ServerLink {
     pub replica: Option<Replica>,
     /// Whether it is part of the client's session, so that any node can pass on answers.
     pub is_own: bool,
+    /// Tells a client's successive links with a server apart. 0 for the one in the client's ID.
+    pub generation: u32,
 }
 
 impl ServerLink {
@@ -29,6 +31,7 @@ impl ServerLink {
             session: Vec::new(),
             replica: None,
             is_own: false,
+            generation: 0,
         }
     }
 
@@ -148,6 +151,7 @@ impl ClientSession {
                         session: id.to_vec(),
                         replica,
                         is_own: true,
+                        generation: 0,
                     };
                     session.links.push((source, link));
                 }
@@ -176,6 +180,7 @@ mod tests {
             session: vec![b'a'; length],
             replica: Some(replica),
             is_own: true,
+            generation: 0,
         }
     }
 

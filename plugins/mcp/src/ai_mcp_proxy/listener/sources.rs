@@ -12,6 +12,7 @@ use troop_plugin::inner::RouteHandle;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::server_list::ServerList;
+use super::session::ServerLink;
 use crate::ai_mcp_proxy::config::{DEFAULT_TIMEOUT, plain_name};
 use crate::ai_mcp_proxy::decision::Rights;
 use crate::ai_mcp_proxy::policy::{Policy, Rules};
@@ -24,7 +25,7 @@ pub struct Source {
     /// Names it in sessions and handles, on all nodes.
     pub key: u64,
     /// The same as text, before the IDs of its questions and events.
-    pub id_prefix: Arc<str>,
+    id_prefix: Arc<str>,
     /// Changes if cached sessions and lists may be those of another server.
     pub revision: u64,
     /// The name of its service.
@@ -102,6 +103,20 @@ impl Source {
             gets_listeners_token: of_source.forward_client_credentials != Some(false),
             rest_tools: is_rest.then(|| Arc::new(list_of_rest_tools(policy))),
         }
+    }
+
+    /// What clients see before the IDs of the questions and events of this link. A new session
+    /// may use the same IDs again, and must not get the answers to those of an earlier one.
+    pub fn id_prefix(&self, link: &ServerLink) -> Arc<str> {
+        match link.generation {
+            0 => Arc::clone(&self.id_prefix),
+            generation => format!("{:016x}-{generation:x}.", self.key).into(),
+        }
+    }
+
+    /// Whether the ID of a question or event is from any link with this source.
+    pub fn has_sent(&self, id: &str) -> bool {
+        id.starts_with(self.id_prefix.trim_end_matches('.'))
     }
 
     /// What clients see before its names.

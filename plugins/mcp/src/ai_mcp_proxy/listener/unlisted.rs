@@ -151,10 +151,12 @@ impl<'a> Visit<'a> {
             match read {
                 Ok(Some(answer)) => return Ok(Some(answer)),
                 // The client must learn that the session with its link has ended.
-                Err(failure) if failure.kind == ServerFault::NeedsSession => {
-                    last_failure = Some(failure.error);
-                }
-                Err(failure) if failure.kind == ServerFault::Broken => {
+                Err(failure)
+                    if matches!(
+                        failure.kind,
+                        ServerFault::NeedsSession | ServerFault::SessionLost | ServerFault::Broken
+                    ) =>
+                {
                     last_failure = Some(failure.report(source));
                 }
                 Ok(None) | Err(_) => {}
@@ -212,7 +214,7 @@ impl<'a> Visit<'a> {
             let editor = self.editor(source, response.exchange(), relay, handles);
             Ok((read_result(response).await?, editor))
         };
-        let read = in_time(source, self.with_link(source, LinkUse::Call, read)).await;
+        let read = in_time(source, self.with_link(source, LinkUse::Request, read)).await;
 
         self.finish_read(source, state).await;
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 use lru::LruCache;
 use parking_lot::Mutex;
 use schema::{EntityType, Object, Value, json};
+use troop_kit::stored_session::StoredSession;
 use troop_plugin::{Exchange, Services};
 use troop_runtime::services::entities::{EntityChange, EntityError};
 use troop_runtime::shared_results::{SharedResults, result_key};
@@ -25,7 +26,6 @@ use super::AuthorizationProxy;
 use super::messages::LoginError;
 use super::sealed::{RotationMark, SealedRefreshToken, SealedRotation, digest};
 use crate::kit::provider::current_time;
-use crate::kit::stored_session::StoredSession;
 
 /// Maximum number of logins whose current number a node keeps in memory.
 const MAX_LOGINS: NonZeroUsize = NonZeroUsize::new(100_000).expect("not zero");

@@ -1,4 +1,4 @@
-//! The rows in which plugins keep the state of logins, for all nodes.
+//! The rows in which plugins keep the state of logins and sessions, for all nodes.
 
 use schema::Entity;
 use schema::types::Id;
