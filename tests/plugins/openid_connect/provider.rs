@@ -48,6 +48,8 @@ pub struct ProviderState {
     pub claims: Value,
     /// What responses of the token endpoint lack, such as `id_token`.
     pub omitted: Option<&'static str>,
+    /// The error code for a client with a wrong secret.
+    pub wrong_client: &'static str,
     issued: usize,
 }
 
@@ -82,6 +84,7 @@ impl IdentityProvider {
             groups: Vec::new(),
             claims: json!({}),
             omitted: None,
+            wrong_client: "invalid_client",
             issued: 0,
         }));
         let of_server = Arc::clone(&state);
@@ -165,7 +168,8 @@ impl ProviderState {
                 }
             }
             _ if client_of(request).is_none() => {
-                let mut response = ok(json!({"error": "invalid_client"}));
+                let mut response =
+                    ok(json!({"error": self.wrong_client, "error_description": "Wrong secret"}));
                 response.status = 401;
                 response
             }

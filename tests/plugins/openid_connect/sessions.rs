@@ -1,11 +1,12 @@
 //! Logins, sessions and logouts with options of `openid-connect` that browsers notice.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use support::redis::RedisServer;
 use support::{Node, Response, Upstream, wait_for};
 use uuid::Uuid;
 
-use super::provider::{ANNA, IdentityProvider, value};
+use super::provider::{ANNA, CLIENT, IdentityProvider, value};
 use super::{Browser, configure, expired_session, gateway, location, second_node};
 
 /// Options for users who log in with a password. The next configuration accepts their sessions.
@@ -560,4 +561,65 @@ fn a_login_replaces_an_expired_session_that_was_kept() {
     let callback = browser.log_in(&node, "/");
     assert_eq!(browser.get(&node.proxy, &callback).status, 200);
     assert_eq!(browser.get(&node.proxy, "/").status, 200);
+}
+
+/// Logs in, and returns the cookie of a session whose access token expires within a second.
+fn log_in_briefly(provider: &IdentityProvider, node: &Node) -> String {
+    provider.state().lifetime = 1;
+    let mut cookie = None;
+    wait_for("a login", || {
+        let response = node.proxy.send("GET", "/", &[ANNA], "");
+        let set = response.header("Set-Cookie");
+        cookie = set.and_then(|set| Some(set.split_once(';')?.0.to_owned()));
+        response.status == 200
+    });
+    provider.state().lifetime = 60;
+    cookie.expect("a session")
+}
+
+#[test]
+fn a_refresh_names_the_granted_scope_once() {
+    let own = json!({"token_post_args_names": ["scope"], "token_post_args_values": ["own"]});
+    for (mut options, expected) in [(json!({}), "openid mail"), (own, "own")] {
+        let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+        options["cache_tokens"] = false.into();
+        let node = gateway(&provider, &upstream, config(options));
+        let cookie = log_in_briefly(&provider, &node);
+
+        let last_grant = || provider.requests("/token").pop().expect("a grant");
+        wait_for("the refresh", || {
+            let response = node.proxy.send("GET", "/", &[("Cookie", &cookie)], "");
+            assert_eq!(response.status, 200);
+            value(&last_grant(), "grant_type") == "refresh_token"
+        });
+        assert_eq!(value(&last_grant(), "scope"), expected);
+    }
+}
+
+#[test]
+fn a_wrong_secret_of_the_gateway_is_not_blamed_on_callers() {
+    for code in ["invalid_client", "unauthorized_client"] {
+        let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
+        provider.state().wrong_client = code;
+        let right = config(json!({"cache_tokens": false}));
+        let node = gateway(&provider, &upstream, right.clone());
+        let cookie = log_in_briefly(&provider, &node);
+        let status = |header: (&str, &str)| node.proxy.send("GET", "/", &[header], "").status;
+
+        let methods = ["password", "client_credentials", "session"];
+        let wrong = json!({"client_secret": ["wrong"], "auth_methods": methods});
+        configure(&node, &provider, config(wrong));
+        wait_for("the refresh fails", || status(("Cookie", &cookie)) == 500);
+        assert_eq!(status(ANNA), 500, "{code}");
+        let reason = format!("status 401 {code}: Wrong secret");
+        wait_for("the reason is logged", || node.log().contains(&reason));
+
+        // A caller's own client doesn't depend on that of the gateway.
+        let app = BASE64_STANDARD.encode(format!("app:{}", CLIENT.1));
+        let app = format!("Basic {app}");
+        assert_eq!(status(("Authorization", &app)), 200, "{code}");
+
+        configure(&node, &provider, right);
+        assert_eq!(status(("Cookie", &cookie)), 200, "{code}");
+    }
 }

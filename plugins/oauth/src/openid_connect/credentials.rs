@@ -260,8 +260,9 @@ impl OpenIdConnect {
         let index = self.selected_client(x);
         let client = self.clients.get(index).ok_or_else(no_client)?;
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
-        self.identify_by_grant(x, AuthMethod::RefreshToken, index, client, &grant)
-            .await
+        auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
+        let identity = self.identify_by_grant(x, AuthMethod::RefreshToken, index, client, &grant);
+        Ok(identity.await?)
     }
 
     /// Exchanges a name and its secret for tokens.
@@ -273,9 +274,11 @@ impl OpenIdConnect {
         methods: &[AuthMethod],
     ) -> Result<OidcIdentity, OidcFailure> {
         let index = self.selected_client(x);
-        let mut outcome = Err(no_client());
+        let mut failure = no_client();
+        let mut client_rejection = None;
         for method in methods {
-            outcome = if *method == AuthMethod::Password {
+            auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
+            let outcome = if *method == AuthMethod::Password {
                 let Some(client) = self.clients.get(index) else {
                     continue;
                 };
@@ -293,14 +296,21 @@ impl OpenIdConnect {
                 self.identify_by_grant(x, *method, index, &client, &grant)
                     .await
             };
-            if !matches!(outcome, Err(OidcFailure::Unauthorized(_))) {
-                break;
+
+            match outcome {
+                Ok(identity) => {
+                    return Ok(OidcIdentity {
+                        login: Some(name.to_owned()),
+                        ..identity
+                    });
+                }
+                Err(error @ ProviderError::Rejected(_)) => failure = error.into(),
+                // The caller's own client credentials work without those of the gateway.
+                Err(error @ ProviderError::ClientRejected(_)) => client_rejection = Some(error),
+                Err(error) => return Err(error.into()),
             }
         }
-        outcome.map(|identity| OidcIdentity {
-            login: Some(name.to_owned()),
-            ..identity
-        })
+        Err(client_rejection.map_or(failure, OidcFailure::from))
     }
 
     async fn identify_by_grant(
@@ -310,8 +320,7 @@ impl OpenIdConnect {
         index: usize,
         client: &RegisteredClient,
         grant: &[(&str, &str)],
-    ) -> Result<OidcIdentity, OidcFailure> {
-        auth::reject_if_blocked(x, &self.services).map_err(OidcFailure::Reply)?;
+    ) -> Result<OidcIdentity, ProviderError> {
         let more = self.scope_and_audience();
         let mut grant = grant.to_vec();
         if method != AuthMethod::RefreshToken {
@@ -331,6 +340,17 @@ impl OpenIdConnect {
         Ok(OidcIdentity::new(method, index, tokens))
     }
 
+    /// The scope that a session was granted. Entra ID needs it again, as it says which API the new
+    /// token is for. `None` if the configuration adds its own to each request.
+    fn scope_for_refresh(&self, session: &OidcIdentity) -> Option<String> {
+        let mut configured = self.config.requests.token_post_args_names.iter().flatten();
+        if configured.any(|name| name == "scope") {
+            return None;
+        }
+        let scope = auth::grant::values(session.tokens.scope.as_deref()?).join(" ");
+        (!scope.is_empty()).then_some(scope)
+    }
+
     /// New tokens for a session whose access token has expired. Requests at the same time share
     /// them, because providers accept a refresh token only once. If the new tokens can't be
     /// verified now, `old` only gets their refresh token.
@@ -343,7 +363,10 @@ impl OpenIdConnect {
         let token = old.tokens.refresh_token.as_deref();
         let token = token.ok_or_else(|| OidcFailure::unauthorized("the session has expired"))?;
         let client = self.clients.get(old.client).ok_or_else(no_client)?;
-        let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
+        let mut grant = vec![("grant_type", "refresh_token"), ("refresh_token", token)];
+        let scope = self.scope_for_refresh(old);
+        grant.extend(scope.as_deref().map(|scope| ("scope", scope)));
+
         // browsers may send the old cookie with requests that have already started
         let refresh = Some((old.tokens.access_token.as_str(), seconds(60.0)));
         let request = TokenRequest {

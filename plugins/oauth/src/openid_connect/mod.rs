@@ -72,6 +72,10 @@
 //! would send the old refresh token, and the user may have to log in again. To make this rarer, let
 //! your load balancer keep each user on one node.
 //!
+//! A refresh names the scope that the provider has granted, unless `token_post_args_names` has
+//! `scope`. If the provider rejects the gateway's own client secret, requests get 500, the error is
+//! logged, and sessions stay valid.
+//!
 //! # Methods
 //! `auth_methods` are tried in this order. Only enable those that you need.
 //!

@@ -324,7 +324,7 @@ impl OpenIdConnect {
             let issued = issued.await;
             let valid = match &issued {
                 Ok(tokens) => tokens.remembered_for(valid),
-                Err(ProviderError::Failed(_)) => Duration::ZERO,
+                Err(ProviderError::ClientRejected(_) | ProviderError::Failed(_)) => Duration::ZERO,
                 // browsers keep sending a cookie whose refresh token was rejected
                 Err(_) => valid,
             };
@@ -554,6 +554,7 @@ impl OpenIdConnect {
             Ok(response) => format!("status {}", response.status),
             Err(
                 ProviderError::Failed(reason)
+                | ProviderError::ClientRejected(reason)
                 | ProviderError::Rejected(reason)
                 | ProviderError::Unverified { reason, .. },
             ) => reason,

@@ -91,9 +91,9 @@ impl From<ProviderError> for LoginError {
                 "invalid_grant",
                 format!("the identity provider has responded with {code}"),
             ),
-            ProviderError::Failed(reason) | ProviderError::Unverified { reason, .. } => {
-                Self::of_provider(reason)
-            }
+            ProviderError::ClientRejected(reason)
+            | ProviderError::Failed(reason)
+            | ProviderError::Unverified { reason, .. } => Self::of_provider(reason),
         }
     }
 }

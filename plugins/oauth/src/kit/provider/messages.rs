@@ -1,5 +1,6 @@
 //! Parameters of requests to the identity provider, and what its responses mean.
 
+use std::fmt;
 use std::sync::Arc;
 
 use schema::{Object, Value};
@@ -14,6 +15,8 @@ use super::issued::OidcTokens;
 pub const MAX_RESPONSE: usize = 1 << 20;
 /// Maximum length of an error code of the provider that is logged.
 const MAX_ERROR: usize = 100;
+/// The same for the description of an error.
+const MAX_DESCRIPTION: usize = 200;
 
 /// Names and values of parameters or headers.
 pub type NamedValues = Vec<(String, String)>;
@@ -23,7 +26,9 @@ pub type NamedValues = Vec<(String, String)>;
 pub enum ProviderError {
     /// The credential is invalid.
     Rejected(String),
-    /// The provider doesn't respond, or rejects the plugin.
+    /// The token endpoint rejects the credentials of the gateway's own client.
+    ClientRejected(String),
+    /// The provider doesn't respond, or its response is of no use.
     Failed(String),
     /// The provider has issued tokens, but the ID token can't be verified now.
     Unverified {
@@ -36,9 +41,9 @@ impl From<ProviderError> for OidcFailure {
     fn from(error: ProviderError) -> Self {
         match error {
             ProviderError::Rejected(reason) => Self::Unauthorized(reason),
-            ProviderError::Failed(reason) | ProviderError::Unverified { reason, .. } => {
-                Self::Unexpected(reason)
-            }
+            ProviderError::ClientRejected(reason)
+            | ProviderError::Failed(reason)
+            | ProviderError::Unverified { reason, .. } => Self::Unexpected(reason),
         }
     }
 }
@@ -68,8 +73,9 @@ pub fn query_removed(url: &str) -> &str {
 /// The JSON object in a successful response.
 pub fn object(response: &HttpResponse) -> Result<Object, ProviderError> {
     if response.status != 200 {
-        let (status, code) = (response.status, error_code(response));
-        return Err(ProviderError::Failed(format!("status {status} {code}")));
+        return Err(ProviderError::Failed(
+            ErrorResponse::of(response).to_string(),
+        ));
     }
     troop_json::uncounted_object(&response.body)
         .ok_or_else(|| ProviderError::Failed("not a JSON object".to_owned()))
@@ -88,14 +94,67 @@ pub fn check_active(claims: &Object) -> Result<(), ProviderError> {
     }
 }
 
-/// The error code in a response (RFC 6749, section 5.2).
-fn error_code(response: &HttpResponse) -> String {
-    let body: Value = json_value::parse(&response.body).unwrap_or_default();
-    let code = body["error"].as_str().unwrap_or_default();
-    code.chars()
-        .filter(char::is_ascii_graphic)
-        .take(MAX_ERROR)
-        .collect()
+/// A response with an error (RFC 6749, section 5.2). Its texts are shortened and safe to log.
+struct ErrorResponse {
+    status: u16,
+    code: String,
+    description: String,
+}
+
+impl ErrorResponse {
+    fn of(response: &HttpResponse) -> Self {
+        let body: Value = json_value::parse(&response.body).unwrap_or_default();
+        let characters = |name: &str| body[name].as_str().unwrap_or_default().chars();
+        let code = characters("error").filter(char::is_ascii_graphic);
+        let description =
+            characters("error_description").map(|c| if c.is_ascii_graphic() { c } else { ' ' });
+        Self {
+            status: response.status,
+            code: code.take(MAX_ERROR).collect(),
+            description: description.take(MAX_DESCRIPTION).collect(),
+        }
+    }
+
+    /// What this response of the token endpoint means, if its status is 400, 401 or 403.
+    fn into_token_error(self, is_guest: bool) -> ProviderError {
+        match (self.code.as_str(), self.status) {
+            ("temporarily_unavailable" | "server_error", _) => {
+                ProviderError::Failed(self.to_string())
+            }
+            ("", _) if !is_guest => ProviderError::Failed(self.to_string()),
+            // Keycloak has the second code for a wrong secret. With another status, that code only
+            // says that the client may not use this kind of grant.
+            ("invalid_client", _) | ("unauthorized_client", 401) if !is_guest => {
+                ProviderError::ClientRejected(self.to_string())
+            }
+            _ => {
+                self.log_rejection(is_guest);
+                ProviderError::Rejected(self.code)
+            }
+        }
+    }
+
+    /// Clients only get the code. Wrong and expired credentials are routine, while other
+    /// rejections usually need a change of the configuration.
+    fn log_rejection(&self, is_guest: bool) {
+        let (code, description) = (&self.code, &self.description);
+        let is_routine = is_guest || code == "invalid_grant" || code == "unauthorized_client";
+        if is_routine {
+            tracing::debug!(code, description, "the identity provider rejected a grant");
+        } else {
+            tracing::warn!(code, description, "the identity provider rejected a grant");
+        }
+    }
+}
+
+impl fmt::Display for ErrorResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "status {} {}", self.status, self.code)?;
+        if !self.description.is_empty() {
+            write!(f, ": {}", self.description)?;
+        }
+        Ok(())
+    }
 }
 
 /// The tokens in a response of the token endpoint. `is_guest` means that the client was that of a
@@ -107,15 +166,7 @@ pub fn tokens(
 ) -> Result<OidcTokens, ProviderError> {
     // other statuses, such as those of a rate limit or a proxy, say nothing about the credential
     if matches!(response.status, 400 | 401 | 403) {
-        let code = error_code(response);
-        let is_rejected = match code.as_str() {
-            "temporarily_unavailable" | "server_error" => false,
-            "invalid_client" | "" => is_guest,
-            _ => true,
-        };
-        if is_rejected {
-            return Err(ProviderError::Rejected(code));
-        }
+        return Err(ErrorResponse::of(response).into_token_error(is_guest));
     }
     let members = object(response)?;
     let kind = members.get("token_type").and_then(Value::as_str);
@@ -170,6 +221,8 @@ mod tests {
         for (status, body, is_rejected) in [
             (400, r#"{"error":"invalid_grant"}"#, true),
             (401, r#"{"error":"invalid_client"}"#, false),
+            (401, r#"{"error":"unauthorized_client"}"#, false),
+            (400, r#"{"error":"unauthorized_client"}"#, true),
             (404, r#"{"error":"not found"}"#, false),
             (429, r#"{"error":"temporarily_unavailable"}"#, false),
             (503, r#"{"error":"invalid_grant"}"#, false),
@@ -183,6 +236,17 @@ mod tests {
             let rejected = matches!(error, ProviderError::Rejected(_));
             assert_eq!(rejected, is_rejected, "{status} {body}");
         }
+    }
+
+    #[test]
+    fn a_rejected_client_is_reported_with_the_providers_description() {
+        let body = r#"{"error":"unauthorized_client","error_description":"Wrong\r\nsecret"}"#;
+        let error = |is_guest| tokens(&response(401, body), 0.0, is_guest).err();
+
+        let reason = "status 401 unauthorized_client: Wrong  secret".to_owned();
+        assert_eq!(error(false), Some(ProviderError::ClientRejected(reason)));
+        let code = "unauthorized_client".to_owned();
+        assert_eq!(error(true), Some(ProviderError::Rejected(code)));
     }
 
     #[test]
