@@ -126,6 +126,8 @@
 //!
 //! # Failover
 //! A request goes to each target at most once, and only until the client has got its first byte.
+//! While another target could take over, the first events of a stream wait up to 5 s for its first
+//! content. A stream that fails meanwhile counts as `error` or `timeout`.
 //! Without `non_idempotent`, it is never repeated once a provider may have received it, so statuses
 //! such as `http_429` need that entry. `http_503` includes Anthropic's 529.
 //!

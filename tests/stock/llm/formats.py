@@ -30,6 +30,9 @@ class Answer:
     pieces: list[str] = field(default_factory=lambda: ["Hello, ", "world"])
     calls: list[tuple[str, dict]] = field(default_factory=list)
     is_cut: bool = False
+    # What a chat in OpenAI's format adds to its message, such as its reasoning, and how its IDs of calls start.
+    more_fields: dict[str, str] = field(default_factory=dict)
+    call_prefix: str = "call"
     # Whether a stream in OpenAI's format starts all calls before it goes on with their arguments.
     is_interleaved: bool = False
     prompt_tokens: int = 30
@@ -85,15 +88,22 @@ def openai_usage(answer: Answer, prompt: str = "prompt_tokens", completion: str 
     return {prompt: answer.prompt_tokens, completion: answer.completion_tokens, "total_tokens": total}
 
 
+def check_tool_names(request: dict) -> None:
+    calls = [call for message in request["messages"] for call in message.get("tool_calls") or []]
+    names = [each["function"]["name"] for each in [*request.get("tools", []), *calls] if "function" in each]
+    assert all(len(name) <= 64 for name in names), "the name of a tool is too long"
+
+
 def chat(request: dict, answer: Answer) -> Output:
     validate(ChatParams, request)
+    check_tool_names(request)
     assert len(request.get("user", "")) <= 64, "'user' is too long"
     assert all(len(message.get("tool_call_id", "")) <= 40 for message in request["messages"]), "the ID of a call is too long"
 
     head, reason = {"id": "c1", "created": 1, "model": request["model"]}, answer.reason("stop", "tool_calls", "length")
-    deltas, calls = [{"role": "assistant", "content": ""}, *({"content": piece} for piece in answer.pieces)], []
+    deltas, calls = [{"role": "assistant", "content": ""} | answer.more_fields, *({"content": piece} for piece in answer.pieces)], []
     for index, (name, arguments) in enumerate(answer.calls):
-        call, text = {"id": f"call{index}", "type": "function"}, json.dumps(arguments)
+        call, text = {"id": f"{answer.call_prefix}{index}", "type": "function"}, json.dumps(arguments)
         calls.append(call | {"function": {"name": name, "arguments": text}})
         deltas.append({"tool_calls": [call | {"index": index, "function": {"name": name, "arguments": text[:1]}}]})
         deltas.append({"tool_calls": [{"index": index, "function": {"arguments": text[1:]}}]})
@@ -103,8 +113,49 @@ def chat(request: dict, answer: Answer) -> Output:
     if request.get("stream_options", {}).get("include_usage"):
         chunks.append({"choices": [], "usage": openai_usage(answer)})
     events = [event(head | {"object": "chat.completion.chunk"} | chunk) for chunk in chunks]
-    choice = {"index": 0, "message": {"role": "assistant", "content": answer.text, "tool_calls": calls or None}, "finish_reason": reason}
+    message = {"role": "assistant", "content": answer.text, "tool_calls": calls or None} | answer.more_fields
+    choice = {"index": 0, "message": message, "finish_reason": reason}
     return head | {"object": "chat.completion", "choices": [choice], "usage": openai_usage(answer)}, [*events, b"data: [DONE]\n\n"]
+
+
+def without(request: dict, *names: str) -> dict:
+    """The request without these fields in its messages and their calls."""
+
+    def clean(parent: dict) -> dict:
+        return {name: list(map(clean, value)) if name == "tool_calls" else value for name, value in parent.items() if name not in names}
+
+    return request | {"messages": list(map(clean, request["messages"]))}
+
+
+def lenient_chat(request: dict, answer: Answer) -> Output:
+    """OpenAI ignores the fields of other providers in earlier messages."""
+    return chat(without(request, "reasoning", "reasoning_content"), answer)
+
+
+def cerebras_chat(request: dict, answer: Answer) -> Output:
+    return chat(without(request, "reasoning"), answer)
+
+
+def databricks_chat(request: dict, answer: Answer) -> Output:
+    assert "stream_options" not in request, "unknown field: stream_options"
+    return lenient_chat(request | {"stream_options": {"include_usage": True}}, answer)
+
+
+def deepseek_chat(request: dict, answer: Answer) -> Output:
+    assert all("reasoning_content" in each for each in request["messages"] if each.get("tool_calls")), "reasoning_content is missing"
+    return lenient_chat(request, answer)
+
+
+def gemini_chat(request: dict, answer: Answer) -> Output:
+    assert all("extra_content" in each["tool_calls"][0] for each in request["messages"] if each.get("tool_calls")), "no thought_signature"
+    return lenient_chat(without(request, "extra_content"), answer)
+
+
+def mistral_chat(request: dict, answer: Answer) -> Output:
+    calls = [call["id"] for message in request["messages"] for call in message.get("tool_calls") or []]
+    results = [message["tool_call_id"] for message in request["messages"] if message["role"] == "tool"]
+    assert calls == results and all(re.fullmatch(r"[a-zA-Z0-9]{9}", each) for each in calls), "invalid ID of a call"
+    return chat(without(request, "reasoning"), answer)
 
 
 def completions(request: dict, answer: Answer) -> Output:
@@ -135,6 +186,7 @@ def check_messages(request: dict) -> None:
         assert message["content"], "messages must have content"
         for block in message["content"] if isinstance(message["content"], list) else []:
             assert block.get("text", "text").strip(), "texts must not be blank"
+            assert block.get("signature") != "", "invalid signature in a thinking block"
             assert re.fullmatch(r"[\w-]+", block.get("tool_use_id", "id")), "invalid tool_use_id"
             assert "cache_control" not in json.dumps(block.get("content")), "no cache_control within a tool result"
 
@@ -196,6 +248,8 @@ def aws_message(kind: str, name: str, payload: dict) -> bytes:
 def converse(request: dict, answer: Answer) -> Output:
     operation = bedrock_model().operation_model("Converse")
     validate_parameters(request | {"modelId": "m"}, operation.input_shape)
+    tools = request.get("toolConfig", {}).get("tools", [])
+    assert all(len(tool["toolSpec"]["name"]) <= 64 for tool in tools if "toolSpec" in tool), "the name of a tool is too long"
     roles = [message["role"] for message in request["messages"]]
     assert roles == (["user", "assistant"] * len(roles))[: len(roles)], "roles must alternate"
     for message in request["messages"]:

@@ -49,6 +49,8 @@ class Provider(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.kind, self.url = kind, f"http://127.0.0.1:{self.server_port}"
         self.answer = formats.Answer()
+        # Responds to chats in OpenAI's format.
+        self.chat = formats.chat
         self.requests: list[Received] = []
         # Why requests were invalid.
         self.rejections: list[str] = []
@@ -59,6 +61,7 @@ class Provider(ThreadingHTTPServer):
         # replaces the response, and the validation
         self.fixed: dict | None = None
         # what happens after the first piece of text: "close", "end", "error" or "wait"; or before it: "overloaded" or "silent"
+        # With "late error", only the first event comes, and an error a moment later.
         # With "late usage", the last two events come a moment after the others.
         self.fault: str | None = None
         self.released = threading.Event()
@@ -117,6 +120,8 @@ class Handler(BaseHTTPRequestHandler):
         if provider.fixed or provider.status != 200:
             return self.send_json(provider.status, provider.fixed or provider.error("too busy"))
         respond = next(respond for end, respond in ENDPOINTS.items() if self.path.split("?")[0].endswith(end))
+        if respond is formats.chat:
+            respond = provider.chat
         if respond is formats.messages:
             respond = functools.partial(respond, is_beta="anthropic-beta" in self.headers)
         try:
@@ -156,6 +161,10 @@ class Handler(BaseHTTPRequestHandler):
         first = json.dumps(provider.answer.pieces[0]).encode()
         count = next(number for number, event in enumerate(events, 1) if first in event)
         start, rest = events[:count], events[count:]
+        if provider.fault == "late error":
+            self.send_chunks(events[:1])
+            time.sleep(0.05)
+            return self.send_chunks([provider.error_event(), b""])
         self.send_chunks([] if provider.fault == "overloaded" else start)
         if provider.fault == "wait":
             provider.released.wait()

@@ -45,6 +45,20 @@ def test_only_failures_before_the_first_byte_fail_over(new_route: NewRoute, firs
     assert len(second.requests) == 2
 
 
+@pytest.mark.parametrize("kind", ["anthropic", "openai", "bedrock"])
+def test_a_stream_fails_over_until_its_first_content(
+    new_route: NewRoute, new_provider: NewProvider, first: Provider, kind: str, sdk: str
+) -> None:
+    overloaded = new_provider(kind)
+    overloaded.fault = "late error"
+    route = new_route(in_order(overloaded.target(), first.target(), sdk))
+    assert "".join(route.stream(sdk)) == "Hello, world"
+
+    events = route.post({"messages": HELLO, "max_tokens": 50, "stream": True}).body
+    assert events.count(b'"assistant"') == 1
+    assert (len(overloaded.requests), len(first.requests)) == (2, 2)
+
+
 def test_a_timeout_fails_over(new_route: NewRoute, first: Provider, second: Provider) -> None:
     first.fault, second.fixed = "silent", {"choices": []}
     response = new_route(in_order(first.target(), second.target(), read_timeout=3000)).post({"messages": HELLO})

@@ -1,5 +1,6 @@
 """Which models a client gets from ai-proxy-advanced: ACLs, templates and the names of providers."""
 
+import formats
 import openai
 import pytest
 from clients import HELLO, SDKS, NewProvider, NewRoute, new_consumer
@@ -107,6 +108,8 @@ def test_a_header_can_choose_the_deployment_but_no_other_path(new_route: NewRout
 @pytest.mark.parametrize("name", ["cerebras", "dashscope", "databricks", "deepseek", "ollama", "vllm", "xai"])
 def test_the_providers_of_kong_get_their_format(new_route: NewRoute, new_provider: NewProvider, name: str) -> None:
     provider = new_provider("ollama" if name == "ollama" else "openai")
+    if name == "databricks":
+        provider.chat = formats.databricks_chat
     options = {"upstream_url": provider.url} | ({"databricks": {"workspace_instance_id": "unused"}} if name == "databricks" else {})
     route = new_route({"ai-proxy": provider.target() | {"model": {"provider": name, "name": "m", "options": options}}})
     assert route.ask("openai") == "".join(route.stream("anthropic")) == "Hello, world"

@@ -101,6 +101,8 @@
 //! left out without notice. Some values are adapted:
 //!
 //! - IDs of users and tool calls that the provider would reject are replaced by a hash.
+//! - A tool's name is shortened to 64 bytes, and restored in the model's calls. Anthropic, Ollama,
+//!   vLLM and `llama2` get the whole name.
 //! - A message's `name` comes before its text, and an assistant's empty message is left out.
 //! - Arguments that aren't JSON are sent as `{"invalid_json": "..."}`.
 //! - A `temperature` above 1 becomes 1 for Anthropic and Bedrock.
@@ -108,8 +110,16 @@
 //! - Claude before Opus 4.5, and before 4.6 of Sonnet and Haiku, rejects an effort. So it is left
 //!   out like a hint if the model has such a name, even between equal formats.
 //! - If a request allows no tools, Bedrock gets earlier calls and their results as text.
-//! - Gemini requires its own signature on earlier tool calls. After a conversion or with several
-//!   targets, calls that lack one get the placeholder that Gemini accepts instead.
+//!
+//! After a conversion or with several targets, the history is also adapted to these providers:
+//!
+//! | Provider | Gets |
+//! |---|---|
+//! | `anthropic`, Claude on `bedrock` | No unsigned reasoning, if the targets' providers differ |
+//! | `cerebras` | Earlier reasoning as `reasoning` |
+//! | `deepseek` | `reasoning_content` in each message with tool calls, even if it is empty |
+//! | `gemini` | A placeholder for tool calls that lack its signature |
+//! | `mistral` | IDs of tool calls with nine characters, and no earlier reasoning |
 //!
 //! A request with Anthropic's field `thread` refers to a history that the provider keeps. It only
 //! works if the request can go to just one target, which has Anthropic's format, and if

@@ -173,7 +173,7 @@ impl Json {
         serde_json::to_value(self).unwrap_or_default()
     }
 
-    fn get_mut(&mut self, path: &str) -> Option<&mut Self> {
+    pub fn get_mut(&mut self, path: &str) -> Option<&mut Self> {
         path.split('.').try_fold(self, |value, step| match value {
             Self::Object(fields) => {
                 let field = fields.iter_mut().rfind(|field| field.0 == step);

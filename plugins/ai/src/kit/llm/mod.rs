@@ -21,12 +21,14 @@ pub mod model;
 pub mod ollama;
 mod openai;
 mod options;
+mod provider_rules;
 pub(crate) mod proxy;
 mod request;
 pub mod stream;
 pub(crate) mod target;
 pub(crate) mod template;
 pub(crate) mod tokens;
+pub(crate) mod tool_names;
 
 use bytes::Bytes;
 use schema::Value;

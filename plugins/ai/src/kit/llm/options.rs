@@ -8,6 +8,7 @@ use super::format::LlmFormat;
 use super::hints::OmittedFields;
 use super::json::Json;
 use super::model::LlmModel;
+use super::provider_rules::ProviderRules;
 use super::request::LENGTH_FIELDS;
 
 /// Anthropic rejects a lower `thinking.budget_tokens`.
@@ -149,7 +150,7 @@ impl LlmModel {
         }
     }
 
-    fn may_be_claude(&self, request: &JsonFields<'_>) -> bool {
+    pub(super) fn may_be_claude(&self, request: &JsonFields<'_>) -> bool {
         let model = request.get("model").unwrap_or_default();
         self.provider == "anthropic" || (self.provider == "bedrock" && model.contains("anthropic"))
     }
@@ -181,10 +182,7 @@ impl LlmModel {
     /// Renames the fields of OpenAI's format for which the provider has other names, and removes
     /// the hints that it rejects.
     pub(super) fn adapt_fields(&self, request: &mut JsonFields<'_>, omitted: &mut OmittedFields) {
-        if matches!(
-            self.provider,
-            "mistral" | "cohere" | "huggingface" | "databricks" | "deepseek"
-        ) {
+        if !ProviderRules::of(self.provider).has_max_completion_tokens {
             request.rename("max_completion_tokens", "max_tokens");
         }
         if self.provider == "mistral" {
@@ -202,7 +200,7 @@ impl LlmModel {
     /// have that option.
     pub(super) fn ask_for_usage(&self, request: &mut JsonFields<'_>) -> bool {
         let is_old = self.provider == "azure" && !self.has_azure_api_since("2024-08");
-        if is_old || matches!(self.provider, "mistral" | "cohere") {
+        if is_old || !ProviderRules::of(self.provider).has_stream_options {
             return false;
         }
         let text = request.get("stream_options").unwrap_or("{}").to_owned();

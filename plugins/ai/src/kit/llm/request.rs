@@ -61,6 +61,8 @@ pub struct ModelRequest {
     pub more_prompts: u64,
     /// Whether other targets may have written its history.
     pub is_balanced: bool,
+    /// Whether these targets have different providers.
+    pub has_mixed_providers: bool,
     /// Whether a budget applies to it.
     pub has_budget: bool,
     /// What it has for the templates of all targets.

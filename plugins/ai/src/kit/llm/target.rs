@@ -22,12 +22,14 @@ use super::convert::ApiFormat;
 use super::endpoint::{ModelEndpoint, ModelOperation};
 use super::errors;
 use super::hints::OmittedFields;
-use super::json::{Json, object};
+use super::json::Json;
 use super::login::CloudLogin;
 use super::model::LlmModel;
+use super::provider_rules::{ProviderRules, adapt_history_to_claude};
 use super::request::ModelRequest;
 use super::template::{is_template, placeholders};
 use super::tokens::{MAX_TOKENS, TokenMeter, Tokens};
+use super::tool_names::ToolNames;
 
 /// Maximum length of a model's name, in bytes. Bedrock's ARNs can be this long.
 const MAX_NAME: usize = 2048;
@@ -56,6 +58,7 @@ pub struct ModelTarget {
     pub client: ApiFormat,
     pub provider: ApiFormat,
     pub preserves: bool,
+    rules: ProviderRules,
     login: Option<CloudLogin>,
     /// The placeholders in the name of the model and of its deployment.
     pub placeholders: Vec<String>,
@@ -79,6 +82,7 @@ pub struct ProviderRequest {
     /// Whether the client gets the usage at the end of a stream in OpenAI's format.
     pub sends_usage: bool,
     pub omitted: OmittedFields,
+    pub tool_names: ToolNames,
     /// False if the provider only counts the tokens of the prompt, which costs nothing.
     pub runs_model: bool,
 }
@@ -113,6 +117,7 @@ impl ModelTarget {
             client: client.unwrap_or(native),
             provider: client.map_or(native, |client| model.api_for(client)),
             preserves: client.is_none(),
+            rules: ProviderRules::of(model.provider),
             login: CloudLogin::of(&model, http, &env.services.http),
             model,
             logging,
@@ -182,6 +187,7 @@ impl ModelTarget {
             },
             sends_usage: request.wants_usage || !self.converts(request),
             omitted: OmittedFields::default(),
+            tool_names: ToolNames::default(),
             runs_model,
         };
 
@@ -384,8 +390,11 @@ impl ModelTarget {
         Ok(body)
     }
 
-    fn marks_unsigned_calls(&self, request: &ModelRequest) -> bool {
-        self.model.provider == "gemini" && (self.converts(request) || request.is_balanced)
+    /// Whether the request may have a history that the provider would reject.
+    fn adapts_history(&self, request: &ModelRequest) -> bool {
+        self.provider == ApiFormat::Chat
+            && self.rules.restricts_history()
+            && (self.converts(request) || request.is_balanced)
     }
 
     fn converts(&self, request: &ModelRequest) -> bool {
@@ -394,7 +403,8 @@ impl ModelTarget {
 
     /// Waits for the memory that [`ModelTarget::write_body`] needs, if that parses the request.
     async fn reserve_memory(&self, request: &ModelRequest) -> Result<ParsingMemory, Reply> {
-        if !self.converts(request) && !self.marks_unsigned_calls(request) {
+        let may_adapt = self.adapts_history(request) || may_have_foreign_blocks(request);
+        if !self.converts(request) && !may_adapt {
             return Ok(ParsingMemory::default());
         }
         // The arguments of tool calls are JSON in strings.
@@ -419,9 +429,13 @@ impl ModelTarget {
         if matches!(self.provider, ApiFormat::Messages | ApiFormat::Converse) {
             LlmModel::omit_rejected_effort(name, &mut body, omitted);
         }
+        if may_have_foreign_blocks(request) && self.model.may_be_claude(&body) {
+            adapt_history_to_claude(&mut body);
+        }
         if self.converts(request) {
             self.model.omit_competing_top_p(&mut body, omitted);
-            converted = self.convert(request.endpoint.format, &body.edited(), omitted)?;
+            (converted, prepared.tool_names) =
+                self.convert(request.endpoint.format, &body.edited(), omitted)?;
             body = edit(converted.as_bytes())?;
             let length = self.model.length_field(self.provider, &body);
             if length != "max_tokens" {
@@ -433,8 +447,8 @@ impl ModelTarget {
         }
 
         self.model.adapt_fields(&mut body, omitted);
-        if self.marks_unsigned_calls(request) {
-            mark_unsigned_calls(&mut body);
+        if self.adapts_history(request) {
+            self.rules.adapt_history(&mut body);
         }
         if request.streams
             && (needs_usage || self.converts(request))
@@ -457,8 +471,14 @@ impl ModelTarget {
         format: ApiFormat,
         body: &str,
         omitted: &mut OmittedFields,
-    ) -> Result<String, Reply> {
-        let converted = format.convert(self.provider, Json::uncounted(body).unwrap_or_default());
+    ) -> Result<(String, ToolNames), Reply> {
+        let mut request = Json::uncounted(body).unwrap_or_default();
+        let tool_names = match self.rules.max_tool_name {
+            Some(max_length) => ToolNames::shorten(&mut request, max_length),
+            None => ToolNames::default(),
+        };
+
+        let converted = format.convert(self.provider, request);
         if let Some(lost) = converted.lost {
             // Only one tree fits into the reserved memory.
             drop(converted.request);
@@ -466,7 +486,7 @@ impl ModelTarget {
         }
 
         omitted.extend(converted.omitted);
-        Ok(converted.request.to_string())
+        Ok((converted.request.to_string(), tool_names))
     }
 
     /// The statistics of a request, without its latency.
@@ -554,24 +574,9 @@ fn only_counts_tokens(target: &str) -> bool {
     endings.iter().any(|end| path_of(target).ends_with(end))
 }
 
-/// Gemini requires its signature on the first tool call of each message, or else this placeholder.
-/// Calls lack it if another model has made them, or if they were converted.
-fn mark_unsigned_calls(request: &mut JsonFields<'_>) {
-    let Some(Json::List(mut messages)) = request.get("messages").and_then(Json::uncounted) else {
-        return;
-    };
-    let mut is_changed = false;
-    for message in &mut messages {
-        let first = message.list_mut("tool_calls").first_mut();
-        if let Some(call) = first.filter(|call| call["extra_content"].is_null()) {
-            let google = object! {"thought_signature": "skip_thought_signature_validator"};
-            *call = std::mem::take(call).with("extra_content", object! {"google": google});
-            is_changed = true;
-        }
-    }
-    if is_changed {
-        request.set_value("messages", Json::List(messages));
-    }
+/// Whether a history in Anthropic's format may have been converted from another provider's.
+fn may_have_foreign_blocks(request: &ModelRequest) -> bool {
+    request.has_mixed_providers && request.endpoint.format == ApiFormat::Messages
 }
 
 fn edit(body: &[u8]) -> Result<JsonFields<'_>, Reply> {

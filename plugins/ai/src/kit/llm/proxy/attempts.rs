@@ -128,6 +128,7 @@ impl ModelAttempts {
             client: target.client_format(&self.request),
             caller: ModelCaller::of(x),
             omitted,
+            tool_names: request.tool_names.clone(),
             owner: self.owner.clone(),
             runs_model: request.runs_model,
             proxy: Arc::clone(&proxy),
@@ -198,8 +199,9 @@ impl ModelAttempts {
             UpstreamOutcome::InvalidResponse => ("invalid_header", true, None),
             UpstreamOutcome::Response => {
                 self.set_response_headers(x, plan);
-                let awaits_event = self.may_retry("error", true) || self.may_retry("timeout", true);
-                match response::read(&mut x.response, plan, awaits_event).await {
+                let awaits_content =
+                    self.may_retry("error", true) || self.may_retry("timeout", true);
+                match response::read(&mut x.response, plan, awaits_content).await {
                     Err(reply) => (response::failure_name(reply.status), true, Some(reply)),
                     Ok(read) => {
                         self.hide_credentials_error(x, plan);

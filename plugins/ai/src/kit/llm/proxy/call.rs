@@ -20,6 +20,7 @@ use crate::kit::llm::conversation::StateSealer;
 use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::stream::relay::StreamState;
 use crate::kit::llm::tokens::{TokenMeter, Tokens};
+use crate::kit::llm::tool_names::ToolNames;
 
 /// How long a stream is still read for its usage after the client has left. The model works on
 /// meanwhile, so this is short.
@@ -55,6 +56,7 @@ pub struct CallPlan {
     pub model: String,
     /// The names of the client's fields that the provider doesn't get.
     pub omitted: Option<String>,
+    pub tool_names: ToolNames,
     /// For whom the state in the response is sealed, if it is.
     pub owner: Option<Vec<u8>>,
     pub runs_model: bool,

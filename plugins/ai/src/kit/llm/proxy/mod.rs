@@ -137,7 +137,10 @@ impl ModelProxy {
         }
 
         let mut targets = self.candidates(x, &read.request)?;
-        read.request.is_balanced = targets.len() > 1;
+        let first_provider = self.target(0).model.provider;
+        let mut providers = self.targets.iter().map(|own| own.target.model.provider);
+        read.request.is_balanced = self.targets.len() > 1;
+        read.request.has_mixed_providers = providers.any(|provider| provider != first_provider);
         if read.has_thread && !self.keeps_threads(&targets) {
             return Err(errors::unsupported_thread());
         }

@@ -1,9 +1,11 @@
 //! Reads and converts the response of a provider, before other plugins see it.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use troop_http::{Body, BodyError, BodySource, Response};
@@ -23,6 +25,12 @@ use crate::kit::llm::tokens::TokenMeter;
 
 /// Maximum size of a response that is read as a whole, in bytes.
 const MAX_RESPONSE: usize = 4 << 20;
+/// How long the first events of a stream wait for its content, while another target could take
+/// over. Some models think for minutes without sending anything.
+const CONTENT_WAIT: Duration = Duration::from_secs(5);
+/// The number of chunks and of bytes at which they stop waiting.
+const MAX_WAITING_CHUNKS: usize = 64;
+const MAX_WAITING_BYTES: usize = 1 << 20;
 
 /// The entry of `failover_criteria` for a response that has failed with 502 or 504.
 pub fn failure_name(status: u16) -> &'static str {
@@ -33,12 +41,12 @@ fn invalid(problem: &str) -> Reply {
     Reply::error(502, format!("the provider's response {problem}"))
 }
 
-/// `Err` replaces a response that is broken. With `awaits_event`, this includes a stream that fails
-/// in its first chunk.
+/// `Err` replaces a response that is broken. With `awaits_content`, this includes a stream that
+/// fails before its first content.
 pub async fn read(
     response: &mut Response,
     plan: &CallPlan,
-    awaits_event: bool,
+    awaits_content: bool,
 ) -> Result<CallResponse, Reply> {
     let target = plan.proxy.target(plan.target);
     if response.status >= 400 && !target.preserves {
@@ -55,7 +63,7 @@ pub async fn read(
     if kind.starts_with(b"text/event-stream")
         || (may_stream && (!is_json || target.provider == ApiFormat::Ollama))
     {
-        return relay(response, plan, awaits_event).await;
+        return relay(response, plan, awaits_content).await;
     }
 
     let read = read_whole(response, plan, is_json).await?;
@@ -119,7 +127,8 @@ async fn convert(response: &mut Response, plan: &CallPlan) -> Result<(TokenMeter
     let _memory = memory.map_err(|error| invalid(&format!("can't be converted: {error}")))?;
     let json = Json::uncounted(body).ok_or_else(|| invalid("is not JSON"))?;
     let answer = target.provider.read_response(&json);
-    let answer = answer.ok_or_else(|| invalid("has no answer"))?;
+    let mut answer = answer.ok_or_else(|| invalid("has no answer"))?;
+    plan.tool_names.restore(&mut answer);
     let mut meter = plan.meter();
     meter.read(&json);
     meter.generated_bytes = answer.size();
@@ -159,7 +168,7 @@ fn measure(body: &[u8], plan: &CallPlan) -> Result<TokenMeter, Reply> {
 async fn relay(
     response: &mut Response,
     plan: &CallPlan,
-    awaits_event: bool,
+    awaits_content: bool,
 ) -> Result<CallResponse, Reply> {
     if BodyCoding::of(&response.headers) != BodyCoding::Plain {
         return Err(invalid("is a compressed stream"));
@@ -175,6 +184,7 @@ async fn relay(
         awaits_usage: plan.needs_usage,
     });
     relay.sealer = plan.sealer();
+    relay.progress.tool_names = plan.tool_names.clone();
     relay.progress.text = (target.logging.log_payloads && !target.preserves).then(String::new);
     let stream = Rc::new(RefCell::new(ProviderStream {
         source: Some(std::mem::take(&mut response.body)),
@@ -182,11 +192,10 @@ async fn relay(
     }));
     let mut body = RelayedBody {
         stream: Rc::clone(&stream),
-        first: None,
+        waiting: VecDeque::new(),
     };
-    if awaits_event {
-        let first = poll_fn(|cx| body.poll_chunk(cx)).await;
-        body.first = first;
+    if awaits_content {
+        body.wait_for_content().await;
         let state = stream.borrow().relay.progress.state;
         if let StreamState::Failed(status) = state {
             return Err(Reply::error(
@@ -241,14 +250,40 @@ impl ProviderStream {
 /// The stream for the client.
 struct RelayedBody {
     stream: Rc<RefCell<ProviderStream>>,
-    /// A chunk that was read in advance.
-    first: Option<Result<Bytes, BodyError>>,
+    /// The chunks that were read in advance.
+    waiting: VecDeque<Result<Bytes, BodyError>>,
+}
+
+impl RelayedBody {
+    /// Reads the first chunk, and then more until one has content, within the limits.
+    async fn wait_for_content(&mut self) {
+        if !self.read_in_advance().await {
+            return;
+        }
+        let rest = async { while self.read_in_advance().await {} };
+        if tokio::time::timeout(CONTENT_WAIT, rest).await.is_err() {
+            tracing::debug!("passing on a stream that has no content yet; it can't fail over");
+        }
+    }
+
+    /// Returns whether the client should wait for another chunk.
+    async fn read_in_advance(&mut self) -> bool {
+        let Some(chunk) = poll_fn(|cx| self.stream.borrow_mut().poll_chunk(cx)).await else {
+            return false;
+        };
+        let is_broken = chunk.is_err();
+        self.waiting.push_back(chunk);
+
+        let bytes: usize = self.waiting.iter().flatten().map(Bytes::len).sum();
+        let has_room = self.waiting.len() < MAX_WAITING_CHUNKS && bytes < MAX_WAITING_BYTES;
+        !is_broken && has_room && self.stream.borrow().relay.progress.awaits_content()
+    }
 }
 
 impl BodySource for RelayedBody {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
-        if self.first.is_some() {
-            return Poll::Ready(self.first.take());
+        if let Some(chunk) = self.waiting.pop_front() {
+            return Poll::Ready(Some(chunk));
         }
         self.stream.borrow_mut().poll_chunk(cx)
     }

@@ -15,6 +15,7 @@ use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::errors;
 use crate::kit::llm::json::Json;
 use crate::kit::llm::tokens::TokenMeter;
+use crate::kit::llm::tool_names::ToolNames;
 
 /// Maximum size of an event that is read, in bytes.
 pub const MAX_EVENT: usize = 4 << 20;
@@ -71,6 +72,7 @@ pub struct StreamProgress {
     pub meter: TokenMeter,
     /// Collects the text if it is set.
     pub text: Option<String>,
+    pub tool_names: ToolNames,
     finish: Option<FinishReason>,
     /// Whether the last event was too large to read. It may have been the end.
     is_unread: bool,
@@ -96,6 +98,7 @@ impl StreamRelay {
                 state: StreamState::Open,
                 meter,
                 text: None,
+                tool_names: ToolNames::default(),
                 finish: None,
                 is_unread: false,
                 passed_events: 0,
@@ -212,6 +215,11 @@ impl StreamProgress {
         self.state == StreamState::Open
     }
 
+    /// Whether the events so far have only started the answer, or kept the connection alive.
+    pub fn awaits_content(&self) -> bool {
+        self.is_open() && self.meter.generated_bytes == 0 && self.finish.is_none()
+    }
+
     /// Whether the provider has reported the tokens of the whole answer.
     pub fn has_final_usage(&self) -> bool {
         match self.state {
@@ -319,7 +327,8 @@ impl StreamProgress {
                 out,
             );
         }
-        let answer = self.read(&event);
+        let mut answer = self.read(&event);
+        self.tool_names.restore(&mut answer);
         self.meter.generated_bytes += answer.size();
         if !answer.id.is_empty() {
             self.writer(&answer.id, out);
