@@ -1,6 +1,10 @@
 //! Log records that are sent to other servers.
 
+use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nix::sys::signal::Signal;
@@ -249,4 +253,17 @@ fn a_server_that_hangs_does_not_block_others() {
     assert_eq!(node.proxy.get("/").status, 200);
     wait_for("a span arrives", || collector.count() > 0);
     assert_eq!(logs.count(), 100);
+}
+
+/// systemd's journal is such a socket.
+#[test]
+fn file_log_writes_to_a_standard_output_that_is_a_socket() {
+    let (journal, stdout) = UnixStream::pair().expect("sockets");
+    journal.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    let node = Node::start_with_output(OwnedFd::from(stdout).into(), Stdio::null(), &[]);
+    node.add_plugin("file-log", json!({"path": "/dev/stdout"}));
+    assert_eq!(node.proxy.get("/to-the-journal").status, 404);
+
+    let mut lines = BufReader::new(journal).lines();
+    assert!(lines.any(|line| line.expect("a record").contains("/to-the-journal")));
 }

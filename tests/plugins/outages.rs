@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 use support::redis::RedisServer;
 use support::{Node, PATIENCE, Process, Response, Upstream, free_ports, wait_for};
 
+const ACCEPTED: &str = "HTTP/1.1 202 Accepted\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+
 /// The paths in log records, each of which is a request.
 fn paths(logs: &Upstream) -> Vec<String> {
     let records = logs.requests();
@@ -42,6 +44,53 @@ fn log_records_wait_for_a_server_that_is_down() {
     let logs = Upstream::start_at(address);
     wait_for("all records arrive", || logs.count() >= sent.len());
     assert_eq!(paths(&logs), sent);
+}
+
+#[test]
+fn http_log_sends_a_backlog_concurrently() {
+    let upstream = Upstream::start("ok");
+    let (logs, connections) = Upstream::manual();
+    let node = Node::with_route_to(&upstream, &[]);
+    let config = json!({"http_endpoint": logs.url(), "timeout": 600_000});
+    node.add_plugin("http-log", config);
+    for _ in 0..110 {
+        assert_eq!(node.proxy.get("/").status, 200);
+    }
+    let waiting = format!(r#"troop_queue_entries{{queue="http-log {}"}}"#, logs.url());
+    wait_for("the records wait", || node.metric(&waiting) == 109.0);
+
+    // Nine records leave a backlog behind, and the tenth is sent as usual.
+    let mut first = connections.recv_timeout(PATIENCE).expect("a record");
+    first.send(ACCEPTED);
+    wait_for("ten records are sent at once", || logs.count() == 11);
+    assert_eq!(node.metric(&waiting), 99.0);
+}
+
+#[test]
+fn zipkin_sends_waiting_spans_together() {
+    let upstream = Upstream::start("ok");
+    let (zipkin, connections) = Upstream::manual();
+    let node = Node::with_route_to(&upstream, &[]);
+    let config = json!({"http_endpoint": zipkin.url(), "sample_ratio": 1, "read_timeout": 600_000});
+    node.add_plugin("zipkin", config);
+    for _ in 0..10 {
+        assert_eq!(node.proxy.get("/").status, 200);
+    }
+    let spans = |request: usize| {
+        let spans = serde_json::from_str::<Vec<Value>>(&zipkin.requests()[request].text());
+        spans.expect("a list").len()
+    };
+
+    // Each request has three spans.
+    let mut first = connections.recv_timeout(PATIENCE).expect("spans");
+    assert_eq!(node.proxy.get("/").status, 200);
+    let rest = 33 - spans(0);
+    let waiting = format!(r#"troop_queue_entries{{queue="zipkin {}"}}"#, zipkin.url());
+    wait_for("the others wait", || node.metric(&waiting) == rest as f64);
+
+    first.send(ACCEPTED);
+    wait_for("they are sent", || zipkin.count() == 2);
+    assert_eq!(spans(1), rest);
 }
 
 #[test]

@@ -111,3 +111,27 @@ fn opentelemetry_sends_traces_and_log_messages() {
         });
     }
 }
+
+#[test]
+fn without_traces_log_messages_belong_to_the_clients_span() {
+    let (upstream, collector) = (Upstream::start("ok"), Upstream::start(""));
+    let node = Node::with_route_to(&upstream, &[]);
+    let config = json!({"logs_endpoint": collector.url(), "queue": {"max_coalescing_delay": 0}});
+    node.add_plugin("opentelemetry", config);
+    node.add_plugin(
+        "pre-function",
+        json!({"access": ["kong.log.crit('noted')"]}),
+    );
+    let headers = [("X-B3-TraceId", TRACE), ("X-B3-SpanId", "b7ad6b7169203331")];
+    assert_eq!(node.proxy.send("GET", "/", &headers, "").status, 200);
+
+    let sent = || {
+        let mut requests = collector.requests().into_iter();
+        requests.find(|request| contains(&request.body, b"noted"))
+    };
+    wait_for("the message arrives", || sent().is_some());
+    let body = sent().expect("a request").body;
+    let trace = u128::from_str_radix(TRACE, 16).expect("a number");
+    assert!(contains(&body, &trace.to_be_bytes()));
+    assert!(contains(&body, &0xb7ad_6b71_6920_3331_u64.to_be_bytes()));
+}

@@ -140,11 +140,16 @@ impl Node {
 
     /// Starts a gateway whose standard output and error are pipes that nobody reads.
     pub fn start_unread(settings: &[(&str, &str)]) -> Self {
+        Self::start_with_output(Stdio::piped(), Stdio::piped(), settings)
+    }
+
+    /// Starts a gateway with this standard output and error.
+    pub fn start_with_output(stdout: Stdio, stderr: Stdio, settings: &[(&str, &str)]) -> Self {
         let (directory, prefix) = prepared_prefix();
         let addresses = free_ports();
         let settings = owned(settings);
         let mut command = command(Command::new(program()), &prefix, &settings, addresses);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdout(stdout).stderr(stderr);
         Self::spawn(
             command,
             prefix,

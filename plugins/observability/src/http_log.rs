@@ -19,8 +19,9 @@
 //!       max_batch_size: 100
 //! ```
 //!
-//! A node sends one batch at a time. Without batches, a server that responds in 20 ms gets at most
-//! 50 records a second. For more, set `queue.max_batch_size`, or `queue.concurrency_limit: -1`.
+//! A node sends one batch at a time, in order. Without batches, it sends up to 100 records at once
+//! while 100 or more are waiting, regardless of `queue.concurrency_limit`. These can arrive in any
+//! order.
 //!
 //! Sending never delays requests. If the server doesn't respond with a status below 300, Troop
 //! tries again for up to `queue.max_retry_time`, and follows `Retry-After` within that time.
@@ -163,13 +164,13 @@ impl Plugin for HttpLog {
         let as_list = options.max_batch_size > 1;
         let share = options.max_bytes.map_or(usize::MAX, |bytes| bytes / 8);
         let sender = BatchSender::new(request, env);
-        let outbox = env.services.deliveries.outbox(
-            Self::NAME,
-            &server,
-            options,
-            &env.services.metrics,
-            move |records: Arc<[Bytes]>| sender.send(body(&records, as_list)),
-        );
+        let send = move |records: Arc<[Bytes]>| sender.send(body(&records, as_list));
+        let (deliveries, metrics) = (&env.services.deliveries, &env.services.metrics);
+        let outbox = if as_list {
+            deliveries.outbox(Self::NAME, &server, options, metrics, send)
+        } else {
+            deliveries.outbox_that_catches_up(Self::NAME, &server, options, metrics, send)
+        };
         Ok(Self {
             outbox,
             recorder,

@@ -4,7 +4,7 @@
 //! is slow or unavailable, records wait in a bounded queue; the oldest are dropped if it is full.
 
 use std::future::Future;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -28,6 +28,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_MAX_BYTES: usize = 64 << 20;
 /// Maximum number of batches that an outbox sends at once. Each can need a connection.
 const MAX_CONCURRENT: usize = 100;
+/// The number of waiting records from which an outbox that may catch up sends several at once.
+const BACKLOG: usize = 100;
 /// How often an invalid batch is split if the server has accepted nothing lately, and so may refuse
 /// everything. Enough to reach a single record of the largest batch.
 const MAX_BLIND_SPLITS: usize = 20;
@@ -117,7 +119,7 @@ impl From<String> for DeliveryFailure {
 pub struct Outbox(Arc<OpenQueue>);
 
 /// Closes the queue when dropped.
-struct OpenQueue(Arc<Queue<Bytes>>);
+struct OpenQueue(Arc<DeliveryProgress>);
 
 impl Outbox {
     /// Adds a record. Never waits.
@@ -129,13 +131,13 @@ impl Outbox {
 
     /// The records that wait for delivery.
     pub fn queue(&self) -> &Queue<Bytes> {
-        &self.0.0
+        &self.0.0.queue
     }
 }
 
 impl Drop for OpenQueue {
     fn drop(&mut self) {
-        self.0.close();
+        self.0.queue.close();
     }
 }
 
@@ -161,6 +163,8 @@ struct DeliveryProgress {
     taken: AtomicU64,
     delivered: AtomicU64,
     dropped: AtomicU64,
+    /// Whether a backlog is sent concurrently.
+    catches_up: AtomicBool,
 }
 
 impl DeliveryProgress {
@@ -199,7 +203,25 @@ impl Deliveries {
         })
     }
 
-    /// The same for a server that can reject records for good.
+    /// The same, but while 100 or more records wait, the outbox behaves as if it were
+    /// [`concurrent`](DeliveryOptions::concurrent). This is for records that can't be batched.
+    pub fn outbox_that_catches_up<F>(
+        &self,
+        plugin: &'static str,
+        server: &str,
+        options: DeliveryOptions,
+        metrics: &Metrics,
+        send: impl Fn(Arc<[Bytes]>) -> F + Send + Sync + 'static,
+    ) -> Outbox
+    where
+        F: Future<Output = Result<SentBatch, DeliveryFailure>> + 'static,
+    {
+        let outbox = self.outbox(plugin, server, options, metrics, send);
+        outbox.0.0.catches_up.store(true, Ordering::Relaxed);
+        outbox
+    }
+
+    /// The same as [`Deliveries::outbox`] for a server that can reject records for good.
     pub fn outbox_with_rejections<F>(
         &self,
         plugin: &'static str,
@@ -223,6 +245,7 @@ impl Deliveries {
             taken: AtomicU64::new(0),
             delivered: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
+            catches_up: AtomicBool::new(false),
         });
         let delivery = Arc::new(LogDelivery {
             progress: Arc::clone(&progress),
@@ -241,7 +264,7 @@ impl Deliveries {
         let mut open = self.open.lock();
         open.retain(|progress| progress.strong_count() > 0);
         open.push(Arc::downgrade(&progress));
-        Outbox(Arc::new(OpenQueue(queue)))
+        Outbox(Arc::new(OpenQueue(progress)))
     }
 
     /// Asks for the last records when the node stops.
@@ -323,7 +346,7 @@ where
             self.progress
                 .taken
                 .fetch_add(batch.len() as u64, Ordering::Relaxed);
-            if self.options.concurrent {
+            if self.options.concurrent || self.must_catch_up() {
                 let records = u32::try_from(batch.len()).unwrap_or(u32::MAX);
                 let for_records = Arc::clone(&self.record_permits).acquire_many_owned(records);
                 let for_batch = Arc::clone(&self.batch_permits).acquire_owned();
@@ -337,6 +360,10 @@ where
                 Arc::clone(&self).deliver(batch).await;
             }
         }
+    }
+
+    fn must_catch_up(&self) -> bool {
+        self.progress.catches_up.load(Ordering::Relaxed) && self.queue.waiting() >= BACKLOG
     }
 
     /// Delivers a batch. If the server refuses it, sends its halves, so that a bad record doesn't
@@ -518,7 +545,7 @@ mod tests {
             })
         });
         (0..records).for_each(|record| outbox.push(vec![record]));
-        let queue = Arc::clone(&outbox.0.0);
+        let queue = Arc::clone(&outbox.0.0.queue);
         drop(outbox);
         while !queue.is_idle() {
             actix_rt::time::sleep(Duration::from_millis(1)).await;

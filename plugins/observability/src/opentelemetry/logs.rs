@@ -35,7 +35,11 @@ impl LogExporter {
             record.flags = u32::from(trace.flags) | u32::from(trace.sampled);
             // The `log` phase comes after the end of all spans, and belongs to the request's.
             let span = innermost(spans, record.time_unix_nano).or(spans.first());
-            record.span_id = span.map(|span| span.span_id.clone()).unwrap_or_default();
+            record.span_id = match span {
+                Some(span) => span.span_id.clone(),
+                // The gateway's spans aren't sent, but the backend may have that of the client.
+                None => trace.parent.unwrap_or(trace.root).to_be_bytes().to_vec(),
+            };
             push(&self.outbox, resource, &record);
         }
         for message in others {

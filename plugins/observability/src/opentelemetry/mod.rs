@@ -460,7 +460,8 @@ impl OpenTelemetry {
     fn take(&self, x: &mut Exchange) -> RequestTrace {
         match self.trace.take(x) {
             Some(trace) => *trace,
-            None if x.find_shared::<McpCall>().is_some() => {
+            // Without `traces_endpoint`, log messages still belong to the client's trace.
+            None if x.find_shared::<McpCall>().is_some() || self.exporter.traces.is_none() => {
                 let incoming = self.propagation.extract_with_body(x);
                 lua_spans::join(x, self.start(&incoming), incoming.trace_id.is_some())
             }

@@ -13,8 +13,6 @@
 //!   config:
 //!     http_endpoint: http://zipkin.example.com:9411/api/v2/spans
 //!     sample_ratio: 0.1
-//!     queue:
-//!       max_batch_size: 100
 //! ```
 //!
 //! A trace has a span for the whole request, one for proxying it, which starts with the access
@@ -26,6 +24,9 @@
 //! delays requests: if the server isn't available, Troop retries for up to `queue.max_retry_time`.
 //! Troop follows `Retry-After` within that time. Batches that get 400 or 413 are sent again in
 //! halves, as in [http-log](http-log.md), so a server that keeps part of them gets duplicates.
+//!
+//! If `queue.max_batch_size` is 1, which is its default, Troop doesn't wait for a batch to fill,
+//! but sends up to 1,000 spans together that are already waiting.
 //!
 //! # Tracing headers
 //! Troop supports the formats `b3` (`X-B3-*`), `b3-single` (`b3`), `w3c` (`traceparent`), `jaeger`,
@@ -58,7 +59,7 @@
 mod spans;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use schema::types::{HeaderName, HttpUrl};
@@ -79,6 +80,9 @@ use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, Re
 use crate::kit::collector::Collector;
 use crate::kit::http::json_list;
 use crate::zipkin::spans::ZipkinReporter;
+
+/// Maximum number of spans in a request if `queue.max_batch_size` has its default.
+const SPANS_AT_ONCE: usize = 1000;
 
 pub struct Zipkin {
     /// `None` if only headers are forwarded.
@@ -229,7 +233,12 @@ impl Plugin for Zipkin {
                     config.read_timeout,
                 ],
             };
-            let options = config.queue.options();
+            let mut options = config.queue.options();
+            // Zipkin gets a list in any case, so spans that are waiting can go together.
+            if options.max_batch_size == 1 {
+                options.max_batch_size = SPANS_AT_ONCE;
+                options.max_coalescing_delay = Duration::ZERO;
+            }
             Arc::new(ZipkinReporter {
                 outbox: collector.outbox(Self::NAME, options, env, json_list),
                 config: config.clone(),

@@ -6,6 +6,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -142,10 +143,22 @@ fn open<'f>(file: &'f mut Option<File>, path: &str, own: &OwnFiles) -> io::Resul
                 .create(true)
                 .mode(MODE)
                 .custom_flags(OFlag::O_NONBLOCK.bits())
-                .open(path)?
+                .open(path)
+                .or_else(|error| inherited(path).unwrap_or(Err(error)))?
         }
     };
     Ok(file.insert(opened))
+}
+
+/// The process's own descriptor for standard output or error. These can't be opened by name if
+/// they are sockets, as with systemd's journal.
+fn inherited(path: &str) -> Option<io::Result<File>> {
+    let descriptor = match path {
+        "/dev/stdout" => io::stdout().as_fd().try_clone_to_owned(),
+        "/dev/stderr" => io::stderr().as_fd().try_clone_to_owned(),
+        _ => return None,
+    };
+    Some(descriptor.map(File::from))
 }
 
 /// Writes as much as possible and returns the number of bytes.
