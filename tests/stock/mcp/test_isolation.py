@@ -221,7 +221,7 @@ def test_a_stream_ends_with_its_jwt(route: NewRoute, scripted: ScriptedServer) -
     add_consumer(notes)
     with WireClient(notes.url, Authorization=f"Bearer {token(iss=notes.name, exp=int(time.time()) + 5)}").open("GET") as stream:
         # A stream that stays open would get a comment.
-        assert (stream.status, stream.readline()) == (200, b"")
+        assert (stream.status, stream.read(100)) == (200, b"retry: 1500\n\nretry: 10\n\n")
 
 
 def test_an_inner_request_must_have_a_protocol_of_its_route(route: NewRoute, scripted: ScriptedServer) -> None:

@@ -45,8 +45,6 @@ def test_a_failing_server_keeps_its_names(route: NewRoute, scripted: ScriptedSer
         assert "error" in answer(staff.send("resources/read", uri=uri))
 
     scripted.results = working
-    assert staff.call("delete_note").status == 404
-    staff.initialize()
     assert (staff.succeeds("delete_note"), reader(staff, "file:///pay")) == (True, scripted.port)
     assert (len(second.calls()), second.calls("resources/read")) == (1, [])
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from harness import Lab, wait_for
 from routes import NewRoute, Route
-from sdks import CallFailed, Connect, Ports
+from sdks import Connect, Ports
 from wire import LEGACY, MODERN, ScriptedServer, WireClient, answer, event, messages
 
 SAME_NAMES = {"preserve_upstream_tool_names": True}
@@ -57,8 +57,7 @@ def test_clients_do_not_wait_for_a_server_that_hangs(
 
     is_back.set()
     wait_for("its tools are back", lambda: len(client.names()) == 4)
-    with pytest.raises(CallFailed, match="Session terminated"):
-        client.call(f"{hanging.name}_search")
+    assert client.call(f"{hanging.name}_search") == "done"
     assert connect("python1", listener.url).call(f"{hanging.name}_search") == "done"
     wait_for("a session that came too late has ended", lambda: any(each.method == "DELETE" for each in second.received))
 

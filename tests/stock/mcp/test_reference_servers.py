@@ -112,13 +112,17 @@ def test_a_clients_roots_work_as_they_do_directly(
         assert all("file:///project" in each.call("get-roots-list") for each in clients)
         return clients
 
-    clients = start_clients()
+    direct, merged = start_clients()
+    asked_before = merged.send("count_root_requests")["count"]
     everything_server.restart()
-    for client in clients:
-        with pytest.raises(CallFailed, match="(?i)session"):
-            client.names()
-        with pytest.raises(CallFailed, match="(?i)session"):
-            client.call("echo", message="a")
+    with pytest.raises(CallFailed, match="(?i)session"):
+        direct.call("echo", message="a")
+
+    # Behind a listener, the client gets a new session, whose server asks for its roots again.
+    assert "echo" in merged.names()
+    assert "state that earlier calls created there is gone" in merged.result("echo", message="a")["content"][0]["text"]
+    wait_for("it is asked for its roots", lambda: merged.send("count_root_requests")["count"] > asked_before)
+    assert "file:///project" in merged.call("get-roots-list")
     start_clients()
 
 
