@@ -19,6 +19,10 @@ const BUDGETS: [(&str, u64); 4] = [
 /// No node runs in less memory, so a lower `memory_limit` probably lacks its unit.
 const MIN_LIMIT: u64 = 16 << 20;
 
+/// The files of a control group that hold a limit. Above `memory.high`, the kernel doesn't end the
+/// process, but slows it down until it is of no use.
+const LIMIT_FILES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+
 /// The values of the budgets that aren't set, and whose defaults are too large for this node.
 pub(crate) fn lowered_defaults(texts: &RawSettings) -> BTreeMap<String, String> {
     let size = |text: &str| Size::read("", text).ok().map(|size| size.0);
@@ -72,9 +76,9 @@ fn system_limit(root: &Path) -> Option<u64> {
     // Each line has a number, the controllers and a path. Version 2 names no controllers.
     for line in read(Path::new("proc/self/cgroup")).lines() {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (mount, file) = match fields.next() {
-            Some("") => ("sys/fs/cgroup", "memory.max"),
-            Some("memory") => ("sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        let mount = match fields.next() {
+            Some("") => "sys/fs/cgroup",
+            Some("memory") => "sys/fs/cgroup/memory",
             _ => continue,
         };
 
@@ -82,11 +86,22 @@ fn system_limit(root: &Path) -> Option<u64> {
         // mounted at the top, although the path is the host's.
         let group = fields.next().unwrap_or_default().trim_start_matches('/');
         for directory in Path::new(group).ancestors() {
-            let limit = read(&Path::new(mount).join(directory).join(file));
-            limits.extend(limit.trim().parse::<u64>().ok());
+            let read_file = |name: &str| read(&Path::new(mount).join(directory).join(name));
+            for name in LIMIT_FILES {
+                limits.extend(read_file(name).trim().parse::<u64>().ok());
+            }
+            limits.extend(inherited_limit(&read_file("memory.stat")));
         }
     }
     limits.into_iter().min()
+}
+
+/// With cgroup v1, `memory.stat` also shows the limit of a parent that isn't visible, such as an
+/// ECS task.
+fn inherited_limit(stat: &str) -> Option<u64> {
+    let mut lines = stat.lines();
+    let limit = lines.find_map(|line| line.strip_prefix("hierarchical_memory_limit "))?;
+    limit.trim().parse().ok()
 }
 
 fn machine_memory(meminfo: &str) -> Option<u64> {
@@ -135,6 +150,22 @@ mod tests {
         let groups = "5:cpu,cpuacct:/docker/a\n4:memory:/docker/a\n0::/";
         let limits = [("memory/memory.limit_in_bytes", "512")];
         assert_eq!(limit_with(groups, &limits), Some(512));
+    }
+
+    #[test]
+    fn a_container_finds_the_limit_of_its_ecs_task() {
+        let stat = "cache 1\nhierarchical_memory_limit 512\nhierarchical_memsw_limit 2";
+        let files = [
+            ("memory/memory.limit_in_bytes", "9223372036854771712"),
+            ("memory/memory.stat", stat),
+        ];
+        assert_eq!(limit_with("4:memory:/ecs/task/a", &files), Some(512));
+    }
+
+    #[test]
+    fn memory_high_is_a_limit() {
+        let files = [("a/memory.max", "max"), ("a/memory.high", "512")];
+        assert_eq!(limit_with("0::/a", &files), Some(512));
     }
 
     #[test]
