@@ -10,6 +10,7 @@ mod acme_sync;
 mod actors;
 mod background;
 mod bad_day;
+mod bursts;
 mod certificates;
 mod cli;
 #[path = "../conformance/mod.rs"]

@@ -36,10 +36,11 @@ fn request_buffer_memory_limits_the_bodies_that_plugins_read() {
     let upstream = Upstream::start("ok");
     let node = node(&upstream, &[("request_buffer_memory", "1m")]);
     assert_eq!(post_large_body(node.proxy), Some(401));
-    let mut slow = None;
+    let slow = begin(node.proxy, 900_000);
     wait_for("the memory is used", || {
-        // The gateway may read the large body first, so both requests are repeated.
-        slow = Some(begin(node.proxy, 900_000));
+        node.metric("troop_request_buffer_bytes") >= 900_000.0
+    });
+    wait_for("a body is rejected", || {
         post_large_body(node.proxy) == Some(503)
     });
     // Small bodies don't need this memory.

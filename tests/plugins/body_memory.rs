@@ -1,9 +1,10 @@
 //! All bodies share one budget of memory, which no service can take from the others.
 
 use std::io::Write;
+use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::http2::{self, Frames, HEADERS};
+use support::http2::{self, DATA, Frames, HEADERS};
 use support::{HTTP2, Node, Response, Upstream, wait_for};
 
 const BUDGET: f64 = (4 << 20) as f64;
@@ -11,6 +12,7 @@ const USED: &str = "troop_request_buffer_bytes";
 const REJECTED: &str = "troop_request_buffer_rejected_total";
 
 /// Responds to `/N` with JSON that has a text of N bytes, and to `/N/chunked` without its length.
+/// For a POST, it pauses before the last bytes, so that the responses of a burst overlap.
 fn documents() -> Upstream {
     Upstream::serve(|request, connection| {
         let size = request.path.split('/').find_map(|part| part.parse().ok());
@@ -22,7 +24,13 @@ fn documents() -> Upstream {
         } else {
             format!("{head}Content-Length: {length}\r\n\r\n{body}")
         };
-        connection.write_all(response.as_bytes())
+
+        let (start, end) = response.as_bytes().split_at(response.len() - 10);
+        connection.write_all(start)?;
+        if request.method == "POST" {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        connection.write_all(end)
     })
 }
 
@@ -84,8 +92,8 @@ fn assert_transformed(node: &Node, service: &str) {
     }
 }
 
-/// Opens up to 30 downloads, until one gets 503. They stall at their window of HTTP/2, which unlike
-/// a socket's buffer has the same size everywhere.
+/// Opens up to 30 downloads, until one fails. They stall at their window of HTTP/2, which unlike a
+/// socket's buffer has the same size everywhere.
 async fn stall_downloads(node: &Node, path: &str) -> Vec<Frames> {
     let mut stalled = Vec::new();
     while stalled.len() < 30 {
@@ -94,7 +102,8 @@ async fn stall_downloads(node: &Node, path: &str) -> Vec<Frames> {
 
         let status = client.until(|frame| frame.kind == HEADERS).await.status();
         if status != "200" {
-            assert_eq!(status, "503", "{path}");
+            let has_run = !path.starts_with("/access");
+            assert_eq!(status, if has_run { "500" } else { "503" }, "{path}");
             break;
         }
         stalled.push(client);
@@ -142,7 +151,8 @@ fn a_plugin_without_memory_is_never_skipped_and_names_the_reason() {
     for service in add_transformers(&node, &documents()) {
         for framing in ["", "/chunked"] {
             let response = node.proxy.get(&format!("/{service}/400000{framing}"));
-            assert_eq!(response.status, 503, "{service}{framing}");
+            // The upstream has run the request, so 503 would invite a wrong retry.
+            assert_eq!(response.status, 500, "{service}{framing}");
             rejected += 1;
         }
     }
@@ -169,10 +179,102 @@ fn a_plugin_cannot_ignore_that_a_fetched_body_had_no_memory() {
 }
 
 #[test]
-fn slow_clients_fill_most_of_the_memory_and_then_only_their_service_gets_503() {
+fn a_burst_of_responses_waits_for_memory() {
+    let node = Node::start(&[("request_buffer_memory", "2m")]);
+    for service in add_transformers(&node, &documents()) {
+        for framing in ["", "/chunked"] {
+            let path = format!("/{service}/70000{framing}");
+            let mut clients: Vec<_> = (0..24).map(|_| node.proxy.connect()).collect();
+            for client in &mut clients {
+                client.send(node.proxy.request("POST", &path, &[], b""));
+            }
+
+            for client in &mut clients {
+                let response = client.response();
+                assert_eq!(response.status, 200, "{path}");
+                assert!(response.body.len() > 70_000 && !response.text().contains("secret"));
+            }
+        }
+    }
+    assert_eq!(node.metric(REJECTED), 0.0);
+    wait_until_free(&node);
+}
+
+#[test]
+fn a_burst_of_uploads_is_served_with_little_memory() {
+    let transformer = ("request-transformer", json!({"add": {"body": ["added:1"]}}));
+    let text: String = (0..14_000).map(|number| format!("{number:05}")).collect();
+    let body = json!({"text": text}).to_string();
+    let length = body.len();
+    let with_length = format!("Content-Length: {length}\r\n\r\n{body}");
+    let chunked = format!("Transfer-Encoding: chunked\r\n\r\n{length:x}\r\n{body}\r\n0\r\n\r\n");
+
+    for plugin in [None, Some(transformer)] {
+        let upstream = Upstream::start("ok");
+        let node = Node::start(&[("request_buffer_memory", "2m")]);
+        add_service(&node, "s", &upstream, plugin);
+
+        for framed in [&with_length, &chunked] {
+            let head = "POST /s HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n";
+            let (start, end) = framed.split_at(framed.len() / 2);
+            let mut clients: Vec<_> = (0..32).map(|_| node.proxy.connect()).collect();
+            for client in &mut clients {
+                client.send(format!("{head}{start}"));
+            }
+            wait_for("memory is short", || node.metric(USED) >= 900_000.0);
+
+            for client in &mut clients {
+                client.send(end);
+            }
+            for client in &mut clients {
+                assert_eq!(client.response().status, 200);
+            }
+            wait_until_free(&node);
+        }
+
+        let requests = upstream.requests();
+        assert_eq!(requests.len(), 64);
+        assert!(requests.iter().all(|sent| sent.text().contains(&text)));
+    }
+}
+
+#[test]
+fn transformed_responses_for_slow_clients_go_to_temporary_files() {
+    let node = Node::start(&[HTTP2, ("request_buffer_memory", "2m")]);
+    let [transformer, ..] = transformers();
+    add_service(&node, "s", &documents(), Some(transformer));
+
+    http2::run(async {
+        let stalled = stall_downloads(&node, "/s/300000").await;
+        assert_eq!(stalled.len(), 30);
+        assert!(node.metric("troop_temp_file_bytes") > 0.0);
+
+        for mut client in stalled {
+            for stream in [0, 1] {
+                client.send(http2::window_update(stream, 1 << 20)).await;
+            }
+            let mut body = Vec::new();
+            loop {
+                let frame = client.until(|frame| frame.kind == DATA).await;
+                body.extend_from_slice(&frame.payload);
+                if frame.ends_stream() {
+                    break;
+                }
+            }
+            let body: Value = serde_json::from_slice(&body).expect("the whole document");
+            assert!(body == json!({"known": 1, "text": "x".repeat(300_000)}));
+        }
+    });
+    wait_until_free(&node);
+}
+
+#[test]
+#[ignore = "slow"]
+fn without_temporary_files_slow_clients_only_make_their_own_service_fail() {
     let upstream = documents();
     // The budget is a quarter of this.
-    let node = Node::start(&[HTTP2, ("memory_limit", "16m")]);
+    let no_files = ("nginx_proxy_proxy_max_temp_file_size", "0");
+    let node = Node::start(&[HTTP2, ("memory_limit", "16m"), no_files]);
     let [healthy, ..] = transformers();
     add_service(&node, "healthy", &upstream, Some(healthy));
 

@@ -44,7 +44,6 @@ fn a_failure_before_the_headers_are_sent_is_a_502() {
 }
 
 #[test]
-#[ignore = "needs curl"]
 fn json_that_cannot_be_changed_is_neither_sent_nor_cached() {
     let upstream = Upstream::respond(|request| {
         let response = Response::ok(r#"{"a":NaN}"#).with("Content-Type", "application/json");
@@ -58,12 +57,39 @@ fn json_that_cannot_be_changed_is_neither_sent_nor_cached() {
     let cache = json!({"strategy": "memory", "response_code": [200, 502],
         "content_type": ["application/json", "application/json; charset=utf-8"]});
     node.add_plugin("proxy-cache", cache);
-    assert_aborted(&node);
-    for _ in 0..2 {
-        assert_eq!(node.proxy.get("/brotli").status, 502);
+    for path in ["/", "/", "/brotli", "/brotli"] {
+        assert_eq!(node.proxy.get(path).status, 502, "{path}");
     }
-    assert_eq!(upstream.count(), 5);
+    assert_eq!(upstream.count(), 4);
     wait_for("it is logged", || {
         node.log().contains("could not be modified")
     });
+}
+
+#[test]
+fn a_body_that_is_not_json_gets_a_complete_response() {
+    let upstream = Upstream::respond(|request| {
+        let (status, body) = match request.path.as_str() {
+            "/created" => (201, "Saved".to_owned()),
+            "/denied" => (401, "Log in first".to_owned()),
+            "/large" => (200, "x".repeat(100_000)),
+            _ => (200, "\u{feff}{\"a\":1,\"b\":2}".to_owned()),
+        };
+        let response = Response::ok(body).with("Content-Type", "application/json");
+        Response { status, ..response }
+    });
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("response-transformer", json!({"remove": {"json": ["a"]}}));
+    let routes = node.admin.get("/routes").json();
+    let route = format!("/routes/{}", routes["data"][0]["id"].as_str().unwrap());
+
+    for buffering in [true, false] {
+        let change = json!({"response_buffering": buffering});
+        node.admin.patch(&route, change).expect(200);
+
+        for path in ["/created", "/denied", "/large"] {
+            assert_eq!(node.proxy.get(path).status, 502, "{path} {buffering}");
+        }
+        assert_eq!(node.proxy.get("/marked").expect(200), json!({"b": 2}));
+    }
 }

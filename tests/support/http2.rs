@@ -59,6 +59,7 @@ impl Frame {
         match self.payload.as_slice() {
             [0x88, ..] => "200".to_owned(),
             [0x8c, ..] => "400".to_owned(),
+            [0x8e, ..] => "500".to_owned(),
             // a new entry under the name at index 8
             [0x48, 3, digits @ ..] => String::from_utf8(digits[..3].to_vec()).unwrap(),
             other => panic!("{other:x?}"),

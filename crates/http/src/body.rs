@@ -172,7 +172,7 @@ impl Body {
     }
 
     /// Reads the whole body into memory and keeps it as [`Body::Bytes`]. Fails if it has more than
-    /// `limit` bytes, or if there is no memory for it.
+    /// `limit` bytes, or if it has waited in vain for memory.
     pub async fn collect(&mut self, limit: usize) -> Result<Bytes, BodyError> {
         match self {
             Self::Empty => return Ok(Bytes::new()),
@@ -184,19 +184,22 @@ impl Body {
             Self::Stream(_) => {}
         }
 
+        let max_size = self.length().map_or(limit, |length| length as usize);
         let mut whole = BytesMut::new();
         let mut memory = Reservation::new(&BODY_MEMORY);
         while let Some(chunk) = poll_fn(|cx| self.poll_chunk(cx)).await {
             let chunk = chunk?;
-            if whole.len() + chunk.len() > limit {
+            let size = whole.len() + chunk.len();
+            if size > limit {
                 return Err(BodyError::TooLarge(limit));
             }
-            if !memory.grow(whole.len() + chunk.len(), Need::Required) {
+            if !memory.grow_or_wait(size, max_size).await {
                 return Err(BodyError::NoMemory);
             }
             whole.extend_from_slice(&chunk);
         }
 
+        memory.shrink_to(whole.capacity());
         let whole = memory.hold(whole.freeze());
         *self = Self::Bytes(whole.clone());
         Ok(whole)
@@ -270,6 +273,7 @@ impl Body {
         if source.length().is_some_and(|n| n > limit as u64) {
             return Ok(None);
         }
+        let max_size = source.length().map_or(limit, |length| length as usize);
         let mut read = BytesMut::new();
         let mut memory = Reservation::for_client(&BODY_MEMORY, client);
         while read.len() <= limit {
@@ -283,15 +287,16 @@ impl Body {
                     return Ok(trailers);
                 }
             }
-            if !memory.grow(read.len(), need) {
-                match need {
-                    Need::Required => return Err(BodyError::NoMemory),
-                    Need::Optional => break,
+            if need == Need::Optional {
+                if !memory.grow(read.len(), need) {
+                    break;
                 }
+            } else if !memory.grow_or_wait(read.len(), max_size).await {
+                return Err(BodyError::NoMemory);
             }
             // a client that sends a byte now and then would occupy the memory forever
             if let Some(started) = started {
-                let earned = Duration::from_secs(read.len() as u64 / MIN_RATE);
+                let earned = Duration::from_secs(read.len() as u64 / MIN_RATE) + memory.waited();
                 if started.elapsed() > source.timeout().saturating_add(earned) {
                     return Err(BodyError::Timeout);
                 }

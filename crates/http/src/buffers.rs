@@ -3,14 +3,19 @@
 //! Code that holds a body has a [`Reservation`]. The engine runs plugins in a [`MemoryScope`],
 //! which charges their reservations to the request's service and notes if one is refused.
 
+mod waiting;
+
 use std::cell::Cell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use scoped_tls_hkt::scoped_thread_local;
+
+use waiting::Progress;
 
 /// The budget of this process, shared by all connections.
 pub static BODY_MEMORY: BodyMemoryBudget = BodyMemoryBudget::new(256 << 20);
@@ -40,7 +45,7 @@ pub struct BodyMemoryBudget {
 /// Why a body is buffered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// A plugin needs the whole body. Without memory, the request is rejected.
+    /// A plugin needs the whole body. If it gets no memory, the request is rejected.
     Required,
     /// The body could also be streamed. Only half of the budget is available, so that such requests
     /// never use up what others need.
@@ -77,12 +82,15 @@ impl BodyMemoryBudget {
 
 /// The part of the budget that the bodies of one service use.
 #[derive(Debug, Default)]
-pub struct MemoryShare(AtomicUsize);
+pub struct MemoryShare {
+    used: AtomicUsize,
+    progress: Progress,
+}
 
 impl MemoryShare {
     /// Bytes in use.
     pub fn used(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+        self.used.load(Ordering::Relaxed)
     }
 }
 
@@ -93,6 +101,8 @@ impl MemoryShare {
 pub struct MemoryScope<'a> {
     share: &'a Arc<MemoryShare>,
     was_refused: Cell<bool>,
+    /// See [`MemoryScope::prepaid`].
+    prepaid: usize,
 }
 
 scoped_thread_local!(static SCOPE: for<'a> &'a MemoryScope<'a>);
@@ -100,9 +110,17 @@ scoped_thread_local!(static SCOPE: for<'a> &'a MemoryScope<'a>);
 impl<'a> MemoryScope<'a> {
     #[inline]
     pub fn new(share: &'a Arc<MemoryShare>) -> Self {
+        Self::prepaid(share, 0)
+    }
+
+    /// A scope for code that can't wait for memory, and whose caller has therefore reserved this
+    /// many bytes for it. Reservations up to this size succeed, and don't count a second time.
+    #[inline]
+    pub fn prepaid(share: &'a Arc<MemoryShare>, bytes: usize) -> Self {
         Self {
             share,
             was_refused: Cell::new(false),
+            prepaid: bytes,
         }
     }
 
@@ -132,6 +150,8 @@ pub struct Reservation {
     /// The share of the body's service. By default, the scope of its first bytes provides it.
     service: Option<Arc<MemoryShare>>,
     bytes: usize,
+    /// How long the body has waited for memory so far.
+    waited: Duration,
 }
 
 impl Reservation {
@@ -146,6 +166,7 @@ impl Reservation {
             client,
             service: None,
             bytes: 0,
+            waited: Duration::ZERO,
         }
     }
 
@@ -165,23 +186,14 @@ impl Reservation {
     }
 
     /// Reserves memory for `bytes` in total. Returns false if this would exceed the limit, or the
-    /// share of the client or service. If a plugin has required the memory, its request gets 503.
+    /// share of the client or service. If a plugin has required the memory, its request fails.
     pub fn grow(&mut self, bytes: usize, need: Need) -> bool {
-        if self.covers(bytes) {
+        if self.covers(bytes) || (SCOPE.is_set() && bytes <= SCOPE.with(|scope| scope.prepaid)) {
             return true;
         }
 
         self.join_scope();
-        let limit = self.budget.limit.load(Ordering::Relaxed);
-        let client = self.client_counter();
-        let other_bodies = client.map_or(0, |used| used.load(Ordering::Relaxed) - self.bytes);
-        let ceiling = match need {
-            Need::Optional => limit / 2,
-            Need::Required if other_bodies > limit / HEAVY_DIVISOR => limit / 4 * 3,
-            Need::Required => limit,
-        };
-
-        let fits = self.grow_below(bytes, ceiling);
+        let fits = self.grow_below(bytes, self.ceiling(need), HELD_PER_FREE);
         if !fits && need == Need::Required {
             let is_counted = SCOPE.is_set() && SCOPE.with(|scope| scope.was_refused.replace(true));
             if !is_counted {
@@ -202,7 +214,20 @@ impl Reservation {
         }
 
         self.join_scope();
-        self.grow_below(bytes, self.budget.limit.load(Ordering::Relaxed) / 8 * 5)
+        let ceiling = self.budget.limit.load(Ordering::Relaxed) / 8 * 5;
+        self.grow_below(bytes, ceiling, HELD_PER_FREE)
+    }
+
+    /// How much all bodies together may use if this one is to grow.
+    fn ceiling(&self, need: Need) -> usize {
+        let limit = self.budget.limit.load(Ordering::Relaxed);
+        let client = self.client_counter();
+        let other_bodies = client.map_or(0, |used| used.load(Ordering::Relaxed) - self.bytes);
+        match need {
+            Need::Optional => limit / 2,
+            Need::Required if other_bodies > limit / HEAVY_DIVISOR => limit / 4 * 3,
+            Need::Required => limit,
+        }
     }
 
     fn join_scope(&mut self) {
@@ -216,25 +241,31 @@ impl Reservation {
     }
 
     /// Grows if all bodies together stay within `ceiling`, and the service within its share.
-    fn grow_below(&mut self, bytes: usize, ceiling: usize) -> bool {
+    fn grow_below(&mut self, bytes: usize, ceiling: usize, held_per_free: usize) -> bool {
         let before = self.bytes;
-        if bytes > ceiling || !self.has_room(bytes.next_multiple_of(STEP) - before, ceiling) {
+        if bytes > ceiling
+            || !self.has_room(
+                bytes.next_multiple_of(STEP) - before,
+                ceiling,
+                held_per_free,
+            )
+        {
             return false;
         }
 
         // Another worker may take the same room meanwhile.
         self.resize(bytes.next_multiple_of(STEP));
-        let fits = self.has_room(0, ceiling);
+        let fits = self.has_room(0, ceiling, held_per_free);
         if !fits {
             self.resize(before);
         }
         fits
     }
 
-    fn has_room(&self, more: usize, ceiling: usize) -> bool {
+    fn has_room(&self, more: usize, ceiling: usize, held_per_free: usize) -> bool {
         let used = self.budget.used().saturating_add(more);
         let limit = self.budget.limit.load(Ordering::Relaxed);
-        let fair_share = limit.saturating_sub(used).saturating_mul(HELD_PER_FREE);
+        let fair_share = limit.saturating_sub(used).saturating_mul(held_per_free);
         let service = self.service.as_ref();
         let held = service.map_or(0, |share| share.used().saturating_add(more));
 
@@ -253,7 +284,7 @@ impl Reservation {
 
         // Atomic sums wrap around, so this also subtracts.
         let difference = bytes.wrapping_sub(self.bytes);
-        let service = self.service.as_ref().map(|share| &share.0);
+        let service = self.service.as_ref().map(|share| &share.used);
         let counters = [Some(&self.budget.used), self.client_counter(), service];
         for counter in counters.into_iter().flatten() {
             counter.fetch_add(difference, Ordering::Relaxed);
@@ -269,7 +300,7 @@ impl Reservation {
     }
 
     /// Charges bytes that are already in memory to the budget, even if this exceeds the limit. If a
-    /// plugin exceeds it this way, its request gets 503, which frees them.
+    /// plugin exceeds it this way, its request fails, which frees them.
     pub fn charge(bytes: Bytes) -> Bytes {
         let mut reservation = Self::new(&BODY_MEMORY);
         if SCOPE.is_set() {

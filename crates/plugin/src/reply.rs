@@ -23,6 +23,11 @@ pub struct Reply {
 #[derive(Default)]
 pub struct ServiceResponse;
 
+/// Marks a request whose body filter has failed because it must not let the body pass. If the
+/// headers are still waiting for the filters, the client gets 502 instead of an aborted response.
+#[derive(Default)]
+pub struct WithheldBody;
+
 /// Marks a request that wasn't sent, because its upstream is known to fail. Its [`Reply`] then
 /// counts as a failure of the upstream, and not as the decision of a plugin.
 #[derive(Default)]

@@ -430,8 +430,8 @@ settings! {
     /// default is at most an eighth of `memory_limit`.
     json_parsing_memory: Size = "256m";
     /// Memory for the bodies of requests and responses that are buffered, or that plugins fetch or
-    /// produce. When it runs short, the service that holds the most gets 503 for requests that
-    /// need more. The default is at most a quarter of `memory_limit`.
+    /// produce. When it runs short, the bodies of the service that holds the most wait, and are
+    /// rejected if it stays short. The default is at most a quarter of `memory_limit`.
     request_buffer_memory: Size = "256m" [live];
     /// Dictionaries for `ngx.shared` in Lua code, with their sizes: `tokens 1m; counters 64k`. Also
     /// allows any `dictionary_name` in `proxy-cache`, which always uses `mem_cache_size`.

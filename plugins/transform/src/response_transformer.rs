@@ -33,8 +33,9 @@
 //!
 //! JSON that is malformed, too large, or compressed with something other than gzip can't be
 //! modified. If the plugin would only add or rename fields, it sends such a body unchanged.
-//! Otherwise, the body might contain what you want to hide, so the client gets 502, or the response
-//! is aborted if its headers were already sent.
+//! Otherwise, the body might contain what you want to hide, so the client gets 502. Only a response
+//! without `Content-Length` whose buffering is turned off is aborted instead, as its headers were
+//! already sent.
 //!
 //! Responses from Troop itself and from other plugins are modified, too.
 //!
@@ -339,7 +340,7 @@ mod tests {
     #[test]
     fn malformed_json_is_only_sent_if_nothing_is_removed() {
         let headers = [("Content-Type", "application/json")];
-        for body in [r#"{"a":1,"b":NaN}"#, "\u{feff}{\"a\":1}", "{"] {
+        for body in [r#"{"a":1,"b":NaN}"#, "Saved", "{"] {
             for (config, sent) in [
                 (json!({"remove": {"json": ["a"]}}), ""),
                 (json!({"replace": {"json": ["a:*"]}}), ""),
@@ -348,6 +349,14 @@ mod tests {
                 assert_eq!(answer(config, &headers, &[body]).1, [sent], "{body}");
             }
         }
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_ignored() {
+        let headers = [("Content-Type", "application/json")];
+        let config = json!({"remove": {"json": ["a"]}});
+        let sent = answer(config, &headers, &["\u{feff}{\"a\":1,\"b\":2}"]).1;
+        assert_eq!(sent, [r#"{"b":2}"#]);
     }
 
     #[test]

@@ -40,16 +40,6 @@ impl BufferedBody {
         }
     }
 
-    /// Reserves the memory for a body whose length is known. Otherwise, many bodies could each get
-    /// a part of what they need, and all fail. Returns false if there is none.
-    pub fn reserve(&mut self, length: usize) -> bool {
-        let fits = self.memory.grow(length, Need::Required);
-        if fits {
-            self.held.reserve(length);
-        }
-        fits
-    }
-
     pub fn add(&mut self, chunk: &Bytes, last: bool) -> BufferedPart {
         if self.passing {
             return BufferedPart::TooLarge(chunk.clone());

@@ -4,9 +4,9 @@
 //! changed: they could ask for a part, for another encoding or for a very large body.
 
 use bytes::Bytes;
-use troop_http::buffers::UNCHARGED;
 use troop_http::{Body, Headers};
 use troop_plugin::exchange::hooks::HoldsBackBody;
+use troop_plugin::reply::WithheldBody;
 use troop_plugin::{Exchange, Reply, RequestState};
 use uuid::Uuid;
 
@@ -67,22 +67,14 @@ impl JsonResponses {
             return;
         }
 
-        let length = x.response.body.length().map(|length| length as usize);
         x.response.body_will_change();
         if matches!(x.response.body, Body::Empty) {
             return;
         }
 
-        let mut buffered = BufferedBody::new(MAX_BODY);
-        if !buffered.reserve(length.unwrap_or_default()) {
-            x.failed_body_filter = Some(self.plugin);
-            return;
-        }
-        if length.is_none_or(|length| length > UNCHARGED) {
-            x.shared::<HoldsBackBody>();
-        }
+        x.shared::<HoldsBackBody>();
         let body = JsonResponse {
-            buffered,
+            buffered: BufferedBody::new(MAX_BODY),
             coding,
             is_protected: protects,
         };
@@ -120,6 +112,7 @@ impl JsonResponses {
         if is_protected {
             chunk.clear();
             self.report(x, &problem);
+            x.shared::<WithheldBody>();
             x.failed_body_filter = Some(self.plugin);
         }
     }
@@ -142,7 +135,9 @@ fn changed(
     let decoded = coding.decode(body, MAX_BODY);
     let decoded = decoded.map_err(|error| error.to_string())?;
     let text = std::str::from_utf8(&decoded).map_err(|error| error.to_string())?;
-    match change(text)? {
+
+    // RFC 8259, section 8.1, lets parsers ignore a byte order mark.
+    match change(text.strip_prefix('\u{feff}').unwrap_or(text))? {
         Some(changed) if coding == BodyCoding::Gzip => {
             let compressed = gzip::compress(changed.as_bytes());
             compressed.map(Some).map_err(|error| error.to_string())

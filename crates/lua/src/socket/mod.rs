@@ -98,7 +98,7 @@ impl RequestSockets {
         network: &Network,
     ) -> io::Result<Vec<u8>> {
         // While the code waits for a server, its socket counts for the request's service.
-        let _permit = call_scope::permit().map_err(io::Error::other)?;
+        let _permit = call_scope::permit().await.map_err(io::Error::other)?;
 
         match action {
             SocketAction::Connect { .. } if self.open.len() >= MAX_SOCKETS => {

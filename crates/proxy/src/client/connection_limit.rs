@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use troop_runtime::services::accounts::{Resource, ServiceAccount, Supply, UpstreamCharge};
+use troop_runtime::services::accounts::{Resource, ServiceUsage, Supply, UpstreamCharge};
 
-use crate::shortage;
+use crate::preemption;
 
 /// The limit for all workers.
 #[derive(Clone, Debug)]
@@ -56,12 +56,16 @@ impl ConnectionLimit {
 
     /// A permit that counts for this service. There is none if permits are short and the service
     /// already holds its share of them.
-    pub(crate) fn acquire_for(&self, account: &Arc<ServiceAccount>) -> Option<ConnectionPermit> {
+    pub(crate) fn acquire_for(&self, account: &Arc<ServiceUsage>) -> Option<ConnectionPermit> {
+        if self.is_nearly_reached() {
+            preemption::preempt_slow_mirrors();
+        }
+
         let supply = self.supply();
         if !supply.allows(account.held(Resource::UpstreamConnections)) {
             return None;
         }
-        shortage::OF_UPSTREAMS.note_use(supply);
+        preemption::OF_UPSTREAMS.note_use(supply);
 
         let mut permit = self.acquire()?;
         permit.charge = Some(UpstreamCharge::new(account));
@@ -71,12 +75,12 @@ impl ConnectionLimit {
     /// Counts an idle connection for the service that wants to use it. Returns false if it counts
     /// for another one, and this service already holds its share.
     #[inline]
-    pub(crate) fn transfer(&self, permit: &mut ConnectionPermit, to: &Arc<ServiceAccount>) -> bool {
+    pub(crate) fn transfer(&self, permit: &mut ConnectionPermit, to: &Arc<ServiceUsage>) -> bool {
         permit.charge.as_ref().is_some_and(|own| own.is_for(to)) || self.charge_other(permit, to)
     }
 
     #[inline(never)]
-    fn charge_other(&self, permit: &mut ConnectionPermit, to: &Arc<ServiceAccount>) -> bool {
+    fn charge_other(&self, permit: &mut ConnectionPermit, to: &Arc<ServiceUsage>) -> bool {
         let is_allowed = self.allows(to);
         if is_allowed {
             permit.charge = Some(UpstreamCharge::new(to));
@@ -86,7 +90,7 @@ impl ConnectionLimit {
 
     /// Whether this service may have another connection.
     #[inline]
-    pub(crate) fn allows(&self, account: &ServiceAccount) -> bool {
+    pub(crate) fn allows(&self, account: &ServiceUsage) -> bool {
         let held = account.held(Resource::UpstreamConnections);
         self.supply().allows(held)
     }

@@ -15,12 +15,14 @@ use std::time::{Duration, Instant};
 
 use troop_http::{Body, BodyError};
 use troop_plugin::exchange::UpstreamProxy;
-use troop_runtime::services::accounts::ServiceAccount;
+use troop_runtime::services::accounts::{Resource, ServiceUsage, UnsentRequest};
 use troop_runtime::services::{own_ports, tunnel};
 use troop_snapshot::{Timeouts, UpstreamTls, tls_failure};
 
 use crate::buffers::MAX_COPIED;
 use crate::http2::frame::PeerErrorCode;
+use crate::load_shedding::ServiceQueues;
+use crate::preemption;
 use crate::socket::Stream;
 use connection_limit::{ConnectionLimit, ConnectionPermit};
 use http1::pool::ConnectionPool;
@@ -239,6 +241,8 @@ pub struct UpstreamClient {
     pool: ConnectionPool,
     http2: Http2Pool,
     pub(crate) connection_limit: ConnectionLimit,
+    /// The requests that wait for a connection.
+    queues: ServiceQueues,
     /// See [`Self::with_private_pool`].
     private: RefCell<Vec<Weak<Self>>>,
 }
@@ -250,6 +254,7 @@ impl UpstreamClient {
             pool: ConnectionPool::new(limits, connection_limit.clone()),
             http2: Http2Pool::new(limits),
             connection_limit,
+            queues: ServiceQueues::new(Resource::UpstreamConnections),
             private: RefCell::default(),
         })
     }
@@ -300,7 +305,7 @@ impl UpstreamClient {
     /// A permit for a new connection. Closes idle connections if necessary.
     pub(crate) fn permit(
         &self,
-        account: Option<&Arc<ServiceAccount>>,
+        account: Option<&Arc<ServiceUsage>>,
     ) -> Result<ConnectionPermit, UpstreamError> {
         let acquire = || match account {
             Some(account) => self.connection_limit.acquire_for(account),
@@ -318,6 +323,39 @@ impl UpstreamClient {
             self.close_unused();
         }
         acquire().ok_or(UpstreamError::ConnectionLimit)
+    }
+
+    /// Like [`Self::permit`], but waits if the service has used up its share.
+    pub(crate) async fn wait_for_permit(
+        &self,
+        usage: &Arc<ServiceUsage>,
+    ) -> Option<ConnectionPermit> {
+        let acquire = || self.permit(Some(usage)).ok();
+        self.acquire_or_wait(usage, acquire).await
+    }
+
+    /// Calls `acquire` until it gets a connection or a permit for this service. Returns `None` if
+    /// the request must be rejected: see [`load_shedding`](crate::load_shedding).
+    async fn acquire_or_wait<T>(
+        &self,
+        usage: &ServiceUsage,
+        mut acquire: impl FnMut() -> Option<T>,
+    ) -> Option<T> {
+        if !self.queues.has_queued(usage)
+            && let Some(acquired) = acquire()
+        {
+            return Some(acquired);
+        }
+
+        let _unsent = UnsentRequest::new(usage);
+        let acquire_or_preempt = || {
+            let acquired = acquire();
+            if acquired.is_none() && !usage.is_stalled(Resource::UpstreamConnections) {
+                preemption::OF_UPSTREAMS.note_use(self.connection_limit.supply());
+            }
+            acquired
+        };
+        Box::pin(self.queues.wait(usage, acquire_or_preempt)).await
     }
 
     fn close_unused(&self) {

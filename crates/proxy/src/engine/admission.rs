@@ -1,5 +1,5 @@
 //! Counts the connections of clients for the services that they wait for, and keeps any service
-//! from taking the last ones.
+//! from taking the last ones: see [`load_shedding`](crate::load_shedding).
 //!
 //! This comes before the plugins, because a request can also wait in one of them.
 
@@ -11,80 +11,158 @@ use std::sync::Arc;
 use ahash::AHashMap;
 use troop_http::Version;
 use troop_plugin::{Exchange, Reply};
-use troop_runtime::services::accounts::{ClientCharge, Resource, ServiceAccount};
-use troop_runtime::services::call_scope::{CallPermit, NoConnection};
+use troop_runtime::services::accounts::{ClientCharge, RequestCharge, Resource, ServiceUsage};
+use troop_runtime::services::call_scope::{CallPermit, NoConnection, PendingPermit};
 use troop_snapshot::RouteEntry;
 use uuid::Uuid;
 
-use crate::engine::{ErrorReply, ProxyEngine};
-use crate::server::counters::{ConnectionCounters, TurnedAway};
+use crate::engine::{ErrorReply, ProxyEngine, memory};
+use crate::load_shedding::ServiceQueues;
+use crate::preemption;
+use crate::server::counters::{ConnectionCounters, QueuedConnection, TurnedAway};
 
 pub(super) const TOO_MANY_REQUESTS: &str = "The service has too many requests in progress";
 
-/// The peer and the local port of a connection, and the ID of a service.
-type ChargeKey = (SocketAddr, u16, Uuid);
+/// The peer and the local port of a connection.
+type ConnectionKey = (SocketAddr, u16);
 
 pub(super) struct Admission {
     /// An engine without this admits all requests.
     pub connections: OnceCell<Arc<ConnectionCounters>>,
-    /// The routes that have no service share this account.
-    without_service: Arc<ServiceAccount>,
+    /// The routes that have no service count as this one.
+    without_service: Arc<ServiceUsage>,
     /// An HTTP/2 connection counts once for a service, however many streams it has to it.
-    multiplexed: RefCell<AHashMap<ChargeKey, Weak<ClientCharge>>>,
+    multiplexed: RefCell<AHashMap<(ConnectionKey, Uuid), Weak<ClientCharge>>>,
+    queues: ServiceQueues,
+    /// Likewise, a connection counts as queued only once.
+    queued: RefCell<AHashMap<ConnectionKey, Weak<QueuedConnection>>>,
 }
 
-/// A stream's part in the charge of its connection. It is kept in [`Exchange::shared`].
-type SharedCharge = Option<Rc<ClientCharge>>;
+/// What a request without a connection of its own holds. It is kept in [`Exchange::shared`].
+#[derive(Default)]
+struct Charges {
+    request: Option<RequestCharge>,
+    /// A stream's part in the charge of its connection.
+    connection: Option<Rc<ClientCharge>>,
+}
 
 impl Default for Admission {
     fn default() -> Self {
         Self {
             connections: OnceCell::new(),
-            without_service: ServiceAccount::of(Uuid::nil()),
+            without_service: ServiceUsage::of(Uuid::nil()),
             multiplexed: RefCell::default(),
+            queues: ServiceQueues::new(Resource::ClientConnections),
+            queued: RefCell::default(),
         }
     }
 }
 
 impl Admission {
-    /// Forgets the HTTP/2 connections whose streams have ended.
+    /// Forgets the connections whose streams or waits have ended.
     pub fn sweep(&self) {
-        let mut charges = self.multiplexed.borrow_mut();
-        charges.retain(|_, charge| charge.strong_count() > 0);
-        let needed = 2 * charges.len();
-        charges.shrink_to(needed);
+        forget_dropped(&mut self.multiplexed.borrow_mut());
+        forget_dropped(&mut self.queued.borrow_mut());
+    }
+
+    /// Counts a response as progress of its service, unless it is an error of the gateway.
+    #[inline]
+    pub fn count_response(&self, x: &Exchange) {
+        if x.error.is_none() && x.route.is_some() {
+            let usage = memory::account(x).unwrap_or(&self.without_service);
+            usage.count_response();
+        }
+    }
+
+    /// Counts a request that a plugin sends to a route as in progress, until its exchange ends.
+    pub fn count_inner_request(&self, x: &mut Exchange, entry: &RouteEntry) {
+        x.shared::<Charges>().request = Some(RequestCharge::new(self.usage(entry)));
     }
 
     #[inline]
-    fn account<'a>(&'a self, entry: &'a RouteEntry) -> &'a Arc<ServiceAccount> {
+    fn usage<'a>(&'a self, entry: &'a RouteEntry) -> &'a Arc<ServiceUsage> {
         match &entry.service {
             Some(service) => service.account(),
             None => &self.without_service,
         }
     }
 
+    /// Whether a new request may have its connection without waiting.
     #[inline]
-    fn allows(&self, account: &ServiceAccount) -> bool {
-        let held = account.held(Resource::ClientConnections);
-        self.connections.get().is_none_or(|all| all.allows(held))
+    fn has_room(&self, usage: &ServiceUsage) -> bool {
+        let Some(all) = self.connections.get() else {
+            return true;
+        };
+
+        let held = usage.held(Resource::ClientConnections);
+        if preemption::is_large(held, all.max()) {
+            usage.sample_progress(Resource::ClientConnections);
+        }
+        !all.is_crowded() || (!self.queues.has_queued(usage) && all.allows(held))
     }
 
-    /// Returns false if the service may not have the connection of this HTTP/2 stream.
+    /// Counts the request for its service. Returns false instead if the service would get another
+    /// connection, and `has_room` forbids that.
+    #[inline(always)]
+    fn charge(
+        &self,
+        x: &mut Exchange,
+        usage: &Arc<ServiceUsage>,
+        has_room: impl FnOnce() -> bool,
+    ) -> bool {
+        if x.request.version == Version::Http2 {
+            return self.charge_stream(x, usage, has_room);
+        }
+
+        let is_admitted = has_room();
+        if is_admitted {
+            x.hold_connection(ClientCharge::new(usage));
+        }
+        is_admitted
+    }
+
     #[inline(never)]
-    fn admit_stream(&self, x: &mut Exchange, account: &Arc<ServiceAccount>) -> bool {
-        let key = (x.client.peer, x.client.local_port, account.service());
+    fn charge_stream(
+        &self,
+        x: &mut Exchange,
+        usage: &Arc<ServiceUsage>,
+        has_room: impl FnOnce() -> bool,
+    ) -> bool {
+        let key = (connection_key(x), usage.service());
         let mut charges = self.multiplexed.borrow_mut();
         let known = charges.entry(key).or_default();
 
         let charge = match known.upgrade() {
             Some(charge) => charge,
-            None if self.allows(account) => Rc::new(ClientCharge::new(account)),
+            None if has_room() => Rc::new(ClientCharge::new(usage)),
             None => return false,
         };
         *known = Rc::downgrade(&charge);
-        *x.shared::<SharedCharge>() = Some(charge);
+
+        let charges = x.shared::<Charges>();
+        charges.request = Some(RequestCharge::new(usage));
+        charges.connection = Some(charge);
         true
     }
+
+    fn count_queued(&self, x: &Exchange, all: &ConnectionCounters) -> Rc<QueuedConnection> {
+        let mut queued = self.queued.borrow_mut();
+        let known = queued.entry(connection_key(x)).or_default();
+        let count = known.upgrade();
+        let count = count.unwrap_or_else(|| Rc::new(all.count_queued()));
+        *known = Rc::downgrade(&count);
+        count
+    }
+}
+
+fn connection_key(x: &Exchange) -> ConnectionKey {
+    (x.client.peer, x.client.local_port)
+}
+
+fn forget_dropped<K: Eq + std::hash::Hash, V>(map: &mut AHashMap<K, Weak<V>>) {
+    map.retain(|_, value| value.strong_count() > 0);
+    let needed = 2 * map.len();
+    map.shrink_to(needed);
 }
 
 impl ProxyEngine {
@@ -93,39 +171,55 @@ impl ProxyEngine {
         let _ = self.admission.connections.set(Arc::clone(counters));
     }
 
-    /// Counts the client's connection for the route's service until the exchange ends, or rejects
-    /// the request.
+    /// Counts the client's connection for the route's service until the exchange ends. If this
+    /// returns false, the request must go through [`Self::wait_for_admission`].
     #[inline(always)]
-    pub(crate) fn admit(
+    pub(crate) fn try_admit(&self, x: &mut Exchange, entry: &RouteEntry) -> bool {
+        let usage = self.admission.usage(entry);
+        let has_room = || self.admission.has_room(usage);
+        self.admission.charge(x, usage, has_room)
+    }
+
+    /// Queues a request until its service has room for it, or rejects it.
+    pub(crate) async fn wait_for_admission(
         &self,
         x: &mut Exchange,
         entry: &RouteEntry,
-    ) -> Result<(), Box<ErrorReply>> {
+    ) -> Result<(), ErrorReply> {
         let admission = &self.admission;
-        let account = admission.account(entry);
-
-        if x.request.version == Version::Http2 {
-            if admission.admit_stream(x, account) {
-                return Ok(());
-            }
-        } else if admission.allows(account) {
-            x.hold_connection(ClientCharge::new(account));
+        let usage = admission.usage(entry);
+        let Some(all) = admission.connections.get() else {
             return Ok(());
-        }
-        Err(turn_away(x, entry, account))
+        };
+
+        let has_room = || {
+            let is_allowed = all.allows(usage.held(Resource::ClientConnections));
+            if !is_allowed && !usage.is_stalled(Resource::ClientConnections) {
+                preemption::OF_CLIENTS.note_use(all.supply_for_requests());
+            }
+            is_allowed
+        };
+        let _queued = admission.count_queued(x, all);
+        let admit = || admission.charge(x, usage, has_room).then_some(());
+        let admitted = admission.queues.wait(usage, admit).await;
+        admitted.ok_or_else(|| turn_away(x, entry, usage))
     }
 
     /// A permit for a call that a plugin of this route makes to another server.
-    pub(super) fn permit_for_call(&self, entry: &RouteEntry) -> Option<CallPermit> {
-        let permit = self.client.permit(Some(self.admission.account(entry)));
-        Some(Box::new(permit.ok()?))
+    pub(super) fn permit_for_call(&self, entry: &RouteEntry) -> PendingPermit {
+        let client = Rc::clone(&self.client);
+        let usage = Arc::clone(self.admission.usage(entry));
+        Box::pin(async move {
+            let permit = client.wait_for_permit(&usage).await?;
+            Some(Box::new(permit) as CallPermit)
+        })
     }
 
     /// The response to a request whose plugin has got no such permit.
     #[cold]
     pub(super) fn reject_call(&self, x: &mut Exchange, entry: &RouteEntry) -> Reply {
-        let account = self.admission.account(entry);
-        account.count_rejection(Resource::UpstreamConnections);
+        let usage = self.admission.usage(entry);
+        usage.count_rejection(Resource::UpstreamConnections);
         x.upstream.inconclusive = true;
 
         Reply::error(503, TOO_MANY_REQUESTS).because(NoConnection.to_string())
@@ -134,12 +228,12 @@ impl ProxyEngine {
 
 /// Rejects a request and has its connection closed. The plugins still filter and log the response.
 #[cold]
-fn turn_away(x: &mut Exchange, entry: &RouteEntry, account: &ServiceAccount) -> Box<ErrorReply> {
-    account.count_rejection(Resource::ClientConnections);
+fn turn_away(x: &mut Exchange, entry: &RouteEntry, usage: &ServiceUsage) -> ErrorReply {
+    usage.count_rejection(Resource::ClientConnections);
     entry.plan.add_remaining_plugins(x, 0);
     x.shared::<TurnedAway>();
 
     let reply = Reply::error(503, TOO_MANY_REQUESTS)
         .because("the node is short of client connections, and this service holds too many");
-    Box::new(reply.into())
+    reply.into()
 }

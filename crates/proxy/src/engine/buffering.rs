@@ -8,12 +8,12 @@ use troop_http::buffers::MemoryScope;
 use troop_http::{Body, BodyError, Need};
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::{Exchange, Reply};
-use troop_runtime::services::accounts::ServiceAccount;
+use troop_runtime::services::accounts::{ServiceUsage, UnsentRequest};
 use troop_snapshot::ServiceEntry;
 
 use crate::engine::mirror::IsMirrored;
 use crate::engine::response_headers::is_live_stream;
-use crate::engine::{ErrorReply, ProxyEngine, failures, memory};
+use crate::engine::{ErrorReply, ProxyEngine, failures, filters, memory};
 use crate::spool::{SpoolFull, SpooledBody};
 
 impl ProxyEngine {
@@ -29,19 +29,17 @@ impl ProxyEngine {
         };
 
         let scope = MemoryScope::new(&account.memory);
-        let mut result = {
+        let result = {
             let reading = pin!(self.read_body(&mut x.request.body, &account));
             memory::within(&scope, reading).await
         };
-        if scope.was_refused() {
-            result = Err(memory::reject(x, None));
-        }
 
         x.upstream.inconclusive |= result.is_err();
         result.map_err(ErrorReply::proxy)
     }
 
-    async fn read_body(&self, body: &mut Body, account: &Arc<ServiceAccount>) -> Result<(), Reply> {
+    async fn read_body(&self, body: &mut Body, account: &Arc<ServiceUsage>) -> Result<(), Reply> {
+        let unsent = UnsentRequest::new(account);
         let in_memory = body
             .buffer(self.options.request_buffer, Need::Optional, None)
             .await;
@@ -62,7 +60,19 @@ impl ProxyEngine {
             max_size,
             need,
         ));
-        let filled = poll_fn(|cx| spooled.poll_fill(cx)).await;
+        let mut filled = poll_fn(|cx| spooled.poll_fill(cx)).await;
+
+        // The queue for descriptors counts the request itself.
+        drop(unsent);
+        if filled == Err(SpoolFull::Descriptors)
+            && need == Need::Required
+            && let Some(descriptor) = self.client.wait_for_permit(account).await
+        {
+            let _unsent = UnsentRequest::new(account);
+            spooled.open_file(descriptor);
+            filled = poll_fn(|cx| spooled.poll_fill(cx)).await;
+        }
+
         if let Some(error) = spooled.error() {
             return Err(unreadable(error));
         }
@@ -77,7 +87,8 @@ impl ProxyEngine {
     #[inline(never)]
     pub(super) fn buffer_response(&self, x: &mut Exchange) {
         let max_size = self.spool.options.max_response;
-        if max_size > 0 && x.source == ResponseSource::Upstream && may_delay_response(x) {
+        let holds_resources = x.source == ResponseSource::Upstream || filters::has_large_output(x);
+        if max_size > 0 && holds_resources && may_delay_response(x) {
             let service = x.service.as_ref().and_then(|service| service.entry());
             let Some(account) = service.map(ServiceEntry::account) else {
                 return;
@@ -112,9 +123,8 @@ fn no_room(full: SpoolFull, max_size: u64) -> Reply {
             let message = format!("A body without Content-Length is limited to {max_size} bytes");
             Reply::error(413, message).because("the body exceeds request_temp_file_size")
         }
-        SpoolFull::Node => Reply::error(503, NO_SPACE)
+        SpoolFull::Space | SpoolFull::Descriptors => Reply::error(503, NO_SPACE)
             .because("temp_file_space or the file descriptors are used up"),
-        SpoolFull::Memory => memory::reply(),
         SpoolFull::Disk(kind) => {
             Reply::error(507, NO_SPACE).because(format!("cannot write a temporary file: {kind}"))
         }

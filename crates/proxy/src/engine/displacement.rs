@@ -1,19 +1,19 @@
-//! Ends attempts of a large service, when others need their connections: see [`shortage`].
+//! Ends attempts of a large service that has stalled: see [`preemption`].
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use troop_http::Version;
 use troop_plugin::{Exchange, Reply};
-use troop_runtime::services::accounts::{Resource, ServiceAccount};
+use troop_runtime::services::accounts::{Resource, ServiceUsage};
 use troop_snapshot::SelectedAddress;
 
 use crate::client::UpstreamError;
 use crate::engine::admission::TOO_MANY_REQUESTS;
 use crate::engine::send::{Outgoing, UpstreamProtocol};
 use crate::engine::{ErrorReply, ProxyEngine};
+use crate::preemption::{self, OF_CLIENTS, OF_UPSTREAMS};
 use crate::server::counters::TurnedAway;
-use crate::shortage::{self, OF_CLIENTS, OF_UPSTREAMS};
 
 /// How long a request waits for a connection that a large service is giving back.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -22,12 +22,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 impl ProxyEngine {
     /// Waits while a small service may have no connection to its upstream only because requests of
     /// a large one haven't given way yet.
-    pub(super) async fn wait_for_promised_connections(&self, account: &ServiceAccount) {
+    pub(super) async fn wait_for_promised_connections(&self, account: &ServiceUsage) {
         let limit = &self.client.connection_limit;
         let deadline = Instant::now() + MAX_WAIT;
 
         while !limit.allows(account)
-            && !shortage::is_large(account.held(Resource::UpstreamConnections), limit.max())
+            && !preemption::is_large(account.held(Resource::UpstreamConnections), limit.max())
             && Instant::now() < deadline
         {
             OF_UPSTREAMS.note_use(limit.supply());
@@ -41,8 +41,8 @@ impl ProxyEngine {
 
     /// Whether an attempt that this service starts now may have to give way later.
     #[inline]
-    pub(super) fn may_be_displaced(&self, account: &ServiceAccount) -> bool {
-        let is_large = |resource, limit| shortage::is_large(account.held(resource), limit);
+    pub(super) fn may_be_displaced(&self, account: &ServiceUsage) -> bool {
+        let is_large = |resource, limit| preemption::is_large(account.held(resource), limit);
         let clients = self.admission.connections.get();
 
         is_large(
@@ -58,7 +58,8 @@ impl ProxyEngine {
         selected: &SelectedAddress,
         outgoing: &mut Outgoing<'_>,
     ) -> Result<Result<(), UpstreamError>, Resource> {
-        let account = outgoing.service.account();
+        let usage = outgoing.service.account();
+        usage.sample_progress(Resource::UpstreamConnections);
 
         // Ending an HTTP/2 stream frees no connection.
         let frees_client = x.request.version != Version::Http2;
@@ -66,19 +67,12 @@ impl ProxyEngine {
 
         let for_client = async {
             let all = self.admission.connections.get()?;
-            let state = || {
-                (
-                    account.held(Resource::ClientConnections),
-                    all.supply_for_requests(),
-                )
-            };
-            OF_CLIENTS.until_displaced(state).await;
+            let supply = || all.supply_for_requests();
+            OF_CLIENTS.until_preempted(usage, supply).await;
             Some(())
         };
-        let for_upstream = OF_UPSTREAMS.until_displaced(|| {
-            let held = account.held(Resource::UpstreamConnections);
-            (held, self.client.connection_limit.supply())
-        });
+        let supply = || self.client.connection_limit.supply();
+        let for_upstream = OF_UPSTREAMS.until_preempted(usage, supply);
 
         let attempt = async {
             match x.hooks.as_ref().and_then(|hooks| hooks.deadlines) {
@@ -98,11 +92,7 @@ impl ProxyEngine {
 /// The response to a request that has given way. It isn't 503, which clients may take as a promise
 /// that the upstream hasn't seen the request.
 #[cold]
-pub(super) fn give_way(
-    x: &mut Exchange,
-    account: &ServiceAccount,
-    resource: Resource,
-) -> ErrorReply {
+pub(super) fn give_way(x: &mut Exchange, account: &ServiceUsage, resource: Resource) -> ErrorReply {
     account.count_rejection(resource);
     x.upstream.inconclusive = true;
     if resource == Resource::ClientConnections {

@@ -159,6 +159,7 @@ impl ProxyEngine {
     ) -> Result<(), ErrorReply> {
         self.enter_route(x, snapshot, entry, prefix)
             .map_err(|rejected| *rejected)?;
+        self.admission.count_inner_request(x, entry);
         for instance in snapshot.rewriters() {
             access::rewrite(x, instance).await?;
         }

@@ -1,8 +1,8 @@
 //! Charges bodies to their service, and rejects the requests for which there is no memory.
 //!
-//! Plugins run in a [`MemoryScope`]. If one is refused memory, its request fails with 503 whatever
-//! the plugin has made of that. So a lack of memory never skips a plugin, and is always reported
-//! with the same reason.
+//! Plugins run in a [`MemoryScope`]. If one is refused memory, its request fails whatever the
+//! plugin has made of that. So a lack of memory never skips a plugin, and is always reported with
+//! the same reason.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -11,11 +11,12 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use troop_http::Body;
 use troop_http::buffers::{MemoryScope, MemoryShare, Reservation, UNCHARGED};
+use troop_plugin::reply::ServiceResponse;
 use troop_plugin::{Exchange, Instance, Reply};
-use troop_runtime::services::accounts::{Resource, ServiceAccount};
+use troop_runtime::services::accounts::{Resource, ServiceUsage};
 use troop_snapshot::{RouteEntry, ServiceEntry};
 
-use crate::engine::ErrorReply;
+use crate::engine::{ErrorReply, access};
 
 /// What `GET /requests` and alerts say about a rejected request.
 pub(super) const REASON: &str = "request_buffer_memory has no room for more bodies of this service";
@@ -27,7 +28,7 @@ static WITHOUT_SERVICE: LazyLock<Arc<MemoryShare>> = LazyLock::new(Arc::default)
 #[derive(Default)]
 struct LacksMemory;
 
-pub(super) fn account(x: &Exchange) -> Option<&Arc<ServiceAccount>> {
+pub(super) fn account(x: &Exchange) -> Option<&Arc<ServiceUsage>> {
     x.service.as_ref()?.entry().map(ServiceEntry::account)
 }
 
@@ -111,7 +112,7 @@ pub(super) fn reject(x: &mut Exchange, plugin: Option<&'static str>) -> Reply {
         request_id = x.request_id.as_str(),
         "request failed: no memory for a body (request_buffer_memory)"
     );
-    reply()
+    reply(x)
 }
 
 /// Like [`reject`], and attributes the response to the plugin that has lacked the memory.
@@ -124,6 +125,14 @@ pub(super) fn was_rejected(x: &Exchange) -> bool {
     x.find_shared::<LacksMemory>().is_some()
 }
 
-pub(super) fn reply() -> Reply {
+/// Clients take 503 as a promise that a request wasn't run, and repeat it. So a request that may
+/// have reached its upstream, or a plugin that stands in for one, gets 500.
+pub(super) fn reply(x: &Exchange) -> Reply {
+    let may_have_run = !x.attempts.is_empty()
+        || access::responder(x).is_some()
+        || x.find_shared::<ServiceResponse>().is_some();
+    if may_have_run {
+        return Reply::error(500, "The gateway has no memory for the response").because(REASON);
+    }
     Reply::error(503, "Too many requests with large bodies").because(REASON)
 }

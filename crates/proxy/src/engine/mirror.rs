@@ -14,6 +14,7 @@ use troop_snapshot::{RouteEntry, ServiceEntry, Snapshot};
 use crate::engine::ProxyEngine;
 use crate::engine::long_requests::whole_configuration;
 use crate::handler::ClientConnection;
+use crate::preemption;
 
 /// Marks a copy, in [`Exchange::find_shared`].
 #[derive(Default)]
@@ -60,7 +61,7 @@ impl ProxyEngine {
         let mut copy = self.copy_for(parent, service);
         Some(Box::new(move |body| {
             copy.request.body = body;
-            Box::pin(async move { self.send_copy(&mut copy).await })
+            Box::pin(async move { self.send_unless_preempted(&mut copy).await })
         }))
     }
 
@@ -93,6 +94,20 @@ impl ProxyEngine {
             ..UpstreamOptions::default()
         }));
         x
+    }
+
+    /// A mirror that hangs must not hold the connections that clients' requests need.
+    async fn send_unless_preempted(&self, x: &mut Exchange) -> Option<u16> {
+        let request_id = x.request_id;
+        tokio::select! {
+            biased;
+            status = self.send_copy(x) => status,
+            () = preemption::until_mirror_is_preempted() => {
+                let request_id = request_id.as_str();
+                tracing::debug!(request_id, "copy canceled, as upstream connections are short");
+                None
+            }
+        }
     }
 
     /// Returns the status of the response. `None` if there is no complete response.

@@ -199,6 +199,7 @@ impl ProxyEngine {
 
     /// Counts a stream session for series, alerts and recent requests.
     pub(crate) fn count_session(&self, x: &Exchange) {
+        self.admission.count_response(x);
         self.traffic.record(x);
         self.recorder.record(x, ExchangeEnd::Complete);
     }
@@ -248,7 +249,9 @@ impl ProxyEngine {
 
         self.enter_route(x, snapshot, entry, found.prefix)
             .map_err(|rejected| *rejected)?;
-        self.admit(x, entry).map_err(|rejected| *rejected)?;
+        if !self.try_admit(x, entry) {
+            out_of_line(|| self.wait_for_admission(x, entry)).await?;
+        }
         self.access(x, entry, Entrant::Client).await?;
         if let Some(responder) = access::responder(x) {
             access::respond(x, responder).await?;
@@ -317,6 +320,7 @@ impl ProxyEngine {
 
     /// Completes `x.response`: adds the gateway's headers and runs header filters.
     fn complete(&self, x: &mut Exchange, mut origin: ResponseOrigin) {
+        self.admission.count_response(x);
         if x.hooks.is_some() && hooks::fall_back(x) {
             origin = ResponseOrigin::Cache;
         }
@@ -338,7 +342,7 @@ impl ProxyEngine {
     #[cold]
     fn render_failure(&self, x: &mut Exchange) -> ResponseOrigin {
         let failed = match memory::was_rejected(x) {
-            true => memory::reply().into(),
+            true => memory::reply(x).into(),
             false => ErrorReply::proxy(Reply::status(502)),
         };
         x.source = ResponseSource::Gateway;

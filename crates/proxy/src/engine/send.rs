@@ -17,6 +17,7 @@ use crate::client::http2::connection::{Http2Connection, StreamHandle};
 use crate::client::{
     Origin, ProxyHop, ResendableBody, SendOptions, TlsOrigin, UpstreamClient, UpstreamError, http2,
 };
+use crate::engine::mirror::IsMirrored;
 use crate::engine::request_headers::{ForwardOptions, encode_fields, write_head};
 use crate::engine::{ProxyEngine, calls};
 use crate::future::out_of_line;
@@ -104,7 +105,7 @@ impl ProxyEngine {
             let lease = match idle {
                 Some(lease) => lease,
                 None => {
-                    let open = || PooledConnection::open_for(outgoing.client, &options, account);
+                    let open = || open_connection(x, outgoing, &options, was_sent);
                     let lease = out_of_line(open).await?;
                     x.timing.upstream_connected = Some(clock::now());
                     lease
@@ -258,6 +259,22 @@ impl ProxyEngine {
             tls
         })
     }
+}
+
+/// A connection for a request that has found no idle one, or `needs_new`.
+async fn open_connection<'a>(
+    x: &Exchange,
+    outgoing: &Outgoing<'a>,
+    options: &SendOptions,
+    needs_new: bool,
+) -> Result<PooledConnection<'a>, UpstreamError> {
+    let (client, usage) = (outgoing.client, outgoing.service.account());
+
+    // Copies for mirrors must not compete with clients' requests in a queue.
+    if x.find_shared::<IsMirrored>().is_some() {
+        return PooledConnection::open_for(client, options, Some(usage)).await;
+    }
+    PooledConnection::open_or_wait(client, options, usage, !needs_new).await
 }
 
 /// The way to the upstream, if a plugin has set a proxy.

@@ -10,7 +10,7 @@ use tokio::sync::futures::Notified;
 use troop_plugin::Exchange;
 use troop_runtime::services::accounts::Supply;
 
-use crate::shortage;
+use crate::preemption;
 
 /// The value of `idle_since` if a worker has no idle connection.
 pub const NONE_IDLE: u64 = u64::MAX;
@@ -45,6 +45,8 @@ struct CounterState {
     open: AtomicU64,
     /// Open connections that have been idle for long enough to be closed for a new one.
     evictable: AtomicU64,
+    /// The number of [`QueuedConnection`]s.
+    queued: AtomicU64,
     /// Idle connections closed because the limit was reached.
     closed_for_limit: AtomicU64,
     /// Notified when a connection is closed while the limit is reached.
@@ -74,6 +76,16 @@ struct WorkerCounters {
     /// Number of idle connections that the worker should close.
     to_close: AtomicU64,
     close_requested: Notify,
+}
+
+/// Counts a connection whose request waits for admission, until it is dropped. Such a connection
+/// counts as free: the request is rejected as soon as its service stalls.
+pub(crate) struct QueuedConnection(Arc<CounterState>);
+
+impl Drop for QueuedConnection {
+    fn drop(&mut self) {
+        self.0.queued.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// Totals of all workers.
@@ -114,6 +126,7 @@ impl ConnectionCounters {
                 max,
                 open,
                 evictable: AtomicU64::new(0),
+                queued: AtomicU64::new(0),
                 closed_for_limit,
                 closed,
             }),
@@ -130,17 +143,18 @@ impl ConnectionCounters {
         self.shared.closed_for_limit.load(Ordering::Relaxed)
     }
 
-    /// Whether a service whose requests occupy `held` connections may have another one.
+    /// Whether so many connections are open that a service may have used up its share.
     #[inline]
-    pub(crate) fn allows(&self, held: u64) -> bool {
+    pub(crate) fn is_crowded(&self) -> bool {
         let open = self.shared.open.load(Ordering::Relaxed);
-        !self.supply(open).is_short() || self.allows_when_crowded(held)
+        self.supply(open).is_short()
     }
 
+    /// Whether a service whose requests occupy `held` connections may have another one.
     #[cold]
-    fn allows_when_crowded(&self, held: u64) -> bool {
-        let supply = self.supply(self.not_evictable());
-        if supply.allows(held) && !shortage::is_critical(supply) {
+    pub(crate) fn allows(&self, held: u64) -> bool {
+        let supply = self.supply(self.without_queued(self.not_evictable()));
+        if supply.allows(held) && !preemption::is_critical(supply) {
             return true;
         }
 
@@ -152,13 +166,13 @@ impl ConnectionCounters {
 
         let supply = self.supply_for_requests();
         let mut expected = supply;
-        if !shortage::is_large(held, supply.limit) {
-            expected.free += shortage::OF_CLIENTS.promised();
+        if !preemption::is_large(held, supply.limit) {
+            expected.free += preemption::OF_CLIENTS.promised();
         }
 
         let is_allowed = expected.allows(held);
         if is_allowed {
-            shortage::OF_CLIENTS.note_use(supply);
+            preemption::OF_CLIENTS.note_use(supply);
         }
         is_allowed
     }
@@ -168,9 +182,19 @@ impl ConnectionCounters {
         open.saturating_sub(self.shared.evictable.load(Ordering::Relaxed))
     }
 
-    /// The supply in which connections without a request count as free.
+    fn without_queued(&self, connections: u64) -> u64 {
+        connections.saturating_sub(self.shared.queued.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn count_queued(&self) -> QueuedConnection {
+        self.shared.queued.fetch_add(1, Ordering::Relaxed);
+        QueuedConnection(Arc::clone(&self.shared))
+    }
+
+    /// The supply in which connections without an admitted request count as free.
     pub(crate) fn supply_for_requests(&self) -> Supply {
-        self.supply(self.not_evictable().min(self.totals().writing))
+        let with_request = self.not_evictable().min(self.totals().writing);
+        self.supply(self.without_queued(with_request))
     }
 
     #[inline]

@@ -17,16 +17,16 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::task::JoinHandle;
-use troop_http::buffers::{BODY_MEMORY, Reservation};
+use troop_http::buffers::{BODY_MEMORY, Reservation, UNCHARGED};
 use troop_http::{Body, BodyError, BodySource, Headers, Need};
-use troop_runtime::services::accounts::ServiceAccount;
+use troop_runtime::services::accounts::ServiceUsage;
 
-use crate::client::connection_limit::ConnectionLimit;
+use crate::client::connection_limit::{ConnectionLimit, ConnectionPermit};
 use crate::deadline::Deadline;
 use file::TempFile;
 pub use file::used_space;
 
-/// Number of bytes per write and read.
+/// Maximum number of bytes per write and read.
 const BLOCK: usize = 128 * 1024;
 /// Time from the reader's first pause until the body is read ahead. Most responses are complete by
 /// then, and never touch the disk.
@@ -54,17 +54,25 @@ pub(crate) struct Spool {
 pub(crate) enum SpoolFull {
     /// The limit of this body is reached.
     Body,
-    /// The node's space or file descriptors are used up.
-    Node,
-    /// There is no memory for the bytes that wait to be written.
-    Memory,
+    /// The node's space is used up.
+    Space,
+    /// There is no file descriptor for the service.
+    Descriptors,
     Disk(io::ErrorKind),
+}
+
+/// A part of a file with room for [`BLOCK`] bytes.
+#[derive(Clone, Copy)]
+struct Block {
+    offset: u64,
+    /// The number of bytes that it holds.
+    length: usize,
 }
 
 pub(crate) struct SpooledBody {
     spool: Rc<Spool>,
     /// The service that the file and the memory count for.
-    account: Arc<ServiceAccount>,
+    account: Arc<ServiceUsage>,
     max_size: u64,
     need: Need,
     source: Body,
@@ -73,12 +81,13 @@ pub(crate) struct SpooledBody {
     /// Number of bytes that were taken from the source and not passed on yet.
     buffered: u64,
     file: Option<Rc<TempFile>>,
-    /// Offsets of the file's unread blocks in order, and of those that can be overwritten.
-    unread: VecDeque<u64>,
+    /// The file's unread blocks in order.
+    unread: VecDeque<Block>,
+    /// The offsets of the blocks that can be overwritten.
     free: Vec<u64>,
     reading: Option<JoinHandle<io::Result<Bytes>>>,
-    /// The block that is being written, by its offset.
-    writing: Option<(u64, JoinHandle<(BytesMut, io::Result<()>)>)>,
+    /// The block to which bytes are being added.
+    writing: Option<(Block, JoinHandle<(BytesMut, io::Result<()>)>)>,
     /// What follows the file.
     tail: BytesMut,
     /// Counts `tail` and the block that is being written. Most responses never need it.
@@ -92,7 +101,7 @@ pub(crate) struct SpooledBody {
 impl SpooledBody {
     pub fn new(
         spool: &Rc<Spool>,
-        account: &Arc<ServiceAccount>,
+        account: &Arc<ServiceUsage>,
         source: Body,
         max_size: u64,
         need: Need,
@@ -123,21 +132,25 @@ impl SpooledBody {
         loop {
             ready!(self.poll_written(cx));
             if self.end.is_some() {
+                // A body that has a file anyway needs no memory while it waits for its reader.
+                if self.file.is_some() && self.tail.len() > UNCHARGED && self.write_tail().is_ok() {
+                    continue;
+                }
+                if self.last.is_empty() {
+                    self.last = self.take_tail();
+                }
                 return Poll::Ready(Ok(()));
             }
             if self.buffered > self.max_size {
                 return Poll::Ready(Err(SpoolFull::Body));
             }
-            if self.tail.len() >= BLOCK {
-                self.write_block()?;
-                continue;
-            }
 
-            // Without memory, the rest of the body stays in its connection.
-            let (held, need) = (self.tail.len(), self.need);
-            self.memory().shrink_to(BLOCK);
-            if !self.memory().grow_for_file(held, need) {
-                return Poll::Ready(Err(SpoolFull::Memory));
+            // Without memory to collect a whole block, the bytes are written as they arrive.
+            let held = self.tail.len();
+            self.memory().shrink_to(held.next_multiple_of(BLOCK));
+            if held >= BLOCK || !self.memory().grow_for_file(held, Need::Optional) {
+                self.write_tail()?;
+                continue;
             }
 
             match ready!(self.source.poll_chunk(cx)) {
@@ -151,12 +164,15 @@ impl SpooledBody {
                     self.memory().grow_for_file(held, Need::Optional);
                 }
                 Some(Err(error)) => self.end = Some(Err(error)),
-                None => {
-                    self.end = Some(Ok(()));
-                    self.last = self.take_tail();
-                }
+                None => self.end = Some(Ok(())),
             }
         }
+    }
+
+    /// Gives the body a file with this descriptor, after [`SpoolFull::Descriptors`].
+    pub fn open_file(&mut self, descriptor: ConnectionPermit) {
+        let directory = Arc::clone(&self.spool.options.directory);
+        self.file = Some(Rc::new(TempFile::new(directory, descriptor)));
     }
 
     fn memory(&mut self) -> &mut Reservation {
@@ -180,31 +196,29 @@ impl SpooledBody {
         self.end.as_ref()?.as_ref().err()
     }
 
-    fn write_block(&mut self) -> Result<(), SpoolFull> {
+    /// Starts to write as much of `tail` as fits into the next block.
+    fn write_tail(&mut self) -> Result<(), SpoolFull> {
         if let Some(kind) = self.disk_error.filter(|_| self.free.is_empty()) {
             return Err(SpoolFull::Disk(kind));
         }
-        let Spool {
-            options,
-            descriptors,
-        } = &*self.spool;
 
         // A body that can't be streamed gets a file even while another service holds most
         // descriptors.
-        let may_open = self.need == Need::Required || !descriptors.is_nearly_reached();
-        if self.file.is_none() && may_open {
-            let directory = Arc::clone(&options.directory);
-            let descriptor = descriptors.acquire_for(&self.account);
-            self.file = descriptor.map(|permit| Rc::new(TempFile::new(directory, permit)));
+        let descriptors = &self.spool.descriptors;
+        if self.file.is_none()
+            && (self.need == Need::Required || !descriptors.is_nearly_reached())
+            && let Some(descriptor) = descriptors.acquire_for(&self.account)
+        {
+            self.open_file(descriptor);
         }
-        let limit = match self.need {
-            Need::Required => options.max_total,
-            Need::Optional => options.max_total / 2,
-        };
-        let file = self.file.as_ref().ok_or(SpoolFull::Node)?;
-        let at = self.free.pop().or_else(|| file.grow(BLOCK as u64, limit));
-        let at = at.ok_or(SpoolFull::Node)?;
-        self.writing = Some((at, file.write(self.tail.split_to(BLOCK), at)));
+        let file = self.file.clone().ok_or(SpoolFull::Descriptors)?;
+        let block = self.block_with_room(&file).ok_or(SpoolFull::Space)?;
+
+        let bytes = self
+            .tail
+            .split_to(self.tail.len().min(BLOCK - block.length));
+        let offset = block.offset + block.length as u64;
+        self.writing = Some((block, file.write(bytes, offset)));
         if self.tail.len() < BLOCK {
             // frees the memory of a large chunk
             self.tail = BytesMut::from(&self.tail[..]);
@@ -212,23 +226,42 @@ impl SpooledBody {
         Ok(())
     }
 
+    /// Takes the last block if it isn't full and isn't being read, or else an empty one.
+    fn block_with_room(&mut self, file: &TempFile) -> Option<Block> {
+        // After an error, only blocks that the disk has already allocated are used.
+        let may_extend = self.disk_error.is_none() && self.reading.is_none();
+        if may_extend && self.unread.back().is_some_and(|last| last.length < BLOCK) {
+            return self.unread.pop_back();
+        }
+
+        let limit = match self.need {
+            Need::Required => self.spool.options.max_total,
+            Need::Optional => self.spool.options.max_total / 2,
+        };
+        let offset = self.free.pop().or_else(|| file.grow(BLOCK as u64, limit))?;
+        Some(Block { offset, length: 0 })
+    }
+
     fn poll_written(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some((at, writing)) = &mut self.writing else {
+        let Some((block, writing)) = &mut self.writing else {
             return Poll::Ready(());
         };
         match ready!(Pin::new(writing).poll(cx)) {
-            Ok((_, Ok(()))) => self.unread.push_back(*at),
-            Ok((mut block, Err(error))) => {
+            Ok((bytes, Ok(()))) => block.length += bytes.len(),
+            Ok((mut bytes, Err(error))) => {
                 let directory = self.spool.options.directory.display();
                 tracing::warn!(%directory, %error, "cannot write a temporary file");
-                block.extend_from_slice(&self.tail);
-                self.tail = block;
+                bytes.extend_from_slice(&self.tail);
+                self.tail = bytes;
                 self.disk_error = Some(error.kind());
             }
             Err(error) => {
                 self.tail.clear();
                 self.end = Some(Err(io::Error::from(error).into()));
             }
+        }
+        if block.length > 0 {
+            self.unread.push_back(*block);
         }
         self.writing = None;
         Poll::Ready(())
@@ -239,23 +272,25 @@ impl SpooledBody {
         if self.unread.is_empty() {
             ready!(self.poll_written(cx));
         }
-        let (Some(file), Some(&at)) = (&self.file, self.unread.front()) else {
+        let (Some(file), Some(&block)) = (&self.file, self.unread.front()) else {
             return Poll::Ready(Ok(match self.last.is_empty() {
                 true => self.take_tail(),
                 false => std::mem::take(&mut self.last),
             }));
         };
-        let reading = self.reading.get_or_insert_with(|| file.read(BLOCK, at));
+        let read = || file.read(block.length, block.offset);
+        let reading = self.reading.get_or_insert_with(read);
         let result = ready!(Pin::new(reading).poll(cx));
         self.reading = None;
-        let block = result.map_err(io::Error::from)??;
-        self.free.extend(self.unread.pop_front());
+        let bytes = result.map_err(io::Error::from)??;
+        self.unread.pop_front();
+        self.free.push(block.offset);
         if self.unread.is_empty() && self.writing.is_none() {
             // the reader has caught up, and other bodies may need the space
             self.file = None;
             self.free.clear();
         }
-        Poll::Ready(Ok(block))
+        Poll::Ready(Ok(bytes))
     }
 }
 

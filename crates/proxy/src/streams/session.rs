@@ -100,7 +100,8 @@ impl StreamSession {
         // A UDP session has no connection of its client.
         let engine = &self.worker.engine;
         if self.x.client.scheme != "udp"
-            && let Err(rejected) = engine.admit(&mut self.x, entry)
+            && !engine.try_admit(&mut self.x, entry)
+            && let Err(rejected) = Box::pin(engine.wait_for_admission(&mut self.x, entry)).await
         {
             self.fail(rejected.reply, None);
             return None;

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::family::{counter_sample, family, gauge_sample};
 use crate::services::Services;
-use crate::services::accounts::{Resource, ServiceAccount};
+use crate::services::accounts::{Resource, ServiceUsage};
 use crate::services::config_view::CurrentConfig;
 
 const HELD: &str = "troop_service_resources_held";
@@ -25,7 +25,7 @@ pub fn register(services: &Services) {
 
 /// Whether to show what a service holds. Nearly every service has a few idle connections, and a
 /// series for each would burden Prometheus without saying anything.
-fn is_notable(account: &ServiceAccount) -> bool {
+fn is_notable(account: &ServiceUsage) -> bool {
     Resource::ALL.into_iter().any(|resource| {
         let threshold = match resource {
             Resource::ClientConnections | Resource::UpstreamConnections => NOTABLE_CONNECTIONS,
@@ -61,7 +61,7 @@ impl Collector for AccountMetrics {
 
     fn collect(&self) -> Vec<MetricFamily> {
         let (mut held, mut rejections, mut retries) = (Vec::new(), Vec::new(), Vec::new());
-        for account in ServiceAccount::all() {
+        for account in ServiceUsage::all() {
             let service = std::cell::LazyCell::new(|| self.label(account.service()));
             let shows_held = is_notable(&account);
             for resource in Resource::ALL {

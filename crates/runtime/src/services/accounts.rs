@@ -1,10 +1,10 @@
-//! What each service holds of the node's connections and memory, so that a service in trouble can't
-//! take what the others need.
+//! What each service holds of the node's connections and memory, and whether it makes progress, so
+//! that a service in trouble can't take what the others need.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use troop_base::clock;
@@ -15,9 +15,16 @@ use crate::services::upstream_limits::retries::RetryCounts;
 
 /// A resource is short when less than its limit divided by this is free.
 const RESERVE_DIVISOR: u64 = 10;
+/// A service has stalled if it hasn't made progress for this long. A longer time would suit bursts
+/// of slower requests, but new clients of all services wait this long after a flood of requests
+/// that hang.
+const STALL_TIME: Duration = Duration::from_secs(2);
+/// Progress is measured against the requests in progress divided by this. Single responses don't
+/// suffice, as a service with only one hanging target or route can fill the node too.
+const PROGRESS_DIVISOR: u64 = 4;
 
 /// The accounts by the ID of their service. Like descriptors, they belong to the process.
-static ACCOUNTS: Mutex<BTreeMap<Uuid, Weak<ServiceAccount>>> = Mutex::new(BTreeMap::new());
+static ACCOUNTS: Mutex<BTreeMap<Uuid, Weak<ServiceUsage>>> = Mutex::new(BTreeMap::new());
 
 /// Something of which a node has a fixed amount for all services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,16 +87,46 @@ impl Supply {
     }
 }
 
+pub use ServiceUsage as ServiceAccount;
+
 /// What one service holds. It outlasts changes of the service, as its requests do.
-pub struct ServiceAccount {
+pub struct ServiceUsage {
     service: Uuid,
     /// The bytes of the service's bodies.
     pub memory: Arc<MemoryShare>,
     pub retries: RetryCounts,
     client_connections: AtomicU64,
     upstream_connections: AtomicU64,
+    /// The number of [`RequestCharge`]s.
+    other_requests: AtomicU64,
+    /// The number of [`UnsentRequest`]s.
+    unsent_requests: AtomicU64,
+    responses: AtomicU64,
+    /// The state when the service was last seen to make progress, for the connections of clients
+    /// and for those to upstreams.
+    last_progress: Mutex<[Option<Checkpoint>; 2]>,
     /// These are in the order of [`Resource::ALL`].
     rejections: [RejectionCount; Resource::ALL.len()],
+}
+
+/// The requests of a service at one time.
+#[derive(Clone, Copy, Debug)]
+struct Checkpoint {
+    at: Instant,
+    responses: u64,
+    in_progress: u64,
+}
+
+impl Checkpoint {
+    fn shows_progress_since(self, earlier: Self) -> bool {
+        // The requests of a burst that has just arrived have had no time to finish.
+        let arrived = self.in_progress.saturating_sub(earlier.in_progress);
+        let responses = self.responses.saturating_sub(earlier.responses);
+        let is_moving = (responses + arrived) * PROGRESS_DIVISOR >= self.in_progress;
+
+        // If most of the earlier requests are gone, they say nothing about the present ones.
+        is_moving || self.in_progress < earlier.in_progress / 2
+    }
 }
 
 #[derive(Default)]
@@ -99,7 +136,7 @@ struct RejectionCount {
     last_at: AtomicU64,
 }
 
-impl ServiceAccount {
+impl ServiceUsage {
     /// The account of this service. This takes a lock, so requests use the one in their snapshot.
     pub fn of(service: Uuid) -> Arc<Self> {
         let mut accounts = ACCOUNTS.lock();
@@ -113,6 +150,10 @@ impl ServiceAccount {
             retries: RetryCounts::default(),
             client_connections: AtomicU64::new(0),
             upstream_connections: AtomicU64::new(0),
+            other_requests: AtomicU64::new(0),
+            unsent_requests: AtomicU64::new(0),
+            responses: AtomicU64::new(0),
+            last_progress: Mutex::default(),
             rejections: Default::default(),
         });
         accounts.insert(service, Arc::downgrade(&account));
@@ -136,6 +177,45 @@ impl ServiceAccount {
             Resource::UpstreamConnections => self.upstream_connections.load(Ordering::Relaxed),
             Resource::Memory => self.memory.used() as u64,
         }
+    }
+
+    /// Counts a response as progress. Timeouts and the gateway's other errors aren't progress.
+    #[inline]
+    pub fn count_response(&self) {
+        self.responses.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether the requests that hold this kind of connection have stopped making progress. Only
+    /// then is the service's load shed.
+    pub fn is_stalled(&self, resource: Resource) -> bool {
+        self.time_without_progress(resource) >= STALL_TIME
+    }
+
+    /// Takes a sample of the service's progress. Requests do this while their service holds many
+    /// connections, so that a stall is already known when it reaches its share.
+    #[cold]
+    pub fn sample_progress(&self, resource: Resource) {
+        self.time_without_progress(resource);
+    }
+
+    fn time_without_progress(&self, resource: Resource) -> Duration {
+        let mut checkpoints = self.last_progress.lock();
+        let [of_clients, of_upstreams] = &mut *checkpoints;
+        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let (last_progress, excluded) = if resource == Resource::UpstreamConnections {
+            (of_upstreams, count(&self.unsent_requests))
+        } else {
+            (of_clients, 0)
+        };
+
+        let admitted = count(&self.client_connections) + count(&self.other_requests);
+        let now = Checkpoint {
+            at: Instant::now(),
+            responses: count(&self.responses),
+            in_progress: admitted.saturating_sub(excluded),
+        };
+        let last = last_progress.filter(|last| !now.shows_progress_since(*last));
+        now.at - last_progress.insert(last.unwrap_or(now)).at
     }
 
     /// Counts a request that was rejected because the service may hold no more of the resource.
@@ -173,7 +253,7 @@ impl ServiceAccount {
     }
 }
 
-impl Drop for ServiceAccount {
+impl Drop for ServiceUsage {
     fn drop(&mut self) {
         // The service may have got a new account since the last reference to this one was dropped.
         let mut accounts = ACCOUNTS.lock();
@@ -184,19 +264,19 @@ impl Drop for ServiceAccount {
     }
 }
 
-impl std::fmt::Debug for ServiceAccount {
+impl std::fmt::Debug for ServiceUsage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ServiceAccount({})", self.service)
+        write!(f, "ServiceUsage({})", self.service)
     }
 }
 
 /// Counts a client's connection for a service, until it is dropped.
 #[derive(Debug)]
-pub struct ClientCharge(Arc<ServiceAccount>);
+pub struct ClientCharge(Arc<ServiceUsage>);
 
 impl ClientCharge {
     #[inline]
-    pub fn new(account: &Arc<ServiceAccount>) -> Self {
+    pub fn new(account: &Arc<ServiceUsage>) -> Self {
         account.client_connections.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(account))
     }
@@ -209,18 +289,56 @@ impl Drop for ClientCharge {
     }
 }
 
+/// Counts a request that has no client connection of its own as in progress, until it is dropped.
+/// That is an HTTP/2 stream, or a request that a plugin sends to a route.
+#[derive(Debug)]
+pub struct RequestCharge(Arc<ServiceUsage>);
+
+impl RequestCharge {
+    #[inline]
+    pub fn new(usage: &Arc<ServiceUsage>) -> Self {
+        usage.other_requests.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(usage))
+    }
+}
+
+impl Drop for RequestCharge {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.other_requests.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Counts an admitted request that still waits for its body or for a connection, until it is
+/// dropped. Such a request says nothing about the progress of the upstream.
+#[derive(Debug)]
+pub struct UnsentRequest<'a>(&'a ServiceUsage);
+
+impl<'a> UnsentRequest<'a> {
+    pub fn new(usage: &'a ServiceUsage) -> Self {
+        usage.unsent_requests.fetch_add(1, Ordering::Relaxed);
+        Self(usage)
+    }
+}
+
+impl Drop for UnsentRequest<'_> {
+    fn drop(&mut self) {
+        self.0.unsent_requests.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// Counts a connection to an upstream for a service, until it is dropped.
 #[derive(Debug)]
-pub struct UpstreamCharge(Arc<ServiceAccount>);
+pub struct UpstreamCharge(Arc<ServiceUsage>);
 
 impl UpstreamCharge {
-    pub fn new(account: &Arc<ServiceAccount>) -> Self {
+    pub fn new(account: &Arc<ServiceUsage>) -> Self {
         account.upstream_connections.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(account))
     }
 
     #[inline]
-    pub fn is_for(&self, account: &Arc<ServiceAccount>) -> bool {
+    pub fn is_for(&self, account: &Arc<ServiceUsage>) -> bool {
         Arc::ptr_eq(&self.0, account)
     }
 }
@@ -271,10 +389,32 @@ mod tests {
     }
 
     #[test]
+    fn progress_is_relative_to_the_requests_in_progress() {
+        let checkpoint = |responses, in_progress| Checkpoint {
+            at: Instant::now(),
+            responses,
+            in_progress,
+        };
+        for (situation, responses, in_progress, is_progress) in [
+            ("all requests hang", 0, 400, false),
+            ("most requests hang", 50, 400, false),
+            ("more requests hang", 0, 450, false),
+            ("some requests were preempted", 0, 300, false),
+            ("the service is busy", 100, 400, true),
+            ("a burst arrives beside open streams", 0, 800, true),
+            ("the hanging requests have ended", 0, 100, true),
+        ] {
+            let now = checkpoint(responses, in_progress);
+            let found = now.shows_progress_since(checkpoint(0, 400));
+            assert_eq!(found, is_progress, "{situation}");
+        }
+    }
+
+    #[test]
     fn an_account_lasts_as_long_as_anything_is_charged_to_it() {
         let service = Uuid::from_u128(1);
-        let charge = ClientCharge::new(&ServiceAccount::of(service));
-        let held = ServiceAccount::of(service).held(Resource::ClientConnections);
+        let charge = ClientCharge::new(&ServiceUsage::of(service));
+        let held = ServiceUsage::of(service).held(Resource::ClientConnections);
         assert_eq!(held, 1);
 
         drop(charge);

@@ -4,10 +4,14 @@
 use std::any::Any;
 use std::cell::Cell;
 
+use futures_util::future::LocalBoxFuture;
 use scoped_tls_hkt::scoped_thread_local;
 
 /// Counts a connection until it is dropped.
 pub type CallPermit = Box<dyn Any>;
+
+/// Waits for a permit. The result is `None` if the request must be rejected.
+pub type PendingPermit = LocalBoxFuture<'static, Option<CallPermit>>;
 
 /// The service of the current request may have no more connections.
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +21,7 @@ pub struct NoConnection;
 /// Provides the permits for the calls of a plugin, and notes whether it was refused one. The engine
 /// then rejects the request, even if the plugin is set to ignore errors.
 pub struct CallScope<'a> {
-    acquire: &'a dyn Fn() -> Option<CallPermit>,
+    acquire: &'a dyn Fn() -> PendingPermit,
     was_refused: Cell<bool>,
 }
 
@@ -25,7 +29,7 @@ scoped_thread_local!(static SCOPE: for<'a> &'a CallScope<'a>);
 
 impl<'a> CallScope<'a> {
     #[inline]
-    pub fn new(acquire: &'a dyn Fn() -> Option<CallPermit>) -> Self {
+    pub fn new(acquire: &'a dyn Fn() -> PendingPermit) -> Self {
         Self {
             acquire,
             was_refused: Cell::new(false),
@@ -44,18 +48,16 @@ impl<'a> CallScope<'a> {
     }
 }
 
-/// The permit for a call of the current request. The node's own tasks run in no scope and need
-/// none, as they must go on when connections are short.
-pub fn permit() -> Result<Option<CallPermit>, NoConnection> {
+/// Waits for the permit for a call of the current request. The node's own tasks run in no scope and
+/// need none, as they must go on when connections are short.
+pub async fn permit() -> Result<Option<CallPermit>, NoConnection> {
     if !SCOPE.is_set() {
         return Ok(None);
     }
 
-    SCOPE.with(|scope| {
-        let permit = (scope.acquire)();
-        if permit.is_none() {
-            scope.was_refused.set(true);
-        }
-        permit.map(Some).ok_or(NoConnection)
-    })
+    let permit = SCOPE.with(|scope| (scope.acquire)()).await;
+    if permit.is_none() && SCOPE.is_set() {
+        SCOPE.with(|scope| scope.was_refused.set(true));
+    }
+    permit.map(Some).ok_or(NoConnection)
 }

@@ -21,7 +21,7 @@ use futures_util::{Stream, StreamExt};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use troop_http::buffers::{BODY_MEMORY, MemoryScope, Reservation};
-use troop_http::{BodyError, Headers, Need};
+use troop_http::{BodyError, Headers};
 
 use crate::services::connection_login::is_login;
 use crate::services::network::{Network, NetworkOptions};
@@ -157,8 +157,9 @@ impl HttpClient {
         again: Option<HttpRequest>,
     ) -> LocalBoxFuture<'_, Result<HttpResponse, HttpClientError>> {
         Box::pin(async move {
-            let _permit =
-                call_scope::permit().map_err(|error| HttpClientError::Failed(error.to_string()))?;
+            let _permit = call_scope::permit()
+                .await
+                .map_err(|error| HttpClientError::Failed(error.to_string()))?;
 
             let timeout = request.timeout;
             let mut headers = request.headers.iter();
@@ -394,11 +395,12 @@ async fn read_body(
 
         if !MemoryScope::is_entered() {
             memory.resize(size);
-        } else if !memory.grow(size, Need::Required) {
+        } else if !memory.grow_or_wait(size, limit).await {
             return Err(BodyError::NoMemory.into());
         }
         body.extend_from_slice(&chunk);
     }
+    memory.shrink_to(body.capacity());
     Ok(memory.hold(body.freeze()))
 }
 

@@ -31,11 +31,14 @@
 //! from a cache aren't copied. Neither are WebSockets, a cache's revalidations in the background,
 //! or the requests that `ai-mcp-proxy` sends for tools.
 //!
-//! A mirror never delays or fails the client's request. The body is copied while it is forwarded,
-//! and a copy is never retried. A copy is dropped if its mirror falls behind by `max_backlog`, if
-//! the mirror already has `max_concurrent` copies, or if all mirrors of the node together have
-//! 1,024 copies or 64 MiB of bodies. `troop_mirrored_requests_total` counts copies by their
-//! `result`: `sent`, `failed` or `dropped`.
+//! A client's request never waits for a mirror's response, and a mirror that hangs doesn't make it
+//! fail. The body is copied while it is forwarded, and a copy is never retried.
+//!
+//! A copy is dropped if its mirror falls behind by `max_backlog`, if the mirror already has
+//! `max_concurrent` copies, or if all mirrors of the node together have 1,024 copies or 64 MiB of
+//! bodies. While three quarters of the node's connections to upstreams are in use, a copy that
+//! takes more than a second is canceled, and counts as failed. `troop_mirrored_requests_total`
+//! counts copies by their `result`: `sent`, `failed` or `dropped`.
 //!
 //! # Scope
 //! Route.

@@ -80,7 +80,8 @@
 //!
 //! If a body is too large, malformed, incomplete or encoded otherwise, it can't be modified. It is
 //! still sent if fields would only be added. Otherwise, it might contain what you remove: the
-//! client gets 502, or the response is aborted if its headers were already sent.
+//! client gets 502. Only a response without `Content-Length` whose buffering is turned off is
+//! aborted instead, as its headers were already sent.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use troop_http::Response;
-use troop_runtime::services::accounts::ServiceAccount;
+use troop_runtime::services::accounts::ServiceUsage;
 
+use crate::client::connection_limit::ConnectionPermit;
 use crate::client::{PoolKey, ResendableBody, SendOptions, UpstreamClient, UpstreamError, connect};
 use crate::write_batch;
 use connection::{ConnectionRef, UploadGuard, UpstreamConnection};
@@ -36,14 +37,19 @@ impl<'a> PooledConnection<'a> {
         Self::idle_for(client, options, body, None)
     }
 
-    /// Like [`Self::idle`], but the connection then counts for this service.
+    /// Like [`Self::idle`], but the connection then counts for this service. There is none while
+    /// earlier requests of the service are queued.
     #[inline]
     pub(crate) fn idle_for(
         client: &'a Rc<UpstreamClient>,
         options: &SendOptions,
         body: &ResendableBody,
-        account: Option<&Arc<ServiceAccount>>,
+        account: Option<&Arc<ServiceUsage>>,
     ) -> Option<Self> {
+        if account.is_some_and(|usage| client.queues.has_queued(usage)) {
+            return None;
+        }
+
         let key = PoolKey::of(&options.origin);
         let is_batched = body.is_small() && write_batch::should_wait();
         // what can't be sent again must closely follow the check that the connection is open
@@ -70,9 +76,51 @@ impl<'a> PooledConnection<'a> {
     pub(crate) async fn open_for(
         client: &'a Rc<UpstreamClient>,
         options: &SendOptions,
-        account: Option<&Arc<ServiceAccount>>,
+        account: Option<&Arc<ServiceUsage>>,
     ) -> Result<Self, UpstreamError> {
-        let permit = client.permit(account)?;
+        Self::connect(client, options, client.permit(account)?).await
+    }
+
+    /// Like [`Self::open_for`], but waits if the service has used up its share. If `may_reuse`, it
+    /// also takes a connection that becomes idle meanwhile.
+    pub(crate) async fn open_or_wait(
+        client: &'a Rc<UpstreamClient>,
+        options: &SendOptions,
+        usage: &Arc<ServiceUsage>,
+        may_reuse: bool,
+    ) -> Result<Self, UpstreamError> {
+        enum Acquired {
+            Idle(ConnectionRef),
+            Permit(ConnectionPermit),
+        }
+
+        let key = PoolKey::of(&options.origin);
+        let acquire = || {
+            if may_reuse && let Some(idle) = client.pool.take_for(&key, options.once, Some(usage)) {
+                return Some(Acquired::Idle(idle));
+            }
+            client.permit(Some(usage)).ok().map(Acquired::Permit)
+        };
+
+        let acquired = client.acquire_or_wait(usage, acquire).await;
+        match acquired.ok_or(UpstreamError::ConnectionLimit)? {
+            Acquired::Permit(permit) => Self::connect(client, options, permit).await,
+            Acquired::Idle(connection) => {
+                connection.borrow_mut().needs_check = false;
+                Ok(Self {
+                    client,
+                    connection,
+                    is_batched: false,
+                })
+            }
+        }
+    }
+
+    async fn connect(
+        client: &'a Rc<UpstreamClient>,
+        options: &SendOptions,
+        permit: ConnectionPermit,
+    ) -> Result<Self, UpstreamError> {
         let stream = connect(&options.origin, &[], options.timeouts.connect).await?;
         let key = PoolKey::of(&options.origin);
         let connection = UpstreamConnection::new(stream, permit, key, client.limits.max_head);

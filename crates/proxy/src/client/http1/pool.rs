@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
 use troop_base::clock;
-use troop_runtime::services::accounts::ServiceAccount;
+use troop_runtime::services::accounts::ServiceUsage;
 
 use crate::buffers;
 use crate::client::connection_limit::{ConnectionLimit, IdlePlace};
@@ -72,7 +72,7 @@ impl ConnectionPool {
         &self,
         key: &PoolKey,
         once: bool,
-        account: Option<&Arc<ServiceAccount>>,
+        account: Option<&Arc<ServiceUsage>>,
     ) -> Option<ConnectionRef> {
         let mut all = self.idle.borrow_mut();
         let connections = all.get_mut(key)?;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
 use futures_util::future::select_all;
-use troop_runtime::services::accounts::ServiceAccount;
+use troop_runtime::services::accounts::ServiceUsage;
 
 use crate::client::http2::connection::{HandshakeWait, Http2Connection, Vacancy};
 use crate::client::{PoolKey, PoolLimits, SendOptions, UpstreamClient, UpstreamError};
@@ -119,7 +119,7 @@ pub async fn acquire(
     client: &UpstreamClient,
     options: &SendOptions,
     allows_http1: bool,
-    account: Option<&Arc<ServiceAccount>>,
+    account: Option<&Arc<ServiceUsage>>,
 ) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
     let key = (PoolKey::of(&options.origin), allows_http1);
     match client.http2.vacancy(&key) {
@@ -140,7 +140,7 @@ async fn wait_for_connection(
     client: &UpstreamClient,
     options: &SendOptions,
     key: &Http2Key,
-    account: Option<&Arc<ServiceAccount>>,
+    account: Option<&Arc<ServiceUsage>>,
 ) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
     let (pool, upstream) = (&client.http2, options.origin.address);
     let (mut handshakes, mut patience) = (Vec::new(), HANDSHAKE_PATIENCE);
@@ -196,7 +196,7 @@ pub(crate) async fn open_unshared(
     client: &UpstreamClient,
     options: &SendOptions,
     allows_http1: bool,
-    account: Option<&Arc<ServiceAccount>>,
+    account: Option<&Arc<ServiceUsage>>,
 ) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
     let permit = client.permit(account)?;
     let upstream = options.origin.address;

@@ -327,7 +327,7 @@ impl Directory {
         &self,
         operation: impl AsyncFn(&mut LdapConnection) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
-        let _permit = call_scope::permit().map_err(io::Error::other)?;
+        let _permit = call_scope::permit().await.map_err(io::Error::other)?;
 
         let timeout = self.options.timeout;
         let outcome = async {

@@ -1,0 +1,166 @@
+//! A burst that exceeds a healthy service's share of connections is queued, and not rejected.
+
+use std::time::Duration;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::Signal;
+use serde_json::json;
+use support::http2::{self, Frames, HEADERS};
+use support::{Connection, HTTP2, Node, Response, Upstream, wait_for};
+
+/// This is more than a node with 512 descriptors has connections.
+const MANY: usize = 250;
+/// The healthy upstream takes this long, so that the requests of a burst overlap.
+const LATENCY: Duration = Duration::from_millis(200);
+const KEEP_ALIVE: &str = "GET /healthy HTTP/1.1\r\nHost: a\r\n\r\n";
+const CLOSE: &str = "GET /healthy HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+
+fn healthy_upstream() -> Upstream {
+    Upstream::respond(|_| {
+        std::thread::sleep(LATENCY);
+        Response::ok("ok")
+    })
+}
+
+/// A node with the services `healthy` and `hanging`, each with a route of the same name.
+fn start(settings: &[(&str, &str)]) -> Node {
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("the hard limit can be reached");
+
+    let healthy = healthy_upstream();
+    let hanging = Upstream::serve(|_, _| Ok(()));
+
+    let node = Node::start_limited("-n 512", &[&[HTTP2], settings].concat());
+    for (name, upstream) in [("healthy", healthy), ("hanging", hanging)] {
+        let service = json!({"name": name, "url": upstream.url()});
+        node.admin.add("/services", service);
+        let route = json!({"name": name, "paths": [format!("/{name}")]});
+        node.admin.add(&format!("/services/{name}/routes"), route);
+    }
+    node
+}
+
+/// Sends a request on each of many new connections. The node finds all of them at once.
+fn burst(node: &Node, count: usize, request: &str) -> Vec<Connection> {
+    node.signal(Signal::SIGSTOP);
+    let send = |_| {
+        let mut connection = node.proxy.connect();
+        connection.send(request);
+        connection
+    };
+    let connections = (0..count).map(send).collect();
+    node.signal(Signal::SIGCONT);
+    connections
+}
+
+fn assert_all_succeed(connections: &mut [Connection]) {
+    let statuses = connections
+        .iter_mut()
+        .map(|client| client.response().status);
+    let failures: Vec<_> = statuses.filter(|status| *status != 200).collect();
+    assert!(failures.is_empty(), "{failures:?}");
+}
+
+/// Keeps this many connections busy for several requests each.
+fn assert_keep_alive_clients_succeed(node: &Node, count: usize) {
+    let mut clients = burst(node, count, KEEP_ALIVE);
+    for _ in 0..3 {
+        for client in &mut clients {
+            assert_eq!(client.response().status, 200);
+            client.send(KEEP_ALIVE);
+        }
+    }
+    assert_all_succeed(&mut clients);
+}
+
+#[test]
+fn more_clients_than_the_node_has_connections_are_served() {
+    let node = start(&[]);
+    assert_all_succeed(&mut burst(&node, MANY, CLOSE));
+}
+
+#[test]
+fn busy_keep_alive_connections_may_fill_the_node() {
+    let node = start(&[]);
+    let limit = node.metric("troop_connections_limit") as usize;
+    assert_keep_alive_clients_succeed(&node, limit - 2);
+}
+
+/// Sends more requests than the node has connections to upstreams, on few connections.
+fn assert_http2_streams_succeed(node: &Node) {
+    http2::run(async {
+        let mut connections = Vec::new();
+        for _ in 0..3 {
+            connections.push(Frames::open(node.proxy.address).await);
+        }
+        for connection in &mut connections {
+            let requests = (0..100).flat_map(|stream| http2::get(2 * stream + 1, "/healthy"));
+            connection.send(requests.collect::<Vec<_>>()).await;
+        }
+
+        for connection in &mut connections {
+            for _ in 0..100 {
+                let response = connection.until(|frame| frame.kind == HEADERS).await;
+                assert_eq!(response.status(), "200");
+            }
+        }
+    });
+}
+
+#[test]
+fn http2_streams_wait_for_upstream_connections() {
+    assert_http2_streams_succeed(&start(&[]));
+}
+
+#[test]
+fn calls_of_plugins_wait_for_connections() {
+    let node = start(&[]);
+    let config = json!({"url": healthy_upstream().url(), "timeout": 600_000});
+    let plugin = json!({"name": "forward-auth", "config": config});
+    node.admin.add("/routes/healthy/plugins", plugin);
+    assert_http2_streams_succeed(&node);
+}
+
+#[test]
+fn slow_uploads_in_temporary_files_wait_for_upstream_connections() {
+    let node = start(&[("request_buffer_memory", "64k")]);
+    let count = node.metric("troop_connections_limit") as usize * 8 / 10;
+    let head = "POST /healthy HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let start = format!("{head}9000\r\n{}\r\n", "x".repeat(0x9000));
+    let mut clients = burst(&node, count, &start);
+
+    // The uploads take longer than a service may go without progress.
+    for _ in 0..3 {
+        std::thread::sleep(Duration::from_secs(1));
+        assert_eq!(node.proxy.get("/healthy").status, 200);
+    }
+    for client in &mut clients {
+        client.send("0\r\n\r\n");
+    }
+    assert_all_succeed(&mut clients);
+}
+
+#[test]
+fn a_mirror_that_hangs_gives_up_its_connections() {
+    let node = start(&[]);
+    let config = json!({"mirrors": [{"service": "hanging"}], "timeout": 600_000});
+    let plugin = json!({"name": "request-mirror", "config": config});
+    node.admin.add("/routes/healthy/plugins", plugin);
+
+    assert_keep_alive_clients_succeed(&node, 100);
+    wait_for("copies are canceled", || {
+        assert_all_succeed(&mut burst(&node, 100, CLOSE));
+        let held = r#"{resource="upstream_connections",service="hanging"}"#;
+        node.metric(&format!("troop_service_resources_held{held}")) < 100.0
+    });
+}
+
+#[test]
+fn a_burst_for_a_hanging_service_is_rejected_and_other_services_are_served() {
+    let node = start(&[("nginx_worker_processes", "1")]);
+    let mut flood = burst(&node, MANY, "GET /hanging HTTP/1.1\r\nHost: a\r\n\r\n");
+
+    assert_all_succeed(&mut burst(&node, 30, CLOSE));
+    let last = flood.last_mut().expect("connections");
+    assert_eq!(last.response().status, 503);
+}
