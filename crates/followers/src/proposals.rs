@@ -24,9 +24,11 @@ pub const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The parts of a change that depend on what a follower has.
 #[derive(Debug, Default)]
 pub struct Proposal {
-    /// The plugins that a follower must have enabled.
+    /// The plugins that a follower must have. One that has them enabled needn't be asked.
     pub plugins: Vec<String>,
-    /// The encoded rows whose secrets a follower must be able to resolve.
+    /// Whether the change concerns secrets, about which every follower has to be asked.
+    pub has_secrets: bool,
+    /// The encoded rows that a follower checks.
     rows: Vec<u8>,
 }
 
@@ -39,20 +41,22 @@ impl Proposal {
         rows::write(edit.entity().name, edit.id(), row, &mut self.rows);
     }
 
-    /// Whether followers have to be asked. Their plugins are known from their greetings.
     pub fn has_rows(&self) -> bool {
         !self.rows.is_empty()
     }
 
     /// For another member.
     pub fn encode(&self) -> Bytes {
-        with_head(&self.plugins, &self.rows)
+        with_head(&(&self.plugins, self.has_secrets), &self.rows)
     }
 
     pub fn decode(body: &Bytes) -> Result<Self, WireError> {
-        let (plugins, rows) = split_head(body)?;
-        let rows = rows.into();
-        Ok(Self { plugins, rows })
+        let ((plugins, has_secrets), rows) = split_head::<(Vec<String>, bool)>(body)?;
+        Ok(Self {
+            plugins,
+            has_secrets,
+            rows: rows.into(),
+        })
     }
 }
 
@@ -106,12 +110,8 @@ async fn check(
     call: Bytes,
 ) -> Result<(), CallError> {
     let enabled = &follower.node.plugins;
-    if let Some(name) = proposal.plugins.iter().find(|name| !enabled.contains(name)) {
-        let reason = format!("the plugin {name} is not enabled");
-        return Err(CallError::Refused(reason));
-    }
-
-    if proposal.has_rows() {
+    let may_lack_plugin = proposal.plugins.iter().any(|name| !enabled.contains(name));
+    if may_lack_plugin || proposal.has_secrets {
         follower.call(CHECK, call, CHECK_TIMEOUT).await?;
     }
     Ok(())

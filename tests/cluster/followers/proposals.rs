@@ -8,12 +8,28 @@ use crate::{publish, ready, status};
 
 #[test]
 fn a_global_plugin_is_only_rejected_if_most_followers_lack_it() {
-    let (member, address) = member(&[]);
+    let folder = Folder::create();
+    std::fs::create_dir_all(folder.path("kong/plugins/guard")).expect("a folder");
+    folder.write(
+        "kong/plugins/guard/handler.lua",
+        "return {PRIORITY = 1, VERSION = '1', access = function() kong.response.exit(403) end}",
+    );
+    folder.write(
+        "kong/plugins/guard/schema.lua",
+        "return {name = 'guard', fields = {{config = {type = 'record', fields = {}}}}}",
+    );
+    let path = folder.path("?.lua");
+    let custom = [("plugins", "bundled,guard"), ("lua_package_path", &*path)];
+
+    let (member, address) = member(&custom);
     publish(&member, "orders", &Upstream::start("from upstream"));
     let settings = [READ_ONLY, ("plugins", "acl"), ("node_name", "edge")];
     let _lacking = follower(&[address], &settings);
 
-    let plugin = json!({"name": "key-auth"});
+    // A follower also runs the bundled plugins that it hasn't enabled.
+    member.add_plugin("key-auth", json!({}));
+
+    let plugin = json!({"name": "guard"});
     let batch = json!({"requests": [{"method": "POST", "path": "/plugins", "body": plugin}]});
     for (path, body) in [
         ("/plugins", &plugin),
@@ -25,14 +41,11 @@ fn a_global_plugin_is_only_rejected_if_most_followers_lack_it() {
             .post(path, body.clone())
             .expect(400)
             .to_string();
-        assert!(
-            rejection.contains("edge: the plugin key-auth is not enabled"),
-            "{rejection}"
-        );
+        assert!(rejection.contains("edge: guard"), "{rejection}");
     }
     member.admin.add("/routes/orders/plugins", plugin.clone());
 
-    let _healthy = follower(&[address], &[READ_ONLY]);
+    let _healthy = follower(&[address], &[custom[0], custom[1], READ_ONLY]);
     member.admin.add("/plugins", plugin);
 }
 
@@ -54,11 +67,18 @@ fn a_vault_must_keep_the_secrets_that_followers_use() {
     });
 
     member.admin.add("/vaults", vault("OLD_"));
-    member.add_plugin("session", json!({"secret": "{vault://team/secret}"}));
+    let session = member.add_plugin("session", json!({"secret": "{vault://team/secret}"}));
     let rejection = member
         .admin
         .patch("/vaults/team", vault("NEW_"))
         .expect(400);
     assert!(rejection.to_string().contains("NEW_SECRET"), "{rejection}");
     assert!(ready(&follower));
+
+    // A vault can go together with the last plugin that uses it.
+    let plugin = format!("/plugins/{}", session["id"].as_str().expect("an ID"));
+    let paths = [plugin.as_str(), "/vaults/team"];
+    let requests = paths.map(|path| json!({"method": "DELETE", "path": path}));
+    let batch = json!({ "requests": requests });
+    member.admin.post("/batch", batch).expect(200);
 }

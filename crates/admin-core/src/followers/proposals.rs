@@ -18,6 +18,8 @@ use crate::context::AdminContext;
 pub const FORCE_HEADER: &str = "X-Cluster-Force";
 
 const VAULTS: &str = "vaults";
+/// The entities that can refer to secrets.
+const REFERRING: [&str; 2] = ["plugins", "certificates"];
 
 /// Fails if more followers are unable to run the change than able. If the change is invalid, its
 /// authority will say so.
@@ -37,11 +39,11 @@ pub async fn check(
     let Ok(proposal) = planned.await else {
         return Ok(());
     };
-    if proposal.plugins.is_empty() && !proposal.has_rows() {
+    if !proposal.has_rows() {
         return Ok(());
     }
 
-    let limit = if proposal.has_rows() {
+    let limit = if proposal.has_secrets {
         CHECK_TIMEOUT
     } else {
         Duration::ZERO
@@ -91,27 +93,51 @@ fn may_concern_followers(change: &Change) -> bool {
 
 fn proposal(before: &Catalog, plan: &Plan) -> Proposal {
     let mut proposal = Proposal::default();
+    let mut replaced = Vec::new();
+
     for edit in &plan.edits {
-        let entity = edit.entity().name;
-        match edit {
-            _ if entity == VAULTS => proposal.add(edit),
-            Edit::Put(row) if entity == PluginRow::entity().name && is_global_guard(row) => {
-                // A plugin that followers already lack doesn't prevent changes.
-                let former = before.get(entity, &row.id);
-                if former.is_none_or(|former| !is_global_guard(former)) {
-                    proposal.plugins.extend(row.name());
-                }
-                if row.text().contains("{vault://") {
-                    proposal.add(edit);
-                }
-            }
-            Edit::Put(_) | Edit::Remove(..) => {}
+        let (entity, id) = (edit.entity(), edit.id());
+        let former = before.get(entity.name, &id);
+        let was_guard = former.is_some_and(|former| is_global_guard(former));
+        let used_secret =
+            REFERRING.contains(&entity.name) && former.is_some_and(|former| has_reference(former));
+        let guard = match edit {
+            Edit::Put(row) if is_global_guard(row) => Some(row),
+            _ => None,
+        };
+
+        // A plugin that followers already lack doesn't prevent changes.
+        let new_guard = guard.filter(|_| !was_guard);
+        let has_secrets = entity.name == VAULTS || guard.is_some_and(|row| has_reference(row));
+        if has_secrets || new_guard.is_some() {
+            proposal
+                .plugins
+                .extend(new_guard.and_then(|row| row.name()));
+            proposal.has_secrets |= has_secrets;
+            proposal.add(edit);
+        } else if was_guard || used_secret {
+            replaced.push(Edit::Remove(entity, id));
+        }
+    }
+
+    // Followers must not judge by the rows that the change edits or deletes, such as a plugin that
+    // is deleted together with its vault.
+    if proposal.has_rows() {
+        for removal in &replaced {
+            proposal.add(removal);
         }
     }
     proposal
 }
 
+fn has_reference(row: &Row) -> bool {
+    row.text().contains("{vault://")
+}
+
 fn is_global_guard(row: &Row) -> bool {
+    if row.schema.name != PluginRow::entity().name {
+        return false;
+    }
     let plugin = row.typed::<PluginRow>();
     plugin.is_some_and(|plugin| guards_all_requests(&plugin))
 }

@@ -41,7 +41,10 @@ async fn check(configuration: CatalogHandle, edits: Vec<Edit>) -> Result<(), Str
 
     let unresolved = unresolved(&configuration.catalog().edited(&edits), &edits);
     if unresolved.is_empty() {
-        return Err(error.message);
+        // The hint names the plugin.
+        let hints = error.hints.into_iter().map(|(_, hint)| hint);
+        let texts: Vec<String> = hints.chain([error.message]).collect();
+        return Err(texts.join(": "));
     }
     Err(format!("cannot resolve {}", unresolved.join("; ")))
 }
