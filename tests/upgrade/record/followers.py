@@ -6,7 +6,9 @@ The member is the single node that `record.py --embedded` has recorded, so the c
 
 import argparse
 import json
+import re
 import tempfile
+import uuid
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -62,6 +64,14 @@ def check_copy(node: Gateway, requests: list[Any]) -> None:
         assert response.status == sent["status"] and set(sent["added"]) <= set(response.headers), f"{sent}: {response}"
 
 
+def restore_data_id(work: Path) -> None:
+    """The member was packed before it saved the ID of its data. Without that, it would be another member to its followers."""
+    found = re.search(rb'"writes":\[\[("[-0-9a-f]{36}")', (work / "follower/follower/data/troop.redb").read_bytes())
+    assert found, "the follower's note doesn't name its member's data"
+    name = uuid.uuid5(uuid.NAMESPACE_OID, "ID of the data for followers")
+    (work / f"member/cache/{name}.json").write_bytes(found[1])
+
+
 def check(options: argparse.Namespace, work: Path) -> None:
     recording = json.loads((options.folder / "followers.json").read_text())
     address = recording["address"]
@@ -73,7 +83,9 @@ def check(options: argparse.Namespace, work: Path) -> None:
             check_copy(nodes[-1], recording[kind]["requests"])
             assert status_with_key(nodes[-1]) == 200
 
-        upgraded = running.enter_context(member(options, work, address).running())
+        stopped = member(options, work, address)
+        restore_data_id(work)
+        upgraded = running.enter_context(stopped.running())
         upgraded.call("DELETE", "/consumers/app/key-auth/key")
         wait_for("the followers reject a revoked key", lambda: all(status_with_key(node) == 401 for node in nodes))
 
