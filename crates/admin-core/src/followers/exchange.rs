@@ -8,7 +8,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -26,7 +26,8 @@ use troop_followers::endpoints::{
 use troop_followers::limits::FollowerLimits;
 use troop_followers::{ConnectedFollower, Followers, MemberLink};
 use troop_plugin::Services;
-use troop_runtime::services::quota::Quota;
+use troop_runtime::services::counters::Moment;
+use troop_runtime::services::quota::{Quota, set_window_offset};
 use troop_runtime::services::usage::{LastUse, UsageReport, hour};
 use troop_settings::value::Role;
 use uuid::Uuid;
@@ -170,22 +171,21 @@ pub(super) fn proxying_nodes(context: &AdminContext, own: &Followers) -> usize {
     followers + overview.map_or(1, |overview| overview.status.members.len().max(1))
 }
 
-/// Makes this follower use its member's time for windows and expiry, if its own is certainly wrong.
+/// Makes this follower use its member's time for rate limits, if its own certainly differs.
 /// The member has read its clock at some point of the `round_trip` that has just ended.
-fn correct_clock(member_time: u64, round_trip: Duration) {
+fn align_windows(member_time: u64, round_trip: Duration) {
     let midway = SystemTime::now() - round_trip / 2;
-    let error = Duration::from_millis(member_time.abs_diff(clock::unix_millis(midway)));
+    let error = Duration::from_millis(member_time.abs_diff(Moment::from(midway).0));
     if error <= MAX_CLOCK_OFFSET + round_trip / 2 {
         return;
     }
 
-    let own_time = midway.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let behind_ms = (member_time as i64).saturating_sub(own_time.as_millis() as i64);
+    let behind_ms = (member_time as i64).saturating_sub(clock::unix_millis(midway) as i64);
     tracing::warn!(
         behind_ms,
-        "this follower's time differs from its member's; using the member's"
+        "this follower's time differs from its member's; rate limits use the member's"
     );
-    clock::correct(behind_ms);
+    set_window_offset(behind_ms);
 }
 
 /// The last uses that a follower hasn't sent yet.
@@ -314,7 +314,7 @@ impl MemberExchange {
         match news {
             Ok(news) => {
                 if let Some(time) = news.time {
-                    correct_clock(time, sent.elapsed());
+                    align_windows(time, sent.elapsed());
                 }
                 self.apply(news).await;
             }

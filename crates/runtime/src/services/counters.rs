@@ -22,6 +22,7 @@ use troop_base::eviction::{self, EvictionCandidate};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::services::mailbox::Mailbox;
+use crate::services::quota::window_offset;
 
 /// Number of shards: enough to avoid contention and to sweep each one quickly.
 const SHARDS: usize = 256;
@@ -82,7 +83,7 @@ pub struct Moment(pub u64);
 
 impl From<SystemTime> for Moment {
     fn from(time: SystemTime) -> Self {
-        Self(clock::unix_millis(time))
+        Self(clock::unix_millis(time).saturating_add_signed(window_offset()))
     }
 }
 

@@ -7,9 +7,22 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use crate::services::counters::{CounterKey, Moment};
+
+static WINDOW_OFFSET: AtomicI64 = AtomicI64::new(0);
+
+/// Shifts each [`Moment`] by this many milliseconds, so that a follower has its member's windows.
+/// The expiry of clients' credentials doesn't follow, as the member's clock may be the wrong one.
+pub fn set_window_offset(millis: i64) {
+    WINDOW_OFFSET.store(millis, Ordering::Relaxed);
+}
+
+pub(super) fn window_offset() -> i64 {
+    WINDOW_OFFSET.load(Ordering::Relaxed)
+}
 
 /// A window of a limit. Its name is the same on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
