@@ -141,11 +141,14 @@ fn wait_for_member(follower: &Node) {
 }
 
 fn wait_for_number_of_nodes(follower: &Node, number: usize) {
-    wait_for("the follower has saved the number of nodes", || {
+    wait_for("the follower knows the number of nodes", || {
         let files = std::fs::read_dir(follower.prefix().join("cache"));
         let texts = files.into_iter().flatten().flatten();
         let mut texts = texts.filter_map(|file| std::fs::read_to_string(file.path()).ok());
-        texts.any(|text| text == number.to_string())
+
+        // A follower assumes two nodes at first, and only saves a change.
+        let saved = texts.find_map(|text| text.parse::<usize>().ok());
+        saved.unwrap_or(2) == number
     });
 }
 
