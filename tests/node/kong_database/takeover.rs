@@ -154,7 +154,7 @@ fn a_job_without_the_custom_plugins_leaves_the_takeover_to_the_nodes() {
 fn import_open_route(kong: &UsedByKong) -> Output {
     let service = json!({"name": "seed", "url": kong.upstream.url(), "routes": [{"paths": ["/"]}]});
     let document = json!({"_format_version": "3.0", "services": [service]});
-    kong.folder.write("seed.json", &document.to_string());
+    kong.folder.write("seed.json", document.to_string());
     kong.run(
         &["config", "db_import", &kong.folder.path("seed.json")],
         &[],

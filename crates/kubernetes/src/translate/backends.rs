@@ -23,9 +23,6 @@ const EXTERNAL_NAME: &str = "ExternalName";
 /// How many intermediate certificates a BackendTLSPolicy allows, unless an annotation says it.
 const POLICY_VERIFY_DEPTH: u8 = 8;
 
-/// ingress-nginx makes three attempts by default.
-pub const NGINX_RETRIES: u32 = 2;
-
 /// What the names of the gateway's container ports start with, other than the proxy's.
 const PROTECTED_PORT_NAMES: [&str; 4] = ["admin", "cluster", "manager", "status"];
 
@@ -34,7 +31,6 @@ const PROTECTED_PORT_NAMES: [&str; 4] = ["admin", "cluster", "manager", "status"
 pub struct BackendVariant {
     pub protocol: Option<&'static str>,
     pub cookie: Option<SessionCookie>,
-    pub retries: Option<u32>,
 }
 
 /// The cookie that keeps a client on its pod.
@@ -121,11 +117,6 @@ impl<'a> Pass<'a> {
             fields.insert("protocol".to_owned(), protocol.into());
         }
 
-        if let Some(retries) = variant.retries {
-            suffix += &format!(".retries-{retries}");
-            fields.insert("retries".to_owned(), retries.into());
-        }
-
         if let Some(cookie) = &variant.cookie {
             suffix += &format!(".{}", cookie.label(service, port));
             let upstream = self.add_upstream_with(service, spec, port, Some(cookie))?;
@@ -186,8 +177,10 @@ impl<'a> Pass<'a> {
             }
         }
 
-        if self.options.nginx_annotations && fields["retries"].is_null() {
-            fields["retries"] = NGINX_RETRIES.into();
+        if fields["retries"].is_null()
+            && let Some(retries) = self.nginx_retries(&service.id)
+        {
+            fields["retries"] = retries.into();
         }
 
         fields["name"] = format!("{namespace}.{name}.{number}{variant}").into();

@@ -45,6 +45,8 @@ pub struct RouteState<'a> {
     rules: AHashMap<&'a str, Vec<HostRule<'a>>>,
     /// Empty unless the annotations of ingress-nginx are followed.
     nginx_hosts: AHashMap<&'a str, NginxHost<'a>>,
+    /// The lowest number of retries that the Ingresses of each Service ask for.
+    nginx_retries: AHashMap<ObjectRef, u32>,
     plugin_uses: OnceCell<annotated_plugins::PluginUses<'a>>,
 }
 
@@ -249,6 +251,7 @@ impl<'a> Pass<'a> {
             let hosts = self.routes.rules.iter();
             let hosts = hosts.map(|(host, rules)| (*host, NginxHost::of(rules)));
             self.routes.nginx_hosts = hosts.collect();
+            self.survey_retries(ingresses);
         }
     }
 

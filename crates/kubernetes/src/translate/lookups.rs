@@ -60,6 +60,11 @@ impl TrackedObjects {
         self.all.in_namespace(kind, namespace)
     }
 
+    /// Notes that the current part depends on all objects of a kind in a namespace.
+    pub fn note_namespace(&self, kind: Kind, namespace: &str) {
+        self.note(kind, namespace, "");
+    }
+
     pub fn start_noting(&self) {
         self.noted.replace(Some(Vec::new()));
     }

@@ -5,9 +5,12 @@ use troop_plugin::{Purpose, registry};
 use uuid::Uuid;
 
 use super::{Draft, Source};
+use crate::objects::Body;
 use crate::problem::{Checked, Fault, require_none};
 use crate::translate::backends::BackendVariant;
-use crate::translate::nginx::effects::{AnnotatedPlugin, FILTERS, HttpsRedirect, NginxEffects};
+use crate::translate::nginx::effects::{
+    AnnotatedPlugin, FILTERS, HttpsRedirect, NginxEffects, retries_of,
+};
 use crate::translate::nginx::hosts::NginxHost;
 use crate::translate::nginx::{NginxAnnotations, field};
 use crate::translate::rows::row_id;
@@ -67,6 +70,36 @@ impl<'a> Pass<'a> {
     /// Whether one Ingress may decide how another one's paths on the same host are served.
     fn may_decide_for(&self, deciding: &ObjectRef, other: &Object) -> bool {
         deciding.namespace == other.id.namespace || self.options.trusts(&deciding.namespace)
+    }
+
+    /// The Ingresses of a Service share its retries. A service of its own would take an Ingress
+    /// away from the plugins that the operator has added to the shared one.
+    pub(super) fn survey_retries(&mut self, ingresses: &[&Object]) {
+        for ingress in ingresses {
+            let Body::Ingress(spec) = &ingress.body else {
+                continue;
+            };
+            let paths = spec.rules.iter().flat_map(|rule| &rule.http.paths);
+            let backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
+
+            let retries = retries_of(ingress);
+            for backend in backends.filter_map(|backend| backend.service.as_ref()) {
+                let id = ObjectRef::new(Kind::Service, &ingress.id.namespace, &backend.name);
+                let lowest = self.routes.nginx_retries.entry(id).or_insert(retries);
+                *lowest = retries.min(*lowest);
+            }
+        }
+    }
+
+    /// The retries for a Service that Ingresses name, if their annotations are followed.
+    pub(in crate::translate) fn nginx_retries(&self, service: &ObjectRef) -> Option<u32> {
+        if self.options.nginx_annotations {
+            // The routes of Gateways can use the same service.
+            self.objects
+                .note_namespace(Kind::Ingress, &service.namespace);
+            self.objects.note_namespace(Kind::IngressClass, "");
+        }
+        self.routes.nginx_retries.get(service).copied()
     }
 
     pub(super) fn backend_variant(&self, source: &Source, draft: &Draft) -> BackendVariant {

@@ -7,13 +7,15 @@ use troop_http::syntax::is_token;
 use super::table::{ANNOTATIONS, Concern, Handling};
 use super::{NginxAnnotations, field};
 use crate::problem::Fault;
-use crate::translate::backends::{BackendVariant, NGINX_RETRIES, SessionCookie};
+use crate::translate::backends::{BackendVariant, SessionCookie};
 use crate::{Object, Reason};
 
 /// The plugin that several annotations share, each with its own filters.
 pub const FILTERS: &str = "route-filters";
 
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;
+/// ingress-nginx makes three attempts by default.
+const DEFAULT_RETRIES: u32 = 2;
 const DEFAULT_COOKIE: &str = "INGRESSCOOKIE";
 const DEFAULT_CORS_METHODS: &str = "GET,PUT,POST,DELETE,PATCH,OPTIONS";
 const DEFAULT_CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,\
@@ -213,15 +215,26 @@ pub fn timeouts(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOp
     Ok((!config.is_empty()).then_some(Value::Object(config)))
 }
 
+/// Only validates the annotations, as their effect depends on the Service's other Ingresses.
 pub fn retries(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    read_retries(nginx, effects);
+    Ok(None)
+}
+
+/// How often an Ingress wants a failed request to be retried.
+pub fn retries_of(ingress: &Object) -> u32 {
+    read_retries(NginxAnnotations(ingress), &mut NginxEffects::default())
+}
+
+fn read_retries(nginx: NginxAnnotations, effects: &mut NginxEffects) -> u32 {
     const TRIES: &str = "proxy-next-upstream-tries";
 
     let mut retries = match nginx.number(TRIES) {
-        Ok(None) => NGINX_RETRIES,
+        Ok(None) => DEFAULT_RETRIES,
         Ok(Some(attempts @ 1..)) => MAX_RETRIES.min(attempts - 1),
         _ => {
             effects.warn(TRIES, "has no effect; expected a number above 0");
-            NGINX_RETRIES
+            DEFAULT_RETRIES
         }
     };
 
@@ -236,9 +249,7 @@ pub fn retries(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOpt
              conditions for all Ingresses",
         ),
     }
-
-    effects.backend.retries = Some(retries).filter(|retries| *retries != NGINX_RETRIES);
-    Ok(None)
+    retries
 }
 
 pub fn request_buffering(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {

@@ -340,7 +340,11 @@ fn requests_get_as_many_attempts_as_with_ingress_nginx() {
         let cluster = following([web]);
         cluster.assert_no_problems();
         assert_eq!(cluster.row("services")["retries"], retries);
+        assert_eq!(cluster.row("services")["name"], "shop.a.80");
     }
+
+    let once = ingress("once", &["Prefix shop.test/b a"]).nginx("proxy-next-upstream", "off");
+    assert_eq!(following([web(), once]).row("services")["retries"], 0);
 
     let annotated = following([web(), service("a").with("retries", "7")]);
     assert_eq!(annotated.row("services")["retries"], 7);
