@@ -516,12 +516,12 @@ impl AdminUser {
         )
     }
 
-    /// Whether the user may send GET requests to this path.
+    /// Whether the user may send GET requests to this path. Further team roles don't count, as they
+    /// only open it for their own entities.
     pub fn may_get(&self, path: &[&str]) -> bool {
         let segments = path.iter().filter(|segment| !segment.is_empty());
-        let named: Vec<NamedSegment> = segments.map(|name| vec![(*name).to_owned()]).collect();
-        self.permissions.permits(AdminAction::Read, &named)
-            || self.team.as_ref().is_some_and(|team| team.may_get(path))
+        let path: Vec<NamedSegment> = segments.map(|name| vec![(*name).to_owned()]).collect();
+        self.permissions.permits(AdminAction::Read, &path)
     }
 
     /// Whether the user may read at least some entities of this kind.
