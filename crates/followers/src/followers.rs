@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -165,6 +166,7 @@ pub struct Followers {
     pub(crate) is_in_doubt: AtomicBool,
     calls: RwLock<HashMap<&'static str, CallHandler>>,
     notices: RwLock<HashMap<&'static str, NoticeHandler>>,
+    join_listeners: RwLock<Vec<Listener>>,
     leave_listeners: RwLock<Vec<Listener>>,
 }
 
@@ -178,6 +180,7 @@ impl Followers {
             is_in_doubt: AtomicBool::new(false),
             calls: RwLock::default(),
             notices: RwLock::default(),
+            join_listeners: RwLock::default(),
             leave_listeners: RwLock::default(),
         }
     }
@@ -205,6 +208,11 @@ impl Followers {
         self.notices.write().insert(topic, Arc::new(handler));
     }
 
+    /// Calls `listener` for each new connection, before anything of it is handled.
+    pub fn on_join(&self, listener: impl Fn(&Arc<ConnectedFollower>) + Send + Sync + 'static) {
+        self.join_listeners.write().push(Arc::new(listener));
+    }
+
     /// Calls `listener` when a connection has ended. The follower may still be serving.
     pub fn on_leave(&self, listener: impl Fn(&Arc<ConnectedFollower>) + Send + Sync + 'static) {
         self.leave_listeners.write().push(Arc::new(listener));
@@ -224,6 +232,23 @@ impl Followers {
         for follower in self.connected() {
             follower.notify(topic, body.clone());
         }
+    }
+
+    /// Calls all connected followers at once, and waits at most `limit` for their responses.
+    pub async fn call_all(
+        &self,
+        topic: &str,
+        body: &Bytes,
+        limit: Duration,
+    ) -> Vec<(Arc<ConnectedFollower>, Result<Bytes, CallError>)> {
+        let followers = self.connected();
+        let mut calls = Vec::with_capacity(followers.len());
+        for follower in &followers {
+            calls.push(follower.call(topic, body.clone(), limit));
+        }
+
+        let responses = join_all(calls).await;
+        followers.into_iter().zip(responses).collect()
     }
 
     /// The followers that are connected or have left recently, in the order of their IDs. Each is
@@ -291,6 +316,7 @@ impl Followers {
     pub(crate) fn clear_handlers(&self) {
         self.calls.write().clear();
         self.notices.write().clear();
+        self.join_listeners.write().clear();
         self.leave_listeners.write().clear();
     }
 
@@ -299,6 +325,10 @@ impl Followers {
         lists
             .connected
             .insert(follower.number, Arc::clone(follower));
+        drop(lists);
+
+        let listeners = self.join_listeners.read().clone();
+        listeners.iter().for_each(|listener| listener(follower));
     }
 
     pub(crate) fn remove(&self, follower: &Arc<ConnectedFollower>, reason: String) {
