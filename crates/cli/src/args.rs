@@ -372,7 +372,7 @@ pub enum ChangesCommand {
         #[command(flatten)]
         node: NodeAccess,
     },
-    /// List, apply or discard the changes that PostgreSQL has lost, for example in a restore.
+    /// List, apply or discard the changes that PostgreSQL has lost, or that only followers have.
     Lost(super::lost_changes::LostOptions),
 }
 

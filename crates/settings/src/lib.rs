@@ -595,6 +595,11 @@ impl Settings {
             }
             Some(_) if name == "cluster_max_isolation" && self.is_follower() => None,
             Some(_)
+                if name == "cluster_name" && (self.is_follower() || self.accepts_followers()) =>
+            {
+                None
+            }
+            Some(_)
                 if matches!(name, sign_in::AUTH_CONF | sign_in::SESSION_CONF)
                     && self.identity_provider().is_none() =>
             {

@@ -149,8 +149,8 @@ settings! {
     /// doesn't start if it can't carry something over that isn't named here. `troop check` lists
     /// the names.
     accept_losses: Vec<String> = "" [live];
-    /// Path of your template for Kong's nginx configuration, as with `--nginx-conf`. Troop only
-    /// reads it to find losses and the variables of `set` directives.
+    /// Path of your template for Kong's nginx configuration, as with `--nginx-conf`. Troop applies
+    /// the directives in it that it has an equivalent for, and looks for losses.
     nginx_template: Option<PathBuf> = "" [live];
 
     // Listeners.
