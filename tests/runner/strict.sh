@@ -3,11 +3,12 @@
 # and its tests only find the programs that every Linux with Rust has.
 #   tests/runner/strict.sh ./test
 set -euo pipefail
-runner=$(dirname "$(realpath "$0")")
+cd "$(dirname "$0")/../.."
+runner=$PWD/tests/runner
 PATH=$PATH:${CARGO_HOME:-${HOME-}/.cargo}/bin
 
 export TEST_PROFILE=optimized
-. "$runner/build.sh"
+. tests/runner/build.sh
 
 BASIC_PROGRAMS=$(mktemp -d)
 trap 'rm -rf "$BASIC_PROGRAMS"' EXIT
