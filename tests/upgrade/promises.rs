@@ -33,6 +33,8 @@ fn assert_same(released: &Layout, current: &Layout) {
         let kind = line.split(['.', ':']).next().unwrap_or_default();
         released.0.contains(&format!("{kind}: object")) && !line.starts_with("change.rows.")
     });
+    // Followers ignore unknown fields in the note of their copy. `messages` compares those.
+    new.retain(|line| !line.starts_with("follower."));
     assert!(
         gone.is_empty() && new.is_empty(),
         "the last release can't read this; see docs/internals/formats.md\n\

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records the copy and the token of each kind of follower, or checks that a later program still uses them.
 
-The member is the single node that `record.py --embedded` has recorded, so the copies have every plugin.
+The member starts as the single node that `record.py --embedded` has recorded, so the copies have every plugin.
 """
 
 import argparse
@@ -22,7 +22,6 @@ MEMBER_PORT = PORT + 1
 
 
 def member(options: argparse.Namespace, work: Path, address: str) -> Gateway:
-    unpack(options.folder / "embedded.tar.gz", work / "member")
     secrets = {setting: f"a-secret-that-is-only-for-the-recorded-{kind}" for kind, (setting, _) in KINDS.items()}
     return Gateway(options.program.resolve(), work / "member", SETTINGS | secrets | {"cluster_listen": f"{address}:{MEMBER_PORT}"})
 
@@ -39,6 +38,7 @@ def status_with_key(node: Gateway) -> int:
 def record(options: argparse.Namespace, work: Path) -> None:
     address = loopback_address()
     tokens: Strings = {}
+    unpack(options.folder / "embedded.tar.gz", work / "member")
     with serving(address, Upstream), member(options, work, address).running() as node:
         node.call("PATCH", "/upstreams/pool/targets/127.0.0.1:9", {"target": f"{address}:{PORT}"})
         plugins = scenario.plugins(node)
@@ -47,6 +47,7 @@ def record(options: argparse.Namespace, work: Path) -> None:
             with follower(options, work, address, kind, tokens[kind]).running() as following:
                 assert status_with_key(following) == 200
             pack(following, options.folder / f"{kind}.tar.gz")
+    pack(node, options.folder / "member.tar.gz")
 
     # These are the responses after a restart without the member.
     recording: dict[str, Any] = {"address": address}
@@ -73,6 +74,7 @@ def check(options: argparse.Namespace, work: Path) -> None:
             check_copy(nodes[-1], recording[kind]["requests"])
             assert status_with_key(nodes[-1]) == 200
 
+        unpack(options.folder / "member.tar.gz", work / "member")
         upgraded = running.enter_context(member(options, work, address).running())
         upgraded.call("DELETE", "/consumers/app/key-auth/key")
         wait_for("the followers reject a revoked key", lambda: all(status_with_key(node) == 401 for node in nodes))
