@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use actix_web::rt::SystemRunner;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use support::{Client, JSON};
@@ -13,11 +14,12 @@ use troop_catalog::Catalog;
 
 use crate::in_memory::{InMemoryNode, context};
 
-/// Serves the Admin API while `client` runs, and then stops it. Returns whether its thread ended.
+/// Serves the Admin API while `client` runs, and then stops it. Returns whether its thread ended,
+/// and the runtime, which waits for that thread when it is dropped.
 fn serve(
     prepare: impl FnOnce(&mut troop_admin_core::context::AdminContext),
     client: impl FnOnce(Client) + Send + 'static,
-) -> bool {
+) -> (bool, SystemRunner) {
     let mut context = context(
         AdminOptions::default(),
         Arc::new(ArcSwap::from_pointee(Catalog::default())),
@@ -41,9 +43,7 @@ fn serve(
             .expect("the client ends");
         api.stop(Duration::ZERO).await
     });
-    // dropping the system would wait for the thread of the API; a node does not wait either
-    std::mem::forget(system);
-    ended
+    (ended, system)
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn the_admin_api_stops_while_a_request_is_validated() {
     let (entered, enter) = mpsc::channel();
     let (release, released) = mpsc::channel::<()>();
     let (entered, released) = (Mutex::new(entered), Mutex::new(released));
-    let ended = serve(
+    let (ended, _system) = serve(
         |context| {
             context.schemas.find_subschema = Arc::new(move |_, _| {
                 let _ = entered.lock().send(());
