@@ -35,7 +35,8 @@ pub fn build(profile: &str) -> Result<PathBuf> {
         "--message-format",
         "json",
     ]);
-    command.current_dir(root);
+    // The variable would override the profile, which changes what is measured.
+    command.current_dir(root).env_remove("CARGO_INCREMENTAL");
     let built = command
         .stdin(Stdio::null())
         .stderr(Stdio::inherit())

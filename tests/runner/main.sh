@@ -12,7 +12,7 @@ cd "$(dirname "$self")/../.."
 [ "$1" = with ] || unset TROOP CHROMIUM
 case $1 in
     all | rest | only | long) export TEST_PROFILE=optimized ;;
-    *) unset TEST_PROFILE ;;
+    quick) unset TEST_PROFILE ;;
 esac
 . tests/tools/environment.sh
 . tests/runner/build.sh
@@ -131,14 +131,11 @@ check_files() {
     check_with "dpkg-dev rpm" packages in_idle_time ./release "$TROOP"
 }
 
-quick_tests() {
-    # Without rustfmt, ./test goes on. This tells the report.
-    is_left_out format rustfmt || true
-    check "./test" tests/runner/strict.sh ./test
-}
-
 # Tests spend much of their time waiting. Beside each suite, a step that only computes gets the time that is left.
 rest() {
+    # Without rustfmt, ./test goes on. This tells the report.
+    is_left_out format rustfmt || true
+
     start install_and_lint
     step "build the program" "$suites" build_program
     await install_and_lint
@@ -157,7 +154,7 @@ rest() {
 }
 
 all() {
-    in_part rust quick_tests
+    in_part rust check ./test tests/runner/strict.sh ./test
     rest
 }
 
