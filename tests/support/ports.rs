@@ -1,12 +1,16 @@
 //! Free ports of 127.0.0.1 for servers that tests start. No two tests get the same port.
 //!
-//! Each test process reserves blocks of ports by locking a file that all test processes on the
-//! machine share. The blocks are outside the kernel's range of ephemeral ports, so that a server
-//! can be restarted on its port: no other socket gets it in the meantime.
+//! Each test process reserves blocks of ports by binding an abstract Unix socket with the
+//! block's number. Like the ports, these names are shared by all users, and need no files.
+//!
+//! The blocks are outside the kernel's range of ephemeral ports, so that a server can be restarted
+//! on its port: no other socket gets it in the meantime.
 
-use std::fs::{File, TryLockError};
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self as unix, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
 
 /// Above the usual ports of servers.
@@ -23,7 +27,7 @@ struct ReservedPorts {
     /// The unused ports of the last block.
     left: Vec<u16>,
     /// The locks of all blocks.
-    locks: Vec<File>,
+    locks: Vec<UnixDatagram>,
 }
 
 impl ReservedPorts {
@@ -42,25 +46,19 @@ impl ReservedPorts {
     }
 
     fn take_block(&mut self) {
-        let folder = std::env::temp_dir().join("troop-test-ports");
-        std::fs::create_dir_all(&folder).expect("a folder for locks");
         let mut blocks = blocks(&ephemeral());
         // not the blocks of the previous process: its clients may still try to connect
         let start = std::process::id() as usize % blocks.len().max(1);
         blocks.rotate_left(start);
         for block in blocks {
-            let lock = File::options()
-                .create(true)
-                .append(true)
-                .open(folder.join(block.to_string()))
-                .expect("a lock's file");
-            match lock.try_lock() {
-                Ok(()) => {
+            let name = unix::SocketAddr::from_abstract_name(format!("troop-test-ports-{block}"));
+            match UnixDatagram::bind_addr(&name.expect("a short name")) {
+                Ok(lock) => {
                     self.left = (block..block + BLOCK).rev().collect();
                     return self.locks.push(lock);
                 }
-                Err(TryLockError::WouldBlock) => (),
-                Err(TryLockError::Error(error)) => panic!("ports cannot be locked: {error}"),
+                Err(error) if error.kind() == ErrorKind::AddrInUse => (),
+                Err(error) => panic!("ports cannot be locked: {error}"),
             }
         }
         panic!("all ports are taken by other tests");
