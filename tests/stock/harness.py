@@ -1,7 +1,6 @@
 """Starts gateways and other servers on free ports of 127.0.0.1."""
 
 import contextlib
-import fcntl
 import http.client
 import json
 import os
@@ -24,16 +23,17 @@ SYSTEM_AUTHORITIES = {"SSL_CERT_FILE": REPOSITORY / "tests/support/ssl/system-au
 
 def reserved_ports():
     """Reserves blocks of ports with the locks of tests/support/ports.rs."""
-    folder = Path(tempfile.gettempdir(), "troop-test-ports")
-    folder.mkdir(exist_ok=True)
     blocks = list(range(10_000, 30_000, 32))
     random.shuffle(blocks)
     for block in blocks:
-        # stays open until the process ends
-        lock = os.open(folder / str(block), os.O_CREAT | os.O_WRONLY, 0o666)
-        with contextlib.suppress(BlockingIOError):
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            yield from filter(is_free, range(block, block + 32))
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as lock:
+            try:
+                lock.bind(f"\0troop-test-ports-{block}")
+            except OSError:
+                continue
+            # The socket stays open until the process ends.
+            lock.detach()
+        yield from filter(is_free, range(block, block + 32))
 
 
 def is_free(port):
