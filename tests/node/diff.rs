@@ -36,7 +36,14 @@ impl Pipeline {
         for (name, value) in variables {
             command.env(format!("DECK_{name}"), value);
         }
-        output(&mut command)
+
+        // The names of temporary folders are random, so they can contain a short secret by chance.
+        let mut done = output(&mut command);
+        for text in [&mut done.stdout, &mut done.stderr] {
+            *text = text.replace(self.node.prefix_text(), "PREFIX");
+            *text = text.replace(&file, "kong.yml");
+        }
+        done
     }
 
     /// Everything that a successful sync prints.
