@@ -88,9 +88,15 @@ fn kong_start_prints_warnings_about_settings() {
 #[test]
 fn settings_of_postgresql_select_it_unless_database_is_set() {
     let folder = Folder::create();
-    let [unused] = free_ports();
+    let [unused, proxy, admin] = free_ports();
     let port = unused.port().to_string();
-    let settings = [("pg_host", "127.0.0.1"), ("pg_port", &port)];
+    let (proxy, admin) = (proxy.to_string(), admin.to_string());
+    let settings = [
+        ("pg_host", "127.0.0.1"),
+        ("pg_port", &port),
+        ("proxy_listen", &proxy),
+        ("admin_listen", &admin),
+    ];
     for command in [&["migrations", "bootstrap"][..], &["start"]] {
         let failed = kong(&folder, command, &settings);
         kong(&folder, &["stop"], &[]);
