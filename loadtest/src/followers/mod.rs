@@ -2,7 +2,7 @@
 //! limit exactly.
 
 mod joining;
-mod nodes;
+pub mod nodes;
 mod sockets;
 
 use std::collections::BTreeMap;

@@ -38,6 +38,12 @@ pub struct LimitCostOptions {
     /// Number of requests for each policy in a round.
     #[arg(long, default_value_t = 30_000, value_parser = value_parser!(u64).range(1..))]
     requests: u64,
+    /// Sends the requests to this many followers of the cluster, instead of its members.
+    #[arg(long, default_value_t = 0)]
+    followers: usize,
+    /// Number of clients. Fewer clients get higher limits.
+    #[arg(long, default_value_t = CLIENTS, value_parser = value_parser!(u64).range(1..=CLIENTS))]
+    clients: u64,
 }
 
 /// What a request has cost with one policy, in one round.
@@ -45,26 +51,41 @@ pub struct LimitCostOptions {
 struct RequestCost {
     cpu_us: f64,
     switches: f64,
+    segments: f64,
 }
 
-/// The CPU times and the context switches of some processes so far.
-struct UsageReading(Vec<CpuTimes>, u64);
+/// The CPU times and the context switches of some processes so far, and the TCP segments of the
+/// whole network namespace.
+struct UsageReading {
+    cpu: Vec<CpuTimes>,
+    switches: u64,
+    segments: u64,
+}
+
+fn sent_segments() -> Option<u64> {
+    let statistics = std::fs::read_to_string("/proc/net/snmp").ok()?;
+    let mut rows = statistics.lines().filter(|line| line.starts_with("Tcp:"));
+    let mut columns = rows.next()?.split(' ').zip(rows.next()?.split(' '));
+    columns.find(|(name, _)| *name == "OutSegs")?.1.parse().ok()
+}
 
 impl UsageReading {
     fn of(processes: &[u32]) -> Self {
         let pids = processes.iter().copied();
-        Self(
-            pids.clone().map(CpuTimes::of_tree).collect(),
-            pids.map(usage::context_switches).sum(),
-        )
+        Self {
+            cpu: pids.clone().map(CpuTimes::of_tree).collect(),
+            switches: pids.map(usage::context_switches).sum(),
+            segments: sent_segments().unwrap_or(0),
+        }
     }
 
     fn since(&self, before: &Self, requests: u64) -> RequestCost {
-        let pairs = self.0.iter().zip(&before.0);
+        let pairs = self.cpu.iter().zip(&before.cpu);
         let cpu: Duration = pairs.map(|(now, before)| now.since(before)).sum();
         RequestCost {
             cpu_us: cpu.as_secs_f64() * 1e6 / requests as f64,
-            switches: self.1.saturating_sub(before.1) as f64 / requests as f64,
+            switches: self.switches.saturating_sub(before.switches) as f64 / requests as f64,
+            segments: self.segments.saturating_sub(before.segments) as f64 / requests as f64,
         }
     }
 }
@@ -77,29 +98,31 @@ pub async fn compare_with_redis(
 ) -> Result<()> {
     for size in &options.nodes {
         let (redis, port) = start_redis(place).await?;
-        let mut cluster = LimitedCluster::start(place, binary, *size).await?;
-        let processes = [cluster.members.processes(), vec![redis.id()]].concat();
+        let mut cluster = LimitedCluster::start(place, binary, *size, options.followers).await?;
+        let processes = [cluster.processes(), vec![redis.id()]].concat();
 
         for policy in POLICIES {
             let server = json!({"host": "127.0.0.1", "port": port});
-            let config = json!({"minute": 100, "hour": 5_000, "policy": policy, "redis": server});
-            cluster.members.add_limit(policy, config).await?;
-            cluster.send(policy, CLIENTS, CLIENTS).await?;
+            let scale = CLIENTS / options.clients;
+            let config = json!({"minute": 100 * scale, "hour": 5_000 * scale, "policy": policy,
+                "redis": server});
+            cluster.add_limit(policy, config).await?;
+            cluster.send(policy, CLIENTS, options.clients).await?;
         }
         let trips_before = cluster.metrics(&ROUND_TRIPS).await?;
         tokio::time::sleep(AFTERMATH).await;
 
         let mut rounds = Vec::new();
         for _ in 0..options.rounds {
-            rounds.push(measure_round(&mut cluster, &processes, options.requests).await?);
+            rounds.push(measure_round(&mut cluster, &processes, options).await?);
         }
 
         let trips = cluster.metrics(&ROUND_TRIPS).await? - trips_before;
-        report(
-            *size,
-            &rounds,
-            trips / (options.rounds * options.requests) as f64,
-        );
+        say(&format!(
+            "{size} members and {} followers, per request:",
+            options.followers
+        ));
+        report(&rounds, trips / (options.rounds * options.requests) as f64);
     }
     Ok(())
 }
@@ -120,8 +143,10 @@ async fn start_redis(place: &TestBed) -> Result<(ChildProcess, u16)> {
 async fn measure_round(
     cluster: &mut LimitedCluster,
     processes: &[u32],
-    requests: u64,
+    options: &LimitCostOptions,
 ) -> Result<[RequestCost; 3]> {
+    let requests = options.requests;
+
     // The work that follows the requests counts, but not what idle nodes do in that time.
     let before = UsageReading::of(processes);
     tokio::time::sleep(AFTERMATH).await;
@@ -130,7 +155,7 @@ async fn measure_round(
     let mut costs = [RequestCost::default(); 3];
     for (policy, cost) in POLICIES.into_iter().zip(&mut costs) {
         let before = UsageReading::of(processes);
-        let statuses = cluster.send(policy, requests, CLIENTS).await?;
+        let statuses = cluster.send(policy, requests, options.clients).await?;
         ensure!(
             statuses.get(&200) == Some(&requests),
             "not all requests with the policy {policy} got 200: {statuses:?}"
@@ -140,17 +165,18 @@ async fn measure_round(
         *cost = UsageReading::of(processes).since(&before, requests);
         cost.cpu_us -= idle.cpu_us;
         cost.switches -= idle.switches;
+        cost.segments -= idle.segments;
     }
     Ok(costs)
 }
 
-fn report(size: usize, rounds: &[[RequestCost; 3]], round_trips: f64) {
-    say(&format!("{size} nodes, per request:"));
+fn report(rounds: &[[RequestCost; 3]], round_trips: f64) {
     for (at, policy) in POLICIES.iter().enumerate() {
         let cpu = median_and_range(rounds.iter().map(|round| round[at].cpu_us), 0);
         let switches = median_and_range(rounds.iter().map(|round| round[at].switches), 2);
+        let segments = median_and_range(rounds.iter().map(|round| round[at].segments), 2);
         say(&format!(
-            "  {policy:<8} CPU µs {cpu}, context switches {switches}"
+            "  {policy:<8} CPU µs {cpu}, context switches {switches}, TCP segments {segments}"
         ));
     }
 
@@ -166,7 +192,7 @@ fn report(size: usize, rounds: &[[RequestCost; 3]], round_trips: f64) {
 
 /// Lets each client use up a limit on three nodes, and checks that all of them are then rejected.
 pub async fn count_many_clients(place: &TestBed, binary: &Path, clients: u64) -> Result<()> {
-    let mut cluster = LimitedCluster::start(place, binary, 3).await?;
+    let mut cluster = LimitedCluster::start(place, binary, 3, 0).await?;
 
     // Like the guide's limit, this takes a short counter and a stored one for each client.
     let config = json!({"minute": 1, "year": 1, "policy": "cluster"});

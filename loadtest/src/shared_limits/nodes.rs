@@ -3,13 +3,16 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
 
 use anyhow::{Context, Result};
+use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+use crate::followers::nodes::{Follower, until_all_respond};
 use crate::load::http1::{Http1Connection, connect};
 use crate::members::Members;
 use crate::peers::TestBed;
@@ -20,22 +23,56 @@ const CONCURRENCY: usize = 60;
 pub struct LimitedCluster {
     /// Each sender has a connection to each node. They are closed before the nodes stop.
     senders: Vec<Vec<Http1Connection<TcpStream>>>,
+    /// If there are any, they get all requests.
+    followers: Vec<Follower>,
     pub members: Members,
 }
 
 impl LimitedCluster {
-    pub async fn start(place: &TestBed, binary: &Path, size: usize) -> Result<Self> {
-        let members = Members::start(place, binary, size).await?;
+    pub async fn start(
+        place: &TestBed,
+        binary: &Path,
+        members: usize,
+        followers: usize,
+    ) -> Result<Self> {
+        let mut cluster = Self {
+            senders: Vec::new(),
+            followers: Vec::new(),
+            members: Members::start(place, binary, members).await?,
+        };
+        for _ in 0..followers {
+            let follower = Follower::start(place, binary, &cluster.members).await?;
+            cluster.followers.push(follower);
+        }
 
-        let mut senders = Vec::new();
+        until_all_respond(&cluster.proxies(), "/", 404).await?;
         for _ in 0..CONCURRENCY {
             let mut connections = Vec::new();
-            for node in &members.nodes {
-                connections.push(Http1Connection::new(connect(node.proxy).await?));
+            for proxy in cluster.proxies() {
+                connections.push(Http1Connection::new(connect(proxy).await?));
             }
-            senders.push(connections);
+            cluster.senders.push(connections);
         }
-        Ok(Self { senders, members })
+        Ok(cluster)
+    }
+
+    fn proxies(&self) -> Vec<SocketAddr> {
+        if self.followers.is_empty() {
+            self.members.nodes.iter().map(|node| node.proxy).collect()
+        } else {
+            self.followers.iter().map(|node| node.proxy).collect()
+        }
+    }
+
+    pub fn processes(&self) -> Vec<u32> {
+        let followers = self.followers.iter().map(|node| node.process.id());
+        followers.chain(self.members.processes()).collect()
+    }
+
+    /// Adds the route `/NAME` with a limit, and waits until all proxies serve it.
+    pub async fn add_limit(&self, name: &str, config: Value) -> Result<()> {
+        self.members.add_limit(name, config).await?;
+        until_all_respond(&self.proxies(), &format!("/{name}"), 200).await
     }
 
     /// The sum of these metrics on all nodes.
