@@ -11,13 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus::IntCounter;
-use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use troop_base::log_throttle::LogThrottle;
 use troop_runtime::metrics::Metrics;
 use troop_runtime::services::Services;
 use troop_runtime::services::counters::{CounterKey, Moment};
-use troop_runtime::services::disk_cache::DiskCache;
 use troop_runtime::services::quota::{
     CountFuture, CountOutcome, LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome,
 };
@@ -25,7 +24,8 @@ use troop_runtime::services::quota::{
 use super::messages::{
     self, Batch, MAX_BATCH, MAX_OPEN_BATCHES, NamedWindow, Question, TOPIC, UsedQuota, Verdict,
 };
-use super::share::{LocalShare, SavedShare};
+use super::saving::SavedShare;
+use super::share::LocalShare;
 use super::windows::{KnownWindow, KnownWindows};
 use super::{news, now};
 use crate::{CallError, ConnectedMember, MemberLink};
@@ -38,11 +38,6 @@ const SILENT_AFTER: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to try a silent member again, or to send charges that had to wait.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The key under which the counts and the waiting charges are saved.
-const SAVED_SHARE: &str = "share of rate limits";
-/// How often they are saved. A large file is saved less often, a second later for this many counts.
-const SAVE_INTERVAL: Duration = Duration::from_secs(5);
-const SAVED_PER_SECOND: usize = 2_000;
 /// How long a follower that stops waits for its disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -54,8 +49,7 @@ pub struct FollowerLimits {
     windows: KnownWindows,
     questions: mpsc::Sender<WaitingQuestion>,
     share: Arc<LocalShare>,
-    /// It is locked during a save, and `None` after the last one.
-    disk: Mutex<Option<DiskCache>>,
+    saved: SavedShare,
     /// The number of batches that have got a response.
     responses: AtomicU64,
     is_member_silent: AtomicBool,
@@ -105,11 +99,9 @@ impl FollowerLimits {
     /// Starts the task that sends questions. Call it on the thread of the link's connection.
     /// `nodes` is the number of nodes that proxy, as it was last known.
     pub async fn start(link: Arc<MemberLink>, nodes: usize, services: &Services) -> Arc<Self> {
-        let (disk, metrics) = (&services.disk_cache, LimitMetrics::new(&services.metrics));
-        let saved: SavedShare = disk.load(SAVED_SHARE).await.unwrap_or_default();
-        let has_saved_charges = !saved.1.is_empty();
-        let share = Arc::new(LocalShare::new(saved, nodes, metrics.lost_costs.clone()));
-        share.drop_ended();
+        let metrics = LimitMetrics::new(&services.metrics);
+        let saved = SavedShare::load(&services.disk_cache, nodes, metrics.lost_costs.clone()).await;
+        let share = Arc::clone(&saved.share);
         news::follow(&link, Arc::clone(&share));
 
         let (questions, waiting) = mpsc::channel(MAX_WAITING);
@@ -118,7 +110,7 @@ impl FollowerLimits {
             windows: KnownWindows::default(),
             questions,
             share,
-            disk: Mutex::new(Some(disk.clone())),
+            saved,
             responses: AtomicU64::new(0),
             is_member_silent: AtomicBool::new(false),
             undecided_since: AtomicU64::new(0),
@@ -127,7 +119,8 @@ impl FollowerLimits {
         });
 
         tokio::spawn(Arc::clone(&limits).send_batches(waiting));
-        tokio::spawn(Arc::clone(&limits).keep_saving(has_saved_charges));
+        let own = Arc::clone(&limits);
+        tokio::spawn(async move { own.saved.keep_saving(|| own.can_ask()).await });
         limits
     }
 
@@ -141,47 +134,9 @@ impl FollowerLimits {
         !self.is_member_silent.load(Ordering::Relaxed)
     }
 
-    async fn keep_saving(self: Arc<Self>, mut has_saved_charges: bool) {
-        let mut saved_counts = 0;
-        loop {
-            let delay = Duration::from_secs((saved_counts / SAVED_PER_SECOND) as u64);
-            sleep(SAVE_INTERVAL + delay).await;
-            self.share.drop_ended();
-
-            let disk = self.disk.lock().await;
-            let Some(disk) = disk.as_ref() else {
-                return;
-            };
-
-            // Charges that are about to be sent must not be sent again after a crash.
-            let mut charges = self.share.charges.all();
-            charges.retain(|(window, _)| window.is_long() && !self.can_ask());
-            let has_changed = self.share.used.lock().take_changed();
-            if has_changed || has_saved_charges || !charges.is_empty() {
-                has_saved_charges = !charges.is_empty();
-                saved_counts = self.save(disk, charges).await;
-            }
-        }
-    }
-
-    /// Returns the number of counts.
-    async fn save(&self, disk: &DiskCache, charges: Vec<(NamedWindow, i64)>) -> usize {
-        let saved: SavedShare = (self.share.used.lock().to_saved(), charges);
-        if let Err(error) = disk.save(SAVED_SHARE, &saved).await {
-            tracing::warn!(%error, "cannot save the counts of rate limits");
-        }
-        saved.0.len()
-    }
-
     /// Leaves the counts and the waiting charges to the next process.
     pub async fn finish(&self) {
-        let saving = async {
-            let Some(disk) = self.disk.lock().await.take() else {
-                return;
-            };
-            self.save(&disk, self.share.charges.take(usize::MAX)).await;
-        };
-        if timeout(STOP_TIMEOUT, saving).await.is_err() {
+        if timeout(STOP_TIMEOUT, self.saved.finish()).await.is_err() {
             tracing::warn!("timed out saving the counts of rate limits");
         }
     }
@@ -232,14 +187,15 @@ impl FollowerLimits {
                 () = sleep(RETRY_INTERVAL), if needs_retry => {}
             }
 
-            // Requests that have stopped waiting must not be counted.
-            taken.retain(|(_, reply_to)| !reply_to.is_closed());
-            let (questions, replies): (Vec<_>, Vec<_>) = taken.into_iter().unzip();
             let charges = if is_silent() {
                 Vec::new()
             } else {
-                self.share.charges.take(MAX_BATCH)
+                self.saved.take_charges().await
             };
+
+            // Requests that have stopped waiting must not be counted.
+            taken.retain(|(_, reply_to)| !reply_to.is_closed());
+            let (questions, replies): (Vec<_>, Vec<_>) = taken.into_iter().unzip();
 
             // An empty batch finds out whether a silent member is back. One at a time is enough.
             let is_probe = is_silent() && open_batches.available_permits() == MAX_OPEN_BATCHES - 1;
@@ -345,7 +301,7 @@ impl FollowerLimits {
         // Charges are only sent again if the member can't have seen them.
         if matches!(error, CallError::NotConnected | CallError::Busy) {
             for (window, cost) in batch.charges {
-                self.share.charges.add(window, cost);
+                self.share.charges.put_back(window, cost);
             }
         } else {
             self.metrics.lost_costs.inc_by(batch.charges.len() as u64);
@@ -369,7 +325,6 @@ impl FollowerLimits {
         for window in question.windows() {
             self.share.charges.add(*window, -cost);
         }
-        self.share.charges.added.notify_one();
     }
 
     async fn decide(
@@ -540,7 +495,6 @@ impl Quota for FollowerLimits {
         let estimate = UsedQuota::new(window, left);
         self.share.used.lock().add(cost, estimate);
         self.share.charges.add(window, cost);
-        self.share.charges.added.notify_one();
     }
 
     fn nodes(&self) -> usize {

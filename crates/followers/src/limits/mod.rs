@@ -8,6 +8,7 @@ pub mod follower;
 pub mod member;
 pub mod messages;
 mod news;
+mod saving;
 mod share;
 mod used;
 mod windows;

@@ -14,18 +14,17 @@ use tokio::sync::Notify;
 use troop_runtime::services::counters::{CounterKey, Moment};
 use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome};
 
-use super::messages::{MAX_BATCH, MAX_COST, NamedWindow, UsedQuota};
+use super::messages::{MAX_BATCH, MAX_COST, NamedWindow};
 use super::now;
 use super::used::{MAX_WINDOWS, UsedQuotas};
 use super::windows::{KnownWindow, KnownWindows};
 
-/// What a follower keeps across restarts: the counts, each with what it has allowed alone since,
-/// and the waiting charges.
-pub(super) type SavedShare = (Vec<(UsedQuota, i64)>, Vec<(NamedWindow, i64)>);
+/// The cost for a window. It can be negative.
+pub(super) type Charge = (NamedWindow, i64);
 
 /// The costs that no member has got yet.
 pub(super) struct WaitingCharges {
-    by_name: Mutex<HashMap<u128, (NamedWindow, i64)>>,
+    by_name: Mutex<HashMap<u128, Charge>>,
     /// Wakes the task that sends them.
     pub added: Notify,
     pub lost: IntCounter,
@@ -33,6 +32,12 @@ pub(super) struct WaitingCharges {
 
 impl WaitingCharges {
     pub fn add(&self, window: NamedWindow, cost: i64) {
+        self.put_back(window, cost);
+        self.added.notify_one();
+    }
+
+    /// Adds a charge that can wait for the next attempt.
+    pub fn put_back(&self, window: NamedWindow, cost: i64) {
         let mut waiting = self.by_name.lock();
         if waiting.len() >= MAX_WINDOWS && !waiting.contains_key(&window.name) {
             return self.lost.inc();
@@ -46,12 +51,12 @@ impl WaitingCharges {
         self.by_name.lock().is_empty()
     }
 
-    pub fn all(&self) -> Vec<(NamedWindow, i64)> {
+    pub fn all(&self) -> Vec<Charge> {
         self.by_name.lock().values().copied().collect()
     }
 
     /// Removes and returns up to `max` charges.
-    pub fn take(&self, max: usize) -> Vec<(NamedWindow, i64)> {
+    pub fn take(&self, max: usize) -> Vec<Charge> {
         let mut waiting = self.by_name.lock();
         let taken = waiting.extract_if(|_, _| true).take(max);
         let taken = taken.map(|(_, charge)| charge).collect();
@@ -76,11 +81,16 @@ pub(super) struct LocalShare {
 }
 
 impl LocalShare {
-    pub fn new((quotas, charges): SavedShare, nodes: usize, lost_costs: IntCounter) -> Self {
+    pub fn new(
+        used: UsedQuotas,
+        charges: Vec<Charge>,
+        nodes: usize,
+        lost_costs: IntCounter,
+    ) -> Self {
         let charges = charges.into_iter().map(|charge| (charge.0.name, charge));
 
         Self {
-            used: Mutex::new(UsedQuotas::from_saved(quotas)),
+            used: Mutex::new(used),
             charges: WaitingCharges {
                 by_name: Mutex::new(charges.collect()),
                 added: Notify::new(),
@@ -123,7 +133,6 @@ impl LocalShare {
             left -= cost;
             table.add_alone(window, cost, asked_at.0);
             self.charges.add(window, cost);
-            self.charges.added.notify_one();
         }
         drop(table);
 
@@ -181,7 +190,6 @@ impl Quota for LocalShare {
 
         self.used.lock().add_alone(window, cost, now().0);
         self.charges.add(window, cost);
-        self.charges.added.notify_one();
     }
 
     fn nodes(&self) -> usize {
