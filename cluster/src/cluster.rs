@@ -28,7 +28,6 @@ use crate::mesh::guests::GuestEntrance;
 use crate::mesh::{self, Mesh, MeshError};
 use crate::record::{Record, RecordVersion};
 use crate::replica::{Conflict, Conflicts, RecordChange};
-use crate::wire::Message;
 pub use lease_keeper::{KeeperCell, LeaseKeeper, LeaseQuestion, LeaseReply};
 pub use leases::{LeaseHandle, LeaseStats};
 pub use queries::{MAX_QUERY_RESPONSE, QueryHandle, QueryHandler};
@@ -251,8 +250,8 @@ pub async fn start(
     let ready = driver::ReadinessSenders::default();
     let (changes, _) = broadcast::channel(MAX_BEHIND);
     let sender = mesh.sender();
-    let lease_keeper = LeaseKeeper::new(config.mesh.node, move |to, message| {
-        sender.message(to, &Message::Lease(message));
+    let lease_keeper = LeaseKeeper::new(config.mesh.node, move |to, packet| {
+        driver::limit_frames::send(&sender, to, packet);
     });
     let leases = lease_keeper.handle();
     let queries = QueryHandle::new(mesh.sender());

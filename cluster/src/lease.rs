@@ -29,6 +29,7 @@ mod grant;
 mod holder;
 mod leaving;
 mod ledger;
+mod outage;
 mod overflow;
 mod owner;
 mod placement;
@@ -41,6 +42,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 use bincode::{Decode, Encode};
+use troop_base::census::FollowerCensus;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::id::NodeId;
@@ -52,7 +54,7 @@ pub use ledger::QuotaTotals;
 use ledger::{Ledger, QuotaRequest};
 use placement::Placement;
 pub use placement::WindowLabel;
-pub use sharing::{LimitSharing, SharingAction};
+pub use sharing::{LimitPacket, LimitSharing, SharingAction};
 pub use storage::{QuotaStore, StoredWindow, TakenWindows, decode_totals, encode_totals};
 use table::{CounterTable, Position};
 
@@ -251,6 +253,9 @@ pub struct Leases {
     live: BTreeSet<NodeId>,
     /// All members, live or not.
     members: BTreeSet<NodeId>,
+    /// The members that have said that they don't proxy.
+    without_proxy: BTreeSet<NodeId>,
+    census: FollowerCensus,
     started: u64,
     /// When this node became a member; `None` before. It had no quota earlier.
     joined: Option<u64>,
@@ -348,6 +353,8 @@ impl Leases {
             node,
             live: BTreeSet::from([node]),
             members: BTreeSet::from([node]),
+            without_proxy: BTreeSet::new(),
+            census: FollowerCensus::default(),
             started: now,
             joined: None,
             others_known_at: None,
@@ -421,6 +428,7 @@ impl Leases {
         }
 
         self.departed.retain(|node, _| members.contains(node));
+        self.without_proxy.retain(|node| members.contains(node));
         if !before.is_subset(&self.members) {
             for id in Vec::from_iter(self.ledgers.keys().copied()) {
                 self.fold_former_members(id);

@@ -384,7 +384,8 @@ fn limit_unknown_to_a_node(
         let name = format!("{name}-{attempt}-");
         limited(cluster, upstream, &name, "rate-limiting", config.clone());
         let (path, before) = (format!("/{name}"), metrics(&all, owned));
-        assert_eq!(decided_burst(&all[..1], &path, 1), 1);
+        let serving = attempt % all.len();
+        assert_eq!(decided_burst(&[all[serving]], &path, 1), 1);
 
         let mut unaware = Vec::new();
         wait_for("the owner and its successor count the window", || {
@@ -394,11 +395,11 @@ fn limit_unknown_to_a_node(
         });
 
         // The node that has served the request remembers it for some seconds, so it won't do.
-        if let Some(node) = unaware.pop().filter(|node| *node != 0) {
+        if let Some(node) = unaware.pop().filter(|node| *node != serving) {
             return (path, node);
         }
     }
-    panic!("the first node never keeps a count");
+    panic!("no node that serves a request keeps its count");
 }
 
 /// One of three nodes is disconnected before it knows what the others have used. The two others

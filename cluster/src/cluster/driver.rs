@@ -1,6 +1,6 @@
 //! The task that runs the node's state machine: passes events to it and executes its actions.
 
-mod limit_frames;
+pub(super) mod limit_frames;
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -190,8 +190,7 @@ impl Driver {
         let Some(mut results) = self.results.take() else {
             return;
         };
-        let mut mesh_events =
-            limit_frames::connect(self.leases.clone(), self.sender.clone(), mesh_events);
+        let mut mesh_events = limit_frames::connect(self.leases.clone(), mesh_events);
         self.start(&mut results).await;
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

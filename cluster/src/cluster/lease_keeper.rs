@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::leases::{FramePost, LeaseEvent, lock};
+use super::leases::{LeaseEvent, lock};
 use super::quota_log::QuotaWriter;
 use super::{LeaseHandle, LeaseStats};
 use crate::id::NodeId;
 use crate::lease::{
-    CountVerdict, Decision, Grant, LeaseMessage, LimitSharing, QuotaStore, QuotaWindow,
+    CountVerdict, Decision, Grant, LimitPacket, LimitSharing, QuotaStore, QuotaWindow,
     SharingAction, WindowLabel,
 };
 use crate::mesh::wall_millis;
@@ -97,9 +97,8 @@ impl KeeperCell {
 pub struct LeaseKeeper {
     sharing: LimitSharing,
     handle: LeaseHandle,
-    /// Sends a message to another node. It may be lost.
-    post: Box<dyn Fn(NodeId, LeaseMessage) + Send>,
-    frame_post: Option<FramePost>,
+    /// Sends a packet to another node. It may be lost.
+    post: Box<dyn Fn(NodeId, LimitPacket) + Send>,
     writer: Option<QuotaWriter>,
     /// The requests that wait for an owner, by their tickets.
     waiting: HashMap<u64, OpenQuestion>,
@@ -119,12 +118,11 @@ impl LeaseKeeper {
     pub const TICK: Duration = Duration::from_millis(20);
 
     /// Creates the leases of a node. It is alone until [`LeaseHandle::members`] is called.
-    pub fn new(node: NodeId, post: impl Fn(NodeId, LeaseMessage) + Send + 'static) -> Self {
+    pub fn new(node: NodeId, post: impl Fn(NodeId, LimitPacket) + Send + 'static) -> Self {
         Self {
             sharing: LimitSharing::new(node, rand::random(), wall_millis()),
             handle: LeaseHandle::default(),
             post: Box::new(post),
-            frame_post: None,
             writer: None,
             waiting: HashMap::new(),
             counting: BTreeMap::new(),
@@ -262,10 +260,6 @@ impl LeaseKeeper {
         if let Some(at) = news.joined {
             self.sharing.leases.joined(at);
         }
-        if let Some(post) = news.frame_post {
-            self.frame_post = Some(post);
-            self.sharing.use_frames();
-        }
 
         let now = self.now();
         self.sharing.wake(now);
@@ -278,15 +272,17 @@ impl LeaseKeeper {
 
         for event in news.events {
             match event {
-                LeaseEvent::Received { from, message } => self.sharing.received(from, message, now),
-                LeaseEvent::Frame { from, frame } => {
-                    if !self.sharing.received_frame(from, &frame, now) {
+                LeaseEvent::Received { from, packet } => {
+                    if !self.sharing.received(from, packet, now) {
                         tracing::debug!(%from, "cannot decode a frame about limits");
                     }
                 }
-                LeaseEvent::Declined(node) => self.sharing.declined(node, now),
                 LeaseEvent::Members { live, members } => self.sharing.members(live, members, now),
             }
+        }
+
+        if let Some(census) = news.census {
+            self.sharing.set_census(census, now);
         }
 
         for (question, reply_to) in news.questions {
@@ -342,9 +338,7 @@ impl LeaseKeeper {
             waited: self.waited,
             ..LeaseStats::default()
         };
-        let nodes = self.sharing.leases.nodes();
-        self.handle
-            .publish(stats, nodes, self.sharing.counts_by_client());
+        self.handle.publish(stats, self.sharing.leases.nodes());
     }
 
     fn execute(&mut self, now: u64) {
@@ -355,12 +349,7 @@ impl LeaseKeeper {
         let mut has_refunds = false;
         for action in actions {
             match action {
-                SharingAction::Message { to, message } => (self.post)(to, message),
-                SharingAction::Frame { to, frame } => {
-                    if let Some(post) = &self.frame_post {
-                        post(to, frame);
-                    }
-                }
+                SharingAction::Send { to, packet } => (self.post)(to, packet),
                 SharingAction::Decide {
                     ticket,
                     spent,

@@ -6,17 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, oneshot};
+use troop_base::census::FollowerCensus;
 
 use crate::id::NodeId;
-use crate::lease::{CountQuestion, CountVerdict, Grant, LeaseCounters, LeaseMessage};
+use crate::lease::{CountQuestion, CountVerdict, Grant, LeaseCounters, LeaseMessage, LimitPacket};
 use crate::mesh::wall_millis;
 
 /// Maximum number of waiting events above which messages of other nodes are dropped. The protocol
 /// makes up for lost messages.
 const MAX_EVENTS: usize = 16_384;
-
-/// Sends a frame to another node. It may be lost.
-pub(super) type FramePost = Box<dyn Fn(NodeId, Vec<u8>) + Send>;
 
 /// See [`crate::lease`]. Cheap to clone.
 #[derive(Clone, Default)]
@@ -28,7 +26,6 @@ struct LeaseState {
     woken: Notify,
     stats: Mutex<LeaseStats>,
     nodes: AtomicUsize,
-    counts_by_client: AtomicBool,
     unanswered: AtomicU64,
     last_overflow: Mutex<Option<u64>>,
     has_stopped: AtomicBool,
@@ -42,7 +39,7 @@ pub(super) struct LeaseNews {
     pub unsettled: Vec<Arc<Grant>>,
     pub events: Vec<LeaseEvent>,
     pub questions: Vec<(CountQuestion, oneshot::Sender<CountVerdict>)>,
-    pub frame_post: Option<FramePost>,
+    pub census: Option<FollowerCensus>,
     /// How far the cluster's time is ahead of this machine's clock, in milliseconds.
     pub clock_offset: Option<i64>,
     pub joined: Option<u64>,
@@ -53,14 +50,8 @@ pub(super) struct LeaseNews {
 pub(super) enum LeaseEvent {
     Received {
         from: NodeId,
-        message: LeaseMessage,
+        packet: LimitPacket,
     },
-    Frame {
-        from: NodeId,
-        frame: Vec<u8>,
-    },
-    /// The node doesn't understand frames.
-    Declined(NodeId),
     Members {
         live: BTreeSet<NodeId>,
         members: BTreeSet<NodeId>,
@@ -99,24 +90,24 @@ impl LeaseHandle {
 
     /// Passes on a message from another node.
     pub fn received(&self, from: NodeId, message: LeaseMessage) {
-        self.tell_of(from, LeaseEvent::Received { from, message });
+        self.received_packet(from, LimitPacket::Message(message));
     }
 
-    pub(super) fn received_frame(&self, from: NodeId, frame: Vec<u8>) {
-        self.tell_of(from, LeaseEvent::Frame { from, frame });
+    /// Passes on what the keeper of another node has sent.
+    pub fn received_packet(&self, from: NodeId, packet: LimitPacket) {
+        self.tell(|news| {
+            if news.events.len() < MAX_EVENTS {
+                news.events.push(LeaseEvent::Received { from, packet });
+            } else {
+                tracing::debug!(%from, "dropped a message about quota: too many are waiting");
+            }
+        });
     }
 
-    pub(super) fn declined(&self, from: NodeId) {
-        self.tell_of(from, LeaseEvent::Declined(from));
-    }
-
-    pub(super) fn use_frames(&self, post: FramePost) {
-        self.tell(|news| news.frame_post = Some(post));
-    }
-
-    /// Whether [`Self::ask_owner`] is worth trying. Otherwise, all requests need leases.
+    /// Whether [`Self::ask_owner`] is worth trying.
+    #[deprecated(note = "it always is")]
     pub fn counts_by_client(&self) -> bool {
-        self.0.counts_by_client.load(Ordering::Relaxed)
+        true
     }
 
     /// Asks a client's owner to count a request. There is no verdict if too many are waiting. The
@@ -131,14 +122,9 @@ impl LeaseHandle {
         reply
     }
 
-    fn tell_of(&self, from: NodeId, event: LeaseEvent) {
-        self.tell(|news| {
-            if news.events.len() < MAX_EVENTS {
-                news.events.push(event);
-            } else {
-                tracing::debug!(%from, "dropped a message about quota: too many are waiting");
-            }
-        });
+    /// Updates what this node knows about followers.
+    pub fn set_census(&self, census: FollowerCensus) {
+        self.tell(|news| news.census = Some(census));
     }
 
     /// Updates the live nodes and the members.
@@ -203,16 +189,13 @@ impl LeaseHandle {
         std::mem::take(&mut lock(&self.0.news))
     }
 
-    pub(super) fn publish(&self, stats: LeaseStats, nodes: usize, counts_by_client: bool) {
+    pub(super) fn publish(&self, stats: LeaseStats, nodes: usize) {
         let before = std::mem::replace(&mut *lock(&self.0.stats), stats);
         if stats.leases.overflow > before.leases.overflow {
             *lock(&self.0.last_overflow) = Some(wall_millis());
         }
 
         self.0.nodes.store(nodes, Ordering::Relaxed);
-        self.0
-            .counts_by_client
-            .store(counts_by_client, Ordering::Relaxed);
     }
 
     pub(super) fn set_stopped(&self) {

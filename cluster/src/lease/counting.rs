@@ -6,7 +6,6 @@
 use bincode::{Decode, Encode};
 
 use super::count::narrow;
-use super::ledger::cap_during_outage;
 use super::table::{Counter, Position};
 use super::{Leases, QuotaTotals, QuotaWindow, WindowLabel, WindowTotals};
 
@@ -26,7 +25,7 @@ pub enum CountVerdict {
     Counted(Vec<i64>),
     Rejected(Vec<i64>),
     /// Nothing was counted, and the request must use leases. Other nodes may hold the rest of the
-    /// limit, or a node of an earlier version is running.
+    /// limit.
     UseLeases,
     /// The owner hasn't decided.
     Undecided,
@@ -92,15 +91,11 @@ impl Leases {
     /// What is left of a window that has no leases.
     fn rest(&mut self, window: &QuotaWindow, label: WindowLabel, counted: QuotaTotals) -> i64 {
         let used = counted.outstanding().max(0);
-        let (live, members) = (self.live.len(), self.members.len());
-
-        let mut cap = window.limit;
-        if live < members {
+        let cap = self.division().cap(window.limit, || {
             let before = &mut self.counter(window, label).used_before_outage;
-            let before = *before.get_or_insert(narrow(used as u64));
-            cap = cap_during_outage(cap, before.into(), live, members);
-        }
-        i64::try_from(cap).unwrap_or(i64::MAX) - used
+            (*before.get_or_insert(narrow(used as u64))).into()
+        });
+        cap - used
     }
 
     /// What is neither used nor leased of a window. Returns `None` if it has no leases.
@@ -118,9 +113,10 @@ impl Leases {
         self.counter(window, label).count.raise_to(known, now);
         self.update_counted(window);
 
+        let division = self.division();
         let ledger = self.ledgers.get_mut(&window.id)?;
         ledger.window.limit = window.limit;
-        let cap = ledger.cap(&self.members, &self.live);
+        let cap = ledger.cap(&self.members, division);
 
         // Nodes take no initial share of a window in which the owner counts.
         Some(cap.saturating_sub(ledger.outstanding_with(0, &self.members)))

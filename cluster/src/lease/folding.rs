@@ -4,27 +4,20 @@
 //! Their folded amounts can't be compared, but the sums of the whole window can: these only
 //! increase, and folding doesn't change them. So a copy carries those sums.
 //!
-//! They travel as rows with reserved IDs, which nodes of earlier versions keep and pass on like
-//! any others. No node has such an ID, because these aren't valid UUIDs.
+//! They travel as rows with reserved IDs. No node has such an ID, because these aren't valid UUIDs.
 
 use super::QuotaTotals;
 use crate::id::NodeId;
 
-/// These two rows each have one of the sums in both fields, so they add nothing to the count of an
-/// earlier version.
+/// These two rows each have one of the sums in both fields, so they add nothing to a sum of rows.
 const SUM_GRANTED: NodeId = NodeId(u128::MAX - 1);
 const SUM_RETURNED: NodeId = NodeId(u128::MAX - 2);
-/// This row has the folded amount. Only earlier versions use it, as they add up all rows.
+/// This row has the folded amount. With it, the rows add up to the count.
 const FOLDED: NodeId = NodeId(u128::MAX - 3);
 /// This row has what owners have counted without leases. It isn't part of the sums.
 pub(super) const COUNTED: NodeId = NodeId(u128::MAX - 4);
 
 pub(super) const RESERVED_IDS: [NodeId; 4] = [SUM_GRANTED, SUM_RETURNED, FOLDED, COUNTED];
-
-/// Whether these rows are those of a ledger that has folded some.
-pub(super) fn has_folded(rows: &[(NodeId, QuotaTotals)]) -> bool {
-    rows.iter().any(|(node, _)| *node == FOLDED)
-}
 
 /// Adds or raises the row of what was counted without leases.
 pub(super) fn add_counted(rows: &mut Vec<(NodeId, QuotaTotals)>, counted: QuotaTotals) {
@@ -57,7 +50,6 @@ pub(super) fn add_sum(rows: &mut Vec<(NodeId, QuotaTotals)>, folded: QuotaTotals
         returned: amount,
     };
 
-    // They come first, because earlier versions ignore the rows that they have no room for.
     let reserved = [
         (SUM_GRANTED, neutral(sum.granted)),
         (SUM_RETURNED, neutral(sum.returned)),

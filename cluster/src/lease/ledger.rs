@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, VecDeque};
 use bincode::{Decode, Encode};
 
 use super::demand::Demand;
+use super::outage::Division;
 use super::{QuotaWindow, RECALL_TIMEOUT, WINDOW_GRACE, folding, has_passed};
 use crate::id::NodeId;
 
-/// Maximum number of rows that are sent or stored for a window. Earlier versions keep no more.
+/// Maximum number of rows that are sent or stored for a window.
 pub(super) const MAX_ROWS: usize = 128;
-/// A ledger with this many rows folds those of former members. It doesn't do so sooner, because
-/// earlier versions count a row twice if they have both the row and the folded amount.
+/// A ledger with this many rows folds those of former members.
 const FOLD_AT: usize = MAX_ROWS - folding::RESERVED_IDS.len();
 
 /// Two totals that only increase, so that old messages have no effect.
@@ -86,8 +86,6 @@ pub(super) struct Ledger {
     rows: Vec<LedgerRow>,
     /// The sum of the totals of former members that no longer have a row.
     folded: QuotaTotals,
-    /// Whether this copy or another one has ever folded rows.
-    pub has_folded: bool,
     /// What owners have counted without leases.
     pub counted: QuotaTotals,
     /// What was used when this node first decided with the members that are missing now.
@@ -102,23 +100,6 @@ pub(super) struct Ledger {
     pub yielded_at: Option<u64>,
 }
 
-/// How much of `rest` belongs to the live members. A majority rounds up. A minority gets at least 1
-/// if anything is left, so that a failed node doesn't block all requests.
-fn share_of_live(rest: u64, live: usize, members: usize) -> u64 {
-    let parts = u128::from(rest) * live as u128;
-    let share = match 2 * live > members {
-        true => parts.div_ceil(members as u128),
-        false => (parts / members as u128).max(1),
-    };
-    share.min(rest.into()) as u64
-}
-
-/// The count up to which the live members may go, if `used` was used when the others went missing.
-pub(super) fn cap_during_outage(limit: u64, used: u64, live: usize, members: usize) -> u64 {
-    let used = used.min(limit);
-    used + share_of_live(limit - used, live, members)
-}
-
 impl Ledger {
     pub fn new(window: QuotaWindow) -> Self {
         let (rows, requests) = (Vec::new(), VecDeque::new());
@@ -126,7 +107,6 @@ impl Ledger {
             window,
             rows,
             folded: QuotaTotals::default(),
-            has_folded: false,
             counted: QuotaTotals::default(),
             used_before_outage: None,
             requests,
@@ -165,9 +145,6 @@ impl Ledger {
     pub fn merge(&mut self, mut rows: Vec<(NodeId, QuotaTotals)>, live: &BTreeSet<NodeId>) -> bool {
         let counted = self.counted.at_least(folding::take_counted(&mut rows));
         let mut has_changed = std::mem::replace(&mut self.counted, counted) != counted;
-        if !self.has_folded && folding::has_folded(&rows) {
-            (self.has_folded, has_changed) = (true, true);
-        }
 
         let before = self.sum();
         let mut own_sum = before;
@@ -191,15 +168,8 @@ impl Ledger {
 
     /// Deletes the empty rows of former members. If the ledger is full, it also deletes their other
     /// rows, and what they have used stays in the count. Returns whether that has happened.
-    ///
-    /// From then on it folds them at once, so that all copies agree on the folded amount if the
-    /// cluster is rolled back. That must wait while a node of an earlier version keeps the rows.
-    pub fn fold_former_members(
-        &mut self,
-        is_member: impl Fn(NodeId) -> bool,
-        has_earlier_version: bool,
-    ) -> bool {
-        let is_full = self.rows.len() >= FOLD_AT || (self.has_folded && !has_earlier_version);
+    pub fn fold_former_members(&mut self, is_member: impl Fn(NodeId) -> bool) -> bool {
+        let is_full = self.rows.len() >= FOLD_AT;
         let before = self.folded;
 
         let is_needless = |row: &mut LedgerRow| {
@@ -213,7 +183,6 @@ impl Ledger {
 
         if self.folded != before {
             tracing::debug!(window = %self.window.id, "folded the counts of former members");
-            self.has_folded = true;
         }
         self.folded != before
     }
@@ -247,18 +216,13 @@ impl Ledger {
         self.outstanding_with(self.window.initial_share(members.len()), members)
     }
 
-    /// The count up to which the owner may grant quota. Missing members may be serving the client
+    /// The count up to which the owner may grant quota. Missing nodes may be serving the client
     /// too, so their share is held back from what was unused when they went missing.
-    pub fn cap(&mut self, members: &BTreeSet<NodeId>, live: &BTreeSet<NodeId>) -> i64 {
-        let mut cap = self.window.limit;
-
-        if live.len() < members.len() {
+    pub fn cap(&mut self, members: &BTreeSet<NodeId>, division: Division) -> i64 {
+        division.cap(self.window.limit, || {
             let outstanding = u64::try_from(self.outstanding(members)).unwrap_or(0);
-            let used = *self.used_before_outage.get_or_insert(outstanding);
-            cap = cap_during_outage(cap, used, live.len(), members.len());
-        }
-
-        i64::try_from(cap).unwrap_or(i64::MAX)
+            *self.used_before_outage.get_or_insert(outstanding)
+        })
     }
 
     /// What all nodes hold or have used, and this share for each of these nodes that has no row.

@@ -12,7 +12,7 @@ use super::{Leases, MAX_COUNTERS, MAX_WINDOWS, QuotaWindow, WindowId};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum WindowGroup {
     Plugin(u32),
-    /// Earlier versions don't name the plugin, which leaves the amount and the window's length.
+    /// Without a label, only the amount and the window's length tell plugins apart.
     Unlabeled(u64, u64),
 }
 

@@ -17,6 +17,26 @@ fn portion(pool: u64, need: u64, spare: u64, members: usize) -> u64 {
     need.saturating_add(spare).min(fair).max(need).min(pool)
 }
 
+/// What has come of working through the pending requests for a window.
+#[derive(Default)]
+struct GrantRound {
+    messages: Vec<(NodeId, LeaseMessage)>,
+    /// Whether a recall has just ended, so that another one would bring nothing.
+    has_recalled: bool,
+    /// Whether new quota was granted, and whether some of that was delivered too.
+    has_granted: bool,
+    has_delivered: bool,
+}
+
+/// The message that gives an owner's successor a copy of a ledger.
+fn copy_of(ledger: &Ledger, number: u64) -> LeaseMessage {
+    LeaseMessage::ReplicateTotals {
+        number,
+        window: ledger.window,
+        rows: ledger.rows(),
+    }
+}
+
 impl Leases {
     /// Finds or creates the ledger of a window.
     fn ledger(&mut self, window: QuotaWindow, now: u64) -> &mut Ledger {
@@ -65,16 +85,10 @@ impl Leases {
             return;
         };
 
-        let (window, had_folded) = (ledger.window, ledger.has_folded);
+        let window = ledger.window;
         let is_member = |node| self.members.contains(&node) || self.departed.contains_key(&node);
-        if ledger.fold_former_members(is_member, !self.placement.is_by_client) {
+        if ledger.fold_former_members(is_member) {
             self.changed(&window);
-
-            // Copies that haven't folded would hide the folded amount from an earlier version.
-            if !had_folded && self.placement.is_by_client {
-                self.unsent_to_all.insert(id);
-                self.unsent_totals.insert(id);
-            }
         }
     }
 
@@ -117,185 +131,230 @@ impl Leases {
 
     /// Responds to pending requests if there is quota, or if it is known to be used up.
     pub(super) fn grant_requests(&mut self, id: WindowId, now: u64) {
-        if let Some(window) = self.ledgers.get(&id).map(|ledger| ledger.window) {
-            self.update_counted(&window);
-        }
-
-        let (owner, successor) = self.owners(id);
-        if self.leaving.is_some()
-            || self
-                .ledgers
-                .get(&id)
-                .is_some_and(|ledger| self.is_alone(&ledger.window, now))
-        {
-            return;
-        }
-        let Some(ledger) = self.ledgers.get_mut(&id) else {
+        let Some(window) = self.ledgers.get(&id).map(|ledger| ledger.window) else {
             return;
         };
-        if owner != Some(self.node)
-            || ledger
-                .yielded_at
-                .is_some_and(|at| !has_passed(at, YIELD_FOR, now))
-        {
+        self.update_counted(&window);
+
+        // The steps need both the ledger and the node, so it leaves its table in the meantime.
+        let Some(mut ledger) = self.ledgers.remove(&id) else {
             return;
-        }
-        let (me, members) = (self.node, self.members.len());
-        let share = ledger.window.initial_share(members);
-        let mut messages = Vec::new();
-        let (mut collected, mut changed, mut has_granted) = (false, false, false);
-        while let Some(mut request) = ledger.requests.front().copied() {
-            if ledger.is_recalling() {
-                if !ledger.is_recall_over(now) {
-                    break;
-                }
-                self.stats.unresponsive_nodes += ledger.finish_recall() as u64;
-                collected = true;
-            }
-            // other nodes may know more
-            if ledger.needs_check(self.epoch, self.changed_at, self.evicted_at) {
-                if let Some(lease) = self.held.get(&id) {
-                    ledger.update_totals(me, lease.totals);
-                }
-                let window = ledger.window;
-                let others: BTreeSet<NodeId> = others(&self.live, me).collect();
-                messages.extend(
-                    others
-                        .iter()
-                        .map(|to| (*to, LeaseMessage::Recall { window })),
-                );
-                ledger.start_recall(others, Some(self.epoch), now);
-                self.recalled.insert(id);
-                continue;
-            }
-
-            // A second portion for this node would replace the unconfirmed one, which would then be
-            // lost. So that one is delivered first, and the node repeats its later request.
-            if let Some((number, _)) = ledger.unconfirmed.filter(|_| request.from == me) {
-                request.number = number;
-            }
-
-            let cap = ledger.cap(&self.members, &self.live);
-            let before = ledger.previous_response(&request);
-            let amount = match before {
-                Some(amount) => amount,
-                None => {
-                    let need = i64::try_from(request.need).unwrap_or(i64::MAX);
-                    if request.is_count
-                        || cap.saturating_sub(ledger.outstanding(&self.members)) < need
-                    {
-                        if request.from != me {
-                            let own = self.held.get_mut(&id).map(|lease| {
-                                lease.refund();
-                                lease.totals
-                            });
-                            // the unused part of this node's initial share is available again
-                            ledger.update_totals(
-                                me,
-                                own.or(ledger.row(me)).unwrap_or(QuotaTotals {
-                                    granted: share,
-                                    returned: share,
-                                }),
-                            );
-                        }
-                        let among = others(&self.live, me)
-                            .filter(|node| *node != request.from && !collected);
-                        let holders = ledger.possible_holders(among, members);
-                        if !holders.is_empty() {
-                            self.stats.recalls += 1;
-                            tracing::debug!(window = %id, ?holders, "recalling unused quota");
-                            let window = ledger.window;
-                            messages.extend(
-                                holders
-                                    .iter()
-                                    .map(|to| (*to, LeaseMessage::Recall { window })),
-                            );
-                            ledger.start_recall(holders, None, now);
-                            self.recalled.insert(id);
-                            break;
-                        }
-                    }
-                    let pool = cap.saturating_sub(ledger.outstanding(&self.members)).max(0) as u64;
-                    let spare = match ledger.window.is_divided(members) && !request.is_count {
-                        true => ledger.measure_demand(request.from, now).max(share),
-                        false => 0,
-                    };
-                    let amount = portion(pool, request.need, spare, members);
-                    let to = request.from;
-                    tracing::debug!(window = %id, %to, need, amount, pool, cap, "granted quota");
-                    ledger.record_grant(request.from, request.number, amount);
-                    self.stats.granted += u64::from(amount > 0);
-                    has_granted |= amount > 0;
-                    amount
-                }
-            };
-            ledger.requests.pop_front();
-            if request.from == me && amount > 0 && before.is_none() && successor.is_some() {
-                ledger.unconfirmed = Some((request.number, now));
-            }
-            // no other node would know about quota that this node grants to itself
-            if let Some((number, since)) = ledger.unconfirmed.filter(|_| request.from == me) {
-                if let Some(to) = successor.filter(|_| !has_passed(since, RECALL_TIMEOUT, now)) {
-                    messages.push((
-                        to,
-                        LeaseMessage::ReplicateTotals {
-                            number,
-                            window: ledger.window,
-                            rows: ledger.rows(),
-                        },
-                    ));
-                    continue;
-                }
-                self.stats.unresponsive_nodes += u64::from(successor.is_some());
-                ledger.unconfirmed = None;
-            }
-            let outstanding = ledger.outstanding(&self.members);
-            let totals = ledger.row(request.from).unwrap_or_default();
-            messages.push((
-                request.from,
-                LeaseMessage::Grant {
-                    number: request.number,
-                    id,
-                    amount,
-                    left: cap.saturating_sub(outstanding),
-                    outstanding,
-                    totals,
-                },
-            ));
-            changed |= before.is_none() && amount > 0;
+        };
+        let mut round = GrantRound::default();
+        if self.may_grant(&ledger, now) {
+            while self.serve_next(&mut ledger, &mut round, now) {}
         }
 
         // Most windows are idle most of the time, so they keep no memory for requests.
         ledger.requests.shrink_to_fit();
-
-        let window = ledger.window;
-        if let (true, Some(to)) = (changed, successor) {
-            messages.push((
-                to,
-                LeaseMessage::ReplicateTotals {
-                    number: 0,
-                    window: ledger.window,
-                    rows: ledger.rows(),
-                },
-            ));
+        if round.has_delivered {
+            self.changed(&window);
+            let successor = self.owners(id).1;
+            round
+                .messages
+                .extend(successor.map(|to| (to, copy_of(&ledger, 0))));
         }
-
-        let used = ledger.outstanding(&self.members);
-        if has_granted && self.concerns_all(&window, used) {
+        if round.has_granted && self.concerns_all(&window, ledger.outstanding(&self.members)) {
             self.unsent_to_all.insert(id);
             self.unsent_totals.insert(id);
         }
-        if changed {
-            self.changed(&window);
-        }
-        for (to, message) in messages {
+
+        self.ledgers.insert(id, ledger);
+        for (to, message) in round.messages {
             self.send(to, message, now);
         }
+    }
+
+    /// Whether this node owns a window, and has no reason to think that another one acts as such.
+    fn may_grant(&self, ledger: &Ledger, now: u64) -> bool {
+        let has_yielded = ledger
+            .yielded_at
+            .is_some_and(|at| !has_passed(at, YIELD_FOR, now));
+
+        self.owners(ledger.window.id).0 == Some(self.node)
+            && self.leaving.is_none()
+            && !self.is_alone(&ledger.window, now)
+            && !has_yielded
+    }
+
+    /// Takes one step for the oldest request. Returns false if there is none, or if it must wait.
+    fn serve_next(&mut self, ledger: &mut Ledger, round: &mut GrantRound, now: u64) -> bool {
+        let Some(mut request) = ledger.requests.front().copied() else {
+            return false;
+        };
+        if ledger.is_recalling() {
+            if !ledger.is_recall_over(now) {
+                return false;
+            }
+            self.stats.unresponsive_nodes += ledger.finish_recall() as u64;
+            round.has_recalled = true;
+        }
+
+        // Other nodes may know more than a new owner, or than one that has dropped ledgers.
+        if ledger.needs_check(self.epoch, self.changed_at, self.evicted_at) {
+            if let Some(lease) = self.held.get(&ledger.window.id) {
+                ledger.update_totals(self.node, lease.totals);
+            }
+            let all = others(&self.live, self.node).collect();
+            self.recall(ledger, all, Some(self.epoch), round, now);
+            return true;
+        }
+
+        // A second portion for this node would replace the unconfirmed one, which would then be
+        // lost. So that one is delivered first, and the node repeats its later request.
+        let is_own = request.from == self.node;
+        if let Some((number, _)) = ledger.unconfirmed.filter(|_| is_own) {
+            request.number = number;
+        }
+
+        // A repeated request gets the same amount again.
+        let cap = ledger.cap(&self.members, self.division());
+        let previous = ledger.previous_response(&request);
+        if previous.is_none() && self.recall_if_needed(ledger, &request, cap, round, now) {
+            return false;
+        }
+        let amount = previous.unwrap_or_else(|| self.grant_portion(ledger, &request, cap, now));
+        let is_new = previous.is_none() && amount > 0;
+        round.has_granted |= is_new;
+
+        ledger.requests.pop_front();
+        if is_own && self.awaits_successor(ledger, request.number, is_new, round, now) {
+            return true;
+        }
+
+        let outstanding = ledger.outstanding(&self.members);
+        let grant = LeaseMessage::Grant {
+            number: request.number,
+            id: ledger.window.id,
+            amount,
+            left: cap.saturating_sub(outstanding),
+            outstanding,
+            totals: ledger.row(request.from).unwrap_or_default(),
+        };
+        round.messages.push((request.from, grant));
+        round.has_delivered |= is_new;
+        true
+    }
+
+    /// Asks these nodes for their totals and their unused quota.
+    fn recall(
+        &mut self,
+        ledger: &mut Ledger,
+        nodes: BTreeSet<NodeId>,
+        epoch: Option<u64>,
+        round: &mut GrantRound,
+        now: u64,
+    ) {
+        let window = ledger.window;
+        let recalls = nodes
+            .iter()
+            .map(|to| (*to, LeaseMessage::Recall { window }));
+        round.messages.extend(recalls);
+
+        ledger.start_recall(nodes, epoch, now);
+        self.recalled.insert(window.id);
+    }
+
+    /// Takes unused quota back for an exact count, or if too little is left for a request. Returns
+    /// whether the request must wait for other nodes to return theirs.
+    fn recall_if_needed(
+        &mut self,
+        ledger: &mut Ledger,
+        request: &QuotaRequest,
+        cap: i64,
+        round: &mut GrantRound,
+        now: u64,
+    ) -> bool {
+        let (id, members) = (ledger.window.id, self.members.len());
+        let need = i64::try_from(request.need).unwrap_or(i64::MAX);
+        if !request.is_count && cap.saturating_sub(ledger.outstanding(&self.members)) >= need {
+            return false;
+        }
+
+        // This node returns its own quota at once, including an initial share that it never used.
+        if request.from != self.node {
+            let own = self.held.get_mut(&id).map(|lease| {
+                lease.refund();
+                lease.totals
+            });
+            let share = ledger.window.initial_share(members);
+            let unused = QuotaTotals {
+                granted: share,
+                returned: share,
+            };
+            ledger.update_totals(self.node, own.or(ledger.row(self.node)).unwrap_or(unused));
+        }
+        if round.has_recalled {
+            return false;
+        }
+
+        let among = others(&self.live, self.node).filter(|node| *node != request.from);
+        let holders = ledger.possible_holders(among, members);
+        if holders.is_empty() {
+            return false;
+        }
+        tracing::debug!(window = %id, ?holders, "recalling unused quota");
+        self.stats.recalls += 1;
+        self.recall(ledger, holders, None, round, now);
+        true
+    }
+
+    /// Records a portion for a request in the ledger, and returns its amount.
+    fn grant_portion(
+        &mut self,
+        ledger: &mut Ledger,
+        request: &QuotaRequest,
+        cap: i64,
+        now: u64,
+    ) -> u64 {
+        let (window, members) = (ledger.window, self.members.len());
+        let (to, need) = (request.from, request.need);
+        let pool = cap.saturating_sub(ledger.outstanding(&self.members)).max(0) as u64;
+
+        let mut spare = 0;
+        if window.is_divided(members) && !request.is_count {
+            let demand = ledger.measure_demand(to, now);
+            spare = demand.max(window.initial_share(members));
+        }
+
+        let amount = portion(pool, need, spare, members);
+        tracing::debug!(window = %window.id, %to, need, amount, pool, cap, "granted quota");
+        ledger.record_grant(to, request.number, amount);
+        self.stats.granted += u64::from(amount > 0);
+        amount
+    }
+
+    /// No other node would know about quota that this node grants to itself. So it sends its
+    /// successor a copy, and returns whether the portion must wait until that is confirmed.
+    fn awaits_successor(
+        &mut self,
+        ledger: &mut Ledger,
+        number: u64,
+        is_new: bool,
+        round: &mut GrantRound,
+        now: u64,
+    ) -> bool {
+        let successor = self.owners(ledger.window.id).1;
+        if is_new && successor.is_some() {
+            ledger.unconfirmed = Some((number, now));
+        }
+        let Some((number, since)) = ledger.unconfirmed else {
+            return false;
+        };
+
+        if let Some(to) = successor.filter(|_| !has_passed(since, RECALL_TIMEOUT, now)) {
+            round.messages.push((to, copy_of(ledger, number)));
+            return true;
+        }
+        self.stats.unresponsive_nodes += u64::from(successor.is_some());
+        ledger.unconfirmed = None;
+        false
     }
 
     /// The successor has confirmed the quota that this node granted to itself, which can now be
     /// used.
     pub(super) fn handle_totals_ack(&mut self, id: WindowId, number: u64, now: u64) {
+        let division = self.division();
         let Some(ledger) = self.ledgers.get_mut(&id) else {
             return;
         };
@@ -311,7 +370,7 @@ impl Leases {
             .is_some()
             && let Some(amount) = ledger.previous_response(&request)
         {
-            let cap = ledger.cap(&self.members, &self.live);
+            let cap = ledger.cap(&self.members, division);
             let outstanding = ledger.outstanding(&self.members);
             let response = OwnerResponse {
                 number,

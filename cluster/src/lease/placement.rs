@@ -1,7 +1,8 @@
 //! Which nodes own a window.
 //!
-//! All windows of a client have the same owner, so that one question decides a request. Version
-//! 0.2.0 and earlier choose by the ID of the window, and so do all nodes while one of those runs.
+//! All windows of a client have the same owner, so that one question decides a request. As long as
+//! one node can do the work, it owns all clients, because questions then share their packets. A
+//! window without a client is placed by its ID.
 
 use std::collections::HashMap;
 
@@ -10,6 +11,9 @@ use bincode::{Decode, Encode};
 use super::storage::MIN_STORED;
 use super::{Leases, QuotaWindow, WindowId, owner_and_successor};
 use crate::id::NodeId;
+
+/// The number by which the owner of all clients is chosen while they aren't spread.
+const COMMON_PLACE: WindowId = WindowId(0);
 
 /// What the ID of a window doesn't tell. Both numbers are hashes that are equal on all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -22,25 +26,34 @@ pub struct WindowLabel {
 
 impl WindowLabel {
     /// The number by which the owner of a window with this label is chosen.
-    pub(super) fn place(self, id: WindowId, is_by_client: bool) -> WindowId {
-        match is_by_client && self.client != 0 {
-            true => WindowId(self.client.into()),
-            false => id,
+    pub(super) fn place(self, id: WindowId, is_spread: bool) -> WindowId {
+        match self.client {
+            0 => id,
+            _ => self.client_place(is_spread),
+        }
+    }
+
+    pub(super) fn client_place(self, is_spread: bool) -> WindowId {
+        if is_spread {
+            WindowId(self.client.into())
+        } else {
+            COMMON_PLACE
         }
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Placement {
-    /// The labels of leases and ledgers. Those that come from an earlier version have none.
+    /// The labels of leases and ledgers. Those that version 0.2.0 has stored have none.
     pub labels: HashMap<WindowId, WindowLabel>,
-    pub is_by_client: bool,
+    /// Whether clients are spread over all nodes.
+    pub is_spread: bool,
 }
 
 impl Placement {
     pub fn place(&self, id: WindowId) -> WindowId {
         let label = self.labels.get(&id);
-        label.map_or(id, |label| label.place(id, self.is_by_client))
+        label.map_or(id, |label| label.place(id, self.is_spread))
     }
 
     /// Whether the owner may count requests in this window without a lease.
@@ -60,7 +73,6 @@ impl Leases {
     pub(super) fn concerns_all(&self, window: &QuotaWindow, used: i64) -> bool {
         u64::try_from(used).is_ok_and(|used| used >= window.limit)
             && window.end.saturating_sub(window.start) >= MIN_STORED
-            && self.placement.is_by_client
             && self.counters.len() < self.max_counters / 8
             && self.ledgers.len() < self.max_windows / 8
     }

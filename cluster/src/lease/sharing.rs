@@ -16,7 +16,7 @@ use super::{
 };
 use crate::id::NodeId;
 use handover::Handover;
-use notes::{FrameRoute, Note};
+use notes::{FrameRoute, NodeFlags, Note};
 use peers::SharingPeers;
 use questions::{AskedQuestion, HeldQuestion, RECEIPT_NEEDED_FOR};
 
@@ -30,13 +30,20 @@ const RESUME_GRACE: u64 = 3_000;
 const MAX_EARLY_FRAMES: usize = 256;
 const MAX_EARLY_WAIT: u64 = 1_000;
 
-/// An action for the caller. Messages and frames for a node must be sent in this order.
+/// What one node sends another about limits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LimitPacket {
+    /// Nearly everything travels in frames.
+    Frame(Vec<u8>),
+    /// The farewell of a stopping node, or a message for a node without a route for frames.
+    Message(LeaseMessage),
+}
+
+/// An action for the caller. The packets for a node must be sent in this order.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SharingAction {
     /// The receiver passes this to [`LimitSharing::received`].
-    Message { to: NodeId, message: LeaseMessage },
-    /// The receiver passes this to [`LimitSharing::received_frame`].
-    Frame { to: NodeId, frame: Vec<u8> },
+    Send { to: NodeId, packet: LimitPacket },
     /// See [`LeaseAction::Decide`].
     Decide {
         ticket: u64,
@@ -56,8 +63,9 @@ pub enum SharingAction {
 pub struct LimitSharing {
     /// Whoever calls this passes the resulting actions to [`Self::forward`].
     pub leases: Leases,
-    /// Without frames, the node behaves like one of version 0.2.0.
-    has_frames: bool,
+    flags: NodeFlags,
+    /// The number of requests that this node has decided since `repeated_at`.
+    decisions: u64,
     /// The number under which this run of the node counts.
     writer: u32,
     connected: BTreeSet<NodeId>,
@@ -70,13 +78,15 @@ pub struct LimitSharing {
     links: u64,
     /// The nodes that may know more than the owner, about windows that began until this time.
     uncertain: Vec<(NodeId, u64)>,
-    /// The connected nodes whose version isn't known yet, and when they last got a status.
+    /// The connected nodes that haven't sent a status yet, and when they last got one.
     unknown: Vec<NodeId>,
     greeted_at: u64,
     handover: Option<Handover>,
-    /// The last epoch in which all nodes had handed their counters over, and the owners then.
+    /// The last epoch in which all nodes had handed their counters over, the owners then, and
+    /// whether clients were spread over them.
     settled_epoch: u64,
     settled_owners: BTreeSet<NodeId>,
+    was_spread: bool,
     /// What [`Leases::unlabeled_until`] was at the end of the last handover.
     unlabeled_until: Option<u64>,
     asked: BTreeMap<u64, AskedQuestion>,
@@ -92,9 +102,10 @@ pub struct LimitSharing {
 impl LimitSharing {
     /// `seed` must be random, so that each start of a node has numbers of its own.
     pub fn new(node: NodeId, seed: u64, now: u64) -> Self {
-        Self {
+        let mut sharing = Self {
             leases: Leases::new(node, seed, now),
-            has_frames: false,
+            flags: NodeFlags::default(),
+            decisions: 0,
             writer: (seed % u64::from(count::FOLDED)) as u32,
             connected: BTreeSet::new(),
             members: BTreeSet::new(),
@@ -108,6 +119,7 @@ impl LimitSharing {
             handover: None,
             settled_epoch: 0,
             settled_owners: BTreeSet::new(),
+            was_spread: false,
             unlabeled_until: None,
             asked: BTreeMap::new(),
             to_repeat: Vec::new(),
@@ -116,17 +128,11 @@ impl LimitSharing {
             running_at: None,
             resumed_at: None,
             repeated_at: now,
-        }
-    }
+        };
 
-    /// Says that the caller can send frames. This must precede [`Self::members`].
-    pub fn use_frames(&mut self) {
-        self.has_frames = true;
-    }
-
-    /// Whether owners count the requests of slow clients. Otherwise, all requests need leases.
-    pub fn counts_by_client(&self) -> bool {
-        self.leases.placement.is_by_client
+        // The node is its own owner until it hears of others.
+        sharing.peers.owners.insert(node);
+        sharing
     }
 
     fn next_number(&mut self) -> u64 {
@@ -175,7 +181,7 @@ impl LimitSharing {
         // The receiver's engine also needs to know that this node stops, and doesn't read frames.
         let is_farewell = matches!(&message, LeaseMessage::Leave { windows, .. }
             if windows.is_empty() && self.connected.contains(&to));
-        if is_farewell || !self.peers.takes_frames(to) {
+        if is_farewell || !self.peers.reaches(to) {
             return self.peers.send_plain(to, message);
         }
 
@@ -185,32 +191,25 @@ impl LimitSharing {
         self.peers.send(to, &Note::Lease(labels.collect(), message));
     }
 
-    /// Processes a message that has arrived outside of a frame.
-    pub fn received(&mut self, from: NodeId, message: LeaseMessage, now: u64) {
-        let is_leave = matches!(message, LeaseMessage::Leave { .. });
-
-        // A node that knows frames would have sent its status first.
-        let peer = self.peers.all.get(&from);
-        if !is_leave && peer.is_some_and(|peer| peer.status.is_none()) {
-            self.declined(from, now);
-        }
-
-        // A node that knows frames says in its status that it stops, after its last totals.
-        let actions = self.leases.received(from, message, now);
-        self.forward(actions);
-        if is_leave && !self.counts_by_client() {
-            self.refresh(now);
+    /// Processes a packet. Returns false if it can't be decoded.
+    pub fn received(&mut self, from: NodeId, packet: LimitPacket, now: u64) -> bool {
+        match packet {
+            LimitPacket::Frame(frame) => self.handle_frame(from, &frame, now),
+            LimitPacket::Message(message) => {
+                let actions = self.leases.received(from, message, now);
+                self.forward(actions);
+                true
+            }
         }
     }
 
-    /// Processes a frame. Returns false if it can't be decoded.
-    pub fn received_frame(&mut self, from: NodeId, mut frame: &[u8], now: u64) -> bool {
+    fn handle_frame(&mut self, from: NodeId, mut frame: &[u8], now: u64) -> bool {
         match notes::take(&mut frame) {
             Some(FrameRoute::Direct) => self.handle_notes(from, frame, now, now),
             Some(FrameRoute::PassedOnFrom(origin)) => self.handle_notes(origin, frame, now, now),
             Some(FrameRoute::PassOnTo(to)) => {
                 let frame = notes::frame(FrameRoute::PassedOnFrom(from), frame);
-                self.peers.actions.push(SharingAction::Frame { to, frame });
+                self.peers.post(to, LimitPacket::Frame(frame));
                 true
             }
             None => false,
@@ -296,7 +295,7 @@ impl LimitSharing {
         self.tick_questions(now);
         self.peers.flush_overdue(now);
 
-        // An earlier version loses its response until it has connected to this node too.
+        // A status is lost while the connection for its direction isn't open yet.
         if has_passed(self.greeted_at, RESEND_AFTER, now) {
             self.greeted_at = now;
             for node in self.unknown.clone() {
@@ -304,6 +303,10 @@ impl LimitSharing {
             }
         }
         if has_passed(self.repeated_at, REPEAT_EVERY, now) {
+            let elapsed = now.saturating_sub(self.repeated_at).max(REPEAT_EVERY);
+            let decisions = std::mem::take(&mut self.decisions);
+            self.spread_if_busy(decisions * 1_000 / elapsed, now);
+
             self.repeated_at = now;
             self.repeat_statuses();
             self.drop_old_receipts(now);

@@ -1,7 +1,7 @@
 //! Stores the counts of long windows, so that limits survive a restart of all nodes.
 //!
-//! A stored window begins with its totals, which all versions read. Its label and its counter
-//! follow, where version 0.2.0 and earlier ignore them.
+//! A stored window begins with its totals. Its label and its counter follow, unless it was stored
+//! by version 0.2.0 or earlier.
 
 use std::ops::Bound::{Excluded, Unbounded};
 

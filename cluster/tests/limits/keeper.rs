@@ -1,50 +1,60 @@
 //! The keeper connects waiting requests with the leases.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use cluster::id::NodeId;
-use cluster::lease::{
-    Decision, LeaseMessage, QuotaTotals, QuotaWindow, WindowId, owner_and_successor,
-};
-use cluster::{LeaseKeeper, LeaseQuestion, LeaseReply};
+use cluster::lease::{Decision, LeaseMessage, QuotaWindow, WindowId, owner_and_successor};
+use cluster::{LeaseHandle, LeaseKeeper, LeaseQuestion, LeaseReply};
 use tokio::sync::oneshot;
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic")
-}
-
+const NODE: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
 
-/// A node whose peer owns the window, and the messages that the node has sent.
+/// A node, and the peer that owns its window. The peer only runs when the test says so.
 struct Asking {
     keeper: LeaseKeeper,
+    peer: LeaseKeeper,
     window: QuotaWindow,
-    sent: Arc<Mutex<Vec<LeaseMessage>>>,
 }
 
 impl Asking {
     fn new() -> Self {
-        let sent: Arc<Mutex<Vec<LeaseMessage>>> = Arc::default();
-        let post = Arc::clone(&sent);
-        let mut keeper = LeaseKeeper::new(NodeId(1), move |_, sent| lock(&post).push(sent));
-        let both = BTreeSet::from([NodeId(1), PEER]);
-        keeper.handle().members(both.clone(), both.clone());
-        keeper.advance();
+        let to_node = Arc::new(OnceLock::<LeaseHandle>::new());
+        let node = Arc::clone(&to_node);
+        let mut peer = LeaseKeeper::new(PEER, move |_, packet| {
+            node.wait().received_packet(PEER, packet);
+        });
+        let to_peer = peer.handle();
+        let mut keeper = LeaseKeeper::new(NODE, move |_, packet| {
+            to_peer.received_packet(NODE, packet);
+        });
+        to_node.get_or_init(|| keeper.handle());
+
+        let both = BTreeSet::from([NODE, PEER]);
+        for handle in [keeper.handle(), peer.handle()] {
+            handle.members(both.clone(), both.clone());
+        }
+        wait_for("the nodes settle", || {
+            keeper.advance();
+            peer.advance();
+            keeper.is_at_rest() && peer.is_at_rest()
+        });
 
         let mut ids = (1..100).map(WindowId);
         let id = ids.find(|id| owner_and_successor(*id, &both).0 == Some(PEER));
         let window = QuotaWindow {
             id: id.expect("a window of the peer"),
             limit: 5,
-            start: 0,
+            // The owner asks nobody about a window that begins after the nodes have met.
+            start: u64::MAX / 2,
             end: u64::MAX,
         };
         Self {
             keeper,
+            peer,
             window,
-            sent,
         }
     }
 
@@ -56,28 +66,23 @@ impl Asking {
     }
 
     fn wait_until_at_rest(&mut self) {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while !self.keeper.is_at_rest() {
-            assert!(Instant::now() < deadline, "the node keeps asking");
-            std::thread::sleep(LeaseKeeper::TICK);
+        wait_for("the node stops asking", || {
             self.keeper.advance();
-        }
+            self.keeper.is_at_rest()
+        });
     }
 
     fn grant_one(&mut self) {
-        let Some(LeaseMessage::Request { number, .. }) = lock(&self.sent).pop() else {
-            panic!("the node hasn't asked")
-        };
-        let grant = LeaseMessage::Grant {
-            number,
-            id: self.window.id,
-            amount: 1,
-            left: 4,
-            outstanding: 1,
-            totals: QuotaTotals::default(),
-        };
-        self.keeper.handle().received(PEER, grant);
+        self.peer.advance();
         self.keeper.advance();
+    }
+}
+
+fn wait_for(what: &str, mut is_done: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_done() {
+        assert!(Instant::now() < deadline, "timed out until {what}");
+        std::thread::sleep(LeaseKeeper::TICK);
     }
 }
 

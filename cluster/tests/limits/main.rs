@@ -1,21 +1,21 @@
 //! Shared limits in a simulated cluster. The leases alone are tested beside their code.
 
 mod keeper;
+mod outages;
 mod rules;
 mod world;
 
+use std::collections::BTreeSet;
+
 use cluster::id::NodeId;
-use cluster::lease::{CountQuestion, CountVerdict, WindowId, decode_totals, owner_and_successor};
+use cluster::lease::{CountQuestion, CountVerdict, LimitPacket, decode_totals, encode_totals};
 use rand::RngExt;
 
-use world::Version::{Current, Earlier};
 use world::{HOP, World};
 
 fn owner(world: &World, client: &CountQuestion) -> NodeId {
-    let place = WindowId(client.label.client.into());
-    owner_and_successor(place, &world.members)
-        .0
-        .expect("a node")
+    let node = world.nodes.values().next().expect("a node");
+    node.sharing.owner_of(client).expect("an owner")
 }
 
 fn all_but(world: &World, node: NodeId) -> Vec<NodeId> {
@@ -25,7 +25,7 @@ fn all_but(world: &World, node: NodeId) -> Vec<NodeId> {
 #[test]
 fn a_request_takes_one_round_trip_and_leaves_no_lease() {
     for nodes in [3, 10] {
-        let mut world = World::new(1).with_nodes(nodes, Current);
+        let mut world = World::new(1).with_nodes(nodes);
         for _ in 0..50 {
             let (client, began) = (world.client(1, &[100, 5_000]), world.now);
             assert_eq!(world.serve(&client, 2), 2);
@@ -49,7 +49,7 @@ fn a_request_takes_one_round_trip_and_leaves_no_lease() {
 
 #[test]
 fn simultaneous_requests_count_in_all_windows_or_in_none() {
-    let mut world = World::new(1).with_nodes(3, Current);
+    let mut world = World::new(1).with_nodes(3);
     let client = world.client(1, &[100, 7]);
     let nodes = world.ids().into_iter().cycle().take(30);
     let tickets = Vec::from_iter(nodes.map(|node| world.ask(node, &client)));
@@ -61,7 +61,7 @@ fn simultaneous_requests_count_in_all_windows_or_in_none() {
 
 #[test]
 fn a_changed_limit_applies_at_once_and_keeps_its_count() {
-    let mut world = World::new(1).with_nodes(3, Current);
+    let mut world = World::new(1).with_nodes(3);
     let mut client = world.client(1, &[10]);
     for (limit, allowed) in [(10, 10), (5, 0), (15, 5)] {
         client.windows[0].limit = limit;
@@ -72,7 +72,7 @@ fn a_changed_limit_applies_at_once_and_keeps_its_count() {
 #[test]
 fn a_client_that_is_fast_on_one_node_and_slow_on_others_gets_its_limit() {
     for seed in 0..8 {
-        let mut world = World::new(seed).with_nodes(3, Current);
+        let mut world = World::new(seed).with_nodes(3);
         let (mut client, fast) = (world.client(1, &[300]), world.any_node());
         world.wait(2_000);
         if seed % 2 == 0 {
@@ -106,11 +106,11 @@ fn a_client_that_is_fast_on_one_node_and_slow_on_others_gets_its_limit() {
 #[test]
 fn a_new_node_that_has_only_met_one_member_allows_all_that_is_left() {
     for seed in 0..10 {
-        let mut world = World::new(seed).with_nodes(3, Current);
+        let mut world = World::new(seed).with_nodes(3);
         let (client, members) = (world.client(1, &[70]), world.ids());
         world.serve(&client, 5);
 
-        let new = world.join(Current);
+        let new = world.join();
         world.cut(new, members[0]);
         world.cut(new, members[1]);
         let allowed = (0..70).filter(|_| world.request(new, &client));
@@ -120,7 +120,7 @@ fn a_new_node_that_has_only_met_one_member_allows_all_that_is_left() {
 
 #[test]
 fn leases_have_one_owner_if_two_nodes_cannot_reach_each_other() {
-    let mut world = World::new(1).with_nodes(3, Current);
+    let mut world = World::new(1).with_nodes(3);
     let nodes = world.ids();
     world.cut(nodes[0], nodes[1]);
     world.wait(100);
@@ -135,7 +135,7 @@ fn leases_have_one_owner_if_two_nodes_cannot_reach_each_other() {
 
 #[test]
 fn the_counts_of_both_sides_add_up_after_a_partition() {
-    let mut world = World::new(1).with_nodes(3, Current);
+    let mut world = World::new(1).with_nodes(3);
     let (client, nodes) = (world.client(1, &[30]), world.ids());
     world.serve(&client, 3);
     world.cut(nodes[0], nodes[1]);
@@ -150,7 +150,7 @@ fn the_counts_of_both_sides_add_up_after_a_partition() {
 
 #[test]
 fn a_request_that_its_owner_counts_too_late_is_refunded() {
-    let mut world = World::new(1).with_nodes(3, Current);
+    let mut world = World::new(1).with_nodes(3);
     let client = world.client(1, &[5]);
     let owner = owner(&world, &client);
 
@@ -163,14 +163,14 @@ fn a_request_that_its_owner_counts_too_late_is_refunded() {
 
 #[test]
 fn a_count_stays_exact_and_small_while_all_nodes_are_replaced_again_and_again() {
-    let mut world = World::new(1).with_nodes(3, Current);
+    let mut world = World::new(1).with_nodes(3);
     let (active, idle) = (world.client(1, &[200]), world.client(1, &[10]));
     world.serve(&idle, 4);
 
     for _ in 0..135 {
         let leaving = owner(&world, &active);
         assert_eq!(world.serve(&active, 1), 1);
-        world.join(Current);
+        world.join();
         world.stop(&[leaving]);
         world.remove(leaving);
         world.wait(50);
@@ -181,90 +181,63 @@ fn a_count_stays_exact_and_small_while_all_nodes_are_replaced_again_and_again() 
     assert_eq!((world.serve(&active, 90), world.serve(&idle, 10)), (65, 6));
 }
 
+fn owners(world: &World, clients: &[CountQuestion]) -> usize {
+    let owners = clients.iter().map(|client| owner(world, client));
+    owners.collect::<BTreeSet<_>>().len()
+}
+
 #[test]
-fn upgrades_and_rollbacks_keep_all_counts() {
+fn one_node_owns_all_clients_until_they_could_fill_its_table() {
     for seed in 0..6 {
-        let mut world = World::new(seed).with_nodes(3, Earlier);
+        let mut world = World::new(seed);
+        world.max_counters = 400;
+        let mut world = world.with_nodes(4);
+
+        // Each count is exact before, while and after the clients move, and none is dropped.
         let mut clients = Vec::new();
-
-        for version in [Current, Earlier, Current] {
-            for node in world.ids() {
-                let mut disk = world.stop(&[node]).remove(&node).expect("a disk");
-                if seed % 2 == 0 {
-                    disk.clear();
-                }
-                world.start(node, version, disk);
-                world.wait(300);
-
-                // Half of the clients stay idle after their first request.
-                clients.extend([0, 0].map(|used| (world.client(1, &[15]), used)));
-                for (number, (client, used)) in clients.iter_mut().enumerate() {
-                    if *used == 0 || number % 2 == 0 {
-                        *used += world.serve(client, 1);
-                    }
-                }
+        for number in 0..500 {
+            clients.push(world.client(1, &[4]));
+            assert_eq!(world.serve(&clients[number], 1), 1);
+            assert_eq!(world.serve(&clients[number / 2], 1), 1, "seed {seed}");
+            if number == 40 {
+                assert_eq!(owners(&world, &clients), 1);
             }
         }
 
-        for (number, (client, used)) in clients.iter().enumerate() {
-            assert_eq!(
-                used + world.serve(client, 16),
-                15,
-                "seed {seed}, client {number}"
-            );
+        assert_eq!(owners(&world, &clients), 4);
+        for (number, client) in clients.iter().enumerate() {
+            let rest = if number < 250 { 1 } else { 3 };
+            assert_eq!(world.serve(client, 4), rest, "seed {seed}, client {number}");
         }
     }
 }
 
-/// Version 0.2.0 merges the copies of all disks row by row, and adds the rows up.
 #[test]
-fn all_disks_agree_on_folded_leases_for_a_rollback() {
-    let mut world = World::new(1).with_nodes(3, Current);
-    let mut clients = [0; 6].map(|_| world.client(1, &[200]));
-    clients
-        .iter_mut()
-        .for_each(|client| client.label.client = 0);
+fn a_busy_owner_shares_its_clients_for_good() {
+    let mut world = World::new(1).with_nodes(3);
+    let clients = [0; 30].map(|_| world.client(1, &[3]));
+    let busy = owner(&world, &clients[0]);
 
-    for _ in 0..135 {
-        let node = world.join(Current);
-        world.wait(60);
-        assert!(
-            clients
-                .iter()
-                .all(|client| world.request_with_lease(node, client))
-        );
-
-        // While a member restarts, the others get copies that they later have no use for.
-        let restarting = world.rng.random_bool(0.1).then(|| world.any_node());
-        for (member, disk) in world.stop(restarting.as_slice()) {
-            world.start(member, Current, disk);
-            world.wait(100);
+    // Each node can only have 10,000 open questions.
+    for _ in 0..10 {
+        for client in clients.iter().cycle().take(6_000) {
+            world.ask(busy, client);
         }
-        world.stop(&[node]);
-        world.remove(node);
+        world.wait(100);
     }
-    world.wait(100);
+    world.wait(1_500);
+    assert_eq!(owners(&world, &clients), 3);
 
-    let disks = Vec::from_iter(world.ids().into_iter().map(|node| world.save(node)));
-    for client in clients {
-        let mut rows = std::collections::BTreeMap::<NodeId, (u64, u64)>::new();
-        let copies = disks
-            .iter()
-            .filter_map(|disk| disk.get(&client.windows[0].id.0));
-        for (node, totals) in copies.flat_map(|bytes| decode_totals(bytes).expect("totals").1) {
-            let row = rows.entry(node).or_default();
-            *row = (row.0.max(totals.granted), row.1.max(totals.returned));
-        }
-        assert!(rows.len() <= 128);
-        assert_eq!(rows.values().map(|row| row.0 - row.1).sum::<u64>(), 135);
-    }
+    world.stop(&[busy]);
+    assert_eq!(owners(&world, &clients), 2);
+    assert!(clients.iter().all(|client| world.serve(client, 1) == 0));
 }
 
 #[test]
 fn a_flood_of_leases_spares_another_plugin_with_the_same_limit() {
     let mut world = World::new(1);
     world.max_counters = 100;
-    let mut world = world.with_nodes(3, Current);
+    let mut world = world.with_nodes(3);
     let (quiet, node) = (world.client(1, &[5]), world.any_node());
     assert!(world.request_with_lease(node, &quiet));
 
@@ -278,7 +251,7 @@ fn a_flood_of_leases_spares_another_plugin_with_the_same_limit() {
 
 #[test]
 fn a_used_up_limit_stays_so_on_a_node_that_starts_alone() {
-    let mut world = World::new(1).with_nodes(3, Current);
+    let mut world = World::new(1).with_nodes(3);
     let (clients, nodes) = ([0; 20].map(|_| world.client(1, &[9])), world.ids());
     let (slow, fast) = clients.split_at(10);
     assert!(slow.iter().all(|client| world.serve(client, 9) == 9));
@@ -289,7 +262,7 @@ fn a_used_up_limit_stays_so_on_a_node_that_starts_alone() {
 
     let disk = world.save(nodes[0]);
     world.stop(&nodes);
-    world.start(nodes[0], Current, disk);
+    world.start(nodes[0], disk);
     world.wait(1_000);
 
     let newcomer = world.client(1, &[9]);
@@ -301,37 +274,55 @@ fn a_used_up_limit_stays_so_on_a_node_that_starts_alone() {
     );
 }
 
+/// Version 0.2.0 has stored leases without labels, and their windows can last a year.
 #[test]
-fn after_an_upgrade_a_silent_node_only_fails_the_clients_that_it_owns() {
-    let mut world = World::new(1).with_nodes(3, Earlier);
+fn stored_leases_without_labels_still_count() {
+    let mut world = World::new(1).with_nodes(3);
     let (clients, nodes) = ([0; 12].map(|_| world.client(1, &[3])), world.ids());
+    for client in &clients[..6] {
+        let mut unlabeled = client.clone();
+        unlabeled.label.client = 0;
+        assert!(
+            nodes
+                .iter()
+                .all(|node| world.request_with_lease(*node, &unlabeled))
+        );
+    }
+
+    for (node, mut disk) in world.stop(&nodes) {
+        for stored in disk.values_mut() {
+            *stored = encode_totals(&decode_totals(stored).expect("totals"));
+        }
+        world.start(node, disk);
+    }
+    world.wait(300);
+
+    // The owner asks the others about these windows, and one of them may be silent.
+    let [silent, asking] = all_but(&world, owner(&world, &clients[0]))[..] else {
+        panic!("there are three nodes");
+    };
+    world.pause(silent, true);
+    for (number, client) in clients.iter().enumerate() {
+        let ticket = world.ask(asking, client);
+        let expected = match number {
+            0..6 => CountVerdict::UseLeases,
+            _ => CountVerdict::Counted(vec![2]),
+        };
+        assert_eq!(world.verdict(ticket), expected, "client {number}");
+    }
+
+    world.pause(silent, false);
+    world.wait(1_000);
     assert!(
         clients[..6]
             .iter()
-            .all(|client| world.serve(client, 3) == 3)
+            .all(|client| world.serve(client, 1) == 0)
     );
-    for node in &nodes {
-        let disk = world.stop(&[*node]).remove(node).expect("a disk");
-        world.start(*node, Current, disk);
-        world.wait(300);
-    }
-
-    world.pause(nodes[0], true);
-    for (number, client) in clients.iter().enumerate() {
-        if owner(&world, client) != nodes[0] {
-            let ticket = world.ask(nodes[1], client);
-            let expected = match number < 6 {
-                true => CountVerdict::UseLeases,
-                false => CountVerdict::Counted(vec![2]),
-            };
-            assert_eq!(world.verdict(ticket), expected, "client {number}");
-        }
-    }
 }
 
 #[test]
 fn damaged_frames_cause_no_panic() {
-    let mut world = World::new(1).with_nodes(3, Current);
+    let mut world = World::new(1).with_nodes(3);
     let (client, nodes) = (world.client(1, &[100]), world.ids());
     world.serve(&client, 10);
     world.request_with_lease(nodes[0], &client);
@@ -342,7 +333,7 @@ fn damaged_frames_cause_no_panic() {
         frame[at] = world.rng.random();
 
         let sharing = &mut world.node(nodes[0]).sharing;
-        decoded += u32::from(sharing.received_frame(nodes[1], &frame, now));
+        decoded += u32::from(sharing.received(nodes[1], LimitPacket::Frame(frame), now));
         sharing.tick(now);
         sharing.take_actions(now);
     }

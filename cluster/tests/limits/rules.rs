@@ -10,7 +10,6 @@ use cluster::id::NodeId;
 use cluster::lease::CountQuestion;
 use rand::RngExt;
 
-use crate::world::Version::Current;
 use crate::world::World;
 
 const LIMIT: u64 = 12;
@@ -74,9 +73,9 @@ impl History {
 
     fn replace_two_nodes(&mut self) {
         let leaving = &self.world.ids()[..2];
-        self.world.join(Current);
+        self.world.join();
         self.some_requests();
-        self.world.join(Current);
+        self.world.join();
         self.world.stop(leaving);
         leaving.iter().for_each(|node| self.world.remove(*node));
     }
@@ -84,7 +83,7 @@ impl History {
     fn crash(&mut self) {
         let node = self.lose_node(World::crash);
         self.world.remove(node);
-        self.world.join(Current);
+        self.world.join();
     }
 
     fn pause(&mut self) {
@@ -100,12 +99,12 @@ impl History {
         self.some_requests();
         self.world.crash(node);
         self.world.wait(50);
-        self.world.start(node, Current, snapshot);
+        self.world.start(node, snapshot);
     }
 
     fn restart_all(&mut self) {
         for (node, disk) in self.world.stop(&self.world.ids()) {
-            self.world.start(node, Current, disk);
+            self.world.start(node, disk);
         }
         self.world.wait(50);
     }
@@ -158,7 +157,7 @@ fn check_histories(seeds: Range<u64>) {
         let mut world = World::new(seed);
         world.max_counters = MAX_COUNTERS;
         let mut history = History {
-            world: world.with_nodes(3 + seed as usize % 2, Current),
+            world: world.with_nodes(3 + seed as usize % 2),
             clients: Vec::new(),
             story: format!("seed {seed}"),
         };

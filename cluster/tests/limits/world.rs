@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cluster::id::NodeId;
 use cluster::lease::{
-    CountQuestion, CountVerdict, Decision, LeaseMessage, LimitSharing, MAX_COUNTERS, QuotaWindow,
+    CountQuestion, CountVerdict, Decision, LimitPacket, LimitSharing, MAX_COUNTERS, QuotaWindow,
     SharingAction, WindowId, WindowLabel,
 };
 use rand::rngs::SmallRng;
@@ -17,28 +17,14 @@ const YEAR: u64 = 365 * 24 * 3_600_000;
 
 pub type Disk = BTreeMap<u128, Vec<u8>>;
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Version {
-    /// Like version 0.2.0, such a node knows neither frames nor labels.
-    Earlier,
-    Current,
-}
-
-enum Packet {
-    Message(LeaseMessage),
-    Frame(Vec<u8>),
-    Declined,
-}
-
 pub struct Node {
     pub sharing: LimitSharing,
-    version: Version,
     disk: Disk,
     /// The peers to which the node believes it is connected, and when it next notices changes.
     connected: BTreeSet<NodeId>,
     notices_at: Option<u64>,
     is_paused: bool,
-    inbox: VecDeque<(u64, NodeId, Packet)>,
+    inbox: VecDeque<(u64, NodeId, LimitPacket)>,
 }
 
 pub struct World {
@@ -71,9 +57,9 @@ impl World {
         }
     }
 
-    pub fn with_nodes(mut self, nodes: usize, version: Version) -> Self {
+    pub fn with_nodes(mut self, nodes: usize) -> Self {
         for _ in 0..nodes {
-            self.join(version);
+            self.join();
         }
         self.wait(300);
         self
@@ -94,26 +80,17 @@ impl World {
         *ready.choose(&mut self.rng).expect("a ready node").0
     }
 
-    pub fn join(&mut self, version: Version) -> NodeId {
+    pub fn join(&mut self) -> NodeId {
         let id = NodeId(self.rng.random());
-        self.start(id, version, Disk::new());
+        self.start(id, Disk::new());
         id
     }
 
-    pub fn start(&mut self, id: NodeId, version: Version, disk: Disk) {
+    pub fn start(&mut self, id: NodeId, disk: Disk) {
         let mut sharing = LimitSharing::new(id, self.rng.random(), self.now);
         sharing.leases.set_max_counters(self.max_counters);
-        if version == Version::Current {
-            sharing.use_frames();
-        }
-
         for stored in disk.values() {
-            let totals = cluster::lease::decode_totals(stored).expect("totals");
-            let known = match version {
-                Version::Earlier => &cluster::lease::encode_totals(&totals),
-                Version::Current => stored,
-            };
-            assert!(sharing.leases.restore(known, self.now));
+            assert!(sharing.leases.restore(stored, self.now));
         }
 
         self.members.insert(id);
@@ -121,7 +98,6 @@ impl World {
         sharing.members(BTreeSet::new(), self.members.clone(), self.now);
         let node = Node {
             sharing,
-            version,
             disk,
             connected: BTreeSet::new(),
             notices_at: None,
@@ -232,23 +208,14 @@ impl World {
                 .members(node.connected.clone(), self.members.clone(), now);
         }
 
-        let mut declined = Vec::new();
         while let Some((_, from, packet)) = node.inbox.pop_front_if(|(at, ..)| *at <= now) {
-            match packet {
-                Packet::Message(message) => node.sharing.received(from, message, now),
-                Packet::Frame(_) if node.version == Version::Earlier => declined.push(from),
-                Packet::Frame(frame) => assert!(node.sharing.received_frame(from, &frame, now)),
-                Packet::Declined => node.sharing.declined(from, now),
-            }
+            assert!(node.sharing.received(from, packet, now));
         }
         if now.is_multiple_of(if node.sharing.is_at_rest() { 500 } else { 20 }) {
             node.sharing.tick(now);
         }
 
         self.nodes.insert(id, node);
-        for to in declined {
-            self.post(id, to, Packet::Declined);
-        }
         self.execute(id);
     }
 
@@ -256,12 +223,11 @@ impl World {
         let now = self.now;
         for action in self.node(id).sharing.take_actions(now) {
             match action {
-                SharingAction::Message { to, message } => {
-                    self.post(id, to, Packet::Message(message))
-                }
-                SharingAction::Frame { to, frame } => {
-                    self.frames.push(frame.clone());
-                    self.post(id, to, Packet::Frame(frame));
+                SharingAction::Send { to, packet } => {
+                    if let LimitPacket::Frame(frame) = &packet {
+                        self.frames.push(frame.clone());
+                    }
+                    self.post(id, to, packet);
                 }
                 SharingAction::Decide {
                     ticket, allowed, ..
@@ -277,7 +243,7 @@ impl World {
         }
     }
 
-    fn post(&mut self, from: NodeId, to: NodeId, packet: Packet) {
+    fn post(&mut self, from: NodeId, to: NodeId, packet: LimitPacket) {
         if self.nodes[&from].connected.contains(&to)
             && !self.cuts.contains(&(from, to))
             && let Some(node) = self.nodes.get_mut(&to)
@@ -340,9 +306,7 @@ impl World {
         self.tickets += 1;
         let (ticket, now, window) = (self.tickets, self.now, client.windows[0]);
         let node = self.node(id);
-        if node.version == Version::Current {
-            node.sharing.leases.label(window.id, client.label);
-        }
+        node.sharing.leases.label(window.id, client.label);
 
         let (decision, actions) = node.sharing.leases.spend(ticket, &window, 1, false, now);
         node.sharing.forward(actions);

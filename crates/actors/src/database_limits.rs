@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, RwLock};
+use troop_base::census::FollowerCensus;
 use troop_base::eviction::{self, EvictionCandidate};
 use troop_runtime::services::counters::{CounterKey, KeyHasher, Moment};
 use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome};
@@ -23,7 +24,8 @@ const SHARDS: usize = 64;
 const MAX_WINDOWS: usize = 4096;
 
 type WindowShard = HashMap<CounterKey, OpenWindow, BuildHasherDefault<KeyHasher>>;
-type NameShard = HashMap<u128, Weak<SharedWindow>>;
+/// The counts of each window, and what is held back of its limit.
+type NameShard = HashMap<u128, (Weak<SharedWindow>, i64)>;
 
 /// The name of a window, its end in milliseconds since the Unix epoch, and its count.
 pub type SavedCount = (u128, (u64, i64));
@@ -32,9 +34,16 @@ pub type SavedCount = (u128, (u64, i64));
 struct OpenWindow {
     limit: u64,
     counts: Arc<SharedWindow>,
+    /// The share of the followers that are cut off.
+    held_back: i64,
 }
 
 impl OpenWindow {
+    /// The count up to which this node may go.
+    fn cap(&self) -> u64 {
+        self.limit.saturating_add_signed(-self.held_back)
+    }
+
     /// The count times its share of the limit, in millionths. Both large quotas and small ones that
     /// are used up are worth keeping.
     fn weight(&self) -> i64 {
@@ -67,6 +76,7 @@ pub struct DatabaseLimits {
     /// The same counts by name, as followers use a window under another key than this node does.
     by_name: Box<[Mutex<NameShard>]>,
     has_followers: AtomicBool,
+    census: RwLock<FollowerCensus>,
     /// What a single node had saved before its start. `None` with PostgreSQL.
     restored: Option<RwLock<HashMap<u128, (u64, i64)>>>,
     /// Empty without PostgreSQL.
@@ -83,6 +93,7 @@ impl Default for DatabaseLimits {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
             by_name: (0..SHARDS).map(|_| Mutex::default()).collect(),
             has_followers: AtomicBool::new(false),
+            census: RwLock::default(),
             restored: None,
             inherited: RwLock::default(),
             has_added: AtomicBool::new(false),
@@ -137,7 +148,8 @@ impl DatabaseLimits {
         // No window may open in between, or it would miss its amount.
         let _shards = Vec::from_iter(self.shards.iter().map(RwLock::read));
         for (name, (_, amount)) in &added {
-            if let Some(counts) = self.names(*name).lock().get(name).and_then(Weak::upgrade) {
+            let names = self.names(*name).lock();
+            if let Some(counts) = names.get(name).and_then(|(counts, _)| counts.upgrade()) {
                 counts.own.fetch_add(*amount, Ordering::Relaxed);
             }
         }
@@ -197,20 +209,35 @@ impl DatabaseLimits {
         let mut names = self.names(window.name).lock();
         if names.len() == names.capacity() {
             // Before a shard grows, it forgets the windows that have been deleted.
-            names.retain(|_, counts| counts.strong_count() > 0);
+            names.retain(|_, (counts, _)| counts.strong_count() > 0);
             let wanted = names.len() + names.len() / 4;
             names.shrink_to(wanted);
             let room = wanted - names.len();
             names.reserve(room);
         }
 
-        let known = names.get(&window.name).and_then(Weak::upgrade);
-        let counts = known.unwrap_or_else(|| self.first_counts(window));
-        names.insert(window.name, Arc::downgrade(&counts));
+        let known = names.get(&window.name);
+        let known = known.and_then(|(counts, held_back)| Some((counts.upgrade()?, *held_back)));
+        let (counts, held_back) = known.unwrap_or_else(|| {
+            let counts = self.first_counts(window);
+            let held_back = self.share_of_cut_off(window.limit, &counts);
+            (counts, held_back)
+        });
+
+        names.insert(window.name, (Arc::downgrade(&counts), held_back));
         OpenWindow {
             limit: window.limit,
             counts,
+            held_back,
         }
+    }
+
+    /// How much of a window's rest the followers that are cut off may allow by themselves.
+    fn share_of_cut_off(&self, limit: u64, counts: &SharedWindow) -> i64 {
+        let rest = room(limit, counts).saturating_sub(counts.own.load(Ordering::Relaxed));
+        let census = self.census.read();
+        let nodes = census.proxying_nodes.max(census.cut_off + 1);
+        rest.max(0) / nodes as i64 * census.cut_off as i64
     }
 
     /// The counts with which a window begins on this node.
@@ -289,8 +316,13 @@ fn room(limit: u64, counts: &SharedWindow) -> i64 {
     limit.saturating_sub(counts.others.load(Ordering::Relaxed))
 }
 
-fn decide(limit: u64, counts: &SharedWindow, action: QuotaAction) -> QuotaOutcome {
-    let room = room(limit, counts);
+fn decide(window: &OpenWindow, action: QuotaAction) -> QuotaOutcome {
+    let counts = &*window.counts;
+    let room = match action {
+        QuotaAction::Count { .. } => room(window.limit, counts),
+        _ => room(window.cap(), counts),
+    };
+
     let outcome = match action {
         QuotaAction::Spend(cost) => {
             let next = |own: i64| own.checked_add(cost).filter(|next| *next <= room);
@@ -314,7 +346,7 @@ fn decide(limit: u64, counts: &SharedWindow, action: QuotaAction) -> QuotaOutcom
 impl Quota for DatabaseLimits {
     fn attempt(&self, key: CounterKey, limit: u64, action: QuotaAction, _: Moment) -> QuotaOutcome {
         match self.shard(key).read().get(&key) {
-            Some(window) if window.limit == limit => decide(limit, &window.counts, action),
+            Some(window) if window.limit == limit => decide(window, action),
             _ => QuotaOutcome::Unknown,
         }
     }
@@ -333,8 +365,10 @@ impl Quota for DatabaseLimits {
         }
         let open = shard.entry(key).or_insert_with(|| self.open(&window));
         // the configuration may have changed
-        open.limit = window.limit;
-        Box::pin(ready(decide(window.limit, &open.counts, action)))
+        if std::mem::replace(&mut open.limit, window.limit) != window.limit {
+            open.held_back = self.share_of_cut_off(window.limit, &open.counts);
+        }
+        Box::pin(ready(decide(open, action)))
     }
 
     fn refund(&self, key: CounterKey, cost: i64) {
@@ -344,7 +378,7 @@ impl Quota for DatabaseLimits {
     fn left(&self, key: CounterKey) -> Option<i64> {
         let shard = self.shard(key).read();
         let window = shard.get(&key)?;
-        Some(room(window.limit, &window.counts) - window.counts.own.load(Ordering::Relaxed))
+        Some(room(window.cap(), &window.counts) - window.counts.own.load(Ordering::Relaxed))
     }
 
     fn charge(&self, key: CounterKey, cost: i64) {
@@ -364,6 +398,24 @@ impl Quota for DatabaseLimits {
 
     fn set_followers(&self, count: usize) {
         self.has_followers.store(count > 0, Ordering::Relaxed);
+    }
+
+    fn set_census(&self, census: FollowerCensus) {
+        let cut_off = census.cut_off;
+        if std::mem::replace(&mut *self.census.write(), census).cut_off == cut_off {
+            return;
+        }
+
+        tracing::debug!(cut_off, "holding back the shares of cut-off followers");
+        for shard in &self.shards {
+            for window in shard.write().values_mut() {
+                window.held_back = self.share_of_cut_off(window.limit, &window.counts);
+                let name = window.counts.name;
+                if let Some((_, held_back)) = self.names(name).lock().get_mut(&name) {
+                    *held_back = window.held_back;
+                }
+            }
+        }
     }
 
     fn is_shared(&self) -> bool {

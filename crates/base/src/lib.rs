@@ -1,6 +1,7 @@
 //! What knows nothing about gateways.
 
 pub mod backoff;
+pub mod census;
 pub mod clock;
 pub mod eviction;
 pub mod flat_map;

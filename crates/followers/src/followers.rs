@@ -105,6 +105,7 @@ impl ConnectedFollower {
             is_read_only: self.is_read_only,
             certificate_expiry: self.credential.certificate_expiry,
             is_connected: true,
+            has_gone_silent: false,
             connected_at: self.connected_at,
             last_seen: progress.last_seen.max(self.connected_at),
             position: progress.position,
@@ -126,6 +127,8 @@ pub struct FollowerStatus {
     /// When the certificate of a data plane expires, in seconds since the Unix epoch.
     pub certificate_expiry: Option<i64>,
     pub is_connected: bool,
+    /// Whether its connection has ended because nothing arrived any more.
+    pub has_gone_silent: bool,
     /// In milliseconds since the Unix epoch.
     pub connected_at: u64,
     /// In milliseconds since the Unix epoch. A connected follower reports every 5 seconds.
@@ -331,9 +334,15 @@ impl Followers {
         listeners.iter().for_each(|listener| listener(follower));
     }
 
-    pub(crate) fn remove(&self, follower: &Arc<ConnectedFollower>, reason: String) {
+    pub(crate) fn remove(
+        &self,
+        follower: &Arc<ConnectedFollower>,
+        reason: String,
+        has_gone_silent: bool,
+    ) {
         self.add_departed(FollowerStatus {
             is_connected: false,
+            has_gone_silent,
             problem: Some(reason),
             ..follower.status()
         });

@@ -254,6 +254,7 @@ impl ServerState {
             followers: &self.followers,
             follower: &follower,
             reason: "handling its messages has failed unexpectedly".to_owned(),
+            has_gone_silent: false,
         };
         self.followers.add(&follower);
 
@@ -263,6 +264,7 @@ impl ServerState {
         };
         let end = follower.connection.run(stream, reader, &receiver).await;
         listed.reason = end.to_string();
+        listed.has_gone_silent = matches!(end, ConnectionEnd::Silent);
         match end {
             ConnectionEnd::Goodbye(reason) | ConnectionEnd::Closed(reason) => {
                 tracing::info!(%id, name, %address, reason, "follower disconnected");
@@ -281,12 +283,14 @@ struct ListedFollower<'a> {
     followers: &'a Followers,
     follower: &'a Arc<ConnectedFollower>,
     reason: String,
+    has_gone_silent: bool,
 }
 
 impl Drop for ListedFollower<'_> {
     fn drop(&mut self) {
         transfer::abandon(self.follower);
         let reason = std::mem::take(&mut self.reason);
-        self.followers.remove(self.follower, reason);
+        self.followers
+            .remove(self.follower, reason, self.has_gone_silent);
     }
 }

@@ -288,6 +288,61 @@ fn a_new_follower_knows_the_quotas_that_were_used_before_its_start() {
     assert_eq!(allowed(&second, &nothing), LIMIT / 2);
 }
 
+/// A paused follower is as silent as one that is cut off.
+fn members_hold_back_the_share_of_a_silent_follower(topology: Topology, members: usize) {
+    let members = Members::start(topology, &vec![program(); members]);
+    let [first, second] = ["first", "second"].map(|name| members.add_limit(name, PLUGINS[0]));
+    let [serving, mut silent] = [0; 2].map(|_| follower(&members.addresses, &[READ_ONLY]));
+    let proxies = members.proxies + 2;
+    wait_for_number_of_nodes(&serving, proxies);
+    wait_for_member(&silent);
+    spend(&[&serving], &first, LIMIT - 20);
+
+    // This shows what is held back of a limit that is never reached.
+    let is_held_back = || {
+        let response = serving.proxy.get("/strict");
+        let remaining = response.header("RateLimit-Remaining")?.parse::<u64>().ok();
+        remaining.map(|remaining| remaining < 900_000_000)
+    };
+    silent.signal(Signal::SIGSTOP);
+    wait_for("a share is held back", || is_held_back() == Some(true));
+    spend(&[&serving], &first, 20 - 20 / proxies);
+    assert_eq!(allowed(&serving, &first), 0);
+
+    silent.signal(Signal::SIGCONT);
+    wait_for("the share is released", || is_held_back() == Some(false));
+    spend(&[&serving], &first, 20 / proxies);
+    assert_eq!(allowed(&serving, &first), 0);
+
+    // The connection of a killed follower is closed, so it takes no quota with it.
+    let gone = || members.nodes[0].metric("troop_followers{state=\"gone\"}");
+    wait_for("no follower is gone", || gone() == 0.0);
+    silent.kill();
+    wait_for("the follower is gone", || gone() == 1.0);
+    spend(&[&serving], &second, LIMIT);
+}
+
+#[test]
+fn a_follower_that_crashes_after_an_outage_adds_its_costs_once() {
+    let mut members = Members::start(Topology::ControlPlane, &[program()]);
+    let path = members.add_limit("all", PLUGINS[0]);
+    let mut follower = follower(&members.addresses, &[READ_ONLY]);
+    wait_for_member(&follower);
+
+    // The follower saves its costs when it stops, and sends them when it has a member again.
+    stop(&mut members.nodes[0]);
+    spend(&[&follower], &path, 5);
+    stop(&mut follower);
+    members.nodes = members.nodes.drain(..).map(Node::restart).collect();
+    let mut follower = follower.restart();
+    wait_for_member(&follower);
+
+    follower.kill();
+    let follower = follower.restart();
+    wait_for_member(&follower);
+    assert_eq!(allowed(&follower, &path), LIMIT - 5);
+}
+
 /// `PREVIOUS_TROOP` can have the path of an earlier version's program.
 #[test]
 fn members_and_followers_of_two_versions_share_a_limit() {
@@ -341,6 +396,15 @@ fn a_follower_with_a_wrong_clock_uses_the_windows_of_its_member() {
 
 mod long {
     use super::*;
+
+    #[test]
+    #[ignore = "takes minutes, needs postgres"]
+    fn the_share_of_a_silent_follower_is_held_back_in_all_topologies() {
+        members_hold_back_the_share_of_a_silent_follower(Topology::Cluster, 3);
+        members_hold_back_the_share_of_a_silent_follower(Topology::ControlPlane, 1);
+        members_hold_back_the_share_of_a_silent_follower(Topology::ControlPlaneCluster, 3);
+        members_hold_back_the_share_of_a_silent_follower(Topology::Postgres, 1);
+    }
 
     #[test]
     #[ignore = "takes minutes, needs postgres"]

@@ -105,16 +105,21 @@ fn pair() -> [CountingNode; 2] {
     let handles: Arc<OnceLock<[LeaseHandle; 2]>> = Arc::default();
     let both = [0, 1].map(|number| {
         let handles = Arc::clone(&handles);
-        let keeper = LeaseKeeper::new(NodeId(number), move |to, message| {
-            handles.wait()[to.0 as usize].received(NodeId(number), message);
+        let keeper = LeaseKeeper::new(NodeId(number), move |to, packet| {
+            handles.wait()[to.0 as usize].received_packet(NodeId(number), packet);
         });
         CountingNode::start(keeper, &new_thread())
     });
 
     let all = BTreeSet::from([NodeId(0), NodeId(1)]);
     for leases in handles.get_or_init(|| both.each_ref().map(|node| node.leases.clone())) {
-        leases.members(all.clone(), all.clone());
+        leases.members(all.clone(), BTreeSet::new());
     }
+
+    // Without a list of members, a node counts those that it has heard from.
+    run(wait_for(|| {
+        both.iter().all(|node| node.leases.nodes() == 2)
+    }));
     both
 }
 
@@ -335,24 +340,13 @@ fn a_cost_is_spent_completely_or_not_at_all() {
     assert_eq!(spend(1000), QuotaOutcome::Left(0));
 }
 
-/// A node of two whose peer owns the hourly counter of the tests' client, and never responds.
+/// A node of two whose peer is connected, but never responds.
 fn with_a_silent_peer() -> Arc<SharedLimits> {
     let both = BTreeSet::from([NodeId(1), NodeId(2)]);
-    let start = |id: NodeId| {
-        let node = CountingNode::start(LeaseKeeper::new(id, |_, _| ()), &new_thread());
-        node.leases.members(both.clone(), both.clone());
-        run(caught_up(&node.actor));
-        node
-    };
-
-    // The owner depends on the date, so a trial finds out which of the two it is.
-    let trial = start(NodeId(1));
-    let config = json!({"hour": 4, "policy": "cluster", "limit_by": "ip"});
-    requests(&plugin("rate-limiting", config, &on(&trial.limits)), &[0]);
-    run(caught_up(&trial.actor));
-    let is_owner = trial.leases.stats().owned > 0;
-
-    start(NodeId(if is_owner { 2 } else { 1 })).limits
+    let node = CountingNode::start(unconnected(), &new_thread());
+    node.leases.members(both.clone(), both);
+    run(wait_for(|| node.leases.nodes() == 2));
+    node.limits
 }
 
 #[test]
@@ -395,7 +389,7 @@ fn windows_of_strangers_are_bounded_and_the_limit_holds_for_each() {
             assert_eq!(run(plugin.access(&mut x)).is_ok(), is_allowed, "{n}");
         }
     }
-    assert_eq!(limits.stats().leases.held, 1_000);
+    assert_eq!(limits.stats().leases.owned, 1_000);
 }
 
 #[test]

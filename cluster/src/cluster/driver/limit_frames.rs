@@ -1,11 +1,11 @@
-//! Carries the frames of [`LimitSharing`](crate::lease::LimitSharing) over the mesh.
-//!
-//! A frame travels as a query, because nodes of earlier versions decline a query that they don't
-//! know. That tells the sender their version, whereas a new type of message would raise an alert.
+//! Carries the packets of [`LimitSharing`](crate::lease::LimitSharing) over the mesh. A frame
+//! travels as a query that needs no result.
 
 use tokio::sync::mpsc;
 
 use crate::cluster::LeaseHandle;
+use crate::id::NodeId;
+use crate::lease::LimitPacket;
 use crate::mesh::{MeshEvent, MeshSender};
 use crate::wire::Message;
 
@@ -14,25 +14,24 @@ const TICKET: u64 = 0;
 /// A version with another layout of frames needs another topic.
 const TOPIC: &str = "limits";
 
-/// Connects the limits with the mesh, and returns its other events. Frames bypass the driver, as
+pub(in crate::cluster) fn send(sender: &MeshSender, to: NodeId, packet: LimitPacket) {
+    let message = match packet {
+        LimitPacket::Message(message) => Message::Lease(message),
+        LimitPacket::Frame(body) => Message::Query {
+            ticket: TICKET,
+            topic: TOPIC.to_owned(),
+            body,
+        },
+    };
+    sender.message(to, &message);
+}
+
+/// Passes frames to the limits, and returns the mesh's other events. Frames bypass the driver, as
 /// requests wait for them.
 pub(super) fn connect(
     leases: LeaseHandle,
-    sender: MeshSender,
     mut events: mpsc::Receiver<MeshEvent>,
 ) -> mpsc::Receiver<MeshEvent> {
-    leases.use_frames(Box::new(move |to, body| {
-        let (ticket, topic) = (TICKET, TOPIC.to_owned());
-        sender.message(
-            to,
-            &Message::Query {
-                ticket,
-                topic,
-                body,
-            },
-        );
-    }));
-
     let (to_driver, other_events) = mpsc::channel(events.max_capacity());
     tokio::spawn(async move {
         loop {
@@ -52,12 +51,7 @@ pub(super) fn connect(
                             body,
                         },
                     ..
-                } if topic == TOPIC => leases.received_frame(from, body),
-                MeshEvent::Message {
-                    from,
-                    message: Message::QueryResult { ticket: TICKET, .. },
-                    ..
-                } => leases.declined(from),
+                } if topic == TOPIC => leases.received_packet(from, LimitPacket::Frame(body)),
                 other => drop(to_driver.send(other).await),
             }
         }

@@ -41,7 +41,7 @@ impl LimitSharing {
     pub(super) fn restart_handover_if_needed(&mut self, mut lost: Vec<SharingPeer>, now: u64) {
         let live = self.live.iter().filter_map(|node| self.peers.all.get(node));
         let links = live.fold(self.view, |links, peer| links ^ peer.link());
-        if std::mem::replace(&mut self.links, links) == links || !self.has_frames {
+        if std::mem::replace(&mut self.links, links) == links {
             return;
         }
 
@@ -79,12 +79,12 @@ impl LimitSharing {
     }
 
     fn send_step(&mut self, handover: &mut Handover, now: u64) {
-        let is_by_client = self.leases.placement.is_by_client;
+        let is_spread = self.leases.placement.is_spread;
         let (mut receivers, mut seen) = (BTreeSet::new(), 0);
 
         for (at, counter) in self.leases.counters.after(handover.last).take(STEP) {
             (handover.last, seen) = (at, seen + 1);
-            let place = counter.label.place(WindowId(at.id), is_by_client);
+            let place = counter.label.place(WindowId(at.id), is_spread);
             let keepers = self.peers.keepers(place);
 
             if std::mem::replace(&mut counter.shared_with, keepers.links) != keepers.links {
@@ -102,7 +102,7 @@ impl LimitSharing {
         }
 
         (handover.number, handover.sent_at) = (self.next_number(), now);
-        receivers.retain(|node| self.peers.takes_frames(*node));
+        receivers.retain(|node| self.peers.reaches(*node));
         for node in &receivers {
             self.peers.send(*node, &Note::Confirm(handover.number));
         }
@@ -117,15 +117,6 @@ impl LimitSharing {
         );
         self.unlabeled_until = self.leases.unlabeled_until();
         self.send_statuses();
-
-        // Earlier versions confirm nothing else, so a stopping node takes its leave once more.
-        if self.leases.leaving.is_some() && !self.leases.placement.is_by_client {
-            for node in &self.peers.owners {
-                self.leases.send_leave(*node, Vec::new());
-            }
-            let actions = std::mem::take(&mut self.leases.actions);
-            self.forward(actions);
-        }
     }
 
     /// Adds a copy to the table, and passes on what the counter's keepers may not know.
@@ -140,7 +131,7 @@ impl LimitSharing {
         }
 
         self.make_room(now);
-        let place = label.place(window.id, self.leases.placement.is_by_client);
+        let place = label.place(window.id, self.leases.placement.is_spread);
         let keepers = self.peers.keepers(place);
         let counter = self.leases.counter(&window, label);
         if !counter.count.merge(&count) {
@@ -150,7 +141,7 @@ impl LimitSharing {
         counter.shared_with = keepers.links;
         for node in keepers.nodes.into_iter().flatten() {
             let has_it = Some(node) == from && counter.count == count;
-            if !has_it && self.peers.all.contains_key(&node) {
+            if !has_it {
                 self.peers
                     .send_copy(node, counter.copy(Position::of(&window)));
             }
@@ -164,6 +155,7 @@ impl LimitSharing {
         if is_settled && self.settled_epoch != self.leases.epoch {
             self.settled_epoch = self.leases.epoch;
             self.settled_owners.clone_from(&self.peers.owners);
+            self.was_spread = self.leases.placement.is_spread;
         }
         is_settled
     }
@@ -180,13 +172,14 @@ impl LimitSharing {
         let spare = leases.counters.drop_if(|id, counter| {
             let place = counter
                 .label
-                .place(WindowId(id), leases.placement.is_by_client);
+                .place(WindowId(id), leases.placement.is_spread);
             let keepers = self.peers.keepers(place);
             let is_elsewhere = keepers.nodes[0].is_some() && counter.shared_with == keepers.links;
 
             // While views differ, others may rely on this node for what they have just sent, and
             // for what it had to keep before. They wouldn't send that again.
             let is_relied_on = !is_settled && {
+                let place = counter.label.place(WindowId(id), self.was_spread);
                 let before = <[_; 2]>::from(owner_and_successor(place, &self.settled_owners));
                 counter.epoch >= self.settled_epoch as u32 || before.contains(&Some(leases.node))
             };

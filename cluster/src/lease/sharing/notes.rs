@@ -1,5 +1,4 @@
-//! What nodes of version 0.3.0 and later tell each other about limits. All notes that wait for a
-//! node travel in one frame.
+//! What nodes tell each other about limits. All notes that wait for a node travel in one frame.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +12,15 @@ use crate::wire::MAX_MESSAGE;
 /// How a node sees the cluster. It is sent whenever it changes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct SharingStatus {
-    /// This changes whenever frames between the two nodes may have been lost.
+    /// This changes whenever frames between the two nodes may have been lost. Its highest bits are
+    /// the sender's [`NodeFlags`].
     pub session: u64,
     /// The receiver's session, as the sender knows it.
     pub known_session: Option<u64>,
     /// The nodes to which the sender can pass frames on.
     pub neighbors: BTreeSet<NodeId>,
-    /// Whether it is connected to a node of an earlier version.
-    pub has_earlier_version: bool,
+    /// This is false. Version 0.3.0 sets it while it runs beside version 0.2.0.
+    pub reserved: bool,
     /// The members that have stopped normally.
     pub stopped: BTreeSet<NodeId>,
     pub is_leaving: bool,
@@ -28,6 +28,38 @@ pub(super) struct SharingStatus {
     pub handed_over: Option<u64>,
     /// The latest start of a window that it can't hand over, because it lacks a label.
     pub unlabeled_until: Option<u64>,
+}
+
+/// What a node says about itself. Version 0.3.0 can't read further fields of a status, but takes
+/// any number as a session, and never sets the highest bit of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct NodeFlags {
+    /// Whether one node can't own all clients.
+    pub is_busy: bool,
+    pub is_without_proxy: bool,
+}
+
+impl NodeFlags {
+    const PRESENT: u64 = 1 << 63;
+    const BUSY: u64 = 1 << 62;
+    const WITHOUT_PROXY: u64 = 1 << 61;
+
+    /// The session as it is sent.
+    pub fn add_to(self, session: u64) -> u64 {
+        (session % Self::WITHOUT_PROXY)
+            | Self::PRESENT
+            | (u64::from(self.is_busy) * Self::BUSY)
+            | (u64::from(self.is_without_proxy) * Self::WITHOUT_PROXY)
+    }
+
+    /// Returns `None` for a node of version 0.3.0.
+    pub fn of(status: &SharingStatus) -> Option<Self> {
+        let has = |bit| status.session & bit != 0;
+        has(Self::PRESENT).then(|| Self {
+            is_busy: has(Self::BUSY),
+            is_without_proxy: has(Self::WITHOUT_PROXY),
+        })
+    }
 }
 
 /// Types are encoded by position, so new ones are added at the end.

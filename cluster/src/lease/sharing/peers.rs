@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::SharingAction;
 use super::notes::{self, FrameRoute, Note, SharingStatus};
+use super::{LimitPacket, SharingAction};
 use crate::id::NodeId;
 use crate::lease::table::CounterCopy;
-use crate::lease::{LeaseMessage, MAX_TOTALS, WindowId, WindowTotals, folding};
-use crate::lease::{has_passed, owner_and_successor};
+use crate::lease::{LeaseMessage, WindowId, has_passed, owner_and_successor};
 use crate::wire::CHUNK;
 
 /// How long a copy waits for a frame that is sent anyway, in milliseconds.
@@ -21,8 +20,6 @@ pub(super) struct SharingPeer {
     pub session: u64,
     pub status: Option<SharingStatus>,
     pub sent_status: Option<SharingStatus>,
-    /// Whether it is of version 0.2.0 or earlier, and only understands messages about leases.
-    pub is_earlier_version: bool,
     /// The counters in its recent verdicts, with their times. Its successor may not have them yet.
     pub receipts: VecDeque<(u64, CounterCopy)>,
 }
@@ -45,13 +42,6 @@ impl SharingPeer {
     }
 }
 
-#[derive(Debug, Default)]
-struct Outbox {
-    notes: Vec<u8>,
-    /// The copies for a node of an earlier version.
-    totals: Vec<WindowTotals>,
-}
-
 /// The owner of a counter and its successor.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Keepers {
@@ -66,7 +56,8 @@ pub(super) struct SharingPeers {
     pub all: BTreeMap<NodeId, SharingPeer>,
     /// The live nodes that aren't stopping, usually including this one.
     pub owners: BTreeSet<NodeId>,
-    outboxes: BTreeMap<NodeId, Outbox>,
+    /// The encoded notes that wait for each node.
+    outboxes: BTreeMap<NodeId, Vec<u8>>,
     /// The nodes with notes that must not wait.
     urgent: Vec<NodeId>,
     /// The nodes that have got a frame since waiting copies were last sent, and when that was.
@@ -83,10 +74,9 @@ impl SharingPeers {
         Keepers { nodes, links }
     }
 
-    /// Whether a node can be reached, and hasn't turned out to be of an earlier version.
-    pub fn takes_frames(&self, node: NodeId) -> bool {
-        let peer = self.all.get(&node);
-        peer.is_some_and(|peer| !peer.is_earlier_version)
+    /// Whether a node can be reached. This one never can.
+    pub fn reaches(&self, node: NodeId) -> bool {
+        self.all.contains_key(&node)
     }
 
     /// Adds a note to the frame that is sent when the current work is done.
@@ -99,29 +89,27 @@ impl SharingPeers {
 
     /// Lets a copy travel with the next frame. Does nothing if `to` is this node.
     pub fn send_copy(&mut self, to: NodeId, copy: CounterCopy) {
-        if self.takes_frames(to) {
+        if self.reaches(to) {
             self.enqueue(to, &Note::Copy(copy));
-        } else if self.all.contains_key(&to) {
-            let totals = &mut self.outboxes.entry(to).or_default().totals;
-            totals.push((copy.window, vec![(folding::COUNTED, copy.count.totals())]));
-            if totals.len() >= MAX_TOTALS {
-                self.flush(to);
-            }
         }
     }
 
     fn enqueue(&mut self, to: NodeId, note: &Note) {
         let outbox = self.outboxes.entry(to).or_default();
-        notes::append(note, &mut outbox.notes);
-        if outbox.notes.len() >= CHUNK {
+        notes::append(note, outbox);
+        if outbox.len() >= CHUNK {
             self.flush(to);
         }
     }
 
-    /// Sends a message in the form that all versions understand, after whatever is waiting.
+    /// Sends a message outside of a frame, after whatever is waiting.
     pub fn send_plain(&mut self, to: NodeId, message: LeaseMessage) {
         self.flush(to);
-        self.actions.push(SharingAction::Message { to, message });
+        self.post(to, LimitPacket::Message(message));
+    }
+
+    pub fn post(&mut self, to: NodeId, packet: LimitPacket) {
+        self.actions.push(SharingAction::Send { to, packet });
     }
 
     pub fn flush_urgent(&mut self) {
@@ -155,17 +143,10 @@ impl SharingPeers {
             return;
         };
 
-        if !outbox.totals.is_empty() {
-            let message = LeaseMessage::BulkTotals(outbox.totals);
-            self.actions.push(SharingAction::Message { to, message });
-        }
-        if !outbox.notes.is_empty() {
-            let (to, route) = match peer.via {
-                Some(via) => (via, FrameRoute::PassOnTo(to)),
-                None => (to, FrameRoute::Direct),
-            };
-            let frame = notes::frame(route, &outbox.notes);
-            self.actions.push(SharingAction::Frame { to, frame });
-        }
+        let (to, route) = match peer.via {
+            Some(via) => (via, FrameRoute::PassOnTo(to)),
+            None => (to, FrameRoute::Direct),
+        };
+        self.post(to, LimitPacket::Frame(notes::frame(route, &outbox)));
     }
 }

@@ -78,22 +78,23 @@ impl LimitSharing {
     /// Takes back a request that was counted, but has stopped waiting.
     pub fn refund(&mut self, question: CountQuestion, now: u64) {
         match self.owner_of(&question) {
-            Some(owner) if self.peers.takes_frames(owner) => {
+            Some(owner) if self.peers.reaches(owner) => {
                 self.peers.send(owner, &Note::Refund(question));
             }
             _ => self.handle_refund(&question, now),
         }
     }
 
-    fn owner_of(&self, question: &CountQuestion) -> Option<NodeId> {
-        owner_and_successor(WindowId(question.label.client.into()), &self.peers.owners).0
+    fn place_of(&self, question: &CountQuestion) -> WindowId {
+        question.label.client_place(self.leases.placement.is_spread)
+    }
+
+    /// The node that decides a question, as far as this one knows.
+    pub fn owner_of(&self, question: &CountQuestion) -> Option<NodeId> {
+        owner_and_successor(self.place_of(question), &self.peers.owners).0
     }
 
     fn send_question(&mut self, mut asked: AskedQuestion, now: u64) {
-        if !self.counts_by_client() {
-            return self.finish(asked, CountVerdict::UseLeases);
-        }
-
         let owner = self.owner_of(&asked.question);
         let is_hopeless = self.asked.len() + self.to_repeat.len() >= MAX_WAITING
             || asked.since + QUESTION_TIMEOUT <= now
@@ -148,7 +149,7 @@ impl LimitSharing {
         };
 
         // If the owner has changed in the meantime, the new one needs the count at once.
-        let is_owner = self.counts_by_client() && self.owner_of(&asked.question) == Some(from);
+        let is_owner = self.owner_of(&asked.question) == Some(from);
         for copy in copies {
             match self.peers.all.get_mut(&from).filter(|_| is_owner) {
                 Some(peer) => peer.receipts.push_back((now, copy)),
@@ -233,8 +234,7 @@ impl LimitSharing {
                     .iter()
                     .any(|it| self.leases.is_alone(it, now)));
 
-        self.counts_by_client()
-            && self.owner_of(question) == Some(self.leases.node)
+        self.owner_of(question) == Some(self.leases.node)
             && self.held.len() < MAX_WAITING
             && !expects_others
     }
@@ -276,6 +276,7 @@ impl LimitSharing {
         is_checked: bool,
         now: u64,
     ) {
+        self.decisions += 1;
         self.make_room(now);
         let verdict = self.leases.judge(question, now);
         if !matches!(verdict, CountVerdict::Counted(_)) {
@@ -319,7 +320,7 @@ impl LimitSharing {
         is_checked: bool,
         now: u64,
     ) -> (Vec<CounterCopy>, Option<NodeId>) {
-        let keepers = self.peers.keepers(WindowId(question.label.client.into()));
+        let keepers = self.peers.keepers(self.place_of(question));
         let mut copies = Vec::with_capacity(question.windows.len());
 
         for window in &question.windows {

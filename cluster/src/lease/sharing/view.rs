@@ -7,12 +7,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use troop_base::census::FollowerCensus;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::LimitSharing;
-use super::notes::{Note, SharingStatus};
+use super::notes::{NodeFlags, Note, SharingStatus};
 use super::peers::SharingPeer;
 use crate::id::NodeId;
+
+/// A node that decides this many requests a second shares that work. It takes a good part of a core
+/// by then, and enough questions are in flight to share packets with any number of owners.
+const BUSY_FROM: u64 = 20_000;
 
 impl LimitSharing {
     /// Updates the connected nodes and the members.
@@ -22,16 +27,28 @@ impl LimitSharing {
         self.refresh(now);
     }
 
-    /// Notes that a node has declined a frame, as those of earlier versions do.
-    pub fn declined(&mut self, node: NodeId, now: u64) {
-        let session = self.next_number();
-        if let Some(peer) = self.peers.all.get_mut(&node)
-            && !peer.is_earlier_version
-        {
-            tracing::debug!(%node, "a node of an earlier version needs leases for all limits");
-            (peer.is_earlier_version, peer.status, peer.session) = (true, None, session);
+    /// Updates what this node knows about followers.
+    pub fn set_census(&mut self, census: FollowerCensus, now: u64) {
+        if census != self.leases.census {
+            self.flags.is_without_proxy = census.is_without_proxy;
+            self.leases.set_census(census, now);
             self.refresh(now);
         }
+    }
+
+    /// Spreads the clients over all nodes if this one has too much to decide or to keep.
+    pub(super) fn spread_if_busy(&mut self, decisions_per_second: u64, now: u64) {
+        if !self.flags.is_busy && (decisions_per_second >= BUSY_FROM || self.is_crowded()) {
+            self.flags.is_busy = true;
+            self.refresh(now);
+        }
+    }
+
+    /// Whether one table may be too small for all clients. This node may only have a part of them.
+    fn is_crowded(&self) -> bool {
+        let (leases, nodes) = (&self.leases, self.members.len().max(1));
+        leases.counters.len() * nodes >= leases.max_counters / 2
+            || leases.ledgers.len() * nodes >= leases.max_windows / 2
     }
 
     pub(super) fn handle_status(&mut self, from: NodeId, status: SharingStatus, now: u64) {
@@ -47,33 +64,45 @@ impl LimitSharing {
             let stopped = status.stopped.iter().map(|node| (*node, true));
             self.leases.departed.extend(stopped);
         }
-        (peer.is_earlier_version, peer.status) = (false, Some(status));
+
+        // All nodes remember that one was busy, so that clients don't move back when it stops.
+        let flags = NodeFlags::of(&status).unwrap_or_default();
+        self.flags.is_busy |= flags.is_busy;
+        if flags.is_without_proxy {
+            self.leases.without_proxy.insert(from);
+        } else {
+            self.leases.without_proxy.remove(&from);
+        }
+
+        peer.status = Some(status);
         self.refresh(now);
     }
 
     /// Draws the conclusions from a change of connections, members or statuses.
     pub(super) fn refresh(&mut self, now: u64) {
-        let is_by_client = self.has_frames
-            && self.connected_peers().all(|(_, peer)| {
-                let status = peer.status.as_ref();
-                !peer.is_earlier_version && status.is_none_or(|it| !it.has_earlier_version)
-            });
-
-        // Earlier versions count exactly the nodes that they are connected to.
-        let relays = match is_by_client {
-            true => self.relays(),
-            false => BTreeMap::new(),
-        };
+        let relays = self.relays();
         let lost = self.update_routes(&relays);
-        let live = self.peers.all.iter().filter(|(node, peer)| {
-            !is_by_client || peer.status.is_some() || relays.contains_key(node)
-        });
+        let peers = self.peers.all.iter();
+        let live = peers.filter(|(node, peer)| peer.status.is_some() || relays.contains_key(node));
         self.live = live.map(|(node, _)| *node).collect();
-        self.update_owners(is_by_client, now);
+        self.update_placement();
+        self.update_owners(now);
 
         self.restart_handover_if_needed(lost, now);
         self.send_statuses();
         self.redirect_questions();
+    }
+
+    /// Decides whether clients are spread over all nodes, which version 0.3.0 always does.
+    fn update_placement(&mut self) {
+        self.flags.is_busy |= self.is_crowded();
+        let mut statuses = self.peers.all.values().flat_map(|peer| &peer.status);
+        let has_earlier_version = statuses.any(|status| NodeFlags::of(status).is_none());
+
+        let is_spread = self.flags.is_busy || has_earlier_version;
+        if std::mem::replace(&mut self.leases.placement.is_spread, is_spread) != is_spread {
+            tracing::debug!(is_spread, has_earlier_version, "clients get other owners");
+        }
     }
 
     fn connected_peers(&self) -> impl Iterator<Item = (&NodeId, &SharingPeer)> {
@@ -112,7 +141,6 @@ impl LimitSharing {
             });
 
             let mut peer = known.unwrap_or_default();
-            peer.is_earlier_version |= !self.has_frames;
             if !is_intact {
                 (peer.session, peer.via) = (self.next_number(), relays.first().copied());
                 tracing::debug!(%node, is_connected, ?relays, "chose a route for shared limits");
@@ -123,36 +151,25 @@ impl LimitSharing {
         before.into_values().collect()
     }
 
-    fn update_owners(&mut self, is_by_client: bool, now: u64) {
+    fn update_owners(&mut self, now: u64) {
         let is_leaving = self.leases.leaving.is_some();
-        let mut live = self.live.clone();
+        let mut owners = self.live.clone();
 
         // A stopping node hands its counters over while others already decide in its place.
         for (node, _) in self.peers.all.iter().filter(|(_, peer)| peer.is_leaving()) {
-            if is_by_client && !is_leaving {
+            owners.remove(node);
+            if !is_leaving {
                 self.leases.departed.insert(*node, true);
-                live.remove(node);
             }
         }
 
-        self.leases.placement.is_by_client = is_by_client;
-        let actions = self.leases.members(live, self.members.clone(), now);
+        let live = if is_leaving { &self.live } else { &owners };
+        let actions = self.leases.members(live.clone(), self.members.clone(), now);
         self.forward(actions);
 
-        let mut owners = match is_by_client {
-            true => self.live.clone(),
-            false => self.leases.staying(),
-        };
-        owners.retain(|node| {
-            !self
-                .peers
-                .all
-                .get(node)
-                .is_some_and(SharingPeer::is_leaving)
-        });
         owners.extend((!is_leaving).then_some(self.leases.node));
-
-        self.view = owners.iter().fold(is_by_client.into(), |hash, node| {
+        let is_spread = self.leases.placement.is_spread;
+        self.view = owners.iter().fold(is_spread.into(), |hash, node| {
             xxh3_64_with_seed(&node.0.to_le_bytes(), hash)
         });
         self.peers.owners = owners;
@@ -163,7 +180,7 @@ impl LimitSharing {
     fn update_uncertain(&mut self) {
         let unknown = self
             .connected_peers()
-            .filter(|(_, peer)| peer.status.is_none() && !peer.is_earlier_version);
+            .filter(|(_, peer)| peer.status.is_none());
         self.unknown = unknown.map(|(node, _)| *node).collect();
 
         self.uncertain.clear();
@@ -171,7 +188,8 @@ impl LimitSharing {
 
         for (node, peer) in peers.filter(|(node, _)| self.live.contains(node)) {
             let complete = peer.status.as_ref().filter(|status| {
-                status.known_session == Some(peer.session) && status.handed_over == Some(self.view)
+                status.known_session == Some(self.flags.add_to(peer.session))
+                    && status.handed_over == Some(self.view)
             });
             let until = complete.map_or(Some(u64::MAX), |status| status.unlabeled_until);
             self.uncertain.extend(until.map(|until| (*node, until)));
@@ -180,17 +198,13 @@ impl LimitSharing {
 
     /// Sends each peer this node's status, unless it already has the current one.
     pub(super) fn send_statuses(&mut self) {
-        if !self.has_frames {
-            return;
-        }
-
         let greeted = self.connected_peers().filter(|(_, it)| it.status.is_some());
         let stopped = self.leases.departed.iter().filter(|(_, gone)| **gone);
         let mut status = SharingStatus {
             session: 0,
             known_session: None,
             neighbors: greeted.map(|(node, _)| *node).collect(),
-            has_earlier_version: self.connected_peers().any(|(_, it)| it.is_earlier_version),
+            reserved: false,
             stopped: stopped.map(|(node, _)| *node).collect(),
             is_leaving: self.leases.leaving.is_some(),
             handed_over: self.handover.is_none().then_some(self.view),
@@ -199,7 +213,7 @@ impl LimitSharing {
 
         let mut changed = Vec::new();
         for (node, peer) in &mut self.peers.all {
-            status.session = peer.session;
+            status.session = self.flags.add_to(peer.session);
             status.known_session = peer.status.as_ref().map(|status| status.session);
             if peer.sent_status.as_ref() != Some(&status) {
                 peer.sent_status = Some(status.clone());
@@ -213,10 +227,10 @@ impl LimitSharing {
 
     /// Exchanges statuses again wherever a lost one could be why the nodes haven't settled.
     pub(super) fn repeat_statuses(&mut self) {
-        let is_irregular = self.live != self.connected || !self.leases.placement.is_by_client;
+        let is_irregular = self.live != self.connected;
 
         for node in Vec::from_iter(self.peers.all.keys().copied()) {
-            if self.has_frames && (is_irregular || self.uncertain.contains(&(node, u64::MAX))) {
+            if is_irregular || self.uncertain.contains(&(node, u64::MAX)) {
                 self.repeat_status(node);
                 self.peers.send(node, &Note::GetStatus);
             }

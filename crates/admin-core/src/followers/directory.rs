@@ -89,6 +89,7 @@ impl FollowerDirectory {
             let mut follower = follower.clone();
             if follower.state.is_connected() && at.elapsed() > MAX_SILENCE {
                 follower.state = FollowerState::Gone;
+                follower.has_gone_silent = true;
                 follower.lag = 0;
                 follower.problem = Some(format!("its member {} is gone", follower.member_name));
             }
@@ -285,7 +286,7 @@ fn publish(context: &AdminContext, all: &[KnownFollower]) {
     let (metrics, now) = (&context.services.metrics, row::now());
     let is_serving = |it: &&KnownFollower| it.state.is_connected() || it.is_missed(now);
     let serving = Vec::from_iter(all.iter().filter(is_serving));
-    super::exchange::set_followers(&context.services, serving.len());
+    super::quotas::take_census(context, &serving);
     super::data_plane_metrics::update(metrics, all);
 
     let help =
@@ -342,6 +343,7 @@ mod tests {
             member: Uuid::from_u128(member),
             member_name: format!("gw-{member}"),
             state,
+            has_gone_silent: false,
             connected_at,
             last_seen: connected_at,
             digest: None,

@@ -6,7 +6,7 @@
 //! followers to ask at once.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
@@ -29,7 +29,6 @@ use troop_plugin::Services;
 use troop_runtime::services::counters::Moment;
 use troop_runtime::services::quota::{Quota, set_window_offset};
 use troop_runtime::services::usage::{LastUse, UsageReport, hour};
-use troop_settings::value::Role;
 use uuid::Uuid;
 
 use super::directory::FollowerDirectory;
@@ -76,18 +75,6 @@ struct MemberNews {
     endpoints: Option<EndpointChanges>,
     /// The cluster's time, in milliseconds since the Unix epoch. Version 0.3.0 doesn't send it.
     time: Option<u64>,
-}
-
-/// How many followers of all members may be serving requests.
-#[derive(Default)]
-struct ServingFollowers(AtomicUsize);
-
-pub(super) fn set_followers(services: &Services, count: usize) {
-    let serving = services.shared.get(ServingFollowers::default);
-    serving.0.store(count, Ordering::Relaxed);
-    if let Some(quota) = services.quota.get() {
-        quota.set_followers(count);
-    }
 }
 
 /// On a member: responds to the reports of followers, and tells them about new commands.
@@ -148,27 +135,12 @@ fn respond(context: &AdminContext, follower: &ConnectedFollower, body: &[u8]) ->
     }
 
     let news = MemberNews {
-        nodes: proxying_nodes(context, context.running.followers()?),
+        nodes: super::quotas::proxying_nodes(context),
         commands: CommandLog::of(services).unread(&report.commands),
         endpoints: EndpointLog::of(services).changes_since(report.endpoints),
         time: Some(clock::unix_millis(SystemTime::now())),
     };
     Some(serde_json::to_vec(&news).ok()?.into())
-}
-
-/// The number of nodes among which followers divide a limit during an outage. The other members are
-/// assumed to have the same role as this one.
-pub(super) fn proxying_nodes(context: &AdminContext, own: &Followers) -> usize {
-    // The count of all followers can be a second old, so it may lack one that has just connected.
-    let of_all = context.services.shared.get(ServingFollowers::default);
-    let followers = own.connected_count().max(of_all.0.load(Ordering::Relaxed));
-
-    let settings = context.node.configuration.load();
-    if settings["role"] == Role::ControlPlane.as_str() || settings["proxy_listen"][0] == "off" {
-        return followers;
-    }
-    let overview = context.peers.overview();
-    followers + overview.map_or(1, |overview| overview.status.members.len().max(1))
 }
 
 /// Makes this follower use its member's time for rate limits, if its own certainly differs.

@@ -78,6 +78,9 @@ pub struct KnownFollower {
     pub member: Uuid,
     pub member_name: String,
     pub state: FollowerState,
+    /// Whether it is gone although nobody has closed its connection, so that it may be cut off.
+    #[serde(default)]
+    pub has_gone_silent: bool,
     pub connected_at: u64,
     pub last_seen: u64,
     /// The digest of its configuration in 32 hexadecimal digits, once it has its member's.
@@ -127,6 +130,7 @@ impl KnownFollower {
             member: context.node.id,
             member_name: context.node.name(),
             state,
+            has_gone_silent: status.has_gone_silent,
             connected_at: status.connected_at,
             last_seen: status.last_seen,
             digest: status.digest,

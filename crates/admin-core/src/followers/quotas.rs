@@ -1,15 +1,18 @@
 //! Prepares the followers of all members for an outage, in which they divide the rest of each limit
 //! among themselves. For that, they need the counts and the number of nodes.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use troop_base::census::FollowerCensus;
 use troop_followers::limits::QuotaNews;
 use troop_followers::limits::messages::UsedQuota;
+use troop_settings::value::Role;
 
-use super::exchange;
+use super::{KnownFollower, exchange};
 use crate::all_nodes::NodeQuery;
 use crate::context::AdminContext;
 
@@ -35,6 +38,49 @@ impl NodeQuery for QuotaAnnouncement {
     }
 }
 
+/// How many followers of all members may be serving requests.
+#[derive(Default)]
+struct ServingFollowers(AtomicUsize);
+
+fn is_without_proxy(context: &AdminContext) -> bool {
+    let settings = context.node.configuration.load();
+    settings["role"] == Role::ControlPlane.as_str() || settings["proxy_listen"][0] == "off"
+}
+
+/// The number of nodes among which followers divide a limit during an outage. The other members are
+/// assumed to have the same role as this one.
+pub(super) fn proxying_nodes(context: &AdminContext) -> usize {
+    // The count of all followers can be a second old, so it may lack one that has just connected.
+    let of_all = context.services.shared.get(ServingFollowers::default);
+    let own = context.running.followers().map(|own| own.connected_count());
+    let followers = own.unwrap_or(0).max(of_all.0.load(Ordering::Relaxed));
+
+    if is_without_proxy(context) {
+        return followers;
+    }
+    let overview = context.peers.overview();
+    followers + overview.map_or(1, |overview| overview.status.members.len().max(1))
+}
+
+/// Tells this member's limits about the followers that may be serving requests.
+pub(super) fn take_census(context: &AdminContext, serving: &[&KnownFollower]) {
+    let count = context.services.shared.get(ServingFollowers::default);
+    count.0.store(serving.len(), Ordering::Relaxed);
+    let Some(quota) = context.services.quota.get() else {
+        return;
+    };
+
+    // A follower whose connection was closed has ended, or is about to reach another member.
+    let connected = serving.iter().filter(|it| it.state.is_connected());
+    quota.set_followers(serving.len());
+    quota.set_census(FollowerCensus {
+        is_without_proxy: is_without_proxy(context),
+        proxying_nodes: proxying_nodes(context),
+        cut_off: serving.iter().filter(|it| it.has_gone_silent).count(),
+        members_with_followers: connected.map(|it| it.member.as_u128()).collect(),
+    });
+}
+
 /// Runs on a member that accepts followers, until it stops.
 pub async fn announce_regularly(context: Weak<AdminContext>) {
     let mut announced_nodes = 0;
@@ -47,7 +93,7 @@ pub async fn announce_regularly(context: Weak<AdminContext>) {
             return;
         };
 
-        let nodes = exchange::proxying_nodes(&context, followers);
+        let nodes = proxying_nodes(&context);
         if nodes.abs_diff(announced_nodes) > announced_nodes / NOTICEABLE_CHANGE {
             announced_nodes = nodes;
             exchange::announce_news(followers);

@@ -19,6 +19,7 @@ use cluster::lease::{
 use cluster::{LeaseHandle, LeaseQuestion, LeaseReply, LeaseStats};
 use parking_lot::RwLock;
 use tokio::sync::oneshot;
+use troop_base::census::FollowerCensus;
 use troop_base::log_throttle::LogThrottle;
 use troop_runtime::services::counters::{CounterKey, KeyHasher, Moment};
 use troop_runtime::services::mailbox::Mailbox;
@@ -344,7 +345,7 @@ impl Quota for SharedLimits {
     }
 
     fn is_slow(&self, key: CounterKey, now: Moment) -> bool {
-        self.leases.counts_by_client() && !self.speeds.note_request(key, now)
+        !self.speeds.note_request(key, now)
     }
 
     fn count<'a>(
@@ -403,6 +404,10 @@ impl Quota for SharedLimits {
 
     fn set_followers(&self, count: usize) {
         self.followers.store(count, Ordering::Relaxed);
+    }
+
+    fn set_census(&self, census: FollowerCensus) {
+        self.leases.set_census(census);
     }
 
     fn last_overflow(&self) -> Option<Moment> {

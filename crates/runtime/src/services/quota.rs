@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use troop_base::census::FollowerCensus;
+
 use crate::services::counters::{CounterKey, Moment};
 
 static WINDOW_OFFSET: AtomicI64 = AtomicI64::new(0);
@@ -174,6 +176,10 @@ pub trait Quota: Send + Sync {
     /// Notes how many followers count with this node and the other members.
     #[doc(hidden)]
     fn set_followers(&self, _count: usize) {}
+
+    /// Notes which followers are cut off, so that their share of each limit is held back.
+    #[doc(hidden)]
+    fn set_census(&self, _census: FollowerCensus) {}
 
     /// Whether there can be other nodes.
     fn is_shared(&self) -> bool {

@@ -171,6 +171,7 @@ mod tests {
             member: Uuid::nil(),
             member_name: String::new(),
             state,
+            has_gone_silent: false,
             connected_at: 0,
             last_seen: if is_connected {
                 NOW
