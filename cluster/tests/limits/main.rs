@@ -218,7 +218,6 @@ fn a_busy_owner_shares_its_clients_for_good() {
     let clients = [0; 30].map(|_| world.client(1, &[3]));
     let busy = owner(&world, &clients[0]);
 
-    // Each node can only have 10,000 open questions.
     for _ in 0..10 {
         for client in clients.iter().cycle().take(6_000) {
             world.ask(busy, client);
