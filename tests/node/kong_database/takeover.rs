@@ -180,6 +180,30 @@ fn an_import_takes_over_first() {
 
 #[test]
 #[ignore = "needs postgres"]
+fn a_running_node_stores_no_first_configuration_while_a_takeover_is_due() {
+    // The node starts with empty tables, before Kong's are restored.
+    let kong = UsedByKong::without_losses();
+    kong.server.query("ALTER TABLE schema_meta RENAME TO later");
+    assert!(kong.run(&["migrations", "bootstrap"], &[]).success);
+    let early = kong.start(&[]);
+    kong.server.query("ALTER TABLE later RENAME TO schema_meta");
+
+    let route = json!({"paths": ["/key-auth"]});
+    let refused = early.admin.post("/routes", route.clone());
+    assert!(refused.status >= 500, "{refused:?}");
+    assert!(refused.text().contains("restart this node"), "{refused:?}");
+    assert_eq!(kong.server.query("SELECT version FROM troop_state"), "0");
+
+    // Once another node has taken over, the first one has Kong's plugins and accepts changes.
+    let _later = kong.start(&[]);
+    support::wait_for("the first node has Kong's configuration", || {
+        early.proxy.get("/key-auth").status == 401
+    });
+    early.admin.add("/routes", route);
+}
+
+#[test]
+#[ignore = "needs postgres"]
 fn the_tables_that_kong_enterprise_fills_by_itself_are_no_loss() {
     let kong = UsedByKong::without_losses();
     let tables = [

@@ -90,6 +90,9 @@ struct DatabaseSession {
     copy: Option<LocalCopy>,
     /// What the copy has recorded of [`PostgresStore::tables`].
     saved_tables: Option<u64>,
+    /// The ID of the database in which this session has stored a configuration. No takeover can
+    /// become due there.
+    configured_database: Option<Uuid>,
 }
 
 impl DatabaseSession {
@@ -409,13 +412,13 @@ impl PostgresStore {
     }
 
     /// Writes changes after the version `last`, and finds out whether they were stored if the
-    /// connection is lost.
+    /// connection is lost. Writes nothing and returns `None` if that would cancel a takeover.
     async fn write(
         &self,
         session: &mut DatabaseSession,
         changes: &[StoredChange],
         last: Position,
-    ) -> Result<Position, PostgresError> {
+    ) -> Result<Option<Position>, PostgresError> {
         let (commit, started) = (Uuid::new_v4(), Instant::now());
         let (mut is_sent, mut is_retry) = (false, false);
         loop {
@@ -447,8 +450,10 @@ impl PostgresStore {
         last: Position,
         commit: Uuid,
         is_sent: &mut bool,
-    ) -> Result<Position, PostgresError> {
+    ) -> Result<Option<Position>, PostgresError> {
         let server = &self.server;
+        let may_be_first =
+            session.configured_database != Some(last.database) && takeover::configures(changes);
         let DatabaseSession {
             connection, locked, ..
         } = session;
@@ -465,17 +470,22 @@ impl PostgresStore {
                 let confirm = sqlx::raw_sql("UPDATE troop_state SET version = version; COMMIT");
                 server.within(confirm.execute(connection)).await?;
                 *locked = false;
-                return Ok(Position {
+                return Ok(Some(Position {
                     version: last.version + changes.len() as i64,
                     commit,
                     ..last
-                });
+                }));
             }
             *is_sent = false;
             if state.position != last {
                 return Err(PostgresError::Conflict);
             }
         }
+
+        if may_be_first && server.within(takeover::is_due(connection)).await? {
+            return Ok(None);
+        }
+
         history::write(server, connection, changes, last.version).await?;
         if let Some(limits) = self.history_limits {
             history::prune(server, connection, limits).await?;
@@ -485,7 +495,7 @@ impl PostgresStore {
         let end = sqlx::raw_sql("COMMIT").execute(connection);
         server.within(end).await?;
         *locked = false;
-        Ok(position)
+        Ok(Some(position))
     }
 
     /// The changes in the read-only replica, if it has some that this node lacks.
@@ -650,7 +660,14 @@ impl Store for PostgresStore {
         }
         let mut session = self.session.lock();
         let last = session.position.ok_or(PostgresError::Conflict)?;
-        let position = self.wait(self.write(&mut session, &changes, last))?;
+        let Some(position) = self.wait(self.write(&mut session, &changes, last))? else {
+            session.disconnect();
+            return Err(takeover::due_error(&self.server).into());
+        };
+
+        if takeover::configures(&changes) {
+            session.configured_database = Some(position.database);
+        }
         self.health.written();
         let new = NewChanges {
             changes,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sqlx::{AssertSqlSafe, PgConnection};
-use troop_catalog::{Catalog, StoredChange};
+use troop_catalog::{Catalog, StoredChange, is_access_control};
 use uuid::Uuid;
 
 use super::rows::{MAX_TIME, STATEMENT_ROWS};
@@ -253,6 +253,28 @@ pub(super) async fn keep_out(
         server.within(query.execute(&mut *connection)).await?;
     }
     Ok(())
+}
+
+/// Whether these changes make a database count as configured, so that it is never taken over.
+pub(super) fn configures(changes: &[StoredChange]) -> bool {
+    let mut edits = changes.iter().flat_map(|change| &change.edits);
+    edits.any(|edit| !is_access_control(edit.entity()))
+}
+
+/// A running node can find a takeover due if Kong's tables were created or restored after its
+/// start.
+pub(super) async fn is_due(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
+    Ok(read_state(connection).await? == TakeoverState::Due)
+}
+
+/// The error for a change that would become the first configuration while a takeover is due.
+pub(super) fn due_error(server: &PostgresServer) -> PostgresError {
+    let reason = "it has Kong's tables, which a first change would leave unused; restart this \
+        node to take them over, or rename Kong's table schema_meta to do without them";
+    PostgresError::Unavailable {
+        server: server.name.clone(),
+        reason: reason.to_owned(),
+    }
 }
 
 async fn read_state(connection: &mut PgConnection) -> Result<TakeoverState, sqlx::Error> {
