@@ -45,6 +45,7 @@ mod postgres_history;
 mod postgres_login;
 mod postgres_operation;
 mod postgres_rewind;
+mod postgres_tls;
 mod prefix;
 mod reload;
 mod remote_commands;

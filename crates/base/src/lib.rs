@@ -7,5 +7,6 @@ pub mod flat_map;
 pub mod log_throttle;
 pub mod striped_counter;
 pub mod text_file;
+pub mod tls_failure;
 pub mod tls_verifier;
 pub mod yaml;

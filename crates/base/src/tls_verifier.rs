@@ -11,10 +11,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible,
-    SignatureScheme,
-};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 /// The signature algorithms that certificates and handshakes may use.
 pub static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
@@ -39,7 +36,7 @@ pub enum SignatureCheck {
     /// As rustls does by default.
     Standard,
     /// With the key that this function finds, for certificates that rustls can't parse, such as
-    /// those of X.509 version 1. This requires TLS 1.3.
+    /// those of X.509 version 1.
     WithKeyFrom(KeyReader),
     /// Not at all, which is only right if any certificate is accepted. Then the signature proves
     /// nothing, and checking it would fail for certificates that rustls can't parse and for keys
@@ -60,7 +57,9 @@ impl SignatureCheck {
             Self::Standard => {
                 crypto::verify_tls12_signature(message, certificate, signature, &ALGORITHMS)
             }
-            Self::WithKeyFrom(_) => Err(PeerIncompatible::Tls12NotOfferedOrEnabled.into()),
+            Self::WithKeyFrom(read_key) => {
+                verify_tls12_with_key(message, &read_key(certificate)?, signature)
+            }
             Self::Skipped => Ok(HandshakeSignatureValid::assertion()),
         }
     }
@@ -95,6 +94,26 @@ impl SignatureCheck {
         }
         schemes
     }
+}
+
+/// In TLS 1.2, a scheme doesn't name the key's curve, so it can stand for several algorithms.
+fn verify_tls12_with_key(
+    message: &[u8],
+    key: &SubjectPublicKeyInfoDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> SignatureResult {
+    let key =
+        webpki::RawPublicKeyEntity::try_from(key).map_err(|_| CertificateError::BadEncoding)?;
+    let schemes = ALGORITHMS.mapping.iter();
+    let named = schemes.filter(|(scheme, _)| *scheme == signed.scheme);
+
+    for algorithm in named.flat_map(|(_, algorithms)| algorithms.iter()) {
+        let verified = key.verify_signature(*algorithm, message, signed.signature());
+        if verified.is_ok() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+    }
+    Err(CertificateError::BadSignature.into())
 }
 
 /// A verifier for connections to servers. `check` also gets the name that the client asked for.

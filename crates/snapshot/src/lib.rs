@@ -24,7 +24,6 @@ mod split_counters;
 pub mod streams;
 pub mod tag_mistakes;
 pub mod target;
-pub mod tls_failure;
 pub mod upstream_names;
 pub mod upstream_tls;
 pub mod weighted_routes;
@@ -58,6 +57,7 @@ use route_table::RouteTable;
 use service::splits_segment;
 pub use service::{ServiceDefaults, ServiceEntry, Timeouts};
 pub use target::{AddressPreview, AddressSelection, Destination, SelectedAddress};
+pub use troop_base::tls_failure;
 pub use upstream_tls::UpstreamTls;
 
 /// One version of the configuration, ready for requests.

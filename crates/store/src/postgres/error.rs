@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use sqlx::postgres::PgDatabaseError;
+use troop_base::tls_failure::{self, TlsSettingNames};
 use uuid::Uuid;
 
 use crate::EncryptionError;
@@ -109,6 +110,8 @@ pub struct ConnectionHints {
     login: &'static str,
     database: &'static str,
     tls: &'static str,
+    verify: &'static str,
+    authorities: &'static str,
 }
 
 impl ConnectionHints {
@@ -117,18 +120,24 @@ impl ConnectionHints {
         login: "pg_user, pg_password",
         database: "pg_database",
         tls: "pg_ssl",
+        verify: "pg_ssl_verify",
+        authorities: "lua_ssl_trusted_certificate",
     };
     pub const REPLICA: Self = Self {
         address: "pg_ro_host, pg_ro_port",
         login: "pg_ro_user, pg_ro_password",
         database: "pg_ro_database",
         tls: "pg_ro_ssl",
+        verify: "pg_ro_ssl_verify",
+        authorities: "lua_ssl_trusted_certificate",
     };
     pub const URL: Self = Self {
         address: "in the URL",
         login: "the URL's user, the password",
         database: "in the URL",
         tls: "in the URL",
+        verify: "sslmode in the URL",
+        authorities: "sslrootcert in the URL",
     };
 }
 
@@ -140,13 +149,21 @@ impl PostgresError {
             login,
             database,
             tls,
+            verify,
+            authorities,
         } = hints;
         let server = server.to_owned();
         let sqlx::Error::Database(error) = error else {
             let reason = match error {
                 // such as an untrusted certificate
                 sqlx::Error::Io(error) if error.kind() == ErrorKind::InvalidData => {
-                    error.to_string()
+                    let names = TlsSettingNames {
+                        verify,
+                        authorities,
+                        client: "PGSSLCERT and PGSSLKEY",
+                        server: address,
+                    };
+                    tls_failure::sentence(error, &names)
                 }
                 sqlx::Error::Io(error) => format!(
                     "{error}; check that the server is running and that the address is correct \

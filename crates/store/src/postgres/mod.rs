@@ -22,6 +22,7 @@ mod rows;
 mod schema;
 mod server;
 pub mod takeover;
+mod tls;
 mod watch;
 
 use std::sync::{Arc, Weak};

@@ -19,9 +19,7 @@ pub async fn shares_sessions(
     server: &PostgresServer,
     first: &mut PgConnection,
 ) -> Result<bool, PostgresError> {
-    let mut second = server
-        .within(PgConnection::connect_with(&server.options()))
-        .await?;
+    let mut second = server.log_in(server.login.current().as_ref()).await?;
     // Some poolers, such as RDS Proxy, only share a session until it has state.
     let is_shared = server.within(processes_vary(first, &mut second)).await?
         && !is_notified(server, &mut second).await?;

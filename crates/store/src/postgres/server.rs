@@ -10,6 +10,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Connection, PgConnection};
 
 use super::error::ConnectionHints;
 use super::login::{DatabaseLogin, SharedLogin};
+use super::tls::{Relay, TlsClient, TlsParameters};
 use super::{PostgresError, pooling};
 use crate::Encryption;
 
@@ -55,6 +56,8 @@ pub struct PostgresServer {
     pub login: Arc<SharedLogin>,
     hints: ConnectionHints,
     options: PgConnectOptions,
+    /// `None` if connections are not encrypted.
+    tls: Option<Arc<TlsClient>>,
     /// Whether it still has to be found out if a pooler shares sessions.
     checks_pooling: Arc<AtomicBool>,
     schema: Option<String>,
@@ -66,13 +69,16 @@ impl PostgresServer {
             .host(&options.host)
             .port(options.port)
             .database(&options.database);
+        let mut parameters = TlsParameters::of("");
         connect = match &options.tls {
             PostgresTls::Off => connect.ssl_mode(PgSslMode::Disable),
             PostgresTls::Unverified => connect.ssl_mode(PgSslMode::Require),
-            PostgresTls::Verified(authorities) => connect
-                .ssl_mode(PgSslMode::VerifyFull)
-                .ssl_root_cert_from_pem(authorities.clone().into_bytes()),
+            PostgresTls::Verified(authorities) => {
+                parameters.authorities = Some(authorities.clone()).filter(|pem| !pem.is_empty());
+                connect.ssl_mode(PgSslMode::VerifyFull)
+            }
         };
+
         Self {
             name: format!("{}:{}", options.host, options.port),
             timeout: options.timeout,
@@ -82,6 +88,7 @@ impl PostgresServer {
                 password: options.password.clone(),
             })),
             hints,
+            tls: TlsClient::new(&connect, parameters),
             options: with_common_options(connect),
             checks_pooling: Arc::new(true.into()),
             schema: options.schema.clone(),
@@ -106,12 +113,15 @@ impl PostgresServer {
             };
             PostgresError::InvalidAddress { reason }
         })?;
+
+        let query = address.split_once('?').map_or("", |(_, query)| query);
         Ok(Self {
             name: format!("{}:{}", options.get_host(), options.get_port()),
             timeout,
             encryption: Encryption::default(),
             login: Arc::default(),
             hints: ConnectionHints::URL,
+            tls: TlsClient::new(&options, TlsParameters::of(query)),
             options: with_common_options(options),
             checks_pooling: Arc::default(),
             schema: None,
@@ -172,7 +182,16 @@ impl PostgresServer {
         login: Option<&DatabaseLogin>,
     ) -> Result<PgConnection, PostgresError> {
         let options = self.options_with(login);
-        self.within(PgConnection::connect_with(&options)).await
+        let Some(tls) = &self.tls else {
+            return self.within(PgConnection::connect_with(&options)).await;
+        };
+
+        self.within(async {
+            let relay = Relay::start(tls).await?;
+            let connected = PgConnection::connect_with(&relay.redirect(options)).await;
+            connected.map_err(|error| relay.explain(error))
+        })
+        .await
     }
 
     /// Like [`PostgresServer::connect`], but the first time, fails if a pooler shares sessions.
@@ -225,23 +244,31 @@ impl PostgresServer {
     }
 
     async fn open_listener(&self) -> Result<PgListener, PostgresError> {
+        let mut options = self.options_with(self.login.current().as_ref());
+
         // the listener needs a pool
-        let pool = PgPoolOptions::new()
+        let mut pool = PgPoolOptions::new()
             .max_connections(1)
             .acquire_timeout(self.timeout)
             // outages have their own log lines
             .acquire_slow_threshold(Duration::MAX)
             .idle_timeout(None)
-            .max_lifetime(None)
-            .connect_lazy_with(self.options());
+            .max_lifetime(None);
+        if let Some(tls) = &self.tls {
+            let relay = self.within(Relay::start(tls)).await?;
+            options = relay.redirect(options);
+
+            // The pool can connect again, so it owns the relay through this callback.
+            pool = pool.after_connect(move |_, _| {
+                let _owned = &relay;
+                Box::pin(async { Ok(()) })
+            });
+        }
+
+        let pool = pool.connect_lazy_with(options);
         let mut listener = self.within(PgListener::connect_with(&pool)).await?;
         listener.eager_reconnect(false);
         Ok(listener)
-    }
-
-    /// The options for further connections.
-    pub fn options(&self) -> PgConnectOptions {
-        self.options_with(self.login.current().as_ref())
     }
 
     fn options_with(&self, login: Option<&DatabaseLogin>) -> PgConnectOptions {
@@ -281,6 +308,8 @@ impl PostgresServer {
 fn with_common_options(options: PgConnectOptions) -> PgConnectOptions {
     options
         .application_name("troop")
+        // The relay adds TLS.
+        .ssl_mode(PgSslMode::Disable)
         // PgBouncer rejects it
         .extra_float_digits(None)
         // statements contain no values, but slow ones would fill the log
