@@ -22,6 +22,7 @@ fn manifests(input: &[u8]) -> bool {
         default_class: false,
         trusted_namespaces: Vec::new(),
         nginx_annotations: text.contains("nginx.ingress"),
+        default_certificate: None,
         require_secrets: true,
         strict: false,
         json: false,

@@ -37,6 +37,10 @@ pub fn check(settings: &Settings, errors: &mut Vec<String>) {
         }
     }
 
+    if let Some(secret) = &settings.ingress_default_certificate {
+        check_default_certificate(secret, &settings.ingress_watch_namespaces, errors);
+    }
+
     let trusted = settings.ingress_trusted_namespaces.iter();
     let addresses = settings.ingress_publish_addresses.iter();
     let names: [(&str, Vec<&String>); 6] = [
@@ -66,6 +70,18 @@ pub fn check(settings: &Settings, errors: &mut Vec<String>) {
                  '-' and '.', with a letter or digit at each end"
             ));
         }
+    }
+}
+
+fn check_default_certificate(secret: &str, watched: &[String], errors: &mut Vec<String>) {
+    let (namespace, name) = secret.split_once('/').unwrap_or_default();
+    if !is_name(namespace) || !is_name(name) {
+        errors.push("ingress_default_certificate must name a Secret as NAMESPACE/NAME".into());
+    } else if !watched.is_empty() && !watched.iter().any(|other| other == namespace) {
+        errors.push(format!(
+            "ingress_default_certificate: add '{namespace}' to ingress_watch_namespaces, or Troop \
+             can't read the Secret"
+        ));
     }
 }
 
@@ -99,6 +115,7 @@ mod tests {
                 r#"{"spec": {"selector": {"a": "b"}}}"#,
             ),
             ("listener_ports", "20000-20999"),
+            ("ingress_default_certificate", "kong/wildcard"),
             ("ingress_publish_addresses", "2001:db8::1, lb.example.com"),
         ] {
             assert_eq!(with(name, value).err(), None);
@@ -117,9 +134,22 @@ mod tests {
             ("ingress_watch_namespaces", "*", "'*' is not a name"),
             ("ingress_publish_service", "kong/proxy", "is not a name"),
             ("ingress_publish_addresses", "lb:80", "is not a name"),
+            ("ingress_default_certificate", "tls", "NAMESPACE/NAME"),
         ] {
             let error = with(name, value).expect_err("an error");
             assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_default_certificate_must_be_in_a_watched_namespace() {
+        for (watched, is_valid) in [("shop, kong", true), ("shop", false)] {
+            let pairs = [
+                ("ingress_controller", "on"),
+                ("ingress_default_certificate", "kong/wildcard"),
+                ("ingress_watch_namespaces", watched),
+            ];
+            assert_eq!(Settings::from_pairs(&pairs).is_ok(), is_valid, "{watched}");
         }
     }
 }

@@ -651,6 +651,9 @@ settings! {
     /// Whether Ingresses are read as ingress-nginx reads them: with its annotations, and with a
     /// redirect to HTTPS for hosts that have TLS.
     ingress_nginx_annotations: bool = "off";
+    /// A TLS Secret of a watched namespace, as `NAMESPACE/NAME`. Clients get its certificate if
+    /// they ask for a host that has none. A renewal applies immediately.
+    ingress_default_certificate: Option<String> = "";
     /// The name of the proxy's Service, in Troop's own namespace. Ingresses show its address, and
     /// its endpoints tell Troop which pods are its own.
     ingress_publish_service: Option<String> = "";

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import subprocess
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -42,6 +43,13 @@ class Backends(contextlib.ExitStack):
             server = self.enter_context(ThreadingHTTPServer(("", port), Backend))
             threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
             self.callback(server.shutdown)
+
+
+def certificate_and_key() -> tuple[str, str]:
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.test -keyout - -out -"
+    output = subprocess.run(command.split(), check=True, capture_output=True, text=True).stdout
+    key, start, rest = output.partition("-----BEGIN CERTIFICATE-----")
+    return start + rest, key
 
 
 def get(gateway: Gateway, path: str = "/web", **headers: str) -> Response:

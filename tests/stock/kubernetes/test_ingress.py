@@ -3,19 +3,11 @@
 import itertools
 import socket
 import ssl
-import subprocess
 import uuid
 
 from api_server import path_of
 from harness import free_port, request, wait_for
-from team import PROXY_ADDRESS, changes, get, metric, traffic, wait_for_pods, wait_for_status
-
-
-def certificate_and_key():
-    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.test -keyout - -out -"
-    output = subprocess.run(command.split(), check=True, capture_output=True, text=True).stdout
-    key, start, rest = output.partition("-----BEGIN CERTIFICATE-----")
-    return start + rest, key
+from team import PROXY_ADDRESS, certificate_and_key, changes, get, metric, traffic, wait_for_pods, wait_for_status
 
 
 def test_an_ingress_is_served_shows_its_address_and_goes_away(team):

@@ -1,15 +1,22 @@
 """Ingresses for ingress-nginx, with real requests, and with a real oauth2-proxy behind forward-auth."""
 
 import base64
+import contextlib
 import hashlib
+import http.client
 import secrets
+import socket
+import ssl
 import subprocess
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qs, urlencode, urlsplit
 
+import pytest
 from harness import Gateway, free_port, wait_for
 from mock_server import MockServer, Received, Reply
-from team import SERVICE_PORT, Team, get, wait_for_status
+from team import SERVICE_PORT, Team, certificate_and_key, get, wait_for_status
 
 POD = "10.1.0.1"
 HOST = "shop.test"
@@ -139,3 +146,66 @@ def test_only_the_plugin_verifies_certificates_by_default(team: Team) -> None:
 
     team.apply("KongPlugin", "login", plugin="forward-auth", config={"url": url, "ssl_verify": False})
     wait_for_status(gateway, 401)
+
+
+def test_the_default_certificate_serves_hosts_without_a_secret_and_is_renewed(team: Team) -> None:
+    def issue() -> bytes:
+        certificate, key = certificate_and_key()
+        team.apply("Secret", "all", type="kubernetes.io/tls", stringData={"tls.crt": certificate, "tls.key": key})
+        return ssl.PEM_cert_to_DER_cert(certificate)
+
+    def presented() -> bytes | None:
+        context = ssl.create_default_context()
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        with context.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname=HOST) as connection:
+            return connection.getpeercert(binary_form=True)
+
+    port = free_port()
+    add_ingress(team, "web", "/", {}, tls=[{"hosts": [HOST]}])
+    team.gateway(ingress_nginx_annotations="on", ingress_default_certificate=f"{team.namespace}/all", more_listen=f", 127.0.0.1:{port} ssl")
+    assert HOST in team.wait_for_event("web")["message"]
+    assert team.wait_for_event("all")["reason"] == "NotFound"
+
+    first = issue()
+    wait_for("the default certificate", lambda: presented() == first)
+    renewed = issue()
+    wait_for("the renewed certificate", lambda: presented() == renewed)
+
+
+class UploadCounter(BaseHTTPRequestHandler):
+    """Responds with the size of an upload, and says whether it had a Content-Length."""
+
+    def do_PUT(self) -> None:
+        length = self.headers["Content-Length"]
+        size = len(self.rfile.read(int(length or 0)))
+        while not length and (chunk := int(self.rfile.readline(), 16)):
+            size += len(self.rfile.read(chunk))
+            self.rfile.readline()
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(f"{size} {'buffered' if length else 'streamed'}".encode())
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.mark.parametrize("setting", ["request_temp_file_size", "temp_file_space"])
+def test_a_chunked_upload_that_the_ingress_allows_outgrows_its_temporary_file(team: Team, setting: str) -> None:
+    def upload(path: str, megabytes: int) -> str:
+        client = http.client.HTTPConnection("127.0.0.1", gateway.port, timeout=60)
+        with contextlib.suppress(ConnectionError):
+            client.request("PUT", path, iter([b"x" * 1_000_000] * megabytes), {"Host": HOST})
+        response = client.getresponse()
+        return response.read().decode() if response.status == 200 else str(response.status)
+
+    server = team.lab.enter_context(ThreadingHTTPServer((POD, 0), UploadCounter))
+    threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
+    team.lab.callback(server.shutdown)
+    for name, size in {"any": "0", "large": "20m", "small": "3m"}.items():
+        add_ingress(team, name, f"/{name}", {"proxy-body-size": size}, server.server_port)
+    gateway = team.gateway(ingress_nginx_annotations="on", **{setting: "8m"})
+    for path in ["/any", "/large", "/small"]:
+        wait_for(f"{path} is served", lambda path=path: upload(path, 2) == "2000000 buffered", 30)
+
+    assert [upload(path, 10) for path in ["/any", "/large"]] == ["10000000 streamed"] * 2
+    assert upload("/small", 4) == "413"

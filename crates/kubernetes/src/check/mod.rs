@@ -13,7 +13,7 @@ use troop_catalog::{Catalog, Row, Schemas};
 use troop_model::{EXPRESSIONS, LISTENERS, PluginRow, Route};
 
 use crate::translate::nginx;
-use crate::{Kind, Object, Objects, Options, Reason, Translation, Translator, owner_of};
+use crate::{Kind, Object, ObjectRef, Objects, Options, Reason, Translation, Translator, owner_of};
 use manifests::Manifests;
 
 /// The options of the command.
@@ -37,6 +37,9 @@ pub struct CheckOptions {
     /// As the setting `ingress_nginx_annotations`: follow the annotations of ingress-nginx.
     #[arg(long)]
     pub nginx_annotations: bool,
+    /// As the setting `ingress_default_certificate`: the Secret for hosts without a certificate.
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = parse_secret)]
+    pub default_certificate: Option<ObjectRef>,
     /// Refuse what needs a Secret that isn't among the manifests, instead of assuming it exists.
     #[arg(long)]
     pub require_secrets: bool,
@@ -48,12 +51,18 @@ pub struct CheckOptions {
     pub json: bool,
 }
 
+fn parse_secret(text: &str) -> Result<ObjectRef, &'static str> {
+    ObjectRef::of_secret(text).ok_or("expected a Secret as NAMESPACE/NAME")
+}
+
 /// What manifests would do.
 pub struct CheckReport {
     routes: Vec<RouteSummary>,
     /// The objects that have no effect, because they are of another class or nothing names them.
     unused: Vec<String>,
     findings: Vec<Finding>,
+    /// What ingress-nginx does for all Ingresses, and Troop doesn't. No manifest is at fault.
+    lost_defaults: &'static [&'static str],
     is_strict: bool,
 }
 
@@ -114,6 +123,7 @@ impl CheckReport {
             class: options.class.clone(),
             trusted_namespaces: options.trusted_namespaces.clone(),
             nginx_annotations: options.nginx_annotations,
+            default_certificate: options.default_certificate.clone(),
             ..Options::default()
         };
         let mut translator = Translator::new(allowed, schemas).assuming_gateways();
@@ -165,6 +175,11 @@ impl CheckReport {
             routes,
             unused,
             findings,
+            lost_defaults: if options.nginx_annotations {
+                &nginx::LOST_DEFAULTS
+            } else {
+                &[]
+            },
             is_strict: options.strict,
         }
     }
@@ -198,6 +213,10 @@ impl CheckReport {
             refused.iter().map(|route| route.line()).collect(),
         );
         section("Of another class, or not used:", self.unused.clone());
+        section(
+            "Unlike ingress-nginx:",
+            self.lost_defaults.iter().map(ToString::to_string).collect(),
+        );
         section(
             "Warnings:",
             warnings.iter().map(|finding| finding.line()).collect(),

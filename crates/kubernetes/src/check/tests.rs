@@ -179,6 +179,20 @@ fn a_check_mentions_the_missing_redirect_to_https() {
 }
 
 #[test]
+fn a_check_names_the_hosts_that_need_a_default_certificate_and_the_lost_defaults() {
+    let ingress = "{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: a}, \
+        spec: {ingressClassName: kong, tls: [{hosts: [app.test]}]}}";
+    let text_with = |arguments: &[&str]| report(ingress, arguments).lines().join("\n");
+
+    let text = text_with(&["--nginx-annotations"]);
+    assert!(text.contains("app.test has no Secret"), "{text}");
+    assert!(text.contains("Strict-Transport-Security"), "{text}");
+
+    let text = text_with(&["--nginx-annotations", "--default-certificate", "kong/all"]);
+    assert!(text.ends_with("Errors: 0, warnings: 0."), "{text}");
+}
+
+#[test]
 fn all_files_share_the_limit_for_aliases() {
     let text = format!(
         "a: &a {}\nb: [{}]\n",

@@ -34,7 +34,7 @@ use troop_runtime::services::tasks::Tasks;
 use troop_settings::Settings;
 use troop_snapshot::build::BalancersByName;
 
-use crate::Options;
+use crate::{ObjectRef, Options};
 use api::ApiClient;
 use lease::Election;
 use metrics::ControllerMetrics;
@@ -75,8 +75,6 @@ struct ControllerContext {
     watches_cluster_objects: bool,
     publish_service: Option<String>,
     publish_addresses: Vec<String>,
-    /// Whether a load balancer may report the addresses of clients.
-    has_trusted_ips: bool,
     /// `None` if Gateways get no Services.
     gateway_services: Option<ServiceTemplate>,
     lease_name: String,
@@ -154,6 +152,7 @@ impl ControllerContext {
 
         let mut listeners = settings.listeners();
         listeners.retain(|(setting, _)| !matches!(*setting, "proxy_listen" | "stream_listen"));
+        let default_certificate = settings.ingress_default_certificate.as_deref();
         let options = Options {
             class: settings.ingress_class.clone(),
             controller: settings.ingress_controller_name.clone(),
@@ -163,6 +162,8 @@ impl ControllerContext {
             ),
             trusted_namespaces: settings.ingress_trusted_namespaces.clone(),
             nginx_annotations: settings.ingress_nginx_annotations,
+            default_certificate: default_certificate.and_then(ObjectRef::of_secret),
+            has_trusted_ips: !settings.trusted_ips.nets.is_empty(),
             listener_ports: settings
                 .listener_ports
                 .map(|range| range.first..=range.last),
@@ -188,7 +189,6 @@ impl ControllerContext {
             watches_cluster_objects: settings.ingress_watch_cluster_objects,
             publish_service,
             publish_addresses: settings.ingress_publish_addresses.clone(),
-            has_trusted_ips: !settings.trusted_ips.nets.is_empty(),
             gateway_services: ServiceTemplate::of(settings),
             lease_name: settings.ingress_lease.clone(),
             failover_timeout: settings.ingress_failover_timeout.0,

@@ -84,7 +84,7 @@ async fn follow_addresses(term: &LeaderTerm<'_>) {
                 publish(addresses_of(service));
             }
 
-            let hides = !context.has_trusted_ips && replaces_client_addresses(service);
+            let hides = !context.options.has_trusted_ips && replaces_client_addresses(service);
             let mut cache = term.cache.borrow_mut();
             if std::mem::replace(&mut cache.hides_client_addresses, hides) != hides {
                 cache.revision += 1;

@@ -48,6 +48,13 @@ impl ObjectRef {
             name: name.into(),
         }
     }
+
+    /// The Secret that a text such as `kong/wildcard` names.
+    pub(crate) fn of_secret(text: &str) -> Option<Self> {
+        let (namespace, name) = text.split_once('/')?;
+        let is_complete = !namespace.is_empty() && !name.is_empty();
+        is_complete.then(|| Self::new(Kind::Secret, namespace, name))
+    }
 }
 
 impl fmt::Display for ObjectRef {

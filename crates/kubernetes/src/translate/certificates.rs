@@ -8,6 +8,7 @@ use troop_model::pem;
 use uuid::{Builder, Uuid, Version};
 
 use super::annotations::{self, CA_CERTIFICATES, CLIENT_CERTIFICATE};
+use super::nginx;
 use super::rows::{Rejection, row_id};
 use super::{Pass, Secret};
 use crate::objects::spec::IngressSpec;
@@ -16,11 +17,14 @@ use crate::problem::{Checked, Fault};
 use crate::{Kind, Object, ObjectRef, Reason, owner_of};
 
 const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
+/// The name of the SNI that applies if no other does.
+const ANY_NAME: &str = "*";
+const DEFAULT_SETTING: &str = "ingress_default_certificate";
 
-/// A host that an entry in the `spec.tls` of an Ingress is for.
+/// A host of an Ingress that needs a certificate.
 pub struct WantedServerName<'a> {
     ingress: &'a Object,
-    /// The index of its entry in `spec.tls`.
+    /// The index of its entry in `spec.tls`, if it has one.
     index: usize,
     host: &'a str,
     /// `None` if the Secret can't be used.
@@ -28,19 +32,82 @@ pub struct WantedServerName<'a> {
     source: NameSource,
 }
 
-/// Why an entry of `spec.tls` is for a host.
+/// Why a host needs a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NameSource {
+    /// An entry of `spec.tls` lists it.
     Listed,
     /// No entry lists this host of a rule, but the entry's certificate is valid for it.
     Certificate,
     /// The entry lists it, and relies on the default certificate of ingress-nginx.
     WithoutSecret,
+    /// `force-ssl-redirect` sends its clients to HTTPS.
+    Redirected,
 }
 
 impl<'a> Pass<'a> {
+    /// Gives the default certificate to all hosts that have no other. Returns whether there is one.
+    pub(super) fn add_default_certificate(&mut self) -> bool {
+        let Some(id) = &self.options.default_certificate else {
+            return false;
+        };
+        self.result.secrets.insert(id.clone());
+        if self.frozen.objects.contains(id) {
+            return self.rows.present.find("snis", "name", ANY_NAME).is_some();
+        }
+
+        let added = match self.objects.get(id) {
+            Some(secret) => self.add_default_sni(secret),
+            None if self.assumes_secrets => Ok(()),
+            None => Err(Fault::not_found(DEFAULT_SETTING, id).into()),
+        };
+        let Err(faults) = added else {
+            return true;
+        };
+
+        tracing::debug!(secret = %id, "the default certificate can't be used");
+        let problems = faults.into_iter().map(|fault| fault.of(id));
+        self.result.problems.extend(problems);
+        false
+    }
+
+    fn add_default_sni(&mut self, secret: &Object) -> Checked<()> {
+        let owner = &secret.id;
+        let certificate =
+            self.certificate(secret, DEFAULT_SETTING, &owner.namespace, &owner.name)?;
+
+        let sni = json!({"name": ANY_NAME, "certificate": {"id": certificate}});
+        let added = self
+            .rows
+            .add(owner, "snis", row_id(owner, "sni/default"), sni);
+        added.map_err(|rejection| rejection.faults(|_| DEFAULT_SETTING.to_owned()))?;
+        Ok(())
+    }
+
+    /// Notes the hosts of an Ingress that always redirects to HTTPS, unless a trusted load balancer
+    /// may end TLS for them. Those in `spec.tls` are noted anyway.
+    pub(super) fn note_redirected_hosts(&mut self, ingress: &'a Object, spec: &'a IngressSpec) {
+        if self.options.has_trusted_ips {
+            return;
+        }
+
+        for host in spec.rules.iter().map(|rule| rule.host.as_str()) {
+            let is_listed = (spec.tls.iter())
+                .any(|tls| tls.hosts.is_empty() || tls.hosts.iter().any(|name| name == host));
+            if !host.is_empty() && !is_listed {
+                self.server_names.push(WantedServerName {
+                    ingress,
+                    index: 0,
+                    host,
+                    certificate: None,
+                    source: NameSource::Redirected,
+                });
+            }
+        }
+    }
+
     /// Adds the certificates of an Ingress, and notes their hosts. Returns the hosts of its rules
-    /// whose Secret is missing or invalid.
+    /// that must be refused, because their Secret is missing or invalid.
     pub(super) fn add_ingress_certificates(
         &mut self,
         ingress: &'a Object,
@@ -77,6 +144,15 @@ impl<'a> Pass<'a> {
             let namespace = &ingress.id.namespace;
             let certificate = self.certificate(ingress, &field, namespace, &tls.secret_name);
             let certificate = certificate.unwrap_or_else(|faults| {
+                // ingress-nginx serves these hosts with its default certificate.
+                if follows_nginx {
+                    for Fault { message, .. } in faults {
+                        let message = format!("the default certificate applies, as {message}");
+                        self.warn(ingress, &field, message);
+                    }
+                    return None;
+                }
+
                 self.report(ingress, faults);
                 let is_covered = |host: &&str| {
                     tls.hosts.is_empty() || hosts.iter().any(|name| covers(name, host))
@@ -120,7 +196,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Adds an SNI for each host that Ingresses have a certificate for.
-    pub(super) fn add_server_names(&mut self) {
+    pub(super) fn add_server_names(&mut self, has_default: bool) {
         let all = std::mem::take(&mut self.server_names).into_iter();
         let (listed, others): (Vec<_>, Vec<_>) =
             all.partition(|wanted| wanted.source == NameSource::Listed);
@@ -135,9 +211,9 @@ impl<'a> Pass<'a> {
         let mut unlisted = others;
         unlisted.retain(|wanted| {
             !by_host.contains_key(wanted.host)
-                && !wildcards.iter().any(|name| covers(name, wanted.host))
+                && !wildcards.iter().any(|name| is_valid_for(name, wanted.host))
         });
-        self.add_unlisted_names(&unlisted);
+        self.add_unlisted_names(&unlisted, has_default);
 
         for (host, mut claimants) in by_host {
             if claimants.len() > 1 {
@@ -158,7 +234,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Gives hosts the certificates that are valid for them, and warns about those that have none.
-    fn add_unlisted_names(&mut self, names: &[WantedServerName]) {
+    fn add_unlisted_names(&mut self, names: &[WantedServerName], has_default: bool) {
         let mut certified = BTreeSet::new();
         for wanted in names {
             let (owner, host) = (&wanted.ingress.id, wanted.host);
@@ -174,14 +250,20 @@ impl<'a> Pass<'a> {
             }
         }
 
+        if has_default {
+            return;
+        }
         for wanted in names.iter().filter(|it| !certified.contains(it.host)) {
+            let field = match wanted.source {
+                NameSource::Redirected => nginx::field("force-ssl-redirect"),
+                _ => format!("spec.tls[{}].secretName", wanted.index),
+            };
             let message = format!(
-                "is missing, so {} gets the certificate of the setting ssl_cert, which is \
-                 self-signed by default; to share a Secret, list a host such as *.example.com \
-                 with it in any Ingress",
+                "{} has no Secret, so it gets the certificate of the setting ssl_cert, which is \
+                 self-signed by default; name a Secret in the setting {DEFAULT_SETTING}, or with \
+                 --default-certificate",
                 wanted.host
             );
-            let field = format!("spec.tls[{}].secretName", wanted.index);
             self.warn(wanted.ingress, &field, message);
         }
     }

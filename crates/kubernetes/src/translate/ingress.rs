@@ -14,11 +14,12 @@ use std::rc::Rc;
 
 use ahash::{AHashMap, AHashSet};
 use schema::{Value, json};
+use troop_model::reserved_tags::LARGE_BODIES;
 use uuid::Uuid;
 
 use super::annotations::{self, RouteFields};
 use super::nginx::NginxAnnotations;
-use super::nginx::effects::NginxEffects;
+use super::nginx::effects::{HttpsRedirect, NginxEffects};
 use super::nginx::hosts::NginxHost;
 use super::path_claims::PathClaim;
 use super::plugin_config::PluginConfig;
@@ -279,6 +280,13 @@ impl<'a> Pass<'a> {
         let follows_nginx = self.options.nginx_annotations;
         let nginx = follows_nginx.then(|| self.read_nginx_effects(object, &mut faults));
 
+        if nginx
+            .as_ref()
+            .is_some_and(|it| it.https_redirect == HttpsRedirect::Always)
+        {
+            self.note_redirected_hosts(object, spec);
+        }
+
         let is_refused = !faults.is_empty();
         self.report(object, faults);
         Source {
@@ -464,6 +472,11 @@ impl<'a> Pass<'a> {
         let nginx = source.nginx_for(draft);
         if nginx.is_some_and(|it| it.streams_requests) && route["request_buffering"].is_null() {
             route["request_buffering"] = false.into();
+        }
+        if nginx.is_some_and(|it| it.has_body_size)
+            && let Some(tags) = route["tags"].as_array_mut()
+        {
+            tags.push(LARGE_BODIES.start.into());
         }
         if let Some(service) = service {
             route["service"] = json!({"id": service});

@@ -64,6 +64,10 @@ pub struct Options {
     pub trusted_namespaces: Vec<String>,
     /// Whether Ingresses are read as ingress-nginx reads them.
     pub nginx_annotations: bool,
+    /// The TLS Secret for the hosts that have no certificate of their own.
+    pub default_certificate: Option<ObjectRef>,
+    /// Whether a load balancer may report the addresses and the scheme of clients.
+    pub has_trusted_ips: bool,
     /// The ports of the pods that the listeners of Gateways can get. `None` turns Gateway API off.
     pub listener_ports: Option<RangeInclusive<u16>>,
     /// Whether the load balancers of Gateways send the PROXY protocol.
@@ -81,6 +85,8 @@ impl Default for Options {
             protected_ports: vec![8001, 8002, 8444, 8445],
             trusted_namespaces: Vec::new(),
             nginx_annotations: false,
+            default_certificate: None,
+            has_trusted_ips: false,
             listener_ports: Some(20_000..=29_999),
             gateway_proxy_protocol: false,
             assumes_gateway_class: true,
@@ -254,8 +260,9 @@ impl Translator {
             pass.add_labelled_authorities();
             pass.survey_consumers();
             pass.add_global_plugins();
+            let has_default = pass.add_default_certificate();
             pass.add_ingresses();
-            pass.add_server_names();
+            pass.add_server_names(has_default);
             pass.add_gateway_api(&mut self.memos, &self.service_ports);
             pass.add_consumers();
         }

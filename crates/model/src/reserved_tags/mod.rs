@@ -30,8 +30,17 @@ pub struct ReservedTag {
     pub description: &'static str,
 }
 
-pub const ALL: [&ReservedTag; 9] = [
-    &WEIGHT, &SPLIT, &UPGRADES, &HTTP2, &TLS_NAME, &TLS_SAN, &TLS_URI, &ENDPOINTS, &OWNER,
+pub const ALL: [&ReservedTag; 10] = [
+    &WEIGHT,
+    &SPLIT,
+    &UPGRADES,
+    &LARGE_BODIES,
+    &HTTP2,
+    &TLS_NAME,
+    &TLS_SAN,
+    &TLS_URI,
+    &ENDPOINTS,
+    &OWNER,
 ];
 
 /// The tags that say which server a TLS connection must lead to.
@@ -67,6 +76,17 @@ pub const UPGRADES: ReservedTag = ReservedTag {
     is_internal: false,
     example: "",
     description: "Clients can switch to other protocols than WebSocket.",
+};
+
+pub const LARGE_BODIES: ReservedTag = ReservedTag {
+    start: "troop:large_bodies",
+    entity: Some("routes"),
+    value: TagValue::Flag,
+    repeats: false,
+    is_internal: true,
+    example: "",
+    description: "A chunked request body that doesn't fit its temporary file is streamed, instead \
+        of being rejected.",
 };
 
 pub const HTTP2: ReservedTag = ReservedTag {

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use troop_http::buffers::MemoryScope;
 use troop_http::{Body, BodyError, Need};
+use troop_model::Route;
+use troop_model::reserved_tags::LARGE_BODIES;
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::{Exchange, Reply};
 use troop_runtime::services::accounts::{ServiceUsage, UnsentRequest};
@@ -30,7 +32,7 @@ impl ProxyEngine {
 
         let scope = MemoryScope::new(&account.memory);
         let result = {
-            let reading = pin!(self.read_body(&mut x.request.body, &account));
+            let reading = pin!(self.read_body(&mut x.request.body, x.route.as_deref(), &account));
             memory::within(&scope, reading).await
         };
 
@@ -38,7 +40,12 @@ impl ProxyEngine {
         result.map_err(ErrorReply::proxy)
     }
 
-    async fn read_body(&self, body: &mut Body, account: &Arc<ServiceUsage>) -> Result<(), Reply> {
+    async fn read_body(
+        &self,
+        body: &mut Body,
+        route: Option<&Route>,
+        account: &Arc<ServiceUsage>,
+    ) -> Result<(), Reply> {
         let unsent = UnsentRequest::new(account);
         let in_memory = body
             .buffer(self.options.request_buffer, Need::Optional, None)
@@ -50,6 +57,7 @@ impl ProxyEngine {
             _ if !matches!(body, Body::Stream(_)) => return Ok(()),
             Some(length) if length > max_size => return Ok(()),
             Some(_) => Need::Optional,
+            None if LARGE_BODIES.is_in(route.and_then(|it| it.tags.as_ref())) => Need::Optional,
             None => Need::Required,
         };
         let source = std::mem::take(body);
@@ -76,8 +84,10 @@ impl ProxyEngine {
         if let Some(error) = spooled.error() {
             return Err(unreadable(error));
         }
-        if let (Err(full), Need::Required) = (filled, need) {
-            return Err(no_room(full, max_size));
+        match (filled, need) {
+            (Ok(()), _) => {}
+            (Err(full), Need::Required) => return Err(no_room(full, max_size)),
+            (Err(full), _) => tracing::debug!(?full, "streaming the rest of a request body"),
         }
         *body = Body::Stream(spooled);
         Ok(())

@@ -39,6 +39,8 @@ pub struct NginxEffects {
     pub backend: BackendVariant,
     /// Whether request bodies are sent on as they arrive.
     pub streams_requests: bool,
+    /// Whether the Ingress says how large bodies may be, so that no buffer must limit them.
+    pub has_body_size: bool,
     pub plugins: Vec<AnnotatedPlugin>,
     /// Filters for [`FILTERS`], each with the name of its annotation.
     pub filters: Vec<(&'static str, Value)>,
@@ -170,7 +172,9 @@ pub fn snippet(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOpt
     Ok(None)
 }
 
-pub fn body_size(nginx: NginxAnnotations, _: &mut NginxEffects) -> PluginOptions {
+pub fn body_size(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    effects.has_body_size = true;
+
     let size = nginx
         .text("proxy-body-size")
         .unwrap_or_default()

@@ -131,8 +131,8 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         Concern::Other,
         Some("request-size-limiting"),
         effects::body_size,
-        "Limits bodies to a size such as `8m`. `0` sets no limit, but a chunked body that is \
-         buffered must fit `request_temp_file_size`.",
+        "Limits bodies to a size such as `8m`. `0` sets no limit. A chunked body that doesn't fit \
+         its temporary file is streamed.",
     ),
     followed(
         &[
@@ -158,7 +158,7 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         Concern::Other,
         None,
         effects::request_buffering,
-        "`off` streams bodies to the backend, so that chunked uploads can have any size.",
+        "`off` streams bodies to the backend as they arrive.",
     ),
     followed(
         &["affinity", "session-cookie-name", "session-cookie-path"],

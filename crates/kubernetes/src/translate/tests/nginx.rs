@@ -456,3 +456,62 @@ fn a_host_without_any_secret_gets_a_warning() {
         .apply([tls_secret("all"), wildcard])
         .assert_no_problems();
 }
+
+#[test]
+fn hosts_without_a_secret_are_named_until_there_is_a_default_certificate() {
+    let without_secret = web().set("spec.tls", json!([{"hosts": ["shop.test"]}]));
+    let redirected = web().nginx("force-ssl-redirect", "true");
+
+    for (web, field) in [
+        (without_secret, "spec.tls[0].secretName".to_owned()),
+        (redirected, field("force-ssl-redirect")),
+    ] {
+        let mut cluster = following([web]);
+        cluster.options.default_certificate = ObjectRef::of_secret("shop/all");
+        cluster.restart().translate();
+        let message = cluster.assert_problem("Ingress shop/web", &field, Reason::Ignored);
+        assert!(message.contains("shop.test"));
+        let setting = "ingress_default_certificate";
+        cluster.assert_problem("Secret shop/all", setting, Reason::NotFound);
+
+        cluster.apply([tls_secret("all")]).assert_no_problems();
+        assert_eq!(cluster.row("snis")["name"], "*");
+
+        let first = cluster.row("certificates");
+        let renewed = cluster.apply([tls_secret("all")]).row("certificates");
+        assert_ne!(renewed["cert"], first["cert"]);
+    }
+}
+
+#[test]
+fn the_default_certificate_stays_while_its_namespace_cannot_be_read() {
+    let mut cluster = following([tls_secret("all").namespace("certificates"), web()]);
+    cluster.options.default_certificate = ObjectRef::of_secret("certificates/all");
+    let before = cluster.restart().translate().row("certificates");
+
+    cluster.translator.denied_namespaces = ["certificates".to_owned()].into();
+    cluster.translate().assert_no_problems();
+    assert_eq!(cluster.row("snis")["certificate"]["id"], before["id"]);
+}
+
+#[test]
+fn a_host_needs_no_certificate_if_a_trusted_load_balancer_may_end_tls() {
+    let mut cluster = following([web().nginx("force-ssl-redirect", "true")]);
+    cluster.options.has_trusted_ips = true;
+    cluster.restart().translate().assert_no_problems();
+}
+
+#[test]
+fn a_host_with_an_unusable_secret_is_served_over_https_with_a_warning() {
+    let tls = json!([{"hosts": ["shop.test"], "secretName": "tls"}]);
+    let placeholder = secret("tls", json!({"tls.crt": "replace", "tls.key": "this"}));
+
+    for secrets in [vec![], vec![placeholder]] {
+        let mut cluster = following([web().set("spec.tls", tls.clone())]);
+        cluster.apply(secrets);
+        let field = "spec.tls[0].secretName";
+        cluster.assert_problem("Ingress shop/web", field, Reason::Ignored);
+        assert!(cluster.is_accepted("Ingress shop/web"));
+        assert_eq!(cluster.row("routes")["protocols"], json!(["https"]));
+    }
+}
