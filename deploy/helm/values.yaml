@@ -50,7 +50,8 @@ persistence:
 proxy:
   enabled: true
   type: LoadBalancer
-  # Only with Local does Troop get the addresses of clients, which allow lists and limits need. Unset: Cluster.
+  # Only with Local does Troop get the addresses of clients, which allow lists and limits need.
+  # Unset: Cluster, but Local for a new load balancer with `env.ingress_nginx_annotations`.
   # externalTrafficPolicy: Local
   annotations: {}
   labels:
@@ -262,11 +263,11 @@ followers:
   topologySpreadConstraints: []
   # Followers have the following values of the other pods, unless you replace them here: resources, nodeSelector, tolerations,
   # priorityClassName, podAnnotations, podLabels, customEnv, envFrom, secretVolumes, extraSecrets, lifecycle and
-  # terminationGracePeriodSeconds.
+  # terminationGracePeriodSeconds. "Followers" in README.md says which secrets they don't inherit.
 
 # For all pods but the followers.
 podDisruptionBudget:
-  # Unset: true if there are at least two such pods, and no other budget covers them.
+  # Unset: true if there are at least two such pods, no other budget covers them, and no chart before 0.4.0 has installed the release.
   enabled:
   # maxUnavailable: 1
   # minAvailable: "50%"

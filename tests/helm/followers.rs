@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{container, find, render, start, variable, with_values};
+use super::replicas::notes;
+use super::{GUIDE, container, find, render, start, variable, with_values};
 
 const FOLLOWERS: &str = "kong-kong-followers";
 const ENABLED: &str = "followers.enabled=true,followers.resources.requests.cpu=1";
@@ -83,6 +84,72 @@ fn followers_get_the_settings_of_members_but_not_their_secrets() {
 
 #[test]
 #[ignore = "needs helm, python"]
+fn followers_inherit_no_secret_that_only_members_use() {
+    let values = "secretVolumes={admin,admin-too,plugin},\
+        extraSecrets[0].name=database,extraSecrets[0].mountPath=/database/,\
+        envFrom[0].secretRef.name=variables,customEnv.kong_pg_ssl_cert=/database/tls.crt,\
+        env.admin_ssl_cert=/etc/secrets/admin/tls.crt,\
+        env.admin_gui_ssl_cert=/etc/secrets/admin-too/tls.crt,\
+        env.ssl_cert=/etc/secrets/admin-too/tls.crt";
+    let secrets_of = |workload: &Value| -> Vec<Value> {
+        let volumes = workload["spec"]["template"]["spec"]["volumes"].as_array();
+        let volumes = volumes.expect("volumes").iter();
+        let secrets = volumes.filter(|volume| volume["secret"].is_object());
+        secrets.map(|volume| volume["name"].clone()).collect()
+    };
+
+    let objects = with_followers(values);
+    let members = find(&objects, "StatefulSet", "kong");
+    let followers = find(&objects, "Deployment", FOLLOWERS);
+    assert_eq!(
+        secrets_of(members),
+        ["admin", "admin-too", "plugin", "database"]
+    );
+    assert_eq!(secrets_of(followers), ["admin-too", "plugin"]);
+
+    for name in ["KONG_PG_PASSWORD", "TROOP_PASSWORD", "KONG_CLUSTER_SECRET"] {
+        assert_eq!(variable(container(followers), name), "", "{name}");
+    }
+    assert!(!members.to_string().contains("KONG_PG_PASSWORD"));
+
+    let text = notes(&format!("{ENABLED},{values}"));
+    assert!(text.contains("variables%2C admin-too%2C plugin."), "{text}");
+
+    let chosen = with_followers(&format!("{values},followers.secretVolumes={{admin}}"));
+    assert_eq!(
+        secrets_of(find(&chosen, "Deployment", FOLLOWERS)),
+        ["admin"]
+    );
+}
+
+#[test]
+#[ignore = "needs helm, python"]
+fn followers_serve_beside_the_controller_without_its_permissions() {
+    let objects = with_followers(&format!(
+        "{},env.ingress_nginx_annotations=on,followers.networkPolicy.enabled=true,\
+        deployment.serviceAccount.automountServiceAccountToken=true",
+        GUIDE.join(",")
+    ));
+    let member = container(find(&objects, "StatefulSet", "kong"));
+    assert_eq!(variable(member, "KONG_INGRESS_CONTROLLER"), "on");
+
+    let followers = find(&objects, "Deployment", FOLLOWERS);
+    let pod = &followers["spec"]["template"]["spec"];
+    assert_eq!(pod["automountServiceAccountToken"], false);
+    for word in ["KONG_INGRESS_", "serviceAccountToken"] {
+        assert!(!pod.to_string().contains(word), "{word}");
+    }
+
+    // The services of Gateways select followers too, so these must open the same ports.
+    let ports = variable(container(followers), "KONG_LISTENER_PORTS");
+    assert_eq!(ports, variable(member, "KONG_LISTENER_PORTS"));
+    let open = &find(&objects, "NetworkPolicy", FOLLOWERS)["spec"]["ingress"][0]["ports"];
+    let range = json!({"port": 20_000, "endPort": 20_999, "protocol": "TCP"});
+    assert!(open.as_array().expect("ports").contains(&range));
+}
+
+#[test]
+#[ignore = "needs helm, python"]
 fn members_accept_the_generated_secret_of_followers_with_one_kind_of_rights() {
     let names = ["cluster_follower_secret", "cluster_read_only_secret"];
     for (is_read_only, [used, unused]) in [(false, names), (true, [names[1], names[0]])] {
@@ -159,7 +226,6 @@ fn the_network_policy_lets_followers_serve_and_reach_their_members() {
 fn values_with_which_followers_cannot_work_are_named() {
     for (values, name) in [
         ("env.database=off", "requires a database"),
-        ("ingressController.enabled=true", "ingressController"),
         ("env.role=control_plane", "env.role"),
         ("followers.minReplicas=21", "followers.maxReplicas"),
         ("followers.resources.requests.cpu=", "requests.cpu"),
@@ -178,7 +244,7 @@ fn values_with_which_followers_cannot_work_are_named() {
 #[test]
 #[ignore = "needs curl, helm, namespaces, python"]
 fn a_follower_without_a_member_is_alive_but_not_ready() {
-    let objects = with_followers("");
+    let objects = with_followers("ingressController.enabled=true,envFrom[0].secretRef.name=a");
     let follower = container(find(&objects, "Deployment", FOLLOWERS));
     for (probe, status) in [("livenessProbe", "200"), ("readinessProbe", "503")] {
         let path = follower[probe]["httpGet"]["path"].as_str();

@@ -12,7 +12,7 @@ fn stateful_set(values: &str) -> Value {
 
 /// What Helm prints after the installation, with punctuation escaped. `helm template` leaves it
 /// out, and a dry run of Helm 3 needs a cluster.
-fn notes(values: &str) -> String {
+pub(super) fn notes(values: &str) -> String {
     let text = r#"{{ include "kong/templates/NOTES.txt" . | urlquery }}"#;
     let object = json!({"kind": "Notes", "metadata": {"name": "notes"}, "text": text});
     let extra = format!("extraObjects=[{object}]");
@@ -249,8 +249,34 @@ fn the_notes_warn_if_the_controller_gets_no_addresses_of_clients() {
         ("proxy.type=LoadBalancer", true),
         ("proxy.externalTrafficPolicy=Local", false),
         ("env.trusted_ips=10.0.0.0/8", false),
+        ("env.ingress_nginx_annotations=on", false),
     ] {
         let text = notes(&format!("ingressController.enabled=true,{values}"));
         assert_eq!(text.contains("externalTrafficPolicy"), warns, "{values}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm, python"]
+fn a_load_balancer_for_the_annotations_of_ingress_nginx_keeps_the_addresses_of_clients() {
+    let on = "env.ingress_nginx_annotations=on";
+    for (values, expected) in [
+        ([on, ""], json!("Local")),
+        (
+            ["customEnv.troop_ingress_nginx_annotations=true", ""],
+            json!("Local"),
+        ),
+        (
+            [on, "proxy.externalTrafficPolicy=Cluster"],
+            json!("Cluster"),
+        ),
+        ([on, "proxy.type=ClusterIP"], Value::Null),
+        (["env.ingress_nginx_annotations=off", ""], Value::Null),
+        (["", ""], Value::Null),
+    ] {
+        let objects = with_values(&["ingressController.enabled=true", values[0], values[1]]);
+        let objects = objects.expect("good values");
+        let spec = &find(&objects, "Service", "kong-kong-proxy")["spec"];
+        assert_eq!(spec["externalTrafficPolicy"], expected, "{values:?}");
     }
 }

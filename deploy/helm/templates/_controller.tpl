@@ -1,6 +1,11 @@
-{{/* Not empty if the pods run the ingress controller. It needs a store to write to, and NOTES.txt warns if there is none. */}}
+{{/* Not empty if the release has the ingress controller. It needs a store to write to, and NOTES.txt warns if there is none. */}}
 {{- define "kong.hasController" -}}
 {{- if and .Values.ingressController.enabled (ne (include "kong.database" .) "off") }}true{{ end -}}
+{{- end -}}
+
+{{/* Not empty for the pods that run the controller and get its permissions. Followers only serve what it has configured. */}}
+{{- define "kong.runsController" -}}
+{{- if not .IsFollower }}{{ include "kong.hasController" . }}{{ end -}}
 {{- end -}}
 
 {{/* The values of the ingress controller, as YAML. The defaults are repeated here, as `--reuse-values` keeps those of the old chart. */}}
@@ -47,6 +52,39 @@ addsDefinitions: {{ or (ne (toString $values.installCRDs) "false") (and .Release
 {{- dict "metadata" $metadata "spec" $spec | toJson -}}
 {{- end -}}
 
+{{/* The name of the proxy's service. */}}
+{{- define "kong.proxy.name" -}}
+{{- tpl (.Values.proxy.nameOverride | default (printf "%s-proxy" (include "kong.fullname" .))) . -}}
+{{- end -}}
+
+{{/*
+The externalTrafficPolicy of the proxy's service, or nothing for Kubernetes' default. With that default, the private allow lists of
+ingress-nginx's annotations would admit everybody. An existing load balancer keeps its policy, as a change affects its health checks.
+*/}}
+{{- define "kong.proxy.trafficPolicy" -}}
+{{- $policy := .Values.proxy.externalTrafficPolicy | default "" -}}
+{{- if and (not $policy) .Values.proxy.enabled (eq .Values.proxy.type "LoadBalancer") (include "kong.hasController" .) -}}
+{{- range include "kong.env" (list . true) | fromYamlArray -}}
+{{- if and (regexMatch "^(KONG|TROOP)_INGRESS_NGINX_ANNOTATIONS$" .name) (not (has .value (list "" "off" "false"))) -}}
+{{- $present := lookup "v1" "Service" (include "kong.namespace" $) (include "kong.proxy.name" $) -}}
+{{- $policy = eq (dig "spec" "externalTrafficPolicy" "Local" $present) "Local" | ternary "Local" "" -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- $policy -}}
+{{- end -}}
+
+{{/* The ports that the listeners of Gateways get in the pods, as a range. */}}
+{{- define "kong.controller.podPorts" -}}
+{{- (.Values.ingressController.gateways).podPorts | default "20000-20999" -}}
+{{- end -}}
+
+{{/* The settings with which members and followers open these ports, as YAML. */}}
+{{- define "kong.controller.listenerEnv" -}}
+KONG_LISTENER_PORTS: {{ include "kong.controller.podPorts" . | quote }}
+KONG_LISTENER_ADDRESSES: "0.0.0.0, ::"
+{{- end -}}
+
 {{/* The settings of the controller, as YAML. */}}
 {{- define "kong.controller.env" -}}
 {{- $controller := include "kong.controller" . | fromYaml -}}
@@ -56,8 +94,6 @@ KONG_INGRESS_CLASS: {{ quote $controller.class }}
 KONG_INGRESS_CONTROLLER_NAME: {{ $controller.name }}
 KONG_INGRESS_LEASE: {{ $controller.lease }}
 {{- $gateways := .Values.ingressController.gateways | default dict }}
-KONG_LISTENER_PORTS: {{ $gateways.podPorts | default "20000-20999" | quote }}
-KONG_LISTENER_ADDRESSES: "0.0.0.0, ::"
 KONG_INGRESS_GATEWAY_SERVICE: {{ include "kong.controller.gatewayService" . | quote }}
 {{- with $gateways.allowedMetadata }}
 KONG_INGRESS_GATEWAY_METADATA: {{ join "," . | quote }}
@@ -66,7 +102,7 @@ KONG_INGRESS_GATEWAY_METADATA: {{ join "," . | quote }}
 KONG_INGRESS_GATEWAY_PROXY_PROTOCOL: "on"
 {{- end }}
 {{- if .Values.proxy.enabled }}
-KONG_INGRESS_PUBLISH_SERVICE: {{ tpl (.Values.proxy.nameOverride | default (printf "%s-proxy" $fullname)) . | quote }}
+KONG_INGRESS_PUBLISH_SERVICE: {{ include "kong.proxy.name" . | quote }}
 {{- else }}
 # This service has no address to show, but tells the controller which pods are its own.
 KONG_INGRESS_PUBLISH_SERVICE: {{ $fullname }}-nodes

@@ -81,6 +81,9 @@
 {{- $_ := set $env "KONG_ENFORCE_RBAC" "on" -}}
 {{- end -}}
 {{- if include "kong.hasController" $ -}}
+{{- $env = merge $env (include "kong.controller.listenerEnv" $ | fromYaml) -}}
+{{- end -}}
+{{- if include "kong.runsController" $ -}}
 {{- $env = merge $env (include "kong.controller.env" $ | fromYaml) -}}
 {{- end -}}
 {{- /* The values of `env` have precedence. */}}

@@ -51,11 +51,13 @@ Turns a copy of the chart's context into that of the followers, with which the t
 
 {{- $ofMembers := "^(database|role|password|cluster|(cluster|pg|admin|nginx_admin|audit_log|change_history|ingress|declarative)_.*|audit_log)$" -}}
 {{- $shared := list "cluster_max_isolation" (include "kong.followers.secretSetting" .) -}}
+{{- $omitted := list -}}
 {{- range $section, $prefix := dict "env" "^" "customEnv" "^(kong|troop)_" -}}
 {{- $variables := get $values $section | default dict -}}
 {{- range $name := keys $variables -}}
 {{- $setting := regexReplaceAll $prefix (lower $name) "" -}}
 {{- if and (regexMatch $prefix (lower $name)) (regexMatch $ofMembers $setting) (not (has $setting $shared)) -}}
+{{- $omitted = append $omitted (get $variables $name) -}}
 {{- $_ := unset $variables $name -}}
 {{- end -}}
 {{- end -}}
@@ -77,6 +79,7 @@ Turns a copy of the chart's context into that of the followers, with which the t
 {{- $_ := set $values $name (index $followers $name) -}}
 {{- end -}}
 {{- end -}}
+{{- $_ := include "kong.followers.omitMemberSecrets" (list $values $omitted) -}}
 {{- $_ := set $values "podLabels" (merge (dict "app" $app) ($values.podLabels | default dict)) -}}
 
 {{- $_ := set $values.admin.http "enabled" false -}}
@@ -84,9 +87,79 @@ Turns a copy of the chart's context into that of the followers, with which the t
 {{- $_ := set $values.admin.tls "client" dict -}}
 {{- $_ := set $values.manager "enabled" false -}}
 {{- $_ := set $values "postgresql" (dict "auth" dict) -}}
+{{- if include "kong.hasController" . -}}
+{{- /* The token of the release's account can read all Secrets. */}}
+{{- $_ := set $values.deployment.serviceAccount "automountServiceAccountToken" false -}}
+{{- end -}}
 
 {{- $_ := set . "Values" $values -}}
 {{- $_ := set . "IsFollower" true -}}
+{{- end -}}
+
+{{/*
+Takes the members' secrets out of what followers inherit: a list of the followers' values, and of the values of the settings that only
+members have. Other Secrets stay, as plugins may need them.
+*/}}
+{{- define "kong.followers.omitMemberSecrets" -}}
+{{- $values := first . -}}
+{{- $followers := $values.followers -}}
+{{- $ofMembers := toJson (last .) -}}
+{{- $ofFollowers := toJson (list $values.env $values.customEnv) -}}
+
+{{- /* A mounted Secret is the members' if only their settings name a file in it. */}}
+{{- range $list := list "secretVolumes" "extraSecrets" -}}
+{{- if kindIs "invalid" (index $followers $list) -}}
+{{- $kept := list -}}
+{{- range $secret := index $values $list -}}
+{{- $path := printf "/etc/secrets/%v" $secret -}}
+{{- if kindIs "map" $secret -}}
+{{- $path = trimSuffix "/" $secret.mountPath -}}
+{{- end -}}
+{{- $pattern := printf "[\", ]%s[\",/]" (regexQuoteMeta $path) -}}
+{{- if or (regexMatch $pattern $ofFollowers) (not (regexMatch $pattern $ofMembers)) -}}
+{{- $kept = append $kept $secret -}}
+{{- end -}}
+{{- end -}}
+{{- $_ := set $values $list $kept -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* The chart can't see the variables of envFrom, but Kubernetes lets an empty one in `env` replace each of them. */}}
+{{- if and $values.envFrom (kindIs "invalid" $followers.envFrom) -}}
+{{- $settings := list "password" "pg_password" "pg_ro_password" "cluster_secret" "audit_log_signing_key" "admin_gui_auth_conf" "admin_gui_session_conf" -}}
+{{- if $followers.readOnly -}}
+{{- $settings = append $settings "cluster_follower_secret" -}}
+{{- end -}}
+{{- $variables := deepCopy ($values.customEnv | default dict) -}}
+{{- $given := keys $variables | join " " | upper -}}
+{{- range $setting := $settings -}}
+{{- if not (or (hasKey $values.env $setting) (regexMatch (printf "\\b(KONG|TROOP)_%s\\b" (upper $setting)) $given)) -}}
+{{- range list "KONG" "TROOP" -}}
+{{- $_ := set $variables (printf "%s_%s" . (upper $setting)) "" -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- $_ := set $values "customEnv" $variables -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The names of the Secrets that followers still inherit, between commas. */}}
+{{- define "kong.followers.inheritedSecrets" -}}
+{{- $context := dict "Values" .Values "Release" .Release "Chart" .Chart "Template" .Template -}}
+{{- $_ := include "kong.followers.adaptContext" $context -}}
+{{- $names := list -}}
+{{- range $list := list "envFrom" "secretVolumes" "extraSecrets" -}}
+{{- if kindIs "invalid" (index $.Values.followers $list) -}}
+{{- range index $context.Values $list -}}
+{{- if kindIs "map" . -}}
+{{- $names = append $names ((.secretRef).name | default .name) -}}
+{{- else -}}
+{{- $names = append $names . -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- compact $names | uniq | join ", " -}}
 {{- end -}}
 
 {{/* Why followers can't be enabled with these values, as a list in YAML. */}}
@@ -96,9 +169,6 @@ Turns a copy of the chart's context into that of the followers, with which the t
 
 {{- if eq (include "kong.database" .) "off" -}}
 {{- $problems = append $problems "followers.enabled requires a database: with a declarative file, use autoscaling.enabled instead" -}}
-{{- end -}}
-{{- if include "kong.hasController" . -}}
-{{- $problems = append $problems "followers.enabled and ingressController.enabled exclude each other in this chart; use autoscaling.enabled instead" -}}
 {{- end -}}
 {{- if ne (toString (.Values.env.role | default "traditional")) "traditional" -}}
 {{- $problems = append $problems "followers.enabled can't be used with env.role: in Kong's hybrid mode, data planes are a release of their own" -}}

@@ -187,7 +187,7 @@ labels:
 {{- $problems = append $problems (printf "env.status_listen must include port %s, which the probes use; or set status.http.containerPort" $status) -}}
 {{- end -}}
 {{- $missing := dict
-    "certificates.enabled" "mount the Secrets that cert-manager creates with secretVolumes, and set env.ssl_cert and env.ssl_cert_key"
+    "certificates.enabled" "name the Secret that cert-manager creates in env.ingress_default_certificate; without the controller, mount it with secretVolumes, set env.ssl_cert and env.ssl_cert_key, and restart the pods after each renewal"
     "cluster.enabled" "this chart has followers.enabled instead of Kong's hybrid mode; to keep that mode, use Kong's chart with Troop's image"
     "clustertelemetry.enabled" "Troop's followers send their traffic figures without it"
     "podSecurityPolicy.enabled" "Kubernetes no longer has them"

@@ -123,7 +123,7 @@ spec:
       {{- end }}
       {{- include "kong.container" . | nindent 6 }}
         {{- /* The list of mounts continues here, as only this container gets the controller's rights. */}}
-        {{- if include "kong.hasController" $ }}
+        {{- if include "kong.runsController" $ }}
         - {name: controller-account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         {{- end }}
     {{- with $deployment.sidecarContainers }}

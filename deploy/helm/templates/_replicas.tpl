@@ -98,6 +98,13 @@ Not empty if the members get a PodDisruptionBudget although podDisruptionBudget.
 prevent maintenance. Kubernetes evicts no pod that has two budgets, so one in extraObjects or in the namespace also prevents it.
 */}}
 {{- define "kong.hasDefaultBudget" -}}
+{{- if and (include "kong.wantsDefaultBudget" .) (include "kong.allowsDefaultBudget" .) -}}
+{{- if not (include "kong.hasOtherBudget" .) }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Not empty if the values call for that budget. */}}
+{{- define "kong.wantsDefaultBudget" -}}
 {{- $values := .Values -}}
 {{- $replicas := include "kong.replicas" . | fromYaml -}}
 {{- $others := dig "deployment" 1 $replicas -}}
@@ -106,22 +113,38 @@ prevent maintenance. Kubernetes evicts no pod that has two budgets, so one in ex
 {{- end -}}
 {{- $isUnset := kindIs "invalid" ($values.podDisruptionBudget).enabled -}}
 {{- $hasExtra := contains "PodDisruptionBudget" (toYaml $values.extraObjects) -}}
-{{- if and $isUnset (gt (add $replicas.statefulSet $others) 1) (not $values.deployment.daemonset) (not $hasExtra) -}}
-{{- if not (include "kong.hasOtherBudget" .) }}true{{ end -}}
+{{- if and $isUnset (gt (add $replicas.statefulSet $others) 1) (not $values.deployment.daemonset) (not $hasExtra) }}true{{ end -}}
+{{- end -}}
+
+{{/*
+Empty for a release that an earlier chart has installed. Whoever upgrades it may lack the permissions for budgets, and a template can't
+test for these without failing. The workloads of all other releases have an annotation.
+*/}}
+{{- define "kong.allowsDefaultBudget" -}}
+{{- $namespace := include "kong.namespace" . -}}
+{{- if or .Release.IsInstall (include "kong.isOffline" .) -}}
+true
+{{- else if not .Values.deployment.daemonset -}}
+{{- $workloads := list (lookup "apps/v1" "Deployment" $namespace (include "kong.fullname" .)) -}}
+{{- if ne (include "kong.database" .) "off" -}}
+{{- $workloads = append $workloads (lookup "apps/v1" "StatefulSet" $namespace .Release.Name) -}}
+{{- end -}}
+{{- range $workloads }}{{ dig "metadata" "annotations" "troop/default-budget" "" . }}{{ end -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Not empty if the namespace has a budget from elsewhere that may cover the release's pods. */}}
+{{/* Not empty if the namespace has a budget from elsewhere that may cover the release's pods, or that has the name of the chart's. */}}
 {{- define "kong.hasOtherBudget" -}}
 {{- $namespace := include "kong.namespace" . -}}
 {{- $fullname := include "kong.fullname" . -}}
 {{- $labels := merge (include "kong.labels" . | fromYaml) (dict "app" (include "kong.memberApp" .)) (.Values.podLabels | default dict) -}}
 {{- range (lookup "policy/v1" "PodDisruptionBudget" $namespace "").items -}}
-{{- $mayCover := not (has .metadata.name (list $fullname (printf "%s-followers" $fullname))) -}}
+{{- $isOwn := eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name -}}
+{{- $mayCover := not $isOwn -}}
 {{- range $name, $value := dig "spec" "selector" "matchLabels" dict . -}}
 {{- $isComponent := and (eq $name "app.kubernetes.io/component") (has $value (list "app" "store")) -}}
 {{- $mayCover = and $mayCover (or $isComponent (eq (get $labels $name | toString) $value)) -}}
 {{- end -}}
-{{- if $mayCover }}true{{ end -}}
+{{- if or $mayCover (and (not $isOwn) (eq .metadata.name $fullname)) }}true{{ end -}}
 {{- end -}}
 {{- end -}}

@@ -40,7 +40,7 @@
   emptyDir:
     sizeLimit: {{ $values.deployment.prefixDir.sizeLimit }}
 {{- end }}
-{{- if include "kong.hasController" $ }}
+{{- if include "kong.runsController" $ }}
 # What automountServiceAccountToken would give to sidecars too.
 - name: controller-account
   projected:

@@ -92,6 +92,12 @@ spec:
         {{- range include "kong.ports" (list $context false) | fromYamlArray }}
         - {port: {{ .containerPort }}, protocol: {{ .protocol | default "TCP" }}}
         {{- end }}
+        {{- if include "kong.hasController" . }}
+        {{- $range := include "kong.controller.podPorts" . | splitList "-" }}
+        {{- range list "TCP" "UDP" }}
+        - {port: {{ first $range | trim }}, endPort: {{ last $range | trim }}, protocol: {{ . }}}
+        {{- end }}
+        {{- end }}
   {{- with $policy.egress }}
   egress:
     - to:

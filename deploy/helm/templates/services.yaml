@@ -1,4 +1,5 @@
-{{- $services := dict "proxy" .Values.proxy "udp-proxy" (.Values.udpProxy | default dict) "admin" (include "kong.admin" . | fromYaml) }}
+{{- $proxy := set (deepCopy .Values.proxy) "externalTrafficPolicy" (include "kong.proxy.trafficPolicy" .) }}
+{{- $services := dict "proxy" $proxy "udp-proxy" (.Values.udpProxy | default dict) "admin" (include "kong.admin" . | fromYaml) }}
 {{- range $name, $service := $services }}
 {{- if $service.enabled }}
 {{- $serviceName := tpl ($service.nameOverride | default (printf "%s-%s" (include "kong.fullname" $) $name)) $ }}

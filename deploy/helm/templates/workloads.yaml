@@ -6,6 +6,9 @@
 {{- range $name, $value := .Values.deploymentAnnotations }}
 {{- $_ := set $annotations $name (tpl (include "kong.text" $value) $) }}
 {{- end }}
+{{- if and (not (include "kong.isOffline" .)) (include "kong.allowsDefaultBudget" .) }}
+{{- $_ := set $annotations "troop/default-budget" "allowed" }}
+{{- end }}
 {{- if not $replicas.autoscaled }}
 apiVersion: apps/v1
 kind: {{ ternary "DaemonSet" "Deployment" $daemons }}

@@ -30,6 +30,7 @@ KINDS = {
     "ClusterRoleBinding": ("rbac.authorization.k8s.io/v1", "clusterrolebindings"),
     "ConfigMap": ("v1", "configmaps"),
     "CustomResourceDefinition": ("apiextensions.k8s.io/v1", "customresourcedefinitions"),
+    "Deployment": ("apps/v1", "deployments"),
     "EndpointSlice": ("discovery.k8s.io/v1", "endpointslices"),
     "Event": ("v1", "events"),
     "Ingress": ("networking.k8s.io/v1", "ingresses"),
@@ -40,11 +41,13 @@ KINDS = {
     "KongPlugin": ("configuration.konghq.com/v1", "kongplugins"),
     "Lease": ("coordination.k8s.io/v1", "leases"),
     "Namespace": ("v1", "namespaces"),
+    "PodDisruptionBudget": ("policy/v1", "poddisruptionbudgets"),
     "Role": ("rbac.authorization.k8s.io/v1", "roles"),
     "RoleBinding": ("rbac.authorization.k8s.io/v1", "rolebindings"),
     "Secret": ("v1", "secrets"),
     "Service": ("v1", "services"),
     "ServiceAccount": ("v1", "serviceaccounts"),
+    "StatefulSet": ("apps/v1", "statefulsets"),
     **{kind: ("gateway.networking.k8s.io/v1", plural) for kind, plural in GATEWAY_API.items()},
 }
 INSTALLED = {"ClusterRole", "ClusterRoleBinding", "CustomResourceDefinition", "IngressClass", "Role", "RoleBinding", "ServiceAccount"}
