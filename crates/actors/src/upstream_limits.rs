@@ -10,7 +10,7 @@ use std::time::Duration;
 use actix::{Actor, AsyncContext, Context, Handler};
 use actix_rt::ArbiterHandle;
 use tokio::sync::oneshot;
-use troop_runtime::services::accounts::ServiceAccount;
+use troop_runtime::services::accounts::ServiceUsage;
 use troop_runtime::services::upstream_limits::UpstreamLimits;
 use troop_runtime::services::upstream_limits::concurrency::{
     ConcurrencyCount, ConcurrencyKey, ConcurrencySlot, RequestQueued, SlotFreed,
@@ -59,7 +59,7 @@ impl RequestQueue {
 }
 
 struct RetryWindow {
-    account: Weak<ServiceAccount>,
+    account: Weak<ServiceUsage>,
     /// The totals at the last ticks. The oldest come first.
     history: VecDeque<RetryTotals>,
 }
@@ -96,7 +96,7 @@ impl UpstreamLimitsActor {
         }
     }
 
-    fn watch(&mut self, account: &Arc<ServiceAccount>) {
+    fn watch(&mut self, account: &Arc<ServiceUsage>) {
         let window = self.windows.entry(Arc::as_ptr(account).addr());
         window.or_insert_with(|| RetryWindow {
             account: Arc::downgrade(account),
@@ -125,7 +125,7 @@ impl Actor for UpstreamLimitsActor {
         limits.budget_used.connect(ctx.address().recipient());
 
         // After a panic, budgets still have their counts, but no windows.
-        for account in ServiceAccount::all() {
+        for account in ServiceUsage::all() {
             if account.retries.totals().requests > 0 {
                 self.watch(&account);
             }
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn requests_and_retries_leave_the_window_of_a_budget() {
-        let account = ServiceAccount::of(Uuid::from_u128(1));
+        let account = ServiceUsage::of(Uuid::from_u128(1));
         let budget = RetryBudget {
             percentage: 20,
             minimum: 3,

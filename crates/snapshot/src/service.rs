@@ -14,7 +14,7 @@ use troop_model::Service;
 use troop_plugin::Exchange;
 use troop_plugin::exchange::host_with_port;
 use troop_routing::router::upstream_path;
-use troop_runtime::services::accounts::ServiceAccount;
+use troop_runtime::services::accounts::ServiceUsage;
 
 use crate::target::{AddressPreview, Destination, SelectedAddress};
 use crate::upstream_names::UpstreamNames;
@@ -38,7 +38,7 @@ pub struct ServiceEntry {
     tls: Option<Arc<UpstreamTls>>,
     /// Whether it gets no traffic, because of a mistake in a tag for TLS.
     pub(crate) is_closed: bool,
-    account: Arc<ServiceAccount>,
+    account: Arc<ServiceUsage>,
 }
 
 /// A copy of what each request needs of a [`Service`]. With many services, reading that would cost
@@ -133,7 +133,7 @@ impl ServiceEntry {
             host_header: host_with_port(&service.host, service.port, &service.protocol).into(),
             tls,
             is_closed: tag_mistakes::is_service_closed(&service, catalog),
-            account: ServiceAccount::of(service.id),
+            account: ServiceUsage::of(service.id),
             service,
         }
     }
@@ -183,7 +183,7 @@ impl ServiceEntry {
 
     /// What the service holds of the node's connections and memory.
     #[inline]
-    pub fn account(&self) -> &Arc<ServiceAccount> {
+    pub fn account(&self) -> &Arc<ServiceUsage> {
         &self.account
     }
 

@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use actix::Message;
 
 use super::UpstreamLimits;
-use crate::services::accounts::ServiceAccount;
+use crate::services::accounts::ServiceUsage;
 
 /// A service has got its first request with a budget, so its counts must expire from now on.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct BudgetUsed(pub Arc<ServiceAccount>);
+pub struct BudgetUsed(pub Arc<ServiceUsage>);
 
 /// The requests of a service that had a budget, and their retries.
 #[derive(Default)]
@@ -67,7 +67,7 @@ pub type AppliedBudget = Option<Arc<RetryBudget>>;
 
 impl RetryBudget {
     /// Counts a request that is about to be sent to the service.
-    pub fn count_request(&self, account: &Arc<ServiceAccount>) {
+    pub fn count_request(&self, account: &Arc<ServiceUsage>) {
         let counts = &account.retries;
         counts.requests.fetch_add(1, Relaxed);
 
@@ -79,7 +79,7 @@ impl RetryBudget {
     }
 
     /// Takes a retry from the budget. Returns false if none is left.
-    pub fn take_retry(&self, account: &ServiceAccount) -> bool {
+    pub fn take_retry(&self, account: &ServiceUsage) -> bool {
         let counts = &account.retries;
         let expired = counts.expired_requests.load(Relaxed);
         let requests = counts.requests.load(Relaxed).saturating_sub(expired);
