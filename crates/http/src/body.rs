@@ -288,7 +288,7 @@ impl Body {
                 }
             }
             if need == Need::Optional {
-                if !memory.grow(read.len(), need) {
+                if !memory.grow_instead_of_file(read.len()) {
                     break;
                 }
             } else if !memory.grow_or_wait(read.len(), max_size).await {

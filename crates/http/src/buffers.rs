@@ -203,18 +203,28 @@ impl Reservation {
         fits
     }
 
+    /// Like [`Reservation::grow`], for a body that can go to a temporary file instead. That costs
+    /// little, so the body only stays in memory while an eighth of the budget is in use at most.
+    pub(crate) fn grow_instead_of_file(&mut self, bytes: usize) -> bool {
+        self.grow_within_sixteenths(bytes, 2)
+    }
+
     /// Like [`Reservation::grow`], for bytes on their way to a temporary file. Files are needed
-    /// most when optional bodies have filled their half, so these bytes can use another eighth.
+    /// most when bodies have filled their eighth, so these bytes can use another sixteenth.
     pub fn grow_for_file(&mut self, bytes: usize, need: Need) -> bool {
         if need == Need::Required {
             return self.grow(bytes, need);
         }
+        self.grow_within_sixteenths(bytes, 3)
+    }
+
+    fn grow_within_sixteenths(&mut self, bytes: usize, sixteenths: usize) -> bool {
         if self.covers(bytes) {
             return true;
         }
 
         self.join_scope();
-        let ceiling = self.budget.limit.load(Ordering::Relaxed) / 8 * 5;
+        let ceiling = self.budget.limit.load(Ordering::Relaxed) / 16 * sixteenths;
         self.grow_below(bytes, ceiling, HELD_PER_FREE)
     }
 

@@ -28,6 +28,8 @@ pub use file::used_space;
 
 /// Maximum number of bytes per write and read.
 const BLOCK: usize = 128 * 1024;
+/// Maximum number of bytes of an upload that stay in memory while descriptors are short.
+const MAX_WITHOUT_FILE: usize = 1 << 20;
 /// Time from the reader's first pause until the body is read ahead. Most responses are complete by
 /// then, and never touch the disk.
 const PATIENCE: Duration = Duration::from_millis(200);
@@ -145,10 +147,7 @@ impl SpooledBody {
                 return Poll::Ready(Err(SpoolFull::Body));
             }
 
-            // Without memory to collect a whole block, the bytes are written as they arrive.
-            let held = self.tail.len();
-            self.memory().shrink_to(held.next_multiple_of(BLOCK));
-            if held >= BLOCK || !self.memory().grow_for_file(held, Need::Optional) {
+            if !self.may_keep_tail() {
                 self.write_tail()?;
                 continue;
             }
@@ -167,6 +166,21 @@ impl SpooledBody {
                 None => self.end = Some(Ok(())),
             }
         }
+    }
+
+    /// Whether `tail` can stay in memory and grow, instead of being written now.
+    fn may_keep_tail(&mut self) -> bool {
+        let held = self.tail.len();
+        self.memory().shrink_to(held.next_multiple_of(BLOCK));
+
+        // Files must not take the descriptors with which their bodies will be sent.
+        let lacks_descriptor = self.file.is_none() && self.spool.descriptors.is_nearly_reached();
+        if lacks_descriptor && self.need == Need::Required {
+            return held <= MAX_WITHOUT_FILE && self.memory().grow(held, Need::Optional);
+        }
+
+        // Without memory to collect a whole block, the bytes are written as they arrive.
+        held < BLOCK && self.memory().grow_for_file(held, Need::Optional)
     }
 
     /// Gives the body a file with this descriptor, after [`SpoolFull::Descriptors`].
