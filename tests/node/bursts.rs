@@ -6,32 +6,44 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use support::http2::{self, Frames, HEADERS};
-use support::{Connection, HTTP2, Node, Response, Upstream, wait_for};
+use support::{Connection, HTTP2, Node, Response, Upstream, free_ports, wait_for};
 
 /// This is more than a node with 512 descriptors has connections.
 const MANY: usize = 250;
 /// The healthy upstream takes this long, so that the requests of a burst overlap.
 const LATENCY: Duration = Duration::from_millis(200);
+/// This is longer than a fast service may go without progress.
+const SLOW: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: &str = "GET /healthy HTTP/1.1\r\nHost: a\r\n\r\n";
 const CLOSE: &str = "GET /healthy HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+const HANGING: &str = "GET /hanging HTTP/1.1\r\nHost: a\r\n\r\n";
 
 fn healthy_upstream() -> Upstream {
-    Upstream::respond(|_| {
-        std::thread::sleep(LATENCY);
+    upstream_with(LATENCY)
+}
+
+fn upstream_with(latency: Duration) -> Upstream {
+    Upstream::respond(move |_| {
+        std::thread::sleep(latency);
         Response::ok("ok")
     })
 }
 
 /// A node with the services `healthy` and `hanging`, each with a route of the same name.
 fn start(settings: &[(&str, &str)]) -> Node {
+    let hanging = Upstream::serve(|_, _| Ok(()));
+    start_with(
+        settings,
+        vec![("healthy", healthy_upstream()), ("hanging", hanging)],
+    )
+}
+
+fn start_with(settings: &[(&str, &str)], services: Vec<(&str, Upstream)>) -> Node {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("the hard limit can be reached");
 
-    let healthy = healthy_upstream();
-    let hanging = Upstream::serve(|_, _| Ok(()));
-
     let node = Node::start_limited("-n 512", &[&[HTTP2], settings].concat());
-    for (name, upstream) in [("healthy", healthy), ("hanging", hanging)] {
+    for (name, upstream) in services {
         let service = json!({"name": name, "url": upstream.url()});
         node.admin.add("/services", service);
         let route = json!({"name": name, "paths": [format!("/{name}")]});
@@ -158,9 +170,94 @@ fn a_mirror_that_hangs_gives_up_its_connections() {
 #[test]
 fn a_burst_for_a_hanging_service_is_rejected_and_other_services_are_served() {
     let node = start(&[("nginx_worker_processes", "1")]);
-    let mut flood = burst(&node, MANY, "GET /hanging HTTP/1.1\r\nHost: a\r\n\r\n");
+    let mut flood = burst(&node, MANY, HANGING);
 
     assert_all_succeed(&mut burst(&node, 30, CLOSE));
     let last = flood.last_mut().expect("connections");
     assert_eq!(last.response().status, 503);
+}
+
+#[test]
+fn the_queue_of_a_silent_service_gives_way_to_clients_of_another_one() {
+    let node = start(&[("nginx_worker_processes", "1"), ("log_level", "debug")]);
+    assert_eq!(node.proxy.get("/healthy").status, 200);
+
+    let _flood = burst(&node, 2 * MANY, HANGING);
+    assert_eq!(node.proxy.get("/healthy").status, 200);
+
+    // The flood has made room without a wait for its service to stall.
+    assert!(node.log().contains("a silent service gives way"));
+}
+
+#[test]
+fn a_burst_waits_longer_for_a_service_that_is_known_to_be_slow() {
+    let node = start(&[]);
+    let slow = json!({"url": upstream_with(SLOW).url()});
+    node.admin.patch("/services/healthy", slow).expect(200);
+    assert_eq!(node.proxy.get("/healthy").status, 200);
+
+    assert_all_succeed(&mut burst(&node, MANY, CLOSE));
+}
+
+#[test]
+fn the_first_burst_waits_for_a_slow_service_that_has_the_node_to_itself() {
+    let node = start_with(&[], vec![("healthy", upstream_with(SLOW))]);
+    assert_all_succeed(&mut burst(&node, MANY, CLOSE));
+}
+
+#[test]
+fn tcp_sessions_wait_for_upstream_connections() {
+    let [port] = free_ports();
+    let node = start(&[("stream_listen", &port.to_string())]);
+    let upstream = healthy_upstream().url().replace("http", "tcp");
+    (node.admin).add("/services", json!({"name": "tcp", "url": upstream}));
+    let route = json!({"protocols": ["tcp"], "destinations": [{"port": port.port()}]});
+    node.admin.add("/services/tcp/routes", route);
+
+    http2::run(async {
+        // Streams leave the connections of clients free, and hold most of those to upstreams.
+        let mut streams = Vec::new();
+        for _ in 0..2 {
+            let mut connection = Frames::open(node.proxy.address).await;
+            let requests = (0..100).flat_map(|stream| http2::get(2 * stream + 1, "/hanging"));
+            connection.send(requests.collect::<Vec<_>>()).await;
+            streams.push(connection);
+        }
+        let held = r#"{resource="upstream_connections",service="hanging"}"#;
+        wait_for("the streams have their connections", || {
+            node.metric(&format!("troop_service_resources_held{held}")) > 120.0
+        });
+
+        let open = |_| {
+            let mut session = Connection::open(port).expect("an open port");
+            session.send(CLOSE);
+            session
+        };
+        for mut session in (0..30).map(open).collect::<Vec<_>>() {
+            assert_eq!(session.response().status, 200);
+        }
+    });
+}
+
+#[test]
+fn many_slow_uploads_use_little_of_the_memory_for_bodies() {
+    let node = start(&[("request_buffer_memory", "16m")]);
+    let head = "POST /healthy HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let start = format!("{head}40000\r\n{}\r\n", "x".repeat(0x40000));
+    let upload = |_| {
+        let mut client = node.proxy.connect();
+        client.send(&start);
+        client
+    };
+    let mut clients: Vec<_> = (0..40).map(upload).collect();
+
+    wait_for("most of the 10 MiB are in files", || {
+        node.metric("troop_temp_file_bytes") >= f64::from(6 << 20)
+    });
+    assert!(node.metric("troop_request_buffer_bytes") <= f64::from(3 << 20));
+
+    for client in &mut clients {
+        client.send("0\r\n\r\n");
+    }
+    assert_all_succeed(&mut clients);
 }

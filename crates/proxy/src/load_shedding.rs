@@ -1,9 +1,14 @@
 //! Load shedding: decides what happens to a request whose service has used up its share of
 //! connections.
 //!
-//! While the service makes progress, the request waits in a queue. Once the service has
-//! [stalled](ServiceUsage::is_stalled), the queue is emptied and further requests are rejected
-//! immediately. An upstream has not seen a queued request, so its client can safely repeat it.
+//! While the service makes progress, the request waits in a queue. Once the service is overdue,
+//! the queue is emptied and further requests are rejected immediately. An upstream has not seen a
+//! queued request, so its client can safely repeat it.
+//!
+//! A queued request keeps its client's connection. If the node is full, clients of all services
+//! wait in the listener's backlog, and can only be reached by rejecting those before them. That is
+//! wrong for a healthy burst, and right for a flood that hangs. They only differ in whether
+//! responses follow, so the queue gives way once they are later than usual.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,8 +20,18 @@ use tokio::time::{sleep, timeout};
 use troop_runtime::services::accounts::{Resource, ServiceUsage};
 use uuid::Uuid;
 
-/// Maximum time that a request spends in a queue.
-const MAX_WAIT: Duration = Duration::from_secs(10);
+/// Minimum and maximum time that a service may go without progress before its queue is emptied.
+const MIN_PATIENCE: Duration = Duration::from_secs(2);
+const MAX_PATIENCE: Duration = Duration::from_secs(30);
+/// The minimum if the node has no other service, whose clients could have to wait.
+const MIN_PATIENCE_ALONE: Duration = Duration::from_secs(8);
+/// A request spends at most this many times the patience in a queue.
+const MAX_WAIT_FACTOR: u32 = 5;
+/// Minimum and maximum time for which a silent service may keep clients of others waiting.
+const MIN_SILENCE: Duration = Duration::from_millis(100);
+const MAX_SILENCE: Duration = Duration::from_secs(1);
+/// Requests that are faster than this can't change any of these times.
+pub(crate) const NEGLIGIBLE_DURATION: Duration = Duration::from_millis(50);
 /// Maximum number of requests in one queue.
 const MAX_QUEUED: usize = 4096;
 /// How often the first request of a queue checks for room. Any worker can free a connection, and
@@ -28,6 +43,22 @@ pub(crate) struct ServiceQueues {
     resource: Resource,
     /// Each queue is a semaphore with a single permit, which its first request holds.
     by_service: RefCell<AHashMap<Uuid, Rc<Semaphore>>>,
+}
+
+/// How long a service may go without progress. Slow services get longer.
+fn patience(usage: &ServiceUsage) -> Duration {
+    let minimum = if usage.is_only_service() {
+        MIN_PATIENCE_ALONE
+    } else {
+        MIN_PATIENCE
+    };
+    (2 * usage.slowest_request()).clamp(minimum, MAX_PATIENCE)
+}
+
+/// Whether a service has sent no response for much longer than its requests usually take.
+fn is_silent(usage: &ServiceUsage) -> bool {
+    let expected = (2 * usage.slowest_request()).clamp(MIN_SILENCE, MAX_SILENCE);
+    usage.time_without_change() >= expected
 }
 
 /// A request's place in a queue. The last one removes the queue when it is dropped.
@@ -68,11 +99,12 @@ impl ServiceQueues {
     }
 
     /// Waits for the request's turn, and then until `acquire` succeeds. Returns `None` if the
-    /// request must be rejected.
+    /// request must be rejected. `blocks_clients` says whether the queue keeps new clients out.
     pub async fn wait<T>(
         &self,
         usage: &ServiceUsage,
         mut acquire: impl FnMut() -> Option<T>,
+        blocks_clients: impl Fn() -> bool,
     ) -> Option<T> {
         let service = usage.service();
         let entry = self.join(service);
@@ -87,13 +119,19 @@ impl ServiceQueues {
                 if let Some(acquired) = acquire() {
                     return Some(acquired);
                 }
-                if usage.is_stalled(self.resource) {
+                if usage.time_without_progress(self.resource) >= patience(usage) {
+                    tracing::debug!(%service, "the service has stalled; emptying its queue");
+                    return None;
+                }
+                if is_silent(usage) && usage.has_active_neighbor() && blocks_clients() {
+                    tracing::debug!(%service, "the node is full; a silent service gives way");
                     return None;
                 }
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(MAX_WAIT, waiting).await.unwrap_or_else(|_| {
+        let max_wait = MAX_WAIT_FACTOR * patience(usage);
+        timeout(max_wait, waiting).await.unwrap_or_else(|_| {
             tracing::debug!(%service, "timed out waiting for a connection");
             None
         })
@@ -130,12 +168,12 @@ mod tests {
 
         let mut requests = Vec::new();
         for _ in 0..MAX_QUEUED {
-            let request = tokio::task::unconstrained(queues.wait(&usage, take_ticket));
+            let request = tokio::task::unconstrained(queues.wait(&usage, take_ticket, || false));
             let mut request = Box::pin(request);
             assert!(request.as_mut().now_or_never().is_none());
             requests.push(request);
         }
-        assert_eq!(queues.wait(&usage, take_ticket).await, None);
+        assert_eq!(queues.wait(&usage, take_ticket, || false).await, None);
 
         next_ticket.set(Some(0));
         assert!(requests[1].as_mut().now_or_never().is_none());

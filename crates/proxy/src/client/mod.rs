@@ -355,7 +355,7 @@ impl UpstreamClient {
             }
             acquired
         };
-        Box::pin(self.queues.wait(usage, acquire_or_preempt)).await
+        Box::pin(self.queues.wait(usage, acquire_or_preempt, || false)).await
     }
 
     fn close_unused(&self) {

@@ -7,6 +7,7 @@ use std::cell::{OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Instant;
 
 use ahash::AHashMap;
 use troop_http::Version;
@@ -16,8 +17,9 @@ use troop_runtime::services::call_scope::{CallPermit, NoConnection, PendingPermi
 use troop_snapshot::RouteEntry;
 use uuid::Uuid;
 
+use crate::client::connection_limit::ConnectionPermit;
 use crate::engine::{ErrorReply, ProxyEngine, memory};
-use crate::load_shedding::ServiceQueues;
+use crate::load_shedding::{NEGLIGIBLE_DURATION, ServiceQueues};
 use crate::preemption;
 use crate::server::counters::{ConnectionCounters, QueuedConnection, TurnedAway};
 
@@ -71,6 +73,22 @@ impl Admission {
         if x.error.is_none() && x.route.is_some() {
             let usage = memory::account(x).unwrap_or(&self.without_service);
             usage.count_response();
+        }
+    }
+
+    /// Notes the duration of an exchange whose response is complete.
+    #[inline]
+    pub fn note_duration(&self, x: &Exchange, finished: Instant) {
+        let Some(started) = x.timing.upstream_started else {
+            return;
+        };
+
+        let duration = finished.saturating_duration_since(started);
+        if duration > NEGLIGIBLE_DURATION
+            && x.error.is_none()
+            && let Some(usage) = memory::account(x)
+        {
+            usage.note_duration(duration);
         }
     }
 
@@ -201,8 +219,21 @@ impl ProxyEngine {
         };
         let _queued = admission.count_queued(x, all);
         let admit = || admission.charge(x, usage, has_room).then_some(());
-        let admitted = admission.queues.wait(usage, admit).await;
+        // The queue of a small service is only waiting for connections of a larger one.
+        let blocks_clients = || {
+            let held = usage.held(Resource::ClientConnections);
+            all.is_full() && preemption::is_large(held, all.max())
+        };
+        let admitted = admission.queues.wait(usage, admit, blocks_clients).await;
         admitted.ok_or_else(|| turn_away(x, entry, usage))
+    }
+
+    /// A permit for a TCP session's connection to its upstream.
+    pub(crate) async fn wait_for_permit(
+        &self,
+        usage: &Arc<ServiceUsage>,
+    ) -> Option<ConnectionPermit> {
+        self.client.wait_for_permit(usage).await
     }
 
     /// A permit for a call that a plugin of this route makes to another server.

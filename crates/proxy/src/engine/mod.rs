@@ -519,7 +519,11 @@ impl RequestHandler for ProxyEngine {
     }
 
     fn finish(&self, mut x: Box<Exchange>, mut end: ExchangeEnd) {
-        x.timing.finished = Some(clock::now());
+        let now = clock::now();
+        x.timing.finished = Some(now);
+        if end == ExchangeEnd::Complete {
+            self.admission.note_duration(&x, now);
+        }
         if x.response.status == 0 {
             // nginx's status for a client that closed the connection before the response
             x.response.status = 499;

@@ -79,7 +79,7 @@ struct WorkerCounters {
 }
 
 /// Counts a connection whose request waits for admission, until it is dropped. Such a connection
-/// counts as free: the request is rejected as soon as its service stalls.
+/// counts as free: the request is rejected if its service hangs.
 pub(crate) struct QueuedConnection(Arc<CounterState>);
 
 impl Drop for QueuedConnection {
@@ -175,6 +175,11 @@ impl ConnectionCounters {
             preemption::OF_CLIENTS.note_use(supply);
         }
         is_allowed
+    }
+
+    /// Whether new clients have to wait, because no connection is free or can be closed for them.
+    pub(crate) fn is_full(&self) -> bool {
+        self.not_evictable() > self.shared.max
     }
 
     fn not_evictable(&self) -> u64 {

@@ -164,7 +164,13 @@ impl StreamSession {
             .upstream_started
             .get_or_insert(balancer_started);
         let account = service.account();
-        let Some(permit) = self.worker.connection_limit.acquire_for(account) else {
+        // The datagrams of a UDP session would be dropped while it waits.
+        let permit = if self.x.client.scheme == "udp" {
+            self.worker.connection_limit.acquire_for(account)
+        } else {
+            self.worker.engine.wait_for_permit(account).await
+        };
+        let Some(permit) = permit else {
             account.count_rejection(Resource::UpstreamConnections);
             return Err(Reply::error(
                 503,

@@ -15,16 +15,20 @@ use crate::services::upstream_limits::retries::RetryCounts;
 
 /// A resource is short when less than its limit divided by this is free.
 const RESERVE_DIVISOR: u64 = 10;
-/// A service has stalled if it hasn't made progress for this long. A longer time would suit bursts
-/// of slower requests, but new clients of all services wait this long after a flood of requests
-/// that hang.
+/// A service has stalled if it hasn't made progress for this long.
 const STALL_TIME: Duration = Duration::from_secs(2);
+/// A slow request says how long those of its service take, for this many further responses.
+const SLOWEST_LASTS: u64 = 1_000;
 /// Progress is measured against the requests in progress divided by this. Single responses don't
 /// suffice, as a service with only one hanging target or route can fill the node too.
 const PROGRESS_DIVISOR: u64 = 4;
+/// A service's connections have changed if they differ by more than their number divided by this.
+const CHANGE_DIVISOR: u64 = 8;
 
 /// The accounts by the ID of their service. Like descriptors, they belong to the process.
 static ACCOUNTS: Mutex<BTreeMap<Uuid, Weak<ServiceUsage>>> = Mutex::new(BTreeMap::new());
+/// The number of accounts that have counted a response.
+static ACTIVE_SERVICES: AtomicU64 = AtomicU64::new(0);
 
 /// Something of which a node has a fixed amount for all services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +91,7 @@ impl Supply {
     }
 }
 
+/// The name of [`ServiceUsage`] in version 0.3.0.
 pub use ServiceUsage as ServiceAccount;
 
 /// What one service holds. It outlasts changes of the service, as its requests do.
@@ -102,9 +107,15 @@ pub struct ServiceUsage {
     /// The number of [`UnsentRequest`]s.
     unsent_requests: AtomicU64,
     responses: AtomicU64,
+    /// The duration of the slowest recent request, in milliseconds.
+    slowest_millis: AtomicU64,
+    /// The value of `responses` when that request ended.
+    slowest_at: AtomicU64,
     /// The state when the service was last seen to make progress, for the connections of clients
     /// and for those to upstreams.
     last_progress: Mutex<[Option<Checkpoint>; 2]>,
+    /// The state when the service was last seen to respond, to grow or to shrink.
+    last_change: Mutex<Option<Checkpoint>>,
     /// These are in the order of [`Resource::ALL`].
     rejections: [RejectionCount; Resource::ALL.len()],
 }
@@ -153,7 +164,10 @@ impl ServiceUsage {
             other_requests: AtomicU64::new(0),
             unsent_requests: AtomicU64::new(0),
             responses: AtomicU64::new(0),
+            slowest_millis: AtomicU64::new(0),
+            slowest_at: AtomicU64::new(0),
             last_progress: Mutex::default(),
+            last_change: Mutex::default(),
             rejections: Default::default(),
         });
         accounts.insert(service, Arc::downgrade(&account));
@@ -182,11 +196,47 @@ impl ServiceUsage {
     /// Counts a response as progress. Timeouts and the gateway's other errors aren't progress.
     #[inline]
     pub fn count_response(&self) {
-        self.responses.fetch_add(1, Ordering::Relaxed);
+        if self.responses.fetch_add(1, Ordering::Relaxed) == 0 {
+            ACTIVE_SERVICES.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The number of responses so far.
+    fn responses(&self) -> u64 {
+        self.responses.load(Ordering::Relaxed)
+    }
+
+    /// Notes how long a successful request has held its connections.
+    pub fn note_duration(&self, duration: Duration) {
+        if duration > self.slowest_request() {
+            let millis = duration.as_millis() as u64;
+            self.slowest_millis.store(millis, Ordering::Relaxed);
+            self.slowest_at.store(self.responses(), Ordering::Relaxed);
+        }
+    }
+
+    /// The longest duration that was noted recently, or zero.
+    pub fn slowest_request(&self) -> Duration {
+        let noted_at = self.slowest_at.load(Ordering::Relaxed);
+        if self.responses().saturating_sub(noted_at) > SLOWEST_LASTS {
+            return Duration::ZERO;
+        }
+        Duration::from_millis(self.slowest_millis.load(Ordering::Relaxed))
+    }
+
+    /// Whether the node has no other service. Routes without a service count once they are used.
+    pub fn is_only_service(&self) -> bool {
+        let is_other = |id: &Uuid| *id != self.service && !id.is_nil();
+        !self.has_active_neighbor() && !ACCOUNTS.lock().keys().any(is_other)
+    }
+
+    /// Whether another service has responded to a request, and so may have clients now.
+    pub fn has_active_neighbor(&self) -> bool {
+        ACTIVE_SERVICES.load(Ordering::Relaxed) > u64::from(self.responses() > 0)
     }
 
     /// Whether the requests that hold this kind of connection have stopped making progress. Only
-    /// then is the service's load shed.
+    /// then can they be preempted.
     pub fn is_stalled(&self, resource: Resource) -> bool {
         self.time_without_progress(resource) >= STALL_TIME
     }
@@ -198,7 +248,8 @@ impl ServiceUsage {
         self.time_without_progress(resource);
     }
 
-    fn time_without_progress(&self, resource: Resource) -> Duration {
+    /// For how long the requests that hold this kind of connection haven't made progress.
+    pub fn time_without_progress(&self, resource: Resource) -> Duration {
         let mut checkpoints = self.last_progress.lock();
         let [of_clients, of_upstreams] = &mut *checkpoints;
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -216,6 +267,23 @@ impl ServiceUsage {
         };
         let last = last_progress.filter(|last| !now.shows_progress_since(*last));
         now.at - last_progress.insert(last.unwrap_or(now)).at
+    }
+
+    /// For how long the service has sent no response and kept about as many connections, as far as
+    /// calls of this method have seen.
+    pub fn time_without_change(&self) -> Duration {
+        let mut last_change = self.last_change.lock();
+        let now = Checkpoint {
+            at: Instant::now(),
+            responses: self.responses(),
+            in_progress: self.held(Resource::ClientConnections),
+        };
+
+        let last = last_change.filter(|last| {
+            let margin = last.in_progress / CHANGE_DIVISOR;
+            now.responses == last.responses && now.in_progress.abs_diff(last.in_progress) <= margin
+        });
+        now.at - last_change.insert(last.unwrap_or(now)).at
     }
 
     /// Counts a request that was rejected because the service may hold no more of the resource.
@@ -255,6 +323,10 @@ impl ServiceUsage {
 
 impl Drop for ServiceUsage {
     fn drop(&mut self) {
+        if self.responses() > 0 {
+            ACTIVE_SERVICES.fetch_sub(1, Ordering::Relaxed);
+        }
+
         // The service may have got a new account since the last reference to this one was dropped.
         let mut accounts = ACCOUNTS.lock();
         let current = accounts.get(&self.service);
@@ -408,6 +480,18 @@ mod tests {
             let found = now.shows_progress_since(checkpoint(0, 400));
             assert_eq!(found, is_progress, "{situation}");
         }
+    }
+
+    #[test]
+    fn a_slow_request_is_forgotten_after_many_faster_ones() {
+        let usage = ServiceUsage::of(Uuid::from_u128(2));
+        for seconds in [3, 1] {
+            usage.note_duration(Duration::from_secs(seconds));
+        }
+        assert_eq!(usage.slowest_request(), Duration::from_secs(3));
+
+        (0..=SLOWEST_LASTS).for_each(|_| usage.count_response());
+        assert_eq!(usage.slowest_request(), Duration::ZERO);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use ahash::AHashMap;
 use futures_util::future::select_all;
 use troop_runtime::services::accounts::ServiceUsage;
 
+use crate::client::connection_limit::ConnectionPermit;
 use crate::client::http2::connection::{HandshakeWait, Http2Connection, Vacancy};
 use crate::client::{PoolKey, PoolLimits, SendOptions, UpstreamClient, UpstreamError};
 use crate::future::out_of_line;
@@ -128,22 +129,51 @@ pub async fn acquire(
         _ => {}
     }
 
-    let waited = out_of_line(|| {
-        let waiting = wait_for_connection(client, options, &key, account);
-        tokio::time::timeout(options.timeouts.connect, waiting)
-    });
-    waited.await.unwrap_or(Err(UpstreamError::ConnectTimeout))
+    out_of_line(|| wait_in_queue(client, options, &key, account)).await
 }
 
-/// Joins or starts handshakes until a connection has room, or one of them fails.
-async fn wait_for_connection(
+/// Waits until a connection has room or may be opened, and then for its handshake. Only the
+/// handshake counts toward the timeout, as the target isn't to blame for the queue.
+async fn wait_in_queue(
     client: &UpstreamClient,
     options: &SendOptions,
     key: &Http2Key,
     account: Option<&Arc<ServiceUsage>>,
 ) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
+    let mut permit = None;
+    loop {
+        let waiting = wait_for_connection(client, options, key, account, permit.take());
+        let waited = tokio::time::timeout(options.timeouts.connect, waiting).await;
+        let result = waited.unwrap_or(Err(UpstreamError::ConnectTimeout));
+        let (Err(UpstreamError::ConnectionLimit), Some(usage)) = (&result, account) else {
+            return result;
+        };
+
+        let has_room = || match client.http2.vacancy(key) {
+            Vacancy::Full | Vacancy::UsedUp => {
+                permit = client.permit(account).ok();
+                permit.is_some().then_some(())
+            }
+            _ => Some(()),
+        };
+        if client.acquire_or_wait(usage, has_room).await.is_none() {
+            return result;
+        }
+    }
+}
+
+/// Joins or starts handshakes until a connection has room, or one of them fails. The first new
+/// connection uses `reserved`, if there is such a permit.
+async fn wait_for_connection(
+    client: &UpstreamClient,
+    options: &SendOptions,
+    key: &Http2Key,
+    account: Option<&Arc<ServiceUsage>>,
+    mut reserved: Option<ConnectionPermit>,
+) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
     let (pool, upstream) = (&client.http2, options.origin.address);
     let (mut handshakes, mut patience) = (Vec::new(), HANDSHAKE_PATIENCE);
+    let mut next_permit = || reserved.take().map_or_else(|| client.permit(account), Ok);
     let mut vacancy = pool.vacancy(key);
     loop {
         let connecting = match vacancy {
@@ -151,7 +181,7 @@ async fn wait_for_connection(
             Vacancy::Http1 => return Ok(None),
             Vacancy::Failed(error) => return Err(error),
             Vacancy::Connecting(connection) => Some(connection),
-            Vacancy::Full | Vacancy::UsedUp => match client.permit(account) {
+            Vacancy::Full | Vacancy::UsedUp => match next_permit() {
                 Ok(permit) => {
                     tracing::debug!(%upstream, "no HTTP/2 connection has room; opening one");
                     let connection = Http2Connection::open(options, key.1, pool.limits, permit);
@@ -198,7 +228,12 @@ pub(crate) async fn open_unshared(
     allows_http1: bool,
     account: Option<&Arc<ServiceUsage>>,
 ) -> Result<Option<Rc<Http2Connection>>, UpstreamError> {
-    let permit = client.permit(account)?;
+    let permit = match account {
+        Some(usage) => client.wait_for_permit(usage).await,
+        None => client.permit(None).ok(),
+    };
+    let permit = permit.ok_or(UpstreamError::ConnectionLimit)?;
+
     let upstream = options.origin.address;
     tracing::debug!(%upstream, "opening a separate HTTP/2 connection for one request");
     let connection = Http2Connection::open(options, allows_http1, client.http2.limits, permit);
