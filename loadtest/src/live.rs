@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use memchr::memmem;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 
 use crate::load::schedule::{Pacer, Schedule};
@@ -22,6 +22,9 @@ pub const ECHO: &str = "/live/echo";
 pub const EVENTS: &str = "/live/events";
 /// Path of requests that get no response.
 pub const HANGING: &str = "/live/hanging";
+/// Path of requests whose response takes [`SLOW_RESPONSE`].
+pub const SLOW: &str = "/live/slow";
+const SLOW_RESPONSE: Duration = Duration::from_millis(300);
 /// Path of chats, which also get events.
 pub const CHAT: &str = "/v1/chat/completions";
 
@@ -46,7 +49,10 @@ struct LiveState {
 impl LiveUpstream {
     /// Needs a `LocalSet`.
     pub async fn start() -> Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        // The backlog has room for a burst.
+        let socket = TcpSocket::new_v4()?;
+        socket.bind(([127, 0, 0, 1], 0).into())?;
+        let listener = socket.listen(4096)?;
         let address = listener.local_addr()?;
         let shared = Rc::new(LiveState {
             began: Instant::now(),
@@ -151,6 +157,11 @@ async fn serve(mut stream: TcpStream, shared: Rc<LiveState>) -> Result<()> {
     if memmem::find(line, HANGING.as_bytes()).is_some() {
         while stream.read(&mut buffer).await? > 0 {}
         return Ok(());
+    }
+    if memmem::find(line, SLOW.as_bytes()).is_some() {
+        tokio::time::sleep(SLOW_RESPONSE).await;
+        let response = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+        return Ok(stream.write_all(response).await?);
     }
     if memmem::find(line, ECHO.as_bytes()).is_some() {
         stream.write_all(websocket::switched().as_bytes()).await?;

@@ -27,8 +27,19 @@ pub enum ScenarioKind {
     Replicated,
     /// Requests at a constant rate, with and without another service that hangs.
     Hanging,
+    /// One wave of requests to a gateway that has just started.
+    Overload(OverloadKind),
     /// A gateway without requests.
     Idle,
+}
+
+/// The wave of an overload scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OverloadKind {
+    Burst,
+    Flood,
+    Uploads,
+    HangingTarget,
 }
 
 /// The configuration of a gateway.
@@ -206,6 +217,8 @@ const fn with(consumers: usize, plugins: &'static [&'static str]) -> GatewaySetu
         service: None,
     }
 }
+
+const SUCCEEDED: MainFigure = figure("requests that succeed, %", Metric::Succeeded);
 
 const SCENARIO: Scenario = Scenario {
     name: "",
@@ -385,6 +398,18 @@ pub static SCENARIOS: &[Scenario] = &[
             figure("healthy requests that succeed, %", Metric::Succeeded),
             figure("p99, of the quiet one", Metric::P99OfQuiet),
         ], ..SCENARIO },
+    Scenario { name: "flood", kind: ScenarioKind::Overload(OverloadKind::Flood),
+        title: "New clients of a healthy service after 2,200 sudden requests that hang",
+        figures: &[SUCCEEDED, figure("p99, ms", Metric::P99)], ..SCENARIO },
+    Scenario { name: "burst", kind: ScenarioKind::Overload(OverloadKind::Burst),
+        title: "2,000 requests of 0.3 s at once, with 4,096 file descriptors",
+        figures: &[SUCCEEDED], ..SCENARIO },
+    Scenario { name: "uploads", kind: ScenarioKind::Overload(OverloadKind::Uploads),
+        title: "1,200 chunked uploads of 300 kB in 3 s, with memory_limit = 512m",
+        figures: &[SUCCEEDED, memory("most anonymous memory, MB")], ..SCENARIO },
+    Scenario { name: "hanging-target", kind: ScenarioKind::Overload(OverloadKind::HangingTarget),
+        title: "80 POSTs, four at a time, to two targets of which one hangs, with latency",
+        figures: &[SUCCEEDED], ..SCENARIO },
     Scenario { name: "tcp-1m", title: "1 MB through a TCP route",
         setup: serving(SpecialService::Tcp),
         asks: RequestProfile { protocol: Protocol::Tcp, connections: 16,

@@ -4,6 +4,7 @@
 pub mod changes;
 mod events;
 mod hanging;
+mod overload;
 mod requests;
 mod stored;
 
@@ -103,6 +104,7 @@ impl Bench {
                 ScenarioKind::Listed => self.listed(scenario, &mut notebook).await,
                 ScenarioKind::Replicated => self.replicated(scenario, &mut notebook).await,
                 ScenarioKind::Hanging => self.hanging(scenario, &mut notebook).await,
+                ScenarioKind::Overload(load) => self.overload(scenario, load, &mut notebook).await,
                 ScenarioKind::Idle => self.idle(scenario, &mut notebook).await,
             }
         };
