@@ -99,9 +99,9 @@
 //! upload, as in `circuit-breaker`. Requests that an open circuit keeps from the new version count
 //! as failed.
 //!
-//! **Set the service's `read_timeout` below the time that your clients wait.** It is 60 seconds by
-//! default. If clients give up first, a new version that hangs is never rolled back. Disconnects
-//! can't count, or any client could end the release of a slow but healthy version.
+//! A client that stops waiting doesn't count, or any client could end the release of a slow but
+//! healthy version. But if the new version responds to nobody for a whole `rollback_window`, it
+//! hangs, and the requests that have waited for at least a second count as failed.
 //!
 //! After a rollback, clients can't choose the new version either. To continue the release, change
 //! the plugin's configuration or send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
@@ -329,18 +329,34 @@ impl Plugin for Canary {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        // failures count at once, successes when the body is complete
-        if self.release.is_some() && has_upstream_failed(x) == Some(true) {
-            self.log(x);
+        let Some(release) = &self.release else {
+            return;
+        };
+
+        // Failures count at once, and successes when the body is complete.
+        match has_upstream_failed(x) {
+            Some(true) => self.log(x),
+            Some(false) if self.selected.get(x).is_some() => release.note_response(),
+            _ => {}
         }
     }
 
     fn log(&self, x: &mut Exchange) {
-        if let Some(release) = &self.release
-            && self.selected.take(x).is_some()
-            && let Some(has_failed) = has_upstream_failed(x)
+        let Some(release) = &self.release else {
+            return;
+        };
+        if self.selected.take(x).is_none() {
+            return;
+        }
+
+        let now = Moment::from(SystemTime::now());
+        if let Some(has_failed) = has_upstream_failed(x) {
+            release.count(has_failed, now);
+        } else if let Some(attempt) = x.attempts.first()
+            && !x.upstream.inconclusive
         {
-            release.count(has_failed, Moment::from(SystemTime::now()));
+            // The client has left before the response.
+            release.count_abandoned(attempt.started.elapsed(), now);
         }
     }
 }
@@ -659,6 +675,28 @@ mod tests {
         release.count(true, Moment(1_012_500));
         release.count(true, Moment(1_012_600));
         assert!(release.is_rolled_back(SystemTime::now()));
+    }
+
+    #[test]
+    fn clients_that_leave_only_end_a_release_that_responds_to_nobody() {
+        for (waited, responds, is_rolled_back) in [
+            (2_000, false, true),
+            (2_000, true, false),
+            (100, false, false),
+        ] {
+            let plugin = plugin::<Canary>(json!({"upstream_port": 81, "percentage": 100,
+                "rollback_error_percentage": 50, "rollback_minimum_requests": 4,
+                "rollback_window": 10}));
+            let release = plugin.release.as_ref().expect("a release");
+            for second in 0..12 {
+                let now = Moment(1_000_000 + second * 1000);
+                release.count_abandoned(Duration::from_millis(waited), now);
+                if responds && second == 5 {
+                    respond(&plugin, &[], 200);
+                }
+            }
+            assert_eq!(release.is_rolled_back(SystemTime::now()), is_rolled_back);
+        }
     }
 
     #[test]

@@ -25,6 +25,8 @@ use crate::kit::failure_window::{FailureWindow, PARTS};
 
 /// Longer windows are reduced to this.
 const MAX_WINDOW: Duration = Duration::from_secs(24 * 3600);
+/// A client that leaves sooner than this says nothing about the new version.
+const MIN_WAIT: Duration = Duration::from_secs(1);
 const NAME: &str = "troop_canary_rolled_back";
 const HELP: &str = "1 if too many requests of a canary release have failed";
 
@@ -34,9 +36,17 @@ pub struct CanaryRelease {
     plugin: Uuid,
     config: Config,
     results: Mutex<ResultWindow>,
+    abandoned: Mutex<Option<Abandoned>>,
     /// From when on all requests are for the old version, in milliseconds since the Unix epoch.
     rolled_back_at: AtomicU64,
     handover: Arc<Handover>,
+}
+
+/// The requests whose clients have stopped waiting since the new version last responded.
+struct Abandoned {
+    /// When the first of these clients left.
+    since: Moment,
+    count: u64,
 }
 
 /// Requests and failures of the last seconds.
@@ -79,6 +89,7 @@ impl CanaryRelease {
             plugin,
             config: config.clone(),
             results: Mutex::new(ResultWindow::new(Moment(0))),
+            abandoned: Mutex::default(),
             rolled_back_at: AtomicU64::new(u64::MAX),
             handover: Handover::of(services),
         });
@@ -91,20 +102,58 @@ impl CanaryRelease {
         Moment::from(started).0 >= self.rolled_back_at.load(Ordering::Relaxed)
     }
 
+    fn window(&self) -> Duration {
+        let window = Duration::try_from_secs_f64(self.config.rollback_window);
+        window.map_or(MAX_WINDOW, |window| window.min(MAX_WINDOW))
+    }
+
     /// The window that ends at this time.
     fn results_at(&self, now: Moment) -> MutexGuard<'_, ResultWindow> {
-        let window = Duration::try_from_secs_f64(self.config.rollback_window);
-        let window = window.map_or(MAX_WINDOW, |window| window.min(MAX_WINDOW));
-        let part = (window.as_millis() as u64 / PARTS as u64).max(1);
+        let part = (self.window().as_millis() as u64 / PARTS as u64).max(1);
         let mut results = self.results.lock();
         results.move_to(now, part);
         results
     }
 
+    /// Notes that the new version has responded to some request, and so doesn't hang.
+    pub fn note_response(&self) {
+        self.abandoned.lock().take();
+    }
+
+    /// Counts a request whose client has left after waiting this long for the new version.
+    ///
+    /// Any client can leave early. So these requests only become failures once the new version has
+    /// responded to nobody for a whole window.
+    pub fn count_abandoned(&self, waited: Duration, now: Moment) {
+        if waited < MIN_WAIT {
+            return;
+        }
+
+        let mut abandoned = self.abandoned.lock();
+        let first = Abandoned {
+            since: now,
+            count: 0,
+        };
+        let Abandoned { since, count } = abandoned.get_or_insert(first);
+        *count += 1;
+        if Duration::from_millis(now.0.saturating_sub(since.0)) < self.window() {
+            return;
+        }
+
+        let count = std::mem::take(count);
+        drop(abandoned);
+        tracing::debug!(plugin = %self.plugin, count, "abandoned requests count as failures");
+        self.add(count, true, now);
+    }
+
     /// Counts a request of the new version.
     pub fn count(&self, has_failed: bool, now: Moment) {
+        self.add(1, has_failed, now);
+    }
+
+    fn add(&self, count: u64, has_failed: bool, now: Moment) {
         let mut results = self.results_at(now);
-        results.parts.add(1, u64::from(has_failed));
+        results.parts.add(count, count * u64::from(has_failed));
         let (requests, failures) = results.parts.totals();
         drop(results);
         let limit = self.config.rollback_error_percentage.unwrap_or(100.0) / 100.0;
@@ -127,6 +176,7 @@ impl CanaryRelease {
 
     fn resume(&self) {
         *self.results.lock() = ResultWindow::new(Moment(0));
+        self.abandoned.lock().take();
         if self.rolled_back_at.swap(u64::MAX, Ordering::Relaxed) != u64::MAX {
             tracing::info!(plugin = %self.plugin, "canary continues");
             self.handover.changed();
