@@ -78,6 +78,57 @@ fn changes_of_transformers_are_made_once() {
 }
 
 #[test]
+fn changes_are_made_once_beside_other_filters() {
+    let mark_body = "local body = kong.response.get_raw_body() \
+        if body then kong.response.set_raw_body((body:gsub('abc', 'abc!'))) end";
+    let mark_headers = "kong.response.add_header('X-Id', 'lua')";
+    let for_misses =
+        |code: &str| format!("if kong.response.get_source() == 'service' then {code} end");
+    let filters =
+        |headers: &str, body: &str| json!({"header_filter": [headers], "body_filter": [body]});
+    let limits = json!({"policy": "local", "hide_client_headers": true,
+        "limits": {"videos": {"hour": 100}}});
+    let neighbors = [
+        ("pre-function", json!({"access": [mark_headers]}), "abc\""),
+        ("pre-function", filters(mark_headers, mark_body), "abc!\""),
+        (
+            "pre-function",
+            json!({"header_filter": [for_misses(mark_headers)]}),
+            "abc\"",
+        ),
+        (
+            "pre-function",
+            filters(&for_misses(mark_headers), &for_misses(mark_body)),
+            "abc!\"",
+        ),
+        ("post-function", filters(mark_headers, mark_body), "abc!\""),
+        ("response-ratelimiting", limits, "abc\""),
+    ];
+    let upstream = upstream();
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("proxy-cache", json!({"strategy": "memory"}));
+    let append = json!({"append": {"json": ["tags:b"], "headers": ["X-Id:8"]}});
+    node.add_plugin("response-transformer", append);
+
+    for (number, (name, config, expected)) in neighbors.into_iter().enumerate() {
+        let route = json!({"name": format!("r{number}"), "paths": [format!("/{number}")]});
+        node.admin.add("/services/s/routes", route);
+        let plugin = json!({"name": name, "config": config});
+        (node.admin).add(&format!("/routes/r{number}/plugins"), plugin);
+
+        for path in [format!("/{number}/whole"), format!("/{number}/chunked")] {
+            let miss = get(&node, &path, "Miss");
+            let text = miss.text();
+            assert!(
+                text.contains(expected) && text.contains(r#"["a","b"]"#),
+                "{path}: {text}"
+            );
+            assert_eq!(content(&get(&node, &path, "Hit")), content(&miss), "{path}");
+        }
+    }
+}
+
+#[test]
 fn a_cookie_that_a_transformer_has_removed_is_not_stored() {
     let upstream = Upstream::respond(|_| {
         let response = Response::ok(BODY).with("Content-Type", "application/json");

@@ -586,7 +586,7 @@ impl ResponseCaching {
             ttl,
         } = copy;
         let (key, epoch) = slot.place();
-        let announced = body.announced_length(&x.response.headers);
+        let announced = body.announced_length(x);
         let body = body.into_bytes();
         let Some(body) = body.filter(|body| (self.policy.is_cacheable_body)(&headers, body)) else {
             return role.release(LockReleased::NotCacheable);

@@ -3,6 +3,9 @@
 //! These filters also run for a hit. If the cache stored their result, their changes would be made
 //! twice. Whether a response can be cached is still decided by what the client gets, so a plugin
 //! can remove a cookie or add `Cache-Control`.
+//!
+//! Some filters leave hits alone, and rely on their result being cached. The response is then kept
+//! as the last of them leaves it, so that each later filter still makes its changes once.
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
@@ -10,9 +13,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use troop_http::{Body, BodyError, BodySource, Headers};
+use troop_http::{Body, BodyError, BodySource, Headers, Method};
 use troop_plugin::exchange::ResponseSource;
-use troop_plugin::exchange::hooks::BeforeFilters;
+use troop_plugin::exchange::hooks::{FilterObserver, FilterObservers, FiltersCacheHits};
 use troop_plugin::{Exchange, Instance, Phases, RequestState};
 use uuid::Uuid;
 
@@ -21,7 +24,7 @@ use crate::{Cache, ReceivedBody};
 /// The copy of a body so far. `None` before it is wanted, and once it has become too large.
 type SharedCopy = RefCell<Option<ReceivedBody>>;
 
-/// A response before the first header filter.
+/// A response before the filters that will also change its hits.
 pub(super) struct OriginalResponse {
     pub headers: Headers,
     body: OriginalBody,
@@ -34,6 +37,8 @@ enum OriginalBody {
         copy: Rc<SharedCopy>,
         length: Option<u64>,
     },
+    /// An [`Observer`] fills the copy with the output of a body filter.
+    Observed(Rc<SharedCopy>),
 }
 
 /// What the cache stores as the body of a response.
@@ -47,17 +52,94 @@ enum CopySource {
     Original(Option<Vec<u8>>),
     /// The chunks that the cache's own body filter gets.
     Filtered,
+    /// The output of an earlier body filter.
+    Observed,
+}
+
+/// Keeps the response for one cache.
+struct Observer {
+    /// The ID of the cache's plugin.
+    cache: Uuid,
+    /// The plugins that filter the response before the cache does.
+    earlier: RefCell<Vec<Instance>>,
+    /// The plugin whose body filter's output is copied, and that copy.
+    observed: RefCell<Option<(Uuid, Weak<SharedCopy>)>>,
+}
+
+impl FilterObserver for Observer {
+    fn before_filters(&self, x: &mut Exchange) {
+        let filters = Phases::HEADER_FILTER.or(Phases::BODY_FILTER);
+        let plugins = x
+            .plugins
+            .iter()
+            .take_while(|plugin| plugin.id != self.cache);
+        let earlier = plugins.filter(|plugin| plugin.phases.has(filters));
+        let earlier: Vec<_> = earlier.cloned().collect();
+
+        // Without a header filter, there is no call at which to keep a plugin's result.
+        let is_observable =
+            |plugin: &Instance| plugin.phases.has(Phases::HEADER_FILTER) || filters_hits(x, plugin);
+        if x.source == ResponseSource::Upstream
+            && !earlier.is_empty()
+            && earlier.iter().all(is_observable)
+        {
+            self.earlier.replace(earlier);
+            let original = OriginalResponse::of(x);
+            RequestState::new(self.cache).set(x, original);
+        }
+    }
+
+    fn after_header_filter(&self, x: &mut Exchange, plugin: &Instance) {
+        let earlier = self.earlier.borrow();
+        let position = earlier.iter().position(|other| other.id == plugin.id);
+        let Some(position) = position.filter(|_| !filters_hits(x, plugin)) else {
+            return;
+        };
+
+        let state = RequestState::<OriginalResponse>::new(self.cache);
+        state.take(x);
+        let (included, later) = earlier.split_at(position + 1);
+        if later.is_empty() {
+            // The cache's own filters see this response.
+            return;
+        }
+
+        let mut included = included.iter();
+        let body_filter = included.rfind(|plugin| plugin.phases.has(Phases::BODY_FILTER));
+        let kept = match body_filter {
+            None => OriginalResponse::of(x),
+            Some(body_filter) => {
+                let copy = Rc::default();
+                let observed = (body_filter.id, Rc::downgrade(&copy));
+                self.observed.replace(Some(observed));
+                OriginalResponse {
+                    headers: x.response.headers.clone(),
+                    body: OriginalBody::Observed(copy),
+                }
+            }
+        };
+        state.set(x, kept);
+    }
+
+    fn after_body_filter(&self, plugin: &Instance, chunk: &[u8]) {
+        if let Some((observed, copy)) = &*self.observed.borrow()
+            && *observed == plugin.id
+            && let Some(copy) = copy.upgrade()
+        {
+            append(&copy, chunk);
+        }
+    }
 }
 
 impl OriginalResponse {
     /// Keeps the response of this request for the cache with this plugin ID, if that is needed.
     pub fn request(x: &mut Exchange, plugin: Uuid) {
-        BeforeFilters::add(x, move |x| {
-            if x.source == ResponseSource::Upstream && is_filtered_again(&x.plugins, plugin) {
-                let original = Self::of(x);
-                RequestState::new(plugin).set(x, original);
-            }
-        });
+        let observer = Observer {
+            cache: plugin,
+            earlier: RefCell::default(),
+            observed: RefCell::default(),
+        };
+        FilterObservers::add(x, observer);
     }
 
     fn of(x: &mut Exchange) -> Self {
@@ -90,32 +172,30 @@ impl OriginalResponse {
 
     /// Returns the headers, and starts to copy the body.
     pub fn into_parts(self, cache: &Arc<Cache>) -> (Headers, BodyCopy) {
+        let mut source = CopySource::Original(content_length(&self.headers));
         let (copy, length, start) = match self.body {
             OriginalBody::Whole(bytes) => (Rc::default(), Some(bytes.len() as u64), bytes),
             OriginalBody::Streamed { copy, length } => (copy, length, Bytes::new()),
+            OriginalBody::Observed(copy) => {
+                source = CopySource::Observed;
+                (copy, None, Bytes::new())
+            }
         };
         copy.replace(Some(ReceivedBody::new(Arc::clone(cache), length)));
         append(&copy, &start);
 
-        let source = CopySource::Original(content_length(&self.headers));
         (self.headers, BodyCopy { copy, source })
     }
 }
 
-/// Whether filters run before the cache, and all of them treat a hit like an upstream's response.
-/// That isn't known of custom code, and converters of protocols rely on their result being cached.
-fn is_filtered_again(plugins: &[Instance], cache: Uuid) -> bool {
-    let filters = Phases::HEADER_FILTER.or(Phases::BODY_FILTER);
-    let earlier = plugins.iter().take_while(|plugin| plugin.id != cache);
-    let mut earlier = earlier
-        .filter(|plugin| plugin.phases.has(filters))
-        .peekable();
+/// Whether a plugin's filters treat a hit like an upstream's response. Custom code says so itself,
+/// and converters of protocols rely on their result being cached.
+fn filters_hits(x: &Exchange, plugin: &Instance) -> bool {
+    let (version, properties) = (plugin.descriptor.version, &plugin.descriptor.properties);
+    let of_custom_code = x.find_shared::<FiltersCacheHits>();
 
-    earlier.peek().is_some()
-        && earlier.all(|plugin| {
-            let (version, properties) = (plugin.descriptor.version, &plugin.descriptor.properties);
-            version.is_none() && properties.is_copyable() && !properties.serves_mcp()
-        })
+    (version.is_none() && properties.is_copyable() && !properties.serves_mcp())
+        || of_custom_code.is_some_and(|plugins| plugins.0.contains(&plugin.id))
 }
 
 impl BodyCopy {
@@ -136,11 +216,12 @@ impl BodyCopy {
         self.copy.borrow().is_some()
     }
 
-    /// The `Content-Length` that belongs to this body. `sent` are the headers that the client got.
-    pub fn announced_length(&self, sent: &Headers) -> Option<Vec<u8>> {
+    /// The `Content-Length` that belongs to this body, if that is known.
+    pub fn announced_length(&self, x: &Exchange) -> Option<Vec<u8>> {
         match &self.source {
             CopySource::Original(length) => length.clone(),
-            CopySource::Filtered => content_length(sent),
+            CopySource::Observed if x.request.method != Method::Head => None,
+            CopySource::Filtered | CopySource::Observed => content_length(&x.response.headers),
         }
     }
 

@@ -10,7 +10,7 @@ use troop_kit::durations;
 use troop_kit::form;
 use troop_kit::replace_response::{fail, replace_response};
 use troop_plugin::exchange::ClientTls;
-use troop_plugin::exchange::hooks::HoldsBackBody;
+use troop_plugin::exchange::hooks::{FilterObservers, FiltersCacheHits, HoldsBackBody};
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Reply};
 
 pub use super::current::LuaPhase;
@@ -24,6 +24,27 @@ use super::{check_permission, failure, message};
 /// Maximum time that code can sleep at once.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
+/// Parts of the names through which code can learn that a response is from a cache, in lower case.
+const SIGNS_OF_A_HIT: [&str; 10] = [
+    "get_source",
+    "service",
+    "upstream",
+    "cache",
+    "kong_",
+    "shared",
+    "serialize",
+    "kong.plugins",
+    "\"age\"",
+    "'age'",
+];
+
+/// Whether code might tell a cached response from an upstream's. In doubt, this is true: the
+/// response is then cached with the code's changes, as in Kong.
+fn may_detect_hits(code: &[u8]) -> bool {
+    let code = String::from_utf8_lossy(code).to_ascii_lowercase();
+    SIGNS_OF_A_HIT.iter().any(|sign| code.contains(sign))
+}
+
 /// The code of a plugin, by phase.
 pub struct PhaseCode {
     owner: LuaOwner,
@@ -32,6 +53,8 @@ pub struct PhaseCode {
     phases: Phases,
     /// Whether the code may read the upstream's headers, which then have to be copied.
     keeps_service_headers: bool,
+    /// Whether the code may leave cached responses alone, so that its changes must be cached.
+    may_skip_hits: bool,
 }
 
 /// The code in a configuration.
@@ -74,6 +97,13 @@ impl PhaseCode {
         }
         let mut all_code = phases.iter().flatten();
         let keeps_service_headers = all_code.any(|code| mentions_service_headers(code.as_bytes()));
+        let [.., header_filter, body_filter, _log] = &phases;
+        let mut filter_code = header_filter.iter().chain(body_filter);
+        let may_skip_hits = filter_code.any(|code| {
+            may_detect_hits(code.as_bytes())
+                || (code.contains("require") && any_file(may_detect_hits))
+        });
+
         let mut with_code = Phases::NONE;
         let mut groups = Vec::new();
         for (phase, chunks) in LuaPhase::ALL.into_iter().zip(phases) {
@@ -87,6 +117,7 @@ impl PhaseCode {
             source: LuaSource::new(LuaScope::Plugin, groups),
             phases: with_code,
             keeps_service_headers,
+            may_skip_hits,
         })
     }
 
@@ -98,6 +129,7 @@ impl PhaseCode {
             phases,
             // plugins can share modules
             keeps_service_headers: any_file(mentions_service_headers),
+            may_skip_hits: any_file(may_detect_hits),
         }
     }
 
@@ -213,6 +245,10 @@ impl PhaseCode {
     }
 
     pub fn header_filter(&self, x: &mut Exchange) {
+        if !self.may_skip_hits && x.find_shared::<FilterObservers>().is_some() {
+            x.shared::<FiltersCacheHits>().0.push(self.owner.id);
+        }
+
         self.keep_service_headers(x);
         apply_early(x);
         let options = x.upstream.options.as_ref();

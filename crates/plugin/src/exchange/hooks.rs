@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use troop_http::Headers;
 
 use crate::inner::Responder;
-use crate::{Exchange, Reply, panics};
+use crate::{Exchange, Instance, Reply, panics};
 
 /// What plugins have set with [`Exchange::hooks`].
 #[derive(Default)]
@@ -77,27 +78,37 @@ impl PendingMirrors {
     }
 }
 
-/// Functions that look at the response before any header filter has changed it.
-#[derive(Default)]
-pub struct BeforeFilters(Vec<Box<ResponseHook>>);
+/// Sees a response between the filters of plugins. A cache uses this to store it as it was at one
+/// of these points.
+pub trait FilterObserver {
+    /// Called after the `response` phase, before any header filter.
+    fn before_filters(&self, x: &mut Exchange);
+    /// Called after each header filter.
+    fn after_header_filter(&self, x: &mut Exchange, plugin: &Instance);
+    /// Called with the output of each body filter.
+    fn after_body_filter(&self, plugin: &Instance, chunk: &[u8]);
+}
 
-type ResponseHook = dyn FnOnce(&mut Exchange);
+/// The observers of a response, in [`Exchange::shared`].
+#[derive(Clone, Default)]
+pub struct FilterObservers(Vec<Rc<dyn FilterObserver>>);
 
-impl BeforeFilters {
-    /// Has the engine call `hook` once, after the `response` phase.
-    pub fn add(x: &mut Exchange, hook: impl FnOnce(&mut Exchange) + 'static) {
-        x.shared::<Self>().0.push(Box::new(hook));
+impl FilterObservers {
+    pub fn add(x: &mut Exchange, observer: impl FilterObserver + 'static) {
+        x.shared::<Self>().0.push(Rc::new(observer));
     }
 
     #[inline]
-    pub fn run(x: &mut Exchange) {
-        if let Some(hooks) = x.take_shared::<Self>() {
-            for hook in hooks.0 {
-                hook(x);
-            }
-        }
+    pub fn of(x: &Exchange) -> Vec<Rc<dyn FilterObserver>> {
+        let observers = x.find_shared::<Self>();
+        observers.map_or_else(Vec::new, |observers| observers.0.clone())
     }
 }
+
+/// The IDs of the plugins with custom code that can't tell a cached response from an upstream's, in
+/// [`Exchange::shared`]. Each adds itself in its header filter.
+#[derive(Default)]
+pub struct FiltersCacheHits(pub Vec<uuid::Uuid>);
 
 /// What [`Deadlines`] put in the place of timeouts. It is the longest that a service can have.
 pub const NO_TIMEOUT: Duration = Duration::from_millis(2_147_483_646);

@@ -8,7 +8,7 @@ use troop_base::clock;
 use troop_http::buffers::{BODY_MEMORY, MemoryScope, Reservation};
 use troop_http::{Body, BodyError, BodySource, Headers};
 use troop_plugin::exchange::ResponseSource;
-use troop_plugin::exchange::hooks::HoldsBackBody;
+use troop_plugin::exchange::hooks::{FilterObservers, HoldsBackBody};
 use troop_plugin::reply::WithheldBody;
 use troop_plugin::{Exchange, Phases};
 
@@ -46,6 +46,11 @@ impl ProxyEngine {
             hooks.is_stopping = Some(self.is_stopping.subscribe());
         }
 
+        let observers = FilterObservers::of(x);
+        for observer in &observers {
+            observer.before_filters(x);
+        }
+
         let length = x.response.body.length();
         if has_phase(x, Phases::HEADER_FILTER) {
             let share = memory::share(x);
@@ -54,6 +59,9 @@ impl ProxyEngine {
                 scope.enter(|| instance.header_filter(x));
                 memory::count_body(&scope, &mut x.response.body);
                 fail_if_refused(x, &scope, instance.descriptor.name);
+                for observer in &observers {
+                    observer.after_header_filter(x, instance);
+                }
             });
         }
 
@@ -117,6 +125,7 @@ pub(super) fn filter_chunk(x: &mut Exchange, chunk: &mut Bytes, last: bool) {
 fn run_filters(x: &mut Exchange, chunk: &mut Bytes, last: bool, uncounted: usize, prepaid: usize) {
     let share = memory::share(x);
     let scope = MemoryScope::prepaid(&share, prepaid);
+    let observers = FilterObservers::of(x);
     for_each_plugin(x, Phases::BODY_FILTER, |instance, x| {
         // After a failure, a cache would store what is left of the body.
         if x.failed_body_filter.is_some() {
@@ -132,6 +141,9 @@ fn run_filters(x: &mut Exchange, chunk: &mut Bytes, last: bool, uncounted: usize
             }
         });
         fail_if_refused(x, &scope, instance.descriptor.name);
+        for observer in &observers {
+            observer.after_body_filter(instance, chunk);
+        }
     });
 }
 

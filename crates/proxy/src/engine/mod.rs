@@ -51,7 +51,6 @@ use troop_http::grpc::GrpcStatus;
 use troop_http::message::path_of;
 use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, Headers, LineText, Response, date};
-use troop_plugin::exchange::hooks::BeforeFilters;
 use troop_plugin::exchange::{GatewayError, RequestId, ResponseSource};
 use troop_plugin::reply::{ReplyBody, ServiceResponse, default_message};
 use troop_plugin::variables::VariableSource;
@@ -334,7 +333,6 @@ impl ProxyEngine {
             response_headers::remove_internal(x, &self.options.added);
         }
         if !x.plugins.is_empty() {
-            BeforeFilters::run(x);
             self.filter_headers(x);
         }
         self.add_headers(x, origin);

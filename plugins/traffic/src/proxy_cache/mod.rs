@@ -63,10 +63,11 @@
 //! response can be cached depends on its headers after these changes. `jq` runs once, before a
 //! response is cached: clear the cache after changing its program.
 //!
-//! Some plugins expect to find their own changes in the cache, as in Kong: `pre-function` and your
-//! own plugins if they filter responses, `response-ratelimiting`, `grpc-gateway`, and the proxies
-//! for language models and MCP. Beside one of them, a response is stored with all changes, and a
-//! transformer makes its changes to a hit a second time.
+//! Lua code also runs on the upstream's response for each hit, unless it mentions something that
+//! tells hits from misses, such as `kong.response.get_source`. As in Kong, such code finds its own
+//! changes in the cache, and must skip hits. A response is stored as it is after that code, and
+//! after `grpc-gateway` and the proxies for language models and MCP. So a transformer that runs
+//! before one of them makes its changes to a hit a second time.
 //!
 //! # Cache-Control
 //! By default, responses are cached for `cache_ttl` seconds. With `cache_control`, upstreams decide
