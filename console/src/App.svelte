@@ -17,6 +17,7 @@
     ownVersion,
     pageAge,
   } from "./live.svelte";
+  import ReadOnlyFollower from "./pages/ReadOnlyFollower.svelte";
   import Overview from "./pages/Overview.svelte";
   import SignIn from "./pages/SignIn.svelte";
   import { finishSignIn } from "./provider.svelte";
@@ -28,13 +29,19 @@
   import Search from "./parts/common/Search.svelte";
   import Shortcuts from "./parts/common/Shortcuts.svelte";
   import Status from "./parts/common/Status.svelte";
-  import Top from "./parts/common/Top.svelte";
   import Verbatim from "./parts/common/Verbatim.svelte";
   import { pending } from "./pending.svelte";
-  import { needsAllRows } from "./roles";
+  import { hides } from "./roles";
   import { isEdited, place, startRouter, to } from "./router.svelte";
   import { availablePlugins } from "./schema";
-  import { keepFresh, loadCounts, loadNode, node, sayError } from "./state.svelte";
+  import {
+    isReadOnlyFollower,
+    keepFresh,
+    loadCounts,
+    loadNode,
+    node,
+    sayError,
+  } from "./state.svelte";
 
   startRouter();
 
@@ -46,25 +53,30 @@
   let search: ReturnType<typeof Search> | undefined = $state();
 
   const isClustered = $derived(node.info?.configuration.cluster === true);
-  const sections: [string, string, IconName, string?][] = $derived([
+  type Section = [path: string, name: string, icon: IconName, counted?: string];
+  const sections: Section[] = $derived([
     ["", "Overview", "overview"],
     ["services", "Services & routes", "routes", "routes"],
     ["upstreams", "Upstreams", "upstreams", "upstreams"],
     ["consumers", "Consumers", "consumers", "consumers"],
     ["plugins", "Plugins", "plugins", "plugins"],
     ["certificates", "Certificates & keys", "keys", "certificates"],
+    ["requests", "Requests", "requests"],
     ["changes", "Changes", "changes"],
     ["cluster", isClustered ? "Cluster" : "Node", "cluster"],
+    ...(hides("rbac_users") ? [] : [["users", "Users & roles", "users"] as Section]),
   ]);
   /** Pages that start afresh with each visit. They read the query only when they open. */
   const FORMS = ["explain", "create", "edit", "new"];
+  const ADMIN_ACCESS = ["users", "roles", "audit"];
   /** The pages in `lazy.ts`, besides forms and entities. */
-  const LOADED_LATER = ["changes", "cluster", "explain", "new", "requests"];
+  const LOADED_LATER = ["changes", "cluster", "explain", "new", "requests", ...ADMIN_ACCESS];
   const DOCK = ["", "services", "changes", "cluster"];
 
   const first = $derived(place.segments[0] ?? "");
   const current = $derived.by(() => {
-    if (first === "new" || first === "requests") return "services";
+    if (first === "new") return "services";
+    if (ADMIN_ACCESS.includes(first)) return "users";
     if (first !== "create" && first !== "edit") return kindOf(first)?.section ?? first;
     if (place.query.plugin) return "plugins";
     const parent = kinds.find((kind) => place.query[kind.path]);
@@ -106,10 +118,12 @@
     if (isReady && !connection.needsToken && !node.info) void start();
   });
   keepFresh(async () => {
-    if (node.info && !connection.needsToken) await loadCounts();
+    if (node.info && !connection.needsToken && !isReadOnlyFollower()) await loadCounts();
   }, 60);
 
-  const isSignedIn = $derived(isReady && !connection.needsToken && node.info !== null);
+  const isSignedIn = $derived(
+    isReady && !connection.needsToken && node.info !== null && !isReadOnlyFollower(),
+  );
   keepFresh(async () => {
     if (isSignedIn) await loadHealth();
   }, 5);
@@ -246,6 +260,8 @@
   <Messages />
 {:else if isReady && connection.needsToken && !node.info}
   <SignIn {brand} />
+{:else if isReady && isReadOnlyFollower()}
+  <ReadOnlyFollower {brand} />
 {:else if isReady && node.info}
   {#if connection.needsToken}<div class="cover"><SignIn {brand} /></div>{/if}
   <a
@@ -264,12 +280,7 @@
       <button type="button" class="tool" onclick={() => search?.open()}>
         <Icon name="search" /><span>Search</span><kbd>Ctrl K</kbd>
       </button>
-      <a
-        class="tool"
-        href={to("explain")}
-        aria-current={first === "explain" ? "page" : undefined}
-        {@attach needsAllRows}
-      >
+      <a class="tool" href={to("explain")} aria-current={first === "explain" ? "page" : undefined}>
         <Icon name="explain" /><span>Explain a request</span><kbd>E</kbd>
       </a>
       <nav aria-label="Main">
@@ -280,11 +291,11 @@
             {const label = $derived(failing ? `${failing} failing` : `${size} to check`)}
             {const isMarked = $derived(size > 0 && isCurrent())}
             <span class="n" title={isMarked ? label : undefined}>
-              {#if isMarked}<Status {is} {label} />{/if}
-              {#if counted && node.counts[counted]}{number(node.counts[counted])}
+              <!-- A number beside a mark always counts problems. -->
+              {#if isMarked}<Status {is} {label} /> {failing || size}
+              {:else if counted && node.counts[counted]}{number(node.counts[counted])}
               {:else if path === "changes"}{node.changesToday}
-              {:else if path === "cluster" && health.nodes.length}{health.nodes.length}
-              {:else if !path && isMarked}{failing || size}{/if}
+              {:else if path === "cluster" && health.nodes.length}{health.nodes.length}{/if}
             </span>
           </a>
         {/each}
@@ -351,12 +362,6 @@
       <Pending />
       {#key page}
         {#if first === ""}<Overview />
-        {:else if first === "changes" && !connection.includesAllRows}
-          <Top title="Changes" />
-          <div class="void">
-            <h2>Your role doesn't include the history</h2>
-            <p class="mid">It covers all entities, and your role only includes some.</p>
-          </div>
         {:else if form || LOADED_LATER.includes(first) || kindOf(first)}
           {#await import("./lazy") then pages}
             {#if first === "explain"}<pages.Explain />
@@ -366,7 +371,11 @@
             {:else if first === "new"}<pages.New />
             {:else if first === "plugins" && isList}<pages.Plugins />
             {:else if first === "services" && isList}<pages.Services />
+            {:else if first === "requests" && isList}<pages.Requests />
             {:else if first === "requests"}<pages.Request />
+            {:else if first === "users"}<pages.Users />
+            {:else if first === "roles"}<pages.Roles />
+            {:else if first === "audit"}<pages.AuditLog />
             {:else if kindOf(first) && isList}<pages.Collection kind={kindOf(first)!} />
             {:else if kindOf(first)}<pages.Entity kind={kindOf(first)!} />
             {:else if form}<pages.Create {form} />{/if}

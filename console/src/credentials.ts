@@ -92,6 +92,11 @@ function looksRandom(text: string): boolean {
   });
 }
 
+/** The word of a text that looks like a generated key. */
+export function generatedKeyIn(text: string): string | undefined {
+  return text.split(SEPARATORS).find((word) => maybeSecret(word) && looksRandom(word));
+}
+
 export interface Pasted {
   /** The consumer whose key it is. */
   owner?: SearchHit;
@@ -101,8 +106,7 @@ export interface Pasted {
 
 /** Finds out whether a text that was pasted into a search is a key, and whose. */
 export async function identify(text: string): Promise<Pasted> {
-  const words = text.split(SEPARATORS);
-  const key = labeledKey(text) ?? words.find((word) => maybeSecret(word) && looksRandom(word));
+  const key = labeledKey(text) ?? generatedKeyIn(text);
   let [isName, refusal] = [
     false,
     mayFindKeys() ? "No consumer has this key." : "Your role can't search by key.",

@@ -460,17 +460,17 @@ function restoredPublic({ created_public: names = [] }: DryRun): string {
 }
 
 /** Warnings before a revert. They include deletions, which people may not expect of it. */
-export async function effectsOfRevert(tried: DryRun, isUndo = false): Promise<string[]> {
+export async function effectsOfRevert(tried: DryRun): Promise<string[]> {
   const texts = deletions(tried).map(([size, own]) => `${size} (${nameList(own.map(labelOf))})`);
   const { deleted, secrets, extended, memberships } = tried.revived ?? {};
   return [
-    !isUndo && restoredPublic(tried),
+    restoredPublic(tried),
     tried.restored_unrestricted &&
       `This may give more access than before: ${nameList(tried.restored_unrestricted)}`,
     revived(deleted),
     secrets && `This restores earlier secrets, which may have leaked: ${nameList(secrets)}`,
     extended && `These credentials will work again, or for longer: ${nameList(extended)}`,
-    memberships && !isUndo && `This restores memberships or permissions: ${nameList(memberships)}`,
+    memberships && `This restores memberships or permissions: ${nameList(memberships)}`,
     texts.length ? `This deletes ${texts.join(", ")}.` : "",
     ...(await effectsOf(tried)),
     !tried.rows?.some(isStopped) && unchecked(tried),

@@ -1,5 +1,6 @@
 // All pages but the overview. They are a separate file, so that the overview loads quickly.
 
+export { default as AuditLog } from "./pages/AuditLog.svelte";
 export { default as Changes } from "./pages/Changes.svelte";
 export { default as Cluster } from "./pages/Cluster.svelte";
 export { default as Collection } from "./pages/Collection.svelte";
@@ -10,4 +11,7 @@ export { default as New } from "./pages/New.svelte";
 export { default as OpenApiTools } from "./pages/OpenApiTools.svelte";
 export { default as Plugins } from "./pages/Plugins.svelte";
 export { default as Request } from "./pages/Request.svelte";
+export { default as Requests } from "./pages/Requests.svelte";
+export { default as Roles } from "./pages/Roles.svelte";
 export { default as Services } from "./pages/Services.svelte";
+export { default as Users } from "./pages/Users.svelte";

@@ -501,6 +501,9 @@ export type NodeSettings = {
   cluster_follower_secret?: string | string[] | null;
   cluster_read_only_secret?: string | string[] | null;
   cluster_secret?: string | string[] | null;
+  cluster_follow?: string | string[] | null;
+  cluster_listen?: string | string[] | null;
+  cluster_control_plane?: string | null;
   node_name?: string | null;
   rbac_auth_header?: string;
   nginx_proxy_proxy_ssl_verify?: boolean | string | null;
@@ -1063,6 +1066,14 @@ export type Follower = {
   /** In milliseconds */
   lag: number | null;
   changes_behind?: number;
+  /** With usage=1, if the follower has responded */
+  usage?: {
+    cores: number;
+    /** Since the process started */
+    cpu_seconds: number;
+    /** In bytes */
+    memory: number;
+  };
   last_seen: string;
   last_error: string | null;
 };

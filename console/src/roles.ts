@@ -59,10 +59,6 @@ export function needs(action: Action, path: string): Attachment<HTMLElement> {
   return (element) => blocked(restriction(action, path))(element);
 }
 
-/** Like `needs`, for what tells about all entities, such as an explanation. */
-export const needsAllRows: Attachment<HTMLElement> = (element) =>
-  blocked(connection.includesAllRows ? "" : "This needs a role that includes all routes")(element);
-
 /** Like `needs`, for a file of the whole configuration. Importing a part would delete the rest. */
 export const needsWholeConfig: Attachment<HTMLElement> = (element) => {
   const hidden = connection.hidden.filter((name) => !name.startsWith("rbac_"));
@@ -77,7 +73,7 @@ export function mayFindKeys(): boolean {
 
 /** Whether the user can use the history to revert a change. */
 export function mayRevert(): boolean {
-  return connection.includesAllRows && !restriction("create", "/changes/*/revert");
+  return !restriction("create", "/changes/*/revert");
 }
 
 /** Dims a button, link or input and makes it say this reason, if there is one. */

@@ -1,7 +1,7 @@
 // What several pages need: the node, counts for the navigation, messages.
 
 import { onDestroy } from "svelte";
-import { allowed, apiPath, connection, get, ofAllRows, post, sentAt, writes } from "./api.svelte";
+import { allowed, apiPath, connection, get, post, sentAt, writes } from "./api.svelte";
 import type { ApiError } from "./api.svelte";
 import { stillAccepted } from "./confirm.svelte";
 import { effectsOfRevert } from "./effects";
@@ -41,6 +41,14 @@ export function usesFollowers(): boolean {
   return settings?.role === "control_plane" || secrets.some((secret) => secret?.length);
 }
 
+/** Whether this node only serves requests, and rejects all calls about the configuration. */
+export function isReadOnlyFollower(): boolean {
+  const settings = node.info?.configuration;
+  const followsReadOnly =
+    settings?.cluster_follow?.length && settings.cluster_read_only_secret?.length;
+  return settings?.role === "data_plane" || !!followsReadOnly;
+}
+
 const COUNTED = ["routes", "upstreams", "consumers", "plugins", "certificates"];
 
 export async function loadCounts(): Promise<void> {
@@ -51,7 +59,7 @@ export async function loadCounts(): Promise<void> {
     }),
   );
   const midnight = new Date().setHours(0, 0, 0, 0) / 1000;
-  const today = await ofAllRows(() => get(`/changes?size=100&after=${midnight}`), null);
+  const today = await allowed(get(`/changes?size=100&after=${midnight}`), null);
   node.changesToday = today?.data.length
     ? `${today.data.length}${today.next ? "+" : ""} today`
     : "";
@@ -82,7 +90,7 @@ let last: { change?: Change; user?: string | null } = {};
 async function ownChange(filter: string, response?: Response): Promise<Change | undefined> {
   const user = connection.user ? apiPath`&user=${connection.user}` : "";
   const path = `/changes?size=2&source=console&${filter}${user}`;
-  const [newest, previous] = (await ofAllRows(() => get<ChangeList>(path), { data: [] })).data;
+  const [newest, previous] = (await allowed(get<ChangeList>(path), { data: [] })).data;
   const sent = response && sentAt.get(response);
   if (!sent || !previous || previous.id === last.change?.id) return newest;
   // both may have been made since the request; durations don't need the clocks to agree
@@ -113,9 +121,6 @@ export async function saySaved(
 /** Once its message has gone, the change is named in a question first. */
 export async function undoLast(): Promise<void> {
   if (writes.divert) return say({ text: "Changes can't be undone with database = off" });
-  if (!connection.includesAllRows) {
-    return say({ text: "Your role can't undo changes, as it doesn't include the history" });
-  }
   const { change, user } = last;
   if (!change || user !== connection.user) return say({ text: "Nothing to undo" });
   const named = toast.message?.undo ? [] : [`This reverts: ${summary(change)}`];
@@ -124,7 +129,7 @@ export async function undoLast(): Promise<void> {
     const path = `/changes/${change.id}/revert`;
     const preview = async () => [
       ...named,
-      ...(await effectsOfRevert(await post<DryRun>(`${path}?dry_run=1`, {}), !named.length)),
+      ...(await effectsOfRevert(await post<DryRun>(`${path}?dry_run=1`, {}))),
     ];
     if (!(await stillAccepted("Undo the change", preview))) return;
     await post(path, {});

@@ -228,14 +228,17 @@ export function loadOf(
   return load;
 }
 
-/** The requests of these members. Without their IDs, busy followers could take their places. */
-export function loadByNode(members: ClusterMember[]): Promise<Traffic> {
-  const ids = usesFollowers() ? members.map(({ id }) => ["id", id]) : [];
+/** The requests of these nodes. Without their IDs, other followers could take their places. */
+export function loadByNode(nodes: { id: string }[]): Promise<Traffic> {
+  const ids = usesFollowers() ? nodes.map(({ id }) => ["id", id]) : [];
   return loadTraffic("node", [["measure", "requests"], ...ids], RECENT);
 }
 
 /** A node's requests per second, or a dash if they are unknown. */
-export function rateOfNode(node: ClusterMember, traffic: Traffic | null): string {
+export function rateOfNode(
+  node: Pick<ClusterMember, "id" | "name" | "alive">,
+  traffic: Traffic | null,
+): string {
   if (!traffic || !node.alive || traffic.missing.includes(node.name ?? node.id)) return "–";
   const series = traffic.data.find(({ id }) => id === node.id);
   return rate(latest(rates(traffic, series?.points.requests)) ?? 0);

@@ -29,6 +29,16 @@ test("the page names the followers that are gone, and stays short with 500", asy
   const summary = page.locator(".followers");
   const rows = page.getByRole("table", { name: "Followers" }).locator("tbody tr");
   await summary.getByText("2 current").waitFor();
+  await rows.filter({ hasText: /edge-1.*%\s*[\d.]+ MiB/s }).waitFor();
+  await page.getByRole("button", { name: "Add node" }).click();
+  await page.getByText(`:${address.split(":")[1]} \\ TROOP_CLUSTER_READ_ONLY_SECRET=`).waitFor();
+  await page.keyboard.press("Escape");
+
+  const ofFollower = await open(browser, followers[0], "/services");
+  await ofFollower.getByRole("heading", { name: "edge-1 is a read-only follower" }).waitFor();
+  await ofFollower.getByText("its configuration from 127.0.0.1.").waitFor();
+  await close(ofFollower);
+
   followers[1].kill();
   await summary.getByText("1 current, 1 gone").waitFor();
   assert.match(await rows.first().innerText(), /edge-2.*Gone/s);

@@ -443,7 +443,7 @@ test("a team sees what it may not set or read", async () => {
   await page.getByRole("link", { name: /^All\s\d/ }).waitFor();
   assert.equal(await page.getByRole("link", { name: "Public" }).count(), 0, "this is unknown");
   await page.getByRole("link", { name: "Changes" }).first().click();
-  await page.getByText("Your role doesn't include the history").waitFor();
+  await page.locator("main").getByText("own-route").first().waitFor();
 
   await page.goto(`${node.console}/new`);
   await page.getByRole("textbox", { name: "Service URL" }).fill("http://second.test");
@@ -453,7 +453,7 @@ test("a team sees what it may not set or read", async () => {
   await page.getByRole("link", { name: "Open route" }).click();
   await page.getByRole("row", { name: /key-auth.*Service second/ }).waitFor();
   await page.getByRole("button", { name: "Delete" }).click();
-  await page.getByText("Only an admin can revert this").waitFor();
+  await page.getByText("You can revert this in Changes").waitFor();
   await page.goto(`${node.console}/create/consumers`);
   await page.getByRole("textbox", { name: "Username" }).fill("of-the-team");
   await page.getByRole("button", { name: "Create consumer" }).click();

@@ -122,7 +122,7 @@ test("a team isn't told that there is nothing else", async () => {
   await close(page);
 });
 
-test("a team is asked for a plugin's scope, sees it, and is told that it can't undo", async () => {
+test("a team is asked for a plugin's scope, sees it, and undoes it", async () => {
   const page = await openAs("bob", "/create/plugins/cors");
   await page.getByText("Choose a route or service, unless").first().waitFor();
   assert.equal(await page.getByText("Global: all").count(), 0);
@@ -131,8 +131,9 @@ test("a team is asked for a plugin's scope, sees it, and is told that it can't u
   await page.getByRole("link", { name: /^cors / }).click();
   await page.getByRole("button", { name: "Add plugin" }).click();
   await page.getByRole("row", { name: /cors.*This route/ }).waitFor();
-  await page.keyboard.press("z");
-  await page.getByText("Your role can't undo changes").waitFor();
+  await page.getByRole("button", { name: "Undo" }).click();
+  await page.getByRole("button", { name: "Undo the change" }).click();
+  await page.getByText("No plugins that your role includes").waitFor();
   await close(page);
 });
 
@@ -143,7 +144,7 @@ test("a role with the entity * is asked before it adds a global plugin", async (
   await close(page);
 });
 
-test("a team's overview asks for neither history nor events, and has no empty column", async () => {
+test("a team's overview has its own changes, and asks for no events", async () => {
   const page = await open(browser, node, "/");
   const asked = [];
   page.on("request", (request) => asked.push(request.url()));
@@ -151,10 +152,9 @@ test("a team's overview asks for neither history nor events, and has no empty co
   await page.keyboard.press("Enter");
   await page.getByText("Your role doesn't include all traffic").waitFor();
   await page.getByText("All healthy").waitFor();
-  assert.equal(await page.locator(".both").count(), 0);
-  await page.getByRole("link", { name: "Changes" }).first().click();
-  await page.getByText("Your role doesn't include the history").waitFor();
-  assert.doesNotMatch(asked.join(), /api\/(changes|events)/);
+  await page.locator(".both").getByText(/cart/).first().waitFor();
+  assert.doesNotMatch(await page.locator(".both").innerText(), /anna|pool/);
+  assert.doesNotMatch(asked.join(), /api\/events/);
   await close(page);
 });
 

@@ -74,6 +74,18 @@ test("certificates without an SNI say so, and the search leads to their tabs", a
   await close(page);
 });
 
+test("a pasted certificate fills in its SNIs", async () => {
+  const { cert, key } = certificate(["shop.test", "*.shop.test"], 30);
+  const page = await open(browser, node, "/create/certificates");
+  await page.locator('[id="entity.cert"]').fill(cert);
+  await page.locator('[id="entity.key"]').fill(key);
+  await page.getByText("Without an SNI").waitFor({ state: "detached" });
+  await page.getByRole("button", { name: "Create certificate" }).click();
+  await page.getByText("Created certificate").waitFor();
+  assert.equal((await node.get("/snis/*.shop.test")).name, "*.shop.test");
+  await close(page);
+});
+
 test("rejections don't push failures out of the recent errors", async () => {
   await fetch(`${node.proxy}/prod?apikey=s3cret`);
   for (let sent = 0; sent < 12; sent++) await fetch(`${node.proxy}/prod`);

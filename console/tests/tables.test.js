@@ -49,6 +49,22 @@ test("the access of a route isn't cut off", async () => {
   await close(page);
 });
 
+test("long names that only differ at the end can be told apart", async () => {
+  const name = "customer-notification-preferences-europe-west-production";
+  for (const end of ["list", "item"]) {
+    await node.add("/services/orders/routes", { name: `${name}-${end}`, paths: [`/${name}/${end}`] });
+  }
+
+  for (const width of [390, 1366]) {
+    const page = await open(browser, node, "/services", { width });
+    const link = page.getByRole("link", { name: `${name}-item` });
+    const [whole, end] = [await link.boundingBox(), await link.getByText("-item").boundingBox()];
+    assert.ok(end.x + end.width <= whole.x + whole.width + 1, `the end is visible at ${width} px`);
+    assert.ok(whole.width > 120, `${whole.width} px for the name at ${width} px`);
+    await close(page);
+  }
+});
+
 test("routes without a name are shown by their paths", async () => {
   for (const [path, role] of [
     ["/consumers/anna", "link"],

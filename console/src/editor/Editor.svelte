@@ -1,6 +1,7 @@
 <script lang="ts">
   import { onDestroy, onMount, tick, untrack } from "svelte";
   import { count, nameOf } from "../format";
+  import { asList } from "../json";
   import { kindOf, pageOf } from "../kinds";
   import Copy from "../parts/common/Copy.svelte";
   import Diff from "../parts/history/Diff.svelte";
@@ -10,12 +11,14 @@
   import Verbatim from "../parts/common/Verbatim.svelte";
   import { isCovered, protect } from "../router.svelte";
   import { keepFresh } from "../state.svelte";
+  import { afterPause } from "../typing";
   import Clashes from "./Clashes.svelte";
   import { Draft, type EditorProps } from "./draft.svelte";
   import FormView from "./FormView.svelte";
   import Hints from "./Hints.svelte";
   import Preview from "./Preview.svelte";
   import { Saving } from "./saving.svelte";
+  import { serverNamesOf } from "./serverNames";
   import TextView from "./TextView.svelte";
 
   /** Creates or edits an entity: as a form made from its schema, as YAML or as JSON. */
@@ -37,6 +40,22 @@
   keepFresh(() => untrack(() => saving.follow()));
   // loads the names before anything is copied
   $effect(() => void named(draft.fields, draft.snapshot));
+
+  // Without SNIs, a server certificate would be saved unused. They are suggested once for each
+  // certificate, so that people can remove them from a client certificate.
+  let suggestedFor: unknown;
+  $effect(() => {
+    const { cert, key } = draft.doc;
+    const isWanted = () => !asList(draft.doc.snis).some(Boolean) && draft.format === "form";
+    if (draft.kind.path !== "certificates" || !draft.isNew || !cert || !key) return;
+    if (cert === suggestedFor || !untrack(isWanted)) return;
+
+    return afterPause(async (isCurrent) => {
+      const names = await serverNamesOf(cert, key);
+      if (!isCurrent() || !isWanted() || saving.isSaving) return;
+      [draft.doc.snis, suggestedFor] = [names, cert];
+    });
+  });
 
   async function open() {
     await draft.open();

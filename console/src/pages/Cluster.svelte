@@ -127,9 +127,12 @@
     if (!isClustered) return ownName() + (!readiness ? "" : isReady ? " is ready" : " isn't ready");
     if (!cluster) return error ? "Cluster" : "Asking the nodes…";
     if (connection.lostAt) return `${ownName()} ${outage()}`;
-    const total = count(nodes.length, "node");
-    if (lost) return `${lost} of ${total} ${lost === 1 ? "doesn't" : "don't"} respond`;
-    if (behind) return `${count(behind, "node")} out of sync`;
+
+    const { current = 0, behind: lagging = 0, gone = 0 } = followers ?? {};
+    const total = count(nodes.length + current + lagging + gone, "node");
+    const down = lost + gone;
+    if (down) return `${down} of ${total} ${down === 1 ? "doesn't" : "don't"} respond`;
+    if (behind + lagging) return `${count(behind + lagging, "node")} out of sync`;
     const draining = reports.filter((report) => report.draining).length;
     const state = isSyncing ? "up, syncing a change" : "in sync";
     return `All ${total} ${state}${draining ? `, ${draining} draining` : ""}`;
@@ -216,7 +219,9 @@
 <div class="pad">
   <div class="row between">
     <div role="status"><h2 class="big">{answer}</h2></div>
-    {#if cluster}<AddNode {nodes} />{/if}
+    {#if cluster || (followers && node.info?.configuration.role !== "control_plane")}<AddNode
+        {nodes}
+      />{/if}
   </div>
   <dl class="figures">
     {#if cluster}

@@ -12,6 +12,7 @@
   import Balancing from "../parts/entities/Balancing.svelte";
   import Callers from "../parts/charts/Callers.svelte";
   import Budgets from "../parts/entities/Budgets.svelte";
+  import Quotas from "../parts/entities/Quotas.svelte";
   import Credentials from "../parts/entities/Credentials.svelte";
   import Declared from "../parts/entities/Declared.svelte";
   import Delete from "../parts/forms/Delete.svelte";
@@ -38,7 +39,7 @@
   import Mcp from "../parts/mcp/Mcp.svelte";
   import { pending } from "../pending.svelte";
   import type { Certificate, Entity, Upstream } from "../responses";
-  import { needs, needsAllRows, restriction } from "../roles";
+  import { needs, restriction } from "../roles";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { availablePlugins } from "../schema";
   import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
@@ -195,11 +196,7 @@
     </div>
     <div class="row">
       {#if kind.path === "routes" && !isEdited}
-        <a
-          class="btn wide"
-          href="{to('explain')}?route={encodeURIComponent(row.id)}"
-          {@attach needsAllRows}
-        >
+        <a class="btn wide" href="{to('explain')}?route={encodeURIComponent(row.id)}">
           <Icon name="explain" />Explain a {wordsFor(row).isStream ? wordsFor(row).one : "request"}
         </a>
       {/if}
@@ -268,7 +265,7 @@
     <div class="cols wide-left rule fill">
       <div>
         {#if kind.path === "services"}<ServiceRoutes service={row} />{/if}
-        {#if kind.path === "consumers"}<Budgets consumer={row.id} /><Credentials
+        {#if kind.path === "consumers"}<Quotas consumer={row.id} /><Budgets consumer={row.id} /><Credentials
             consumer={row}
           /><Access consumer={row} />{/if}
         {#if upstream}<Balancing {upstream} />{/if}

@@ -114,14 +114,12 @@
 {#if isNew}
   <div class="fill"><History size={6} /></div>
 {:else}
-  <div class={["rule fill", { "cols wide-left": connection.includesAllRows }]}>
+  <div class="rule fill cols wide-left">
     <TopRoutes />
-    {#if connection.includesAllRows}
-      <div class="both">
-        <History size={6} />
-        <AccessSummary />
-      </div>
-    {/if}
+    <div class="both">
+      <History size={6} />
+      {#if connection.includesAllRows}<AccessSummary />{/if}
+    </div>
   </div>
 {/if}
 {#if health.nodes.length}<Nodes />{/if}

@@ -59,7 +59,7 @@
   }
 </script>
 
-<Top {title} path={[["Services & routes", to("services")]]} />
+<Top {title} path={[["Requests", to("requests")]]} />
 {#if error && !isGone}<p class="note bad gap-x" role="alert">{error}</p>
 {:else if error}
   <div class="void">

@@ -41,6 +41,7 @@
   import Similar from "../parts/lists/Similar.svelte";
   import SortHeading from "../parts/lists/SortHeading.svelte";
   import Spark from "../parts/charts/Spark.svelte";
+  import Shortened from "../parts/common/Shortened.svelte";
   import Status from "../parts/common/Status.svelte";
   import Tabs from "../parts/common/Tabs.svelte";
   import Time from "../parts/common/Time.svelte";
@@ -55,13 +56,13 @@
   import { otherConditions, matchOf, addressesOf } from "../routes";
   import { matcher, searchedTexts } from "../search";
   import { selection, type Selected } from "../selection.svelte";
-  import { keepFresh, mayHavePeers, sayError } from "../state.svelte";
+  import { keepFresh, sayError } from "../state.svelte";
   import { average, isWholeList, loadOverview, rates, type Series, type Traffic } from "../traffic";
   import { ownerOf } from "../owners";
   import Owner from "../parts/common/Owner.svelte";
 
-  /** The characters that fit in a narrow Access column. */
-  const BRIEF_ACCESS = 8;
+  /** Longer summaries of access and rate limits are cut off. */
+  const MAX_SUMMARY_LENGTH = 24;
   const UNUSED_DAYS = 30;
   const VIEWS = $derived<[string, string, (route: Route) => boolean][]>([
     ["", "All", () => true],
@@ -247,17 +248,16 @@
       : ["above-1560", "above-1320"],
   );
 
-  const limitClass = $derived(
-    routes.some((route) => limitsOf(route.details))
-      ? mayHavePeers()
-        ? "limit per-node"
-        : "limit"
-      : "w2",
-  );
-  /** Then hosts and paths get the room. */
-  const isAccessBrief = $derived(
-    routes.every(({ details }) => !details || details.access.summary.length <= BRIEF_ACCESS),
-  );
+  /** A column is only as wide as its longest text, so that names and paths get the room. */
+  function widthFor(heading: string, textOf: (route: Route) => string | null | undefined): string {
+    const length = routes.reduce(
+      (most, route) => Math.max(most, textOf(route)?.length ?? 0),
+      heading.length,
+    );
+    return `calc(${Math.min(length, MAX_SUMMARY_LENGTH)}ch + var(--s5))`;
+  }
+  const accessWidth = $derived(widthFor("Access", ({ details }) => details?.access.summary));
+  const limitWidth = $derived(widthFor("Rate limit", ({ details }) => limitsOf(details)));
   const isWhole = $derived(!q && !chosen[0]);
 
   /** Whether a service is shown even without routes. */
@@ -395,7 +395,7 @@
     <SavedViews />
   </Tabs>
   <div class="bar">
-    <Filter label="Search by name, host, path, tag{isLimited ? '' : ', plugin, or request URL'}" />
+    <Filter label="Search by name, host, path, tag, {isLimited ? '' : 'plugin, '}or request URL" />
     <span class="grow"></span>
     <span class="dim small wide">Traffic: {rangeCaption().toLowerCase()}</span>
     <span class="seg" role="group" aria-label="Order">
@@ -432,10 +432,10 @@
     <thead>
       <tr>
         <PickAll total={listed().length} rows={listed} hidden={unlisted} />
-        <SortHeading title="Route" field="name" {sorted} class="w5 route" />
+        <SortHeading title="Route" field="name" {sorted} class="route" />
         <th scope="col" class="above-900">Match</th>
-        <th scope="col" class={["access", { brief: isAccessBrief }]}>Access</th>
-        <th scope="col" class="{limitClass} above-900">Rate limit</th>
+        <th scope="col" class="access" style:--width={accessWidth}>Access</th>
+        <th scope="col" class="limit above-900" style:--width={limitWidth}>Rate limit</th>
         <SortHeading
           title="Requests/s"
           field="requests"
@@ -473,7 +473,7 @@
             </td>
             <td class="above-900" title="{matchOf(route)} {rest}{target ? ` → ${target}` : ''}">
               <Owner owner={ownerOf(route)} />
-              <code>{matchOf(route)}</code> <span class="dim small">{rest}</span>
+              <code><Shortened text={matchOf(route)} /></code> <span class="dim small">{rest}</span>
               {#if service}
                 {const isNamed = $derived(service.name !== route.name)}
                 <span class="dim">
@@ -558,7 +558,6 @@
       <h2>
         {#if isUnknown(chosen[0])}This is unknown, as some requests are missing
         {:else if !isUrl(q)}No routes match {q ? `“${q}”` : "this view"}
-        {:else if isLimited}Your role can't search by URL
         {:else if !matched}{urlError || "Searching…"}
         {:else if found.length}No routes match this view
         {:else}No route gets this request{/if}

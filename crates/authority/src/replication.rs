@@ -44,7 +44,7 @@ use crate::replication::local_catalog::LocalCatalog;
 use crate::{ChangeOrigin, ChangeSource};
 pub use commands::{Commands, is_command};
 pub use inactive::in_time;
-pub use load::{MeasuredChange, NodeLoad};
+pub use load::{MeasuredChange, NodeLoad, processor_time};
 pub use quota::{AllowanceNeeded, LabeledAllowanceNeeded, LimitStats, SharedLimits};
 pub use unsupported::stored_rows;
 

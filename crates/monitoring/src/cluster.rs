@@ -1,7 +1,7 @@
 //! `/cluster`: the state of the cluster. Without `cluster = on`, a node that accepts followers only
 //! has the status and the barrier.
 
-mod followers;
+pub(crate) mod followers;
 pub mod history;
 pub mod nodes;
 
@@ -39,7 +39,7 @@ pub fn endpoints(table: &mut EndpointTable) {
     table.answer::<OriginLists>();
     table
         .set("/cluster/status", "GET", handler(status))
-        .parameters(&[followers::PARAMETER])
+        .parameters(followers::PARAMETERS)
         .for_operators();
     table
         .set("/cluster/barrier", "POST", handler(barrier))
@@ -93,7 +93,7 @@ pub fn endpoints(table: &mut EndpointTable) {
 pub fn endpoints_outside_of_cluster(table: &mut EndpointTable) {
     table
         .set("/cluster/status", "GET", handler(own_status))
-        .parameters(&[followers::PARAMETER])
+        .parameters(followers::PARAMETERS)
         .for_operators();
     table
         .set("/cluster/barrier", "POST", handler(barrier))
@@ -122,7 +122,7 @@ async fn own_status(call: AdminRequest) -> AdminResult {
     let sizes = ENTITIES.iter().map(|entity| catalog.len(entity.name));
     Ok(AdminResponse::ok(&json!({
         "nodes": [own],
-        "followers": followers::status(&call)?,
+        "followers": followers::status(&call).await?,
         "records": sizes.sum::<usize>(),
         "conflicts": 0,
         "quarantined": [],
@@ -259,7 +259,7 @@ async fn status(call: AdminRequest) -> AdminResult {
     Ok(AdminResponse::ok(&json!({
         "name": overview.cluster_name,
         "nodes": nodes,
-        "followers": followers::status(&call)?,
+        "followers": followers::status(&call).await?,
         "accepts_writes": status.accepts_writes,
         "repairing": status.repairing.map(|node| node.to_string()),
         "records": status.digest.count,

@@ -22,6 +22,7 @@ use troop_admin_core::table::EndpointTable;
 /// All of them, for the Admin API.
 pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     alerts::endpoints(table);
+    table.answer::<cluster::followers::ProcessUsageQuery>();
     if context.peers.cluster().is_some() {
         cluster::endpoints(table);
     } else if context.running.followers().is_some() {

@@ -12,6 +12,9 @@
     changes: '<path d="M2.5 8a5.5 5.5 0 1 0 1.7-4M2.5 2v3h3M8 5v3l2.2 1.5"/>',
     cluster:
       '<circle cx="8" cy="3.5" r="1.8"/><circle cx="3.5" cy="12" r="1.8"/><circle cx="12.5" cy="12" r="1.8"/><path d="m7.1 5.1-2.7 5.3M8.9 5.1l2.7 5.3M5.3 12h5.4"/>',
+    requests: '<path d="M2.5 5.5h10M10 3l2.5 2.5L10 8M13.5 10.5h-10M6 8l-2.5 2.5L6 13"/>',
+    users:
+      '<path d="M8 1.8 3 3.6v4c0 3.2 2 5.4 5 6.6 3-1.2 5-3.4 5-6.6v-4z"/><path d="m5.8 8 1.6 1.6 2.8-3.2"/>',
     menu: '<path d="M2.5 4.5h11M2.5 8h11M2.5 11.5h11"/>',
     search: '<circle cx="7" cy="7" r="4.2"/><path d="m10.2 10.2 3.3 3.3"/>',
     explain:

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { connection, get, type ApiError } from "../../api.svelte";
+  import { get, type ApiError } from "../../api.svelte";
   import {
     capitalized,
     count,
@@ -13,7 +13,6 @@
   import { clock } from "../../clock.svelte";
   import { health, statusOf, type Problem } from "../../live.svelte";
   import type { AlertChange, ChangedRow } from "../../responses";
-  import { needsAllRows } from "../../roles";
   import { to } from "../../router.svelte";
   import { schemaOf, type Field } from "../../schema";
   import { keepFresh, mayHavePeers, node } from "../../state.svelte";
@@ -90,7 +89,7 @@
     const id: string = change?.id ?? "";
     if (id === asked) return;
     [asked, edited] = [id, null];
-    if (!id || !connection.includesAllRows) return;
+    if (!id) return;
     void get(`/changes/${id}?size=1`).then(
       async ({ rows: [row], total }) => {
         if (total !== 1 || !row.before || !row.after) return;
@@ -118,7 +117,7 @@
   <Since {problem} />
   <span class="row acts">
     {#if problem.kind === "routes" && !problem.isDeleted}
-      <a class="btn" href="{to('explain')}?route={problem.entity}" {@attach needsAllRows}>
+      <a class="btn" href="{to('explain')}?route={problem.entity}">
         <Icon name="explain" />Explain
       </a>
     {:else if !problem.isDeleted}<a class="btn" href={problem.address}>View</a>{/if}

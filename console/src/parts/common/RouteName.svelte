@@ -5,6 +5,7 @@
   import { problemOf } from "../../live.svelte";
   import type { Route } from "../../responses";
   import { mostlyFails, type Series } from "../../traffic";
+  import Shortened from "./Shortened.svelte";
   import Status from "./Status.svelte";
   import Waiting from "../forms/Waiting.svelte";
   import { ownerOf } from "../../owners";
@@ -35,7 +36,9 @@
   {:else if load && mostlyFails(load.total)}
     <Status is="warn" label="most requests have failed" />
   {:else}<Status is="ok" label="enabled" />{/if}
-  <a class="m cut" href={pageOf("routes", route)}>{labelOf(route)}</a>
+  <a class="m cut" href={pageOf("routes", route)} aria-label={labelOf(route)}>
+    <Shortened text={labelOf(route)} />
+  </a>
   <Waiting id={route.id} />
   {#if namesOwner}<Owner owner={ownerOf(route)} />{/if}
   {@render children?.()}

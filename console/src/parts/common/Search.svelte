@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { connection, get, oneAtATime } from "../../api.svelte";
+  import { get, oneAtATime } from "../../api.svelte";
   import { capitalized, nameOf } from "../../format";
   import { handedOver, identify, isCurl, isUrl, shareable } from "../../credentials";
   import { formKinds, formsOfPlugins, kindOf, kinds, noun, pageOf } from "../../kinds";
@@ -38,7 +38,11 @@
     ["Consumer groups", to("consumer_groups"), "consumers"],
     ["Plugins", to("plugins"), "plugins"],
     ["Certificates & keys", to("certificates"), "keys"],
+    ["Requests", to("requests"), "requests"],
     ["Changes", to("changes"), "changes"],
+    ["Users", to("users"), "users"],
+    ["Roles", to("roles"), "users"],
+    ["Audit log", to("audit"), "users"],
     ["Cluster and nodes", to("cluster"), "cluster"],
     ["SNIs", to("certificates"), "keys"],
     ...kinds
@@ -231,7 +235,7 @@
     if (owner) {
       const own = hit(owner);
       [q, found, chosen] = ["", [{ ...own, group: "Owner of this key" }], 0];
-    } else if (refusal && /^[\da-f]{32}$/.test(text) && connection.includesAllRows) {
+    } else if (refusal && /^[\da-f]{32}$/.test(text)) {
       const name = "Request with this ID";
       const address = to("requests", text);
       [q, found] = ["", [{ group: "Requests", name, text, address, icon: "explain" }]];

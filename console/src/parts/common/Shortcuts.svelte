@@ -12,6 +12,7 @@
     c: "consumers",
     p: "plugins",
     k: "certificates",
+    r: "requests",
     h: "changes",
     n: "cluster",
   };
@@ -28,7 +29,7 @@
     ["Ctrl Enter", "Save"],
     ["Z", "Undo your last change in this tab"],
     ["T", "Time range"],
-    ["G, then O S U C P K H N", "Go to a section"],
+    ["G, then O S U C P K R H N", "Go to a section"],
     ["?", "This list"],
   ];
   const OFF = "troop-no-shortcuts";
@@ -111,5 +112,6 @@
     <input type="checkbox" role="switch" class="switch" bind:checked={isOn} onchange={save} />
     Shortcuts with a single key
   </label>
+  <p class="mid">The manual is in Troop's repository, and starts at <code>docs/README.md</code>.</p>
   <p><button type="button" class="btn" onclick={() => dialog.close()}>Close</button></p>
 </dialog>

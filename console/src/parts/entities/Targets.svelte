@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { get, ofAllRows, request, writes, type Row } from "../../api.svelte";
+  import { get, allowed, request, writes, type Row } from "../../api.svelte";
   import { confirmed, stillAccepted } from "../../confirm.svelte";
   import { effectsOfMarking } from "../../effects";
   import { capitalized, duration, elapsed, isBelowThreshold, percent, rate } from "../../format";
@@ -119,7 +119,7 @@
 
   /** The weight that a target had before it was drained. 0 if the history doesn't say. */
   async function formerWeight(target: TargetHealth): Promise<number> {
-    const { data } = await ofAllRows(() => get(`/changes?id=${target.id}&size=1`), { data: [] });
+    const { data } = await allowed(get(`/changes?id=${target.id}&size=1`), { data: [] });
     if (writes.divert || !data.length) return 0;
     const { rows } = await get(`/changes/${data[0].id}?size=1000`);
     return rows.find(({ id }) => id === target.id)?.before?.weight ?? 0;

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { tick } from "svelte";
-  import { apiPath, get, ofAllRows, post, request, writes, type ApiError } from "../../api.svelte";
+  import { apiPath, get, allowed, post, request, writes, type ApiError } from "../../api.svelte";
   import { CHANGED, gistOf } from "../../confirm.svelte";
   import { download } from "../../document";
   import { effectsOfRevert } from "../../effects";
@@ -103,7 +103,7 @@
   async function described({ changes = [], entities = [] }: ErrorBody): Promise<ChangeOrigin[]> {
     const pages = entities
       .slice(0, SHOWN)
-      .map(({ id }) => ofAllRows(() => get(`/changes?size=20&id=${id}`), { data: [] }));
+      .map(({ id }) => allowed(get(`/changes?size=20&id=${id}`), { data: [] }));
     const known = (await Promise.all(pages)).flatMap((page) => page.data);
     return changes.map((change) => known.find(({ id }) => id === change.id) ?? change);
   }

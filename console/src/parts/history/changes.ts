@@ -1,6 +1,6 @@
 // Loads changes, and describes them in a few words.
 
-import { get, ofAllRows, type Row } from "../../api.svelte";
+import { get, allowed, type Row } from "../../api.svelte";
 import { count, nameOf, number } from "../../format";
 import { isRecord } from "../../json";
 import { noun } from "../../kinds";
@@ -35,7 +35,7 @@ export async function loadChanges(
   // the last filter that finds a change provides its summary
   if (service) filters.unshift(`&parent=${service}&entity=plugins`, `&id=${service}`);
   const read = (filter: string) => get(`/changes?size=${size}${query}${filter}`);
-  const pages = await ofAllRows(() => Promise.all(filters.map(read)), null);
+  const pages = await allowed(Promise.all(filters.map(read)), null);
   if (!pages) return null;
   const all = pages.flatMap(({ data }) => data);
   // of a group, the largest part that a filter has found

@@ -1,6 +1,7 @@
 <script lang="ts">
-  import { identify, isUrl, mayContainKey, shareable } from "../../credentials";
+  import { generatedKeyIn, identify, isUrl, mayContainKey, shareable } from "../../credentials";
   import { go, place, replace, to, withQuery } from "../../router.svelte";
+  import { afterPause } from "../../typing";
   import Icon from "../common/Icon.svelte";
 
   /** A search field. Its text is in the address, as `q`. A pasted key opens its owner instead. */
@@ -43,6 +44,28 @@
     search();
   }
 
+  let cancelLookup = () => {};
+
+  /** A text that grows into a key is treated as if it had been pasted. */
+  function type() {
+    const text = input.value;
+    cancelLookup();
+    if (isUrl(text) || expects === "fingerprint" || !generatedKeyIn(text)) return search();
+    // A text that has been accepted as a name can be edited.
+    if (generatedKeyIn(place.query.q ?? "")) return search();
+
+    cancelLookup = afterPause(async (isCurrent) => {
+      const { owner, refusal } = await identify(text.trim());
+      if (!isCurrent() || !input?.isConnected) return;
+      if (!owner && !refusal) return search();
+
+      input.value = "";
+      search();
+      if (owner) go(to("consumers", owner.id));
+      else [withheld, note] = [text, refusal!];
+    });
+  }
+
   function search() {
     const text = input.value;
     withheld = "";
@@ -59,7 +82,7 @@
     aria-label={label}
     value={place.query.q ?? ""}
     bind:this={input}
-    oninput={search}
+    oninput={type}
     onpaste={paste}
     onkeydown={({ key, isComposing }) => {
       if (key === "Enter" && !isComposing && place.query.q?.trim()) submit?.();

@@ -63,7 +63,8 @@ impl NodeLoad {
     }
 }
 
-fn processor_time() -> Option<(Instant, Duration)> {
+/// The current time, and how much CPU time the process has used until then.
+pub fn processor_time() -> Option<(Instant, Duration)> {
     let used = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).ok()?;
     Some((Instant::now(), used.into()))
 }

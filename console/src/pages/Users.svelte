@@ -1,0 +1,213 @@
+<script lang="ts">
+  import { all, connection, get, post, request } from "../api.svelte";
+  import { accepted } from "../confirm.svelte";
+  import { newSecret } from "../credentials";
+  import { count } from "../format";
+  import Copy from "../parts/common/Copy.svelte";
+  import Icon from "../parts/common/Icon.svelte";
+  import Status from "../parts/common/Status.svelte";
+  import Time from "../parts/common/Time.svelte";
+  import Empty from "../parts/lists/Empty.svelte";
+  import Filter from "../parts/lists/Filter.svelte";
+  import AccessTabs from "../parts/users/AccessTabs.svelte";
+  import FormDialog from "../parts/users/FormDialog.svelte";
+  import { changesAccess, type Role, type User } from "../parts/users/rbac";
+  import { place } from "../router.svelte";
+  import { keepFresh, saySaved, sayError } from "../state.svelte";
+
+  // The users of the Admin API, with their roles.
+
+  /** Each row takes a request for its roles. */
+  const MAX_ROWS = 50;
+
+  let rows: { user: User; roles: Role[] }[] = $state.raw([]);
+  let total = $state(0);
+  let allRoles: Role[] = $state.raw([]);
+
+  const loading = keepFresh(async () => {
+    const wanted = (place.query.q ?? "").trim().toLowerCase();
+    const [users, roles] = await Promise.all([all<User>("/rbac/users"), all<Role>("/rbac/roles")]);
+    const found = users
+      .filter(({ name }) => name.toLowerCase().includes(wanted))
+      .sort((a, b) => a.name.localeCompare(b.name));
+
+    const rolesOf = ({ id }: User) => get<(typeof rows)[number]>(`/rbac/users/${id}/roles`);
+    rows = await Promise.all(found.slice(0, MAX_ROWS).map(rolesOf));
+    [total, allRoles] = [found.length, roles];
+  });
+
+  /** The open form. `before` has the stored roles of an existing user, and `token` is for a new one. */
+  let form = $state<{
+    id?: string;
+    name: string;
+    roles: string[];
+    before: string[];
+    token?: string;
+  }>();
+
+  function edit(user: User, roles: Role[]) {
+    const ids = roles.map(({ id }) => id);
+    form = { id: user.id, name: user.name, roles: [...ids], before: ids };
+  }
+
+  async function save(): Promise<boolean> {
+    const { id, name, roles, before, token } = form!;
+    if (!id) {
+      if (!roles.length) throw new Error("Choose at least one role");
+      const isFirst = !connection.user;
+      const effect =
+        "From now on, the console and the Admin API need a token. Copy this one first.";
+      if (!(await accepted("Add the first user", isFirst ? [effect] : []))) return false;
+
+      const added = await post<User>("/rbac/users", { name, roles, user_token: token });
+      if (!isFirst) await saySaved(`Added ${name}`, added.id);
+      return true;
+    }
+
+    const changes = Object.entries({
+      POST: roles.filter((role) => !before.includes(role)),
+      DELETE: before.filter((role) => !roles.includes(role)),
+    }).filter(([, own]) => own.length);
+    if (!changes.length) return true;
+    if (!(await accepted("Change roles", warningFor(name)))) return false;
+
+    const path = `/rbac/users/${id}/roles`;
+    const requests = changes.map(([method, own]) => ({ method, path, body: { roles: own } }));
+    const [, response] = await request("POST", "/batch", { requests });
+    await saySaved(`Changed the roles of ${name}`, id, response, "parent");
+    return true;
+  }
+
+  function warningFor(name: string): string[] {
+    return name === connection.user ? ["This is your own user, so you may lose your access."] : [];
+  }
+
+  async function toggle({ id, name, enabled }: User) {
+    if (!(await accepted(`Disable ${name}`, enabled ? warningFor(name) : []))) return;
+    await request("PATCH", `/rbac/users/${id}`, { enabled: !enabled })
+      .then(([, response]) => saySaved(`${enabled ? "Disabled" : "Enabled"} ${name}`, id, response))
+      .catch(sayError);
+  }
+
+  async function remove({ id, name }: User) {
+    const effects = ["The user's token and sessions stop working.", ...warningFor(name)];
+    if (!(await accepted(`Delete ${name}`, effects))) return;
+    await request("DELETE", `/rbac/users/${id}`)
+      .then(([, response]) => saySaved(`Deleted ${name}`, id, response))
+      .catch(sayError);
+  }
+</script>
+
+<AccessTabs>
+  <button
+    type="button"
+    class="btn solid"
+    onclick={() => (form = { name: "", roles: [], before: [], token: newSecret() })}
+    {@attach changesAccess("create", "/rbac/users")}
+  >
+    <Icon name="plus" />New user
+  </button>
+</AccessTabs>
+<div class="bar">
+  <Filter label="Search by name" />
+  {#if connection.signInUrl}
+    <span class="dim small">People who use single sign-on get their roles from their groups.</span>
+  {/if}
+</div>
+{#if rows.length && !loading.error}
+  <table>
+    <caption class="hidden">Users</caption>
+    <thead>
+      <tr>
+        <th scope="col">User</th>
+        <th scope="col" class="flex">Roles</th>
+        <th scope="col" class="above-900">Created</th>
+        <th scope="col"><span class="hidden">Actions</span></th>
+      </tr>
+    </thead>
+    <tbody>
+      {#each rows as { user, roles } (user.id)}
+        {const path = $derived(`/rbac/users/${user.id}`)}
+        <tr>
+          <td class="capped">
+            <span class="row">
+              <Status
+                is={user.enabled ? "ok" : "off"}
+                label={user.enabled ? "enabled" : "disabled"}
+              />
+              <b class="m cut" title={user.comment}>{user.name}</b>
+              {#if user.name === connection.user}<span class="chip wide">You</span>{/if}
+            </span>
+          </td>
+          <td class="flex wrapped">
+            <button
+              type="button"
+              class="link"
+              title="Change roles"
+              onclick={() => edit(user, roles)}
+              {@attach changesAccess("create", `${path}/roles`)}
+            >
+              {roles.map(({ name }) => name).join(", ") || "No role"}
+            </button>
+          </td>
+          <td class="dim above-900"><Time at={user.created_at ?? 0} /></td>
+          <td class="num">
+            <span class="row end">
+              <button
+                type="button"
+                class="link small"
+                onclick={() => toggle(user)}
+                {@attach changesAccess("update", path)}
+              >
+                {user.enabled ? "Disable" : "Enable"}<span class="hidden">{` ${user.name}`}</span>
+              </button>
+              <button
+                type="button"
+                class="link small"
+                onclick={() => remove(user)}
+                {@attach changesAccess("delete", path)}
+              >
+                Delete<span class="hidden">{` ${user.name}`}</span>
+              </button>
+            </span>
+          </td>
+        </tr>
+      {/each}
+    </tbody>
+  </table>
+  {#if total > rows.length}
+    <p class="bar dim small">Search by name to find {count(total - rows.length, "other user")}.</p>
+  {/if}
+{:else}
+  <div class="void">
+    <Empty {loading}>
+      <h2>{place.query.q ? "No user has such a name" : "No users yet"}</h2>
+    </Empty>
+  </div>
+{/if}
+
+{#if form}
+  <FormDialog
+    title={form.id ? `Roles of ${form.name}` : "New user"}
+    action={form.id ? "Save" : "Add user"}
+    {save}
+    onclose={() => (form = undefined)}
+  >
+    {#if !form.id}
+      <label class="labeled">Name <input class="input" required bind:value={form.name} /></label>
+    {/if}
+    <div class="opts" role="group" aria-label="Roles">
+      {#each allRoles as role (role.id)}
+        <label class="opt" title={role.comment}>
+          <input type="checkbox" value={role.id} bind:group={form.roles} />{role.name}
+        </label>
+      {/each}
+    </div>
+    {#if form.token}
+      <p class="mid">This is the user's token. Copy it now, because Troop only stores its hash.</p>
+      <p class="row">
+        <code class="secret">{form.token}</code><Copy label="Copy" text={() => form?.token ?? ""} />
+      </p>
+    {/if}
+  </FormDialog>
+{/if}

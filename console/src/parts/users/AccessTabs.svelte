@@ -1,0 +1,21 @@
+<script lang="ts">
+  import type { Snippet } from "svelte";
+  import { place, to } from "../../router.svelte";
+  import Tabs from "../common/Tabs.svelte";
+  import Top from "../common/Top.svelte";
+
+  /** The top of the pages about access to the Admin API. The children are their actions. */
+  let { children }: { children?: Snippet } = $props();
+
+  const PAGES: Record<string, string> = { users: "Users", roles: "Roles", audit: "Audit log" };
+</script>
+
+<Top title={PAGES[place.segments[0]]}>{@render children?.()}</Top>
+<Tabs
+  label="Users and roles"
+  tabs={Object.entries(PAGES).map(([path, name]) => ({
+    name,
+    href: to(path),
+    isCurrent: place.segments[0] === path,
+  }))}
+/>

@@ -1,0 +1,57 @@
+// Users and roles of the Admin API.
+
+import type { Attachment } from "svelte/attachments";
+import { get } from "../../api.svelte";
+import type { Entity } from "../../responses";
+import { blocked, needs } from "../../roles";
+import { isDbless } from "../../state.svelte";
+
+export type Role = Entity & { name: string; comment: string | null };
+export type User = Role & { enabled: boolean };
+
+interface Permission {
+  actions: string[];
+  negative: boolean;
+  entity_type?: string;
+}
+
+/** By workspace and endpoint, and by entity or tag. */
+interface Permissions {
+  endpoints: Record<string, Record<string, Permission>>;
+  entities: Record<string, Permission>;
+}
+
+const ACTION_COUNT = 4;
+
+/** Like `needs`. Without a database, users and roles can only be changed in the file. */
+export function changesAccess(
+  ...[action, path]: Parameters<typeof needs>
+): Attachment<HTMLElement> {
+  return isDbless()
+    ? blocked("Change users and roles in the configuration file")
+    : needs(action, path);
+}
+
+/** A line for each permission of a role, such as `All actions on the team payments`. */
+export async function loadPermissions(role: Role): Promise<string[]> {
+  const { endpoints, entities } = await get<Permissions>(`/rbac/roles/${role.id}/permissions`);
+
+  const onEndpoints = Object.values(endpoints)
+    .flatMap(Object.entries<Permission>)
+    .map(([path, permission]) => describe(permission, path === "*" ? "all endpoints" : path));
+  const onEntities = Object.entries(entities).map(([id, permission]) =>
+    describe(permission, subjectOf(id, permission)),
+  );
+  return [...onEntities, ...onEndpoints];
+}
+
+function subjectOf(id: string, { entity_type: type }: Permission): string {
+  if (type === "team_tag") return `the team's entities, with the tag ${id}`;
+  if (type === "tags") return `entities with the tag ${id}`;
+  return id === "*" ? "all entities" : `${type} ${id}`;
+}
+
+function describe({ actions, negative }: Permission, subject: string): string {
+  const named = actions.length === ACTION_COUNT ? "all actions" : actions.join(", ");
+  return `${negative ? "Denies" : "Allows"} ${named} on ${subject}`;
+}
