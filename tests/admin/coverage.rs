@@ -22,6 +22,7 @@ const TESTS: &[&str] = &[
     include_str!("dbless.rs"),
     include_str!("elements.rs"),
     include_str!("events.rs"),
+    include_str!("expired_keys.rs"),
     include_str!("explain.rs"),
     include_str!("limit_preview.rs"),
     include_str!("node_endpoints.rs"),
@@ -29,6 +30,7 @@ const TESTS: &[&str] = &[
     include_str!("plugin_endpoints.rs"),
     include_str!("requests.rs"),
     include_str!("search.rs"),
+    include_str!("teams.rs"),
     include_str!("transport.rs"),
     include_str!("../plugins/acme.rs"),
 ];

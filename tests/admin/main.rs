@@ -24,6 +24,7 @@ mod deleted_names;
 mod elements;
 mod entity_permissions;
 mod events;
+mod expired_keys;
 mod explain;
 mod forms;
 mod guessing;

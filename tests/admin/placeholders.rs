@@ -226,3 +226,30 @@ fn an_empty_variable_does_not_become_a_random_key() {
     }
     assert_eq!(node.admin.get("/key-auths").expect(200)["data"], json!([]));
 }
+
+#[test]
+fn a_node_starts_with_a_placeholder_that_lets_nobody_in() {
+    let upstream = support::Upstream::start("ok");
+    let service = |name: &str| {
+        json!({"name": name, "url": upstream.url(), "plugins": [{"name": name}],
+            "routes": [{"paths": [format!("/{name}")]}]})
+    };
+    let anna = json!({"username": "anna", "keyauth_credentials": [{"key": HIDDEN}],
+        "basicauth_credentials": [{"username": "anna", "password": HIDDEN}]});
+    let bob = json!({"username": "bob", "keyauth_credentials": [{"key": "bobs-key"}]});
+    let document = json!({"_format_version": "3.0", "consumers": [anna, bob],
+        "services": [service("key-auth"), service("basic-auth")]});
+    let text = document.to_string();
+    let node = Node::start(&[("database", "off"), ("declarative_config_string", &text)]);
+
+    assert_eq!(node.proxy.get("/key-auth?apikey=bobs-key").status, 200);
+    assert_eq!(node.proxy.get("/key-auth?apikey=******").status, 401);
+    let password = [("Authorization", "Basic YW5uYToqKioqKio=")];
+    let response = node.proxy.send("GET", "/basic-auth", &password, "");
+    assert_eq!(response.status, 401);
+
+    support::wait_for("both credentials have an alert", || {
+        let alerts = node.admin.get("/alerts").expect(200).to_string();
+        alerts.matches("of consumer 'anna' has no secret").count() == 2
+    });
+}

@@ -180,12 +180,7 @@ fn a_rejected_client_has_a_reason_that_an_operator_can_act_on() {
         .add("/consumers/anna/key-auth", json!({"key": "right"}));
 
     for (key, status, message, reason) in [
-        (
-            "wrong",
-            401,
-            "Unauthorized",
-            "the API key is unknown or has expired",
-        ),
+        ("wrong", 401, "Unauthorized", "the API key is unknown"),
         (
             "right",
             403,
@@ -198,5 +193,90 @@ fn a_rejected_client_has_a_reason_that_an_operator_can_act_on() {
         let recorded = || newest(&node, &format!("&status={status}"));
         support::wait_for("the request is recorded", || !recorded().is_null());
         assert_eq!(recorded()["reason"], reason);
+    }
+}
+
+/// Sends a request, and returns what `/requests` says about it.
+fn explained(node: &Node, path: &str, status: u16) -> Value {
+    let response = node.proxy.get(path);
+    assert_eq!(response.status, status, "{path}");
+    let id = response.header("X-Kong-Request-Id").expect("an ID");
+    let path = format!("/requests/{id}");
+    support::wait_for("the request is recorded", || node.admin.is_ok(&path));
+    node.admin.get(&path).expect(200)
+}
+
+#[test]
+fn an_expired_key_is_explained_with_its_consumer() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+
+    for plugin in ["key-auth", "key-auth-enc"] {
+        let row = json!({"name": plugin, "instance_name": "p"});
+        node.admin.add("/plugins", row);
+        let key = json!({"key": "brief", "ttl": 1});
+        node.admin.add(&format!("/consumers/anna/{plugin}"), key);
+        support::wait_for("the key expires", || {
+            node.proxy.responds_with(401, "/?apikey=brief")
+        });
+
+        let request = explained(&node, "/?apikey=brief", 401);
+        let reason = request["reason"].as_str().expect("a reason");
+        assert!(
+            reason.starts_with("the API key of consumer anna expired at 2"),
+            "{reason}"
+        );
+        assert_eq!(request["consumer"]["name"], "anna");
+        node.admin.delete("/plugins/p").expect(204);
+    }
+}
+
+#[test]
+fn a_rate_limit_is_explained_with_its_scope_limit_window_and_reset() {
+    let upstream = Upstream::start("ok");
+    let node = Node::with_route_to(&upstream, &[]);
+    let advanced = json!({"limit": [50, 1], "window_size": [60, 31_536_000],
+        "window_type": "fixed"});
+
+    for (parent, name, config, expected) in [
+        (
+            "/services/s",
+            "rate-limiting",
+            json!({"year": 1}),
+            "the service limit of 1 per year is reached; it resets at 2",
+        ),
+        (
+            "",
+            "rate-limiting-advanced",
+            advanced,
+            "the global limit of 1 per 31536000 s is reached; it resets at 2",
+        ),
+    ] {
+        let plugin = json!({"name": name, "instance_name": "p", "config": config});
+        node.admin.add(&format!("{parent}/plugins"), plugin);
+        node.proxy.get("/").expect(200);
+
+        let request = explained(&node, "/", 429);
+        let reason = request["reason"].as_str().expect("a reason");
+        assert!(reason.starts_with(expected), "{reason}");
+        let message = &node.proxy.get("/").expect(429)["message"];
+        assert_eq!(message, "API rate limit exceeded");
+        node.admin.delete("/plugins/p").expect(204);
+    }
+}
+
+#[test]
+fn all_attempts_are_listed_or_counted() {
+    let node = Node::with_route_to(&Upstream::start("ok"), &[]);
+    let [closed] = free_ports();
+    for (retries, listed, is_counted) in [(5, 6, false), (19, 16, true)] {
+        let service = json!({"url": format!("http://{closed}"), "retries": retries});
+        node.admin.patch("/services/s", service).expect(200);
+
+        let request = explained(&node, "/", 502);
+        assert_eq!(request["attempts"].as_array().map(Vec::len), Some(listed));
+        let reason = request["reason"].as_str().expect("a reason");
+        assert_eq!(reason.ends_with("(after 20 attempts)"), is_counted);
     }
 }

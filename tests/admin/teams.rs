@@ -57,14 +57,40 @@ const PEOPLE: [Person; 6] = [
 ];
 
 pub struct Installation {
+    /// The node that users and clients talk to.
     pub node: Node,
+    /// Is set if that node is a follower.
+    _member: Option<Node>,
     _upstream: Upstream,
 }
 
 impl Installation {
     /// The tokens are the names of the users. `root` is a super-admin.
     pub fn start() -> Self {
-        let (node, upstream) = (Node::start(&[]), Upstream::start("hello"));
+        Self::set_up(Node::start(&[]))
+    }
+
+    /// The same, but everybody uses a follower.
+    fn behind_follower() -> Self {
+        const SECRET: (&str, &str) = (
+            "cluster_follower_secret",
+            "5d1f0c7a9be34826a0f7c3d94e61b8527c09ad3e",
+        );
+        let [address] = support::free_ports();
+        let address = address.to_string();
+        let member = Self::set_up(Node::start(&[("cluster_listen", &address), SECRET]));
+
+        let follower = Node::start(&[("cluster_follow", &address), SECRET]);
+        wait_for("the follower is ready", || follower.proxy.is_ok("/shop"));
+        Self {
+            node: follower,
+            _member: Some(member.node),
+            _upstream: member._upstream,
+        }
+    }
+
+    fn set_up(node: Node) -> Self {
+        let upstream = Upstream::start("hello");
         let admin = &node.admin;
         for team in TEAMS {
             let tags = [team];
@@ -94,6 +120,7 @@ impl Installation {
 
         let this = Self {
             node,
+            _member: None,
             _upstream: upstream,
         };
         for Person { name, roles, .. } in PEOPLE {
@@ -139,10 +166,7 @@ fn assert_names_only(person: &Person, text: &str) {
     }
 }
 
-#[test]
-#[ignore = "slow"]
-fn users_see_the_changes_of_their_own_entities() {
-    let gateway = Installation::start();
+fn users_see_the_changes_of_their_own_entities(gateway: &Installation) {
     let requests = TEAMS.map(|team| {
         json!({"method": "PATCH", "path": format!("/services/{team}"), "body": {"retries": 1}})
     });
@@ -201,10 +225,7 @@ fn users_see_the_changes_of_their_own_entities() {
     assert_eq!(paged, all.map(|own| own["id"].clone()).collect::<Vec<_>>());
 }
 
-#[test]
-#[ignore = "slow"]
-fn users_revert_the_changes_of_their_own_entities() {
-    let gateway = Installation::start();
+fn users_revert_the_changes_of_their_own_entities(gateway: &Installation) {
     for person in &PEOPLE {
         for team in TEAMS {
             gateway.patch_service("root", team, json!({"retries": 1}));
@@ -220,10 +241,7 @@ fn users_revert_the_changes_of_their_own_entities() {
     }
 }
 
-#[test]
-#[ignore = "slow"]
-fn a_team_restores_what_it_has_deleted_but_nothing_of_others() {
-    let gateway = Installation::start();
+fn a_team_restores_what_it_has_deleted_but_nothing_of_others(gateway: &Installation) {
     let (root, tom) = (gateway.user("root"), gateway.user("tom"));
     let requests = ["shop", "payroll"]
         .map(|team| json!({"method": "DELETE", "path": format!("/consumers/{team}-app")}));
@@ -243,10 +261,7 @@ fn a_team_restores_what_it_has_deleted_but_nothing_of_others() {
         .expect(404);
 }
 
-#[test]
-#[ignore = "slow"]
-fn undo_reverts_the_callers_own_change() {
-    let gateway = Installation::start();
+fn undo_reverts_the_callers_own_change(gateway: &Installation) {
     let root = gateway.user("root");
     for person in &PEOPLE {
         let (name, may_change) = (person.name, !person.changes.is_empty());
@@ -277,10 +292,7 @@ fn undo_reverts_the_callers_own_change() {
     assert!(!local.success && local.stderr.contains("lena"), "{local:?}");
 }
 
-#[test]
-#[ignore = "slow"]
-fn a_revert_that_gives_access_needs_force_without_a_terminal() {
-    let gateway = Installation::start();
+fn a_revert_that_gives_access_needs_force_without_a_terminal(gateway: &Installation) {
     let (root, key) = (gateway.user("root"), "/key-auths/the-key-of-the-shop-app");
     for person in PEOPLE.iter().filter(|person| !person.changes.is_empty()) {
         let name = person.name;
@@ -304,10 +316,7 @@ fn a_revert_that_gives_access_needs_force_without_a_terminal() {
     }
 }
 
-#[test]
-#[ignore = "slow"]
-fn users_explain_their_own_routes() {
-    let gateway = Installation::start();
+fn users_explain_their_own_routes(gateway: &Installation) {
     let root = gateway.user("root");
     let limit = json!({"name": "rate-limiting", "config": {"minute": 5}});
     root.send("POST", "/consumers/payroll-app/plugins", limit)
@@ -341,10 +350,8 @@ fn users_explain_their_own_routes() {
     }
 }
 
-#[test]
-#[ignore = "slow"]
-fn a_team_finds_the_cause_of_its_failing_route_and_undoes_it() {
-    let (gateway, folder) = (Installation::start(), Folder::create());
+fn a_team_finds_the_cause_of_its_failing_route_and_undoes_it(gateway: &Installation) {
+    let folder = Folder::create();
     gateway.node.proxy.get("/shop").expect(200);
     let dump = gateway.run("tom", &["config", "dump", "--select-tag", "shop", "--json"]);
     let mut document: Value = serde_json::from_str(&dump.stdout).expect("a dump");
@@ -382,10 +389,7 @@ fn a_team_finds_the_cause_of_its_failing_route_and_undoes_it() {
     gateway.node.proxy.get("/shop").expect(200);
 }
 
-#[test]
-#[ignore = "slow"]
-fn a_team_role_adds_to_the_other_roles() {
-    let gateway = Installation::start();
+fn a_team_role_adds_to_the_other_roles(gateway: &Installation) {
     let root = gateway.user("root");
     let keys = gateway.get("vic", "/key-auths")["data"].take();
     let keys = keys.as_array().expect("a list").iter();
@@ -418,10 +422,7 @@ fn a_team_role_adds_to_the_other_roles() {
     assert_eq!(patch.status, 403);
 }
 
-#[test]
-#[ignore = "slow"]
-fn a_team_is_told_why_it_may_not_create_an_entity() {
-    let gateway = Installation::start();
+fn a_team_is_told_why_it_may_not_create_an_entity(gateway: &Installation) {
     for (path, body, advice) in [
         ("/services", json!({"host": "a.test"}), "the tag 'shop'"),
         (
@@ -434,3 +435,111 @@ fn a_team_is_told_why_it_may_not_create_an_entity() {
         assert!(refused.to_string().contains(advice), "{refused}");
     }
 }
+
+fn users_list_the_requests_to_their_own_routes(gateway: &Installation) {
+    let root = gateway.user("root");
+    root.send("POST", "/plugins", json!({"name": "key-auth"}))
+        .expect(201);
+    for team in TEAMS {
+        let path = format!("/{team}?apikey=wrong");
+        wait_for("keys are needed", || {
+            gateway.node.proxy.responds_with(401, &path)
+        });
+    }
+
+    for person in &PEOPLE {
+        let printed = gateway.run(person.name, &["requests", "--status", "401"]);
+        assert_names_only(person, &printed.stdout);
+        for team in person.reads {
+            assert!(printed.stdout.contains(&format!("/{team}")), "{printed:?}");
+        }
+
+        let other = gateway.run(person.name, &["requests", "--route", "payroll-route"]);
+        assert_eq!(other.success, person.reads.contains(&"payroll"));
+    }
+}
+
+fn users_read_their_own_quotas_and_operators_reset_them(gateway: &Installation) {
+    let root = gateway.user("root");
+    let olga = json!({"name": "olga", "user_token": "olga", "roles": "operator"});
+    root.send("POST", "/rbac/users", olga).expect(201);
+    for team in TEAMS {
+        let limit = json!({"name": "rate-limiting", "config": {"year": 5}});
+        root.send("POST", &format!("/services/{team}/plugins"), limit)
+            .expect(201);
+    }
+
+    for person in &PEOPLE {
+        let printed = gateway.run(person.name, &["quotas", "shop-app"]);
+        assert!(printed.stdout.contains("service shop"), "{printed:?}");
+        assert_names_only(person, &printed.stdout);
+
+        let reset = gateway.run(person.name, &["quotas", "shop-app", "--reset"]);
+        assert_eq!(reset.success, person.changes == TEAMS, "{}", person.name);
+    }
+
+    let last_change = gateway.last_change();
+    gateway
+        .user("olga")
+        .send("DELETE", "/consumers/shop-app/quotas", Value::Null)
+        .expect(204);
+    assert_eq!(gateway.last_change(), last_change);
+}
+
+fn only_users_who_see_a_key_get_its_digest_after_it_has_expired(gateway: &Installation) {
+    for team in TEAMS {
+        let (path, key) = (format!("/consumers/{team}-app/key-auth"), json!({"ttl": 1}));
+        gateway.user("root").send("POST", &path, key).expect(201);
+    }
+    wait_for("the keys expire", || {
+        gateway.get("root", "/expired-keys")["data"][2].is_object()
+    });
+
+    for person in &PEOPLE {
+        let keys = gateway.get(person.name, "/expired-keys")["data"].take();
+        let keys = keys.as_array().expect("a list");
+        let digests = keys.iter().filter(|key| key["digest"].is_string());
+        assert_eq!(keys.len(), person.reads.len(), "{}", person.name);
+        assert_eq!(digests.count(), person.changes.len(), "{}", person.name);
+    }
+}
+
+/// Declares a test for each of these functions, on a node and through a follower.
+macro_rules! check {
+    ($($name:ident),+ $(,)?) => {
+        mod on_a_node {
+            $(
+                #[test]
+                #[ignore = "slow"]
+                fn $name() {
+                    super::$name(&super::Installation::start());
+                }
+            )+
+        }
+
+        mod long {
+            $(
+                #[test]
+                #[ignore = "takes minutes"]
+                fn $name() {
+                    super::$name(&super::Installation::behind_follower());
+                }
+            )+
+        }
+    };
+}
+
+check!(
+    users_see_the_changes_of_their_own_entities,
+    users_revert_the_changes_of_their_own_entities,
+    a_team_restores_what_it_has_deleted_but_nothing_of_others,
+    undo_reverts_the_callers_own_change,
+    a_revert_that_gives_access_needs_force_without_a_terminal,
+    users_explain_their_own_routes,
+    a_team_finds_the_cause_of_its_failing_route_and_undoes_it,
+    a_team_role_adds_to_the_other_roles,
+    a_team_is_told_why_it_may_not_create_an_entity,
+    users_list_the_requests_to_their_own_routes,
+    users_read_their_own_quotas_and_operators_reset_them,
+    only_users_who_see_a_key_get_its_digest_after_it_has_expired,
+);

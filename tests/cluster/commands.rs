@@ -313,3 +313,12 @@ fn the_status_names_nodes_that_are_draining() {
         !shown.success && shown.stdout.matches("draining").count() == 1
     });
 }
+
+#[test]
+fn the_status_of_a_cluster_can_be_read_from_another_machine() {
+    let cluster = Cluster::start(1);
+    let (node, address) = (&cluster.nodes[0], cluster.nodes[0].admin.to_string());
+
+    let shown = support::troop(&["cluster", "status", "--json", "--address", &address], &[]);
+    assert!(shown.stdout.contains(&node.id()), "{shown:?}");
+}

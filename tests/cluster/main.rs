@@ -12,6 +12,7 @@ mod chaos;
 mod closed;
 mod commands;
 mod conditions;
+mod consumer_quotas;
 mod deletions;
 mod first_user;
 mod followers;

@@ -8,6 +8,7 @@ pub mod change;
 pub mod condition;
 mod delete;
 pub mod error;
+pub mod expired;
 mod fields;
 pub mod history;
 mod invariants;

@@ -9,6 +9,7 @@ use schema::{EntitySchema, Object, Value, json};
 use troop_base::flat_map::{FlatMap, Keyed};
 use uuid::Uuid;
 
+use super::expired::ExpiredKeys;
 use super::fields::{IndexedFields, ValuePosition};
 use super::row_index::RowIndex;
 use super::sorted_rows::SortedRows;
@@ -30,6 +31,7 @@ pub(super) struct EntityTable {
     pub tags: OrdSet<(Arc<str>, Uuid)>,
     /// (expiry, ID) of expiring rows.
     pub ends: OrdSet<(u64, Uuid)>,
+    expired: ExpiredKeys,
 }
 
 /// A row by the values of its `cache_key`.
@@ -66,6 +68,7 @@ impl EntityTable {
                 .collect(),
             tags: OrdSet::new(),
             ends: OrdSet::new(),
+            expired: ExpiredKeys::default(),
         }
     }
 
@@ -85,6 +88,14 @@ impl EntityTable {
     pub fn find(&self, field: &str, value: &str) -> Option<&Arc<Row>> {
         let (_, index) = self.unique.iter().find(|(name, _)| *name == field)?;
         index.get(value).filter(|row| !row.expired())
+    }
+
+    /// The row of an API key that has expired, even if it was deleted since.
+    pub fn find_expired_key(&self, key: &str) -> Option<&Arc<Row>> {
+        let mut indexes = self.unique.iter();
+        let stored = indexes.find_map(|(_, index)| index.get(key));
+        let found = stored.or_else(|| self.expired.get(key));
+        found.filter(|row| row.expired())
     }
 
     /// The row with the same `cache_key` values as `body`.
@@ -284,6 +295,7 @@ impl EntityTable {
             self.ends.remove(&(end, *id));
         }
         drop(fields);
+        self.expired.note_deleted(&row);
         Some(row)
     }
 }

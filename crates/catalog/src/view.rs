@@ -22,6 +22,12 @@ impl ConfigView for Catalog {
         self.find(entity, field, value)?.typed_any()
     }
 
+    fn find_expired_key(&self, entity: &'static str, key: &str) -> Option<(Uuid, u64)> {
+        let row = self.table(entity)?.find_expired_key(key)?;
+        let (_, consumer) = row.parents().into_iter().next()?;
+        Some((consumer, row.expires()?))
+    }
+
     fn get_any(&self, entity: &'static str, id: Uuid) -> Option<Arc<dyn Any + Send + Sync>> {
         self.get(entity, &id)?.typed_any()
     }

@@ -268,6 +268,8 @@ pub enum Command {
     Alerts(Box<super::troubleshooting::AlertsOptions>),
     /// List recent requests that have failed or were rejected, and why.
     Requests(Box<super::troubleshooting::RequestsOptions>),
+    /// Show or reset what a consumer has used of its rate limits.
+    Quotas(Box<super::troubleshooting::QuotasOptions>),
     /// List the changes of the configuration, newest first.
     #[command(args_conflicts_with_subcommands = true)]
     Changes {
@@ -684,7 +686,7 @@ pub enum ClusterCommand {
         #[arg(long)]
         json: bool,
         #[command(flatten)]
-        location: NodeLocation,
+        node: NodeAccess,
     },
     /// Make a node that is cut off from its cluster serve the configuration that it has, which may
     /// be outdated. Use this if the other nodes are gone for good. On a new node, this starts a

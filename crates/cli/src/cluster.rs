@@ -15,7 +15,8 @@ use serde_json::Value;
 use troop_settings::Settings;
 use troop_settings::followers::FollowerRights;
 
-use super::args::{AuthorityStep, ClusterCommand, NodeLocation};
+use super::args::{AuthorityStep, ClusterCommand, NodeAccess, NodeLocation};
+use super::connection::NodeConnection;
 use super::output::print_json;
 use super::privileges::as_owner;
 use super::{
@@ -57,7 +58,7 @@ pub fn run(command: &ClusterCommand, name: Program) -> CommandResult {
             location,
         } => token(*read_only, location),
         ClusterCommand::Release { location } => release(location, name),
-        ClusterCommand::Status { json, location } => status(*json, location, name),
+        ClusterCommand::Status { json, node } => status(*json, node, name),
         ClusterCommand::Resume { location } => resume(location, name),
         ClusterCommand::Leave { location } => leave(location, name),
         ClusterCommand::Forget {
@@ -474,12 +475,22 @@ fn release(location: &NodeLocation, name: Program) -> CommandResult {
 }
 
 /// Succeeds if all known members are ready. Followers come and go, so they have no part in that.
-fn status(is_json: bool, location: &NodeLocation, name: Program) -> CommandResult {
-    let status = call(location, name, "GET", "/cluster/status?followers=all")?;
+fn status(is_json: bool, node: &NodeAccess, name: Program) -> CommandResult {
+    // Probes run this command, so decK's variables must not send it to another node.
+    let is_remote = node.address.is_some() || node.remote_option().is_some();
+    let remote = is_remote
+        .then(|| NodeConnection::open(node, name))
+        .transpose()?;
+    let get = |path: &str| match &remote {
+        Some(remote) => remote.call("GET", path, "")?.json(&format!("GET {path}")),
+        None => call(&node.location, name, "GET", path),
+    };
+
+    let status = get("/cluster/status?followers=all")?;
     let mut nodes = status["nodes"].as_array().cloned().unwrap_or_default();
     // only each node itself knows this; a node that is still joining can't ask the others
     let reports = match status.get("accepts_writes") {
-        Some(_) => call(location, name, "GET", "/cluster/nodes"),
+        Some(_) => get("/cluster/nodes"),
         None => Ok(Value::Null),
     };
     let reports = reports.unwrap_or_else(|error| {

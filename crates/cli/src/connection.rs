@@ -71,6 +71,19 @@ pub struct RemoteAddress {
     headers: String,
 }
 
+impl NodeAccess {
+    /// The first option on the command line that only applies with an address.
+    pub fn remote_option(&self) -> Option<&'static str> {
+        let options = [
+            ("--token", self.token.is_some()),
+            ("--admin-header", !self.admin_headers.is_empty()),
+            ("--headers", !self.listed_headers.is_empty()),
+            ("--timeout", self.timeout.is_some()),
+        ];
+        first_given(&options).or_else(|| tls_option(&self.tls))
+    }
+}
+
 impl NodeConnection {
     pub fn open(node: &NodeAccess, name: Program) -> anyhow::Result<Self> {
         let variable = std::env::var(ADDRESS_VARIABLE).ok();
@@ -83,13 +96,7 @@ impl NodeConnection {
         if let Some(url) = node.address.clone().or(variable) {
             return RemoteAddress::new(url, node).map(Self::Remote);
         }
-        let remote_options = [
-            ("--token", node.token.is_some()),
-            ("--admin-header", !node.admin_headers.is_empty()),
-            ("--headers", !node.listed_headers.is_empty()),
-            ("--timeout", node.timeout.is_some()),
-        ];
-        if let Some(option) = first_given(&remote_options).or_else(|| tls_option(&node.tls)) {
+        if let Some(option) = node.remote_option() {
             return fail(format!(
                 "{option} needs --address; leave it out to use the node in the data directory, \
                  with full rights"

@@ -168,6 +168,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
         Command::Config { command } => config::run(&command, name),
         Command::Explain(options) => explain::run(&options, name),
         Command::Alerts(options) => troubleshooting::alerts(&options, name),
+        Command::Quotas(options) => troubleshooting::quotas(&options, name),
         Command::Requests(options) => troubleshooting::requests(&options, name),
         Command::Hybrid { command } => hybrid::run(&command),
         Command::Kubernetes { command } => kubernetes::run(&command),

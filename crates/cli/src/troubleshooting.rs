@@ -1,4 +1,4 @@
-//! `alerts` and `requests`: what is failing, and why.
+//! `alerts`, `requests` and `quotas`: what is failing, and why.
 
 use std::process::ExitCode;
 
@@ -50,6 +50,21 @@ pub struct RequestsOptions {
     node: NodeAccess,
 }
 
+/// Options of `quotas`.
+#[derive(Debug, ClapArgs)]
+pub struct QuotasOptions {
+    /// The consumer's username or ID.
+    consumer: String,
+    /// Let the consumer start at zero in all of its limits and budgets, on all nodes.
+    #[arg(long, conflicts_with = "json")]
+    reset: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: NodeAccess,
+}
+
 pub fn alerts(options: &AlertsOptions, name: Program) -> CommandResult {
     let alerts = get(&options.node, "/alerts", name)?;
     if options.json {
@@ -94,6 +109,50 @@ pub fn requests(options: &RequestsOptions, name: Program) -> CommandResult {
         print_lines(&columns(&lines));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+pub fn quotas(options: &QuotasOptions, name: Program) -> CommandResult {
+    let consumer = &options.consumer;
+    let path = format!("/consumers/{}/quotas", escape(consumer));
+    if options.reset {
+        let response = NodeConnection::open(&options.node, name)?.call("DELETE", &path, "")?;
+        if response.status != 204 {
+            response.json(&format!("DELETE {path}"))?;
+        }
+        print_line(&format!("The quotas of {consumer} are reset."));
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let quotas = get(&options.node, &path, name)?;
+    if options.json {
+        print_json(&quotas);
+    } else if quotas["data"][0].is_null() {
+        print_error(&format!("no rate limit counts by the consumer {consumer}"));
+    } else {
+        let lines: Vec<_> = list(&quotas["data"]).map(quota_line).collect();
+        print_lines(&columns(&lines));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn quota_line(quota: &Value) -> Vec<String> {
+    let named = |field: &str| {
+        let entity = quota.get(field).filter(|entity| entity.is_object())?;
+        Some(format!("{field} {}", entity_name(entity)))
+    };
+    let [used, limit] = ["used", "limit"].map(|field| {
+        let number = quota[field].as_f64();
+        number.map_or_else(|| "?".to_owned(), |number| number.to_string())
+    });
+
+    let place = named("route").or_else(|| named("service"));
+    vec![
+        entity_name(&quota["plugin"]),
+        place.unwrap_or_else(|| "all routes".to_owned()),
+        named("node").unwrap_or_else(|| "all nodes".to_owned()),
+        format!("{used} of {limit} per {} s", quota["window"]),
+        format!("resets in {} s", quota["reset"]),
+    ]
 }
 
 fn path_of(options: &RequestsOptions) -> String {

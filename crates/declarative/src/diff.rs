@@ -12,7 +12,7 @@ use crate::secrets;
 
 /// By how many seconds a `ttl` must be longer than a row's lifetime to differ. The node's clock,
 /// which has set `created_at`, may differ from that of this machine.
-const TTL_TOLERANCE: u64 = 30;
+pub(crate) const TTL_TOLERANCE: u64 = 30;
 
 /// The tag that Troop's and Kong's plugin `acme` give to their certificates.
 const ACME_TAG: &str = "managed-by-acme";

@@ -4,6 +4,7 @@ pub mod deck;
 pub mod diff;
 pub mod dump;
 pub mod error;
+pub mod expired;
 mod export;
 mod flatten;
 mod generated;
@@ -63,6 +64,29 @@ pub struct Document {
 /// on `context`.
 pub fn parse(text: &str, context: &ValidationContext) -> Result<Document, DeclarativeError> {
     read(text, false, |value| load(value, context))
+}
+
+/// Like [`parse`], for the document that a node starts with. That must start despite hidden
+/// secrets, so these are replaced with values that nobody knows.
+pub fn parse_at_start(
+    text: &str,
+    context: &ValidationContext,
+) -> Result<Document, DeclarativeError> {
+    read(text, false, |value| {
+        let mut tree = Tree::read(load::document_of(value)?);
+        let mut warnings = Vec::new();
+        for item in &mut tree.items {
+            warnings.extend(secrets::disable_placeholders(
+                item.entity,
+                &mut item.input,
+                context,
+            ));
+        }
+
+        let mut document = load::load_tree(tree, context)?;
+        document.warnings.extend(warnings);
+        Ok(document)
+    })
 }
 
 /// Like [`parse`], for a document that is imported to a present configuration.

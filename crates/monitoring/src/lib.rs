@@ -9,6 +9,7 @@ pub mod log_level;
 pub mod metrics;
 mod model_usage;
 pub mod near_limit;
+pub mod quotas;
 pub mod requests;
 pub mod series;
 pub mod status;
@@ -34,6 +35,7 @@ pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     metrics::endpoints(table);
     model_usage::endpoints(table);
     near_limit::endpoints(table);
+    quotas::endpoints(table);
     requests::endpoints(table);
     series::endpoints(table);
     status::endpoints(table);

@@ -1,6 +1,7 @@
 //! `GET /requests`: recent requests that have failed or were rejected, with the reason, and a
 //! sample of all others.
 
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
 use schema::{EntitySchema, EntityType};
@@ -33,6 +34,7 @@ const PARAMETERS: &[Parameter] = &[
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.answer::<RequestsQuery>();
+    table.answer::<OwnRequestsQuery>();
     table
         .set("/requests", "GET", handler(list))
         .summary("Recent requests that have failed or were rejected, and why")
@@ -57,23 +59,58 @@ impl NodeQuery for RequestsQuery {
         true
     }
 
-    /// Keeps the newest requests of all followers together.
     fn combine(&self, responses: &mut [(NodeLabel, Vec<Value>)]) {
-        let mut all = Vec::new();
-        for (index, (_, requests)) in responses.iter_mut().enumerate() {
-            let objects = requests.drain(..).filter(Value::is_object);
-            all.extend(objects.map(|request| (index, request)));
-        }
-
-        all.sort_by(|(_, a), (_, b)| position_of(b).cmp(&position_of(a)));
-        for (index, request) in all.into_iter().take(self.0.size) {
-            responses[index].1.push(request);
-        }
+        keep_newest(responses, self.0.size);
     }
 
     fn respond(self, context: &AdminContext) -> Vec<Value> {
         let found = context.services.recent_requests.find(&self.0);
         found.iter().map(|request| describe(request)).collect()
+    }
+}
+
+/// Like [`RequestsQuery`], for a user whose role only includes some entities.
+#[derive(Serialize, Deserialize)]
+pub struct OwnRequestsQuery {
+    filter: RequestFilter,
+    /// The IDs of the routes and services whose requests the user may see.
+    entities: HashSet<Uuid>,
+}
+
+impl NodeQuery for OwnRequestsQuery {
+    const NAME: &'static str = "own requests";
+    type Response = Vec<Value>;
+
+    fn reaches_followers(&self) -> bool {
+        true
+    }
+
+    fn combine(&self, responses: &mut [(NodeLabel, Vec<Value>)]) {
+        keep_newest(responses, self.filter.size);
+    }
+
+    fn respond(mut self, context: &AdminContext) -> Vec<Value> {
+        let size = std::mem::replace(&mut self.filter.size, usize::MAX);
+        let found = context.services.recent_requests.find(&self.filter);
+        let own = found.iter().filter(|request| {
+            let mut ids = request.route.iter().chain(&request.service);
+            ids.any(|id| self.entities.contains(id))
+        });
+        own.take(size).map(|request| describe(request)).collect()
+    }
+}
+
+/// Keeps the newest requests of all followers together.
+fn keep_newest(responses: &mut [(NodeLabel, Vec<Value>)], size: usize) {
+    let mut all = Vec::new();
+    for (index, (_, requests)) in responses.iter_mut().enumerate() {
+        let objects = requests.drain(..).filter(Value::is_object);
+        all.extend(objects.map(|request| (index, request)));
+    }
+
+    all.sort_by(|(_, a), (_, b)| position_of(b).cmp(&position_of(a)));
+    for (index, request) in all.into_iter().take(size) {
+        responses[index].1.push(request);
     }
 }
 
@@ -114,9 +151,9 @@ async fn list(call: AdminRequest) -> AdminResult {
         before: call.query.get("offset").map(position).transpose()?,
         size: call.query.size()?,
     };
-    if !may_read_requests(&call, filter.route, filter.service) {
-        let message = "your role only includes some entities: add the parameter route or service \
-            with one of them";
+    let names_entity = filter.route.or(filter.service).is_some();
+    if names_entity && !may_read_requests(&call, filter.route, filter.service) {
+        let message = "your role doesn't include this route or service";
         return Err(AdminResponse::message(403, message));
     }
     let size = filter.size;
@@ -188,7 +225,17 @@ async fn find(
 ) -> Result<(Vec<Value>, Vec<String>), AdminResponse> {
     let _turn = all_nodes::turn().await?;
     let size = filter.size;
-    let all = all_nodes::ask(&call.context, RequestsQuery(filter)).await;
+    // The caller checks the entities that a filter names.
+    let is_specific = filter.id.is_some() || filter.route.or(filter.service).is_some();
+    let all = if is_limited(call) && !is_specific {
+        let kinds = [Route::entity(), Service::entity()];
+        let rows = kinds.iter().flat_map(|kind| call.catalog.rows(kind.name));
+        let entities = rows.map(|row| row.id).collect();
+        all_nodes::ask(&call.context, OwnRequestsQuery { filter, entities }).await
+    } else {
+        all_nodes::ask(&call.context, RequestsQuery(filter)).await
+    };
+
     let mut found = Vec::new();
     for (node, requests) in all.responses {
         for mut request in requests {
@@ -217,6 +264,9 @@ fn complete(call: &AdminRequest, request: &mut Value) {
         };
         let row = call.catalog.get(entity.name, &id);
         let name = row.and_then(|row| row.name());
+        if let (Some(name), Some(reason)) = (&name, request["reason"].as_str()) {
+            request["reason"] = reason.replace(&id.to_string(), name).into();
+        }
         request[field] = json!({"id": id, "name": name});
     }
     mark_unreachable(request);

@@ -130,7 +130,7 @@ pub fn read(settings: &Settings, schemas: &Schemas) -> Result<Option<ParsedDocum
         (None, Some(text)) => ("declarative_config_string".to_owned(), text.clone()),
         (None, None) => return Ok(None),
     };
-    let parse = |context: &ValidationContext| troop_declarative::parse(&text, context);
+    let parse = |context: &ValidationContext| troop_declarative::parse_at_start(&text, context);
     let document = match missing_plugins::load_without(schemas, Some(&text), parse) {
         Ok(document) => document,
         Err(error) => {

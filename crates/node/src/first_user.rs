@@ -7,7 +7,7 @@ use schema::{EntityType, Object, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use troop_admin_core::access::is_set_up;
-use troop_admin_core::access::roles::BuiltInRole;
+use troop_admin_core::access::roles::{BuiltInRole, missing_group_roles};
 use troop_admin_core::context::AdminContext;
 use troop_authority::{ChangeOrigin, ChangeSource, WriteConcern};
 use troop_catalog::{Catalog, Change};
@@ -54,6 +54,10 @@ impl FirstUser {
                 tracing::info!("the setting password is ignored: only members create users");
             }
             return;
+        }
+
+        for warning in missing_group_roles(settings, &context.catalog.load()) {
+            tracing::warn!("{warning}");
         }
 
         let Some(password) = settings.password.clone() else {

@@ -28,6 +28,7 @@ pub mod log_format;
 pub mod model_usage;
 pub mod panics;
 pub mod properties;
+pub mod quotas;
 pub mod registry;
 pub mod reply;
 pub mod summary;

@@ -3,6 +3,8 @@
 use schema::EntitySchema;
 use serde_json::Value;
 
+use crate::quotas::QuotaReader;
+
 /// See [`Plugin::PROPERTIES`](crate::Plugin::PROPERTIES). Start with [`PluginProperties::new`], and
 /// add what is true of the plugin: `PluginProperties::new().copyable()`.
 ///
@@ -17,6 +19,7 @@ pub struct PluginProperties {
     models: Option<fn(&Value) -> Vec<&Value>>,
     /// Only budgets for language models have this.
     limits_cost: Option<fn(&Value) -> bool>,
+    quota_reader: Option<QuotaReader>,
     serves_mcp: bool,
     serves_metrics: bool,
     why_not_read_only: Option<fn(&Value) -> Option<&'static str>>,
@@ -44,6 +47,7 @@ impl PluginProperties {
             has_origin_patterns: false,
             models: None,
             limits_cost: None,
+            quota_reader: None,
             serves_mcp: false,
             serves_metrics: false,
             why_not_read_only: None,
@@ -112,6 +116,13 @@ impl PluginProperties {
         self
     }
 
+    /// For bundled rate limits: `GET /consumers/{consumer}/quotas` lists what `reader` returns.
+    #[doc(hidden)]
+    pub const fn with_quotas(mut self, reader: QuotaReader) -> Self {
+        self.quota_reader = Some(reader);
+        self
+    }
+
     /// The plugin makes its routes MCP servers, and its tags add their tools to MCP listeners.
     pub const fn serving_mcp(mut self) -> Self {
         self.serves_mcp = true;
@@ -175,6 +186,12 @@ impl PluginProperties {
     /// Whether a valid configuration limits what language models cost.
     pub fn limits_cost(&self, config: &Value) -> bool {
         self.limits_cost.is_some_and(|limits| limits(config))
+    }
+
+    /// See [`Self::with_quotas`].
+    #[doc(hidden)]
+    pub fn quota_reader(&self) -> Option<QuotaReader> {
+        self.quota_reader
     }
 
     /// See [`Self::serving_mcp`].

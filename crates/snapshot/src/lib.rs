@@ -306,6 +306,10 @@ impl ConfigView for Snapshot {
         self.catalog.find_any(entity, field, value)
     }
 
+    fn find_expired_key(&self, entity: &'static str, key: &str) -> Option<(Uuid, u64)> {
+        self.catalog.find_expired_key(entity, key)
+    }
+
     fn get_any(&self, entity: &'static str, id: Uuid) -> Option<Arc<dyn Any + Send + Sync>> {
         self.catalog.get_any(entity, id)
     }

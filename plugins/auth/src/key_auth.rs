@@ -83,6 +83,10 @@ impl ApiKeyCredential for KeyAuthCredential {
         x.configuration.find("key", key)
     }
 
+    fn find_expired(x: &Exchange, key: &str) -> Option<(Uuid, u64)> {
+        x.configuration.find_expired_key(Self::entity().name, key)
+    }
+
     fn ids(&self) -> (Uuid, Uuid) {
         (self.id, self.consumer.id)
     }

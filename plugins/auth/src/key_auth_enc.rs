@@ -140,6 +140,11 @@ impl ApiKeyCredential for KeyAuthEncCredential {
         x.configuration.find("key", &hash(key))
     }
 
+    fn find_expired(x: &Exchange, key: &str) -> Option<(Uuid, u64)> {
+        x.configuration
+            .find_expired_key(Self::entity().name, &hash(key))
+    }
+
     fn ids(&self) -> (Uuid, Uuid) {
         (self.id, self.consumer.id)
     }

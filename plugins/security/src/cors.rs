@@ -22,6 +22,9 @@
 //! - A host name, such as `app.example.com`
 //! - A regular expression, such as `https://.*\.example\.com`. It must match the whole origin.
 //!
+//! If a route has `methods`, include `OPTIONS`. Otherwise, preflight requests don't match the
+//! route, and get 404.
+//!
 //! # Scope
 //! Global, service or route.
 //!

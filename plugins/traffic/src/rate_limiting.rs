@@ -30,7 +30,8 @@
 //!
 //! # Counting
 //! Windows are fixed and follow the UTC calendar. Rejected requests don't count, except with the
-//! `redis` policy and no `sync_rate`. Changing a limit doesn't reset its counters.
+//! `redis` policy and no `sync_rate`. Changing a limit doesn't reset its counters, but you can
+//! [read and reset a consumer's](../reference/traffic.md#quotas).
 //!
 //! Requests are counted per consumer, or per client IP address if there is no consumer. To count by
 //! something else, set `limit_by`. Requests that lack it are also counted by IP address.
@@ -93,20 +94,21 @@ use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use troop_kit::limits::headers::LimitHeaderWriter;
-use troop_kit::limits::rejection;
 use troop_kit::limits::shared::{ClusterLimits, OwnerTimeout};
 use troop_kit::limits::store::CounterStore;
 use troop_kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
+use troop_kit::limits::{reasons, rejection, resets};
 use troop_model::grouped;
 use troop_plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
+use troop_plugin::quotas::{CountedConsumer, QuotaUse, QuotaUses};
 use troop_plugin::{
-    Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Services,
+    Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Services,
 };
 use troop_runtime::services::counters::{Moment, Period, Periods, TakeResult};
 use troop_runtime::services::redis::{self, RedisConfig};
-use troop_runtime::services::redis_counters::{FirstRequest, RedisCounter, count, taken};
+use troop_runtime::services::redis_counters::{FirstRequest, RedisCounter, count, read, taken};
 
 /// Longer `sync_rate`s are reduced to this.
 const MAX_SYNC_RATE: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -136,6 +138,8 @@ pub struct RateLimiting {
     state: RequestState<Usage>,
     scope: CounterScope,
     store: CounterStore,
+    /// See [`reasons::scope_of`].
+    scope_name: String,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -200,7 +204,7 @@ impl Plugin for RateLimiting {
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const PURPOSE: Purpose = Purpose::RateLimit;
     const LIMITS: Option<fn(&Object) -> RequestLimits> = Some(request_limits);
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().with_quotas(quotas);
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {
@@ -252,6 +256,7 @@ impl Plugin for RateLimiting {
             state: RequestState::new(env.id),
             scope: CounterScope::of(Self::NAME, env),
             store,
+            scope_name: reasons::scope_of(env),
         })
     }
 
@@ -273,7 +278,9 @@ impl Plugin for RateLimiting {
             }
             return Ok(());
         }
-        let mut reply = rejection(self.config.error_code, self.config.error_message.as_deref());
+
+        let reply = rejection(self.config.error_code, self.config.error_message.as_deref());
+        let mut reply = reply.because(self.reason(usage.tightest, now));
         if !self.config.hide_client_headers {
             usage.set_headers(
                 &self.limits,
@@ -314,9 +321,44 @@ impl RateLimiting {
                 .as_deref()
                 .is_some_and(|path| path == x.path)
                 .then_some(Identifier::Text(&x.path)),
-            _ => return limits::consumer(x),
+            _ => return resets::counted_client(x),
         };
         found.unwrap_or_else(|| limits::address(x))
+    }
+
+    /// Why a request is rejected whose window of this period has nothing left.
+    fn reason(&self, period: Period, now: Moment) -> String {
+        let limit = self.limits[period as usize].unwrap_or_default();
+        reasons::limit_reached(&self.scope_name, limit, period.name(), now.end(period))
+    }
+
+    /// The count of a window. `None` if its counter is unavailable.
+    async fn used(
+        &self,
+        identifier: &Identifier<'_>,
+        of: (Period, f64),
+        now: Moment,
+    ) -> Option<i64> {
+        let (period, key) = (of.0, self.scope.key(identifier, ""));
+        match &self.store {
+            CounterStore::Local(counters) => Some(counters.read(key, now)[period as usize]),
+            CounterStore::Cluster(services) => {
+                let Some(quota) = services.quota.get() else {
+                    return Some(services.counters.read(key, now)[period as usize]);
+                };
+                let limits = ClusterLimits {
+                    scope: &self.scope,
+                    identifier,
+                    name: "",
+                };
+                limits.used(&**quota, of, now).await
+            }
+            CounterStore::Redis { redis, .. } => {
+                let windows = self.windows(identifier, now);
+                let window = windows.iter().filter(|window| window.period == period);
+                read(&**redis, window).await.ok()?.pop()
+            }
+        }
     }
 
     /// Counts a request, unless a limit is reached.
@@ -402,6 +444,31 @@ impl RateLimiting {
             now,
         )
     }
+}
+
+fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment) -> QuotaUses<'a> {
+    Box::pin(async move {
+        let plugin = instance.plugin::<RateLimiting>().filter(|plugin| {
+            LimitedClient::named(plugin.config.limit_by.as_deref()) == LimitedClient::Consumer
+        });
+        let Some(plugin) = plugin else {
+            return Vec::new();
+        };
+
+        let identifier = Identifier::Id(resets::counted_id(consumer.configuration, consumer.id));
+        let mut quotas = Vec::new();
+        for (period, limit) in Period::ALL.into_iter().zip(plugin.limits) {
+            let Some(limit) = limit else { continue };
+            let used = plugin.used(&identifier, (period, limit), now).await;
+            quotas.push(QuotaUse {
+                window: period.seconds(),
+                limit,
+                used: used.map(|used| used as f64),
+                reset: (now.end(period).0 - now.0).div_ceil(1000),
+            });
+        }
+        quotas
+    })
 }
 
 /// The remaining requests in each window.

@@ -484,7 +484,7 @@ impl ResponseRateLimiting {
         match (self.config.limit_by.as_deref(), &x.authenticated.credential) {
             (Some("credential"), Some(credential)) => Identifier::Text(&credential.id),
             (Some("credential" | "ip"), _) => limits::address(x),
-            _ => limits::consumer(x),
+            _ => limits::resets::counted_client(x),
         }
     }
 }

@@ -606,3 +606,33 @@ fn an_installation_that_has_accepted_the_loss_goes_on_without_the_provider() {
     node.admin.get("/services").expect(200);
     assert!(node.log().contains("unless this loss is accepted"));
 }
+
+#[test]
+fn a_refused_scope_is_pointed_out() {
+    let provider = provider_with(&["default:admin"]);
+    let gateway = Gateway::start(&provider, json!({}));
+    provider.state().failing = Some(("/token", "not_allowed"));
+
+    let refused = gateway.finish(&gateway.begin()).expect(401);
+    assert!(refused["hint"].to_string().contains("offline_access"));
+    wait_for("the log has the code", || {
+        gateway.node.log().contains("not_allowed")
+    });
+}
+
+#[test]
+fn a_missing_role_in_group_roles_gets_a_warning() {
+    const WARNING: &str = "the role 'viewers', which doesn't exist";
+    let provider = provider_with(&[]);
+    let options = json!({"group_roles": {"staff": ["viewers", "viewer"]}});
+    let gateway = Gateway::start(&provider, options.clone());
+    wait_for("the start warns", || gateway.node.log().contains(WARNING));
+
+    let checked = gateway.node.check(&[
+        ("admin_gui_auth", "openid-connect"),
+        ("admin_gui_auth_conf", &auth_conf(&provider.url(), options)),
+    ]);
+    assert!(checked.success, "{checked:?}");
+    assert!(checked.stderr.contains(WARNING), "{checked:?}");
+    assert!(!checked.stderr.contains("'viewer'"), "{checked:?}");
+}

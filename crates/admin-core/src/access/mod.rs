@@ -662,13 +662,14 @@ impl ChangeGuard for AdminUser {
 }
 
 /// Endpoints besides those of entities that only show and change what the user may.
-const GENERAL: [&str; 15] = [
+const GENERAL: [&str; 16] = [
     "",
     "alerts",
     "batch",
     "changes",
     "config",
     "endpoints",
+    "expired-keys",
     "explain",
     "openapi.json",
     "reachability",

@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use schema::EntityType;
 use troop_catalog::{Catalog, Row};
 use troop_model::{RBAC_ACTIONS, RbacRole, RbacRoleEndpoint, RbacRoleEntity, RbacUserRole};
+use troop_settings::Settings;
 use uuid::Uuid;
 
 use crate::access::permissions::AdminPermissions;
@@ -111,6 +112,7 @@ static BUILT_IN: LazyLock<[BuiltInRole; 5]> = LazyLock::new(|| {
                 ("/consumers", READ, false),
                 ("/consumers/*", READ, false),
                 ("/consumers/*/access", READ, false),
+                ("/consumers/*/quotas", &["read", "delete"], false),
                 ("/consumers/*/plugins", ALL, false),
                 ("/consumers/*/plugins/*", ALL, false),
                 ("/consumer_groups", READ, false),
@@ -247,6 +249,28 @@ pub fn id_by_name(catalog: &Catalog, name: &str) -> Option<Uuid> {
     let built_in = BuiltInRole::find_in(catalog, name).filter(|role| role.name == name);
     let custom = || Some(catalog.find(RbacRole::entity().name, "name", name)?.id);
     built_in.map(|role| role.id).or_else(custom)
+}
+
+/// A warning for each role in `group_roles` that doesn't exist.
+pub fn missing_group_roles(settings: &Settings, catalog: &Catalog) -> Vec<String> {
+    let sign_in = settings.sign_in().ok().flatten();
+    let mut warnings = Vec::new();
+    for (group, roles) in sign_in
+        .into_iter()
+        .filter_map(|own| own.group_roles)
+        .flatten()
+    {
+        let missing = roles
+            .iter()
+            .filter(|role| id_by_name(catalog, role).is_none());
+        warnings.extend(missing.map(|role| {
+            format!(
+                "admin_gui_auth_conf: group_roles gives the group '{group}' the role '{role}', \
+                 which doesn't exist; create it, or correct its name"
+            )
+        }));
+    }
+    warnings
 }
 
 /// The name of the role with this ID.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use schema::EntityType;
-use troop_catalog::{Catalog, Edit, Plan, WriteError};
+use troop_catalog::{Catalog, Edit, Plan, Row, WriteError};
 use troop_model::{RbacRole, RbacRoleEntity, RbacUser};
 use troop_plugin::entities::ENTITIES;
 use uuid::Uuid;
@@ -64,6 +64,13 @@ impl AdminUser {
             Arc::new(visible.edited(&edits))
         });
         merged.await.map_err(|_| AdminResponse::unexpected())
+    }
+
+    /// Whether the user sees the secrets of those rows of `entity` that belong to `parent`. A
+    /// viewer only does for their own teams.
+    pub fn sees_secrets_below(&self, parent: &Row, entity: &str, catalog: &Catalog) -> bool {
+        let is_own = |team: &Arc<Self>| team.sees(entity) && team.may_read_row(parent, catalog);
+        self.sees_secrets() || self.team.as_ref().is_some_and(is_own)
     }
 
     /// Enough of [`AdminUser::visible`] to find what the path of a change names. A batch needs this

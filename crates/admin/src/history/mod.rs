@@ -4,6 +4,7 @@
 //! replaced or deleted because others know them.
 
 pub mod copy;
+mod expired;
 mod fold;
 pub mod list;
 pub mod lookback;
@@ -87,6 +88,9 @@ pub fn endpoints(table: &mut EndpointTable) {
         .summary("Revert a change")
         .parameters(&[ONLY])
         .for_operators();
+    table
+        .set("/expired-keys", "GET", handler(expired::list))
+        .summary("API keys that have expired, which a sync doesn't create again");
     table.make_transactional("/changes/{change}/revert");
 }
 

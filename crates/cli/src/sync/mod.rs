@@ -2,6 +2,7 @@
 
 mod apply;
 mod changes;
+mod expired;
 mod fields;
 mod files;
 mod options;
@@ -221,6 +222,7 @@ impl ConfiguredNode {
         })?;
         file.ignore_unmanaged();
         file.ignore_certificates_of_acme(&self.catalog);
+        expired::ignore(&mut file, self)?;
         let moved = troop_declarative::import::moved_passwords(&self.catalog, &file.rows);
         file.warnings.extend(moved);
         let mut rows = file.rows.iter();

@@ -7,6 +7,10 @@ use schema::{EntitySchema, Object, RecordSchema, ValidationContext, Value, Viola
 use troop_catalog::Row;
 use troop_runtime::services::redact::REDACTED;
 use troop_runtime::services::secret_fields::{self, HIDDEN};
+use uuid::Uuid;
+
+/// Marks the entities that [`disable_placeholders`] has changed, for an alert.
+pub const MISSING_SECRET_TAG: &str = "troop-missing-secret";
 
 const PLACEHOLDER_ERROR: &str = "has the placeholder of a hidden secret, as in a viewer's dump; \
     write the secret itself";
@@ -106,6 +110,66 @@ pub fn placeholder_errors(
         errors.set(&path, PLACEHOLDER_ERROR.into());
     }
     errors
+}
+
+/// Replaces each secret that is nothing but a placeholder with a random value, and tags the entity.
+/// Returns a warning if there was such a secret. A placeholder inside of a text, such as a header
+/// that a plugin adds, lets nobody in, and stays.
+pub fn disable_placeholders(
+    entity: &EntitySchema,
+    input: &mut Object,
+    context: &ValidationContext,
+) -> Option<String> {
+    let errors = placeholder_errors(entity, input, None, context);
+    if errors.is_empty() {
+        return None;
+    }
+
+    let mut probe = input.clone();
+    probe.values_mut().for_each(replace_placeholders);
+    hide(entity, config_schema(entity, input, context), &mut probe);
+    let mut is_changed = false;
+    for (name, value) in input.iter_mut() {
+        is_changed |= randomize_placeholders(value, &probe[name.as_str()]);
+    }
+    if !is_changed {
+        return None;
+    }
+
+    if entity.record.get("tags").is_some() {
+        match input.entry("tags").or_insert(Value::Null) {
+            Value::Array(tags) => tags.push(MISSING_SECRET_TAG.into()),
+            tags => *tags = Value::from([MISSING_SECRET_TAG]),
+        }
+    }
+    Some(format!(
+        "one of the {} has the placeholder of a hidden secret, as in a viewer's dump; it is \
+         unusable until you write the secret itself",
+        entity.name
+    ))
+}
+
+/// Replaces the placeholders that `hidden` has too. Returns whether there were any.
+fn randomize_placeholders(value: &mut Value, hidden: &Value) -> bool {
+    let mut is_changed = false;
+    match value {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                is_changed |= randomize_placeholders(value, &hidden[name.as_str()]);
+            }
+        }
+        Value::Array(list) => {
+            for (index, value) in list.iter_mut().enumerate() {
+                is_changed |= randomize_placeholders(value, &hidden[index]);
+            }
+        }
+        Value::String(text) if [HIDDEN, REDACTED].contains(&text.as_str()) && *hidden == *text => {
+            *text = Uuid::new_v4().simple().to_string();
+            is_changed = true;
+        }
+        _ => {}
+    }
+    is_changed
 }
 
 fn replace_placeholders(value: &mut Value) {

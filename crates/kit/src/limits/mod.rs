@@ -4,6 +4,8 @@ pub mod advanced;
 pub mod budget;
 pub mod headers;
 pub mod owner;
+pub mod reasons;
+pub mod resets;
 pub mod shared;
 pub mod store;
 pub mod testing;

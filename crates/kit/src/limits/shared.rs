@@ -241,6 +241,21 @@ impl ClusterLimits<'_> {
         }
     }
 
+    /// The count of a window, without the quota that nodes only hold. `None` if its owner doesn't
+    /// respond.
+    #[doc(hidden)]
+    pub async fn used(&self, quota: &dyn Quota, of: (Period, f64), now: Moment) -> Option<i64> {
+        let (period, limit) = of;
+        let key = self.key().within(period, now.start(period));
+        let window = self.window(period, limit, now);
+        let count = QuotaAction::Count { since: Moment(0) };
+        let asking = quota.request_for(self.client(), key, window, count, OWNER_TIMEOUT);
+        match asking.await {
+            QuotaOutcome::Left(left) | QuotaOutcome::UsedUp(left) => Some(counted(limit, left)),
+            QuotaOutcome::Unknown | QuotaOutcome::TooManyWindows => None,
+        }
+    }
+
     /// The known count of a window; at least the limit if nothing is left. `None` if the window is
     /// only counted locally.
     pub async fn counted(

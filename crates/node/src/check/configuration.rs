@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use troop_admin_core::access::roles::missing_group_roles;
 use troop_authority::replication::stored_rows;
 use troop_catalog::vault::{VaultError, Vaults, hide_variables, process_variable, set_env_prefix};
 use troop_catalog::{Catalog, Row};
@@ -107,6 +108,7 @@ impl ConfigurationProblems {
         let external_port = |port| settings.external_port(port);
         let unserved = snapshot.stream_warnings(&settings.stream_listen, external_port);
         self.warnings.extend(unserved);
+        self.warnings.extend(missing_group_roles(settings, catalog));
         let vaults = Vaults::of(catalog, &process_variable);
         let source = match has_document(settings) {
             true => "declarative_config",

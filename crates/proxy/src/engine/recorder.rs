@@ -16,7 +16,8 @@ use troop_plugin::exchange::{RequestId, ResponseSource};
 use troop_plugin::reply::{ReplyBody, default_message};
 use troop_routing::balancer::NoPeer;
 use troop_runtime::services::recent_requests::{
-    RecentRequest, RecentRequests, RequestLatency, RequestOutcome, UpstreamAttempt, shortened,
+    RecentRequest, RecentRequests, RejectedConsumer, RequestLatency, RequestOutcome,
+    UpstreamAttempt, shortened,
 };
 use troop_runtime::services::redact::Redactor;
 use troop_runtime::services::traffic::counts::has_failed;
@@ -38,8 +39,8 @@ const CLIENT_ERROR_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_TEXT: usize = 256;
 /// Maximum length of a reason, in bytes.
 const MAX_REASON: usize = 300;
-/// Maximum number of attempts to record: the last ones.
-const MAX_ATTEMPTS: usize = 5;
+/// Maximum number of attempts to record: the last ones. The reason says if there were more.
+const MAX_ATTEMPTS: usize = 16;
 
 /// Records the requests of one worker.
 pub struct RequestRecorder {
@@ -171,8 +172,20 @@ impl RequestRecorder {
 
     fn summary(&self, x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> RecentRequest {
         let host = x.request.headers.get_str("host");
-        let reason = reason(x, end, outcome)
-            .map(|reason| shortened(self.redactor.hide(&reason), MAX_REASON));
+        let reason = reason(x, end, outcome).map(|reason| {
+            let reason = shortened(self.redactor.hide(&reason), MAX_REASON);
+            match x.attempts.len() {
+                0..=MAX_ATTEMPTS => reason,
+                count => format!("{reason} (after {count} attempts)"),
+            }
+        });
+        let consumer = x
+            .authenticated
+            .consumer
+            .as_ref()
+            .map(|consumer| consumer.id);
+        let consumer = consumer.or_else(|| Some(x.find_shared::<RejectedConsumer>()?.0));
+
         RecentRequest {
             id: x.request_id.as_str().to_owned(),
             at: clock::unix_millis(x.timing.started_at),
@@ -189,7 +202,7 @@ impl RequestRecorder {
             client_ip: x.client.ip,
             route: route_id(x),
             service: x.service.as_ref().map(|service| service.id),
-            consumer: (x.authenticated.consumer.as_ref()).map(|consumer| consumer.id),
+            consumer,
             latency: latency(x),
             attempts: attempts(x),
         }

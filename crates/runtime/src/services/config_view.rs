@@ -47,6 +47,13 @@ pub trait ConfigView: Send + Sync {
         None
     }
 
+    /// The consumer of an API key that has expired, and when that was, in milliseconds since the
+    /// Unix epoch. A node only remembers the last such keys, and only until it restarts.
+    #[doc(hidden)]
+    fn find_expired_key(&self, _entity: &'static str, _key: &str) -> Option<(Uuid, u64)> {
+        None
+    }
+
     /// The entity with this ID, as stored.
     fn stored(&self, entity: &'static str, id: Uuid) -> Option<schema::Object>;
 

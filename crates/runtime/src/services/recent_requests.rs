@@ -120,6 +120,11 @@ pub struct RecentRequest {
     pub attempts: Vec<UpstreamAttempt>,
 }
 
+/// The consumer whose credential a plugin has rejected, as a shared value of the request. The
+/// request is listed under it, and `/requests` replaces its ID in the reason with its name.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RejectedConsumer(pub Uuid);
+
 /// Times in milliseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct RequestLatency {

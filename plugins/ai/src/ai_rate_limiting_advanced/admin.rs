@@ -43,7 +43,7 @@ pub async fn budgets(request: EndpointRequest) -> EndpointResult {
             groups: rules.groups(&**configuration, &groups),
             request: None,
         };
-        for (at, start) in rules.matching(&client) {
+        for (at, start) in rules.matching(&**configuration, &client) {
             let policy = &rules.policies[at].0;
             let models = counted_names(policy, &MatchSubject::Model, &plugins);
             for provider in counted_names(policy, &MatchSubject::Provider, &plugins) {
@@ -109,7 +109,7 @@ fn rules_of(row: &PluginRow, request: &EndpointRequest) -> Option<Arc<BudgetRule
         instance_name: None,
         route: None,
         service: None,
-        consumer: None,
+        consumer: row.consumer.map(|consumer| consumer.id),
         consumer_group: row.consumer_group.map(|group| group.id),
         services: Arc::clone(&request.services),
     };
@@ -151,7 +151,8 @@ fn counted_names(
         .collect()
 }
 
-fn is_personal(policy: &Policy) -> bool {
+/// Whether no two consumers share a counter of this policy.
+pub fn is_personal(policy: &Policy) -> bool {
     let consumers = policy.condition(&MatchSubject::Consumer);
     consumers.is_some_and(|condition| condition.partitions || condition.values.len() == 1)
 }

@@ -164,6 +164,8 @@ struct BudgetRules {
     /// Each with the counters of its limits.
     policies: Vec<(Policy, Vec<TokenLimit>)>,
     consumer_group: Option<Uuid>,
+    /// Whether the plugin belongs to a consumer, and shares its counters with no other plugin.
+    is_of_one_consumer: bool,
 }
 
 /// The policies that apply to a client: see [`BudgetRules::matching`].
@@ -223,11 +225,14 @@ impl Plugin for AiRateLimitingAdvanced {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        let matched = self.0.matching(&ModelClient {
-            consumer: x.authenticated.consumer.as_deref(),
-            groups: self.0.groups(&*x.configuration, &x.authenticated.groups),
-            request: Some(&*x),
-        });
+        let matched = self.0.matching(
+            &*x.configuration,
+            &ModelClient {
+                consumer: x.authenticated.consumer.as_deref(),
+                groups: self.0.groups(&*x.configuration, &x.authenticated.groups),
+                request: Some(&*x),
+            },
+        );
         if !matched.is_empty() {
             let client = MatchedPolicies(Arc::clone(&self.0), matched);
             x.shared::<RequestBudgets>().client = Some(Rc::new(client));
@@ -280,6 +285,7 @@ impl BudgetRules {
             counted.push((policy, limits));
         }
         Ok(Self {
+            is_of_one_consumer: env.consumer.is_some() && config.namespace.is_none(),
             config,
             policies: counted,
             consumer_group: env.consumer_group,
@@ -298,10 +304,26 @@ impl BudgetRules {
     }
 
     /// The number of each policy that applies to a client, and the start of its counter's name.
-    fn matching(&self, client: &ModelClient<'_>) -> Vec<(usize, String)> {
+    fn matching(
+        &self,
+        configuration: &(dyn ConfigView + 'static),
+        client: &ModelClient<'_>,
+    ) -> Vec<(usize, String)> {
+        let consumer = client.consumer.map(|consumer| consumer.id);
+        let reset = consumer.and_then(|id| limits::resets::id_since_reset(configuration, id));
+
         let all = self.policies.iter().enumerate();
-        all.filter_map(|(at, (policy, _))| Some((at, policy.client_counter(client)?)))
-            .collect()
+        let matched = all.filter_map(|(at, (policy, _))| {
+            let mut counter = policy.client_counter(client)?;
+            // A reset leaves the budgets alone that the consumer shares with others.
+            if let Some(reset) = reset
+                && (self.is_of_one_consumer || admin::is_personal(policy))
+            {
+                counter.push_str(&reset.to_string());
+            }
+            Some((at, counter))
+        });
+        matched.collect()
     }
 }
 

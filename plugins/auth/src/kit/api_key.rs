@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use schema::references::contains_reference;
 use schema::types::HeaderName;
@@ -13,6 +14,8 @@ use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_kit::form::{self, Form, FormBody};
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::{Env, Exchange, PhaseResult, Reply, Services};
+use troop_runtime::services::files::iso_time;
+use troop_runtime::services::recent_requests::RejectedConsumer;
 use uuid::Uuid;
 
 /// Finds and verifies the API keys of requests.
@@ -28,6 +31,9 @@ pub struct ApiKeyAuth {
 pub trait ApiKeyCredential: Sized {
     /// The credential with this key.
     fn find(x: &Exchange, key: &str) -> Option<Arc<Self>>;
+
+    /// See [`ConfigView::find_expired_key`](troop_plugin::ConfigView::find_expired_key).
+    fn find_expired(x: &Exchange, key: &str) -> Option<(Uuid, u64)>;
 
     /// IDs of the credential and of its consumer.
     fn ids(&self) -> (Uuid, Uuid);
@@ -164,10 +170,14 @@ impl ApiKeyAuth {
         form: Option<Form>,
     ) -> Result<AuthenticatedClient, AuthFailure> {
         let found = self.find(x, form.as_ref());
+        let mut expired = None;
         let found = found.map(|found| {
             found.map(|(name, part, key)| {
                 let credential = match C::find(x, &key) {
-                    None => find_bearer_token(x, name, &key),
+                    None => {
+                        expired = find_expired::<C>(x, &key);
+                        find_bearer_token(x, name, &key)
+                    }
                     exact => exact,
                 };
                 (name, part, credential.filter(|_| !contains_reference(&key)))
@@ -186,10 +196,7 @@ impl ApiKeyAuth {
                 self.unauthorized("No API key found in request"),
             ));
         };
-        let credential = credential.ok_or_else(|| {
-            let reply = self.unauthorized("Unauthorized");
-            reply.because("the API key is unknown or has expired")
-        })?;
+        let credential = credential.ok_or_else(|| self.wrong_key(x, expired))?;
         let (id, consumer) = credential.ids();
         let mut client = AuthenticatedClient::of(x, id, consumer, String::new())?;
         client.identifier = client.credential.id.clone();
@@ -259,6 +266,22 @@ impl ApiKeyAuth {
         }
     }
 
+    /// Kong's response to a key that no credential has. Only `/requests` says whether it has
+    /// expired.
+    #[cold]
+    fn wrong_key(&self, x: &mut Exchange, expired: Option<(Uuid, u64)>) -> Reply {
+        let reply = self.unauthorized("Unauthorized");
+        let Some((consumer, at)) = expired else {
+            return reply.because("the API key is unknown");
+        };
+
+        x.shared::<RejectedConsumer>().0 = consumer;
+        let at = iso_time(SystemTime::UNIX_EPOCH + Duration::from_millis(at));
+        reply.because(format!(
+            "the API key of consumer {consumer} expired at {at}"
+        ))
+    }
+
     fn unauthorized(&self, message: &str) -> Reply {
         Reply::error(401, message).header("WWW-Authenticate", &self.challenge)
     }
@@ -274,6 +297,14 @@ fn find_bearer_token<C: ApiKeyCredential>(x: &Exchange, name: &str, value: &str)
     }
     let key = after_scheme(value.as_bytes(), "bearer")?;
     C::find(x, key).filter(|_| !contains_reference(key))
+}
+
+/// The consumer and the expiry of a key that has expired, which may follow `Bearer`.
+#[cold]
+#[inline(never)]
+fn find_expired<C: ApiKeyCredential>(x: &Exchange, value: &str) -> Option<(Uuid, u64)> {
+    let token = || C::find_expired(x, after_scheme(value.as_bytes(), "bearer")?);
+    C::find_expired(x, value).or_else(token)
 }
 
 fn in_headers<'a>(x: &'a Exchange, name: &'a str) -> QueryValue<'a> {

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use troop_kit::auth::id_text;
 use troop_kit::limits::budget::{Budget, BudgetOptions, ReservedCost};
 use troop_kit::limits::owner::counter_owner;
+use troop_kit::limits::resets::counted_id;
 use troop_kit::limits::store::CounterStore;
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::{Env, Exchange, Services, now};
@@ -125,7 +126,9 @@ impl CallLimit {
         let client = &x.authenticated;
         match (self.config.identifier, &client.consumer, &client.credential) {
             (None, ..) => String::new(),
-            (Some(LimitIdentifier::Consumer), Some(consumer), _) => id_text(consumer.id),
+            (Some(LimitIdentifier::Consumer), Some(consumer), _) => {
+                id_text(counted_id(&*x.configuration, consumer.id))
+            }
             (Some(LimitIdentifier::Ip), ..) | (_, _, None) => x.client.network().to_string(),
             (_, _, Some(credential)) => ["credential ", &credential.id].concat(),
         }

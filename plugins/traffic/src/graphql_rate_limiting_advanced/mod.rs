@@ -128,9 +128,12 @@ use troop_kit::redis_options::RedisOptions;
 use troop_plugin::limit_peaks::PeakReporter;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
+use troop_plugin::quotas::{CountedConsumer, QuotaUses};
 use troop_plugin::{
-    Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Scopes, Services,
+    Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Scopes,
+    Services,
 };
+use troop_runtime::services::counters::Moment;
 
 use cost::{CostModel, CostStrategy};
 use decorations::{CostDecoration, DecorationCache};
@@ -217,7 +220,7 @@ impl Plugin for GraphqlRateLimitingAdvanced {
     };
     const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[CostDecoration::entity];
     const PURPOSE: Purpose = Purpose::RateLimit;
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().with_quotas(quotas);
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {
@@ -361,7 +364,7 @@ impl GraphqlRateLimitingAdvanced {
             ("credential", Some(credential)) => {
                 ("credential", limits::Identifier::Text(&credential.id))
             }
-            _ => ("client", limits::consumer(x)),
+            _ => ("client", limits::resets::counted_client(x)),
         };
         format!("{kind}={identifier}")
     }
@@ -371,4 +374,16 @@ impl GraphqlRateLimitingAdvanced {
             headers.set("X-Gql-Query-Cost", itoa::Buffer::new().format(cost));
         }
     }
+}
+
+fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment) -> QuotaUses<'a> {
+    Box::pin(async move {
+        let plugin = instance.plugin::<GraphqlRateLimitingAdvanced>();
+        let Some(plugin) = plugin.filter(|plugin| plugin.config.identifier == "consumer") else {
+            return Vec::new();
+        };
+
+        let id = limits::resets::counted_id(consumer.configuration, consumer.id);
+        plugin.limits.quotas(&format!("client={id}"), now).await
+    })
 }

@@ -145,12 +145,13 @@ use schema::check::at;
 use schema::{Check, Object, Violations};
 use troop_kit::limits;
 use troop_kit::limits::advanced::{self, AdvancedLimits, LimitConfig, LimitUsage};
-use troop_kit::limits::rejection;
+use troop_kit::limits::{rejection, resets};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::limits::{LimitedClient, RequestLimits};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
-use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, RequestState};
+use troop_plugin::quotas::{CountedConsumer, QuotaUses};
+use troop_plugin::{Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, RequestState};
 use troop_runtime::services::counters::Moment;
 use uuid::Uuid;
 
@@ -182,7 +183,7 @@ impl Plugin for RateLimitingAdvanced {
         )],
         ..EnterpriseOptions::NONE
     };
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().with_quotas(quotas);
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {
@@ -268,7 +269,7 @@ impl RateLimitingAdvanced {
             // header values have no line breaks
             match self.part(*kind, x) {
                 Some(value) => text.extend([kind.name(), "=", &value, "\n"]),
-                None => text.extend(["client=", &limits::consumer(x).to_string(), "\n"]),
+                None => text.extend(["client=", &resets::counted_client(x).to_string(), "\n"]),
             }
         }
         text
@@ -289,9 +290,29 @@ impl RateLimitingAdvanced {
                 (path == x.path).then(|| path.to_owned())
             }
             IdentifierKind::ConsumerGroup => self.consumer_group.map(|group| group.to_string()),
-            IdentifierKind::Consumer => Some(x.authenticated.consumer.as_ref()?.id.to_string()),
+            IdentifierKind::Consumer => {
+                let consumer = x.authenticated.consumer.as_ref()?;
+                Some(resets::counted_id(&*x.configuration, consumer.id).to_string())
+            }
         }
     }
+}
+
+fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment) -> QuotaUses<'a> {
+    Box::pin(async move {
+        let Some(plugin) = instance.plugin::<RateLimitingAdvanced>() else {
+            return Vec::new();
+        };
+        let compound = plugin.config.compound_identifier.as_deref();
+        let [kind @ IdentifierKind::Consumer] = effective(&plugin.config.identifier, compound)
+        else {
+            return Vec::new();
+        };
+
+        let id = resets::counted_id(consumer.configuration, consumer.id);
+        let client = format!("{}={id}\n", kind.name());
+        plugin.limits.quotas(&client, now).await
+    })
 }
 
 /// The identifiers that are in effect: `compound_identifier` replaces `identifier`.

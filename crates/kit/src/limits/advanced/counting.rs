@@ -209,7 +209,16 @@ impl LimitCounters {
 
     /// What a client has used of the first limit. `None` if the store is unavailable.
     pub async fn used(&self, client: &str, now: Moment) -> Option<f64> {
-        let limit = *self.limits.first()?;
+        self.used_of(*self.limits.first()?, client, now).await
+    }
+
+    /// The same for any of the limits.
+    pub(super) async fn used_of(
+        &self,
+        limit: AdvancedLimit,
+        client: &str,
+        now: Moment,
+    ) -> Option<f64> {
         let window = RateWindow::at(now, limit.length);
         let current = self.count(client, limit, window).await?;
         let previous = match self.is_sliding {
@@ -222,8 +231,9 @@ impl LimitCounters {
     /// The count of a window, without the quota that nodes only hold.
     async fn count(&self, client: &str, limit: AdvancedLimit, window: RateWindow) -> Option<i64> {
         if let CounterStore::Redis { redis, .. } = &self.store {
-            let [windows, _] = self.redis_counters(client, window.start);
-            let counts = read(&**redis, windows.iter()).await.ok()?;
+            let prefix = self.scope.redis_key(self.plugin, &Identifier::Text(client));
+            let counter = redis_counter(&prefix, window, window.period());
+            let counts = read(&**redis, [&counter].into_iter()).await.ok()?;
             return counts.first().copied();
         }
         let (key, whole) = (self.key(client, window), limit.limit.ceil() as u64);

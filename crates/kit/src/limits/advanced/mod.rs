@@ -5,6 +5,8 @@ pub(super) mod counting;
 #[cfg(test)]
 mod tests;
 
+use std::time::SystemTime;
+
 use rand::RngExt;
 use schema::check::at;
 use schema::{Check, Object, Violations};
@@ -12,11 +14,14 @@ use serde_json::Value;
 use troop_model::grouped;
 use troop_plugin::limit_peaks::LimitUse;
 use troop_plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
+use troop_plugin::quotas::QuotaUse;
 use troop_plugin::{Env, Exchange, Reply};
 use troop_runtime::services::counters::{Moment, Period};
 
 use crate::limits::headers::LimitHeaderWriter;
+use crate::limits::reasons;
 use crate::limits::store::CounterStore;
+use crate::limits::window::RateWindow;
 use crate::redis_options::RedisOptions;
 use counting::{CountingOptions, LimitCounters};
 
@@ -100,6 +105,8 @@ pub struct AdvancedLimits {
     counters: LimitCounters,
     headers: Vec<LimitHeaders>,
     has_headers: bool,
+    /// See [`reasons::scope_of`].
+    scope: String,
 }
 
 /// The names of a limit's headers.
@@ -143,6 +150,7 @@ impl AdvancedLimits {
             counters: LimitCounters::new(limits, options, &env.services),
             headers,
             has_headers: !config.hide_client_headers.unwrap_or(false),
+            scope: reasons::scope_of(env),
         })
     }
 
@@ -155,6 +163,26 @@ impl AdvancedLimits {
     /// Like [`AdvancedLimits::take`], for a request that will try again. It never gets a penalty.
     pub async fn try_take(&self, client: &str, cost: i64, now: Moment) -> Vec<LimitUsage> {
         self.counters.take(client, cost, now, false).await.0
+    }
+
+    /// What a client has used of each limit. This counts nothing.
+    #[doc(hidden)]
+    pub async fn quotas(&self, client: &str, now: Moment) -> Vec<QuotaUse> {
+        let mut quotas = Vec::new();
+        for &limit in self.counters.limits() {
+            let end = RateWindow::at(now, limit.length).end();
+            quotas.push(QuotaUse {
+                window: limit.length.div_ceil(1000),
+                limit: limit.limit,
+                used: self
+                    .counters
+                    .used_of(limit, client, now)
+                    .await
+                    .map(f64::ceil),
+                reset: (end.0 - now.0).div_ceil(1000),
+            });
+        }
+        quotas
     }
 
     /// How much of each limit is used after a request. `unit` is what the limits count.
@@ -201,8 +229,25 @@ impl AdvancedLimits {
     /// Adds the headers to a rejection. `Retry-After` is up to `jitter` seconds later than
     /// necessary, so that clients don't return at the same time.
     pub fn reject(&self, mut reply: Reply, usages: &[LimitUsage], jitter: Option<f64>) -> Reply {
-        let exceeded = usages.iter().filter(|usage| usage.is_exceeded);
-        let wait = exceeded.map(|usage| usage.reset).fold(0.0, f64::max);
+        let windows = usages.iter().zip(self.counters.limits());
+        let exceeded = windows.filter(|(usage, _)| usage.is_exceeded);
+        let longest = exceeded.max_by(|(a, _), (b, _)| a.reset.total_cmp(&b.reset));
+        let wait = longest.map_or(0.0, |(usage, _)| usage.reset);
+
+        if let Some((usage, window)) = longest
+            && reply.reason.is_none()
+        {
+            // Rounding down removes the time that has passed since the request was counted.
+            let end = Moment::from(SystemTime::now()).0 + (wait * 1000.0) as u64;
+            let window = format!("{} s", window.length as f64 / 1000.0);
+            let reset = Moment(end / 1000 * 1000);
+            reply = reply.because(reasons::limit_reached(
+                &self.scope,
+                usage.limit,
+                window,
+                reset,
+            ));
+        }
         if self.has_headers {
             self.write_headers(usages, LimitHeaderWriter::for_rejection(&mut reply.headers));
             let jitter = rand::rng().random_range(0.0..=jitter.unwrap_or(0.0).max(0.0));

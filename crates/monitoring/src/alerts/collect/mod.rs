@@ -38,6 +38,7 @@ const REPORT_RULES: &[fn(&AlertRound) -> Vec<Alert>] = &[
     rules::conflict::alerts,
     rules::draining::alerts,
     rules::mcp::alerts,
+    rules::missing_secrets::alerts,
     rules::quarantine::alerts,
     rules::redis::alerts,
     rules::reload::alerts,

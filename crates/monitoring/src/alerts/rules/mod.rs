@@ -14,6 +14,7 @@ pub mod logs;
 pub mod lost_changes;
 pub mod lost_requests;
 pub mod mcp;
+pub mod missing_secrets;
 pub mod overload;
 pub mod quarantine;
 pub mod redis;

@@ -47,6 +47,8 @@ const NONCE_PREFIX: &str = "troop-console-";
 const SHARED_RESPONSE: Duration = Duration::from_secs(20);
 /// A longer ID token is left out of the URL for logging out, because servers would reject that URL.
 const MAX_ID_TOKEN_HINT: usize = 6_000;
+/// Longer descriptions of the provider's errors are cut, in characters.
+const MAX_LOGGED_DESCRIPTION: usize = 200;
 
 fn check(options: &Object) -> Vec<String> {
     SignInOptions::read(options).err().unwrap_or_default()
@@ -168,7 +170,8 @@ impl AdminSignIn {
             issuer,
             error,
         };
-        let identity = self.plugin.redeem_code(&mut x, &response).await?;
+        let redeemed = self.plugin.redeem_code(&mut x, &response).await;
+        let identity = redeemed.map_err(|failure| explain(failure, &response, query))?;
         let id_token = identity.tokens.id_token.clone();
 
         // An ID token without a subject has been rejected.
@@ -335,6 +338,35 @@ fn claim<'i>(identity: &'i OidcIdentity, path: &[String]) -> Option<&'i Value> {
 
 fn subject_in(claims: Option<&Object>) -> Option<String> {
     text(claims?.get("sub")?)
+}
+
+/// Logs why the provider has refused a login, and points to the scopes if they may be the cause.
+fn explain(failure: OidcFailure, response: &LoginResponse, query: &str) -> OidcFailure {
+    let OidcFailure::Unauthorized(reason) = failure else {
+        return failure;
+    };
+    if response.error.is_some() {
+        let description = match query::find(query, "error_description") {
+            QueryValue::One(text) => text.chars().take(MAX_LOGGED_DESCRIPTION).collect(),
+            _ => String::new(),
+        };
+        tracing::info!(
+            reason,
+            ?description,
+            "the identity provider refused a login"
+        );
+    }
+
+    // For an error of the token endpoint, the reason is its code. Keycloak sends `not_allowed` if
+    // the person lacks the role `offline_access`.
+    let code = response.error.as_deref().unwrap_or(&reason);
+    if !matches!(code, "not_allowed" | "invalid_scope") {
+        return OidcFailure::Unauthorized(reason);
+    }
+    OidcFailure::Unauthorized(format!(
+        "{reason}; the provider may not allow a scope such as offline_access for this account or \
+         client; allow it there, or change scopes in admin_gui_auth_conf"
+    ))
 }
 
 /// `refresh_token` is one that the provider has issued before the failure.

@@ -1,0 +1,61 @@
+//! What a consumer has used of its rate limits, and how that is reset.
+//!
+//! A reset deletes no counter, as counters are spread over nodes, Redis and PostgreSQL. It gives the
+//! consumer a new ID to be counted under. That ID is stored in a row of `sessions`, which reaches
+//! all nodes, survives restarts and syncs, and is harmless to earlier versions.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use schema::Object;
+use serde::{Deserialize, Serialize};
+use troop_runtime::services::counters::Moment;
+use uuid::Uuid;
+
+use crate::{ConfigView, Instance};
+
+/// The entity whose rows record resets.
+pub const RESET_ENTITY: &str = "sessions";
+/// Tells the ID of a reset's row apart from that of its consumer.
+const RESET_ID_MASK: u128 = 0x7175_6f74_6100_0000_0000_7265_7365_7400;
+
+/// One window of a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct QuotaUse {
+    /// The length of the window, in seconds.
+    pub window: u64,
+    pub limit: f64,
+    /// `None` if the counter is unavailable.
+    pub used: Option<f64>,
+    /// Seconds until the window ends.
+    pub reset: u64,
+}
+
+/// A consumer, as rate limits count it.
+#[derive(Clone, Copy)]
+pub struct CountedConsumer<'a> {
+    pub id: Uuid,
+    /// Has the consumer's last reset.
+    pub configuration: &'a (dyn ConfigView + 'static),
+}
+
+/// The windows of a plugin. There are none if it doesn't count by consumer.
+pub type QuotaUses<'a> = Pin<Box<dyn Future<Output = Vec<QuotaUse>> + 'a>>;
+
+/// Reads a consumer's counters without counting anything. It never waits for local ones.
+pub type QuotaReader = for<'a> fn(&'a Instance, CountedConsumer<'a>, Moment) -> QuotaUses<'a>;
+
+/// The ID of the row with a consumer's last reset. Each limited request needs it, so it isn't a
+/// hash.
+pub fn reset_row_id(consumer: Uuid) -> Uuid {
+    Uuid::from_u128(consumer.as_u128() ^ RESET_ID_MASK)
+}
+
+/// The fields of the row for a new reset.
+pub fn new_reset(consumer: Uuid) -> Object {
+    let (name, counted_id) = (format!("quota-reset.{consumer}"), Uuid::new_v4());
+    Object::from_iter([
+        ("session_id".to_owned(), name.into()),
+        ("data".to_owned(), counted_id.to_string().into()),
+    ])
+}
