@@ -1,7 +1,8 @@
 //! Troop, a Kong-compatible API gateway, as a library for programs with their own plugins.
 //!
 //! Implement [`plugin::Plugin`] for each plugin. In `main`, call [`plugins::add`] for each of them,
-//! and then [`cli::run`]. `docs/how-to/rust-plugin.md` has an example.
+//! and then [`cli::run`]. `docs/how-to/rust-plugin.md` has an example. To mount the proxy in an
+//! application of actix-web, see [`web`].
 //!
 //! This crate lists the names that programs can use, and what it has released keeps working: see
 //! `docs/internals/formats.md`. The code is in the internal crates that `docs/ARCHITECTURE.md`
@@ -15,6 +16,7 @@ pub mod model;
 pub mod plugin;
 pub mod plugins;
 pub mod services;
+pub mod web;
 
 #[doc(hidden)]
 pub use compat::{

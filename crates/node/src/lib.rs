@@ -11,6 +11,7 @@ mod crash;
 mod database;
 mod declared;
 mod descriptors;
+pub mod embedded;
 mod encrypt_again;
 pub mod endpoints;
 mod expiry;
@@ -178,9 +179,10 @@ fn run_as(
 /// A follower can get the configuration again, so a copy that it can't read doesn't stop it. In an
 /// upgrade it does, because the previous process can go on serving.
 async fn start_node(settings: Settings, mut mode: StartMode) -> Result<start::Node, StartError> {
-    let mut second_attempt = match mode {
+    let mut second_attempt = match &mode {
         _ if !settings.is_follower() => None,
         StartMode::Library => Some(StartMode::Library),
+        StartMode::Embedded(stop) => Some(StartMode::Embedded(stop.clone())),
         StartMode::CommandLine => Some(StartMode::CommandLine),
         StartMode::Successor(_) => None,
     };

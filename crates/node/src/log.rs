@@ -231,9 +231,16 @@ fn filter(level: LogLevel) -> Targets {
             (LevelFilter::ERROR, LevelFilter::ERROR)
         }
     };
+    let of_dispatcher = if level == LevelFilter::DEBUG {
+        level
+    } else {
+        LevelFilter::OFF
+    };
     Targets::new()
         .with_default(level)
         .with_target("actix_server", of_server)
+        // It logs each malformed request and each aborted response as an error.
+        .with_target("actix_http", of_dispatcher)
         .with_target("h2", LevelFilter::ERROR)
         .with_target("kube_client::client::builder", LevelFilter::OFF)
 }

@@ -1,5 +1,6 @@
 //! The proxy's workers and their sockets, and their replacement during reloads.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use troop_proxy::listeners::ListenerSockets;
 use troop_proxy::server::{BoundListener, ConnectionCounters, ShutdownStage};
 use troop_proxy::workers::{MayServe, Threads, WorkerParts, Workers};
 use troop_settings::Settings;
+use troop_settings::value::ProxyWorkers;
 use troop_snapshot::Snapshot;
 
 use crate::allocator::return_free_memory;
@@ -26,6 +28,8 @@ const REPORT_REMAINING_AFTER: Duration = Duration::from_secs(3);
 pub struct Proxy {
     threads: Threads,
     workers: Arc<Workers>,
+    /// What `workers` are made from.
+    parts: WorkerParts,
     /// Workers from before a reload that still have connections.
     old: Vec<Arc<Workers>>,
     /// Kept open, so that new workers accept connections from the same queues.
@@ -61,7 +65,7 @@ impl Proxy {
     ) -> Result<Self, StartError> {
         apply_shared_limits(settings, &services);
         let mut threads = Threads::default();
-        let workers = start(
+        let (workers, parts) = start(
             &mut threads,
             settings,
             &sockets,
@@ -79,6 +83,7 @@ impl Proxy {
         Ok(Self {
             threads,
             workers,
+            parts,
             old: Vec::new(),
             sockets,
             listener_sockets,
@@ -106,7 +111,7 @@ impl Proxy {
             error,
         })?;
         let sockets = listeners::proxy(settings, &mut spare)?;
-        let next = start(
+        let (next, parts) = start(
             &mut self.threads,
             settings,
             &sockets,
@@ -120,6 +125,7 @@ impl Proxy {
         // everything that can fail has succeeded
         apply_shared_limits(settings, &self.services);
         self.sockets = sockets;
+        self.parts = parts;
         let old = std::mem::replace(&mut self.workers, next);
         old.enter(ShutdownStage::Finishing);
         self.old.retain(|workers| !workers.have_ended());
@@ -160,13 +166,18 @@ impl Proxy {
         Ok(())
     }
 
+    /// The current workers, and what is needed to add the threads of an application to them.
+    pub fn workers(&self) -> (WorkerParts, Arc<Workers>) {
+        (self.parts.clone(), Arc::clone(&self.workers))
+    }
+
     /// The sockets of `proxy_listen` and `stream_listen`.
     pub fn sockets(&self) -> &[BoundListener] {
         &self.sockets
     }
 
     /// Duplicates the sockets of the entities `listeners`.
-    pub fn sockets_of_entities(&self) -> std::io::Result<Vec<BoundListener>> {
+    pub fn sockets_of_entities(&self) -> io::Result<Vec<BoundListener>> {
         let sockets = self.listener_sockets.as_ref();
         sockets.map_or(Ok(Vec::new()), |sockets| sockets.duplicate())
     }
@@ -303,7 +314,7 @@ fn start(
     connection_limit: &ConnectionLimit,
     services: &Arc<Services>,
     ready: &Option<watch::Receiver<MayServe>>,
-) -> Result<Arc<Workers>, StartError> {
+) -> Result<(Arc<Workers>, WorkerParts), StartError> {
     let port_maps = settings.clone();
     let of_plugins = Arc::clone(services);
     let parts = WorkerParts {
@@ -320,18 +331,50 @@ fn start(
         external_port: Arc::new(move |port| port_maps.external_port(port)),
         ready: ready.clone(),
     };
+
     let count = settings.workers();
-    let resized = listener_sockets
-        .iter()
-        .try_for_each(|sockets| sockets.resize(count));
+    let workers = match settings.proxy_workers {
+        ProxyWorkers::Builtin => start_builtin(threads, count, &parts, sockets),
+        ProxyWorkers::ActixWeb => start_actix_web(count, &parts, sockets),
+    };
+    let workers = workers.map_err(|error| StartError::Io {
+        what: "cannot start the workers",
+        error,
+    })?;
+    Ok((workers, parts))
+}
+
+fn start_builtin(
+    threads: &mut Threads,
+    count: usize,
+    parts: &WorkerParts,
+    sockets: &[BoundListener],
+) -> io::Result<Arc<Workers>> {
+    if let Some(sockets) = &parts.listener_sockets {
+        sockets.resize(count)?;
+    }
+
     let earlier_threads = threads.arbiters().len();
-    let workers = resized.and_then(|()| threads.serve(count, &parts, sockets));
+    let workers = threads.serve(count, parts, sockets);
     for new_thread in &threads.arbiters()[earlier_threads..] {
         new_thread.spawn(return_free_memory());
     }
+    workers.map(Arc::new)
+}
 
-    workers.map(Arc::new).map_err(|error| StartError::Io {
-        what: "cannot start the workers",
-        error,
-    })
+fn start_actix_web(
+    count: usize,
+    parts: &WorkerParts,
+    sockets: &[BoundListener],
+) -> io::Result<Arc<Workers>> {
+    // Without ports, the only workers are those of an application that mounts the proxy.
+    if sockets.is_empty() {
+        return Ok(Arc::default());
+    }
+
+    // Each server has new threads, and Lua plugins expect a worker with the ID 0.
+    troop_lua::restart_worker_ids();
+    let on_thread = || drop(actix_rt::spawn(return_free_memory()));
+    troop_actix_web::start_workers(count, parts.clone(), sockets, on_thread)
+        .map_err(io::Error::other)
 }

@@ -34,6 +34,11 @@ impl Node {
         file: Option<PathBuf>,
         environment: &Overrides,
     ) -> Result<Reloaded, StartError> {
+        if self.signals.are_of_application() {
+            let message = "a node in an application can't reload its settings; restart the program";
+            return Err(StartError::Settings(message.to_owned()));
+        }
+
         let (settings, environment) = (self.settings.clone(), environment.clone());
         // may wait for a vault
         let again = tokio::task::spawn_blocking(move || settings.reload(file, &environment))

@@ -7,6 +7,7 @@ use nix::sys::signal::Signal::{SIGALRM, SIGHUP, SIGQUIT, SIGUSR1};
 use nix::sys::signal::killpg;
 use nix::unistd::Pid;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// What a signal requests.
@@ -38,8 +39,23 @@ const WINCH: SignalAction = SignalAction::Ignored {
     instead: "to stop gracefully, send SIGQUIT",
 };
 
-/// The handled signals.
+/// The requests that a node gets from its process.
 pub struct Signals {
+    source: SignalSource,
+    /// The process group that signals are relayed to.
+    later_processes: Option<Pid>,
+    has_relayed_stop: bool,
+}
+
+enum SignalSource {
+    System(Box<SystemSignals>),
+    /// An application that mounts the proxy drops the sender to stop the node. This is `None` once
+    /// that has been reported, since a second request would cut connections.
+    Application(Option<watch::Receiver<()>>),
+}
+
+/// The handled signals.
+struct SystemSignals {
     terminate: Signal,
     interrupt: Signal,
     quit: Signal,
@@ -52,13 +68,10 @@ pub struct Signals {
     relayed_stop: Signal,
     direct_stops: u32,
     relayed_stops: u32,
-    /// The process group that signals are relayed to.
-    later_processes: Option<Pid>,
-    has_relayed_stop: bool,
 }
 
-impl Signals {
-    pub fn new() -> std::io::Result<Self> {
+impl SystemSignals {
+    fn new() -> std::io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
@@ -70,15 +83,7 @@ impl Signals {
             relayed_stop: signal(SignalKind::alarm())?,
             direct_stops: 0,
             relayed_stops: 0,
-            later_processes: None,
-            has_relayed_stop: false,
         })
-    }
-
-    pub async fn next(&mut self) -> SignalAction {
-        let action = self.receive().await;
-        self.relay(action);
-        action
     }
 
     async fn receive(&mut self) -> SignalAction {
@@ -96,6 +101,45 @@ impl Signals {
             }
         }
         SignalAction::Stop
+    }
+}
+
+impl Signals {
+    /// Installs the handlers of the process.
+    pub fn new() -> std::io::Result<Self> {
+        let signals = Box::new(SystemSignals::new()?);
+        Ok(Self::from_source(SignalSource::System(signals)))
+    }
+
+    /// Leaves the signals to the application, which drops the sender of `stop` instead.
+    pub fn of_application(stop: watch::Receiver<()>) -> Self {
+        Self::from_source(SignalSource::Application(Some(stop)))
+    }
+
+    fn from_source(source: SignalSource) -> Self {
+        Self {
+            source,
+            later_processes: None,
+            has_relayed_stop: false,
+        }
+    }
+
+    pub fn are_of_application(&self) -> bool {
+        matches!(self.source, SignalSource::Application(_))
+    }
+
+    pub async fn next(&mut self) -> SignalAction {
+        let action = match &mut self.source {
+            SignalSource::System(signals) => signals.receive().await,
+            SignalSource::Application(None) => std::future::pending().await,
+            SignalSource::Application(Some(stop)) => {
+                let _ = stop.changed().await;
+                self.source = SignalSource::Application(None);
+                SignalAction::Stop
+            }
+        };
+        self.relay(action);
+        action
     }
 
     /// From now on, the processes in this group also get what [`Self::next`] returns.

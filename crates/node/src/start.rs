@@ -12,7 +12,7 @@ use ::cluster::mesh::tls::Tls;
 use actix_rt::Arbiter;
 use nix::unistd::geteuid;
 use schema::validate::UnknownName;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use troop_admin::entities::usage::SaveUsage;
 use troop_admin::server;
 use troop_admin_core::context::AdminContext;
@@ -50,6 +50,9 @@ use troop_redis::RedisConnections;
 pub enum StartMode {
     /// A program with a command line of its own, which lacks the commands that an upgrade needs.
     Library,
+    /// An application that mounts the proxy. It keeps its signals, and drops the sender to stop the
+    /// node.
+    Embedded(watch::Receiver<()>),
     CommandLine,
     /// The node's previous process, in an upgrade.
     Successor(Box<Predecessor>),
@@ -59,7 +62,18 @@ impl StartMode {
     fn predecessor(&mut self) -> Option<&mut Predecessor> {
         match self {
             Self::Successor(predecessor) => Some(predecessor),
-            Self::Library | Self::CommandLine => None,
+            Self::Library | Self::Embedded(_) | Self::CommandLine => None,
+        }
+    }
+
+    fn can_upgrade(&self) -> bool {
+        matches!(self, Self::CommandLine | Self::Successor(_))
+    }
+
+    fn signals(&self) -> std::io::Result<Signals> {
+        match self {
+            Self::Embedded(stop) => Ok(Signals::of_application(stop.clone())),
+            Self::Library | Self::CommandLine | Self::Successor(_) => Signals::new(),
         }
     }
 }
@@ -123,7 +137,7 @@ impl Node {
         log::ignored_settings(&settings);
         hide_variables(settings.secret_variables());
         set_env_prefix(&settings.vault_env_prefix);
-        let signals = Signals::new().map_err(|error| StartError::Io {
+        let signals = mode.signals().map_err(|error| StartError::Io {
             what: "cannot handle signals",
             error,
         })?;

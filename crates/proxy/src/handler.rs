@@ -15,6 +15,7 @@ use troop_plugin::Exchange;
 use troop_plugin::exchange::ClientInfo;
 
 use crate::client::private::PrivatePools;
+use crate::server::counters::TurnedAway;
 
 /// Handles requests: the phase engine, or a fake in the servers' tests.
 pub trait RequestHandler: 'static {
@@ -80,6 +81,12 @@ pub trait RequestHandler: 'static {
 
     /// Whether the node is shutting down, so that responses have `Connection: close`.
     fn draining(&self) -> bool;
+}
+
+/// Whether a request was rejected to free its connection, which the server must then close.
+#[inline]
+pub fn is_turned_away(exchange: &Exchange) -> bool {
+    TurnedAway::marks(exchange)
 }
 
 /// A rejected request, as far as it was read.

@@ -15,6 +15,7 @@ use actix_rt::Arbiter;
 use arc_swap::ArcSwap;
 use socket2::Socket;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use troop_runtime::services::traffic;
 use troop_snapshot::Snapshot;
 
@@ -62,6 +63,19 @@ pub struct WorkerParts {
     pub ready: Option<watch::Receiver<MayServe>>,
 }
 
+impl WorkerParts {
+    /// Waits for a cluster node that is starting, so that clients wait instead of getting 503.
+    pub async fn wait_for_cluster(&self, stages: &mut watch::Receiver<ShutdownStage>) {
+        let Some(mut ready) = self.ready.clone() else {
+            return;
+        };
+        tokio::select! {
+            _ = tokio::time::timeout(MAX_WAIT, ready.wait_for(|(is_open, _)| *is_open)) => (),
+            _ = stages.wait_for(|stage| *stage > ShutdownStage::Serving) => (),
+        }
+    }
+}
+
 /// The TLS configuration of listeners with and without HTTP/2.
 #[derive(Clone)]
 pub struct TlsListeners {
@@ -87,15 +101,15 @@ impl Threads {
         while self.0.len() < count {
             self.0.push(Arbiter::new());
         }
-        let draining = Arc::new(AtomicBool::new(false));
-        let (stage, stages) = watch::channel(ShutdownStage::Serving);
+        let workers = Workers::default();
         for (index, (arbiter, own)) in self.0.iter().zip(by_worker).enumerate() {
-            let (parts, draining, stages) = (parts.clone(), Arc::clone(&draining), stages.clone());
+            let (draining, stages) = (Arc::clone(&workers.draining), workers.stages());
+            let parts = parts.clone();
             arbiter.spawn_fn(move || {
                 actix_rt::spawn(work(index, parts, draining, stages, own));
             });
         }
-        Ok(Workers { draining, stage })
+        Ok(workers)
     }
 
     /// The threads that were started so far, with the oldest first.
@@ -152,7 +166,83 @@ fn ports_of(
     Ok(ports)
 }
 
-/// Runs a worker.
+/// What a worker has regardless of which server accepts its connections.
+struct WorkerCore {
+    worker: Rc<Worker<ProxyEngine>>,
+    client: Rc<UpstreamClient>,
+    /// The task that opens and closes the engine together with its cluster node.
+    following: Option<JoinHandle<()>>,
+}
+
+impl WorkerCore {
+    fn new(parts: &WorkerParts, draining: Arc<AtomicBool>) -> Self {
+        let client = UpstreamClient::new(parts.pool, parts.connection_limit.clone());
+        let engine = Rc::new(ProxyEngine::new(
+            Arc::clone(&parts.options),
+            Arc::clone(&parts.snapshot),
+            Rc::clone(&client),
+            draining,
+        ));
+        engine.accept_inner_requests();
+        engine.share_connections(&parts.counters);
+        actix_rt::spawn(send_traffic(Rc::downgrade(&engine)));
+
+        Self {
+            worker: Worker::new(engine, parts.limits.clone(), &parts.counters),
+            client,
+            following: None,
+        }
+    }
+
+    /// Lets the engine serve whenever its node may. Must be called before the tasks of connections
+    /// are spawned, so that an open node has opened the engine by the first request.
+    fn open(&mut self, parts: &WorkerParts) {
+        let Some(ready) = parts.ready.clone() else {
+            return (parts.on_start)();
+        };
+
+        let engine = Rc::clone(&self.worker.handler);
+        engine.may_serve.set((false, None));
+        let follow = follow_cluster(engine, ready, Arc::clone(&parts.on_start));
+        self.following = Some(actix_rt::spawn(follow));
+    }
+
+    /// Frees unused resources until the shutdown begins. Then waits for the worker's connections,
+    /// and for the task that serves the entities `listeners`.
+    async fn run(
+        self,
+        mut stages: watch::Receiver<ShutdownStage>,
+        listeners: Option<JoinHandle<()>>,
+    ) {
+        let mut sweep = tokio::time::interval(SWEEP);
+        loop {
+            tokio::select! {
+                _ = sweep.tick() => {
+                    self.client.sweep();
+                    crate::buffers::free_spare();
+                }
+                _ = stages.wait_for(|stage| *stage > ShutdownStage::Serving) => break,
+            }
+        }
+
+        self.client.retire();
+        let all_closed = async {
+            self.worker.end(stages.clone()).await;
+            if let Some(listeners) = listeners {
+                let _ = listeners.await;
+            }
+        };
+        tokio::select! {
+            () = all_closed => (),
+            () = self.worker.handler.announce_stop(stages.clone()) => (),
+        }
+        if let Some(following) = self.following {
+            following.abort();
+        }
+    }
+}
+
+/// Runs a worker with Troop's own server.
 async fn work(
     index: usize,
     parts: WorkerParts,
@@ -160,42 +250,21 @@ async fn work(
     mut stages: watch::Receiver<ShutdownStage>,
     own: Vec<(WorkerPort, Socket)>,
 ) {
-    let client = UpstreamClient::new(parts.pool, parts.connection_limit.clone());
-    let engine = Rc::new(ProxyEngine::new(
-        Arc::clone(&parts.options),
-        Arc::clone(&parts.snapshot),
-        Rc::clone(&client),
-        draining,
-    ));
-    engine.accept_inner_requests();
-    engine.share_connections(&parts.counters);
-    actix_rt::spawn(send_traffic(Rc::downgrade(&engine)));
-    let worker = Worker::new(Rc::clone(&engine), parts.limits.clone(), &parts.counters);
-    let streams = parts.streams.map(|options| {
+    let mut core = WorkerCore::new(&parts, draining);
+    let (worker, engine) = (Rc::clone(&core.worker), Rc::clone(&core.worker.handler));
+    let streams = parts.streams.clone().map(|options| {
         StreamWorker::new(
             options,
-            parts.options,
-            parts.snapshot,
+            Arc::clone(&parts.options),
+            Arc::clone(&parts.snapshot),
             Rc::clone(&engine),
             Rc::clone(&worker.shared),
-            parts.connection_limit,
+            parts.connection_limit.clone(),
         )
     });
 
-    let mut following = None;
-    if let Some(mut ready) = parts.ready {
-        tokio::select! {
-            _ = tokio::time::timeout(MAX_WAIT, ready.wait_for(|(is_open, _)| *is_open)) => (),
-            _ = stages.wait_for(|stage| *stage > ShutdownStage::Serving) => (),
-        }
-
-        // This task is spawned before those of the listeners, so it runs before any request.
-        engine.may_serve.set((false, None));
-        let follow = follow_cluster(Rc::clone(&engine), ready, parts.on_start);
-        following = Some(actix_rt::spawn(follow));
-    } else {
-        (parts.on_start)();
-    }
+    parts.wait_for_cluster(&mut stages).await;
+    core.open(&parts);
 
     for (port, socket) in own {
         let (address, started) = match (port, &streams) {
@@ -227,30 +296,7 @@ async fn work(
         listeners = Some(actix_rt::spawn(listener_worker.run(sockets)));
     }
 
-    let mut sweep = tokio::time::interval(SWEEP);
-    loop {
-        tokio::select! {
-            _ = sweep.tick() => {
-                client.sweep();
-                crate::buffers::free_spare();
-            }
-            _ = stages.wait_for(|stage| *stage > ShutdownStage::Serving) => break,
-        }
-    }
-    client.retire();
-    let all_closed = async {
-        worker.end(stages.clone()).await;
-        if let Some(listeners) = listeners {
-            let _ = listeners.await;
-        }
-    };
-    tokio::select! {
-        () = all_closed => (),
-        () = engine.announce_stop(stages.clone()) => (),
-    }
-    if let Some(following) = following {
-        following.abort();
-    }
+    core.run(stages, listeners).await;
 }
 
 /// Opens and closes a worker together with its cluster node. `on_start` may read the configuration,
@@ -290,7 +336,38 @@ pub struct Workers {
     stage: watch::Sender<ShutdownStage>,
 }
 
+impl Default for Workers {
+    /// A group without workers. They are added with [`Workers::start_here`].
+    fn default() -> Self {
+        Self {
+            draining: Arc::default(),
+            stage: watch::Sender::new(ShutdownStage::Serving),
+        }
+    }
+}
+
 impl Workers {
+    /// Starts a worker on the current thread, for a server that accepts connections itself. It
+    /// must hold a [`listening`](crate::server::worker::WorkerState::listening) guard while
+    /// connections may arrive: once the worker has ended, its engine responds with 503.
+    pub fn start_here(&self, parts: &WorkerParts) -> Rc<Worker<ProxyEngine>> {
+        let mut core = WorkerCore::new(parts, Arc::clone(&self.draining));
+        core.open(parts);
+
+        let (worker, engine) = (Rc::clone(&core.worker), Rc::clone(&core.worker.handler));
+        let stages = self.stages();
+        actix_rt::spawn(async move {
+            core.run(stages, None).await;
+            engine.may_serve.set((false, None));
+        });
+        worker
+    }
+
+    /// Follows the shutdown. The workers haven't ended until the result is dropped.
+    pub fn stages(&self) -> watch::Receiver<ShutdownStage> {
+        self.stage.subscribe()
+    }
+
     /// Puts the workers into this stage of their shutdown, unless they have already reached it.
     pub fn enter(&self, stage: ShutdownStage) {
         self.draining.store(true, Ordering::Relaxed);

@@ -335,6 +335,11 @@ impl Settings {
         self.sources.skipped_lines().is_some()
     }
 
+    /// Whether the user has given this setting a value, even if it is the default.
+    pub fn is_set(&self, name: &str) -> bool {
+        self.explicit.contains(name)
+    }
+
     /// Whether `database` is unset.
     pub fn has_default_database(&self) -> bool {
         !self.explicit.contains("database")

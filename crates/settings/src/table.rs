@@ -18,8 +18,8 @@ use crate::listen::Listeners;
 use crate::source::{RawSettings, Sources};
 use crate::value::{
     CipherSuite, ClientVerification, ClusterMtls, Database, ErrorType, HeadBuffers, LogLevel,
-    LogTarget, NameServers, PortMaps, RbacEnforcement, Role, SettingValue, Size, TimeSpan,
-    TrustedIps, UntrustedLua, WorkerCount,
+    LogTarget, NameServers, PortMaps, ProxyWorkers, RbacEnforcement, Role, SettingValue, Size,
+    TimeSpan, TrustedIps, UntrustedLua, WorkerCount,
 };
 
 /// Declares [`Settings`] and [`TABLE`]. Each setting is an entry
@@ -363,6 +363,10 @@ settings! {
     // Connections and limits.
     /// Number of threads that handle requests, or `auto` for one per CPU core.
     nginx_worker_processes: WorkerCount = "auto" = nginx_main_worker_processes [live];
+    /// The HTTP server of the proxy: Troop's own (`builtin`), or the `HttpServer` of `actix-web`.
+    /// The latter can't serve gRPC clients, the PROXY protocol, `stream_listen` or
+    /// `listener_ports`.
+    proxy_workers: ProxyWorkers = "builtin";
     /// How long connections can continue after a reload or during shutdown. 0: no limit after a
     /// reload, and 30 seconds during shutdown. If a reload changes this, connections from before
     /// earlier reloads get the new limit, starting from that reload.

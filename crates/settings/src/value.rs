@@ -240,6 +240,11 @@ words! {
 }
 
 words! {
+    /// The HTTP server that the proxy's workers run.
+    ProxyWorkers { Builtin = "builtin", ActixWeb = "actix-web" }
+}
+
+words! {
     /// The node's role in hybrid mode.
     Role { Traditional = "traditional", ControlPlane = "control_plane", DataPlane = "data_plane" }
 }

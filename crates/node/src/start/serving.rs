@@ -22,7 +22,7 @@ use troop_plugin::Descriptor;
 use troop_proxy::client::connection_limit::ConnectionLimit;
 use troop_proxy::server::{BoundListener, ConnectionCounters};
 use troop_settings::Settings;
-use troop_settings::value::{LogTarget, Role};
+use troop_settings::value::{LogTarget, ProxyWorkers, Role};
 use troop_snapshot::listeners::PortNumber;
 
 use crate::certificates::ListenerKind;
@@ -91,7 +91,12 @@ impl StartingNode {
         mut mode: StartMode,
     ) -> Result<Node, StartError> {
         let shares = descriptors::share(self.chosen.followers.is_some());
-        let counters = Arc::new(ConnectionCounters::new(shares.clients));
+        let max_clients = match self.settings.proxy_workers {
+            ProxyWorkers::Builtin => shares.clients,
+            // These workers keep a second descriptor of each connection.
+            ProxyWorkers::ActixWeb => shares.clients / 2,
+        };
+        let counters = Arc::new(ConnectionCounters::new(max_clients));
         let running = self.report_status(&counters);
         let awaits_routes = Arc::clone(&running.awaits_routes);
         let context = Arc::new(self.admin_context(Arc::clone(&running), shares.api as usize)?);
@@ -165,7 +170,7 @@ impl StartingNode {
         )?;
 
         let (upgrade_sender, upgrades) = tokio::sync::mpsc::channel(1);
-        let upgrade_sender = (!matches!(mode, StartMode::Library)).then_some(upgrade_sender);
+        let upgrade_sender = mode.can_upgrade().then_some(upgrade_sender);
         // the socket must not keep the store open when the node stops
         let (store, database) = (Arc::downgrade(&storage.store), running.database.clone());
         let (admin, secrets) = (Arc::clone(&context), actors.secrets);

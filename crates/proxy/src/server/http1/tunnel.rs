@@ -23,9 +23,9 @@ use crate::server::http1::io::Http1Io;
 use crate::server::worker::Direction;
 
 /// A Close frame with status 1001, "going away" (RFC 6455, section 7.4.1).
-const GOING_AWAY: [u8; 4] = [0x88, 2, 0x03, 0xe9];
+pub const GOING_AWAY: [u8; 4] = [0x88, 2, 0x03, 0xe9];
 /// Timeout for the client's and the service's closing handshake (RFC 6455, section 7.1.1).
-const CLOSING_HANDSHAKE: Duration = Duration::from_secs(5);
+pub const CLOSING_HANDSHAKE: Duration = Duration::from_secs(5);
 
 /// How long a tunnel may be silent: the read timeout that a plugin has set, or that of the service.
 pub fn idle_timeout(x: &Exchange) -> Duration {
