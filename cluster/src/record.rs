@@ -416,11 +416,16 @@ pub const BUCKETS: usize = 4_096;
 
 /// The bucket of a key. Based on a hash that is equal on all nodes.
 pub fn bucket_of(key: &RecordKey) -> usize {
+    hash_of(key) as usize % BUCKETS
+}
+
+/// The hash whose lowest bits choose a key's bucket.
+pub(crate) fn hash_of(key: &RecordKey) -> u64 {
     let mut bytes = Vec::with_capacity(key.kind.len() + key.id.len() + 1);
     bytes.extend_from_slice(key.kind.as_bytes());
     bytes.push(0);
     bytes.extend_from_slice(key.id.as_bytes());
-    (xxh3_64(&bytes) as usize) % BUCKETS
+    xxh3_64(&bytes)
 }
 
 #[cfg(test)]

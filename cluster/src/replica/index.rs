@@ -34,6 +34,10 @@ impl SlotsByHash {
         self.entries.remove(&(self.hash(value), slot));
     }
 
+    fn may_contain(&self, value: &impl Hash) -> bool {
+        self.candidates(value).next().is_some()
+    }
+
     /// The records with this value, and those with other values of the same hash.
     fn candidates(&self, value: &impl Hash) -> impl Iterator<Item = Slot> {
         let hash = self.hash(value);
@@ -98,8 +102,11 @@ impl RecordIndex {
             return (None, Vec::new());
         };
         let record = table[slot].unpack();
-        let lost = self.lost_claims(table, slot, &record);
-        let lost = lost.into_iter().map(Claim::unique_value).collect();
+        let mut lost = Vec::new();
+        if self.with_lost_values.contains(&slot) {
+            let claims = self.lost_claims(table, slot, &record);
+            lost.extend(claims.into_iter().map(Claim::unique_value));
+        }
         ((!self.ineffective.contains(&slot)).then_some(record), lost)
     }
 
@@ -142,9 +149,26 @@ impl RecordIndex {
         for parent in &record.parents {
             self.children.insert(parent, slot);
         }
+
+        if self.is_uncontested_leaf(table, record) {
+            for claim in &record.claims {
+                self.claims.insert(&claim.unique_value(), slot);
+            }
+            return;
+        }
+
         self.unrooted.insert(slot);
         self.ineffective.insert(slot);
         self.set_rooted(table, (slot, record.clone()), true);
+    }
+
+    /// Whether a new record is in effect without affecting any other record, as most are.
+    fn is_uncontested_leaf(&self, table: &RecordTable, record: &Record) -> bool {
+        let mut parents = record.parents.iter();
+        let mut values = record.claims.iter().map(Claim::unique_value);
+        !self.children.may_contain(&record.key)
+            && parents.all(|parent| self.is_effective(table, parent))
+            && !values.any(|value| self.claims.may_contain(&value))
     }
 
     /// Removes a record that is about to be removed from the table.
