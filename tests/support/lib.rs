@@ -30,7 +30,7 @@ pub use client::{Client, Connection, JSON};
 pub use command::{Output, curl, output, program, send_signal, shell, tool_path, troop};
 pub use folder::Folder;
 pub use message::{Request, Response};
-pub use namespaces::{in_namespaces, run_in_namespaces};
+pub use namespaces::{in_namespaces, run_each_in_namespaces, run_in_namespaces};
 pub use node::{HTTP2, Node, Process};
 pub use ports::free_ports;
 pub use postgres::PostgresServer;

@@ -46,6 +46,14 @@ impl PostgresServer {
         (server, authority)
     }
 
+    /// From its next start, the server also accepts clients from other networks. This is for tests
+    /// in [namespaces](super::run_in_namespaces).
+    pub fn accept_remote_clients(&mut self) {
+        let rules = "host all all all scram-sha-256\nhost replication all all scram-sha-256\n";
+        std::fs::write(self.data().join("pg_hba.conf"), rules).expect("written");
+        self.options.extend(["-h", "0.0.0.0"].map(str::to_owned));
+    }
+
     fn start_in(folder: TempDir, options: Vec<String>) -> Self {
         copy(&initialized_directory(), &folder.path().join("data"));
         let [address] = free_ports();

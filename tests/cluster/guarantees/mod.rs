@@ -3,7 +3,7 @@
 //! the other topologies are long trials.
 
 mod configuration;
-mod topology;
+pub mod topology;
 
 use topology::Topology;
 

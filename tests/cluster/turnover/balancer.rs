@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::{JSON, Response};
+use support::Response;
 
 use super::fleet::Fleet;
-use super::machine::Endpoints;
+use super::machine::{Endpoints, Role};
 use super::report::{note, until};
 
 /// After this time, a node says 404 without a minority that hasn't responded. That only happens on
@@ -19,7 +19,7 @@ pub struct Target {
     pub endpoints: Endpoints,
     /// Whether the node stops or fails in this round, perhaps together with its disk.
     is_victim: bool,
-    is_follower: bool,
+    role: Role,
 }
 
 /// Has the nodes that were ready and connected when the round began. Like a real balancer, it
@@ -38,16 +38,12 @@ pub struct Outcome {
 
 impl Balancer {
     pub fn of(fleet: &Fleet, victims: &[&str]) -> Self {
-        let members = fleet.machines.iter().map(|machine| (machine, false));
-        let followers = fleet.followers.iter().map(|machine| (machine, true));
-        let targets = members
-            .chain(followers)
-            .map(|(machine, is_follower)| Target {
-                name: machine.name.clone(),
-                endpoints: machine.endpoints,
-                is_victim: victims.contains(&machine.name.as_str()),
-                is_follower,
-            });
+        let targets = fleet.all().map(|machine| Target {
+            name: machine.name.clone(),
+            endpoints: machine.endpoints,
+            is_victim: victims.contains(&machine.name.as_str()),
+            role: machine.role,
+        });
         Self {
             targets: targets.collect(),
             turn: AtomicUsize::new(fleet.starts),
@@ -61,12 +57,22 @@ impl Balancer {
     }
 
     pub fn without_followers(mut self) -> Self {
-        self.targets.retain(|target| !target.is_follower);
+        self.targets.retain(|target| !target.role.follows());
         self
     }
 
-    pub fn pick(&self) -> &Target {
-        &self.targets[self.turn.fetch_add(1, Ordering::Relaxed) % self.targets.len()]
+    fn pick(&self, is_suitable: fn(Role) -> bool) -> &Target {
+        let targets = self.targets.iter();
+        let targets: Vec<_> = targets.filter(|target| is_suitable(target.role)).collect();
+        targets[self.turn.fetch_add(1, Ordering::Relaxed) % targets.len()]
+    }
+
+    pub fn next_admin(&self) -> &Target {
+        self.pick(Role::has_admin_api)
+    }
+
+    pub fn next_proxy(&self) -> &Target {
+        self.pick(Role::proxies)
     }
 
     /// Sends a change without any special header, until it is rejected or confirmed. It counts as
@@ -81,9 +87,8 @@ impl Balancer {
 
         until(&format!("a node accepts {method} {path}"), || {
             attempts += 1;
-            let target = self.pick();
-            let (admin, sent) = (target.endpoints.admin, Instant::now());
-            last = admin.try_send(method, path, JSON, body.to_string());
+            let (target, sent) = (self.next_admin(), Instant::now());
+            last = target.endpoints.call(method, path, &[], body);
             let Some(response) = &last else {
                 note(format!("{method} {path} on {}: no response", target.name));
                 return false;
@@ -95,11 +100,12 @@ impl Balancer {
                 target.name
             ));
             match status {
+                200..300 if victims == 0 => true,
                 // A follower may have passed the change on to a victim.
-                200..300 => !(target.is_victim || target.is_follower) || copies > victims,
+                200..300 => !(target.is_victim || target.role.follows()) || copies > victims,
                 404 => sent.elapsed() < SILENT_AFTER,
                 // The follower's connection has ended during the change.
-                502 => !target.is_follower,
+                502 => !target.role.follows(),
                 _ => status != 503,
             }
         });
@@ -113,7 +119,7 @@ impl Balancer {
 }
 
 /// On how many nodes a change was in effect when its response was sent.
-fn copies(response: &Response) -> usize {
+pub fn copies(response: &Response) -> usize {
     let applied = response.header("X-Cluster-Applied");
     let copies = applied.and_then(|applied| applied.split_once('/')?.0.parse().ok());
     copies.unwrap_or(0)

@@ -7,13 +7,14 @@ use support::JSON;
 
 use super::fleet::{Deployment, Fleet};
 use super::report;
+use crate::guarantees::topology::Topology;
 
 const CHANGES: usize = 100;
 /// A node's metrics are up to a second old.
 const METRICS_ARE_CURRENT_AFTER: Duration = Duration::from_millis(1_500);
 
 pub fn measure() {
-    let mut fleet = Fleet::new(Deployment::Compose);
+    let mut fleet = Fleet::new(Deployment::Compose, Topology::Members);
     for nodes in [3, 10, 30] {
         fleet.add(nodes - fleet.machines.len());
         fleet.start_nodes();

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
+use support::PostgresServer;
 
-use super::followers::FOLLOWER_SECRET;
-use super::machine::{Endpoints, Machine};
-use super::network::{Network, SERVICE, STATEFUL_PODS};
+use super::followers::{FOLLOWER_SECRET, HYBRID_CERTIFICATE};
+use super::machine::{Endpoints, Machine, Role, TOKEN};
+use super::network::{DATABASE, Network, SERVICE, STATEFUL_PODS};
 use super::quotas::MAX_COUNTERS;
 use super::report::{self, note, until};
+use crate::guarantees::topology::Topology;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deployment {
@@ -23,6 +25,10 @@ pub enum Deployment {
 
 pub struct Fleet {
     deployment: Deployment,
+    pub topology: Topology,
+    /// Whether the Admin API gets a user, and then requires [`TOKEN`].
+    pub requires_token: bool,
+    pub database: Option<PostgresServer>,
     pub network: Network,
     /// The machines of the members.
     pub machines: Vec<Machine>,
@@ -34,10 +40,30 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    pub fn new(deployment: Deployment) -> Self {
+    pub fn new(deployment: Deployment, topology: Topology) -> Self {
         std::fs::create_dir(report::LOGS).expect("a writable folder");
+        if topology == Topology::Hybrid {
+            let [certificate, key] = HYBRID_CERTIFICATE.map(|(_, path)| path);
+            assert!(support::troop(&["hybrid", "gen_cert", certificate, key], &[]).success);
+        }
+
+        let has_database = matches!(
+            topology,
+            Topology::Postgres | Topology::PostgresWithFollowers
+        );
+        let database = has_database.then(|| {
+            let mut server = PostgresServer::start();
+            server.accept_remote_clients();
+            server.restart();
+            server.bootstrap();
+            server
+        });
+
         Self {
             deployment,
+            topology,
+            requires_token: false,
+            database,
             network: Network::create(),
             machines: Vec::new(),
             followers: Vec::new(),
@@ -46,14 +72,37 @@ impl Fleet {
         }
     }
 
+    /// Whether the members form a cluster, instead of sharing a database or being alone.
+    pub fn is_cluster(&self) -> bool {
+        matches!(
+            self.topology,
+            Topology::Members | Topology::MembersWithFollowers
+        )
+    }
+
+    pub fn has_followers(&self) -> bool {
+        !matches!(self.topology, Topology::Members | Topology::Postgres)
+    }
+
+    /// The members, and then the followers.
+    pub fn all(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().chain(&self.followers)
+    }
+
+    /// The nodes that serve requests.
+    pub fn proxies(&self) -> impl Iterator<Item = &Machine> {
+        self.all().filter(|machine| machine.role.proxies())
+    }
+
     fn position(&self, name: &str) -> Option<usize> {
         let mut machines = self.machines.iter();
         machines.position(|machine| machine.name == name)
     }
 
     pub fn machine(&mut self, name: &str) -> &mut Machine {
-        let position = self.position(name).expect("the machine exists");
-        &mut self.machines[position]
+        let mut all = self.machines.iter_mut().chain(&mut self.followers);
+        let machine = all.find(|machine| machine.name == name);
+        machine.expect("the machine exists")
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -66,13 +115,11 @@ impl Fleet {
             self.created += 1;
             let name = self.next_name();
             let address = self.network.attach(&name);
-            self.machines.push(Machine {
-                name,
-                address,
-                endpoints: Endpoints::of(address, 0),
-                process: None,
-                snapshot: None,
-            });
+            let role = match self.topology {
+                Topology::Hybrid => Role::ControlPlane,
+                _ => Role::Member,
+            };
+            self.machines.push(Machine::new(name, role, address));
         }
     }
 
@@ -114,10 +161,32 @@ impl Fleet {
         }
     }
 
+    fn settings(&self, name: &str) -> Vec<(&'static str, String)> {
+        let mut settings = if let Some(database) = &self.database {
+            let mut settings = database.settings();
+            settings.retain(|(name, _)| *name != "pg_timeout");
+            settings.push(("pg_host", DATABASE.to_string()));
+            settings
+        } else if self.is_cluster() {
+            self.cluster_settings(name)
+        } else {
+            let files = HYBRID_CERTIFICATE.map(|(name, path)| (name, path.to_owned()));
+            [&files[..], &[("role", "control_plane".to_owned())]].concat()
+        };
+
+        if self.has_followers() && self.topology != Topology::Hybrid {
+            settings.push(("cluster_follower_secret", FOLLOWER_SECRET.to_owned()));
+        }
+        if self.requires_token {
+            settings.push(("password", TOKEN.to_owned()));
+        }
+        settings
+    }
+
     /// The settings of `deploy/helm`, `docker-compose.cluster.yml` or `deploy/aws`. All timeouts
     /// have their defaults, as they do there. The table of counters is smaller, so that it can be
     /// filled, and so is the history, as copying it would take most of a new node's time.
-    fn settings(&self, name: &str) -> Vec<(&'static str, String)> {
+    fn cluster_settings(&self, name: &str) -> Vec<(&'static str, String)> {
         let with_port = |host: &str| format!("{host}:8005");
         let seeds: Vec<String> = match self.deployment {
             Deployment::Chart => {
@@ -130,7 +199,7 @@ impl Fleet {
 
         let switch = |is_on| if is_on { "on" } else { "off" }.to_owned();
         let has_complete_seeds = self.deployment != Deployment::Aws;
-        let mut settings = vec![
+        vec![
             ("cluster", switch(true)),
             ("cluster_name", "trial/turnover".to_owned()),
             ("cluster_secret", crate::replicas::SECRET.to_owned()),
@@ -139,11 +208,7 @@ impl Fleet {
             ("cluster_seeds", seeds.join(",")),
             ("cluster_seeds_complete", switch(has_complete_seeds)),
             ("cluster_ephemeral", switch(self.is_ephemeral(name))),
-        ];
-        if !self.followers.is_empty() {
-            settings.push(("cluster_follower_secret", FOLLOWER_SECRET.to_owned()));
-        }
-        settings
+        ]
     }
 
     /// Starts the nodes that don't run. Returns whether any of them has data from an earlier start.
@@ -166,7 +231,7 @@ impl Fleet {
 
             self.starts += 1;
             machine.endpoints = Endpoints::of(machine.address, self.starts);
-            machine.start(&settings);
+            machine.start(&crate::borrowed(&settings));
         }
         any_has_data
     }
@@ -179,16 +244,23 @@ impl Fleet {
 
         for machine in running {
             let what = format!("{} is ready and sees {expected:?} (rule 2)", machine.name);
-            until(&what, || {
+            let sees_all = || {
                 let alive = machine.nodes_with("alive");
                 let seen = alive.iter().filter_map(|node| node["address"].as_str());
-                BTreeSet::from_iter(seen.map(str::to_owned)) == expected && machine.is_ready()
+                BTreeSet::from_iter(seen.map(str::to_owned)) == expected
+            };
+            until(&what, || {
+                machine.is_ready() && (!self.is_cluster() || sees_all())
             });
         }
     }
 
     /// Waits until exactly the running nodes are members, and have the same records.
     pub fn until_clean(&self) {
+        if !self.is_cluster() {
+            return self.until_connected(None);
+        }
+
         for machine in &self.machines {
             let what = format!("{} only has running members (rule 1)", machine.name);
             until(&what, || {
@@ -229,9 +301,8 @@ impl Drop for Fleet {
             .filter(|machine| machine.process.is_some())
         {
             machine.signal(Signal::SIGCONT);
-            let status = machine.endpoints.admin.try_get("/cluster/status");
-            let status = status.map_or("no response".to_owned(), |status| status.text());
-            report::print(format!("--- the status of {} ---\n{status}", machine.name));
+            let status = machine.endpoints.read("/cluster/status");
+            note(format!("the status of {}: {status}", machine.name));
         }
 
         if let Err(error) = report::keep_logs() {

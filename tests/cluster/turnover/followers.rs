@@ -4,12 +4,18 @@
 use nix::sys::signal::Signal;
 
 use super::fleet::Fleet;
-use super::machine::{Endpoints, Machine};
+use super::machine::{Endpoints, Machine, Role};
 use super::network::SERVICE;
 use super::report::{note, until};
 use super::script::Script;
+use crate::guarantees::topology::Topology;
 
 pub const FOLLOWER_SECRET: &str = "another secret that only admits followers";
+/// The settings for the certificate that a control plane shares with its data planes.
+pub const HYBRID_CERTIFICATE: [(&str, &str); 2] = [
+    ("cluster_cert", "/run/cluster.crt"),
+    ("cluster_cert_key", "/run/cluster.key"),
+];
 
 /// What happens to the oldest follower in a round. The rounds take these in turn.
 const FATES: [FollowerFate; 4] = [
@@ -42,25 +48,42 @@ impl Fleet {
     pub fn add_follower(&mut self) {
         self.created += 1;
         let address = self.network.attach_unlisted();
-        let follower = Machine {
-            name: format!("follower-{}", self.created),
-            address,
-            endpoints: Endpoints::of(address, 0),
-            process: None,
-            snapshot: None,
+        let role = match self.topology {
+            Topology::Hybrid => Role::DataPlane,
+            _ => Role::Follower,
         };
-        self.start_follower(follower);
+        let name = format!("follower-{}", self.created);
+        self.start_follower(Machine::new(name, role, address));
     }
 
-    fn start_follower(&mut self, mut follower: Machine) {
+    /// Starts the node of a follower's machine, which is then the last one.
+    pub fn start_follower(&mut self, mut follower: Machine) {
         note(format!("{} starts at {}", follower.name, follower.address));
+        let members = format!("{SERVICE}:8005");
+        let mut settings: Vec<(&str, &str)> = Vec::new();
+        if follower.role == Role::DataPlane {
+            settings.extend([("role", "data_plane"), ("database", "off")]);
+            settings.push(("cluster_control_plane", &members));
+            settings.extend(HYBRID_CERTIFICATE);
+        } else {
+            settings.push(("cluster_follow", &members));
+            settings.push(("cluster_follower_secret", FOLLOWER_SECRET));
+        }
+
         self.starts += 1;
         follower.endpoints = Endpoints::of(follower.address, self.starts);
-        follower.start(&[
-            ("cluster_follow", format!("{SERVICE}:8005")),
-            ("cluster_follower_secret", FOLLOWER_SECRET.to_owned()),
-        ]);
+        follower.start(&settings);
         self.followers.push(follower);
+    }
+
+    /// Waits until all members count this many followers as current.
+    pub fn until_followed(&self, followers: usize) {
+        for member in self.machines.iter().filter(|_| self.has_followers()) {
+            let what = format!("{} knows {followers} current followers", member.name);
+            until(&what, || {
+                member.endpoints.read("/cluster/status")["followers"]["current"] == followers
+            });
+        }
     }
 
     /// Lets the oldest follower meet its fate. It, or its replacement, is then the last one.

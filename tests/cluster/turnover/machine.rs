@@ -9,9 +9,13 @@ use std::process::{Command, Stdio};
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use support::{Client, Process, program, root};
+use support::{Client, JSON, Output, Process, Response, program, root};
 
+use super::network::namespace_of;
 use super::report::{LOGS, until};
+
+/// The token of the Admin API, in the trials in which it has a user.
+pub const TOKEN: &str = "the-token-of-the-trial";
 
 /// How clients reach one start of a node. No later start has the same ports.
 #[derive(Clone, Copy, Debug)]
@@ -32,11 +36,54 @@ impl Endpoints {
             status,
         }
     }
+
+    /// Calls the Admin API with the token. `Value::Null` stands for no body.
+    pub fn call(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &Value,
+    ) -> Option<Response> {
+        let headers = [JSON, &[("Kong-Admin-Token", TOKEN)], headers].concat();
+        let body = (!body.is_null()).then(|| body.to_string());
+        self.admin
+            .try_send(method, path, &headers, body.unwrap_or_default())
+    }
+
+    /// Reads from the Admin API. Returns `Value::Null` if the node doesn't respond.
+    pub fn read(&self, path: &str) -> Value {
+        let response = self.call("GET", path, &[], &Value::Null);
+        response.map_or(Value::Null, |response| response.json())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Member,
+    ControlPlane,
+    Follower,
+    DataPlane,
+}
+
+impl Role {
+    pub fn proxies(self) -> bool {
+        self != Self::ControlPlane
+    }
+
+    pub fn has_admin_api(self) -> bool {
+        self != Self::DataPlane
+    }
+
+    pub fn follows(self) -> bool {
+        matches!(self, Self::Follower | Self::DataPlane)
+    }
 }
 
 pub struct Machine {
     /// This is also the name of its disk.
     pub name: String,
+    pub role: Role,
     pub address: Ipv4Addr,
     pub endpoints: Endpoints,
     pub process: Option<Process>,
@@ -45,20 +92,40 @@ pub struct Machine {
 }
 
 impl Machine {
+    pub fn new(name: String, role: Role, address: Ipv4Addr) -> Self {
+        Self {
+            name,
+            role,
+            address,
+            endpoints: Endpoints::of(address, 0),
+            process: None,
+            snapshot: None,
+        }
+    }
+
     /// In the trial's namespaces, this folder is in memory.
     pub fn disk(&self) -> PathBuf {
         PathBuf::from("/run/disks").join(&self.name)
     }
 
     pub fn store(&self) -> PathBuf {
+        let copy_of_database = self.disk().join("postgres/troop.redb");
+        if copy_of_database.exists() {
+            return copy_of_database;
+        }
         self.disk().join("data/troop.redb")
+    }
+
+    /// A reference to a secret that no other node has.
+    pub fn own_secret(&self) -> String {
+        format!("{{vault://env/secret-of-{}}}", self.name)
     }
 
     pub fn cluster_address(&self) -> String {
         format!("{}:8005", self.address)
     }
 
-    pub fn start(&mut self, settings: &[(&str, String)]) {
+    pub fn start(&mut self, settings: &[(&str, &str)]) {
         let mut log = File::options();
         let log = log.create(true).append(true);
         let log = log.open(format!("{LOGS}/{}.log", self.name));
@@ -66,10 +133,13 @@ impl Machine {
 
         let program = std::env::var("TURNOVER_TROOP").unwrap_or_else(|_| program().to_owned());
         let authority = root().join("tests/support/ssl/system-authority.crt");
-        let mut command = Command::new(program);
+        let secret = format!("SECRET_OF_{}", self.name.to_uppercase().replace('-', "_"));
+        let mut command = Command::new("nsenter");
         command
-            .arg("start")
+            .arg(format!("--net={}", namespace_of(self.address)))
+            .args([&program, "start"])
             .env_clear()
+            .env(secret, "a secret that only this node can resolve")
             .env("SSL_CERT_FILE", authority)
             .env("KONG_PREFIX", self.disk())
             .env("KONG_NODE_NAME", &self.name)
@@ -87,6 +157,18 @@ impl Machine {
         }
 
         self.process = Some(Process(command.spawn().expect("the program runs")));
+    }
+
+    /// Runs a command of `troop` for this node.
+    pub fn run(&self, arguments: &[&str]) -> Output {
+        let disk = self.disk();
+        support::troop(&[arguments, &["-p", crate::text(&disk)]].concat(), &[])
+    }
+
+    /// Whether the node has ended by itself.
+    pub fn has_exited(&mut self) -> bool {
+        let process = self.process.as_mut().expect("it was started");
+        matches!(process.0.try_wait(), Ok(Some(_)))
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -125,10 +207,15 @@ impl Machine {
 
     /// The nodes in its status for which this field, such as `alive`, is true.
     pub fn nodes_with(&self, field: &str) -> Vec<Value> {
-        let response = self.endpoints.admin.try_get("/cluster/status");
-        let status = response.map_or(Value::Null, |response| response.json());
+        let status = self.endpoints.read("/cluster/status");
         let nodes = status["nodes"].as_array().into_iter().flatten();
         nodes.filter(|node| node[field] == true).cloned().collect()
+    }
+
+    /// What a follower says about its connection.
+    pub fn link(&self) -> Value {
+        let response = self.endpoints.status.try_get("/status");
+        response.map_or(Value::Null, |response| response.json()["follower"].take())
     }
 
     pub fn metric(&self, name: &str) -> f64 {

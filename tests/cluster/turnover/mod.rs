@@ -10,27 +10,34 @@
 //! 5. A full table of counters raises an alert, and only harms the limit that has filled it.
 //!
 //! A trial can also have followers, which come and go too, and for which the same rules hold.
+//! [`faults`] adds partitions, hung nodes and lost disks, on each topology.
 //!
 //! The seed decides the events, but their timing differs from run to run. `TURNOVER_SEED` replaces
 //! the seed, `TURNOVER_NODES` the number of nodes to start, and `TURNOVER_TROOP` the program.
 
 mod balancer;
 mod costs;
+mod faults;
 mod fleet;
 mod followers;
+mod guarantees;
 mod machine;
+mod maintenance;
 mod network;
+mod outage_quotas;
 mod quotas;
 mod report;
 mod rounds;
 mod script;
 
+use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use nix::sys::signal::Signal;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::guarantees::topology::Topology;
 use balancer::Balancer;
 use fleet::{Deployment, Fleet};
 use quotas::Quotas;
@@ -51,16 +58,18 @@ struct Trial {
     /// The fates of the next rounds' first victims.
     fates: Vec<Fate>,
     rounds: usize,
+    /// How many members a round ends with.
+    size: RangeInclusive<usize>,
 }
 
 impl Trial {
-    /// Installs three members and this many followers, and configures them.
-    fn install(deployment: Deployment, followers: usize, seed: u64) -> Self {
-        let mut fleet = Fleet::new(deployment);
+    /// Installs three members or a control plane, and this many followers, and configures them.
+    fn install(mut fleet: Fleet, followers: usize, seed: u64) -> Self {
         for _ in 0..followers {
             fleet.add_follower();
         }
-        fleet.add(3);
+        let is_hybrid = fleet.topology == Topology::Hybrid;
+        fleet.add(if is_hybrid { 1 } else { 3 });
         fleet.start_nodes();
         fleet.until_clean();
         until("the followers are ready (rule 2)", || {
@@ -74,6 +83,7 @@ impl Trial {
             rng: SmallRng::seed_from_u64(seed),
             fates: Vec::new(),
             rounds: 0,
+            size: 4..=6,
             fleet,
         };
         trial.until_settled();
@@ -154,10 +164,14 @@ fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
 fn run(deployment: Deployment, followers: usize, seed: u64, nodes: usize) {
     let seed = variable("TURNOVER_SEED").unwrap_or(seed);
     let nodes = variable("TURNOVER_NODES").unwrap_or(nodes);
-    let title = format!("{deployment:?}, {followers} followers, seed {seed}");
+    report::TITLE.get_or_init(|| format!("{deployment:?}, {followers} followers, seed {seed}"));
     let began = Instant::now();
 
-    let mut trial = Trial::install(deployment, followers, seed);
+    let topology = match followers {
+        0 => Topology::Members,
+        _ => Topology::MembersWithFollowers,
+    };
+    let mut trial = Trial::install(Fleet::new(deployment, topology), followers, seed);
     let traffic_at_first = trial.fleet.idle_traffic();
     trial.quotas.use_up(&trial.balancer());
     trial.scale_up_while_all_hang();
@@ -169,7 +183,7 @@ fn run(deployment: Deployment, followers: usize, seed: u64, nodes: usize) {
         }
         if trial.rounds.is_multiple_of(50) {
             let (starts, seconds) = (trial.fleet.starts, began.elapsed().as_secs());
-            report::print(format!("{title}: {starts} starts after {seconds} s"));
+            report::print(format!("{starts} starts after {seconds} s"));
         }
     }
 
@@ -182,7 +196,7 @@ fn run(deployment: Deployment, followers: usize, seed: u64, nodes: usize) {
     let traffic = trial.check_idle_traffic(traffic_at_first);
 
     report::print(format!(
-        "{title}: {} starts on {} machines in {} rounds and {} s; checked {} pairs of edits and {} \
+        "{} starts on {} machines in {} rounds and {} s; checked {} pairs of edits and {} \
         requests over a quota; idle traffic went from {traffic_at_first:.0} to {traffic:.0} B/s",
         trial.fleet.starts,
         trial.fleet.created,
@@ -196,7 +210,7 @@ fn run(deployment: Deployment, followers: usize, seed: u64, nodes: usize) {
     // While a busy member is silent, its followers reject the crowd without creating counters.
     quotas::fill_tables(&trial.balancer().without_followers());
     trial.quotas.check_all(&trial.balancer());
-    assert_eq!(report::violations(), 0, "{title}: rules were broken");
+    assert_eq!(report::violations(), 0, "rules were broken");
 }
 
 fn trial(deployment: Deployment, seed: u64, nodes: usize) {

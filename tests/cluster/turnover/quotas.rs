@@ -36,6 +36,11 @@ impl Quotas {
         }
     }
 
+    /// Expects no count to exist anymore, because all disks that had one are lost.
+    pub fn forget_counts(&mut self) {
+        self.used.fill(0);
+    }
+
     fn new_client(&mut self) -> usize {
         self.used.push(0);
         self.used.len() - 1
@@ -43,7 +48,7 @@ impl Quotas {
 
     /// Sends a request, and returns its status.
     fn request(&mut self, balancer: &Balancer, client: usize) -> Option<u16> {
-        let target = balancer.pick();
+        let target = balancer.next_proxy();
         let headers = [("Client", &*client.to_string())];
         let response = target
             .endpoints
@@ -150,7 +155,7 @@ pub fn fill_tables(balancer: &Balancer) {
 
     std::thread::scope(|threads| {
         for first in 0..CONNECTIONS {
-            let proxy = balancer.pick().endpoints.proxy;
+            let proxy = balancer.next_proxy().endpoints.proxy;
             threads.spawn(move || {
                 let mut connection = proxy.connect();
                 for client in (first..2 * MAX_COUNTERS).step_by(CONNECTIONS) {
@@ -164,7 +169,7 @@ pub fn fill_tables(balancer: &Balancer) {
     });
 
     until("an alert says that a table is full (rule 5)", || {
-        let alerts = balancer.pick().endpoints.admin.get("/alerts");
-        alerts.text().contains("too many rate-limit counters")
+        let alerts = balancer.next_admin().endpoints.read("/alerts");
+        alerts.to_string().contains("too many rate-limit counters")
     });
 }

@@ -3,17 +3,22 @@
 use std::fmt::Display;
 use std::fs::File;
 use std::io::Write;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The folder with the nodes' logs and the trial's journal.
 pub const LOGS: &str = "/run/logs";
 
+const STEP: &str = "STEP: ";
+
 /// Some conditions take half a minute even on an idle machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Each trial has a process of its own, so this only counts for one of them.
 static VIOLATIONS: AtomicUsize = AtomicUsize::new(0);
+/// Has the seed, and tells the output of trials apart that run side by side.
+pub static TITLE: OnceLock<String> = OnceLock::new();
 
 /// Like [`support::wait_for`], but it waits longer, and leaves more of the processor to the nodes.
 #[track_caller]
@@ -35,15 +40,27 @@ pub fn note(event: impl Display) {
     journal.write_all(line.as_bytes()).expect("written");
 }
 
+/// Notes the beginning of a step. A failure prints all of these.
+pub fn step(what: impl Display) {
+    note(format!("{STEP}{what}"));
+}
+
 pub fn print(text: impl Display) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let title = TITLE.get().map(|title| format!("{title}: "));
+    let line = format!("{}{text}\n", title.unwrap_or_default());
+    let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
 pub fn print_recent_events() {
     let journal = std::fs::read_to_string(format!("{LOGS}/journal")).unwrap_or_default();
     let lines = Vec::from_iter(journal.lines());
-    let recent = lines[lines.len().saturating_sub(50)..].join("\n");
-    print(format!("--- the last events ---\n{recent}"));
+    let (earlier, recent) = lines.split_at(lines.len().saturating_sub(30));
+    let steps = earlier.iter().filter(|line| line.contains(STEP));
+    let shown: Vec<&str> = steps.chain(recent).copied().collect();
+    print(format!(
+        "the steps, and the last events:\n{}",
+        shown.join("\n")
+    ));
 }
 
 /// Reports a broken rule. The trial goes on, so that one run shows all that is wrong.

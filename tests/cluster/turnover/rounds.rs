@@ -11,11 +11,12 @@ use super::Trial;
 use super::balancer::Balancer;
 use super::fleet::Fleet;
 use super::followers::FollowerFate;
-use super::report::{note, until, violation};
+use super::report::{note, step, until, violation};
 use super::script::Script;
+use crate::guarantees::topology::Topology;
 
 /// A node with data serves it if no peer has responded by then, as the manual says.
-const RESTART_PATIENCE: Duration = Duration::from_secs(3);
+pub const RESTART_PATIENCE: Duration = Duration::from_secs(3);
 /// This is longer than a change waits for a node, and too short for the node to count as missing.
 const STALL: Duration = Duration::from_millis(700);
 
@@ -128,8 +129,19 @@ impl Round {
 }
 
 impl Trial {
-    /// Chooses victims among all nodes but two, and enough new ones to end with four to six.
+    /// Chooses victims among all nodes but two, and enough new ones to end with the trial's size.
     fn plan_round(&mut self) -> Round {
+        let follower = (self.fleet.has_followers()).then(|| FollowerFate::of_round(self.rounds));
+        if self.fleet.topology == Topology::Hybrid {
+            // Only the data planes scale.
+            return Round {
+                victims: Vec::new(),
+                joins: 0,
+                follower,
+                delay: Duration::ZERO,
+            };
+        }
+
         if self.fates.is_empty() {
             // Waiting for a frozen node takes seconds, so after the first time it is rarer.
             let may_freeze = self.rounds == 0 || self.rng.random_ratio(1, 4);
@@ -168,10 +180,12 @@ impl Trial {
         });
         let staying = self.fleet.machines.len() - leaving.count();
         Round {
-            joins: self.rng.random_range(4..=6_usize).saturating_sub(staying),
+            joins: self
+                .rng
+                .random_range(self.size.clone())
+                .saturating_sub(staying),
             delay: Duration::from_millis(self.rng.random_range(0..40)),
-            follower: (!self.fleet.followers.is_empty())
-                .then(|| FollowerFate::of_round(self.rounds)),
+            follower,
             victims,
         }
     }
@@ -184,7 +198,7 @@ impl Trial {
     pub fn play_round(&mut self) {
         let round = self.plan_round();
         self.rounds += 1;
-        note(format!("round {}: {round:?}", self.rounds));
+        step(format!("round {}: {round:?}", self.rounds));
 
         let victims = Vec::from_iter(round.victims.iter().map(|(name, _)| name.as_str()));
         let frozen = round.victim(Fate::Freeze);
@@ -200,10 +214,14 @@ impl Trial {
             admins = admins.without_followers();
         }
 
+        // Nodes that share a database don't count exactly.
+        let counts_exactly = self.fleet.database.is_none();
         let before = self.script;
         std::thread::scope(|threads| {
             threads.spawn(|| self.script.take_step(&admins));
-            threads.spawn(|| self.quotas.take_step(&proxies));
+            if counts_exactly {
+                threads.spawn(|| self.quotas.take_step(&proxies));
+            }
             round.play(&mut self.fleet, &before);
         });
 
@@ -272,7 +290,7 @@ impl Trial {
         let mut names = self.fleet.names();
         names.sort_by_key(|name| !self.fleet.is_stateful_pod(name));
 
-        for name in &names[3..] {
+        for name in names.iter().skip(3) {
             note(format!("{name} stops"));
             self.fleet.machine(name).signal(Signal::SIGTERM);
             self.fleet.machine(name).until_stopped();

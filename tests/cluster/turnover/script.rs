@@ -115,6 +115,10 @@ impl Script {
     /// Checks a node at the moment when it has become ready. It must have a configuration, and
     /// unless it `may_be_behind`, that must include the last complete step.
     pub fn check_new_node(&self, machine: &Machine, may_be_behind: bool) {
+        if !machine.role.proxies() {
+            return;
+        }
+
         let mut expected = vec![(0, 200)];
         if !may_be_behind {
             expected.push((self.step, 200));
@@ -140,10 +144,11 @@ impl Script {
         let what = format!("{} has the confirmed keys {expected:?}", machine.name);
         let mut last = expected.clone();
         until(&what, || {
-            let list = machine.endpoints.admin.get("/key-auths").json();
+            let list = machine.endpoints.read("/key-auths");
             let keys = list["data"].as_array().into_iter().flatten();
-            let keys =
-                BTreeSet::from_iter(keys.filter_map(|key| Some(key["key"].as_str()?.into())));
+            let keys = keys.filter_map(|key| key["key"].as_str());
+            let own = keys.filter(|key| key.starts_with("key-"));
+            let keys: BTreeSet<String> = own.map(str::to_owned).collect();
             if keys != last {
                 note(format!("{} has {keys:?}", machine.name));
                 last = keys;
@@ -171,10 +176,10 @@ impl Script {
     /// Checks the last step's edits. If a response has said that nodes were silent, one edit may
     /// have replaced the other.
     pub fn check_edits(&self, machines: &[Machine]) {
-        let admin = machines[0].endpoints.admin;
+        let first = machines[0].endpoints;
         let required = if self.has_both_edits { 2 } else { 1 };
         let is_complete = || {
-            let service = admin.get("/services/edited").json();
+            let service = first.read("/services/edited");
             let edited = FIELDS.iter().filter(|field| service[field] == self.step);
             edited.count() >= required
         };
@@ -184,20 +189,16 @@ impl Script {
         }
 
         for machine in machines {
-            until(
-                &format!("all nodes have the changes of {}", machine.name),
-                || {
-                    machine
-                        .endpoints
-                        .admin
-                        .post("/cluster/barrier", json!({}))
-                        .status
-                        == 200
-                },
-            );
+            let what = format!("all nodes have the changes of {}", machine.name);
+            until(&what, || {
+                let barrier = machine
+                    .endpoints
+                    .call("POST", "/cluster/barrier", &[], &json!({}));
+                barrier.is_some_and(|response| response.status == 200)
+            });
         }
         if !is_complete() {
-            let (step, service) = (self.step, admin.get("/services/edited").text());
+            let (step, service) = (self.step, first.read("/services/edited"));
             violation(format!("rule 3: an edit of step {step} is lost: {service}"));
         }
     }
