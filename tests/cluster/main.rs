@@ -227,6 +227,13 @@ fn write(node: &Node, method: &str, path: &str, wait: &str, body: Value) -> Resp
     node.admin.send(method, path, &headers, body.to_string())
 }
 
+/// Creates an entity that other nodes can't use.
+fn add_by_force(node: &Node, path: &str, entity: Value) -> Value {
+    let headers = [JSON, &[("X-Cluster-Force", "true")]].concat();
+    let response = node.admin.send("POST", path, &headers, entity.to_string());
+    response.expect(201)
+}
+
 #[test]
 fn changes_on_one_node_apply_to_all() {
     let cluster = Cluster::start(3);

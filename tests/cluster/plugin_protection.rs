@@ -377,9 +377,10 @@ fn only_the_node_that_cannot_use_a_global_plugin_is_not_ready() {
     cluster.meet();
     let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);
     let plugin = json!({"name": "pre-function", "config": {"access": ["return"]}});
-    // a node doesn't accept what it can't use itself
+    // No node accepts what one of them can't use.
     assert_eq!(second.admin.post("/plugins", plugin.clone()).status, 400);
-    let plugin = first.admin.add("/plugins", plugin);
+    assert_eq!(first.admin.post("/plugins", plugin.clone()).status, 400);
+    let plugin = super::add_by_force(first, "/plugins", plugin);
     wait_for("the second node is not ready", || {
         second.status.responds_with(503, "/status/ready")
     });

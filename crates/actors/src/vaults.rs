@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use troop_authority::{Authority, ChangeOrigin, WriteConcern, WriteReceipt};
 use troop_catalog::secret::{RemoteSecret, RemoteSecrets};
 use troop_catalog::vault::{VaultError, Vaults, process_variable};
-use troop_catalog::{Catalog, Change, WriteError, Written, row};
+use troop_catalog::{Catalog, Change, Edit, WriteError, Written, row};
 use troop_model::VaultKind;
 use troop_plugin::Services;
 pub use troop_runtime::services::failing_secrets::{FailingSecret, FailingSecrets};
@@ -375,6 +375,10 @@ impl Authority for SecretAuthority {
 
     async fn catch_up(&self) -> Result<(), WriteError> {
         self.authority.catch_up().await
+    }
+
+    async fn fetch_secrets(&self, edits: &[Edit]) {
+        self.configuration.fetch_secrets_of(edits).await;
     }
 }
 

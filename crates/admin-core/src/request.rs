@@ -101,7 +101,7 @@ impl AdminRequest {
         change: Change,
         mut origin: ChangeOrigin,
     ) -> Result<Written, WriteError> {
-        // A part of a batch has no headers. Followers are asked about the batch as a whole.
+        // A part of a batch has no headers. Other nodes are asked about the batch as a whole.
         let is_forced = self
             .headers
             .get(FORCE_HEADER)

@@ -51,6 +51,10 @@ pub trait Authority: Send + Sync {
     async fn catch_up(&self) -> Result<(), WriteError> {
         Ok(())
     }
+
+    /// Adds the secrets that these edits refer to to the node's catalog, without making the edits.
+    #[doc(hidden)]
+    async fn fetch_secrets(&self, _edits: &[troop_catalog::Edit]) {}
 }
 
 /// Who made a change, through what, and when. The cluster stores it with each change, as JSON.

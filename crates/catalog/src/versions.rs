@@ -11,6 +11,10 @@ use super::{Catalog, Row};
 /// ignore.
 pub const ADDITIVE: &str = "_additive";
 
+/// What version 0.3.0 can't run, each with its entity, the JSON pointer of a field, and its value.
+/// Later versions can be asked about a change, so this list ends with 0.4.0.
+const ADDED_IN_0_4: [(&str, &str, &str); 1] = [("rbac_role_entities", "/entity_type", "team_tag")];
+
 /// Describes a row of an entity that this version doesn't have.
 pub fn unknown_entity(entity: &str, id: impl std::fmt::Display) -> String {
     format!("{entity} {id}: unknown kind of entity")
@@ -41,6 +45,21 @@ impl Row {
         let config = built_in_config(self.schema, &body);
         let unknown = stored::unknown_fields(self.schema.record, config, body);
         (!unknown.is_empty()).then(|| format!("unknown field {}", unknown.join(", ")))
+    }
+
+    /// Names what this row uses that nodes of version 0.3.0 lack, if anything.
+    #[doc(hidden)]
+    pub fn added_in_0_4(&self) -> Option<String> {
+        let mut additions = ADDED_IN_0_4.iter();
+        let (entity, field, value) = additions.find(|(entity, field, value)| {
+            let found = || {
+                serde_json::Value::Object(self.object())
+                    .pointer(field)
+                    .cloned()
+            };
+            *entity == self.schema.name && found().is_some_and(|found| found == *value)
+        })?;
+        Some(format!("{entity} with {} = {value}", &field[1..]))
     }
 
     /// Why no request may be served with this row: an unknown field may restrict any of them.

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -24,6 +25,8 @@ use crate::connection::{Connection, ConnectionEnd, SendLimits};
 use crate::credentials::FollowerCredential;
 use crate::greeting::NodeDescription;
 use crate::member_link::{ConnectedMember, MemberLink};
+use crate::server::MOVE;
+use crate::wire::split_head;
 
 /// How long a follower that starts waits for a member before it serves its copy, which may have
 /// keys that were revoked since. This begins when no address is left to try, and the follower
@@ -37,6 +40,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(2);
 const MAX_QUEUED: usize = 64 << 20;
 /// How long a follower that stops waits for its goodbye to be sent.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a follower that moves waits for the changes that it is passing on.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Describes a plugin of the configuration that this node can't use, if there is one.
 pub type FindUnusablePlugin = dyn Fn() -> Option<String> + Send + Sync;
@@ -76,6 +81,8 @@ impl FollowerClient {
         let stored = (Arc::clone(&copy), note);
         let mirror = Mirror::new(Arc::clone(&link), Arc::clone(&local), stored, &options).await;
         let search = MemberSearch::new(Arc::clone(&link), Arc::clone(&options), local);
+
+        move_on_request(&link);
 
         let (open_copy, all_tried) = (mirror.copy_opener(), search.all_tried());
         let open_copy_later = async move {
@@ -139,6 +146,23 @@ impl FollowerClient {
     }
 }
 
+/// Responds to [`MOVE`]. If the follower moves, the end of the connection is the response.
+fn move_on_request(link: &Arc<MemberLink>) {
+    let own = Arc::downgrade(link);
+    link.on_call(MOVE, move |body| {
+        let member = own.upgrade().and_then(|link| link.member());
+        async move {
+            let (limit, _) = split_head(&body).map_err(|error| error.to_string())?;
+            if let Some(member) = member {
+                let mut asked = member.asked_to_move.subscribe();
+                member.asked_to_move.send_replace(Some(limit));
+                let _ = asked.wait_for(Option::is_none).await;
+            }
+            Ok(Bytes::new())
+        }
+    });
+}
+
 struct Dialer {
     link: Arc<MemberLink>,
     options: Arc<ClientOptions>,
@@ -179,8 +203,8 @@ impl Dialer {
         }
     }
 
-    /// Follows the member until the connection ends. If the follower ends it because the member is
-    /// outdated, this returns the connection to a better one.
+    /// Follows the member until the connection ends. If the follower ends it because it has found a
+    /// better member, this returns the connection to that one.
     async fn use_connection(&mut self, accepted: AcceptedConnection) -> Option<AcceptedConnection> {
         self.last_member = Some(accepted.address);
         let (address, greeting, own) = (accepted.address, accepted.greeting, &self.options.node);
@@ -193,6 +217,7 @@ impl Dialer {
             requires_tokens: (greeting.is_read_only.then_some(true)).or(greeting.requires_tokens),
             is_stricter: greeting.requires_certificates && !self.options.requires_certificates,
             may_be_outdated: watch::Sender::new(false),
+            asked_to_move: watch::Sender::new(None),
             connection: Connection::new(SendLimits {
                 max_body: greeting.max_body,
                 max_queued: MAX_QUEUED,
@@ -227,10 +252,18 @@ impl Dialer {
             member.connection.close(&error.to_string());
         };
         let mut used = pin!(async { tokio::join!(running, following).0 });
+        let search = &self.search;
+        let moving = async {
+            let better = tokio::select! {
+                better = search.replace_when_outdated(&member) => better,
+                better = search.replace_when_asked(&member) => better,
+            };
+            (better, timeout(CHANGES_TIMEOUT, link.changes.write()).await)
+        };
         let (end, better) = tokio::select! {
             end = &mut used => (end, None),
-            better = self.search.replace_when_outdated(&member) => {
-                member.connection.close("the follower has found a member that is current");
+            (better, _no_changes) = moving => {
+                member.connection.close("the follower has found a better member");
                 (used.await, Some(better))
             }
         };

@@ -39,7 +39,7 @@ pub const CHANGES: &str = "configuration.changes";
 /// the same on all members, so it tells whether a member is behind a follower.
 ///
 /// In a cluster, these are the nodes with their stamps. With PostgreSQL, it is the database with
-/// its version. A single node names itself.
+/// its version. A single node names its origin, and the last commit of its store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LatestWrites(pub Vec<(Uuid, u64)>);
 
@@ -58,24 +58,16 @@ impl LatestWrites {
 pub enum Coverage {
     /// The member has all of them.
     Complete,
-    /// The member lacks some, but certainly has everything that is left. That is so after a
-    /// restore.
+    /// The member lacks some, and has accounted for that. All members of its cluster lack them, or
+    /// it has saved what its database has lost.
     Superseded,
+    /// The member lacks some because its data has gone back in time, and knows nothing of them.
+    Lost,
     /// The member lacks some, and so does a majority of its cluster. A node that is down may have
     /// them.
     MissingInMajority,
     /// The member lacks some, and can't find out whether they still exist.
     Behind,
-}
-
-/// Where a follower's configuration comes from, as seen by a member.
-#[derive(Clone, Copy, Debug)]
-pub struct Provenance {
-    /// Whether it is a state of the member's own configuration. Otherwise, the follower may have
-    /// its last copy.
-    pub is_own: bool,
-    /// Whether an operator has allowed the member to replace it.
-    pub is_released: bool,
 }
 
 /// What a member knows about its configuration, besides the rows.
@@ -101,8 +93,16 @@ pub trait ConfigurationSource: Send + Sync {
     /// Includes all writes that were in effect when this was called. `None` if the node stops.
     async fn state(&self) -> Option<SourceState>;
 
-    /// Afterwards, [`Self::state`] has an origin.
-    async fn provenance(&self, follower: &FollowerGreeting) -> Provenance;
+    /// Whether the follower has a state of the member's own configuration. Afterwards,
+    /// [`Self::state`] has an origin.
+    async fn is_origin_of(&self, follower: &FollowerGreeting) -> bool;
+
+    /// Whether an operator has allowed the member to replace the copy with this
+    /// [ID](kept::KeptCopy::id).
+    fn may_replace(&self, copy: Uuid) -> bool;
+
+    /// Whether the member is about to stop, so that its followers should move to other members.
+    fn is_draining(&self) -> bool;
 
     /// Tries to catch up with these writes, for a few seconds at most.
     async fn coverage(&self, writes: &LatestWrites) -> Coverage;

@@ -147,6 +147,13 @@ pub struct FollowerStatus {
     pub kept_copy: Option<KeptCopy>,
 }
 
+/// Says that followers are trying to connect with a configuration that the members lack.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyOffer {
+    /// Whether that configuration has users of the Admin API.
+    pub has_users: bool,
+}
+
 #[derive(Default)]
 struct FollowerLists {
     connected: BTreeMap<u64, Arc<ConnectedFollower>>,
@@ -164,6 +171,7 @@ pub struct Followers {
     pub(crate) wanted_copy: Mutex<Option<WantedCopy>>,
     /// See [`Self::set_in_doubt`].
     pub(crate) is_in_doubt: AtomicBool,
+    offer: Mutex<Option<CopyOffer>>,
     calls: RwLock<HashMap<&'static str, CallHandler>>,
     notices: RwLock<HashMap<&'static str, NoticeHandler>>,
     join_listeners: RwLock<Vec<Listener>>,
@@ -178,6 +186,7 @@ impl Followers {
             feed: OnceLock::new(),
             wanted_copy: Mutex::default(),
             is_in_doubt: AtomicBool::new(false),
+            offer: Mutex::default(),
             calls: RwLock::default(),
             notices: RwLock::default(),
             join_listeners: RwLock::default(),
@@ -209,6 +218,7 @@ impl Followers {
     }
 
     /// Calls `listener` for each new connection, before anything of it is handled.
+    #[deprecated(since = "0.4.0", note = "Troop no longer uses it; see `connected`")]
     pub fn on_join(&self, listener: impl Fn(&Arc<ConnectedFollower>) + Send + Sync + 'static) {
         self.join_listeners.write().push(Arc::new(listener));
     }
@@ -289,8 +299,27 @@ impl Followers {
     /// Waits at most `limit` until the connected followers serve the configuration that is now in
     /// effect on this member. Returns the IDs of those that don't.
     pub async fn wait_until_current(&self, limit: Duration) -> Vec<Uuid> {
-        let position = self.current_position().await.unwrap_or(u64::MAX);
+        self.wait_for(self.connected(), limit).await
+    }
+
+    /// Like [`Self::wait_until_current`], but skips the followers that have already been behind for
+    /// longer than `limit`. So one that hangs doesn't delay each call.
+    #[doc(hidden)]
+    pub async fn wait_unless_lagging(&self, limit: Duration) -> Vec<Uuid> {
         let mut followers = self.connected();
+        followers.retain(|follower| {
+            let lacking = follower.progress.lock().lacking;
+            lacking.is_none_or(|(_, since)| since.elapsed() < limit)
+        });
+        self.wait_for(followers, limit).await
+    }
+
+    async fn wait_for(
+        &self,
+        mut followers: Vec<Arc<ConnectedFollower>>,
+        limit: Duration,
+    ) -> Vec<Uuid> {
+        let position = self.current_position().await.unwrap_or(u64::MAX);
 
         let waiting = async {
             for follower in &followers {
@@ -310,6 +339,24 @@ impl Followers {
     /// are refused meanwhile, because they would be ready without the routes of the others.
     pub fn set_in_doubt(&self, is_in_doubt: bool) {
         self.is_in_doubt.store(is_in_doubt, Ordering::Relaxed);
+    }
+
+    #[doc(hidden)]
+    pub fn set_offer(&self, offer: Option<CopyOffer>) {
+        *self.offer.lock() = offer;
+    }
+
+    /// What the followers of all members offer while none has this member's configuration.
+    #[doc(hidden)]
+    pub fn offer(&self) -> Option<CopyOffer> {
+        *self.offer.lock()
+    }
+
+    /// Whether a follower was turned away so that it keeps the copy with this ID.
+    pub(crate) fn keeps(&self, copy: Uuid) -> bool {
+        let lists = self.lists.lock();
+        let mut kept = lists.departed.iter().filter_map(|status| status.kept_copy);
+        kept.any(|kept| kept.id == copy)
     }
 
     /// Drops all handlers and listeners, which may refer to the rest of the node.

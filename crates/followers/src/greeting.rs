@@ -53,10 +53,15 @@ pub struct FollowerGreeting {
     pub last_contact: u64,
     /// Whether the follower has anything for requests.
     pub is_configured: bool,
+    /// Whether its configuration has users of the Admin API.
+    pub has_users: bool,
     /// For how long the follower has been looking for a member, in milliseconds.
     pub waiting_for: u64,
     /// Whether a member that may be outdated should refuse the follower.
     pub needs_current: bool,
+    /// Set if the follower's member has asked it to move. Only a member that has fewer followers
+    /// than this should accept it.
+    pub needs_fewer_than: Option<usize>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -66,7 +71,7 @@ pub struct MemberGreeting {
     pub node: NodeDescription,
     /// Why the member doesn't accept the follower. It then closes the connection.
     pub refusal: Option<String>,
-    /// Whether the refusal is only due to [`FollowerGreeting::needs_current`].
+    /// Whether the member only refuses the follower because that has asked for a better one.
     pub may_be_outdated: bool,
     /// Whether the follower should send all of its rows after the refusal, in one message.
     pub wants_copy: bool,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use tokio::sync::{RwLockReadGuard, watch};
 use tokio::time::timeout;
 
 use crate::configuration::copy::CopyNote;
@@ -18,6 +18,8 @@ use crate::greeting::NodeDescription;
 
 /// How long a follower waits to serve a change that it has passed on.
 const OWN_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a change waits for a connection, as a follower has none for a moment when it moves.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type CallHandler = Arc<dyn Fn(Bytes) -> Handling + Send + Sync>;
 type NoticeHandler = Arc<dyn Fn(Bytes) + Send + Sync>;
@@ -35,6 +37,9 @@ pub struct ConnectedMember {
     /// Whether the member's Admin API requires client certificates, and the follower's doesn't.
     pub is_stricter: bool,
     pub(crate) may_be_outdated: watch::Sender<bool>,
+    /// Set while the follower looks for a member with fewer followers than this, because this
+    /// member has asked it to move.
+    pub(crate) asked_to_move: watch::Sender<Option<usize>>,
     pub(crate) connection: Arc<Connection>,
     /// The member's position that the follower serves. It becomes [`Self::ENDED`] at the end.
     pub(crate) position: watch::Sender<u64>,
@@ -106,6 +111,8 @@ pub struct MemberLink {
     pub(crate) note: Mutex<Option<CopyNote>>,
     pub(crate) serving: watch::Sender<(bool, Option<Instant>)>,
     pub(crate) requires_tokens: Mutex<Option<bool>>,
+    /// Each change that is being passed on holds a read lock, so that a move can wait for them.
+    pub(crate) changes: tokio::sync::RwLock<()>,
     /// Whether the follower's own credential is a read-only one.
     is_read_only: bool,
     calls: RwLock<HashMap<&'static str, CallHandler>>,
@@ -165,6 +172,23 @@ impl MemberLink {
     /// The current connection, if there is one.
     pub fn member(&self) -> Option<Arc<ConnectedMember>> {
         self.member.borrow().clone()
+    }
+
+    /// The connection for a change, which can't be repeated if that connection ends. The follower
+    /// doesn't move while the guard lives, unless that is for several seconds.
+    #[doc(hidden)]
+    pub async fn member_for_change(
+        &self,
+    ) -> Option<(Arc<ConnectedMember>, RwLockReadGuard<'_, ()>)> {
+        let guard = self.changes.read().await;
+        let mut connections = self.connections();
+        let connected = connections.wait_for(Option::is_some);
+        let member = timeout(RECONNECT_TIMEOUT, connected)
+            .await
+            .ok()?
+            .ok()?
+            .clone()?;
+        Some((member, guard))
     }
 
     pub fn is_connected(&self) -> bool {

@@ -6,6 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
 use troop_catalog::Edit;
 
 use crate::configuration::rows::{self, ReceivedRows};
@@ -20,14 +22,16 @@ const CHECK: &str = "configuration.check";
 
 /// How long a follower may take for its check, which can include asking a vault.
 pub const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the other followers are waited for once half have responded.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The parts of a change that depend on what a follower has.
+/// The parts of a change that depend on what a node has.
 #[derive(Debug, Default)]
 pub struct Proposal {
     /// The plugins that a follower must have. One that has them enabled needn't be asked.
     pub plugins: Vec<String>,
-    /// Whether the change concerns secrets, about which every follower has to be asked.
-    pub has_secrets: bool,
+    /// Whether every node has to be asked, as about secrets.
+    pub concerns_all: bool,
     /// The encoded rows that a follower checks.
     rows: Vec<u8>,
 }
@@ -45,28 +49,61 @@ impl Proposal {
         !self.rows.is_empty()
     }
 
+    /// The edits that a node checks. Fails if they need a later version.
+    pub fn edits(&self) -> Result<Vec<Edit>, String> {
+        read_edits(&self.rows)
+    }
+
     /// For another member.
     pub fn encode(&self) -> Bytes {
-        with_head(&(&self.plugins, self.has_secrets), &self.rows)
+        with_head(&(&self.plugins, self.concerns_all), &self.rows)
     }
 
     pub fn decode(body: &Bytes) -> Result<Self, WireError> {
-        let ((plugins, has_secrets), rows) = split_head::<(Vec<String>, bool)>(body)?;
+        let ((plugins, concerns_all), rows) = split_head::<(Vec<String>, bool)>(body)?;
         Ok(Self {
             plugins,
-            has_secrets,
+            concerns_all,
             rows: rows.into(),
         })
     }
 }
 
-/// What followers say about a [`Proposal`]. Those that don't respond in time aren't counted.
-#[derive(Debug, Default)]
+fn read_edits(rows: &[u8]) -> Result<Vec<Edit>, String> {
+    let mut received = ReceivedRows::default();
+    (received.read(rows, false)).map_err(|error| error.to_string())?;
+    match received.unsupported {
+        Some(what) => Err(format!("this needs a later version of troop: {what}")),
+        None => Ok(received.edits),
+    }
+}
+
+/// What nodes say about a [`Proposal`]. Those that don't respond in time aren't counted.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Verdicts {
     pub able: usize,
     pub unable: usize,
-    /// One of the followers that are unable, and its reason.
+    /// One of the nodes that are unable, and its reason.
     pub example: Option<String>,
+}
+
+impl Verdicts {
+    /// Adds the verdict of the node with this name.
+    pub fn add(&mut self, name: &str, verdict: Result<(), String>) {
+        let Err(reason) = verdict else {
+            self.able += 1;
+            return;
+        };
+        self.unable += 1;
+        self.example
+            .get_or_insert_with(|| format!("{name}: {reason}"));
+    }
+
+    pub fn merge(&mut self, other: Self) {
+        self.able += other.able;
+        self.unable += other.unable;
+        self.example = self.example.take().or(other.example);
+    }
 }
 
 /// Asks the followers of this member.
@@ -82,23 +119,19 @@ pub async fn ask(followers: &Followers, proposal: &Proposal) -> Verdicts {
     }
 
     let mut verdicts = Verdicts::default();
-    while let Some((follower, checked)) = checks.next().await {
+    let mut deadline = Instant::now() + CHECK_TIMEOUT;
+    while let Ok(Some((follower, checked))) = timeout_at(deadline, checks.next()).await {
         match checked {
-            // A follower of an earlier version can't check anything.
-            Ok(()) | Err(CallError::UnknownTopic) => verdicts.able += 1,
-            Err(CallError::Refused(reason)) => {
-                verdicts.unable += 1;
-                let name = &follower.node.name;
-                (verdicts.example).get_or_insert_with(|| format!("{name}: {reason}"));
-            }
+            Ok(()) => verdicts.add(&follower.node.name, Ok(())),
+            Err(CallError::Refused(reason)) => verdicts.add(&follower.node.name, Err(reason)),
             Err(error) => {
                 tracing::debug!(follower = %follower.node.id, %error, "cannot check a change");
             }
         }
 
-        // The rest can't outnumber these, so a slow follower needn't delay the change.
+        // A follower that hangs must not delay each change by the whole timeout.
         if verdicts.able * 2 >= connected.len() {
-            break;
+            deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
         }
     }
     verdicts
@@ -111,10 +144,15 @@ async fn check(
 ) -> Result<(), CallError> {
     let enabled = &follower.node.plugins;
     let may_lack_plugin = proposal.plugins.iter().any(|name| !enabled.contains(name));
-    if may_lack_plugin || proposal.has_secrets {
-        follower.call(CHECK, call, CHECK_TIMEOUT).await?;
+    if !may_lack_plugin && !proposal.concerns_all {
+        return Ok(());
     }
-    Ok(())
+
+    match follower.call(CHECK, call, CHECK_TIMEOUT).await {
+        // A follower of version 0.3.0 can't check anything.
+        Ok(_) | Err(CallError::UnknownTopic) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// On a follower: responds to proposals with `check`, which fails with the reason why this node
@@ -130,17 +168,13 @@ pub fn serve<F>(
         let (member, check) = (own.upgrade().and_then(|link| link.member()), check.clone());
         async move {
             let (position, rows) = split_head(&body).map_err(|error| error.to_string())?;
-            let mut received = ReceivedRows::default();
-            (received.read(&rows, false)).map_err(|error| error.to_string())?;
-            if let Some(what) = received.unsupported {
-                return Err(format!("this needs a later version of troop: {what}"));
-            }
+            let edits = read_edits(&rows)?;
 
             // The rows may refer to a vault that was added a moment ago.
             if let Some(member) = member {
                 member.wait_until_serving(position).await;
             }
-            check(received.edits).await.map(|()| Bytes::new())
+            check(edits).await.map(|()| Bytes::new())
         }
     });
 }

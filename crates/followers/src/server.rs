@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use rand::seq::IndexedRandom;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -20,6 +21,15 @@ use crate::connection::ConnectionEnd;
 use crate::credentials::MemberCredentials;
 use crate::followers::{ConnectedFollower, FollowerReceiver, Followers};
 use crate::greeting::NodeDescription;
+use crate::wire::with_head;
+
+/// Asks a follower to move to a member that has fewer followers than the number in the call. The
+/// follower only responds if it stays.
+pub(crate) const MOVE: &str = "connection.move";
+/// How often a member tries to pass followers on to members that have fewer.
+const MOVE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a member that stops lets its followers look for another one before it disconnects them.
+const LAST_MOVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The maximum number of connections whose credentials aren't known yet.
 const MAX_HANDSHAKES: usize = 256;
@@ -122,6 +132,7 @@ impl FollowerServer {
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&state).accept(entrance));
         tasks.spawn(Arc::clone(&state).follow_catalog());
+        tasks.spawn(Arc::clone(&state).spread_followers());
         Self { state, tasks }
     }
 
@@ -137,6 +148,7 @@ impl FollowerServer {
     /// Closes the port, and tells all followers to go to another member.
     pub async fn stop(mut self) {
         self.state.is_stopping.store(true, Ordering::Relaxed);
+        self.state.move_all(LAST_MOVE_TIMEOUT).await;
         self.tasks.shutdown().await;
 
         let followers = &self.state.followers;
@@ -208,6 +220,47 @@ impl ServerState {
                 self.check_credentials();
             }
         }
+    }
+
+    /// Asks all followers to move while this member is draining, and otherwise those that it has
+    /// too many of. A follower keeps its connection until another member has accepted it.
+    async fn spread_followers(self: Arc<Self>) {
+        let (mut asked_at, mut was_draining) = (Instant::now(), false);
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let is_draining = self.options.source.is_draining();
+            if is_draining == was_draining && asked_at.elapsed() < MOVE_INTERVAL {
+                continue;
+            }
+
+            if is_draining {
+                self.move_all(MOVE_INTERVAL).await;
+            } else {
+                while self.move_one().await {}
+            }
+            (asked_at, was_draining) = (Instant::now(), is_draining);
+        }
+    }
+
+    async fn move_all(&self, limit: Duration) {
+        let any_number = with_head(&u32::MAX, &[]);
+        self.followers.call_all(MOVE, &any_number, limit).await;
+    }
+
+    /// Returns whether a follower has moved to a member that had at least two fewer than this one.
+    async fn move_one(&self) -> bool {
+        let mut connected = self.followers.connected();
+        connected.retain(|follower| follower.is_connected());
+        let chosen = connected.choose(&mut rand::rng());
+        let Some(follower) = chosen.filter(|_| connected.len() >= 2) else {
+            return false;
+        };
+
+        let limit = with_head(&(connected.len() - 1), &[]);
+        let _ = follower.call(MOVE, limit, MOVE_INTERVAL).await;
+        let has_moved = !follower.is_connected();
+        tracing::debug!(follower = %follower.node.id, has_moved, "asked a follower to move");
+        has_moved
     }
 
     fn disconnect_all(&self, reason: &str) {

@@ -129,7 +129,7 @@ impl MemberAuthority {
         if link.is_read_only() {
             return Err(EntityError::Failed(READ_ONLY.to_owned()));
         }
-        let Some(member) = link.member() else {
+        let Some((member, _stays)) = link.member_for_change().await else {
             return Err(EntityError::Failed(link.why_not_connected()));
         };
 

@@ -1,7 +1,6 @@
 //! Starts and stops what a node has as a follower, or as a member that accepts followers.
 
 pub mod kept_copy;
-mod proposals;
 mod source;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use troop_admin_core::context::{AdminContext, TROOP_VERSION};
 use troop_admin_core::followers::origins::Origins;
+use troop_admin_core::followers::proposals;
 use troop_followers::client::{ClientOptions, FollowerClient};
 use troop_followers::credentials::{CredentialError, FollowerCredential, MemberCredentials};
 use troop_followers::server::{Entrance, FollowerServer, ServerOptions};
@@ -73,7 +73,7 @@ impl FollowerRole {
                     Some(format!("cannot use the plugin {problem}"))
                 }),
             };
-            proposals::serve(link, node.configuration);
+            proposals::serve(link, node.admin);
             let (local, store) = (Arc::new(node.configuration.clone()), Arc::clone(node.store));
             let client = FollowerClient::start(Arc::clone(link), options, local, store).await?;
             return Ok(Self::Follower(client));
@@ -103,6 +103,8 @@ impl FollowerRole {
                 origins: Origins::of(&node.admin.services),
                 running: Arc::clone(running),
                 configuration: node.configuration.clone(),
+                store: Arc::downgrade(node.store),
+                highest_versions: Default::default(),
             }),
             catalog_changes: node.configuration.changes(),
         };

@@ -7,10 +7,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use cluster::engine::Unready;
 use tokio::time::MissedTickBehavior;
+use troop_admin_core::access::is_set_up;
 use troop_admin_core::running_node::{ConnectionCounts, Readiness, RunningNode};
 use troop_authority::replication::Replication;
 use troop_catalog::Catalog;
 use troop_catalog::history::ChangedRow;
+use troop_followers::followers::CopyOffer;
 use troop_followers::{Followers, MemberLink};
 use troop_http::Headers;
 use troop_plugin::Exchange;
@@ -89,6 +91,13 @@ impl LocalNode {
         })
     }
 
+    /// The configuration that followers offer to this node, if it has no routes. With any route,
+    /// it has a configuration of its own, and a stray follower must not take it out of service.
+    fn missing_copy(&self) -> Option<CopyOffer> {
+        let offer = self.followers.as_ref()?.offer();
+        offer.filter(|_| self.catalog.load().rows("routes").next().is_none())
+    }
+
     /// Why the node isn't synchronized with the other nodes, unless it is or there are none.
     fn out_of_sync(&self) -> Option<Readiness> {
         if let Some(link) = &self.member_link {
@@ -151,7 +160,9 @@ impl RunningNode for LocalNode {
             readiness
         } else if !self.first_copy.is_done() {
             Readiness::Joining
-        } else if self.awaits_routes.load(Ordering::Relaxed) {
+        } else if self.awaits_routes.load(Ordering::Relaxed)
+            || !self.is_control_plane && self.missing_copy().is_some()
+        {
             Readiness::NoConfiguration
         } else if !self.is_control_plane
             && self
@@ -186,6 +197,14 @@ impl RunningNode for LocalNode {
                 let reason = "it could not read PostgreSQL since its start; the log has the reason";
                 return Some(reason.to_owned());
             }
+        }
+
+        // Without its users, the Admin API would be open to everyone.
+        if self.missing_copy().is_some_and(|copy| copy.has_users)
+            && !is_set_up(&self.catalog.load())
+        {
+            let reason = "only its followers have the users; run `troop changes lost`";
+            return Some(reason.to_owned());
         }
 
         let message = self.incomplete()?.message();

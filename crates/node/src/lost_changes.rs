@@ -6,8 +6,10 @@
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
+use actix_web::http::header::HeaderValue;
 use serde_json::{Value, json};
 use troop_admin_core::changes::places::Places;
+use troop_admin_core::followers::proposals::FORCE_HEADER;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
@@ -42,10 +44,14 @@ pub fn endpoints(table: &mut EndpointTable, database: &Weak<PostgresStore>) {
 /// Responds with the rows that the action was about in `data`. After an apply, `left` has those
 /// that conflict with newer changes.
 async fn respond(
-    call: AdminRequest,
+    mut call: AdminRequest,
     database: Option<Arc<PostgresStore>>,
     action: LostAction,
 ) -> AdminResult {
+    // These changes were in effect before, so a node that lacks a secret must not hold them up.
+    call.headers
+        .insert(FORCE_HEADER, HeaderValue::from_static("true"));
+
     // What a node has saved of its own database comes first, as followers have no more than that.
     let has_own =
         (database.as_ref()).is_some_and(|it| it.is_replaced() || !it.lost_rows().is_empty());
@@ -93,7 +99,7 @@ async fn respond(
     })))
 }
 
-/// `kept` are the origins of the followers' copies. In the response, `follower` is the one whose
+/// `kept` are the IDs of the followers' copies. In the response, `follower` is the one whose
 /// copy was used. Discarding needs none.
 async fn respond_about_followers(
     call: &AdminRequest,
@@ -103,15 +109,22 @@ async fn respond_about_followers(
     let mut body = json!({"database_replaced": false, "kept_by_followers": true, "data": [],
         "left": []});
 
+    let mut left = Vec::new();
     if !matches!(action, LostAction::Discard) {
         let copy = FetchedCopy::fetch(&call.context).await?;
-        if matches!(action, LostAction::Apply) {
-            copy.take_over(call).await?;
+        let mut done = copy.changes.clone();
+        match action {
+            LostAction::Apply if copy.is_own => (done, left) = apply(call, done).await?,
+            LostAction::Apply => copy.take_over(call).await?,
+            LostAction::List | LostAction::Discard => {}
         }
-        body["data"] = shown(call, &call.catalog, &copy.changes, true).into();
+
+        body["data"] = shown(call, &call.catalog, &done, !copy.is_own).into();
+        body["left"] = shown(call, &call.catalog, &left, !copy.is_own).into();
         body["follower"] = copy.follower.into();
     }
-    if !matches!(action, LostAction::List) {
+
+    if !matches!(action, LostAction::List) && left.is_empty() {
         kept_copy::release(&call.context, kept).await;
     }
     Ok(AdminResponse::ok(&body))

@@ -9,7 +9,7 @@ use troop_actors::upstreams::Upstreams;
 use troop_admin_core::all_nodes::QueryEntry;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::followers::exchange::{self, MemberExchange};
-use troop_admin_core::followers::{directory, queries, quotas};
+use troop_admin_core::followers::{directory, is_proxy, queries, quotas};
 use troop_admin_core::peers::database::log_earlier_commands;
 use troop_authority::replication::command_log::{CommandLog, CommandReader};
 use troop_followers::MemberLink;
@@ -17,10 +17,9 @@ use troop_followers::endpoints::{EndpointLog, FollowerEndpoints, TargetEndpoints
 use troop_followers::limits::{self, FollowerLimits};
 use troop_plugin::Services;
 use troop_runtime::metrics::Metrics;
+use troop_runtime::services::handover::Transferable;
 use troop_store::postgres::PostgresStore;
 
-/// The key under which a single node saves the commands for its followers.
-const SAVED_COMMANDS: &str = "commands for followers";
 /// A follower that no member has told the number of nodes knows of itself and one member.
 const FEWEST_NODES: usize = 2;
 /// How often a member looks whether the addresses of pods have changed.
@@ -63,6 +62,11 @@ pub async fn start(
     let services = &context.services;
     directory::start(context, postgres);
 
+    // The probes of a node that proxies nothing would say nothing about the proxies' connections.
+    if context.running.followers().is_some() && !is_proxy(context) {
+        upstreams.retire();
+    }
+
     if let Some(followers) = context.running.followers() {
         restore_commands(context, postgres).await;
         exchange::serve(context, followers);
@@ -89,6 +93,8 @@ pub async fn start(
         ));
 
         let endpoints = follower_endpoints(services, upstreams);
+
+        CommandLog::of(services).keep_on(&services.disk_cache).await;
 
         // There is nothing to set in an upstream without health checks.
         let upstreams = Arc::clone(upstreams);
@@ -124,21 +130,7 @@ async fn restore_commands(context: &AdminContext, postgres: Option<&PostgresStor
         return;
     }
 
-    let disk = context.services.disk_cache.clone();
-    if let Some(saved) = disk.load(SAVED_COMMANDS).await {
-        log.restore(saved);
-    }
-    let mut changes = log.changes();
-    actix_rt::spawn(async move {
-        loop {
-            if let Err(error) = disk.save(SAVED_COMMANDS, &log.contents()).await {
-                tracing::warn!(%error, "cannot save the commands for followers");
-            }
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
-    });
+    log.keep_on(&context.services.disk_cache).await;
 }
 
 /// Keeps the addresses that the ingress controller knows ready for followers.

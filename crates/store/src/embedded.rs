@@ -22,6 +22,7 @@ use troop_plugin::entities;
 use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
+use self::commits::Commits;
 use self::format::check_format;
 use self::history::{ChangeInProgress, EncodedChange, HistoryRetention, former};
 use super::{
@@ -29,6 +30,7 @@ use super::{
 };
 
 mod audit;
+mod commits;
 mod conflicts;
 mod digest;
 mod encrypt_again;
@@ -69,6 +71,7 @@ pub struct EmbeddedStore {
     database: Mutex<Option<Database>>,
     health: Arc<StoreHealth>,
     history: HistoryRetention,
+    commits: Commits,
     encryption: Encryption,
     /// Held until the store is released, so that no other process can open it.
     lock: Mutex<Option<Flock<File>>>,
@@ -89,12 +92,14 @@ impl EmbeddedStore {
             create(&path)?;
         }
         let database = open(&path)?;
+        let commits = guarded(&path, || Commits::read(&database))?;
         let health = Arc::new(StoreHealth::of(&path).map_err(StoreError::io(&directory))?);
         let store = Self {
             path,
             database: Mutex::new(Some(database)),
             health,
             history: HistoryRetention::default(),
+            commits,
             encryption: Encryption::default(),
             lock: Mutex::new(Some(lock)),
         };
@@ -278,7 +283,15 @@ impl Store for EmbeddedStore {
 
     fn commit(&self, changes: &[StoredChange]) -> Result<(), StoreError> {
         let order = history::HistoryOrder::AsSaved;
-        self.write(|database| self.save(database, changes, order, |_| Ok(())))
+        self.write(|database| {
+            let mut number = 0;
+            self.save(database, changes, order, |write| {
+                number = self.commits.number(write)?;
+                Ok(())
+            })?;
+            self.commits.confirm(number);
+            Ok(())
+        })
     }
 
     fn name(&self) -> &'static str {

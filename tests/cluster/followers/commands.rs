@@ -146,6 +146,53 @@ fn a_follower_gets_the_purge_that_it_has_missed_from_its_next_member() {
     assert!(is_hit(&follower, "two"));
 }
 
+#[test]
+fn a_purge_outlasts_a_single_member_that_is_killed_right_after_it() {
+    let (mut member, address) = member(&[]);
+    let _server = configure(&member);
+    let link = Link::to(address);
+    let follower = follower(&[link.address], &[READ_ONLY]);
+    synchronize(&member, &follower);
+    cache(&follower, "one");
+
+    link.block(Ipv4Addr::LOCALHOST.into());
+    assert_eq!(member.admin.delete("/proxy-cache").status, 204);
+    member.kill();
+
+    let _member = member.restart();
+    link.mend();
+    wait_for("the cache is cleared", || !is_hit(&follower, "one"));
+}
+
+#[test]
+fn a_purge_that_waits_for_all_nodes_is_in_effect_on_followers() {
+    let cluster = cluster(2);
+    let _server = configure(&cluster.nodes[0]);
+    cluster.meet();
+    let follower = follower(&cluster.listens[1..], &[READ_ONLY]);
+    wait_for("the member knows the follower", || {
+        crate::status(&cluster.nodes[0])["followers"]["current"] == 1
+    });
+
+    let mut confirmed = 0;
+    wait_for("ten purges were confirmed in time", || {
+        wait_for("the page is cached", || is_hit(&follower, "one"));
+        let purged = crate::write(
+            &cluster.nodes[0],
+            "DELETE",
+            "/proxy-cache",
+            "all",
+            json!({}),
+        );
+        assert_eq!(purged.status, 204);
+        if purged.header("X-Cluster-Pending").is_none() {
+            assert!(!is_hit(&follower, "one"));
+            confirmed += 1;
+        }
+        confirmed == 10
+    });
+}
+
 /// Restarts a member, and checks that its follower keeps its cache.
 fn assert_cache_survives(member: Node, address: SocketAddr) {
     let _server = configure(&member);

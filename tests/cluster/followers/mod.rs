@@ -3,6 +3,7 @@
 mod admin;
 mod commands;
 mod configuration;
+mod health;
 mod limits;
 mod origins;
 mod outages;

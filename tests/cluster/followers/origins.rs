@@ -1,9 +1,9 @@
 //! Members that have another configuration than their followers, and those that only seem to.
 
-use support::{Upstream, wait_for};
+use support::{Folder, Upstream, wait_for};
 
 use super::{
-    READ_ONLY, WITH_KEY, WRITABLE, cluster, follower, member, member_at, publish_with_key,
+    KEY, READ_ONLY, WITH_KEY, WRITABLE, cluster, follower, member, member_at, publish_with_key,
     start_follower, wait_for_problem, wait_for_status,
 };
 use crate::{proxies, publish, ready};
@@ -23,6 +23,77 @@ fn a_new_follower_does_not_overtake_those_that_have_the_configuration() {
     let _empty = member_at(address, &same_id);
     wait_for_problem(&new, "other followers keep");
     assert!(!ready(&new) && proxies(&old, "/before"));
+}
+
+#[test]
+fn an_empty_member_is_neither_ready_nor_open_while_followers_have_its_routes_and_users() {
+    let upstream = Upstream::start("from upstream");
+    let (lost, address) = member(&[]);
+    publish(&lost, "before", &upstream);
+    assert!(
+        lost.run(&["admin", "create", "otto", "--role", "super-admin"])
+            .success
+    );
+    let _follower = follower(&[address], &[WRITABLE]);
+
+    drop(lost);
+    let empty = member_at(address, &[]);
+    wait_for("the member closes", || {
+        !ready(&empty) && empty.admin.responds_with(503, "/consumers")
+    });
+
+    assert!(empty.run(&["changes", "lost", "--apply"]).success);
+    wait_for("the member has routes and users", || {
+        ready(&empty) && empty.admin.responds_with(401, "/consumers")
+    });
+    assert!(proxies(&empty, "/before"));
+}
+
+#[test]
+fn each_restore_of_a_member_needs_an_operator_to_bring_a_key_back() {
+    let upstream = Upstream::start("from upstream");
+    let (mut member, address) = member(&[]);
+    publish_with_key(&member, &upstream);
+    let follower = follower(&[address], &[READ_ONLY]);
+    let store = member.prefix().join("data/troop.redb");
+    let snapshot = std::fs::read(&store).expect("the store exists");
+
+    for _ in 0..2 {
+        assert_eq!(member.admin.delete(KEY).status, 204);
+        wait_for_status(&follower, WITH_KEY, 401);
+
+        member.kill();
+        std::fs::write(&store, &snapshot).expect("the store is restored");
+        member = member.restart();
+        wait_for_problem(&follower, KEEPS_COPY);
+        assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
+
+        wait_for("the follower goes back", || {
+            assert!(member.run(&["changes", "lost", "--discard"]).success);
+            proxies(&follower, WITH_KEY)
+        });
+    }
+}
+
+#[test]
+fn a_follower_needs_no_operator_if_its_member_has_a_declarative_file() {
+    let (folder, upstream) = (Folder::create(), Upstream::start("from upstream"));
+    let [address] = support::free_ports();
+    let deploy = |path: &str| {
+        let service = serde_json::json!({"url": upstream.url(), "routes": [{"paths": [path]}]});
+        let document = serde_json::json!({"_format_version": "3.0", "services": [service]});
+        let file = folder.write("kong.json", &document.to_string());
+        member_at(
+            address,
+            &[("database", "off"), ("declarative_config", &file)],
+        )
+    };
+
+    let first = deploy("/before");
+    let follower = follower(&[address], &[READ_ONLY]);
+    drop(first);
+    let _second = deploy("/after");
+    wait_for_status(&follower, "/after", 200);
 }
 
 #[test]

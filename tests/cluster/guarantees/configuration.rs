@@ -1,11 +1,13 @@
 //! The guarantees about changes, revocations, the last copy and the Admin API.
 
+use std::time::{Duration, Instant};
+
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use support::{JSON, Node, Response, wait_for};
 
 use super::topology::{Gateway, KEY, Topology, WITH_KEY, follower_id, listed, member_of};
-use crate::{proxies, publish, ready, write};
+use crate::{proxies, publish, ready, status, write};
 
 pub fn a_change_is_in_effect_wherever_its_response_says(topology: Topology) {
     let gateway = Gateway::start(topology);
@@ -29,6 +31,48 @@ pub fn a_change_is_in_effect_wherever_its_response_says(topology: Topology) {
         }
     }
     assert!(confirmed >= 10, "only {confirmed} changes were confirmed");
+}
+
+pub fn a_session_works_on_the_next_node(topology: Topology) {
+    let gateway = Gateway::start(topology);
+    let member = &gateway.members[0];
+    publish(member, "app", &gateway.upstream);
+    member.admin.add("/consumers", json!({"username": "guest"}));
+    for (parent, name, config) in [
+        ("/routes/app", "key-auth", json!({"anonymous": "guest"})),
+        ("/routes/app", "session", json!({"storage": "kong"})),
+        (
+            "/consumers/guest",
+            "request-termination",
+            json!({"status_code": 403}),
+        ),
+    ] {
+        let plugin = json!({"name": name, "config": config});
+        member.admin.add(&format!("{parent}/plugins"), plugin);
+    }
+    gateway.wait_for_all("/app", 403);
+
+    // A login only waits half a second, which can be too short on a busy machine.
+    let (nodes, mut logins) = (gateway.proxies(), 0);
+    wait_for("twenty logins were confirmed in time", || {
+        let started = Instant::now();
+        let login = nodes[logins % nodes.len()]
+            .proxy
+            .get("/app?apikey=annas-key");
+        if started.elapsed() >= Duration::from_millis(500) {
+            return false;
+        }
+
+        let cookie = login
+            .header("Set-Cookie")
+            .and_then(|it| it.split(';').next());
+        let cookie = [("Cookie", cookie.expect("a cookie"))];
+        for node in nodes.iter().rev() {
+            assert_eq!(node.proxy.send("GET", "/app", &cookie, "").status, 200);
+        }
+        logins += 1;
+        logins == 20
+    });
 }
 
 pub fn a_follower_that_lacks_a_change_is_named(topology: Topology) {
@@ -108,6 +152,17 @@ pub fn followers_leave_a_member_that_is_cut_off(topology: Topology) {
     assert_eq!(new.proxy.get(WITH_KEY).status, 401);
 }
 
+#[track_caller]
+fn wait_for_alert_about_copies(member: &Node) {
+    wait_for("an alert names both followers", || {
+        let alerts = member.admin.get("/alerts").expect(200);
+        let mut alerts = alerts["data"].as_array().into_iter().flatten();
+        alerts.any(|alert| {
+            alert["id"] == "store:followers-configuration" && alert["extent"]["followers"] == 2
+        })
+    });
+}
+
 /// Lets the members lose their data and get a first change. Returns a follower that has started
 /// since.
 fn lose_data_and_write(gateway: &mut Gateway) -> Node {
@@ -116,15 +171,14 @@ fn lose_data_and_write(gateway: &mut Gateway) -> Node {
     wait_for("the member accepts a change", || {
         member.admin.put("/consumers/signed-up", json!({})).status == 200
     });
+    for node in gateway.proxies() {
+        wait_for("the node is only ready with the routes", || {
+            !ready(node) || proxies(node, WITH_KEY)
+        });
+    }
     publish(member, "later", &gateway.upstream);
 
-    wait_for("an alert names both followers", || {
-        let alerts = member.admin.get("/alerts").expect(200);
-        let mut alerts = alerts["data"].as_array().into_iter().flatten();
-        alerts.any(|alert| {
-            alert["id"] == "store:followers-configuration" && alert["extent"]["followers"] == 2
-        })
-    });
+    wait_for_alert_about_copies(member);
     let new = gateway.start_follower(3, &gateway.addresses[..1]);
     wait_for("the new follower says why it isn't ready", || {
         let readiness = new.status.get("/status/ready");
@@ -175,11 +229,52 @@ pub fn followers_keep_the_last_copy_until_it_is_discarded(topology: Topology) {
     gateway.wait_for_all(WITH_KEY, 404);
 }
 
-/// Adds a global plugin whose secret is this reference.
-fn add_session(node: &Node, reference: &str, headers: &[(&str, &str)]) -> Response {
+pub fn followers_keep_a_revocation_that_a_restore_has_lost(topology: Topology) {
+    let mut gateway = Gateway::start(topology);
+    let other_key = "/consumers/anna/key-auth/other-key";
+    gateway.members[0]
+        .admin
+        .put(other_key, json!({}))
+        .expect(200);
+    gateway.restore_after(|gateway| {
+        assert_eq!(gateway.members[0].admin.delete(KEY).status, 204);
+        publish(&gateway.members[0], "lost", &gateway.upstream);
+        gateway.wait_for_all("/lost", 200);
+    });
+
+    // The restored members make more changes than they have lost.
+    let member = &gateway.members[0];
+    wait_for_alert_about_copies(member);
+    assert_eq!(member.admin.delete(other_key).status, 204);
+    for name in ["later", "latest"] {
+        publish(member, name, &gateway.upstream);
+    }
+
+    let lost = changes_lost(member, &[]);
+    assert!(
+        lost.contains("route lost") && !lost.contains("later"),
+        "{lost}"
+    );
+    for follower in &gateway.followers {
+        assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
+    }
+
+    changes_lost(member, &["--apply"]);
+    for (path, status) in [
+        ("/later", 200),
+        ("/lost", 200),
+        (WITH_KEY, 401),
+        ("/orders?apikey=other-key", 401),
+    ] {
+        gateway.wait_for_all(path, status);
+    }
+}
+
+/// Adds a plugin whose secret is this reference.
+fn add_session(node: &Node, path: &str, reference: &str, headers: &[(&str, &str)]) -> Response {
     let body = json!({"name": "session", "config": {"secret": reference}}).to_string();
     let headers = [JSON, headers].concat();
-    node.admin.send("POST", "/plugins", &headers, body)
+    node.admin.send("POST", path, &headers, body)
 }
 
 fn remove(node: &Node, plugin: &Value) {
@@ -187,27 +282,43 @@ fn remove(node: &Node, plugin: &Value) {
     assert_eq!(write(node, "DELETE", &path, "all", json!({})).status, 204);
 }
 
-pub fn a_change_that_followers_cannot_run_is_rejected_by_name(topology: Topology) {
-    let gateway = Gateway::start(topology);
-    let only_members = "{vault://env/kong-cluster-listen}";
+pub fn a_change_that_other_nodes_cannot_run_is_rejected_by_name(topology: Topology) {
+    let mut gateway = Gateway::start(topology);
+    let only_first = "{vault://env/kong-node-name}";
+    let first = gateway.members.remove(0);
+    let first = first.restart_with(&[("node_name", "first".to_owned())]);
+    wait_for("the member knows the other nodes", || {
+        let followers = status(&first)["followers"]["current"].as_u64();
+        ready(&first)
+            && followers.unwrap_or(0) == gateway.followers.len() as u64
+            && gateway.followers.iter().all(|it| member_of(it).is_some())
+    });
 
-    for admin in gateway.admins() {
-        let rejection = add_session(admin, only_members, &[]).expect(400);
-        let message = rejection["message"].as_str().expect("a message");
-        assert!(message.contains(only_members), "{message}");
+    // With PostgreSQL, a node only asks its own followers.
+    let own = gateway.start_follower(3, &gateway.addresses[..1]);
+    if topology != Topology::Members {
+        wait_for("the follower serves", || proxies(&own, WITH_KEY));
     }
-    assert!(gateway.proxies().into_iter().all(ready));
+
+    for path in ["/plugins", "/routes/orders/plugins"] {
+        let rejection = add_session(&first, path, only_first, &[]).expect(400);
+        let message = rejection["message"].as_str().expect("a message");
+        assert!(message.contains(only_first), "{message}");
+    }
 
     // Only a control plane needn't resolve a reference itself.
-    let member = &gateway.members[0];
     let resolvable = match topology {
         Topology::Hybrid => "{vault://env/kong-cluster-control-plane}",
         _ => "{vault://env/path}",
     };
-    remove(member, &add_session(member, resolvable, &[]).expect(201));
+    let accepted = add_session(&first, "/plugins", resolvable, &[]);
+    remove(&first, &accepted.expect(201));
 
-    add_session(member, only_members, &[("X-Cluster-Force", "true")]).expect(201);
-    wait_for("the follower closes", || !ready(&gateway.followers[0]));
+    let forced = [("X-Cluster-Force", "true")];
+    add_session(&first, "/plugins", only_first, &forced).expect(201);
+    for node in gateway.proxies() {
+        wait_for("the node closes", || !ready(node));
+    }
 }
 
 pub fn the_admin_api_needs_a_token_on_every_node(topology: Topology) {

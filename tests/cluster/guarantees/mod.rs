@@ -3,8 +3,11 @@
 //! the other topologies are long trials.
 
 mod configuration;
-mod topology;
+mod maintenance;
+pub mod topology;
 
+use configuration::*;
+use maintenance::*;
 use topology::Topology;
 
 /// Declares a test for each of these guarantees in one topology.
@@ -16,7 +19,7 @@ macro_rules! check {
         #[test]
         $(#[$mark])?
         fn $guarantee() {
-            crate::guarantees::configuration::$guarantee(super::Topology::$topology);
+            crate::guarantees::$guarantee(super::Topology::$topology);
         }
     };
 }
@@ -33,8 +36,7 @@ macro_rules! check_all_nodes {
     };
 }
 
-/// Without followers, `replicas` and the tests of PostgreSQL have the loss of data, and each node
-/// checks a change by itself.
+/// Without followers, `replicas` and the tests of PostgreSQL have the loss of data.
 macro_rules! check_followers {
     ($topology:ident, $marks:tt) => {
         check!(
@@ -43,7 +45,21 @@ macro_rules! check_followers {
             a_follower_that_lacks_a_change_is_named,
             followers_keep_the_last_copy_until_it_is_taken_over,
             followers_keep_the_last_copy_until_it_is_discarded,
-            a_change_that_followers_cannot_run_is_rejected_by_name
+            a_change_that_other_nodes_cannot_run_is_rejected_by_name,
+            an_upgrade_of_a_member_fails_no_request_on_its_followers
+        );
+    };
+}
+
+/// These need followers with a choice of members.
+macro_rules! check_moves {
+    ($topology:ident, $marks:tt) => {
+        check!(
+            $topology,
+            $marks,
+            followers_leave_a_member_that_is_cut_off,
+            followers_leave_a_member_that_drains_and_no_request_fails,
+            followers_spread_out_again_after_a_restart
         );
     };
 }
@@ -51,11 +67,8 @@ macro_rules! check_followers {
 mod members_with_followers {
     check_all_nodes!(MembersWithFollowers, []);
     check_followers!(MembersWithFollowers, []);
-    check!(
-        MembersWithFollowers,
-        [],
-        followers_leave_a_member_that_is_cut_off
-    );
+    check_moves!(MembersWithFollowers, []);
+    check!(MembersWithFollowers, [], a_session_works_on_the_next_node);
 }
 
 mod long {
@@ -63,15 +76,31 @@ mod long {
 
     mod members {
         check_all_nodes!(Members, [ignore = "takes minutes"]);
+        check!(
+            Members,
+            [ignore = "takes minutes"],
+            a_session_works_on_the_next_node,
+            a_change_that_other_nodes_cannot_run_is_rejected_by_name
+        );
     }
 
     mod hybrid {
         check_all_nodes!(Hybrid, [ignore = "takes minutes"]);
         check_followers!(Hybrid, [ignore = "takes minutes"]);
+        check!(
+            Hybrid,
+            [ignore = "takes minutes"],
+            followers_keep_a_revocation_that_a_restore_has_lost
+        );
     }
 
     mod postgres {
         check_all_nodes!(Postgres, [ignore = "takes minutes, needs postgres"]);
+        check!(
+            Postgres,
+            [ignore = "takes minutes, needs postgres"],
+            a_session_works_on_the_next_node
+        );
     }
 
     mod postgres_with_followers {
@@ -83,10 +112,14 @@ mod long {
             PostgresWithFollowers,
             [ignore = "takes minutes, needs postgres"]
         );
+        check_moves!(
+            PostgresWithFollowers,
+            [ignore = "takes minutes, needs postgres"]
+        );
         check!(
             PostgresWithFollowers,
             [ignore = "takes minutes, needs postgres"],
-            followers_leave_a_member_that_is_cut_off
+            followers_keep_a_revocation_that_a_restore_has_lost
         );
     }
 }

@@ -7,7 +7,7 @@ use support::{Folder, Node, PostgresServer, Upstream, free_ports, troop, wait_fo
 
 use crate::followers::WRITABLE;
 use crate::link::LinkedCluster;
-use crate::{proxies, publish, ready, status};
+use crate::{publish, status};
 
 /// A request with the key that [`KEY`] is the path of.
 pub const WITH_KEY: &str = "/orders?apikey=annas-key";
@@ -173,9 +173,33 @@ impl Gateway {
             self.members.push(member.restart());
         }
         for member in &self.members {
-            wait_for("the member is ready", || ready(member));
-            assert!(!proxies(member, WITH_KEY));
+            wait_for("the member has started without routes", || {
+                member.admin.responds_with(404, "/routes/orders")
+            });
         }
+    }
+
+    /// Backs the configuration up, runs `later`, and restores the backup. Members with PostgreSQL
+    /// come back without their copies, like pods that have no volume.
+    pub fn restore_after(&mut self, later: impl FnOnce(&Self)) {
+        if let Backend::Database(server) = &self.backend {
+            let backup = server.dump();
+            later(self);
+            self.members.iter_mut().for_each(Node::kill);
+            server.restore(&backup);
+            for member in &self.members {
+                std::fs::remove_dir_all(member.prefix().join("postgres")).expect("a copy");
+            }
+        } else {
+            let store = self.members[0].prefix().join("data/troop.redb");
+            let snapshot = std::fs::read(&store).expect("the store exists");
+            later(self);
+            self.members[0].kill();
+            std::fs::write(store, snapshot).expect("the store is restored");
+        }
+
+        let stopped = std::mem::take(&mut self.members);
+        self.members = stopped.into_iter().map(Node::restart).collect();
     }
 }
 

@@ -162,8 +162,11 @@ fn a_data_plane_without_a_plugin_closes_its_route_and_still_gets_other_changes()
     let data = data_plane(address, &pair, &[]);
 
     publish(&control, "guarded", &upstream);
-    let guard = json!({"name": "guard"});
-    control.admin.add("/routes/guarded/plugins", guard);
+    crate::add_by_force(
+        &control,
+        "/routes/guarded/plugins",
+        json!({"name": "guard"}),
+    );
     publish(&control, "orders", &upstream);
     wait_for_status(&data, "/orders", 200);
     assert_eq!(data.proxy.get("/guarded").status, 503);

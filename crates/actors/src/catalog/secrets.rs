@@ -40,6 +40,24 @@ impl CatalogHandle {
         }
     }
 
+    /// Fetches the secrets that edits refer to, which needn't be a whole change.
+    pub(crate) async fn fetch_secrets_of(&self, edits: &[Edit]) {
+        let Some(secrets) = self.writer.secrets.get().filter(|_| concern_vaults(edits)) else {
+            return;
+        };
+
+        let (before, edits) = (self.catalog(), edits.to_vec());
+        let listed = tokio::task::spawn_blocking(move || {
+            let after = before.edited(&edits);
+            [&*before, &after].map(|catalog| catalog.remote_secrets(&process_variable))
+        });
+        if let Ok([used, wanted]) = listed.await {
+            secrets.forget_failures(&(&wanted - &used));
+            secrets.fetch_missing(wanted).await;
+            self.refresh_secrets().await;
+        }
+    }
+
     /// Checks a change with its secrets, without making it.
     pub async fn check(&self, change: Change, origin: &ChangeOrigin) -> Result<(), WriteError> {
         self.learn_secrets(&change, origin).await;

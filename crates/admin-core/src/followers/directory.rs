@@ -12,7 +12,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use troop_catalog::row;
-use troop_followers::ConnectedFollower;
+use troop_followers::configuration::kept::RETRIES_WITHIN;
+use troop_followers::followers::CopyOffer;
+use troop_followers::{ConnectedFollower, Followers};
 use troop_plugin::Services;
 use troop_store::postgres::{MAX_ANNOUNCEMENT, PostgresStore};
 use uuid::Uuid;
@@ -158,6 +160,8 @@ pub fn start(context: &Arc<AdminContext>, postgres: Option<&PostgresStore>) {
         return;
     }
 
+    super::wait::WaitingWriter::start(context);
+
     let (to_postgres, outgoing) = watch::channel(Vec::new());
     if let Some(postgres) = postgres {
         let (directory, own_id) = (FollowerDirectory::of(&context.services), context.node.id);
@@ -201,9 +205,7 @@ async fn announce_regularly(
         }
 
         if let Some(followers) = context.running.followers() {
-            let is_followed = all.iter().any(|it| it.state.is_connected());
-            let now = row::now();
-            followers.set_in_doubt(!is_followed && all.iter().any(|it| it.keeps_copy(now)));
+            note_kept_copies(followers, &all);
         }
 
         let due = take_due(own, &mut last_announced, round);
@@ -222,6 +224,20 @@ async fn announce_regularly(
         drop(context);
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// Tells this member whether only followers have the configuration.
+fn note_kept_copies(own: &Followers, all: &[KnownFollower]) {
+    let (is_followed, now) = (all.iter().any(|it| it.state.is_connected()), row::now());
+    let keeping = all.iter().filter(|it| !is_followed && it.keeps_copy(now));
+    let mut keeping: Vec<&KnownFollower> = keeping.collect();
+    own.set_in_doubt(!keeping.is_empty());
+
+    // An offer makes the member unready. It must expire soon, because followers may only reach the
+    // member through a load balancer that checks its readiness.
+    keeping.retain(|follower| now.saturating_sub(follower.last_seen) < RETRIES_WITHIN);
+    let has_users = keeping.iter().any(|follower| follower.keeps_users);
+    own.set_offer((!keeping.is_empty()).then_some(CopyOffer { has_users }));
 }
 
 /// What must differ for a follower to be announced before its turn.
@@ -349,6 +365,7 @@ mod tests {
             lag: 0,
             problem: None,
             kept_origin: None,
+            keeps_users: false,
         }
     }
 

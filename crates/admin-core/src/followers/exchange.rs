@@ -1,6 +1,7 @@
 //! What a follower and its member tell each other regularly, apart from the configuration.
 //!
-//! The follower sends the last uses of credentials and routes, which would otherwise end with it.
+//! The follower sends the last uses of credentials and routes, which would otherwise end with it,
+//! and the addresses that it finds [unhealthy](super::health).
 //! It gets the commands that it lacks, such as purges of the cache, the addresses of Kubernetes
 //! pods, the time, and the number of nodes that share the limits. A member that has news tells its
 //! followers to ask at once.
@@ -24,8 +25,9 @@ use troop_followers::endpoints::{
     EndpointChanges, EndpointLog, EndpointPosition, FollowerEndpoints,
 };
 use troop_followers::limits::FollowerLimits;
-use troop_followers::{ConnectedFollower, Followers, MemberLink};
+use troop_followers::{CallError, ConnectedFollower, Followers, MemberLink};
 use troop_plugin::Services;
+use troop_routing::balancer::upstream_health::TargetSelector;
 use troop_runtime::services::counters::Moment;
 use troop_runtime::services::quota::{Quota, set_window_offset};
 use troop_runtime::services::usage::{LastUse, UsageReport, hour};
@@ -33,11 +35,13 @@ use troop_settings::value::Role;
 use uuid::Uuid;
 
 use super::directory::FollowerDirectory;
+use super::health::{self, HealthReports};
 use crate::context::AdminContext;
 use crate::last_use;
 
 const TOPIC: &str = "exchange";
-/// The topic of the notice that a member has new commands or addresses.
+/// The topic of the notice that a member has new commands or addresses. As a call, it has a response
+/// once the follower has executed them.
 const NEWS_TOPIC: &str = "news";
 /// The key under which a follower saves the number of nodes, for a start without members.
 const SAVED_NODES: &str = "number of nodes";
@@ -66,6 +70,11 @@ struct FollowerReport {
     uses: Vec<LastUse>,
     /// Whether the follower is about to stop on purpose.
     is_stopping: bool,
+    /// Version 0.3.0 doesn't send it.
+    unhealthy: Option<Vec<TargetSelector>>,
+    /// Whether the follower has just got its first configuration, and knows no target's health.
+    #[serde(default)]
+    needs_health: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -74,6 +83,9 @@ struct MemberNews {
     nodes: usize,
     commands: UnreadCommands,
     endpoints: Option<EndpointChanges>,
+    /// The response to [`FollowerReport::needs_health`].
+    #[serde(default)]
+    unhealthy: Vec<TargetSelector>,
     /// The cluster's time, in milliseconds since the Unix epoch. Version 0.3.0 doesn't send it.
     time: Option<u64>,
 }
@@ -115,6 +127,10 @@ pub fn serve(context: &Arc<AdminContext>, followers: &Arc<Followers>) {
         }
     });
 
+    if !super::is_proxy(context) {
+        tokio::spawn(health::follow_reports(Arc::downgrade(context)));
+    }
+
     let mut changes = CommandLog::of(&context.services).changes();
     let followers = Arc::clone(followers);
     tokio::spawn(async move {
@@ -128,6 +144,26 @@ pub fn serve(context: &Arc<AdminContext>, followers: &Arc<Followers>) {
 /// Makes this node's followers ask for what they lack.
 pub fn announce_news(followers: &Followers) {
     followers.notify_all(NEWS_TOPIC, &Bytes::new());
+}
+
+/// Waits at most `limit` until this node's followers have executed its recent commands. Returns the
+/// IDs of those that haven't. Older commands have reached all followers that aren't behind anyway.
+pub(super) async fn send_commands(
+    services: &Services,
+    followers: &Followers,
+    limit: Duration,
+) -> Vec<Uuid> {
+    if !CommandLog::of(services).has_changed_within(INTERVAL) {
+        return Vec::new();
+    }
+
+    let mut responses = followers.call_all(NEWS_TOPIC, &Bytes::new(), limit).await;
+    // A follower of version 0.3.0 can't confirm commands.
+    responses.retain(|(_, response)| !matches!(response, Ok(_) | Err(CallError::UnknownTopic)));
+    responses
+        .iter()
+        .map(|(follower, _)| follower.node.id)
+        .collect()
 }
 
 fn respond(context: &AdminContext, follower: &ConnectedFollower, body: &[u8]) -> Option<Bytes> {
@@ -147,7 +183,13 @@ fn respond(context: &AdminContext, follower: &ConnectedFollower, body: &[u8]) ->
         services.usage.merge(UsageReport { since, uses });
     }
 
+    if let Some(unhealthy) = report.unhealthy.filter(|_| !super::is_proxy(context)) {
+        HealthReports::of(services).set(follower.number, unhealthy);
+    }
+    let unhealthy = report.needs_health.then(|| health::unhealthy(context));
+
     let news = MemberNews {
+        unhealthy: unhealthy.unwrap_or_default(),
         nodes: proxying_nodes(context, context.running.followers()?),
         commands: CommandLog::of(services).unread(&report.commands),
         endpoints: EndpointLog::of(services).changes_since(report.endpoints),
@@ -233,6 +275,8 @@ pub struct MemberExchange {
     /// Starts an exchange before it is due.
     has_news: Arc<Notify>,
     is_stopping: AtomicBool,
+    /// Whether a member has said which targets are unhealthy.
+    knows_health: AtomicBool,
     /// Held during an exchange, as a member accepts one at a time.
     turn: tokio::sync::Mutex<()>,
 }
@@ -264,7 +308,19 @@ impl MemberExchange {
             uses: UnsentUses::of(&context.services),
             has_news,
             is_stopping: AtomicBool::new(false),
+            knows_health: AtomicBool::new(false),
             turn: tokio::sync::Mutex::default(),
+        });
+
+        let own = Arc::downgrade(&exchange);
+        exchange.link.on_call(NEWS_TOPIC, move |_| {
+            let own = own.upgrade();
+            async move {
+                match own {
+                    Some(own) if own.exchange().await => Ok(Bytes::new()),
+                    _ => Err("cannot get the member's commands".to_owned()),
+                }
+            }
         });
         tokio::spawn(Arc::clone(&exchange).run());
         exchange
@@ -272,8 +328,16 @@ impl MemberExchange {
 
     async fn run(self: Arc<Self>) {
         let mut connections = self.link.connections();
+        let (mut serving, mut was_serving) = (self.link.serving(), false);
         let mut due = Instant::now();
         loop {
+            if let Some(context) = self.context.upgrade() {
+                self.commands.apply_overrides(&context.catalog.load());
+            } else {
+                return;
+            }
+            self.endpoints.expire();
+
             if Instant::now() >= due && self.link.is_connected() {
                 let is_done = self.exchange().await && self.uses.is_empty();
                 due = Instant::now() + if is_done { INTERVAL } else { RETRY_INTERVAL };
@@ -282,21 +346,23 @@ impl MemberExchange {
             tokio::select! {
                 () = self.has_news.notified() => due = Instant::now(),
                 _ = connections.changed() => due = Instant::now(),
+                _ = serving.wait_for(|(is_serving, _)| *is_serving), if !was_serving => {
+                    (due, was_serving) = (Instant::now(), true);
+                }
                 () = sleep(RETRY_INTERVAL) => {}
             }
-
-            let Some(context) = self.context.upgrade() else {
-                return;
-            };
-            self.commands.apply_overrides(&context.catalog.load());
-            self.endpoints.expire();
         }
     }
 
     /// Returns whether the member has responded.
     async fn exchange(&self) -> bool {
         let _turn = self.turn.lock().await;
+        let context = self.context.clone();
+        let listing = spawn_blocking(move || Some(health::unhealthy(&*context.upgrade()?)));
+        let has_targets = self.link.status().has_configuration;
         let report = FollowerReport {
+            unhealthy: listing.await.ok().flatten(),
+            needs_health: has_targets && !self.knows_health.load(Ordering::Relaxed),
             commands: self.commands.position(),
             endpoints: self.endpoints.position(),
             uses: self.uses.take_some(),
@@ -316,6 +382,7 @@ impl MemberExchange {
                 if let Some(time) = news.time {
                     align_windows(time, sent.elapsed());
                 }
+                self.knows_health.fetch_or(has_targets, Ordering::Relaxed);
                 self.apply(news).await;
             }
             Err(error) => {
@@ -335,9 +402,14 @@ impl MemberExchange {
         self.limits.set_nodes(news.nodes);
         self.endpoints.confirm(news.endpoints);
 
+        health::begin_with(&context, &news.unhealthy);
+
         // Clearing a large cache takes some time. A panic is logged.
         let (commands, catalog) = (Arc::clone(&self.commands), context.catalog.load_full());
-        let _ = spawn_blocking(move || commands.execute(news.commands, &catalog)).await;
+        let executed = spawn_blocking(move || commands.execute(news.commands, &catalog)).await;
+        if executed.unwrap_or(false) {
+            CommandLog::of(&context.services).save().await;
+        }
 
         let disk = &context.services.disk_cache;
         if has_other_size && let Err(error) = disk.save(SAVED_NODES, &news.nodes).await {

@@ -3,6 +3,7 @@
 mod data_plane_metrics;
 pub mod directory;
 pub mod exchange;
+mod health;
 pub mod origins;
 pub mod proposals;
 pub mod queries;
@@ -16,6 +17,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use troop_catalog::row;
 use troop_followers::FollowerStatus;
+use troop_settings::value::Role;
 use uuid::Uuid;
 
 use self::directory::FollowerDirectory;
@@ -87,8 +89,11 @@ pub struct KnownFollower {
     pub lag: u64,
     /// Why it can't use all of the configuration, or why its connection has ended.
     pub problem: Option<String>,
-    /// The origin of its configuration, if it was turned away so that it keeps that.
+    /// The ID of its copy, if it was turned away so that it keeps that.
     pub kept_origin: Option<Uuid>,
+    /// Whether that copy has users of the Admin API.
+    #[serde(default)]
+    pub keeps_users: bool,
 }
 
 impl KnownFollower {
@@ -133,7 +138,8 @@ impl KnownFollower {
             changes_behind: status.changes_behind,
             lag: if status.is_connected { lag } else { 0 },
             problem: status.problem.filter(|_| state != FollowerState::Stopped),
-            kept_origin: status.kept_copy.map(|copy| copy.origin),
+            kept_origin: status.kept_copy.map(|copy| copy.id),
+            keeps_users: status.kept_copy.is_some_and(|copy| copy.has_users),
         }
     }
 
@@ -171,6 +177,18 @@ fn with_announced(own: Vec<KnownFollower>, context: &AdminContext) -> Vec<KnownF
         follower.kept_origin.take_if(|it| origins.is_released(*it));
     }
     each_once(found)
+}
+
+/// Whether this node has listeners for clients' requests. A control plane has none.
+pub fn is_proxy(context: &AdminContext) -> bool {
+    let settings = context.node.configuration.load();
+    let is_off = |name: &str| {
+        settings[name][0]
+            .as_str()
+            .is_none_or(|first| first == "off")
+    };
+    settings["role"] != Role::ControlPlane.as_str()
+        && !(is_off("proxy_listen") && is_off("stream_listen"))
 }
 
 /// Whether this node accepts followers, or knows another member that has some.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
-use troop_followers::configuration::{LatestWrites, Provenance};
+use troop_followers::configuration::LatestWrites;
 use troop_followers::greeting::FollowerGreeting;
 use troop_plugin::Services;
 use troop_runtime::services::disk_cache::DiskCache;
@@ -38,7 +38,7 @@ pub struct OriginLists {
     /// The origins of this member's configuration. There are several if members have each made one
     /// up at the same time, or if an operator has moved the configuration.
     own: Vec<Uuid>,
-    /// The origins of configurations that an operator has taken over or discarded.
+    /// The IDs of the copies that an operator has taken over or discarded.
     released: Vec<Uuid>,
 }
 
@@ -105,7 +105,7 @@ impl Origins {
         self.lists.borrow().released.contains(&origin)
     }
 
-    /// Lets members replace the configuration of followers that have one of these origins.
+    /// Lets members replace the copies with these IDs.
     pub async fn release(&self, origins: &[Uuid], context: &AdminContext) {
         self.add(&[], origins);
         self.exchange(context, Duration::ZERO).await;
@@ -125,17 +125,17 @@ impl Origins {
         self.add(&lists.own, &lists.released);
     }
 
-    /// `writes` are those of this member.
-    pub async fn provenance(
+    /// Whether a follower has a state of this member's configuration, which has these `writes`.
+    pub async fn includes(
         &self,
         follower: &FollowerGreeting,
         writes: &LatestWrites,
         context: &AdminContext,
-    ) -> Provenance {
-        if self.current().is_none() || !self.judge(follower, writes).is_own {
+    ) -> bool {
+        if self.current().is_none() || !self.is_known(follower, writes) {
             self.update(context, EXCHANGE_PAUSE).await;
         }
-        self.judge(follower, writes)
+        self.is_known(follower, writes)
     }
 
     /// Learns the origins of the other members. In a new cluster there is none yet, so this member
@@ -148,24 +148,17 @@ impl Origins {
         }
     }
 
-    fn judge(&self, follower: &FollowerGreeting, writes: &LatestWrites) -> Provenance {
+    fn is_known(&self, follower: &FollowerGreeting, writes: &LatestWrites) -> bool {
         let lists = self.lists.borrow();
         if let Some(origin) = &follower.origin {
-            return Provenance {
-                is_own: lists.own.contains(origin),
-                is_released: lists.released.contains(origin),
-            };
+            return lists.own.contains(origin);
         }
 
         // The follower or its last member has an earlier version, so only the writers are known.
-        let writers = || follower.writes.0.iter().map(|(writer, _)| writer);
-        let is_known = |writer: &Uuid| {
+        let is_own = |(writer, _): &(Uuid, u64)| {
             lists.own.contains(writer) || writes.0.iter().any(|(own, _)| own == writer)
         };
-        Provenance {
-            is_own: follower.writes.0.is_empty() || writers().any(is_known),
-            is_released: writers().any(|writer| lists.released.contains(writer)),
-        }
+        follower.writes.0.is_empty() || follower.writes.0.iter().any(is_own)
     }
 
     fn add(&self, own: &[Uuid], released: &[Uuid]) {

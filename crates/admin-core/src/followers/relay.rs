@@ -7,14 +7,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::id::NodeId;
 use tokio::sync::Semaphore;
-use troop_followers::proposals::{self, Proposal, Verdicts};
+use troop_followers::proposals::Proposal;
 
+use super::{proposals, wait};
 use crate::context::AdminContext;
 
 /// The query is a timeout in milliseconds. The response has the IDs of the followers that still
 /// lack the member's configuration.
 pub(super) const WAIT: &str = "followers.wait";
-/// The query is a [`Proposal`]. The response is a list with the fields of [`Verdicts`].
+/// The query and the response are empty. The member responds once its followers have what plugins
+/// have stored, or [lag](wait::ISSUED_TIMEOUT).
+pub(super) const WAIT_FOR_ISSUED: &str = "followers.issued";
+/// The query is a [`Proposal`]. The response has the verdicts of the member and of its followers.
 pub(super) const CHECK: &str = "followers.check";
 
 /// The longest timeout of [`WAIT`]. A member has ten seconds for any query.
@@ -50,31 +54,25 @@ pub(super) async fn ask(
 }
 
 pub(crate) fn has_topic(topic: &str) -> bool {
-    topic == WAIT || topic == CHECK
+    [WAIT, WAIT_FOR_ISSUED, CHECK].contains(&topic)
 }
 
 /// Responds to the query of another member.
 pub(crate) async fn respond(context: &AdminContext, topic: &str, body: &[u8]) -> Option<Vec<u8>> {
-    let _permit = RUNNING.try_acquire().ok()?;
-    let followers = context.running.followers()?;
+    // These come at the rate of logins, and end soon.
+    if topic == WAIT_FOR_ISSUED {
+        let followers = context.running.followers()?;
+        followers.wait_unless_lagging(wait::ISSUED_TIMEOUT).await;
+        return Some(Vec::new());
+    }
 
+    let _permit = RUNNING.try_acquire().ok()?;
     if topic == WAIT {
         let limit = Duration::from_millis(serde_json::from_slice(body).ok()?);
-        let behind = followers.wait_until_current(limit.min(MAX_WAIT)).await;
+        let behind = wait::own_behind(context, limit.min(MAX_WAIT)).await;
         return serde_json::to_vec(&behind).ok();
     }
 
     let proposal = Proposal::decode(&Bytes::copy_from_slice(body)).ok()?;
-    let verdicts = proposals::ask(followers, &proposal).await;
-    serde_json::to_vec(&(verdicts.able, verdicts.unable, verdicts.example)).ok()
-}
-
-/// Reads a response to [`CHECK`].
-pub(super) fn verdicts(response: &[u8]) -> Option<Verdicts> {
-    let (able, unable, example) = serde_json::from_slice(response).ok()?;
-    Some(Verdicts {
-        able,
-        unable,
-        example,
-    })
+    serde_json::to_vec(&proposals::ask_here(context, &proposal).await).ok()
 }

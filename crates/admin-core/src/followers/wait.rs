@@ -1,21 +1,71 @@
 //! Waits until the followers of all members serve this node's configuration.
 
 use std::collections::{BTreeSet, HashSet};
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use cluster::id::NodeId;
 use futures_util::future::{OptionFuture, join};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+use troop_plugin::Services;
+use troop_runtime::services::entities::{EntityChange, EntityFuture, EntityWriter};
 use uuid::Uuid;
 
 use super::directory::FollowerDirectory;
-use super::relay::{self, MAX_WAIT, WAIT};
+use super::relay::{self, MAX_WAIT, WAIT, WAIT_FOR_ISSUED};
 use crate::context::AdminContext;
 
 /// Followers get this long even if the members have used up the client's timeout.
 const MIN_WAIT: Duration = Duration::from_millis(250);
 /// How often the announcements of other members are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a token or a session waits for followers before its client gets it. Members wait as
+/// long for each other.
+pub(super) const ISSUED_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Stores what plugins issue to clients, and then waits until followers have it too.
+pub struct WaitingWriter {
+    writer: Arc<dyn EntityWriter>,
+    context: Arc<WriterContext>,
+}
+
+/// The node of a [`WaitingWriter`], which is created before it.
+#[derive(Default)]
+struct WriterContext(OnceLock<Weak<AdminContext>>);
+
+impl WaitingWriter {
+    pub fn new(writer: Arc<dyn EntityWriter>, services: &Services) -> Self {
+        let context = services.shared.get(WriterContext::default);
+        Self { writer, context }
+    }
+
+    /// Makes the writer of this node wait from now on.
+    pub(super) fn start(context: &Arc<AdminContext>) {
+        let slot = context.services.shared.get(WriterContext::default);
+        let _ = slot.0.set(Arc::downgrade(context));
+    }
+}
+
+impl EntityWriter for WaitingWriter {
+    fn change(&self, changes: Vec<EntityChange>, client: Option<IpAddr>) -> EntityFuture<'_> {
+        Box::pin(async move {
+            self.writer.change(changes, client).await?;
+
+            let context = self.context.0.get().and_then(Weak::upgrade);
+            if let Some(context) = context.filter(|context| super::may_exist(context)) {
+                let own = context.running.followers();
+                let own = own.map(|own| own.wait_unless_lagging(ISSUED_TIMEOUT));
+                let others = relay::ask(&context, WAIT_FOR_ISSUED, &[], ISSUED_TIMEOUT, &[]);
+                let waiting = join(OptionFuture::from(own), others);
+                if timeout(ISSUED_TIMEOUT, waiting).await.is_err() {
+                    tracing::debug!("not all followers have confirmed a plugin's change in time");
+                }
+            }
+            Ok(())
+        })
+    }
+}
 
 /// Returns the IDs of the connected followers that aren't known to serve this node's configuration
 /// at the deadline. `lagging` are the members of a cluster that may lack it themselves.
@@ -36,14 +86,26 @@ pub async fn behind(context: &AdminContext, lagging: &[NodeId], deadline: Instan
     }
 }
 
+/// Waits at most `limit` until this node's followers have its configuration and its commands.
+/// Returns the IDs of those that don't.
+pub(super) async fn own_behind(context: &AdminContext, limit: Duration) -> Vec<Uuid> {
+    let Some(followers) = context.running.followers() else {
+        return Vec::new();
+    };
+
+    let commands = super::exchange::send_commands(&context.services, followers, limit);
+    let (mut behind, without_commands) = join(followers.wait_until_current(limit), commands).await;
+    behind.extend(without_commands);
+    behind
+}
+
 async fn wait_once(context: &AdminContext, lagging: &[NodeId], end: Instant) -> BTreeSet<Uuid> {
     let limit = end.saturating_duration_since(Instant::now());
-    let own = (context.running.followers()).map(|own| own.wait_until_current(limit));
     let query = limit.as_micros().div_ceil(1_000).to_string();
     let others = relay::ask(context, WAIT, query.as_bytes(), limit, lagging);
-    let (own, others) = join(OptionFuture::from(own), others).await;
+    let (own, others) = join(own_behind(context, limit), others).await;
 
-    let mut behind: BTreeSet<Uuid> = own.into_iter().flatten().collect();
+    let mut behind: BTreeSet<Uuid> = own.into_iter().collect();
     let mut responded = HashSet::from([context.node.id]);
     for (member, response) in others {
         if let Ok(ids) = serde_json::from_slice::<Vec<Uuid>>(&response) {

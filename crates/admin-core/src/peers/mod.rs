@@ -93,6 +93,7 @@ pub trait Peers: Send + Sync {
         _concern: WriteConcern,
     ) -> Result<Option<WriteReceipt>, EndpointResponse> {
         receive(services, plugin, message).await?;
+        CommandLog::of(services).save().await;
         Ok(None)
     }
 

@@ -123,7 +123,8 @@ pub async fn send(
     let body = decode::read(request, payload, &service.context.options).await?;
     let _busy = connection(request).map(AdminConnection::busy);
 
-    let member = link.member().ok_or_else(|| not_connected(link))?;
+    let connected = link.member_for_change().await;
+    let (member, _stays) = connected.ok_or_else(|| not_connected(link))?;
     let context = &service.context;
     let promises_tokens = context.options.access.options.requires_tokens() == Some(true);
     if service.has_users && promises_tokens && !checks_tokens(&member, context) {

@@ -5,7 +5,8 @@
 //! told so, and proxy-cache clears the whole cache.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ use troop_catalog::{Catalog, row};
 use troop_plugin::registry::{self, PLUGINS};
 use troop_plugin::{Descriptor, Services};
 use troop_routing::balancer::upstream_health::TargetSelector;
+use troop_runtime::services::disk_cache::DiskCache;
 use uuid::Uuid;
 
 use super::commands::{Commands, HealthOverrides, PluginMessages, SetHealth, UnreadMessages};
@@ -21,17 +23,23 @@ use super::commands::{Commands, HealthOverrides, PluginMessages, SetHealth, Unre
 /// How much later than another member this one may have got a message, including the difference
 /// between their clocks, in milliseconds.
 const MAX_DELAY: u64 = 10_000;
+/// The key under which a node saves its log.
+const SAVED_COMMANDS: &str = "commands for followers";
 
-/// The commands of one process of a member.
+/// The commands of one process of a member. On a follower, it only has the health overrides.
 pub struct CommandLog {
     /// Differs from that of any other process.
     id: Uuid,
     commands: Mutex<LoggedCommands>,
     /// Increases with each change, while `commands` is locked.
     version: watch::Sender<u64>,
+    changed_at: Mutex<Option<Instant>>,
+    /// Where the log is saved, unless a cluster or a database keeps the commands. It is locked
+    /// during each save.
+    disk: OnceLock<tokio::sync::Mutex<DiskCache>>,
 }
 
-/// What a [`CommandLog`] contains. A single node keeps it on disk.
+/// What a [`CommandLog`] contains. A single node and a follower keep it on disk.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct LoggedCommands {
     /// Messages from before this time may be missing. In milliseconds since the Unix epoch.
@@ -74,6 +82,8 @@ impl CommandLog {
                 ..LoggedCommands::default()
             }),
             version: watch::Sender::new(0),
+            changed_at: Mutex::default(),
+            disk: OnceLock::new(),
         })
     }
 
@@ -87,19 +97,39 @@ impl CommandLog {
         let mut commands = self.commands.lock();
         let version = *self.version.borrow() + 1;
         edit(&mut commands, version);
+        *self.changed_at.lock() = Some(Instant::now());
         self.version.send_replace(version);
     }
 
-    pub fn contents(&self) -> LoggedCommands {
-        self.commands.lock().clone()
+    pub fn has_changed_within(&self, time: Duration) -> bool {
+        self.changed_at.lock().is_some_and(|at| at.elapsed() < time)
     }
 
-    /// Continues with the commands of an earlier process. Call it before any is added.
-    pub fn restore(&self, mut saved: LoggedCommands) {
-        for (version, _) in saved.overrides.values_mut() {
-            *version = 0;
+    /// Continues with the commands that an earlier process has saved, and enables [`Self::save`].
+    /// Call it before any command is added.
+    pub async fn keep_on(&self, disk: &DiskCache) {
+        if let Some(mut saved) = disk.load::<LoggedCommands>(SAVED_COMMANDS).await {
+            for (version, _) in saved.overrides.values_mut() {
+                *version = 0;
+            }
+            *self.commands.lock() = saved;
         }
-        *self.commands.lock() = saved;
+
+        let _ = self.disk.set(tokio::sync::Mutex::new(disk.clone()));
+        self.save().await;
+    }
+
+    /// Call it before a command is confirmed, so that a crash can't lose it. Errors are logged.
+    pub async fn save(&self) {
+        let Some(disk) = self.disk.get() else {
+            return;
+        };
+
+        let disk = disk.lock().await;
+        let commands = self.commands.lock().clone();
+        if let Err(error) = disk.save(SAVED_COMMANDS, &commands).await {
+            tracing::warn!(%error, "cannot save purges and the manual health of targets");
+        }
     }
 
     /// Notes that the log has got all messages since this time, although it is younger.
@@ -211,7 +241,13 @@ pub struct CommandReader {
 }
 
 impl CommandReader {
+    /// Begins with the overrides in the node's own log, so that they last through a restart.
     pub fn new(services: Arc<Services>, set_health: Box<SetHealth>) -> Self {
+        let saved = CommandLog::of(&services).commands.lock().overrides.clone();
+        let saved = saved
+            .into_iter()
+            .map(|(target, (_, overrides))| (target, overrides));
+
         Self {
             commands: Commands::new(Arc::clone(&services), set_health),
             services,
@@ -219,7 +255,7 @@ impl CommandReader {
                 read_at: row::now(),
                 ..CommandPosition::default()
             }),
-            early_overrides: Mutex::default(),
+            early_overrides: Mutex::new(saved.collect()),
         }
     }
 
@@ -227,18 +263,27 @@ impl CommandReader {
         self.position.lock().clone()
     }
 
-    /// Executes the commands and advances the position. This blocks.
-    pub fn execute(&self, unread: UnreadCommands, catalog: &Catalog) {
+    /// Executes the commands and advances the position. This blocks. Returns whether the node's own
+    /// log has changed.
+    pub fn execute(&self, unread: UnreadCommands, catalog: &Catalog) -> bool {
         let mut overrides = unread.overrides;
         let earlier = std::mem::replace(&mut *self.position.lock(), unread.next.clone());
-        {
-            // Another log sends all of its overrides, so those of deleted targets end here.
+
+        // Another log sends all of its overrides, so those of deleted targets end here.
+        let is_other_log = earlier.log != unread.next.log;
+        let mut has_changed = !overrides.is_empty();
+        CommandLog::of(&self.services).change(|own, _| {
             let mut early = self.early_overrides.lock();
-            if earlier.log != unread.next.log {
+            if is_other_log {
+                has_changed |= !std::mem::take(&mut own.overrides).is_empty();
                 early.clear();
             }
+            let new = overrides
+                .iter()
+                .map(|(target, new)| (*target, (0, new.clone())));
+            own.overrides.extend(new);
             early.append(&mut overrides);
-        }
+        });
         self.apply_overrides(catalog);
 
         for (plugin, text) in unread.messages {
@@ -247,6 +292,7 @@ impl CommandReader {
                 (plugin.receive)(&self.services, text.as_deref());
             }
         }
+        has_changed
     }
 
     /// Applies the overrides whose target and address have become known.

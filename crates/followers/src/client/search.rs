@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use rand::seq::SliceRandom;
+use schema::EntityType;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -15,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::client::TlsStream;
 use troop_authority::replication::local_catalog::LocalCatalog;
 use troop_base::backoff::Backoff;
+use troop_model::RbacUserRole;
 
 use super::ClientOptions;
 use crate::configuration::LatestWrites;
@@ -77,6 +79,18 @@ struct Round {
     /// leave.
     avoided: Option<SocketAddr>,
     needs_current: bool,
+    needs_fewer_than: Option<usize>,
+}
+
+impl Round {
+    fn leaving(member: &ConnectedMember, needs_fewer_than: Option<usize>) -> Self {
+        Self {
+            searching_since: Instant::now(),
+            avoided: Some(member.address),
+            needs_current: true,
+            needs_fewer_than,
+        }
+    }
 }
 
 pub struct MemberSearch {
@@ -118,6 +132,7 @@ impl MemberSearch {
             searching_since,
             avoided,
             needs_current: true,
+            needs_fewer_than: None,
         };
         let mut backoff = CURRENT_BACKOFF;
 
@@ -146,11 +161,7 @@ impl MemberSearch {
             tracing::warn!(address = %member.address,
                 "the member may be outdated; looking for another one");
 
-            let round = Round {
-                searching_since: Instant::now(),
-                avoided: Some(member.address),
-                needs_current: true,
-            };
+            let round = Round::leaving(member, None);
             let searching = async {
                 let mut backoff = CURRENT_BACKOFF;
                 loop {
@@ -167,6 +178,21 @@ impl MemberSearch {
                 connection = searching => return connection,
                 () = is_current_again => {}
             }
+        }
+    }
+
+    /// Tries each address once whenever the connected member asks this follower to move.
+    pub async fn replace_when_asked(&self, member: &ConnectedMember) -> AcceptedConnection {
+        let mut asked = member.asked_to_move.subscribe();
+        loop {
+            let _ = asked.wait_for(Option::is_some).await;
+            let limit = *asked.borrow();
+
+            match self.try_all(Round::leaving(member, limit)).await {
+                Ok(connection) => return connection,
+                Err(Failure { problem, .. }) => tracing::debug!(problem, "found no better member"),
+            }
+            member.asked_to_move.send_replace(None);
         }
     }
 
@@ -304,7 +330,8 @@ impl MemberSearch {
     fn own_greeting(&self, round: Round) -> FollowerGreeting {
         let note = self.link.note();
         let digest = note.as_ref().map(|note| note.digest);
-        let is_configured = note.is_some() && self.local.catalog().is_configured();
+        let catalog = self.local.catalog();
+        let is_configured = note.is_some() && catalog.is_configured();
         let note = note.unwrap_or_default();
 
         FollowerGreeting {
@@ -317,8 +344,10 @@ impl MemberSearch {
             digest,
             last_contact: note.last_contact,
             is_configured,
+            has_users: catalog.rows(RbacUserRole::entity().name).next().is_some(),
             waiting_for: round.searching_since.elapsed().as_millis() as u64,
             needs_current: round.needs_current,
+            needs_fewer_than: round.needs_fewer_than,
         }
     }
 

@@ -1,6 +1,6 @@
-//! The copy that a follower keeps because its member has another configuration, as after the loss
-//! of a disk. The member refuses such a follower until an operator takes the copy over or discards
-//! it.
+//! The copy that a follower keeps because its member has another configuration or an earlier one,
+//! as after the loss of a disk or a restore. The member refuses such a follower until an operator
+//! takes the copy over or discards it.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use troop_catalog::row::now;
-use troop_catalog::{Catalog, Edit};
+use troop_catalog::{Catalog, Edit, Row};
 use uuid::Uuid;
 
 use super::checksums::all_rows;
@@ -22,7 +22,7 @@ use crate::greeting::FollowerGreeting;
 pub(crate) const COPY: &str = "configuration.copy";
 
 /// A follower that was refused longer ago than this has stopped retrying, in milliseconds.
-const RETRIES_WITHIN: u64 = 30_000;
+pub const RETRIES_WITHIN: u64 = 30_000;
 /// Followers that lose their member at the same moment differ by less than this in their last
 /// contact, in milliseconds.
 const SAME_CONTACT: u64 = 10_000;
@@ -32,21 +32,35 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 /// What a follower says about the copy that it keeps.
 #[derive(Clone, Copy, Debug)]
 pub struct KeptCopy {
-    /// The origin of the configuration. For a follower that knows none, it is its latest writer.
-    pub origin: Uuid,
+    /// What an operator decides about. It stands for all states of another configuration, but only
+    /// for one state of the member's own, so that a later restore needs a new decision.
+    pub id: Uuid,
+    /// Whether it is a later state of the member's own configuration.
+    pub is_own: bool,
+    pub has_users: bool,
+    /// When a member last confirmed it, in milliseconds since the Unix epoch.
+    pub last_contact: u64,
     latest_write: u64,
-    last_contact: u64,
     can_be_sent: bool,
 }
 
 impl KeptCopy {
-    pub(crate) fn of(follower: &FollowerGreeting) -> Self {
+    pub(crate) fn of(follower: &FollowerGreeting, is_own: bool) -> Self {
         let latest = follower.writes.0.iter().max_by_key(|(_, stamp)| *stamp);
         let (writer, latest_write) = latest.copied().unwrap_or_default();
+        let id = if is_own {
+            let state = follower.digest.unwrap_or(0) ^ u128::from(latest_write);
+            Uuid::from_u128(writer.as_u128() ^ state)
+        } else {
+            follower.origin.unwrap_or(writer)
+        };
+
         Self {
-            origin: follower.origin.unwrap_or(writer),
-            latest_write,
+            id,
+            is_own,
+            has_users: follower.has_users,
             last_contact: follower.last_contact,
+            latest_write,
             can_be_sent: follower.revision >= 1,
         }
     }
@@ -76,9 +90,25 @@ pub enum FetchError {
     Unsupported(String),
 }
 
-/// Gets the newest copy that a refused follower keeps. Returns it with that follower's name.
-pub async fn fetch(followers: &Followers) -> Result<(String, Catalog), FetchError> {
-    let chosen = newest(followers.list())?;
+/// The rows that a follower has sent.
+pub struct ReceivedCopy {
+    /// The follower's name.
+    pub follower: String,
+    pub kept: KeptCopy,
+    pub catalog: Catalog,
+    audience: Audience,
+}
+
+impl ReceivedCopy {
+    /// Whether the follower would have this row if its member had had it.
+    pub fn would_have(&self, row: &Row) -> bool {
+        self.audience.gets(row)
+    }
+}
+
+/// Gets the newest copy that a refused follower keeps.
+pub async fn fetch(followers: &Followers) -> Result<ReceivedCopy, FetchError> {
+    let (kept, chosen) = newest(followers.list())?;
     let (name, audience) = (chosen.node.name.clone(), Audience::of(chosen.is_read_only));
     let not_received = || FetchError::NotReceived(name.clone());
 
@@ -102,13 +132,18 @@ pub async fn fetch(followers: &Followers) -> Result<(String, Catalog), FetchErro
     });
     match reading.await.ok().flatten().ok_or_else(not_received)? {
         (_, Some(what)) => Err(FetchError::Unsupported(what)),
-        (copy, None) => Ok((name, copy)),
+        (catalog, None) => Ok(ReceivedCopy {
+            follower: name,
+            kept,
+            catalog,
+            audience,
+        }),
     }
 }
 
 /// Chooses the follower with the newest copy, as an older one may lack a revocation. Among equals,
 /// one that isn't read-only is better, because it also has the users.
-fn newest(listed: Vec<FollowerStatus>) -> Result<FollowerStatus, FetchError> {
+fn newest(listed: Vec<FollowerStatus>) -> Result<(KeptCopy, FollowerStatus), FetchError> {
     let mut offers: Vec<(KeptCopy, FollowerStatus)> = listed
         .into_iter()
         .filter(|follower| now().saturating_sub(follower.last_seen) < RETRIES_WITHIN)
@@ -126,8 +161,7 @@ fn newest(listed: Vec<FollowerStatus>) -> Result<FollowerStatus, FetchError> {
         let has_users = !follower.is_read_only;
         (is_recent, copy.latest_write, has_users, copy.last_contact)
     });
-    let (_, follower) = best.ok_or(FetchError::EarlierVersion)?;
-    Ok(follower)
+    best.ok_or(FetchError::EarlierVersion)
 }
 
 /// The body of the message with the topic [`COPY`].

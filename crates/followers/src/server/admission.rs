@@ -70,10 +70,10 @@ enum Refusal {
     )]
     MissingInMajority,
     #[error(
-        "the member has no configuration or another one, so the follower keeps its own; run \
-         `troop changes lost` on the member"
+        "the member lacks all or part of the follower's configuration, so the follower keeps its \
+         own; on the member, run `troop changes lost` with --apply or --discard"
     )]
-    WouldLoseCopy,
+    WouldLoseCopy(KeptCopy),
     #[error(
         "other followers keep a configuration that the member lacks; run `troop changes lost` on \
          the member"
@@ -81,6 +81,8 @@ enum Refusal {
     InDoubt,
     #[error("{MAY_BE_OUTDATED}")]
     MayBeOutdated,
+    #[error("the member is draining, or has too many followers to relieve another one")]
+    NoRelief,
     #[error(
         "the member has its maximum of {0} followers; add members, or raise its limit of file \
          descriptors"
@@ -127,14 +129,18 @@ impl ServerState {
         };
         reader.max_message = max_body + MAX_HEAD;
 
-        let keeps_copy = matches!(refusal, Some(Refusal::WouldLoseCopy));
+        let kept_copy = match refusal {
+            Some(Refusal::WouldLoseCopy(copy)) => Some(copy),
+            _ => None,
+        };
+        let keeps_copy = kept_copy.is_some();
         let is_wanted = |wanted: &mut WantedCopy| keeps_copy && wanted.follower == greeting.node.id;
         let wanted = self.followers.wanted_copy.lock().take_if(is_wanted);
         let response = MemberGreeting {
             protocol: ProtocolVersions::OWN,
             node: self.options.node.clone(),
             refusal: refusal.as_ref().map(Refusal::to_string),
-            may_be_outdated: matches!(refusal, Some(Refusal::MayBeOutdated)),
+            may_be_outdated: matches!(refusal, Some(Refusal::MayBeOutdated | Refusal::NoRelief)),
             wants_copy: wanted.is_some(),
             is_read_only,
             requires_tokens: self.options.requires_tokens,
@@ -146,21 +152,21 @@ impl ServerState {
             return matches!(sent, Ok(Ok(()))).then_some((stream, reader, follower));
         };
 
-        // Followers keep asking an outdated member whether it is current again.
+        // Followers that have a member keep asking for a better one.
         let (id, name) = (follower.node.id, follower.node.name.as_str());
-        if response.may_be_outdated {
+        if response.may_be_outdated || greeting.needs_fewer_than.is_some() {
             tracing::debug!(%id, name, %address, reason, "follower rejected");
         } else {
             tracing::warn!(%id, name, %address, reason, "follower rejected");
             self.followers.add_departed(FollowerStatus {
                 is_connected: false,
                 problem: Some(reason),
-                kept_copy: keeps_copy.then(|| KeptCopy::of(&greeting)),
+                kept_copy,
                 ..follower.status()
             });
-        }
-        if keeps_copy && self.followers.connected_count() == 0 {
-            self.followers.set_in_doubt(true);
+            if keeps_copy && self.followers.connected_count() == 0 {
+                self.followers.set_in_doubt(true);
+            }
         }
 
         if let Some(wanted) = wanted {
@@ -199,6 +205,11 @@ impl ServerState {
 
     async fn check(&self, follower: &FollowerGreeting, is_read_only: bool) -> Result<(), Refusal> {
         self.check_compatible(follower)?;
+        if let Some(limit) = follower.needs_fewer_than
+            && (self.followers.connected_count() >= limit || self.options.source.is_draining())
+        {
+            return Err(Refusal::NoRelief);
+        }
         self.check_nothing_is_lost(follower, is_read_only).await?;
 
         if !follower.is_configured {
@@ -257,29 +268,36 @@ impl ServerState {
             return Err(Refusal::NotReady(obstacle));
         }
         let coverage = source.coverage(&follower.writes).await;
-        let provenance = source.provenance(follower).await;
+        let is_own = source.is_origin_of(follower).await;
         self.feed.refresh().await.map_err(Refusal::NotReady)?;
 
         let (state, _) = self.feed.current();
         let digest = state.checksums(Audience::of(is_read_only)).digest();
-        let is_protected =
-            follower.is_configured && follower.digest != Some(digest) && !provenance.is_released;
         let has_waited = Duration::from_millis(follower.waiting_for) >= MAJORITY_PATIENCE;
-
         match coverage {
-            Coverage::Behind => Err(Refusal::Behind),
-            _ if !provenance.is_own && is_protected => Err(Refusal::WouldLoseCopy),
-            _ if !provenance.is_own => Ok(()),
-            Coverage::Complete => Ok(()),
-            Coverage::MissingInMajority if !has_waited => Err(Refusal::MissingInMajority),
-            _ if is_protected && !state.catalog.is_configured() => Err(Refusal::WouldLoseCopy),
-            _ => {
-                tracing::warn!(id = %follower.node.id, name = follower.node.name,
-                    "a follower has changes that this member lacks, as after a restore; it gets \
-                     this member's configuration instead");
-                Ok(())
+            Coverage::Behind => return Err(Refusal::Behind),
+            Coverage::MissingInMajority if is_own && !has_waited => {
+                return Err(Refusal::MissingInMajority);
             }
+            _ => {}
         }
+        if !follower.is_configured || follower.digest == Some(digest) {
+            return Ok(());
+        }
+
+        // A restored database uses its lost versions again, so an earlier refusal counts too.
+        let copy = KeptCopy::of(follower, is_own);
+        let is_last_copy = !is_own || coverage == Coverage::Lost || self.followers.keeps(copy.id);
+        if is_last_copy && !source.may_replace(copy.id) {
+            return Err(Refusal::WouldLoseCopy(copy));
+        }
+
+        if is_own && coverage != Coverage::Complete {
+            tracing::warn!(id = %follower.node.id, name = follower.node.name,
+                "a follower has changes that this member lacks, as after a restore; it gets this \
+                 member's configuration instead");
+        }
+        Ok(())
     }
 
     /// A first install looks like a member that has lost its data, until the followers of the

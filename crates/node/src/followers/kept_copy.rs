@@ -1,4 +1,4 @@
-//! `troop changes lost` on a member that lacks the configuration which its followers keep.
+//! `troop changes lost` on a member that lacks all or part of what its followers keep.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,17 +9,18 @@ use troop_admin_core::followers::origins::Origins;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::AdminResponse;
 use troop_authority::{AUDIT, ChangeSource};
-use troop_catalog::history::ChangedRow;
-use troop_catalog::{Catalog, Change, Row, is_access_control, row};
-use troop_followers::configuration::kept::{self, FetchError};
+use troop_catalog::history::{ChangeHistory, ChangedRow, HistoryFilter};
+use troop_catalog::{Catalog, Change, Row, WriteError, is_access_control, row};
+use troop_followers::configuration::kept::{self, FetchError, ReceivedCopy};
 use troop_plugin::entities::ENTITIES;
+use troop_store::postgres::rewind::{differences, sort_by_urgency};
 use uuid::Uuid;
 
 /// A cluster takes a larger copy in parts of this many rows. Each may replace another row, and both
 /// count for the size of a change.
 const PART_SIZE: usize = MAX_DRAFTS / 2;
 
-/// The origins of the configurations that followers keep.
+/// The IDs of the copies that followers keep.
 pub fn origins(context: &AdminContext) -> Vec<Uuid> {
     let (followers, now) = (troop_admin_core::followers::all(context), row::now());
     let keeping = followers.iter().filter(|follower| follower.keeps_copy(now));
@@ -29,7 +30,7 @@ pub fn origins(context: &AdminContext) -> Vec<Uuid> {
     origins
 }
 
-/// Lets the followers with these origins take the members' configuration.
+/// Lets the followers with these copies take the members' configuration.
 pub async fn release(context: &AdminContext, origins: &[Uuid]) {
     let known = Origins::of(&context.services);
     known.release(origins, context).await;
@@ -39,8 +40,10 @@ pub async fn release(context: &AdminContext, origins: &[Uuid]) {
 /// The copy of one follower.
 pub struct FetchedCopy {
     pub follower: String,
-    copy: Arc<Catalog>,
-    /// What taking it over would change. The member's other entities stay, as in an import.
+    /// Whether it is a later state of the member's own configuration, as after a restore.
+    pub is_own: bool,
+    copy: Arc<ReceivedCopy>,
+    /// What taking it over would change. Entities that the member has added since stay.
     pub changes: Vec<ChangedRow>,
 }
 
@@ -50,20 +53,22 @@ impl FetchedCopy {
             Some(followers) => kept::fetch(followers).await,
             None => Err(FetchError::NoFollower),
         };
-        let (follower, copy) = fetched.map_err(|it| AdminResponse::message(409, it.to_string()))?;
+        let copy = Arc::new(fetched.map_err(|it| AdminResponse::message(409, it.to_string()))?);
 
-        let copy = Arc::new(copy);
-        let restored = Arc::clone(&copy);
+        let (compared, history) = (Arc::clone(&copy), Arc::clone(&context.history));
         let changes = context.validate(move |catalog, validation| {
-            let change = Change::Restore(all_rows(&restored).cloned().collect());
+            if compared.kept.is_own {
+                return lost_changes(&compared, catalog, &*history);
+            }
+            let change = Change::Restore(all_rows(&compared.catalog).cloned().collect());
             let plan = catalog.plan(change, validation)?;
             Ok(ChangedRow::between(catalog, &plan.next))
         });
-        let changes = changes.await?;
         Ok(Self {
-            follower,
+            changes: changes.await?,
+            follower: copy.follower.clone(),
+            is_own: copy.kept.is_own,
             copy,
-            changes,
         })
     }
 
@@ -84,7 +89,7 @@ impl FetchedCopy {
 
         let is_clustered = call.context.peers.merges_changes();
         for part in parts(
-            &self.copy,
+            &self.copy.catalog,
             if is_clustered { PART_SIZE } else { usize::MAX },
         ) {
             let mut origin = call.origin();
@@ -95,6 +100,47 @@ impl FetchedCopy {
         }
         Ok(())
     }
+}
+
+/// The changes that a restored member has lost, revocations first. Those of rows that it has edited
+/// since are marked as `missed`, and its newer creations and deletions stand.
+fn lost_changes(
+    copy: &ReceivedCopy,
+    catalog: &Catalog,
+    history: &dyn ChangeHistory,
+) -> Result<Vec<ChangedRow>, WriteError> {
+    let of_follower: Vec<_> = all_rows(&copy.catalog).cloned().collect();
+    let of_member = all_rows(catalog).filter(|row| copy.would_have(row));
+    let of_member: Vec<_> = of_member.cloned().collect();
+    let last_contact = copy.kept.last_contact;
+
+    let mut lost = Vec::new();
+    for mut row in differences(&of_follower, &of_member) {
+        let filter = HistoryFilter {
+            row: Some(row.id),
+            from: last_contact,
+            ..HistoryFilter::default()
+        };
+        row.missed = !history.page(&filter, None, 1)?.changes.is_empty();
+
+        // Only the time of its creation tells a new row from a deleted one that was edited since.
+        let is_newer = match (&row.before, &row.after) {
+            (None, _) => row.missed,
+            (Some(present), None) => {
+                let (fields, contact) = (present.object(), last_contact / 1000);
+                let created = fields.get("created_at").and_then(|at| at.as_f64());
+                let created = created.map_or(contact, |seconds| seconds as u64);
+                created > contact || created == contact && row.missed
+            }
+            (Some(_), Some(_)) => false,
+        };
+        if !is_newer {
+            lost.push(row);
+        }
+    }
+
+    sort_by_urgency(&mut lost);
+    Ok(lost)
 }
 
 /// Parents come before their children.

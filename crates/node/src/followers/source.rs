@@ -1,6 +1,7 @@
 //! Where a member has the configuration for its followers from: a cluster, PostgreSQL or its own
 //! store.
 
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -8,17 +9,18 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cluster::clock::Stamp;
 use cluster::id::NodeId;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::followers::origins::Origins;
-use troop_admin_core::running_node::Readiness;
+use troop_admin_core::running_node::{Readiness, RunningNode};
 use troop_authority::Authority;
 use troop_authority::replication::Replication;
 use troop_catalog::Catalog;
-use troop_followers::configuration::{
-    ConfigurationSource, Coverage, LatestWrites, Provenance, SourceState,
-};
+use troop_followers::configuration::{ConfigurationSource, Coverage, LatestWrites, SourceState};
 use troop_followers::greeting::FollowerGreeting;
+use troop_store::EmbeddedStore;
+use troop_store::postgres::PostgresHealth;
 use uuid::Uuid;
 
 use crate::local_node::LocalNode;
@@ -32,6 +34,9 @@ pub struct MemberSource {
     pub origins: Arc<Origins>,
     pub running: Arc<LocalNode>,
     pub configuration: CatalogHandle,
+    pub store: Weak<EmbeddedStore>,
+    /// The highest version that this process has seen of each PostgreSQL database.
+    pub highest_versions: Mutex<HashMap<Uuid, u64>>,
 }
 
 impl MemberSource {
@@ -58,11 +63,53 @@ impl MemberSource {
             writes.collect()
         } else if let Some(postgres) = &self.running.postgres {
             let position = postgres.position();
-            Vec::from_iter(position.map(|own| (own.database, own.version.unsigned_abs())))
+            let position = position.map(|own| (own.database, own.version.unsigned_abs()));
+            if let Some((database, version)) = position {
+                let mut versions = self.highest_versions.lock();
+                let highest = versions.entry(database).or_default();
+                *highest = version.max(*highest);
+            }
+            position.into_iter().collect()
         } else {
-            vec![(self.origins.current()?, 0)]
+            // Followers of 0.3.0 have no other place for the origin.
+            let origin = (self.origins.current()?, 0);
+            let commit = self.store.upgrade()?.last_commit();
+            std::iter::once(origin).chain(commit).collect()
         };
         Some(LatestWrites(writes))
+    }
+
+    async fn database_coverage(
+        &self,
+        postgres: &PostgresHealth,
+        writes: &LatestWrites,
+    ) -> Coverage {
+        // A new follower has nothing that it could lose, and needn't wait for the database.
+        if writes.0.is_empty() {
+            return Coverage::Complete;
+        }
+        let catch_up = timeout(CATCH_UP_TIMEOUT, self.configuration.catch_up());
+        let is_current = postgres.is_reachable() && matches!(catch_up.await, Ok(Ok(())));
+
+        let own = self.latest_writes().await.unwrap_or_default();
+        if own.covers(writes) {
+            return Coverage::Complete;
+        }
+        if !is_current {
+            return Coverage::Behind;
+        }
+
+        // A node that has had the lost versions itself has saved them, or has written them again.
+        let versions = self.highest_versions.lock();
+        let has_missed = writes.0.iter().any(|(database, version)| {
+            let highest = versions.get(database);
+            highest.is_some_and(|highest| highest < version)
+        });
+        if has_missed && self.running.lost_rows().is_empty() {
+            Coverage::Lost
+        } else {
+            Coverage::Superseded
+        }
     }
 
     /// A node only changes to another database if an operator has confirmed that, so all that it
@@ -108,38 +155,41 @@ impl ConfigurationSource for MemberSource {
         })
     }
 
-    async fn provenance(&self, follower: &FollowerGreeting) -> Provenance {
+    async fn is_origin_of(&self, follower: &FollowerGreeting) -> bool {
         let (Some(context), Some(state)) = (self.context.upgrade(), self.state().await) else {
             // The node is stopping, and refuses the follower for that reason.
-            return Provenance {
-                is_own: true,
-                is_released: false,
-            };
+            return true;
         };
-        let judging = self.origins.provenance(follower, &state.writes, &context);
-        judging.await
+        self.origins
+            .includes(follower, &state.writes, &context)
+            .await
+    }
+
+    /// Without a database, an operator gives the node its whole configuration, which confirms it.
+    fn may_replace(&self, copy: Uuid) -> bool {
+        self.origins.is_released(copy) || self.running.dbless && self.catalog().is_configured()
+    }
+
+    fn is_draining(&self) -> bool {
+        self.running.draining.load(Ordering::Relaxed)
     }
 
     async fn coverage(&self, writes: &LatestWrites) -> Coverage {
         if let Some(cluster) = &self.running.replication {
             return cluster_coverage(cluster, writes).await;
         }
-
-        // PostgreSQL has the truth, and a single node has it itself. A new follower has nothing
-        // that it could lose, and needn't wait for the database.
-        let mut is_current = true;
-        if let Some(postgres) = &self.running.postgres
-            && !writes.0.is_empty()
-        {
-            let catch_up = timeout(CATCH_UP_TIMEOUT, self.configuration.catch_up());
-            is_current = postgres.is_reachable() && matches!(catch_up.await, Ok(Ok(())));
+        if let Some(postgres) = &self.running.postgres {
+            return self.database_coverage(postgres, writes).await;
         }
 
-        let own = self.latest_writes().await.unwrap_or_default();
-        match (own.covers(writes), is_current) {
-            (true, _) => Coverage::Complete,
-            (false, true) => Coverage::Superseded,
-            (false, false) => Coverage::Behind,
+        let Some(store) = self.store.upgrade() else {
+            return Coverage::Behind;
+        };
+        let mut commits = writes.0.iter().filter(|(_, number)| *number > 0);
+        if commits.all(|(process, number)| store.has_commit(*process, *number)) {
+            Coverage::Complete
+        } else {
+            Coverage::Lost
         }
     }
 }

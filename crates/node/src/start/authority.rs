@@ -7,6 +7,7 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use cluster::lease::{QuotaStore, StoredWindow};
 use troop_admin_core::context::TROOP_VERSION;
+use troop_admin_core::followers::wait::WaitingWriter;
 use troop_authority::entity_writer::PluginChanges;
 use troop_authority::replication::{Commands, Replication};
 use troop_authority::{Authority, Dbless};
@@ -122,7 +123,10 @@ pub async fn choose(
 
     let plugin_writer: Arc<dyn EntityWriter> = match of_member {
         Some(of_member) => of_member,
-        None => Arc::new(PluginChanges(Arc::clone(&authority))),
+        None => {
+            let writer = Arc::new(PluginChanges(Arc::clone(&authority)));
+            Arc::new(WaitingWriter::new(writer, services))
+        }
     };
     if let Some(followers) = &followers {
         accept_writes(followers, Arc::clone(&plugin_writer));

@@ -11,6 +11,7 @@ use troop_admin_core::request::{self, AdminRequest};
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_admin_core::{input, page};
+use troop_authority::replication::command_log::CommandLog;
 use troop_catalog::{Change, ParentScope, Row, RowKey, WriteError};
 use troop_model::{Target, Upstream};
 use troop_routing::balancer::upstream_health::{SetHealthError, TargetSelector};
@@ -214,6 +215,7 @@ async fn set_health(call: AdminRequest, healthy: bool) -> AdminResult {
     match call.context.health.set(&selector, healthy) {
         Ok(()) => {
             share_health_with_followers(&call.context, &selector, healthy);
+            CommandLog::of(&call.context.services).save().await;
             let (peers, concern) = (&call.context.peers, call.write_options.concern);
             if let Some(receipt) = peers.share_health(selector, healthy, concern).await? {
                 call.set_receipt(receipt);

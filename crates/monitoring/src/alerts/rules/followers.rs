@@ -182,6 +182,7 @@ mod tests {
             lag: if is_connected { seconds * 1000 } else { 0 },
             problem: None,
             kept_origin: None,
+            keeps_users: false,
         }
     }
 
