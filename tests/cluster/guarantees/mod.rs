@@ -3,12 +3,14 @@
 //! the other topologies are long trials.
 
 mod configuration;
-mod maintenance;
 pub mod topology;
+
+use topology::Topology;
+
+mod maintenance;
 
 use configuration::*;
 use maintenance::*;
-use topology::Topology;
 
 /// Declares a test for each of these guarantees in one topology.
 macro_rules! check {
