@@ -45,6 +45,13 @@ fn may_detect_hits(code: &[u8]) -> bool {
     SIGNS_OF_A_HIT.iter().any(|sign| code.contains(sign))
 }
 
+/// Whether code may load a module other than `cjson`, whose source isn't known yet.
+fn loads_other_code(code: &str) -> bool {
+    let modules = super::scan::required_modules(code).into_iter();
+    let known = modules.filter(|name| name.as_str().starts_with("cjson"));
+    code.matches("require").count() > known.count()
+}
+
 /// The code of a plugin, by phase.
 pub struct PhaseCode {
     owner: LuaOwner,
@@ -99,10 +106,8 @@ impl PhaseCode {
         let keeps_service_headers = all_code.any(|code| mentions_service_headers(code.as_bytes()));
         let [.., header_filter, body_filter, _log] = &phases;
         let mut filter_code = header_filter.iter().chain(body_filter);
-        let may_skip_hits = filter_code.any(|code| {
-            may_detect_hits(code.as_bytes())
-                || (code.contains("require") && any_file(may_detect_hits))
-        });
+        let may_skip_hits =
+            filter_code.any(|code| may_detect_hits(code.as_bytes()) || loads_other_code(code));
 
         let mut with_code = Phases::NONE;
         let mut groups = Vec::new();
