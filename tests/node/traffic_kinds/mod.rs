@@ -1,9 +1,16 @@
 //! Balancing, limits, timeouts and breakers work alike for every kind of traffic.
 //!
 //! This is a table. Each test is a row, and runs for each [`Kind`], unless it gives a reason.
+//!
+//! Two things have no row. Active health checks don't depend on the clients' traffic. The shares of
+//! connections need a node of their own for each kind, and are tested in `overload` and `bursts`.
 
+mod annotations;
+mod metrics;
 mod target;
 mod traffic;
+
+use std::net::TcpListener;
 
 use serde_json::json;
 use support::wait_for;
@@ -39,6 +46,30 @@ fn expect_open_circuit(traffic: &Traffic<'_>) {
     wait_for("the circuit opens", || traffic.attempt() == (None, false));
 }
 
+/// Gives the service a target that accepts connections, but never completes a TLS handshake. The
+/// result keeps it open.
+fn add_target_without_handshake(traffic: &Traffic<'_>) -> TcpListener {
+    let protocol = match traffic.kind {
+        Kind::Tcp => "tls",
+        Kind::Grpc => "grpcs",
+        _ => "https",
+    };
+    traffic.set("services", json!({"protocol": protocol}));
+
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    traffic.add_target_at(listener.local_addr().expect("its address"));
+    listener
+}
+
+/// Expects that exchanges get past a target that refuses connections.
+fn expect_retries(traffic: &Traffic<'_>) {
+    traffic.add_closed_target();
+    let healthy = traffic.add_target(Serves);
+    for _ in 0..2 {
+        assert_eq!(traffic.attempt(), (Some(healthy), true));
+    }
+}
+
 #[test]
 fn round_robin_takes_turns() {
     for_each_kind(&[], |traffic| {
@@ -56,6 +87,28 @@ fn consistent_hashing_keeps_a_client_on_its_target() {
         let targets = [Serves; 2].map(|behavior| traffic.add_target(behavior));
         let clients = hold(traffic, 4);
         assert!(targets.iter().any(|at| count_at(&clients, *at) == 4));
+    });
+}
+
+#[test]
+fn a_cookie_keeps_a_client_on_its_target() {
+    for_each_kind(&[(Kind::Tcp, "TCP has no cookies")], |traffic| {
+        let sticky = json!({"algorithm": "sticky-sessions", "sticky_sessions_cookie": "target"});
+        traffic.set("upstreams", sticky);
+        let first = traffic.add_target(Serves);
+
+        // A page from the same upstream sets the cookie.
+        let (admin, page) = (&traffic.node.admin, format!("page-{}", traffic.name));
+        admin.add("/services", json!({"name": page, "host": traffic.name}));
+        let route = json!({"paths": [format!("/{page}")]});
+        admin.add(&format!("/services/{page}/routes"), route);
+        let response = traffic.node.proxy.get(&format!("/{page}"));
+        let cookie = response.header("Set-Cookie").expect("a cookie");
+        traffic.cookie.replace(cookie.split(';').take(1).collect());
+        traffic.forget_arrivals();
+
+        traffic.add_target(Serves);
+        assert_eq!(count_at(&hold(traffic, 4), first), 4);
     });
 }
 
@@ -148,6 +201,15 @@ fn the_timeout_of_the_service_ends_a_silent_exchange() {
 }
 
 #[test]
+fn the_connect_timeout_ends_a_silent_handshake() {
+    for_each_kind(&[], |traffic| {
+        let _target = add_target_without_handshake(traffic);
+        traffic.set("services", json!({"connect_timeout": 300}));
+        assert_eq!(traffic.attempt(), (None, false));
+    });
+}
+
+#[test]
 fn the_timeout_of_a_plugin_ends_a_silent_exchange() {
     for_each_kind(&[ONLY_HTTP], |traffic| {
         traffic.add_target(Serves);
@@ -198,5 +260,55 @@ fn missed_deadlines_open_a_circuit_unless_the_client_may_be_to_blame() {
         } else {
             wait_for("the circuit opens", || traffic.attempt().0.is_none());
         }
+    });
+}
+
+#[test]
+fn a_refused_connection_is_retried() {
+    for_each_kind(&[], |traffic| {
+        traffic.set("services", json!({"retries": 1}));
+        expect_retries(traffic);
+    });
+}
+
+#[test]
+fn a_retry_budget_and_its_metric_count_attempts_that_time_out() {
+    for_each_kind(&[ONLY_HTTP], |traffic| {
+        let _target = add_target_without_handshake(traffic);
+        traffic.set("services", json!({"connect_timeout": 300, "retries": 5}));
+        traffic.add_plugin("retry-budget", json!({"percentage": 0, "min_retries": 1}));
+        assert_eq!(traffic.attempt(), (None, false));
+
+        let metric = "troop_retry_budget_retries_total";
+        let denied = format!(r#"{metric}{{result="denied",service="{}"}}"#, traffic.name);
+        assert_eq!(traffic.node.metric(&denied), 1.0);
+    });
+}
+
+#[test]
+fn a_rate_limit_counts_each_exchange_once() {
+    for_each_kind(&[ONLY_HTTP], |traffic| {
+        traffic.add_target(Serves);
+        traffic.add_plugin("rate-limiting", json!({"year": 2, "policy": "local"}));
+        let served = [(); 3].map(|()| traffic.attempt().1);
+        assert_eq!(served, [true, true, false]);
+    });
+}
+
+#[test]
+fn failures_roll_back_a_canary_and_set_its_metric() {
+    for_each_kind(&[ONLY_HTTP], |traffic| {
+        traffic.add_target(Fails);
+        let config = json!({"upstream_host": traffic.name, "percentage": 100,
+            "rollback_error_percentage": 50, "rollback_minimum_requests": 2});
+        let canary = traffic.add_plugin("canary", config);
+        let id = canary["id"].as_str().expect("an ID");
+
+        for _ in 0..2 {
+            assert!(!traffic.attempt().1);
+        }
+        wait_for("the release is rolled back", || {
+            traffic.metric("troop_canary_rolled_back", "plugin", id) == 1.0
+        });
     });
 }

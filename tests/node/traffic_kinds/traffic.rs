@@ -1,5 +1,6 @@
 //! The columns of the table: a service and a client for each kind of traffic.
 
+use std::cell::RefCell;
 use std::io::{BufRead, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -55,6 +56,8 @@ pub struct Traffic<'a> {
     pub node: &'a Node,
     pub kind: Kind,
     pub name: String,
+    /// The value of the header `Cookie` in further requests.
+    pub cookie: RefCell<String>,
     stream_port: SocketAddr,
     arrivals: (Sender<SocketAddr>, Receiver<SocketAddr>),
 }
@@ -93,6 +96,7 @@ impl<'a> Traffic<'a> {
             node,
             kind,
             name,
+            cookie: RefCell::new("a=b".to_owned()),
             stream_port,
             arrivals: mpsc::channel(),
         }
@@ -104,9 +108,30 @@ impl<'a> Traffic<'a> {
         self.node.admin.patch(&path, fields).expect(200);
     }
 
-    pub fn add_plugin(&self, name: &str, config: Value) {
+    pub fn add_plugin(&self, name: &str, config: Value) -> Value {
         let path = format!("/routes/{}/plugins", self.name);
-        (self.node.admin).add(&path, json!({"name": name, "config": config}));
+        (self.node.admin).add(&path, json!({"name": name, "config": config}))
+    }
+
+    /// The sum of a metric's series that have this label and value.
+    pub fn metric(&self, metric: &str, label: &str, value: &str) -> f64 {
+        let (start, label) = (format!("{metric}{{"), format!("{label}=\"{value}\""));
+        let text = self.node.status.get("/metrics").text();
+        let series = text.lines();
+        let series = series.filter(|line| line.starts_with(&start) && line.contains(&label));
+        series
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+            .sum()
+    }
+
+    /// Adds a target at which nothing listens.
+    pub fn add_closed_target(&self) {
+        self.add_target_at(free_ports::<1>()[0]);
+    }
+
+    pub fn add_target_at(&self, address: SocketAddr) {
+        let path = format!("/upstreams/{}/targets", self.name);
+        (self.node.admin).add(&path, json!({"target": address.to_string()}));
     }
 
     pub fn add_target(&self, behavior: Behavior) -> SocketAddr {
@@ -116,9 +141,13 @@ impl<'a> Traffic<'a> {
         } else {
             target::start(behavior, self.arrivals.0.clone())
         };
-        let path = format!("/upstreams/{}/targets", self.name);
-        (self.node.admin).add(&path, json!({"target": address.to_string()}));
+        self.add_target_at(address);
         address
+    }
+
+    /// Ignores the requests that targets have got from other clients than these.
+    pub fn forget_arrivals(&self) {
+        self.arrivals.1.try_iter().for_each(drop);
     }
 
     /// Begins an exchange that a healthy target keeps open. Waits until it is as far as it gets.
@@ -140,8 +169,10 @@ impl<'a> Traffic<'a> {
 
     /// `ending` tells the target whether it responds to a request or an upload.
     fn begin(&self, ending: &str) -> ClientEnd {
+        let cookie = self.cookie.borrow();
         let head = |method: &str, ending: &str, headers: &str| {
             let path = format!("/{}/{ending}", self.name);
+            let headers = format!("Cookie: {cookie}\r\n{headers}");
             format!("{method} {path} HTTP/1.1\r\nHost: a.test\r\n{headers}\r\n").into_bytes()
         };
         let request = match self.kind {
@@ -157,7 +188,11 @@ impl<'a> Traffic<'a> {
                 head("GET", "websocket", headers)
             }
             Kind::Grpc => {
-                let headers = [("content-type", "application/grpc"), ("te", "trailers")];
+                let headers = [
+                    ("content-type", "application/grpc"),
+                    ("te", "trailers"),
+                    ("cookie", cookie.as_str()),
+                ];
                 let call = post(1, "/grpc/Watch", &headers);
                 [PREFACE, &frame(SETTINGS, 0, 0, ""), &call].concat()
             }
