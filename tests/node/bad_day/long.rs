@@ -1,24 +1,26 @@
 //! All troubles at once, for ten minutes or for `BAD_DAY_SECONDS`.
 //!
 //! The troubles come in waves, so that a leak adds up. Meanwhile, the configuration keeps changing,
-//! an event stream stays open from each version of it, and the node is upgraded once.
+//! an event stream and a WebSocket stay open from each version of it, a healthy service gets a
+//! burst in each wave, and the node is upgraded three times.
 
 #![allow(
     clippy::print_stdout,
     reason = "a long trial reports what it has measured"
 )]
 
+use std::io::{Read, Write};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
-use support::{Client, Folder, HTTP2, Node, Response, Upstream, wait_for};
+use support::{Client, Connection, Folder, HTTP2, Node, Response, Upstream, wait_for};
 
 use super::memory;
 use super::troubles::{Troubles, start_conversion};
-use crate::handover::{EventStream, wait_until_only_supervising};
+use crate::handover::{EventStream, successors, wait_until_only_supervising};
 
 /// The limit for all processes of the node together, in MiB.
 const MEMORY_LIMIT: usize = 512;
@@ -26,6 +28,10 @@ const MEMORY_LIMIT: usize = 512;
 const MEMORY_TOLERANCE: usize = 24;
 const ROUTES: usize = 5_000;
 const WAVE: Duration = Duration::from_secs(20);
+const UPGRADES: u64 = 3;
+/// The number of requests in a healthy burst. It is twice the connections that are kept free.
+const BURST: usize = 300;
+const BURST_LATENCY: Duration = Duration::from_millis(200);
 const CHANGE_INTERVAL: Duration = Duration::from_secs(2);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// An idle node returns free memory to the system twice in this time.
@@ -36,7 +42,7 @@ const SETTLING: Duration = Duration::from_secs(11);
 fn a_healthy_route_does_not_notice_the_bad_day_of_all_others() {
     let seconds = std::env::var("BAD_DAY_SECONDS");
     let seconds: u64 = seconds.map_or(600, |text| text.parse().expect("a number of seconds"));
-    let waves = seconds.div_ceil(WAVE.as_secs());
+    let waves = seconds.div_ceil(WAVE.as_secs()).max(UPGRADES);
 
     // This process has both ends of the node's connections.
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
@@ -56,21 +62,27 @@ fn a_healthy_route_does_not_notice_the_bad_day_of_all_others() {
     let at_start = memory(&node);
     quiet.print("quiet");
 
-    let mut streams = Vec::new();
+    let (mut streams, mut websockets) = (Vec::new(), Vec::new());
+    let mut refused = Vec::new();
     let troubled = observe(&node, || {
         for wave in 0..waves {
             let (started, _clients) = (Instant::now(), troubles.wave(&node));
             let mut conversion = Some(start_conversion(&node));
-            let mut must_upgrade = wave == waves / 3;
+            let mut must_upgrade = (1..=UPGRADES).any(|nth| wave == waves * nth / (UPGRADES + 1));
+            let mut must_burst = true;
 
             while started.elapsed() < WAVE {
                 streams.push(EventStream::open(&node, &event_requests));
+                websockets.push(open_websocket(node.proxy));
                 let denied = format!("10.0.{}.{}", streams.len() / 256, streams.len() % 256);
                 let change = json!({"config": {"deny": [denied]}});
                 node.admin.patch(&restriction, change).expect(200);
                 sleep(CHANGE_INTERVAL);
                 drop(conversion.take());
 
+                if started.elapsed() > WAVE / 4 && std::mem::take(&mut must_burst) {
+                    refused.extend(burst(node.proxy));
+                }
                 if started.elapsed() > WAVE / 2 && std::mem::take(&mut must_upgrade) {
                     let done = node.run(&["upgrade"]);
                     assert!(done.success, "{}", done.stderr);
@@ -78,13 +90,21 @@ fn a_healthy_route_does_not_notice_the_bad_day_of_all_others() {
             }
 
             streams.iter_mut().for_each(EventStream::check);
+            websockets.iter_mut().for_each(check_websocket);
             println!("wave {} of {waves}: {} MiB", wave + 1, memory(&node));
         }
     });
     troubled.print("troubled");
     troubles.assert_reached();
 
-    drop(streams);
+    println!(
+        "bursts: {} of {} requests refused",
+        refused.len(),
+        waves as usize * BURST
+    );
+    assert_eq!(successors(&node).len() as u64, UPGRADES);
+
+    drop((streams, websockets));
     wait_until_only_supervising(&node);
     wait_for("no body is counted any more", || {
         node.metric("troop_request_buffer_bytes") == 0.0
@@ -93,8 +113,51 @@ fn a_healthy_route_does_not_notice_the_bad_day_of_all_others() {
     println!("memory: {at_start} MiB at the start, {at_end} MiB at the end");
 
     assert!(quiet.wrong.is_empty() && troubled.wrong.is_empty());
+    assert!(refused.is_empty(), "{refused:?}");
     assert!(troubled.peak_memory <= MEMORY_LIMIT);
     assert!(at_end <= at_start + MEMORY_TOLERANCE);
+}
+
+/// Sends many requests to a healthy service at once. Returns the statuses of those that fail.
+fn burst(proxy: Client) -> Vec<u16> {
+    let send = |_| {
+        let mut client = proxy.connect();
+        client.send("GET /burst HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
+        client
+    };
+    let clients: Vec<_> = (0..BURST).map(send).collect();
+
+    let statuses = clients.into_iter().map(|mut it| it.response().status);
+    statuses.filter(|status| *status != 200).collect()
+}
+
+/// A server that sends back the frames of WebSockets, without their masks of zeros.
+fn echo_server() -> Upstream {
+    Upstream::serve(|_, connection| {
+        connection.stream().set_read_timeout(None)?;
+        let head = "HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+        connection.write_all(head.as_bytes())?;
+        loop {
+            let mut frame = [0; 8];
+            connection.0.read_exact(&mut frame)?;
+            connection.write_all(&[0x81, 2, frame[6], frame[7]])?;
+        }
+    })
+}
+
+fn open_websocket(proxy: Client) -> Connection {
+    let mut client = proxy.connect();
+    let headers = "Host: a\r\nConnection: upgrade\r\nUpgrade: websocket";
+    client.send(format!("GET /echo HTTP/1.1\r\n{headers}\r\n\r\n"));
+
+    let head = client.read_until("\r\n\r\n");
+    assert!(head.starts_with("HTTP/1.1 101"), "{head}");
+    client
+}
+
+fn check_websocket(client: &mut Connection) {
+    client.send(b"\x81\x82\0\0\0\0hi");
+    client.expect(b"\x81\x02hi");
 }
 
 /// The node's memory once it has stopped shrinking, in MiB.
@@ -117,6 +180,11 @@ fn start_node(troubles: &Troubles, healthy: &Upstream, events: &Upstream) -> Nod
     let transformer = json!({"add": {"json": ["added:yes"]}, "remove": {"json": ["secret"]}});
     let unused = (0..ROUTES)
         .map(|n| json!({"paths": [format!("/unused/{n}/")], "plugins": [{"name": "cors"}]}));
+    let bursty = Upstream::respond(|_| {
+        sleep(BURST_LATENCY);
+        Response::ok("ok")
+    });
+
     let mut services = troubles.services();
     services.extend([
         json!({
@@ -126,6 +194,8 @@ fn start_node(troubles: &Troubles, healthy: &Upstream, events: &Upstream) -> Nod
             "plugins": [{"name": "response-transformer", "config": transformer}],
         }),
         json!({"name": "events", "url": events.url(), "routes": [{"paths": ["/events"]}]}),
+        json!({"name": "burst", "url": bursty.url(), "routes": [{"paths": ["/burst"]}]}),
+        json!({"name": "echo", "url": echo_server().url(), "routes": [{"paths": ["/echo"]}]}),
         json!({"name": "unused", "url": healthy.url(), "routes": Value::from_iter(unused)}),
     ]);
 

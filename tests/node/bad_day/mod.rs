@@ -36,13 +36,16 @@ fn bodies_that_lua_code_has_read_leave_memory_when_the_traffic_ends() {
 /// The memory of the node's processes that the system can't take back, in MiB.
 fn memory(node: &Node) -> usize {
     let later = successors(node).into_iter().map(|id| id.to_string());
-    let sizes = later.chain([node.process.0.id().to_string()]).map(|id| {
-        let status = std::fs::read_to_string(format!("/proc/{id}/status")).expect("it runs");
-        let size = status
-            .lines()
-            .find_map(|line| line.strip_prefix("RssAnon:"));
-        let size = size.expect("it runs").trim().trim_end_matches(" kB");
-        size.parse::<usize>().expect("a number")
-    });
+    let sizes = later
+        .chain([node.process.0.id().to_string()])
+        .filter_map(|id| {
+            // A process ends once it has been replaced and has finished its requests.
+            let status = std::fs::read_to_string(format!("/proc/{id}/status")).ok()?;
+            let size = status
+                .lines()
+                .find_map(|line| line.strip_prefix("RssAnon:"))?;
+            let size = size.trim().trim_end_matches(" kB");
+            Some(size.parse::<usize>().expect("a number"))
+        });
     sizes.sum::<usize>() / 1024
 }
