@@ -168,3 +168,51 @@ fn warnings_about_access_follow_renamed_services_and_moved_plugins() {
         assert_eq!(text.contains("warning"), warns, "{name} {places:?}: {text}");
     }
 }
+
+#[test]
+fn health_checks_that_cannot_work_get_a_warning_in_the_response() {
+    let node = Node::start(&[]);
+    let failures = json!({"unhealthy": {"tcp_failures": 2}});
+    let probes = json!({"healthy": {"interval": 5}});
+    let complete = json!({"healthy": {"interval": 5, "successes": 1},
+        "unhealthy": {"interval": 5, "tcp_failures": 2}});
+
+    for (name, checks, expected) in [
+        (
+            "passive",
+            json!({"passive": failures}),
+            Some("never recover"),
+        ),
+        ("active", json!({"active": probes}), Some("never mark")),
+        ("complete", json!({"active": complete}), None),
+        ("none", json!({}), None),
+    ] {
+        let upstream = json!({"name": name, "healthchecks": checks});
+        let response = node.admin.post("/upstreams", upstream);
+        let warning = response.header("X-Troop-Warning");
+        assert_eq!(warning.is_some(), expected.is_some(), "{name}: {warning:?}");
+        assert!(
+            warning
+                .unwrap_or_default()
+                .contains(expected.unwrap_or_default())
+        );
+    }
+}
+
+#[test]
+fn deleting_only_the_canary_between_two_routes_gets_a_warning() {
+    let node = Node::start(&[]);
+    for name in ["stable", "new"] {
+        (node.admin).add("/routes", json!({"name": name, "paths": ["/a"]}));
+    }
+    let delete_canary = || {
+        let canary = json!({"name": "canary", "instance_name": "c", "config": {"percentage": 5}});
+        node.admin.add("/routes/new/plugins", canary);
+        let response = node.admin.delete("/plugins/c");
+        response.header("X-Troop-Warning").map(str::to_owned)
+    };
+    assert!(delete_canary().is_some_and(|warning| warning.contains("gets all requests")));
+
+    node.admin.delete("/routes/stable").expect(204);
+    assert_eq!(delete_canary(), None);
+}

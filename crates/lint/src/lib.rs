@@ -143,6 +143,7 @@ pub fn lint(
     linter.run(Linter::unknown_variables);
     linter.run(Linter::unclosed_templates);
     linter.run(Linter::unavailable_functions);
+    linter.run(Linter::unchecked_secrets);
     if let Some(allowed) = lua_modules {
         linter.run(|linter| linter.forbidden_modules(allowed));
     }
@@ -153,6 +154,7 @@ pub fn lint(
     linter.run(Linter::unnoticed_hangs);
     linter.run(Linter::uncounted_functions);
     linter.run(Linter::competing_cors_plugins);
+    linter.run(Linter::late_rejections);
     linter.run(Linter::unverified_expiry);
     linter.run(Linter::loose_budgets);
     linter.run(Linter::vault_references);

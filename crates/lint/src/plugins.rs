@@ -6,7 +6,7 @@ use std::time::Duration;
 use troop_model::{PluginRow, Route};
 use troop_plugin::identity::GroupRules;
 use troop_plugin::listing::Listing;
-use troop_plugin::{Descriptor, Phases, registry};
+use troop_plugin::{ConsumerAdmission, Descriptor, Phases, registry};
 use troop_snapshot::authentication::{group_rules, identification};
 use troop_snapshot::references::references;
 use troop_snapshot::streams::PluginTraffic;
@@ -36,8 +36,8 @@ impl Linter<'_> {
                 && seen.insert(service.service.id)
                 && let Some(row) = snapshot.catalog.get("services", &service.service.id)
             {
-                let reason = "if it hangs and clients give up first, \
-                    no circuit opens and no release is rolled back";
+                let reason = "if requests hang and their clients give up first, \
+                    they don't count as failures";
                 let fix = "set read_timeout below the time that clients wait";
                 self.add(
                     (FindingLevel::Warning, "default-read-timeout"),
@@ -63,6 +63,36 @@ impl Linter<'_> {
                     "calls a function, whose failures aren't counted",
                     "no circuit opens and no release is rolled back",
                     "use the function's URL as the service, or alert on the route's failures",
+                ],
+            );
+        }
+    }
+
+    /// Routes on which a plugin that rejects every request runs after one that responds itself.
+    pub(super) fn late_rejections(&mut self) {
+        let snapshot = self.snapshot;
+        let routes = self.routes_where(|_, effective| {
+            let running = || effective.descriptors();
+            running().any(|(row, plugin)| {
+                let is_too_late = running()
+                    .any(|(_, other)| other.replaces_upstream && other.priority > plugin.priority);
+                let admission = plugin.admission.zip(row.config.as_object());
+                plugin.serves_requests
+                    && is_too_late
+                    && admission.is_some_and(|(check, config)| {
+                        matches!(check(config, snapshot, None), ConsumerAdmission::Denied)
+                    })
+            })
+        });
+
+        for row in routes {
+            self.add(
+                (FindingLevel::Warning, "late-termination"),
+                row,
+                [
+                    "redirects or calls a function before request-termination can reject a request",
+                    "requests that should be rejected are served",
+                    "disable the plugin that responds, or reject the clients with acl",
                 ],
             );
         }

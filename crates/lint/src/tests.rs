@@ -223,6 +223,40 @@ fn services_whose_failures_count_need_a_read_timeout() {
 }
 
 #[test]
+fn a_termination_must_not_come_after_a_redirect() {
+    let redirect = json!({"name": "redirect", "config": {"location": "https://a.test"}});
+    let termination = json!({"name": "request-termination"});
+    for (plugins, expected) in [
+        (json!([redirect, termination]), true),
+        (json!([termination]), false),
+    ] {
+        let found = linted(json!({"routes": [{"paths": ["/a"], "plugins": plugins}]}));
+        let is_found = found.iter().any(|each| each.rule == "late-termination");
+        assert_eq!(is_found, expected, "{plugins}");
+    }
+}
+
+#[test]
+fn a_secret_must_be_checked_before_it_is_compared_with_a_header() {
+    let (secret, header) = (
+        "kong.vault.get('{vault://env/key}')",
+        "kong.request.get_header('K')",
+    );
+    for (condition, expected) in [
+        (format!("{header} ~= {secret}"), true),
+        (format!("{secret} == {header}"), true),
+        (format!("{secret} == nil or {header} ~= {secret}"), false),
+        (format!("{secret} == 'on'"), false),
+    ] {
+        let code = format!("if {condition} then return kong.response.exit(401) end");
+        let plugin = json!({"name": "pre-function", "config": {"access": [code]}});
+        let found = linted(json!({"plugins": [plugin]}));
+        let is_found = found.iter().any(|each| each.rule == "unchecked-secret");
+        assert_eq!(is_found, expected, "{condition}");
+    }
+}
+
+#[test]
 fn acls_need_authentication() {
     let acl = json!({"name": "acl", "config": {"allow": ["staff"]}});
     let service = json!({"name": "s", "host": "s.test", "plugins": [acl], "routes": [

@@ -53,9 +53,8 @@
 //! - **To finish it**, delete the stable route first, and then the plugin. Don't leave it disabled:
 //!   the next route with the same conditions would get all requests.
 //!
-//! **Don't delete only the plugin.** Without it, the route that was created first gets all
-//! requests. If both were created in the same second, as with `database = off`, their IDs decide,
-//! so this can be the new version. `troop config lint` reports the route that gets no requests.
+//! If you delete only the plugin, the older route gets all requests, which can be the new version.
+//! The response's `X-Troop-Warning` and `troop config lint` then tell you to delete a route.
 //!
 //! # Who gets the new version
 //! The same client always gets the same version, until the share has grown enough to include it.

@@ -18,9 +18,9 @@
 //! With `trigger`, it only responds to requests with that header or query argument. With `echo`,
 //! the response describes the request, the route and the service.
 //!
-//! The plugin runs after `aws-lambda`, `azure-functions` and `redirect`, so it can't stop their
-//! requests. Use `acl` to keep an anonymous consumer from them. It also runs after the caches, so
-//! clients get cached responses until those expire.
+//! The plugin runs after `aws-lambda`, `azure-functions` and `redirect`, as in Kong, so it can't
+//! stop their requests: `troop config lint` reports such routes. Use `acl` to keep an anonymous
+//! consumer from them. Clients also get cached responses until those expire.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::rate_limits;
+use troop_catalog::Catalog;
 use troop_model::mistakes::{OriginMistake, has_placeholder, lacks_tilde};
-use troop_model::{Healthchecks, PluginRow};
+use troop_model::{Healthchecks, PluginRow, Route, Upstream};
 use troop_plugin::registry;
+use troop_routing::router::normal_form::ConditionsKey;
 
 /// How many elements of a list get a warning.
 const MAX_PER_LIST: usize = 20;
@@ -56,8 +58,7 @@ pub fn of(context: &AdminContext, entity: &str, row: &Value, is_valid: bool) -> 
     match entity {
         "routes" => of_list(&row["paths"], of_path),
         "upstreams" => {
-            let recovery = context.node.configuration.load()["passive_recovery_interval"].as_f64();
-            let recovers = recovery.is_some_and(|interval| interval > 0.0);
+            let recovers = has_passive_recovery(context);
             let checks = Healthchecks::deserialize(&row["healthchecks"]).ok();
             checks.map_or_else(Vec::new, |checks| of_health_checks(&checks, recovers))
         }
@@ -75,6 +76,35 @@ pub fn of(context: &AdminContext, entity: &str, row: &Value, is_valid: bool) -> 
         }
         _ => Vec::new(),
     }
+}
+
+/// A warning for the response to a request that has changed a single upstream or plugin. It names
+/// no entity, so it reveals nothing if somebody else's change has happened at the same time.
+pub fn of_change(context: &AdminContext, before: &Catalog, after: &Catalog) -> Option<String> {
+    if let [(_, Some(row))] = after.changes(before, "upstreams")[..] {
+        let upstream = row.typed::<Upstream>()?;
+        let warnings = of_health_checks(&upstream.healthchecks, has_passive_recovery(context));
+        return warnings.into_iter().next().map(|warning| warning.message);
+    }
+
+    let [(id, None)] = after.changes(before, "plugins")[..] else {
+        return None;
+    };
+    let deleted = before.get("plugins", &id)?.typed::<PluginRow>()?;
+    let route = registry::shared_route(&deleted)?;
+    let conditions = ConditionsKey::of(after.get("routes", &route)?.typed::<Route>()?.as_ref());
+    let mut routes = after.rows("routes").filter_map(|row| row.typed::<Route>());
+    let is_tied = routes.any(|other| other.id != route && ConditionsKey::of(&other) == conditions);
+    is_tied.then(|| {
+        "The route of the deleted plugin has the same conditions as another. The older of the two \
+         now gets all requests. Delete the one that you don't want."
+            .to_owned()
+    })
+}
+
+fn has_passive_recovery(context: &AdminContext) -> bool {
+    let recovery = context.node.configuration.load()["passive_recovery_interval"].as_f64();
+    recovery.is_some_and(|interval| interval > 0.0)
 }
 
 fn of_list(list: &Value, check: fn(&str) -> Option<EntityWarning>) -> Vec<EntityWarning> {

@@ -24,6 +24,7 @@ use troop_authority::{ChangeTool, WriteConcern};
 use troop_catalog::Catalog;
 
 use crate::dry_run::dry_run;
+use crate::entities::warnings;
 use crate::transport::admit::{AdmittedRequest, admit};
 use crate::transport::{AdminService, WARNING_HEADER, decode};
 
@@ -232,6 +233,8 @@ fn finish(
         let removal = access.removal_warning(before, &after);
         if let Some(warning) = removal.or_else(|| access.first_user_warning(before, &after)) {
             tracing::warn!("{warning}");
+            outcome = outcome.map(|response| response.header(WARNING_HEADER, warning));
+        } else if let Some(warning) = warnings::of_change(context, before, &after) {
             outcome = outcome.map(|response| response.header(WARNING_HEADER, warning));
         }
     }
