@@ -504,6 +504,65 @@ fn only_users_who_see_a_key_get_its_digest_after_it_has_expired(gateway: &Instal
     }
 }
 
+fn a_team_role_keeps_its_last_tag(gateway: &Installation) {
+    let root = gateway.user("root");
+    let path = "/rbac/roles/shop/entities";
+    let refused = root.send("DELETE", &format!("{path}/shop"), Value::Null);
+    assert!(refused.expect(403).to_string().contains("all entities"));
+
+    let other = json!({"entity_type": "team_tag", "entity_id": "store", "actions": "*"});
+    root.send("POST", path, other).expect(201);
+    root.send("DELETE", &format!("{path}/shop"), Value::Null)
+        .expect(204);
+}
+
+fn a_team_only_asks_its_own_hosts_for_certificates(gateway: &Installation) {
+    let (tom, route) = (gateway.user("tom"), "/routes/shop-route");
+    let (plugins, plugin) = (
+        format!("{route}/plugins"),
+        json!({"name": "tls-handshake-modifier"}),
+    );
+    let refused = tom.send("POST", &plugins, plugin.clone()).expect(403);
+    assert!(refused.to_string().contains("snis"), "{refused}");
+
+    tom.send("PATCH", route, json!({"snis": ["shop.test"]}))
+        .expect(200);
+    tom.send("POST", &plugins, plugin).expect(201);
+    tom.send("PATCH", route, json!({"snis": null})).expect(403);
+
+    // What an admin has allowed doesn't get in the team's way.
+    let root = gateway.user("root");
+    root.send("PATCH", route, json!({"snis": null})).expect(200);
+    tom.send("PATCH", route, json!({"strip_path": false}))
+        .expect(200);
+}
+
+fn a_denial_that_restricts_less_than_it_seems_gets_a_warning(gateway: &Installation) {
+    let endpoint = |path: &str| json!({"endpoint": path, "actions": "*", "negative": true});
+    let tag = |tag: &str| {
+        json!({"entity_type": "tags", "entity_id": tag, "actions": "*",
+            "negative": true})
+    };
+    for (kind, permission, expected) in [
+        ("endpoints", endpoint("/key-auths"), Some("other paths")),
+        ("entities", tag("secret"), Some("remove this exclusion")),
+        ("endpoints", endpoint("/rbac/*"), None),
+        ("entities", tag("private"), None),
+    ] {
+        let path = format!("/rbac/roles/limited/{kind}");
+        let created = gateway.user("root").send("POST", &path, permission);
+        created.expect(201);
+
+        let warning = created.header("X-Troop-Warning");
+        assert_eq!(warning.is_some(), expected.is_some(), "{warning:?}");
+        assert!(
+            warning
+                .zip(expected)
+                .is_none_or(|(all, part)| all.contains(part))
+        );
+    }
+}
+
 /// Declares a test for each of these functions, on a node and through a follower.
 macro_rules! check {
     ($($name:ident),+ $(,)?) => {
@@ -530,6 +589,9 @@ macro_rules! check {
 }
 
 check!(
+    a_team_role_keeps_its_last_tag,
+    a_team_only_asks_its_own_hosts_for_certificates,
+    a_denial_that_restricts_less_than_it_seems_gets_a_warning,
     users_see_the_changes_of_their_own_entities,
     users_revert_the_changes_of_their_own_entities,
     a_team_restores_what_it_has_deleted_but_nothing_of_others,

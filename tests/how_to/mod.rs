@@ -19,6 +19,16 @@ mod long {
     #[test]
     #[ignore = "takes minutes, needs all-tools, namespaces"]
     fn the_how_to_for_keycloak_works_on_three_nodes() {
+        run_with_keycloak("docs/how-to/keycloak.md");
+    }
+
+    #[test]
+    #[ignore = "takes minutes, needs all-tools, git, namespaces"]
+    fn two_teams_fix_their_own_routes_with_keycloak_on_three_nodes() {
+        run_with_keycloak("docs/how-to/teams.md");
+    }
+
+    fn run_with_keycloak(page: &str) {
         let installer = root().join("tests/how_to/keycloak/install.sh");
         let installed = output(&mut Command::new(installer));
         assert!(
@@ -31,7 +41,7 @@ mod long {
         command
             .arg(root().join("tests/how_to/run.py"))
             .arg(program());
-        let done = output(command.arg(root().join("docs/how-to/keycloak.md")));
+        let done = output(command.arg(root().join(page)));
         assert!(done.success, "{}{}", done.stdout, done.stderr);
     }
 }

@@ -1,8 +1,8 @@
 //! What a consumer has used of its rate limits, and how that is reset.
 //!
-//! A reset deletes no counter, as counters are spread over nodes, Redis and PostgreSQL. It gives the
-//! consumer a new ID to be counted under. That ID is stored in a row of `sessions`, which reaches
-//! all nodes, survives restarts and syncs, and is harmless to earlier versions.
+//! A reset deletes no counter, as counters are spread over nodes, Redis and PostgreSQL. It gives
+//! the consumer a new ID to be counted under. That ID is stored in a row of `sessions`, which
+//! reaches all nodes, survives restarts and syncs, and is harmless to earlier versions.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What docs/how-to/keycloak.md expects its reader to have, and what they do outside of the shell.
+# What keycloak.md and teams.md in docs/how-to expect their reader to have, and what they do outside of the shell.
 
 users=$PROJECT/tests/how_to/keycloak/users.py
 
@@ -12,6 +12,8 @@ printf '%s\n' 'check_for_update_on_startup = false' 'analytics.enabled = false' 
 # Without its install script, npm's `claude` is only a placeholder.
 ln -s "$PROJECT"/tests/stock/llm/node_modules/@anthropic-ai/claude-code-linux-*64/claude bin/claude
 ln -s "$PROJECT/tests/stock/llm/node_modules/.bin/codex" bin/codex
+
+printf '%s\n' '[user]' 'name = A developer' 'email = developer@example.com' > "$HOME/.gitconfig"
 
 # Claude Code only logs in on a terminal.
 claude() {
@@ -53,7 +55,7 @@ start_three_nodes() {
   for node in 0 1 2; do
     TROOP_PREFIX=$HOME/node-$node TROOP_NODE_NAME=node-$node TROOP_CLUSTER=on TROOP_CLUSTER_SECRET=$secret \
       TROOP_CLUSTER_SEEDS=127.0.0.1:8005,127.0.0.1:8105,127.0.0.1:8205 TROOP_CLUSTER_LISTEN=127.0.0.1:8${node}05 \
-      TROOP_PROXY_LISTEN=127.0.0.1:8${node}10 TROOP_ADMIN_LISTEN=127.0.0.1:8${node}01 TROOP_ADMIN_GUI_LISTEN=off \
+      TROOP_PROXY_LISTEN=127.0.0.1:8${node}10 TROOP_ADMIN_LISTEN=127.0.0.1:8${node}01 TROOP_ADMIN_GUI_LISTEN=127.0.0.1:8${node}02 \
       TROOP_STATUS_LISTEN=127.0.0.1:8${node}07 TROOP_PROXY_ERROR_LOG=/dev/stderr troop start > "node-$node.log" 2>&1 &
   done
   for node in 0 1 2; do wait_for curl --fail "localhost:8${node}07/status/ready"; done
@@ -81,6 +83,7 @@ wait_for_routes() {
 
 browse_as() { python3 "$users" browse "$@"; }
 is_sent_to_login() { python3 "$users" is-sent-to-login "$@"; }
+roles_in_console() { python3 "$users" roles-in-console "$@"; }
 check_rotation() { python3 "$users" check-rotation; }
 
 # expect_tools CLIENT TOOL...
@@ -94,3 +97,11 @@ open_stream_as() {
 }
 
 wait_for_end_of_stream() { wait "$stream"; }
+
+# never_mentions TEXT TOKEN
+never_mentions() {
+  local printed
+  printed=$(troop alerts --json --token "$2" && troop requests --json --token "$2" && troop changes --json --token "$2" &&
+    troop config dump --token "$2")
+  [[ $printed != *"$1"* ]]
+}

@@ -1,4 +1,4 @@
-"""What the users of docs/how-to/keycloak.md do in a browser, and what they see in their clients.
+"""What the users of the how-tos with Keycloak do in a browser, and what they see in their clients.
 
 surroundings.sh calls the functions in COMMANDS.
 """
@@ -19,6 +19,7 @@ from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 
 RESOURCE = "http://localhost:8000/mcp"
 CALLBACK = "http://localhost:1/callback"
+CONSOLE = "http://localhost:8002"
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 JSON = {"Content-Type": "application/json", "Accept": "application/json, text/event-stream"}
 
@@ -59,7 +60,7 @@ class Browser:
             action = re.search(r'<form [^>]*action="(.*?)"', page)
             consent = re.search(r'name="request" value="(.*?)"', page)
 
-            if location and location.startswith(CALLBACK):
+            if location and location.startswith((CALLBACK, CONSOLE)):
                 return response.status, location
             if location:
                 url, form = urljoin(url, location), None
@@ -81,6 +82,20 @@ def is_sent_to_login(user: str, url: str) -> None:
     session = Browser(user).cookies[urlsplit(url).netloc]["session"]
     for _ in range(3):
         assert "/realms/demo/" in send(url, None, {"Cookie": f"session={session}"}).headers.get("Location", "")
+
+
+def roles_in_console(user: str) -> None:
+    """Takes the steps of the console's page, each on another node."""
+    started = json.load(send(f"{CONSOLE}/session/login", "{}", JSON))
+    _, location = Browser(user).visit(started["url"])
+
+    headers = {"X-Troop-Login": started["login"], "X-Troop-Login-Response": urlsplit(location).query}
+    response = send("http://localhost:8102/session", "", headers)
+    body = json.load(response)
+    assert response.status == 200, body
+
+    headers = {"X-Troop-Session": body["session"], "Cookie": response.headers["Set-Cookie"].split(";")[0]}
+    print(*json.load(send("http://localhost:8202/session", None, headers))["roles"])
 
 
 def request_tokens(client_id: str, **form: str) -> Fields:
@@ -156,6 +171,7 @@ COMMANDS: dict[str, Callable[..., None]] = {
     "check-rotation": check_rotation,
     "is-sent-to-login": is_sent_to_login,
     "listen": listen,
+    "roles-in-console": roles_in_console,
     "tools-in-claude": tools_in_claude,
     "tools-in-codex": tools_in_codex,
 }

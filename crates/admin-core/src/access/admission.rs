@@ -161,6 +161,7 @@ impl ChangeGuard for Admission {
                 user.check(before, plan)
             }
         }?;
+        teams::check_remaining_tags(before, plan)?;
         teams::check_deleted_roles(before, plan, self.access.sign_in().is_some())
     }
 }

@@ -6,6 +6,7 @@
 //! provider.
 
 pub mod admission;
+pub mod denials;
 mod people;
 pub mod permissions;
 mod reach;
@@ -119,6 +120,17 @@ pub enum TokenOrigin {
 }
 
 impl TokenOrigin {
+    /// Adds to the response for too many wrong tokens that a web page may have sent them.
+    fn explain(self, rejection: AdminResponse) -> AdminResponse {
+        let Self::UnknownSite(_) = self else {
+            return rejection;
+        };
+        rejection.hint(
+            "any web page can use up the limit for host names that the settings don't have; add \
+             this one to admin_allowed_hosts",
+        )
+    }
+
     /// For whom wrong tokens are counted.
     fn sender(self) -> String {
         match self {
@@ -276,7 +288,8 @@ impl AccessControl {
         };
         let (sender, now) = (origin.sender(), Moment::from(SystemTime::now()));
         // even if the token is correct now, so that clients can't continue guessing
-        WRONG_TOKENS.check(counters, &sender, now)?;
+        let checked = WRONG_TOKENS.check(counters, &sender, now);
+        checked.map_err(|rejection| origin.explain(rejection))?;
         let user = self.find(token, catalog).await?;
         match user.filter(|_| !contains_reference(token)) {
             Some(user) => Ok(user),
@@ -650,6 +663,11 @@ impl ChangeGuard for AdminUser {
         if let Some((field, reason)) = self.permissions.overreach(before, plan) {
             let why = format!("{}, {field} {reason}", self.name);
             return Err(WriteError::forbidden_field(field, why));
+        }
+        // Users with other entity permissions could always do this, and may rely on it.
+        let mut roles = self.roles.iter();
+        if !self.includes_all_rows() && roles.all(|role| teams::is_team_role(before, *role)) {
+            teams::check_certificate_requests(before, plan)?;
         }
         if is_set_up(before) && !is_set_up(&plan.next) {
             return Err(WriteError::forbidden(

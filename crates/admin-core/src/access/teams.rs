@@ -4,12 +4,14 @@
 //! team roles are kept apart from the other roles: a request or change is permitted if either side
 //! permits it, and the user sees what both sides see.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use schema::EntityType;
 use troop_catalog::{Catalog, Edit, Plan, Row, WriteError};
-use troop_model::{RbacRole, RbacRoleEntity, RbacUser};
+use troop_model::{PluginRow, RbacRole, RbacRoleEntity, RbacUser, Route};
 use troop_plugin::entities::ENTITIES;
+use troop_plugin::registry;
 use uuid::Uuid;
 
 use super::AdminUser;
@@ -126,6 +128,68 @@ pub(super) fn check_deleted_roles(
         }
     }
     Ok(())
+}
+
+/// Rejects a change after which a team role would apply to all entities.
+pub(super) fn check_remaining_tags(before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
+    let entity = RbacRoleEntity::entity().name;
+    let edits = plan
+        .edits
+        .iter()
+        .filter(|edit| edit.entity().name == entity);
+    let former = edits.filter_map(|edit| before.get(entity, &edit.id())?.typed::<RbacRoleEntity>());
+
+    for role in former.map(|permission| permission.role.id) {
+        let after = roles::permissions(&plan.next, [role].into_iter());
+        if is_team_role(before, role) && after.has_endpoints() && after.includes_all_rows() {
+            let name = roles::name_of(before, role).unwrap_or_default();
+            return Err(WriteError::forbidden(format!(
+                "without this permission, the team role '{name}' would apply to all entities; \
+                 first give it another tag, or delete the role"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a team's change after which clients of all hosts are asked for a certificate. Browsers
+/// then show a dialog on the sites of other teams.
+pub(super) fn check_certificate_requests(before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
+    let mut entities = plan.edits.iter().map(|edit| edit.entity().name);
+    if !entities.any(|entity| matches!(entity, "plugins" | "routes")) {
+        return Ok(());
+    }
+    let asking = routes_that_ask_all_hosts(&plan.next);
+    if asking.is_empty() || asking.is_subset(&routes_that_ask_all_hosts(before)) {
+        return Ok(());
+    }
+    Err(WriteError::forbidden(
+        "this would ask the clients of all hosts for a certificate, including those of other \
+         teams; first set snis on each route that the plugin applies to",
+    ))
+}
+
+/// The routes without SNIs that have a plugin which asks for client certificates.
+fn routes_that_ask_all_hosts(catalog: &Catalog) -> HashSet<Uuid> {
+    let plugins = catalog.rows(PluginRow::entity().name);
+    let plugins = plugins.filter_map(|row| row.typed::<PluginRow>());
+    let asks = |name: &str| registry::plugin(name).is_some_and(|own| own.asks_for_certificate);
+
+    let mut routes = Vec::new();
+    for plugin in plugins.filter(|plugin| plugin.enabled && asks(&plugin.name)) {
+        match (plugin.route, plugin.service) {
+            (Some(route), _) => routes.extend(catalog.get("routes", &route.id)),
+            (None, Some(service)) => {
+                routes.extend(catalog.children("routes", "service", service.id))
+            }
+            (None, None) => {}
+        }
+    }
+
+    let routes = routes.into_iter().filter_map(|row| row.typed::<Route>());
+    let without_snis =
+        routes.filter(|route| route.snis.as_ref().is_none_or(|snis| snis.is_empty()));
+    without_snis.map(|route| route.id).collect()
 }
 
 /// Whether a role can take permissions away from the other roles of a user.

@@ -153,8 +153,8 @@ async fn sign_in(
     let client = token_origin(request, service);
     let user = authenticate(service, token, client).await?;
     *sender = Some(Arc::clone(&user));
-    let session = stored_hash(&service.context.catalog.load(), user.id)
-        .and_then(|hash| ConsoleSession::new(token, user.id, &hash, now()))
+    let session = stored_user(&service.context.catalog.load(), user.id)
+        .and_then(|stored| ConsoleSession::new(token, user.id, &stored.hash, now()))
         .ok_or_else(AdminResponse::unexpected)?;
     let origin = header_text(request, header::ORIGIN).and_then(|origin| origin.parse::<Uri>().ok());
     let is_secure = origin.is_some_and(|origin| origin.scheme_str() == Some("https"));
@@ -244,13 +244,24 @@ pub fn token(headers: &HeaderMap, catalog: &Catalog) -> Option<(String, Uuid)> {
     if ended.is_some() {
         return None;
     }
-    session.token(|user| stored_hash(catalog, user), now())
+    session.token(|user| stored_user(catalog, user), now())
 }
 
-/// The hash of a user's token, which only nodes know.
-fn stored_hash(catalog: &Catalog, user: Uuid) -> Option<String> {
+/// What a session depends on.
+struct StoredUser {
+    /// The hash of the user's token, which only nodes know.
+    hash: String,
+    /// When the user was last changed, in seconds since the Unix epoch.
+    updated_at: u64,
+}
+
+fn stored_user(catalog: &Catalog, user: Uuid) -> Option<StoredUser> {
     let row = catalog.get(RbacUser::entity().name, &user)?;
-    Some(row.typed::<RbacUser>()?.user_token.clone())
+    let user = row.typed::<RbacUser>()?;
+    Some(StoredUser {
+        hash: user.user_token.clone(),
+        updated_at: u64::try_from(user.updated_at).unwrap_or(0),
+    })
 }
 
 fn cipher(key: &[u8], stored_hash: &str) -> Option<RandomizedNonceKey> {
@@ -333,10 +344,11 @@ impl ConsoleSession {
         }
     }
 
-    /// `None` if the parts don't belong together, or the session has expired.
+    /// `None` if the parts don't belong together, the session has expired, or its user was changed
+    /// since it began. Otherwise, enabling a disabled user would revive its sessions.
     fn token(
         &self,
-        stored_hash: impl Fn(Uuid) -> Option<String>,
+        stored_user: impl Fn(Uuid) -> Option<StoredUser>,
         now: u64,
     ) -> Option<(String, Uuid)> {
         // HMAC pads short keys with zeros, so one key would have several lengths
@@ -345,12 +357,19 @@ impl ConsoleSession {
         let (user, sealed) = sealed.split_first_chunk::<16>()?;
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
         let (user, mut text) = (Uuid::from_bytes(*user), sealed.to_vec());
-        let text = cipher(&key, &stored_hash(user)?)?
+        let stored = stored_user(user)?;
+        let text = cipher(&key, &stored.hash)?
             .open_in_place(Nonce::from(nonce), Aad::empty(), &mut text)
             .ok()?;
         let (expires, token) = text.split_first_chunk()?;
         let token = String::from_utf8(token.to_vec()).ok()?;
-        (now < u64::from_be_bytes(*expires)).then_some((token, user))
+
+        let expires = u64::from_be_bytes(*expires);
+        let started = expires.saturating_sub(LIFETIME.as_secs());
+        // A time in the future is from a wrong clock, and must not keep the user from signing in.
+        let tolerance = CLOCK_TOLERANCE.as_secs();
+        let is_outdated = (started + tolerance..=now).contains(&stored.updated_at);
+        (now < expires && !is_outdated).then_some((token, user))
     }
 }
 
@@ -360,8 +379,20 @@ mod tests {
 
     use super::*;
 
-    fn stored(user: Uuid) -> Option<String> {
-        user.is_nil().then(|| "hash".to_owned())
+    fn user_with(hash: &str, updated_at: u64) -> Option<StoredUser> {
+        let hash = hash.to_owned();
+        Some(StoredUser { hash, updated_at })
+    }
+
+    fn stored(user: Uuid) -> Option<StoredUser> {
+        user_with("hash", 0).filter(|_| user.is_nil())
+    }
+
+    #[test]
+    fn a_session_ends_when_its_user_is_changed() {
+        let session = ConsoleSession::new("s3cret", Uuid::nil(), "hash", 100).expect("a session");
+        assert!(session.token(|_| user_with("hash", 100), 2_000).is_some());
+        assert_eq!(session.token(|_| user_with("hash", 1_000), 2_000), None);
     }
 
     fn headers(session: &ConsoleSession) -> HeaderMap {
@@ -382,7 +413,7 @@ mod tests {
         let found = ConsoleSession::of(&headers(&session)).expect("a session");
         let expected = ("s3cret".to_owned(), Uuid::nil());
         assert_eq!(found.token(stored, 100), Some(expected));
-        assert_eq!(found.token(|_| Some("other".to_owned()), 100), None);
+        assert_eq!(found.token(|_| user_with("other", 0), 100), None);
         for part in [header::COOKIE.as_str(), SESSION_HEADER] {
             let mut headers = headers(&session);
             headers.remove(part);

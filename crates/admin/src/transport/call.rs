@@ -10,6 +10,7 @@ use actix_web::{HttpRequest, web};
 use futures_util::FutureExt;
 use troop_admin_core::access::AdminUser;
 use troop_admin_core::access::admission::Admission;
+use troop_admin_core::access::denials;
 use troop_admin_core::audit::AuditedRequest;
 use troop_admin_core::body::DecodedBody;
 use troop_admin_core::changes::groups::COMMAND_HEADER;
@@ -230,7 +231,8 @@ fn finish(
         let context = &admitted.service.context;
         let (access, after) = (&context.options.access, context.catalog.load());
         let removal = access.removal_warning(before, &after);
-        if let Some(warning) = removal.or_else(|| access.first_user_warning(before, &after)) {
+        let warning = removal.or_else(|| access.first_user_warning(before, &after));
+        if let Some(warning) = warning.or_else(|| denials::warning(before, &after)) {
             tracing::warn!("{warning}");
             outcome = outcome.map(|response| response.header(WARNING_HEADER, warning));
         }

@@ -87,7 +87,10 @@ pub fn differences(
             });
         }
         if done == 0 && !pending.is_empty() {
-            print_error("this takes several changes, so an error can leave some of them in effect");
+            print_error(
+                "this takes several changes, so an error can leave some of them in effect; until \
+                 a new route exists, another one that matches gets its requests, even a public one",
+            );
         }
         done += batch.len();
         progress.set(done);

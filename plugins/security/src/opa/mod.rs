@@ -101,6 +101,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use troop_http::Headers;
+use troop_json::ParsingMemory;
 use troop_kit::form::{self, FormBody, FormKind};
 use troop_kit::transform::headers::remove_other_spellings;
 use troop_kit::{json_value, request_json};
@@ -216,6 +217,7 @@ impl Opa {
             if !form.is_some_and(|form| form.kind == FormKind::Json) {
                 return Err(Reply::error(415, "Content-Type must be application/json"));
             }
+            body._memory = ParsingMemory::reserve(troop_json::tree_size(&bytes)).await?;
             let parsed = troop_json::uncounted(&bytes)
                 .map_err(|_| Reply::error(400, "Request body is not valid JSON"))?;
             body.parsed_body = Some(parsed);
@@ -368,6 +370,9 @@ struct InputBody {
     body_size: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     parsed_body: Option<Value>,
+    /// Is reserved for as long as `parsed_body` exists.
+    #[serde(skip)]
+    _memory: ParsingMemory,
 }
 
 /// What OPA has decided.

@@ -86,6 +86,7 @@ pub async fn evaluate(
         now: row::now(),
     };
     let mut alerts = routes::unusual_requests(context, &round).await;
+    rules::maintenance::lower_severity(&mut alerts, &round.catalog);
     alerts.extend(routes::client_errors(context, &at_present(&round)).await);
     let (lost, probed) = routes::lost_requests(context, &round).await;
     alerts.extend(lost);

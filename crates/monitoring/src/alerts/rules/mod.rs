@@ -13,6 +13,7 @@ pub mod lag;
 pub mod logs;
 pub mod lost_changes;
 pub mod lost_requests;
+pub mod maintenance;
 pub mod mcp;
 pub mod missing_secrets;
 pub mod overload;
