@@ -1,7 +1,8 @@
 //! An operator reads and resets a consumer's quota on any node, with each policy.
 
 use serde_json::{Value, json};
-use support::{Node, RedisServer, troop, wait_for};
+use support::redis::RedisServer;
+use support::{Node, troop, wait_for};
 
 use crate::guarantees::topology::{Gateway, Topology, WITH_KEY};
 
