@@ -3,6 +3,7 @@
 #   docker compose -f docker-compose.cluster.yml up -d --scale troop=5 --no-recreate
 #   docker compose -f docker-compose.cluster.yml --profile followers up -d --scale follower=10 --no-recreate
 #   docker compose -f docker-compose.cluster.yml --profile grafana --profile redis up -d
+#   TROOP_PROXY_WORKERS=actix-web docker compose -f docker-compose.cluster.yml up -d
 name: troop
 
 services:
@@ -16,6 +17,8 @@ services:
     command: ["/start.sh"]
     deploy:
       replicas: 3
+    # The proxy's workers and ports.
+    env_file: &workers deploy/compose/${TROOP_PROXY_WORKERS:-builtin}.env
     environment:
       TROOP_CLUSTER: "on"
       TROOP_CLUSTER_NAME: compose/${COMPOSE_PROJECT_NAME}
@@ -25,9 +28,6 @@ services:
       # This name resolves to all running nodes, so the cluster can tell which ones are gone.
       TROOP_CLUSTER_SEEDS: troop:8005
       TROOP_CLUSTER_SEEDS_COMPLETE: "on"
-      TROOP_PROXY_LISTEN: 0.0.0.0:8000 proxy_protocol, 0.0.0.0:8443 ssl http2 proxy_protocol
-      TROOP_REAL_IP_HEADER: proxy_protocol
-      TROOP_TRUSTED_IPS: 172.30.8.0/24
       # The beginning of the addresses in the network `admin`.
       ADMIN_NETWORK: "172.30.8."
       # start.sh lets the nodes accept followers, and writes the token for them into this file.
@@ -57,13 +57,11 @@ services:
       replicas: 2
     depends_on:
       troop: {condition: service_healthy}
+    env_file: *workers
     environment:
       TROOP_CLUSTER_FOLLOW: troop:8005
       TROOP_CLUSTER_FOLLOWER_SECRET: /home/kong/token
       TROOP_PREFIX: /tmp/node
-      TROOP_PROXY_LISTEN: 0.0.0.0:8000 proxy_protocol, 0.0.0.0:8443 ssl http2 proxy_protocol
-      TROOP_REAL_IP_HEADER: proxy_protocol
-      TROOP_TRUSTED_IPS: 172.30.8.0/24
       TROOP_ADMIN_LISTEN: "off"
     networks: [admin, edge]
     volumes: ["follower-token:/home/kong:ro"]
@@ -78,6 +76,7 @@ services:
 
   load-balancer:
     image: haproxy:3.2-alpine
+    env_file: *workers
     restart: unless-stopped
     networks: [admin]
     # The Admin API is only available from this machine, because it needs no token without users.

@@ -76,8 +76,18 @@ fn settings_named_in_deployment_files_exist() {
     assert!(named > 10, "{named}");
 }
 
+/// The variables that the Compose file gives its nodes for this value of `proxy_workers`.
+fn variables_of_workers(workers: &str) -> Vec<(String, String)> {
+    let file = text(&format!("deploy/compose/{workers}.env"));
+    let lines = file.lines().filter(|line| !line.starts_with('#'));
+    let pairs = lines.map(|line| line.split_once('=').expect("a variable"));
+    pairs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
+}
+
 /// The environments of all containers of a cluster, by the name of the container.
-fn environments() -> Vec<(String, BTreeMap<String, String>)> {
+fn environments(workers: &str) -> Vec<(String, BTreeMap<String, String>)> {
     let mut all = Vec::new();
     for (name, service) in yaml(COMPOSE)[0]["services"].as_object().expect("services") {
         if let Some(environment) = service["environment"]
@@ -90,6 +100,7 @@ fn environments() -> Vec<(String, BTreeMap<String, String>)> {
                     .iter()
                     .map(|(k, v)| (k.clone(), v.as_str().expect("a text")))
                     .map(|(k, v)| (k, v.replace("${COMPOSE_PROJECT_NAME}", "troop")))
+                    .chain(variables_of_workers(workers))
                     .collect(),
             ));
         }
@@ -114,8 +125,8 @@ fn environments() -> Vec<(String, BTreeMap<String, String>)> {
 #[ignore = "needs python"]
 fn containers_have_valid_settings() {
     let image = root().join("deploy/troop.conf");
-    let all = environments();
-    assert_eq!(all.len(), 3);
+    let all = [environments("builtin"), environments("actix-web")].concat();
+    assert_eq!(all.len(), 6);
     for (name, mut own) in all {
         let is_follower = name == "follower";
         let secret = match is_follower {
@@ -161,7 +172,7 @@ fn the_seeds_of_the_manifests_name_the_service_and_each_pod() {
     for number in 0..spec["replicas"].as_u64().expect("a number") {
         seeds.push(format!("troop-{number}.{service}:8005"));
     }
-    let environment = &BTreeMap::from_iter(environments())["statefulset"];
+    let environment = &BTreeMap::from_iter(environments("builtin"))["statefulset"];
     assert_eq!(environment["TROOP_CLUSTER_SEEDS"], seeds.join(", "));
     assert_eq!(environment["TROOP_CLUSTER_SEEDS_COMPLETE"], "on");
 }

@@ -42,6 +42,8 @@ pub struct GatewaySetup {
     /// Whether missing plugins are skipped, as long as the gateway has at least one of them.
     pub lenient: bool,
     pub service: Option<SpecialService>,
+    /// Whether Troop runs with `proxy_workers = actix-web`.
+    pub on_actix_web: bool,
 }
 
 /// A service besides the plain one, with its route and plugins.
@@ -171,6 +173,7 @@ const NO_PLUGIN: GatewaySetup = GatewaySetup {
     plugins: &[],
     lenient: false,
     service: None,
+    on_actix_web: false,
 };
 const PLAIN: RequestProfile = RequestProfile {
     protocol: Protocol::Http1,
@@ -199,11 +202,9 @@ const BESIDE_PLAIN: Option<ReferenceRun> = Some(ReferenceRun {
 
 const fn with(consumers: usize, plugins: &'static [&'static str]) -> GatewaySetup {
     GatewaySetup {
-        routes: 0,
         consumers,
         plugins,
-        lenient: false,
-        service: None,
+        ..NO_PLUGIN
     }
 }
 
@@ -331,6 +332,10 @@ pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "plain", title: "A plain request: GET, 120 bytes of answer, 64 connections",
         figures: &[cpu("CPU, of nginx's"),
             memory("anonymous memory, MB")], needs_many_rounds: true, ..SCENARIO },
+    Scenario { name: "actix-web", title: "A plain request with proxy_workers = actix-web",
+        setup: GatewaySetup { on_actix_web: true, ..NO_PLUGIN }, reference: BESIDE_PLAIN,
+        figures: &[over(TROOP_PLAIN, cpu("CPU, of the builtin workers'")), cpu("CPU, of nginx's")],
+        ..PLUGIN },
     Scenario { name: "body-10k", title: "10 KB of answer",
         asks: RequestProfile { path: RequestPath::File("/files/10k", 10_000), ..PLAIN },
         ..SCENARIO },

@@ -180,6 +180,9 @@ impl LaunchCommand {
         if setup.service == Some(SpecialService::Tcp) {
             settings.push(("stream_listen", tcp.to_string()));
         }
+        if setup.on_actix_web {
+            settings.push(("proxy_workers", "actix-web".to_owned()));
+        }
         // too many entities for `POST /config`
         let from_file = store != ConfigStore::Declared || setup.consumers >= 50_000;
         if from_file {
@@ -319,6 +322,7 @@ mod tests {
             plugins: &["key-auth"],
             lenient: false,
             service: None,
+            on_actix_web: false,
         };
         assert_eq!(chosen(&setup, &available).ok(), Some(vec!["key-auth"]));
         let setup = GatewaySetup {

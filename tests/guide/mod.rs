@@ -154,3 +154,15 @@ fn each_plugin_has_valid_yaml_examples() {
     }
     assert!(failed.is_empty(), "{failed:#?}");
 }
+
+mod long {
+    #[test]
+    #[ignore = "takes minutes, needs all-tools, namespaces"]
+    fn the_guide_and_the_cluster_of_the_readme_work_on_actix_web() {
+        let tests = [
+            "the_commands_of_the_guide_work",
+            "the_cluster_commands_of_the_readme_work",
+        ];
+        support::run_on_actix_web(&tests, &[]);
+    }
+}

@@ -142,7 +142,7 @@ def run_steps(shell: subprocess.Popen[bytes], page: Path, directory: Path) -> bo
 
 
 def run_page(program: Path, page: Path) -> bool:
-    environment = {name: os.environ[name] for name in ("PATH", "TOOLS")}
+    environment = {name: os.environ[name] for name in ("PATH", "TOOLS", "TROOP_PROXY_WORKERS") if name in os.environ}
     environment |= {"PROGRAM": str(program), "PROJECT": str(PROJECT)}
     pipe = subprocess.PIPE
     with (

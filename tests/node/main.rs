@@ -7,6 +7,7 @@
 
 mod acknowledgements;
 mod acme_sync;
+mod actix_web;
 mod actors;
 mod background;
 mod bad_day;

@@ -21,6 +21,7 @@ mod postgres;
 pub mod redis;
 mod tls_server;
 mod upstream;
+mod workers;
 mod yaml;
 
 use std::path::Path;
@@ -36,6 +37,7 @@ pub use ports::free_ports;
 pub use postgres::PostgresServer;
 pub use tls_server::TlsTestServer;
 pub use upstream::Upstream;
+pub use workers::{WORKERS_VARIABLE, run_on_actix_web, uses_actix_web};
 pub use yaml::yaml_documents;
 
 /// The folder of the repository.

@@ -430,6 +430,9 @@ fn command(
         .stdin(Stdio::null())
         .stdout(log.try_clone().expect("a second handle"))
         .stderr(log);
+    if let Some(workers) = std::env::var_os(super::WORKERS_VARIABLE) {
+        command.env("KONG_PROXY_WORKERS", workers);
+    }
     for (name, value) in settings {
         let value = match name.as_str() {
             "proxy_listen" => value
