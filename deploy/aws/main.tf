@@ -38,6 +38,29 @@ resource "aws_s3_object" "package" {
   source = var.package
 }
 
+# ----- Backups of a cluster's configuration -----
+
+resource "aws_s3_bucket" "backups" {
+  count         = var.database ? 0 : 1
+  bucket_prefix = "${var.name}-backups-"
+  force_destroy = true
+}
+
+# A running node keeps replacing its file, so only those of former instances expire.
+resource "aws_s3_bucket_lifecycle_configuration" "backups" {
+  count  = var.database ? 0 : 1
+  bucket = aws_s3_bucket.backups[0].id
+
+  rule {
+    id     = "former-instances"
+    status = "Enabled"
+    filter {}
+    expiration {
+      days = 30
+    }
+  }
+}
+
 # ----- The settings, in one secret -----
 
 # The cluster's secret, or the password of the database.
@@ -116,6 +139,7 @@ resource "aws_launch_template" "node" {
     package=s3://${aws_s3_object.package.bucket}/${aws_s3_object.package.key}
     secret=${aws_secretsmanager_secret.settings.arn}
     source=${var.database ? "database" : "cluster"}
+    backups=${join("", aws_s3_bucket.backups[*].bucket)}
     ${file("${path.module}/node.sh")}
   END
   )
@@ -224,11 +248,11 @@ resource "aws_iam_role_policy" "node" {
   role = aws_iam_role.node.id
   policy = jsonencode({
     Version = "2012-10-17"
-    Statement = [for action, resource in {
+    Statement = [for action, resource in merge({
       "s3:GetObject"                        = "${aws_s3_bucket.packages.arn}/*"
       "secretsmanager:GetSecretValue"       = aws_secretsmanager_secret.settings.arn
       "ec2:DescribeInstances"               = "*"
       "autoscaling:CompleteLifecycleAction" = "arn:aws:autoscaling:*:*:autoScalingGroup:*:autoScalingGroupName/${var.name}"
-    } : { Effect = "Allow", Action = action, Resource = resource }]
+    }, { for bucket in aws_s3_bucket.backups : "s3:PutObject" => "${bucket.arn}/*" }) : { Effect = "Allow", Action = action, Resource = resource }]
   })
 }

@@ -1,5 +1,6 @@
 # Sets up a new node. It is in the user data, after the variables region, group, package, secret and source. The last one says
 # where the node gets its configuration: from the `database`, from its `cluster`, or as a follower from the `members`.
+# In a cluster, the variable backups names a bucket.
 set -euo pipefail
 export AWS_DEFAULT_REGION=$region DEBIAN_FRONTEND=noninteractive
 
@@ -56,3 +57,28 @@ token=$(curl -sSf -X PUT -H 'X-aws-ec2-metadata-token-ttl-seconds: 60' $metadata
 instance=$(curl -sSf -H "X-aws-ec2-metadata-token: $token" $metadata/meta-data/instance-id)
 aws autoscaling complete-lifecycle-action --auto-scaling-group-name "$group" --lifecycle-hook-name ready \
     --instance-id "$instance" --lifecycle-action-result CONTINUE
+
+if [ "$source" = cluster ]; then
+    # Each instance has its own file, so that a new, empty cluster overwrites no backup of the former one.
+    cat > /etc/systemd/system/troop-backup.service << END
+[Service]
+Type=oneshot
+User=troop
+RuntimeDirectory=troop-backup
+RuntimeDirectoryMode=0700
+Environment=XDG_DATA_HOME=/var/lib
+EnvironmentFile=/etc/kong/environment
+EnvironmentFile=/etc/kong/seeds
+ExecStart=/usr/bin/troop config db_export /run/troop-backup/backup.yml
+ExecStart=/usr/bin/aws s3 cp --region $region --only-show-errors /run/troop-backup/backup.yml s3://$backups/$instance.yml
+END
+    cat > /etc/systemd/system/troop-backup.timer << END
+[Timer]
+OnCalendar=*:0/5
+
+[Install]
+WantedBy=timers.target
+END
+    systemctl daemon-reload
+    systemctl enable --now troop-backup.timer
+fi

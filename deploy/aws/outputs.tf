@@ -23,3 +23,8 @@ output "follower_role" {
   description = "The name of the followers' IAM role, if there are followers. It needs the policies that you add to `node_role`."
   value       = one(aws_iam_role.follower[*].name)
 }
+
+output "backups" {
+  description = "The S3 bucket with each node's last export of the configuration, unless there is a database."
+  value       = one(aws_s3_bucket.backups[*].bucket)
+}

@@ -39,6 +39,17 @@ run "there_are_no_followers_by_default" {
   }
 }
 
+run "a_cluster_writes_backups" {
+  assert {
+    condition     = strcontains(aws_iam_role_policy.node.policy, "s3:PutObject")
+    error_message = "The nodes may not write backups."
+  }
+  assert {
+    condition     = strcontains(base64decode(aws_launch_template.node.user_data), "backups=${output.backups}\n")
+    error_message = "The nodes don't know the bucket."
+  }
+}
+
 run "followers_only_get_their_own_credential" {
   variables {
     followers           = 2
