@@ -70,3 +70,41 @@ fn a_file_can_give_the_name_a_certificate_of_its_own() {
     sync(&node, &server, &own);
     assert!(certificate(&node, "a.test").contains("rcgen"));
 }
+
+#[test]
+#[ignore = "needs openssl"]
+fn deleting_one_gets_a_warning() {
+    let (node, _server) = node_with_certificate();
+    let mut copy = node.admin.get("/certificates/a.test").expect(200);
+    let copy = json!({"cert": copy["cert"].take(), "key": copy["key"].take(), "snis": ["b.test"]});
+    node.admin.add("/certificates", copy);
+
+    for (name, warns) in [("b.test", false), ("a.test", true)] {
+        let deleted = node.admin.delete(&format!("/certificates/{name}"));
+        assert_eq!(deleted.status, 204);
+        assert_eq!(deleted.header("X-Troop-Warning").is_some(), warns, "{name}");
+    }
+}
+
+#[test]
+fn lint_warns_if_clients_can_cause_orders_without_a_chosen_limit() {
+    let folder = Folder::create();
+    for (mut config, warns) in [
+        (json!({"domains": ["a.test"]}), false),
+        (json!({"domains": ["*.a.test"]}), true),
+        (json!({"allow_any_domain": true}), true),
+        (
+            json!({"allow_any_domain": true, "max_on_demand_per_week": 5}),
+            false,
+        ),
+    ] {
+        config["account_email"] = "a@b.test".into();
+        let plugins = json!([{"name": "acme", "config": config}]);
+        let document = json!({"_format_version": "3.0", "plugins": plugins});
+        let file = folder.write("kong.json", document.to_string());
+
+        let done = support::troop(&["config", "lint", &file], &[]);
+        let text = done.stdout + &done.stderr;
+        assert_eq!(text.contains("clients make up"), warns, "{text}");
+    }
+}

@@ -38,11 +38,11 @@
 //! reach the gateway (challenge `http-01`). No route is needed for it.
 //!
 //! # Wildcards
-//! With a wildcard in `domains`, or with `allow_any_domain`, **any client can cause an order** by
-//! connecting with a name that it has made up. Let's Encrypt only issues 50 new certificates a week
-//! for a whole registered domain. So Troop gets at most `max_on_demand_per_week` certificates for
-//! such names in seven days, and stops ordering for them while 30 of their orders have failed in
-//! the last hour. Further names get the default certificate, and the log has a warning.
+//! With a wildcard in `domains`, or with `allow_any_domain`, clients choose the names, and Let's
+//! Encrypt only issues 50 new certificates a week for a registered domain. So Troop gets at most
+//! `max_on_demand_per_week` certificates for such names in seven days, and stops ordering for them
+//! while 30 of their orders have failed in the last hour. Further names get the default
+//! certificate, and the log has a warning. `troop config lint` warns until you choose that limit.
 //!
 //! These limits don't apply to renewals, to `POST /acme`, or to a name that is written out in
 //! `domains` or in a route's `hosts`, `snis` or `expression`. To only get certificates for such
@@ -63,9 +63,9 @@
 //! share them, and only one node orders at a time. If it stops during an order, another node can
 //! order after at most 30 seconds.
 //!
-//! `troop config sync` leaves these certificates and their SNIs alone. **decK deletes them**, and
-//! Let's Encrypt only issues five a week for the same name. With decK, give your file
-//! `select_tags`, so that it only manages the entities with these tags.
+//! `troop config sync` leaves these certificates and their SNIs alone. With decK, give your file
+//! `select_tags` so that it does too. Deleting one gets a warning in the response and the log, as
+//! Let's Encrypt only issues five a week for the same name.
 //!
 //! Nodes without a database (`database = off`) keep certificates and the count of their orders in
 //! memory, and order new ones after each restart. If there are several, set `storage` to `redis`,
@@ -98,7 +98,9 @@ use std::sync::Arc;
 use rustls::sign::CertifiedKey;
 use schema::{Check, EntitySchema, EntityType, Value, Violations};
 use troop_http::host;
+use troop_model::PluginRow;
 use troop_plugin::enterprise::{CLOUD_AUTHENTICATION, EnterpriseOptions};
+use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
@@ -151,6 +153,24 @@ impl Plugin for Acme {
 
     fn checks() -> Vec<Check> {
         config::checks()
+    }
+
+    fn lint(row: &PluginRow) -> Vec<Mistake> {
+        let config = &row.config;
+        let domains = config["domains"].as_array().into_iter().flatten();
+        let mut domains = domains.filter_map(Value::as_str);
+        let is_open = config["allow_any_domain"] == true || domains.any(|name| name.contains('*'));
+        if !is_open || !config["max_on_demand_per_week"].is_null() {
+            return Vec::new();
+        }
+
+        vec![Mistake {
+            rule: "on-demand-orders",
+            problem: "orders certificates for names that clients make up".to_owned(),
+            reason: "any client can use up a part of the CA's weekly limit for your domain",
+            fix: "set config.max_on_demand_per_week, with 0 for only the names of routes"
+                .to_owned(),
+        }]
     }
 
     fn start(services: &Arc<Services>) {

@@ -7,25 +7,31 @@ use troop_admin_core::body::DecodedBody;
 use troop_admin_core::request::{self, AdminRequest};
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, MethodHandler, handler};
+use troop_declarative::diff::is_from_acme;
 use uuid::Uuid;
 
+use crate::transport::WARNING_HEADER;
+
 const PATH: &str = "/certificates/{certificates}";
+/// decK deletes whatever its file lacks, and ACME servers limit how often they issue a certificate.
+const ACME_DELETED: &str = "deleted a certificate of the plugin acme, which has to order it again; \
+    if decK did this, give its file select_tags";
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.remove("/snis/{snis}/certificate");
     table.wrap(PATH, |pattern, inner| {
-        let creates = pattern == PATH;
-        handler(move |call| by_name(call, creates, inner.clone()))
+        let is_entity = pattern == PATH;
+        handler(move |call| by_name(call, is_entity, inner.clone()))
     });
 }
 
-/// Replaces the name by the certificate's ID.
-async fn by_name(mut call: AdminRequest, creates: bool, inner: MethodHandler) -> AdminResult {
+/// Replaces the name by the certificate's ID. `is_entity` is false for the paths below it.
+async fn by_name(mut call: AdminRequest, is_entity: bool, inner: MethodHandler) -> AdminResult {
     let name = call.param("certificates").to_owned();
     if request::uuid(&name).is_none() {
         let id = match certificate_of(&call, &name) {
             Some(id) => id,
-            None if creates && call.method == Method::PUT => {
+            None if is_entity && call.method == Method::PUT => {
                 attach(&mut call.body, name);
                 Uuid::new_v4().to_string()
             }
@@ -33,7 +39,21 @@ async fn by_name(mut call: AdminRequest, creates: bool, inner: MethodHandler) ->
         };
         call.set_param("certificates", id);
     }
-    inner(call).await
+
+    let deletes = is_entity && call.method == Method::DELETE;
+    if !deletes || !names_certificate_of_acme(&call) {
+        return inner(call).await;
+    }
+    let certificate = call.param("certificates").to_owned();
+    let response = inner(call).await?;
+    tracing::warn!(certificate, "{ACME_DELETED}");
+    Ok(response.header(WARNING_HEADER, ACME_DELETED))
+}
+
+fn names_certificate_of_acme(call: &AdminRequest) -> bool {
+    let id = request::uuid(call.param("certificates"));
+    let row = id.and_then(|id| call.catalog.get("certificates", &id));
+    row.is_some_and(|row| is_from_acme(row, &call.catalog))
 }
 
 fn certificate_of(call: &AdminRequest, name: &str) -> Option<String> {
