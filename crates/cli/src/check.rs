@@ -37,6 +37,7 @@ pub fn run(location: &NodeLocation, is_json: bool) -> CommandResult {
     }
     errors.0.extend(losses.errors(&settings));
     warnings.extend(node::takeover::unused_tables(&settings));
+    warnings.extend(node::takeover::going_back::revocation_warning(&settings));
 
     // A setting that has an error needs no warning as well.
     warnings.retain(|warning| {

@@ -24,6 +24,11 @@ fn the_changes_since_the_takeover_can_be_applied_to_kongs_configuration() {
     assert!(copied.success, "{copied:?}");
     let mut node = kong.start(&[]);
     assert_eq!(changes(&kong, &[]), [] as [Value; 0]);
+    let checked = || {
+        let done = kong.run(&["check"], &[]);
+        done.stdout + &done.stderr
+    };
+    assert!(!checked().contains("revocations"));
 
     node.admin.delete("/routes/old").expect(204);
     node.admin.delete("/key-auths/permanent").expect(204);
@@ -67,6 +72,7 @@ fn the_changes_since_the_takeover_can_be_applied_to_kongs_configuration() {
         "false created basicauth_credentials import",
     ];
     assert_eq!(Vec::from_iter(summary), expected);
+    assert!(checked().contains("lack revocations that were made in Troop (2)"));
     assert_eq!(kong.dump(), before);
     let text = kong.run(&["changes-for-kong"], &[]).stdout;
     assert!(

@@ -12,6 +12,7 @@ use troop_declarative::match_existing::label;
 use troop_model::WORKSPACE;
 use troop_plugin::entities::{ENTITIES, built_in_config};
 use troop_settings::Settings;
+use troop_settings::value::Database;
 use troop_store::load;
 use troop_store::postgres::PostgresStore;
 use troop_store::postgres::kong::{KongSnapshot, KongTable, MEMBERSHIPS, RowSelection};
@@ -84,6 +85,25 @@ struct Listing<'a> {
     deleted: Vec<(Arc<Row>, String)>,
     /// What the document contains.
     imported: BTreeMap<RowKey, Row>,
+}
+
+/// A warning if Kong would accept credentials that were revoked in Troop since the takeover.
+pub fn revocation_warning(settings: &Settings) -> Option<String> {
+    if settings.database != Database::Postgres {
+        return None;
+    }
+
+    // Other checks report why a database can't be read.
+    let store = Arc::new(crate::database::connect(settings, None).ok()?);
+    let changes = changes(&store, settings).ok()?.changes;
+    let count = changes.iter().filter(|change| change.revocation).count();
+    (count > 0).then(|| {
+        format!(
+            "Kong's tables lack revocations that were made in Troop ({count}), so Kong would accept \
+             these credentials; see `troop changes-for-kong`, or if Kong is gone for good, rename \
+             its table schema_meta"
+        )
+    })
 }
 
 /// Compares Troop's configuration with Kong's tables. Changes nothing.
