@@ -87,13 +87,33 @@ fn read(setting: &str, entry: &str) -> Result<String, StartError> {
 pub fn client_verifier(
     settings: &Settings,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, StartError> {
-    let optional = match settings.nginx_admin_ssl_verify_client {
+    let (mode, entry) = (
+        settings.nginx_admin_ssl_verify_client,
+        &settings.nginx_admin_ssl_client_certificate,
+    );
+    verifier_for(mode, "nginx_admin_ssl_client_certificate", entry.as_deref())
+}
+
+/// Verifies the certificates of the proxy's clients, if the settings require it.
+pub(crate) fn proxy_client_verifier(
+    settings: &Settings,
+) -> Result<Option<Arc<dyn ClientCertVerifier>>, StartError> {
+    let entry = settings.proxy_client_ca_cert.as_deref();
+    verifier_for(settings.proxy_verify_client, "proxy_client_ca_cert", entry)
+}
+
+/// `entry` is the value of `setting`, which has the CAs.
+fn verifier_for(
+    mode: ClientVerification,
+    setting: &str,
+    entry: Option<&str>,
+) -> Result<Option<Arc<dyn ClientCertVerifier>>, StartError> {
+    let optional = match mode {
         ClientVerification::Off => return Ok(None),
         ClientVerification::Optional => true,
         ClientVerification::On => false,
     };
-    let setting = "nginx_admin_ssl_client_certificate";
-    let entry = settings.nginx_admin_ssl_client_certificate.as_deref();
+
     let text = read(setting, entry.unwrap_or_default())?;
     let authorities = pem::authorities(&text)
         .map_err(|error| StartError::Settings(format!("{setting}: {error}")))?;

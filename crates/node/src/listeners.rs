@@ -101,12 +101,19 @@ pub fn proxy_tls(
         snapshot: Arc::clone(snapshot),
         own,
     });
-    let tls_options = options::tls(settings);
-    let http1 = TlsListener::new(tls_options.clone(), Arc::clone(&certificates), false);
-    let http2 = TlsListener::new(tls_options, certificates, true);
+
+    let verifier = certificates::proxy_client_verifier(settings)?;
+    troop_plugin::variables::set_handshakes_verify(verifier.is_some());
+    let listener = |http2| {
+        let listener = TlsListener::new(options::tls(settings), Arc::clone(&certificates), http2)?;
+        match &verifier {
+            Some(verifier) => listener.verifying_clients(Arc::clone(verifier)),
+            None => Ok(listener),
+        }
+    };
     Ok(Some(TlsListeners {
-        http1: Arc::new(http1.map_err(unusable)?),
-        http2: Arc::new(http2.map_err(unusable)?),
+        http1: Arc::new(listener(false).map_err(unusable)?),
+        http2: Arc::new(listener(true).map_err(unusable)?),
     }))
 }
 

@@ -358,6 +358,13 @@ fn certificates(settings: &Settings, errors: &mut Vec<String>) {
             .zip(keys)
             .for_each(|(certificate, key)| check_pair(name, certificate, key, errors));
     }
+    match &settings.proxy_client_ca_cert {
+        Some(entry) => authorities("proxy_client_ca_cert", entry, errors),
+        None if settings.proxy_verify_client != ClientVerification::Off => {
+            errors.push("proxy_verify_client needs proxy_client_ca_cert".into());
+        }
+        None => {}
+    }
     match (&settings.client_ssl_cert, &settings.client_ssl_cert_key) {
         _ if !settings.client_ssl => {}
         (Some(certificate), Some(key)) => {

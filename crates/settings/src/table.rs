@@ -258,6 +258,11 @@ settings! {
     ssl_protocols: String = "TLSv1.2 TLSv1.3" = nginx_http_ssl_protocols [live];
     /// Lets clients resume TLS sessions with session tickets.
     ssl_session_tickets: bool = "on" = nginx_http_ssl_session_tickets [live];
+    /// Whether clients of the proxy need a certificate on addresses with `ssl`, as with nginx's
+    /// `ssl_verify_client`. `optional` only verifies certificates that clients send.
+    proxy_verify_client: ClientVerification = "off";
+    /// Certificate authorities for `proxy_verify_client`: a path or PEM text.
+    proxy_client_ca_cert: Option<String> = "";
     /// Presents a client certificate to upstreams that request one.
     client_ssl: bool = "off";
     /// The client certificate for `client_ssl`: a path or PEM text.

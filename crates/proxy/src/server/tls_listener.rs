@@ -28,6 +28,8 @@ pub struct TlsListener {
     /// For clients that are. They have their own sessions: a client that resumes one isn't asked
     /// again.
     asking: Arc<ServerConfig>,
+    /// Verifies all clients, whatever plugins ask for (`proxy_verify_client`).
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 impl TlsListener {
@@ -50,7 +52,25 @@ impl TlsListener {
             http2,
             acceptor: TlsAcceptor::from(Arc::new(plain)),
             asking: Arc::new(asking),
+            verifier: None,
         })
+    }
+
+    /// Asks every client for a certificate, and lets this verifier decide about the handshake.
+    pub fn verifying_clients(
+        mut self,
+        verifier: Arc<dyn ClientCertVerifier>,
+    ) -> Result<Self, Error> {
+        let certificates = Arc::clone(&self.certificates) as Arc<_>;
+        let options = &self.options;
+        let mut config =
+            options.without_sessions(certificates, self.http2, Arc::clone(&verifier))?;
+        options.add_sessions(&mut config)?;
+
+        self.asking = Arc::new(config);
+        self.acceptor = TlsAcceptor::from(Arc::clone(&self.asking));
+        self.verifier = Some(verifier);
+        Ok(self)
     }
 
     /// Completes a handshake.
@@ -125,10 +145,11 @@ impl TlsListener {
 
     /// Like `asking`, with the names of accepted authorities.
     fn naming(&self, names: Vec<DistinguishedName>) -> Result<ServerConfig, Error> {
+        let verifier = self.verifier.clone();
         let mut config = self.options.without_sessions(
             Arc::clone(&self.certificates) as Arc<_>,
             self.http2,
-            certificate_verifier(names, None),
+            verifier.unwrap_or_else(|| certificate_verifier(names, None)),
         )?;
         config.session_storage = Arc::clone(&self.asking.session_storage);
         config.ticketer = Arc::clone(&self.asking.ticketer);

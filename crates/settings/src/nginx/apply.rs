@@ -57,7 +57,24 @@ impl Settings {
         let Some(setting) = setting.filter(|setting| can_take(setting, directive, block)) else {
             return;
         };
+
+        // Kong writes the certificate of `client_ssl` into its locations, where it wins.
+        if setting.name.starts_with("client_ssl_cert") {
+            if !self.client_ssl {
+                texts.insert("client_ssl", "on".to_owned());
+                texts.insert(setting.name, directive.arguments.join(" "));
+            }
+            return;
+        }
         if effects::has_value(self, setting, directive) {
+            return;
+        }
+
+        // The setting applies to plugins too, whose connections must keep working.
+        let depth = directive.argument(0).parse::<u32>();
+        if directive.name == "proxy_ssl_verify_depth"
+            && depth.is_ok_and(|depth| depth < self.lua_ssl_verify_depth)
+        {
             return;
         }
 
@@ -106,6 +123,9 @@ impl Settings {
             let count = texts.len();
             for name in errors.iter().flat_map(|error| settings_in_message(error)) {
                 texts.remove(name);
+                if name.starts_with("client_ssl_cert") {
+                    texts.retain(|name, _| !name.starts_with("client_ssl"));
+                }
             }
             if texts.len() == count {
                 return self;
@@ -140,6 +160,8 @@ fn can_take(setting: &Setting, directive: &Directive, block: NginxBlock) -> bool
         "lua_shared_dict" => !effects::is_harmless(directive, block),
         "lua_ssl_trusted_certificate" | "proxy_ssl_trusted_certificate" => true,
         "log_format" | "set_real_ip_from" => true,
+        "proxy_ssl_certificate" | "proxy_ssl_certificate_key" | "proxy_ssl_verify_depth" => true,
+        "ssl_client_certificate" | "ssl_verify_client" => true,
         // Other settings, such as `plugins`, aren't directives.
         name => {
             let has_further = directive.arguments.concat().contains(';');
@@ -156,7 +178,8 @@ fn can_take(setting: &Setting, directive: &Directive, block: NginxBlock) -> bool
 /// name for `http` and one for the proxy counts as the proxy's.
 fn depth_of_setting(setting: &Setting) -> Option<usize> {
     let mut names = setting.aliases.iter().chain([&setting.name]);
-    if names.any(|name| name.starts_with("nginx_proxy_") || *name == "trusted_ips") {
+    let is_of_proxy = |name: &str| name.trim_start_matches("nginx_").starts_with("proxy_");
+    if names.any(|name| is_of_proxy(name) || *name == "trusted_ips") {
         NginxBlock::ProxyServer.depth()
     } else {
         NginxBlock::Http.depth()

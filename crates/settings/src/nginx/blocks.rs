@@ -80,7 +80,11 @@ impl BlockContext {
 /// serve the same at the address of its setting, without that server's restrictions.
 fn runs_kong(directive: &Directive) -> bool {
     match &directive.body {
-        DirectiveBody::Lua(code) => code.to_ascii_lowercase().contains("kong."),
+        DirectiveBody::Lua(code) => {
+            // Kong's manual and chart had a server for metrics, which Troop has on the status API.
+            let code = code.replace("kong.plugins.prometheus.", "");
+            code.to_ascii_lowercase().contains("kong.")
+        }
         DirectiveBody::Block(children) => children.iter().any(runs_kong),
         DirectiveBody::None => {
             let name = directive.argument(0);

@@ -20,6 +20,8 @@ const TUNING: &[&str] = &[
     "log_subrequest", "open_log_file_cache", "opentelemetry*", "opentracing*", "otel_*",
     "rewrite_log", "uninitialized_variable_warn", "vhost_traffic_status",
     "vhost_traffic_status_filter*", "vhost_traffic_status_zone",
+    // Copies of requests, whose responses nginx ignores
+    "mirror", "mirror_request_body",
     // Connections and buffers
     "*_buffer_size", "*_buffering", "*_buffers", "*_hash_bucket_size", "*_hash_max_size",
     "*_socket_keepalive", "*_temp_path", "*_timeout", "aio", "balancer_keepalive",
@@ -39,7 +41,7 @@ const TUNING: &[&str] = &[
     // Kong's locations serve no files, and use none of these protocols.
     "autoindex*", "fastcgi_*", "index", "root", "scgi_*", "uwsgi_*",
     // TLS. Troop only has secure ciphers.
-    "*_ssl_ciphers", "*_ssl_protocols", "*_ssl_server_name",
+    "*_ssl_ciphers", "*_ssl_protocols", "*_ssl_server_name", "proxy_ssl_certificate*",
     "*_ssl_session_reuse", "ssl_ciphers", "ssl_dhparam", "ssl_ecdh_curve",
     "ssl_prefer_server_ciphers", "ssl_session_*", "ssl_stapling*",
     // OpenResty
@@ -55,8 +57,8 @@ const TUNING: &[&str] = &[
 const SUPPORTING: &[&str] = &[
     "allow", "auth_basic_user_file", "auth_delay", "auth_request_set", "limit_conn_*",
     "limit_rate_after", "limit_req_*", "modsecurity_rules*", "modsecurity_transaction_id",
-    "proxy_ssl_verify_depth", "satisfy", "ssl_client_certificate", "ssl_ocsp_*",
-    "ssl_trusted_certificate", "ssl_verify_depth", "sub_filter_*", "upstream",
+    "proxy_ssl_verify_depth", "proxy_wasm_isolation", "satisfy", "ssl_client_certificate",
+    "ssl_ocsp_*", "ssl_trusted_certificate", "ssl_verify_depth", "sub_filter_*", "upstream",
 ];
 
 /// Directives that the value `off` disables.
@@ -97,7 +99,12 @@ pub fn is_harmless(directive: &Directive, block: NginxBlock) -> bool {
         "proxy_pass_request_body" | "proxy_pass_request_headers" | "underscores_in_headers" => {
             value == "on"
         }
-        name if name.ends_with("ssl_conf_command") => value.starts_with("Cipher"),
+        name if name.ends_with("ssl_conf_command") => {
+            // These options only allow further connections, such as `UnsafeLegacyRenegotiation`.
+            let mut options = directive.argument(1).split(',');
+            let relaxes = options.all(|name| name.trim_start_matches('+').starts_with("Unsafe"));
+            value.starts_with("Cipher") || value == "Options" && relaxes
+        }
         name if SWITCHES.contains(&name) => value == "off",
         name => {
             let mut patterns = TUNING.iter().chain(SUPPORTING);
@@ -124,6 +131,7 @@ pub fn consequence(directive: &str, block: NginxBlock) -> String {
     match directive {
         "location" => format!("{requests} for its paths are served like all others"),
         "server" => "Troop may serve its requests without its restrictions".to_owned(),
+        "ssl_verify_client" => format!("{requests} without a valid client certificate get through"),
         "client_max_body_size" => format!("{requests} with larger bodies get through"),
         "client_body_buffer_size" => "plugins may not get to check large bodies".to_owned(),
         "geo" | "map" | "set" | "split_clients" => {
@@ -165,7 +173,14 @@ pub fn replacing_setting(directive: &str, block: NginxBlock) -> Option<&'static 
         | NginxBlock::StatusServer
         | NginxBlock::GuiServer => &[],
     };
+    let is_proxy = prefixes.contains(&"nginx_proxy_");
     let directive = match directive {
+        // In `http`, this protects the other servers too, so the proxy's setting isn't enough.
+        "ssl_verify_client" if block == NginxBlock::ProxyServer => "proxy_verify_client",
+        "ssl_client_certificate" if is_proxy => "proxy_client_ca_cert",
+        "proxy_ssl_certificate" if is_proxy => "client_ssl_cert",
+        "proxy_ssl_certificate_key" if is_proxy => "client_ssl_cert_key",
+        "proxy_ssl_verify_depth" if is_proxy => "lua_ssl_verify_depth",
         "set_real_ip_from" => "trusted_ips",
         "proxy_ssl_trusted_certificate" => "lua_ssl_trusted_certificate",
         other => other,

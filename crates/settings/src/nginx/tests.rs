@@ -115,6 +115,7 @@ fn a_directive_gives_its_value_to_the_setting_that_does_the_same() {
         ("set_real_ip_from", "10.0.0.0/8", "trusted_ips"),
         ("lua_shared_dict", "b 1m", "nginx_http_lua_shared_dict"),
         ("ssl_protocols", "TLSv1.3", "ssl_protocols"),
+        ("proxy_ssl_verify_depth", "3", "lua_ssl_verify_depth"),
         ("keepalive_timeout", "5s", "nginx_http_keepalive_timeout"),
     ] {
         let text = format!("{directive} {value};");
@@ -209,6 +210,10 @@ fn a_server_is_a_loss_if_troop_would_get_its_requests() {
         ("listen 9080; listen 8000; server_name a; deny all;", true),
         ("server_name a; deny all;", true),
         ("listen 9080; include ports.conf;", true),
+        (
+            "listen 9542; content_by_lua_block { require 'kong.plugins.prometheus.serve' }",
+            false,
+        ),
         ("listen 9080; access_by_lua_block { Kong.access() }", true),
     ] {
         let found = included("nginx_http_include", &format!("server {{ {body} }}"));
@@ -250,6 +255,20 @@ fn settings_are_judged_like_the_lines_of_files() {
         ("nginx_proxy_gzip", "on; add_header A b", None),
         ("nginx_proxy_proxy_set_header", "X-User ''", None),
         ("nginx_proxy_ssl_verify_client", "off", None),
+        ("nginx_proxy_ssl_verify_client", "on", Some("")),
+        ("nginx_proxy_ssl_verify_client", "optional_no_ca", Some("")),
+        ("nginx_proxy_proxy_ssl_certificate", "/missing.crt", None),
+        ("nginx_location_mirror", "/copy", None),
+        (
+            "nginx_http_ssl_conf_command",
+            "Options +UnsafeLegacyRenegotiation",
+            None,
+        ),
+        (
+            "nginx_http_ssl_conf_command",
+            "Options -SessionTicket",
+            Some(""),
+        ),
         ("nginx_admin_deny", "", None),
         ("nginx_proxy_client_max_body_size", "0", None),
         ("nginx_http_limit_rate", "1k", Some("")),
