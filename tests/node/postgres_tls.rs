@@ -13,9 +13,8 @@ key() { openssl ecparam -name prime256v1 -genkey -out $1.key; chmod 600 $1.key; 
 own() { n=$1 cn=$2; shift 2; key $n; openssl req -x509 -key $n.key -subj /CN=$cn -out $n.crt "$@"; }
 issue() {
     [ -e $1.key ] || key $1
-    printf "$4" > extensions
-    openssl req -new -key $1.key -subj /CN=$2 | openssl x509 -req -CA $3.crt -CAkey $3.key \
-        -days ${5:-2} ${4:+-extfile extensions} -out $1.crt
+    openssl req -new -x509v1 -config /dev/null -key $1.key -subj /CN=$2 -CA $3.crt -CAkey $3.key \
+        ${4:+-addext $4} $5 -out $1.crt
     cat $3.crt >> $1.crt
 }
 own ca root
@@ -27,6 +26,7 @@ own self-signed-common-name localhost
 issue usual db ca subjectAltName=DNS:localhost
 issue address db ca subjectAltName=IP:127.0.0.1
 issue version-1 localhost ca
+openssl x509 -text -in version-1.crt | grep -q 'Version: 1'
 openssl genrsa -out version-1-rsa.key 2048
 issue version-1-rsa localhost ca
 issue common-name localhost ca basicConstraints=CA:FALSE
@@ -40,7 +40,7 @@ issue too-deep too-deep shallow basicConstraints=CA:TRUE
 issue below-too-deep localhost too-deep
 issue outside-limit localhost limited subjectAltName=DNS:localhost
 issue for-clients localhost ca extendedKeyUsage=clientAuth
-issue expired localhost ca '' -1
+issue expired localhost ca '' '-not_before 20200101000000Z -not_after 20200102000000Z'
 issue forged localhost unrelated
 issue client kong ca
 "#;

@@ -95,6 +95,10 @@ impl TlsListener {
         &self,
         when_needed: impl FnOnce(Arc<dyn ClientCertVerifier>) -> Arc<dyn ClientCertVerifier>,
     ) -> Result<ServerConfig, Error> {
+        if self.verifier.is_some() {
+            return Ok(ServerConfig::clone(&self.asking));
+        }
+
         let verifier = when_needed(certificate_verifier(Vec::new(), None));
         let certificates = Arc::clone(&self.certificates) as Arc<_>;
         let mut config = self
