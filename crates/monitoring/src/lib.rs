@@ -9,6 +9,7 @@ pub mod log_level;
 pub mod metrics;
 mod model_usage;
 pub mod near_limit;
+pub mod quotas;
 pub mod requests;
 pub mod series;
 pub mod status;
@@ -22,6 +23,7 @@ use troop_admin_core::table::EndpointTable;
 /// All of them, for the Admin API.
 pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     alerts::endpoints(table);
+    table.answer::<cluster::followers::ProcessUsageQuery>();
     if context.peers.cluster().is_some() {
         cluster::endpoints(table);
     } else if context.running.followers().is_some() {
@@ -34,6 +36,7 @@ pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     metrics::endpoints(table);
     model_usage::endpoints(table);
     near_limit::endpoints(table);
+    quotas::endpoints(table);
     requests::endpoints(table);
     series::endpoints(table);
     status::endpoints(table);
