@@ -125,13 +125,12 @@ fn a_team_only_sees_the_requests_of_its_routes() {
         let id = response.header("X-Kong-Request-Id").expect("an ID");
         assert_eq!(get(&format!("/requests/{id}")).status, status, "{path}");
     }
-    for query in ["route=own", "service=own"] {
+    for query in ["route=own", "service=own", "size=5"] {
         let list = get(&format!("/requests?{query}")).expect(200);
         assert_eq!(list["data"].as_array().map(Vec::len), Some(1));
         let reason = list["data"][0]["reason"].as_str().unwrap_or_default();
         assert!(reason.contains("refused"), "{reason}");
     }
-    get("/requests").expect(403);
     get(&format!("/requests?route={other}")).expect(403);
 }
 

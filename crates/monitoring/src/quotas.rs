@@ -203,7 +203,7 @@ async fn reset(call: AdminRequest) -> AdminResult {
     if let Some(user) = &call.user {
         user.require_all_rows(AdminAction::Delete)?;
     }
-    if !call.context.services.node.has_database {
+    if call.context.options.dbless {
         let message = "quotas can't be reset with database = off, as the node can't store a reset";
         return Err(AdminResponse::message(405, message));
     }
