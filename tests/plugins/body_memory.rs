@@ -212,6 +212,7 @@ fn a_burst_of_uploads_is_served_with_little_memory() {
     for plugin in [None, Some(transformer)] {
         let upstream = Upstream::start("ok");
         let node = Node::start(&[("request_buffer_memory", "2m")]);
+        let uses_files = plugin.is_none();
         add_service(&node, "s", &upstream, plugin);
 
         for framed in [&with_length, &chunked] {
@@ -221,7 +222,14 @@ fn a_burst_of_uploads_is_served_with_little_memory() {
             for client in &mut clients {
                 client.send(format!("{head}{start}"));
             }
-            wait_for("memory is short", || node.metric(USED) >= 900_000.0);
+            let sign_of_shortage = if uses_files {
+                "troop_temp_file_bytes"
+            } else {
+                USED
+            };
+            wait_for("memory is short", || {
+                node.metric(sign_of_shortage) >= 900_000.0
+            });
 
             for client in &mut clients {
                 client.send(end);

@@ -204,18 +204,18 @@ impl Reservation {
     }
 
     /// Like [`Reservation::grow`], for a body that can go to a temporary file instead. That costs
-    /// little, so the body only stays in memory while an eighth of the budget is in use at most.
+    /// little, so the body only stays in memory while at most a sixteenth of the budget is in use.
     pub(crate) fn grow_instead_of_file(&mut self, bytes: usize) -> bool {
-        self.grow_within_sixteenths(bytes, 2)
+        self.grow_within_sixteenths(bytes, 1)
     }
 
-    /// Like [`Reservation::grow`], for bytes on their way to a temporary file. Files are needed
-    /// most when bodies have filled their eighth, so these bytes can use another sixteenth.
+    /// Like [`Reservation::grow`], for bytes on their way to or from a temporary file. Files are needed
+    /// most when bodies have filled their sixteenth, so these bytes can use another one.
     pub fn grow_for_file(&mut self, bytes: usize, need: Need) -> bool {
         if need == Need::Required {
             return self.grow(bytes, need);
         }
-        self.grow_within_sixteenths(bytes, 3)
+        self.grow_within_sixteenths(bytes, 2)
     }
 
     fn grow_within_sixteenths(&mut self, bytes: usize, sixteenths: usize) -> bool {

@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use nix::sys::statvfs::fstatvfs;
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn_blocking};
+use troop_http::buffers::Reservation;
 
 use crate::client::connection_limit::ConnectionPermit;
 
@@ -69,12 +70,18 @@ impl TempFile {
         })
     }
 
-    pub fn read(&self, length: usize, at: u64) -> JoinHandle<io::Result<Bytes>> {
-        let shared = self.shared();
+    /// The bytes keep `memory` until they are dropped.
+    pub fn read(
+        &self,
+        length: usize,
+        at: u64,
+        memory: Reservation,
+    ) -> JoinHandle<io::Result<Bytes>> {
+        // The worker frees the block. An idle thread of the pool would not reuse its memory.
+        let (shared, mut block) = (self.shared(), vec![0; length]);
         spawn_blocking(move || {
-            let mut block = vec![0; length];
             shared.open()?.read_exact_at(&mut block, at)?;
-            Ok(block.into())
+            Ok(memory.hold(block.into()))
         })
     }
 }

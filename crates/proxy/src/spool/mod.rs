@@ -28,6 +28,8 @@ pub use file::used_space;
 
 /// Maximum number of bytes per write and read.
 const BLOCK: usize = 128 * 1024;
+/// Fewer bytes than this aren't worth a write, even if memory is short.
+const MIN_WRITE: usize = 4 * 1024;
 /// Maximum number of bytes of an upload that stay in memory while descriptors are short.
 const MAX_WITHOUT_FILE: usize = 1 << 20;
 /// Time from the reader's first pause until the body is read ahead. Most responses are complete by
@@ -85,6 +87,8 @@ pub(crate) struct SpooledBody {
     file: Option<Rc<TempFile>>,
     /// The file's unread blocks in order.
     unread: VecDeque<Block>,
+    /// How much of the first of these blocks was already passed on.
+    first_read: usize,
     /// The offsets of the blocks that can be overwritten.
     free: Vec<u64>,
     reading: Option<JoinHandle<io::Result<Bytes>>>,
@@ -118,6 +122,7 @@ impl SpooledBody {
             buffered: 0,
             file: None,
             unread: VecDeque::new(),
+            first_read: 0,
             free: Vec::new(),
             reading: None,
             writing: None,
@@ -180,7 +185,9 @@ impl SpooledBody {
         }
 
         // Without memory to collect a whole block, the bytes are written as they arrive.
-        held < BLOCK && self.memory().grow_for_file(held, Need::Optional)
+        let with_next_chunk = BLOCK.min(held + UNCHARGED);
+        held < MIN_WRITE
+            || (held < BLOCK && self.memory().grow_for_file(with_next_chunk, Need::Optional))
     }
 
     /// Gives the body a file with this descriptor, after [`SpoolFull::Descriptors`].
@@ -243,7 +250,8 @@ impl SpooledBody {
     /// Takes the last block if it isn't full and isn't being read, or else an empty one.
     fn block_with_room(&mut self, file: &TempFile) -> Option<Block> {
         // After an error, only blocks that the disk has already allocated are used.
-        let may_extend = self.disk_error.is_none() && self.reading.is_none();
+        let is_being_read = self.reading.is_some() || self.first_read > 0;
+        let may_extend = self.disk_error.is_none() && !is_being_read;
         if may_extend && self.unread.back().is_some_and(|last| last.length < BLOCK) {
             return self.unread.pop_back();
         }
@@ -292,11 +300,26 @@ impl SpooledBody {
                 false => std::mem::take(&mut self.last),
             }));
         };
-        let read = || file.read(block.length, block.offset);
+        let read = || {
+            // Without memory for the rest of the block, it is read in small pieces.
+            let mut memory =
+                Reservation::for_service(&BODY_MEMORY, Arc::clone(&self.account.memory));
+            let mut length = block.length - self.first_read;
+            if !memory.grow_for_file(length, Need::Optional) {
+                length = UNCHARGED;
+            }
+            file.read(length, block.offset + self.first_read as u64, memory)
+        };
         let reading = self.reading.get_or_insert_with(read);
         let result = ready!(Pin::new(reading).poll(cx));
         self.reading = None;
         let bytes = result.map_err(io::Error::from)??;
+        self.first_read += bytes.len();
+        if self.first_read < block.length {
+            return Poll::Ready(Ok(bytes));
+        }
+
+        self.first_read = 0;
         self.unread.pop_front();
         self.free.push(block.offset);
         if self.unread.is_empty() && self.writing.is_none() {
@@ -356,6 +379,7 @@ impl BodySource for SpooledBody {
             buffered: self.buffered,
             file: self.file.clone(),
             unread: self.unread.clone(),
+            first_read: self.first_read,
             last: self.last.clone(),
             ..Self::new(
                 &self.spool,
