@@ -1,38 +1,9 @@
-//! Deleting entities that have just been created on another node.
+//! Deleting entities that conflict with others, or that only unreachable nodes have.
 
 use serde_json::json;
 use support::{Node, wait_for};
 
 use super::link::LinkedCluster;
-use super::{Cluster, write};
-
-/// Creates a key without waiting for other nodes. Returns its ID.
-fn add_key(node: &Node, number: usize) -> String {
-    let key = json!({"key": format!("key-{number}")});
-    let created = write(node, "POST", "/consumers/ann/key-auth", "none", key).expect(201);
-    created["id"].as_str().expect("an ID").to_owned()
-}
-
-#[test]
-fn a_key_that_was_just_created_elsewhere_can_be_deleted() {
-    let cluster = Cluster::start(2);
-    let [first, second] = &cluster.nodes[..] else {
-        panic!("two nodes")
-    };
-    first.admin.add("/consumers", json!({"username": "ann"}));
-    for number in 0..50 {
-        let id = add_key(first, number);
-        let deleted = second.admin.delete(&format!("/key-auths/{id}"));
-        assert_eq!(deleted.status, 204, "{}", deleted.text());
-    }
-    for node in [first, second] {
-        node.admin.post("/cluster/barrier", json!({})).expect(200);
-    }
-    for node in [first, second] {
-        let left = node.admin.get("/key-auths").expect(200);
-        assert_eq!(left["data"], json!([]));
-    }
-}
 
 fn key_of(node: &Node, consumer: &str) -> String {
     let path = format!("/consumers/{consumer}/key-auth");

@@ -7,11 +7,11 @@
 
 mod authority;
 mod autoscaling;
+mod behavior;
 mod changes;
 mod chaos;
 mod closed;
 mod commands;
-mod conditions;
 mod deletions;
 mod first_user;
 mod followers;
@@ -27,7 +27,6 @@ mod names;
 mod one_server;
 mod plugin_entities;
 mod plugin_protection;
-mod postgres;
 mod regions;
 mod replicas;
 mod secret;
@@ -598,35 +597,4 @@ fn a_certificate_can_be_rotated_while_the_node_runs() {
         before
     );
     one.reload();
-}
-
-/// Creates a consumer with the username `anna`. Returns its ID.
-fn add_anna(node: &Node) -> String {
-    let created = node.admin.add("/consumers", json!({"username": "anna"}));
-    created["id"].as_str().expect("an id").to_owned()
-}
-
-/// A sync replaces entities this way, on one node or through a load balancer.
-#[test]
-fn a_unique_value_can_be_reused_when_its_entity_is_deleted() {
-    let cluster = Cluster::start(3);
-    let mut id = add_anna(&cluster.nodes[0]);
-    for round in 0..60 {
-        // without waiting for other nodes if the same node gets the next request
-        let (headers, next) = if round % 2 == 0 {
-            (&[("X-Cluster-Wait", "none")][..], round % 3)
-        } else {
-            (&[][..], (round + 1) % 3)
-        };
-        let path = format!("/consumers/{id}");
-        let admin = cluster.nodes[round % 3].admin;
-        let deleted = admin.send("DELETE", &path, headers, "");
-        assert_eq!(deleted.status, 204, "{}", deleted.text());
-        id = add_anna(&cluster.nodes[next]);
-    }
-    cluster.meet();
-    assert_eq!(
-        cluster.nodes[1].admin.get("/cluster/conflicts").expect(200)["data"],
-        json!([])
-    );
 }

@@ -1,7 +1,5 @@
 //! Among connected nodes, the Admin API behaves like one server, without special headers.
 
-use std::sync::Barrier;
-
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use support::{Client, JSON, Response, wait_for};
@@ -19,13 +17,13 @@ fn separated() -> (LinkedCluster, Client, Client) {
 }
 
 /// On a busy machine, a node may not respond in time, which the response then says.
-fn is_confirmed(response: &Response) -> bool {
+pub fn is_confirmed(response: &Response) -> bool {
     let doubts = ["X-Cluster-Unconfirmed", "X-Cluster-Pending"];
     doubts.iter().all(|name| response.header(name).is_none())
 }
 
 /// Runs numbered rounds until this many have returned true, because all nodes responded in time.
-fn confirmed_rounds(count: usize, round: impl Fn(usize) -> bool) {
+pub fn confirmed_rounds(count: usize, round: impl Fn(usize) -> bool) {
     let confirmed = (1..=10 * count).filter(|number| round(*number));
     assert_eq!(confirmed.take(count).count(), count);
 }
@@ -133,7 +131,7 @@ fn a_node_that_was_paused_catches_up_before_it_edits() {
     assert_eq!(waiting.response().expect(200)["retries"], 1);
 }
 
-fn in_batch(admin: Client, method: &str, path: &str, body: Value) -> Response {
+pub fn in_batch(admin: Client, method: &str, path: &str, body: Value) -> Response {
     let request = json!({"method": method, "path": path, "body": body});
     admin.post("/batch", json!({"requests": [request]}))
 }
@@ -149,46 +147,6 @@ fn a_batch_on_a_node_that_is_behind_can_refer_to_what_another_has_just_created()
 
         let route = json!({"paths": ["/"], "service": {"id": service.json()["id"]}});
         in_batch(behind, "POST", "/routes", route).expect(200);
-        true
-    });
-}
-
-#[test]
-fn simultaneous_edits_of_different_fields_all_count() {
-    edit_simultaneously(|admin, edit| admin.patch("/services/s", edit));
-}
-
-#[test]
-fn simultaneous_batches_that_edit_different_fields_all_count() {
-    edit_simultaneously(|admin, edit| in_batch(admin, "PATCH", "/services/s", edit));
-}
-
-fn edit_simultaneously(send: fn(Client, Value) -> Response) {
-    let cluster = Cluster::start(3);
-    let first = &cluster.nodes[0].admin;
-    first.add("/services", json!({"name": "s", "host": "h"}));
-    let fields = ["retries", "port", "read_timeout"];
-
-    confirmed_rounds(10, |round| {
-        let start = Barrier::new(fields.len());
-        let responses = std::thread::scope(|threads| {
-            let sending = [0, 1, 2].map(|number| {
-                let (admin, start) = (cluster.nodes[number].admin, &start);
-                threads.spawn(move || {
-                    start.wait();
-                    send(admin, json!({fields[number]: round}))
-                })
-            });
-            sending.map(|thread| thread.join().expect("a response"))
-        });
-        if !responses.iter().all(is_confirmed) {
-            return false;
-        }
-
-        let service = first.get("/services/s").expect(200);
-        for field in fields {
-            assert_eq!(service[field], round, "{service}");
-        }
         true
     });
 }

@@ -12,8 +12,56 @@ fn previous() -> String {
     std::env::var("PREVIOUS_TROOP").unwrap_or_else(|_| program().to_owned())
 }
 
+const LIMIT: usize = 8;
+
+/// What a client has used of [`LIMIT`].
+#[derive(Debug, Default)]
+struct Usage {
+    client: usize,
+    allowed: usize,
+    /// On a busy machine, requests time out. They may have been counted or not.
+    timed_out: usize,
+}
+
+impl Usage {
+    /// Sends requests until the limit has decided one. Returns whether it was allowed.
+    fn request(&mut self, node: &Node) -> bool {
+        let (client, mut status) = (self.client.to_string(), 0);
+        wait_for("the limit decides a request", || {
+            let headers = [("Client", &*client)];
+            status = node.proxy.send("GET", "/limited", &headers, "").status;
+            self.timed_out += usize::from(status == 500);
+            matches!(status, 200 | 429)
+        });
+
+        self.allowed += usize::from(status == 200);
+        status == 200
+    }
+
+    #[track_caller]
+    fn assert_gets_exactly_its_rest(&mut self, nodes: &[Node]) {
+        for node in nodes
+            .iter()
+            .cycle()
+            .take(LIMIT + nodes.len() - self.allowed)
+        {
+            self.request(node);
+        }
+        let is_exact = (self.allowed..=self.allowed + self.timed_out).contains(&LIMIT);
+        assert!(is_exact, "{self:?}");
+    }
+}
+
+fn add_limit(node: &Node, upstream: &Upstream) {
+    publish(node, "limited", upstream);
+    let config = json!({"year": LIMIT, "policy": "cluster", "fault_tolerant": false,
+        "limit_by": "header", "header_name": "Client"});
+    let plugin = json!({"name": "rate-limiting", "config": config});
+    node.admin.add("/routes/limited/plugins", plugin);
+}
+
 #[test]
-fn followers_get_all_changes_at_each_step_of_a_rollout() {
+fn no_change_and_no_count_is_lost_at_any_step_of_a_rollout() {
     let (previous, upstream) = (previous(), Upstream::start("from upstream"));
     let addresses = free_ports::<2>().map(|address| address.to_string());
     let seeds = addresses.join(",");
@@ -30,20 +78,37 @@ fn followers_get_all_changes_at_each_step_of_a_rollout() {
         all.push(Node::start_program(&previous, &settings));
     }
     wait_until_members_agree(&all);
+    add_limit(&all[0], &upstream);
     publish_with_key(&all[0], &upstream);
     for address in &addresses {
         let settings = [("cluster_follow", &**address), WRITABLE];
         all.push(Node::start_program(&previous, &settings));
     }
+    for node in &all {
+        wait_for_status(node, WITH_KEY, 200);
+    }
 
+    let mut idle_clients = Vec::new();
     let upgrade = [0, 3, 1, 2].map(|number| (number, program()));
     let rollback = [2, 1, 3, 0].map(|number| (number, &*previous));
-    for (number, next) in upgrade.into_iter().chain(rollback) {
-        // The node misses a revocation.
+    for (step, (number, next)) in upgrade.into_iter().chain(rollback).enumerate() {
+        // One client returns right after this step, and the other only after the rollback.
+        let [mut active, mut idle] = [2 * step, 2 * step + 1].map(|client| Usage {
+            client,
+            ..Usage::default()
+        });
+        for node in &all {
+            assert!(active.request(node) && idle.request(node), "step {step}");
+        }
+        let route = json!({"name": format!("step-{step}"), "paths": [format!("/step-{step}/")]});
+        all[number].admin.add("/services/orders/routes", route);
+
+        // The node misses a revocation and a request.
         let mut node = all.remove(number);
         assert!(node.run(&["stop"]).success);
         node.exit_code();
         assert_eq!(all[0].admin.delete(KEY).status, 204);
+        assert!(active.request(&all[0]), "step {step}");
         all.insert(number, node.restart_program(next, &[]));
         wait_until_members_agree(&all[..2]);
         for node in &all {
@@ -59,6 +124,15 @@ fn followers_get_all_changes_at_each_step_of_a_rollout() {
                 node.admin.post("/cluster/barrier", json!({})).status == 200
             });
         }
+
+        active.assert_gets_exactly_its_rest(&all);
+        idle_clients.push(idle);
+    }
+
+    for (step, mut idle) in idle_clients.into_iter().enumerate() {
+        idle.assert_gets_exactly_its_rest(&all);
+        let path = format!("/step-{step}/");
+        assert!(all.iter().all(|node| proxies(node, &path)), "{path}");
     }
 }
 
