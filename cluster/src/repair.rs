@@ -271,12 +271,10 @@ impl SyncSession {
                 self.unreadable += 1;
                 continue;
             };
-            if self
-                .staged
-                .get(&record.key)
-                .is_none_or(|staged| record.beats(staged))
-            {
-                self.staged.insert(record.key.clone(), record);
+            let staged = self.staged.entry(record.key.clone());
+            let staged = staged.or_insert_with(|| record.clone());
+            if record.beats(staged) {
+                *staged = record;
             }
         }
     }

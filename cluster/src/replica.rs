@@ -355,12 +355,11 @@ impl Replica {
 
     /// The records that `drop_missing` would drop.
     pub fn missing_from(&self, seen: &BTreeSet<RecordKey>, horizon: u64) -> Vec<RecordKey> {
-        let old = self.records().filter(|record| {
-            record.born.millis() <= horizon && !record.version.is_deleted_default()
+        let old = self.table.iter().filter(|record| {
+            record.born().millis() <= horizon && !record.version().is_deleted_default()
         });
-        old.filter(|record| !seen.contains(&record.key))
-            .map(|record| record.key.clone())
-            .collect()
+        let keys = old.map(PackedRecord::key);
+        keys.filter(|key| !seen.contains(key)).collect()
     }
 
     /// The changes since the last call.

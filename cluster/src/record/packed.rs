@@ -106,10 +106,7 @@ impl PackedRecord {
             key,
             version: self.version(),
             base: version_of(self.base, shape.base_node),
-            born: Stamp {
-                time: self.born,
-                node: shape.born_node,
-            },
+            born: self.born(),
             parents,
             claims: claims.collect(),
             body: self.body.clone(),
@@ -130,6 +127,13 @@ impl PackedRecord {
 
     pub fn version(&self) -> RecordVersion {
         version_of(self.version, self.shape.version_node)
+    }
+
+    pub fn born(&self) -> Stamp {
+        Stamp {
+            time: self.born,
+            node: self.shape.born_node,
+        }
     }
 
     /// See [`Record::hash`].

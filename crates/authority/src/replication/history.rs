@@ -23,6 +23,8 @@ const IN_TIME: u64 = 250;
 pub fn of(updates: &[RecordUpdate]) -> RecordHistory {
     let mut history = RecordHistory::default();
     let mut places = HashMap::new();
+    // The records of a change have the same origin, which is then only parsed once.
+    let mut places_by_origin: HashMap<&str, usize> = HashMap::new();
     for update in updates {
         let Some(after) = &update.after else {
             let before = update.before.as_ref();
@@ -32,8 +34,18 @@ pub fn of(updates: &[RecordUpdate]) -> RecordHistory {
         let Some(row) = changed_row(update.before.as_ref(), after) else {
             continue;
         };
+        let text = after.origin().unwrap_or_default();
+        if let Some(&place) = places_by_origin.get(text) {
+            history.changes[place].rows.push(row);
+            continue;
+        }
+
         let (id, origin) = origin(after);
         let place = *places.entry(id).or_insert(history.changes.len());
+        // An origin without an ID has got one from the record's stamp, so it can't be shared.
+        if *origin == *text {
+            places_by_origin.insert(text, place);
+        }
         if place == history.changes.len() {
             history.changes.push(AppliedChange {
                 origin: marked_if_late(origin, after),
