@@ -8,6 +8,8 @@
 //! 5. A planned restart, drain or upgrade fails no request, and followers spread out again.
 //! 6. A change that connected nodes can't run is rejected by name, unless it is forced.
 //! 7. The Admin API is equally protected on every node.
+//!
+//! To look into a failure, set `TURNOVER_SEED`, and name some of the faults in `TURNOVER_FAULTS`.
 
 use std::time::Instant;
 
@@ -488,6 +490,10 @@ fn run(topology: Topology, seed: u64) {
     let mut trial = FaultTrial::install(topology, deployment, seed);
     let mut faults = faults_of(&trial.trial.fleet);
     faults.shuffle(&mut trial.trial.rng);
+    if let Ok(chosen) = std::env::var("TURNOVER_FAULTS") {
+        faults.retain(|fault| chosen.split(',').any(|name| name == format!("{fault:?}")));
+    }
+
     for fault in faults {
         trial.trial.play_round();
         trial.settle();
