@@ -27,8 +27,19 @@ pub enum ScenarioKind {
     Replicated,
     /// Requests at a constant rate, with and without another service that hangs.
     Hanging,
+    /// One wave of requests to a gateway that has just started.
+    Overload(OverloadKind),
     /// A gateway without requests.
     Idle,
+}
+
+/// The wave of an overload scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OverloadKind {
+    Burst,
+    Flood,
+    Uploads,
+    HangingTarget,
 }
 
 /// The configuration of a gateway.
@@ -42,6 +53,8 @@ pub struct GatewaySetup {
     /// Whether missing plugins are skipped, as long as the gateway has at least one of them.
     pub lenient: bool,
     pub service: Option<SpecialService>,
+    /// Whether Troop runs with `proxy_workers = actix-web`.
+    pub on_actix_web: bool,
 }
 
 /// A service besides the plain one, with its route and plugins.
@@ -171,6 +184,7 @@ const NO_PLUGIN: GatewaySetup = GatewaySetup {
     plugins: &[],
     lenient: false,
     service: None,
+    on_actix_web: false,
 };
 const PLAIN: RequestProfile = RequestProfile {
     protocol: Protocol::Http1,
@@ -199,13 +213,13 @@ const BESIDE_PLAIN: Option<ReferenceRun> = Some(ReferenceRun {
 
 const fn with(consumers: usize, plugins: &'static [&'static str]) -> GatewaySetup {
     GatewaySetup {
-        routes: 0,
         consumers,
         plugins,
-        lenient: false,
-        service: None,
+        ..NO_PLUGIN
     }
 }
+
+const SUCCEEDED: MainFigure = figure("requests that succeed, %", Metric::Succeeded);
 
 const SCENARIO: Scenario = Scenario {
     name: "",
@@ -331,6 +345,10 @@ pub static SCENARIOS: &[Scenario] = &[
     Scenario { name: "plain", title: "A plain request: GET, 120 bytes of answer, 64 connections",
         figures: &[cpu("CPU, of nginx's"),
             memory("anonymous memory, MB")], needs_many_rounds: true, ..SCENARIO },
+    Scenario { name: "actix-web", title: "A plain request with proxy_workers = actix-web",
+        setup: GatewaySetup { on_actix_web: true, ..NO_PLUGIN }, reference: BESIDE_PLAIN,
+        figures: &[over(TROOP_PLAIN, cpu("CPU, of the builtin workers'")), cpu("CPU, of nginx's")],
+        ..PLUGIN },
     Scenario { name: "body-10k", title: "10 KB of answer",
         asks: RequestProfile { path: RequestPath::File("/files/10k", 10_000), ..PLAIN },
         ..SCENARIO },
@@ -385,6 +403,18 @@ pub static SCENARIOS: &[Scenario] = &[
             figure("healthy requests that succeed, %", Metric::Succeeded),
             figure("p99, of the quiet one", Metric::P99OfQuiet),
         ], ..SCENARIO },
+    Scenario { name: "flood", kind: ScenarioKind::Overload(OverloadKind::Flood),
+        title: "New clients of a healthy service after 2,200 sudden requests that hang",
+        figures: &[SUCCEEDED, figure("p99, ms", Metric::P99)], ..SCENARIO },
+    Scenario { name: "burst", kind: ScenarioKind::Overload(OverloadKind::Burst),
+        title: "2,000 requests of 0.3 s at once, with 4,096 file descriptors",
+        figures: &[SUCCEEDED], ..SCENARIO },
+    Scenario { name: "uploads", kind: ScenarioKind::Overload(OverloadKind::Uploads),
+        title: "1,200 chunked uploads of 300 kB in 3 s, with memory_limit = 512m",
+        figures: &[SUCCEEDED, memory("most anonymous memory, MB")], ..SCENARIO },
+    Scenario { name: "hanging-target", kind: ScenarioKind::Overload(OverloadKind::HangingTarget),
+        title: "80 POSTs, four at a time, to two targets of which one hangs, with latency",
+        figures: &[SUCCEEDED], ..SCENARIO },
     Scenario { name: "tcp-1m", title: "1 MB through a TCP route",
         setup: serving(SpecialService::Tcp),
         asks: RequestProfile { protocol: Protocol::Tcp, connections: 16,

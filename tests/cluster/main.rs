@@ -12,6 +12,7 @@ mod changes;
 mod chaos;
 mod closed;
 mod commands;
+mod consumer_quotas;
 mod deletions;
 mod first_user;
 mod followers;
@@ -224,6 +225,13 @@ fn publish(node: &Node, name: &str, upstream: &Upstream) {
 fn write(node: &Node, method: &str, path: &str, wait: &str, body: Value) -> Response {
     let headers = [JSON, &[("X-Cluster-Wait", wait)]].concat();
     node.admin.send(method, path, &headers, body.to_string())
+}
+
+/// Creates an entity that other nodes can't use.
+fn add_by_force(node: &Node, path: &str, entity: Value) -> Value {
+    let headers = [JSON, &[("X-Cluster-Force", "true")]].concat();
+    let response = node.admin.send("POST", path, &headers, entity.to_string());
+    response.expect(201)
 }
 
 #[test]

@@ -15,6 +15,7 @@ use troop_proxy::server::{BoundListener, TlsListener};
 use troop_proxy::streams::{SessionLimit, StreamOptions};
 use troop_proxy::workers::TlsListeners;
 use troop_settings::Settings;
+use troop_settings::value::ProxyWorkers;
 use troop_snapshot::Snapshot;
 
 use crate::certificates::{self, ReplaceableCertificate};
@@ -54,7 +55,11 @@ pub fn proxy(
     settings: &Settings,
     bound: &mut Vec<BoundListener>,
 ) -> Result<Vec<BoundListener>, StartError> {
-    let workers = settings.workers();
+    let workers = match settings.proxy_workers {
+        ProxyWorkers::Builtin => settings.workers(),
+        // One thread of actix-web accepts the connections for all workers.
+        ProxyWorkers::ActixWeb => 1,
+    };
     let mut sockets = Vec::new();
     let http = usable(&settings.proxy_listen).map(|listen| ("proxy_listen", listen));
     let streams = usable(&settings.stream_listen).map(|listen| ("stream_listen", listen));
@@ -101,12 +106,19 @@ pub fn proxy_tls(
         snapshot: Arc::clone(snapshot),
         own,
     });
-    let tls_options = options::tls(settings);
-    let http1 = TlsListener::new(tls_options.clone(), Arc::clone(&certificates), false);
-    let http2 = TlsListener::new(tls_options, certificates, true);
+
+    let verifier = certificates::proxy_client_verifier(settings)?;
+    troop_plugin::variables::set_handshakes_verify(verifier.is_some());
+    let listener = |http2| {
+        let listener = TlsListener::new(options::tls(settings), Arc::clone(&certificates), http2)?;
+        match &verifier {
+            Some(verifier) => listener.verifying_clients(Arc::clone(verifier)),
+            None => Ok(listener),
+        }
+    };
     Ok(Some(TlsListeners {
-        http1: Arc::new(http1.map_err(unusable)?),
-        http2: Arc::new(http2.map_err(unusable)?),
+        http1: Arc::new(listener(false).map_err(unusable)?),
+        http2: Arc::new(listener(true).map_err(unusable)?),
     }))
 }
 

@@ -10,6 +10,7 @@ use actix_web::{HttpRequest, web};
 use futures_util::FutureExt;
 use troop_admin_core::access::AdminUser;
 use troop_admin_core::access::admission::Admission;
+use troop_admin_core::access::denials;
 use troop_admin_core::audit::AuditedRequest;
 use troop_admin_core::body::DecodedBody;
 use troop_admin_core::changes::groups::COMMAND_HEADER;
@@ -24,6 +25,7 @@ use troop_authority::{ChangeTool, WriteConcern};
 use troop_catalog::Catalog;
 
 use crate::dry_run::dry_run;
+use crate::entities::warnings;
 use crate::transport::admit::{AdmittedRequest, admit};
 use crate::transport::{AdminService, WARNING_HEADER, decode};
 
@@ -230,8 +232,11 @@ fn finish(
         let context = &admitted.service.context;
         let (access, after) = (&context.options.access, context.catalog.load());
         let removal = access.removal_warning(before, &after);
-        if let Some(warning) = removal.or_else(|| access.first_user_warning(before, &after)) {
+        let warning = removal.or_else(|| access.first_user_warning(before, &after));
+        if let Some(warning) = warning.or_else(|| denials::warning(before, &after)) {
             tracing::warn!("{warning}");
+            outcome = outcome.map(|response| response.header(WARNING_HEADER, warning));
+        } else if let Some(warning) = warnings::of_change(context, before, &after) {
             outcome = outcome.map(|response| response.header(WARNING_HEADER, warning));
         }
     }

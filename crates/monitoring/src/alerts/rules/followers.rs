@@ -171,6 +171,7 @@ mod tests {
             member: Uuid::nil(),
             member_name: String::new(),
             state,
+            has_gone_silent: false,
             connected_at: 0,
             last_seen: if is_connected {
                 NOW
@@ -182,6 +183,7 @@ mod tests {
             lag: if is_connected { seconds * 1000 } else { 0 },
             problem: None,
             kept_origin: None,
+            keeps_users: false,
         }
     }
 
