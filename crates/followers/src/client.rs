@@ -254,11 +254,18 @@ impl Dialer {
         let mut used = pin!(async { tokio::join!(running, following).0 });
         let search = &self.search;
         let moving = async {
-            let better = tokio::select! {
-                better = search.replace_when_outdated(&member) => better,
-                better = search.replace_when_asked(&member) => better,
-            };
-            (better, timeout(CHANGES_TIMEOUT, link.changes.write()).await)
+            loop {
+                let (better, is_urgent) = tokio::select! {
+                    better = search.replace_when_outdated(&member) => (better, true),
+                    better = search.replace_when_asked(&member) => (better, false),
+                };
+                let no_changes = timeout(CHANGES_TIMEOUT, link.changes.write()).await;
+                if is_urgent || no_changes.is_ok() {
+                    return (better, no_changes);
+                }
+                tracing::debug!("staying with the member, because a call to it is still running");
+                member.asked_to_move.send_replace(None);
+            }
         };
         let (end, better) = tokio::select! {
             end = &mut used => (end, None),

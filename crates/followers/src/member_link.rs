@@ -175,7 +175,7 @@ impl MemberLink {
     }
 
     /// The connection for a change, which can't be repeated if that connection ends. The follower
-    /// doesn't move while the guard lives, unless that is for several seconds.
+    /// doesn't move while the guard lives, unless its member is outdated.
     #[doc(hidden)]
     pub async fn member_for_change(
         &self,

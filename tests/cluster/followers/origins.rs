@@ -82,7 +82,7 @@ fn a_follower_needs_no_operator_if_its_member_has_a_declarative_file() {
     let deploy = |path: &str| {
         let service = serde_json::json!({"url": upstream.url(), "routes": [{"paths": [path]}]});
         let document = serde_json::json!({"_format_version": "3.0", "services": [service]});
-        let file = folder.write("kong.json", &document.to_string());
+        let file = folder.write("kong.json", document.to_string());
         member_at(
             address,
             &[("database", "off"), ("declarative_config", &file)],

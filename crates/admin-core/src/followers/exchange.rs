@@ -1,10 +1,9 @@
 //! What a follower and its member tell each other regularly, apart from the configuration.
 //!
 //! The follower sends the last uses of credentials and routes, which would otherwise end with it,
-//! and the addresses that it finds [unhealthy](super::health).
-//! It gets the commands that it lacks, such as purges of the cache, the addresses of Kubernetes
-//! pods, the time, and the number of nodes that share the limits. A member that has news tells its
-//! followers to ask at once.
+//! and the addresses that it finds unhealthy. It gets the commands that it lacks, such as purges of
+//! the cache, the addresses of Kubernetes pods, the time, and the number of nodes that share the
+//! limits. A member that has news tells its followers to ask at once.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,8 +38,8 @@ use crate::context::AdminContext;
 use crate::last_use;
 
 const TOPIC: &str = "exchange";
-/// The topic of the notice that a member has new commands or addresses. As a call, it has a response
-/// once the follower has executed them.
+/// The topic of the notice that a member has new commands or addresses. As a call, it has a
+/// response once the follower has executed them.
 const NEWS_TOPIC: &str = "news";
 /// The key under which a follower saves the number of nodes, for a start without members.
 const SAVED_NODES: &str = "number of nodes";

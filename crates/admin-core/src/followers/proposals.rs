@@ -100,7 +100,7 @@ pub async fn check(
 
 fn has_other_nodes(context: &AdminContext) -> bool {
     let (overview, followers) = (context.peers.overview(), context.running.followers());
-    overview.is_some_and(|overview| overview.status.peers.iter().any(|peer| peer.live))
+    overview.is_some_and(|overview| overview.status.members.len() > 1)
         || followers.is_some_and(|followers| followers.connected_count() > 0)
 }
 
