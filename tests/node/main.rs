@@ -7,6 +7,7 @@
 
 mod acknowledgements;
 mod acme_sync;
+mod actix_web;
 mod actors;
 mod background;
 mod bad_day;
@@ -45,6 +46,7 @@ mod postgres_history;
 mod postgres_login;
 mod postgres_operation;
 mod postgres_rewind;
+mod postgres_tls;
 mod prefix;
 mod reload;
 mod remote_commands;

@@ -18,8 +18,8 @@ use crate::listen::Listeners;
 use crate::source::{RawSettings, Sources};
 use crate::value::{
     CipherSuite, ClientVerification, ClusterMtls, Database, ErrorType, HeadBuffers, LogLevel,
-    LogTarget, NameServers, PortMaps, RbacEnforcement, Role, SettingValue, Size, TimeSpan,
-    TrustedIps, UntrustedLua, WorkerCount,
+    LogTarget, NameServers, PortMaps, ProxyWorkers, RbacEnforcement, Role, SettingValue, Size,
+    TimeSpan, TrustedIps, UntrustedLua, WorkerCount,
 };
 
 /// Declares [`Settings`] and [`TABLE`]. Each setting is an entry
@@ -258,6 +258,11 @@ settings! {
     ssl_protocols: String = "TLSv1.2 TLSv1.3" = nginx_http_ssl_protocols [live];
     /// Lets clients resume TLS sessions with session tickets.
     ssl_session_tickets: bool = "on" = nginx_http_ssl_session_tickets [live];
+    /// Whether clients of the proxy need a certificate on addresses with `ssl`, as with nginx's
+    /// `ssl_verify_client`. `optional` only verifies certificates that clients send.
+    proxy_verify_client: ClientVerification = "off";
+    /// Certificate authorities for `proxy_verify_client`: a path or PEM text.
+    proxy_client_ca_cert: Option<String> = "";
     /// Presents a client certificate to upstreams that request one.
     client_ssl: bool = "off";
     /// The client certificate for `client_ssl`: a path or PEM text.
@@ -363,6 +368,10 @@ settings! {
     // Connections and limits.
     /// Number of threads that handle requests, or `auto` for one per CPU core.
     nginx_worker_processes: WorkerCount = "auto" = nginx_main_worker_processes [live];
+    /// The HTTP server of the proxy: Troop's own (`builtin`), or the `HttpServer` of `actix-web`.
+    /// The latter can't serve gRPC clients, the PROXY protocol, `stream_listen` or
+    /// `listener_ports`.
+    proxy_workers: ProxyWorkers = "builtin";
     /// How long connections can continue after a reload or during shutdown. 0: no limit after a
     /// reload, and 30 seconds during shutdown. If a reload changes this, connections from before
     /// earlier reloads get the new limit, starting from that reload.
@@ -651,6 +660,9 @@ settings! {
     /// Whether Ingresses are read as ingress-nginx reads them: with its annotations, and with a
     /// redirect to HTTPS for hosts that have TLS.
     ingress_nginx_annotations: bool = "off";
+    /// A TLS Secret of a watched namespace, as `NAMESPACE/NAME`. Clients get its certificate if
+    /// they ask for a host that has none. A renewal applies immediately.
+    ingress_default_certificate: Option<String> = "";
     /// The name of the proxy's Service, in Troop's own namespace. Ingresses show its address, and
     /// its endpoints tell Troop which pods are its own.
     ingress_publish_service: Option<String> = "";
