@@ -72,6 +72,9 @@ def test_annotations_change_requests_and_responses(team: Team) -> None:
     annotations = {
         "rewrite-target": "/$2",
         "upstream-vhost": "users.internal",
+        "x-forwarded-prefix": "/users",
+        "limit-rps": "1000",
+        "limit-rpm": "10000",
         "configuration-snippet": snippet,
         "proxy-body-size": "1k",
         "affinity": "cookie",
@@ -82,17 +85,22 @@ def test_annotations_change_requests_and_responses(team: Team) -> None:
         "ssl-redirect": "false",
     }
     add_ingress(team, "users", "/users(/|$)(.*)", annotations)
+    add_ingress(team, "old", "/old", {"permanent-redirect": "https://new.test$request_uri", "ssl-redirect": "false"})
     add_ingress(team, "site", "/", {}, tls=[{"hosts": [HOST]}])
     gateway = start_gateway(team)
     wait_for_status(gateway, 200, "/users", Host=HOST)
 
     response = get(gateway, "/USERS/a%20b?c=1", Host=HOST, Origin="https://app.shop.test")
     assert [response.json()[name] for name in ["path", "host", "x-asked"]] == ["/a%20b?c=1", "users.internal", "/USERS/a%20b?c=1"]
+    assert response.json()["x-forwarded-prefix"] == "/users"
     assert [response.headers[name] for name in ["X-Frame-Options", "X-Powered-By"]] == ["DENY", None]
     assert response.headers["Set-Cookie"].startswith("INGRESSCOOKIE=")
     assert response.headers["Access-Control-Allow-Origin"] == "https://app.shop.test"
     assert "Access-Control-Allow-Origin" not in get(gateway, "/users", Host=HOST, Origin="https://app-shop.test").headers
     assert [gateway.request("POST", "/users", b"x" * size, {"Host": HOST}).status for size in [1024, 1025]] == [200, 413]
+
+    moved = get(gateway, "/old/a?b=1", Host=HOST)
+    assert (moved.status, moved.headers["Location"]) == (301, "https://new.test/old/a?b=1")
 
     redirect = get(gateway, "/page?a=1", Host=HOST)
     assert (redirect.status, redirect.headers["Location"]) == (308, "https://shop.test/page?a=1")

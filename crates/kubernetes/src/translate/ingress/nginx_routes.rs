@@ -18,7 +18,8 @@ use crate::translate::{Pass, annotations, isolation};
 use crate::{Kind, Object, ObjectRef, Reason};
 
 /// The options of plugins that don't come from the first annotation of their group.
-const ANNOTATIONS_OF_OPTIONS: [(&str, &str); 4] = [
+const ANNOTATIONS_OF_OPTIONS: [(&str, &str); 5] = [
+    ("config.deny", "denylist-source-range"),
     ("config.htpasswd", "auth-secret"),
     ("config.methods", "cors-allow-methods"),
     ("config.signin_redirect", "auth-signin"),
@@ -242,6 +243,12 @@ impl<'a> Pass<'a> {
                 return Err(Fault::new(locate(""), Reason::Conflict, message).into());
             }
             self.warn(ingress, &locate(""), message);
+        }
+
+        if self.hides_client_addresses && plugin.config.get("deny").is_some() {
+            let message = "would admit the denied clients, as Troop only sees the addresses of \
+                Kubernetes nodes; set externalTrafficPolicy to Local on the proxy's Service";
+            return Err(Fault::new(locate("config.deny"), Reason::Unsupported, message).into());
         }
 
         let mut config = plugin.config.clone();

@@ -4,7 +4,7 @@ use schema::url::Url;
 use schema::{Value, json};
 use troop_http::syntax::is_token;
 
-use super::table::{ANNOTATIONS, Concern, Handling};
+use super::table::{ANNOTATIONS, Concern, Handling, changes_nothing};
 use super::{NginxAnnotations, field};
 use crate::problem::Fault;
 use crate::translate::backends::{BackendVariant, SessionCookie};
@@ -138,8 +138,61 @@ pub fn rewrite(nginx: NginxAnnotations, _: &mut NginxEffects) -> PluginOptions {
         .text("rewrite-target")
         .is_some_and(|target| target.contains("://"))
     {
-        let message = "a URL is not supported; use the plugin redirect";
+        let message = "a URL is not supported; use temporal-redirect";
         return Err(unsupported("rewrite-target", message));
+    }
+    Ok(None)
+}
+
+/// As in ingress-nginx, a temporary redirect comes first, and a status outside of 300 to 308 is
+/// replaced with the usual one.
+pub fn redirect(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    let mut kinds = [("temporal-redirect", 302), ("permanent-redirect", 301)].into_iter();
+    let found = kinds.find_map(|(name, status)| {
+        let url = nginx.text(name).filter(|url| !changes_nothing(name, url))?;
+        Some((name, status, url))
+    });
+    let Some((name, usual_status, url)) = found else {
+        return effects.lacks(nginx, "permanent-redirect");
+    };
+
+    let status = nginx.number(&format!("{name}-code"))?;
+    let status = status.filter(|status| (300..=308).contains(status));
+
+    // The plugin can only append the request's path to a URL that has none.
+    let origin = url.strip_suffix("$request_uri").filter(|origin| {
+        let host = origin.split_once("://").map(|(_, host)| host);
+        host.is_some_and(|host| !host.contains(['/', '?', '#']))
+    });
+    let location = origin.unwrap_or(url);
+    if location.contains('$') {
+        let message = "the only supported variable is $request_uri, directly after the host";
+        return Err(unsupported(name, message));
+    }
+
+    Ok(Some(json!({
+        "location": location,
+        "keep_incoming_path": origin.is_some(),
+        "status_code": status.unwrap_or(usual_status),
+    })))
+}
+
+pub fn forwarded_prefix(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
+    const NAME: &str = "x-forwarded-prefix";
+
+    let prefix = nginx.text(NAME).unwrap_or_default();
+    if nginx.text("rewrite-target").is_none() {
+        effects.warn(
+            NAME,
+            "has no effect without rewrite-target, as in ingress-nginx",
+        );
+    } else if prefix.contains('$') {
+        effects.warn(NAME, "has no effect, as it has a variable");
+    } else {
+        let change = super::snippet::replacement("X-Forwarded-Prefix", prefix);
+        effects
+            .filters
+            .push((NAME, json!({"request_headers": change})));
     }
     Ok(None)
 }
@@ -368,13 +421,24 @@ pub fn source_ranges(nginx: NginxAnnotations, effects: &mut NginxEffects) -> Plu
         effects.warn(older, format!("has no effect beside {newer}"));
     }
 
-    match nginx.list(name).as_slice() {
-        [] => Err(Fault::invalid(
-            field(name),
-            "expected addresses or networks",
-        )),
-        ranges => Ok(Some(json!({"allow": ranges}))),
+    let mut config = schema::Object::new();
+    for (name, option) in [(name, "allow"), ("denylist-source-range", "deny")] {
+        if nginx
+            .text(name)
+            .is_none_or(|value| option == "deny" && changes_nothing(name, value))
+        {
+            continue;
+        }
+        let ranges = nginx.list(name);
+        if ranges.is_empty() {
+            return Err(Fault::invalid(
+                field(name),
+                "expected addresses or networks",
+            ));
+        }
+        config.insert(option.to_owned(), ranges.into());
     }
+    Ok((!config.is_empty()).then_some(Value::Object(config)))
 }
 
 /// The name under which the routes of an Ingress count together. The names of an untrusted
@@ -386,17 +450,30 @@ fn counter_name(NginxAnnotations(ingress): NginxAnnotations) -> String {
 /// nginx allows a burst of several seconds' requests, which browsers need to load a page. A sliding
 /// window of that length allows the same burst and the same lasting rate.
 pub fn request_rate(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
-    let rate = match nginx.number("limit-rps")? {
-        None => return effects.lacks(nginx, "limit-rps"),
-        Some(0) => return Ok(None),
-        Some(rate) => rate,
-    };
-    let seconds = nginx.number("limit-burst-multiplier")?;
-    let seconds = seconds.unwrap_or(DEFAULT_BURST_MULTIPLIER).max(1);
+    let rates = [
+        (nginx.number("limit-rps")?, 1),
+        (nginx.number("limit-rpm")?, 60),
+    ];
+    if rates.iter().all(|(rate, _)| rate.is_none()) {
+        return effects.lacks(nginx, "limit-rps");
+    }
+    let multiplier = nginx.number("limit-burst-multiplier")?;
+    let multiplier = multiplier.unwrap_or(DEFAULT_BURST_MULTIPLIER).max(1);
+
+    let (mut limits, mut windows) = (Vec::new(), Vec::new());
+    for (rate, seconds) in rates {
+        if let Some(rate @ 1..) = rate {
+            limits.push(rate.saturating_mul(multiplier));
+            windows.push(multiplier.saturating_mul(seconds));
+        }
+    }
+    if limits.is_empty() {
+        return Ok(None);
+    }
 
     Ok(Some(json!({
-        "limit": [rate.saturating_mul(seconds)],
-        "window_size": [seconds],
+        "limit": limits,
+        "window_size": windows,
         "identifier": "ip",
         "namespace": counter_name(nginx),
         "disable_penalty": true,

@@ -108,6 +108,9 @@ pub fn judge(name: &str, value: &str) -> Option<(Reason, String)> {
         Some(Handling::Refused(advice)) => {
             (Reason::Unsupported, format!("is not supported. {advice}"))
         }
+        Some(Handling::Omitted(advice)) => {
+            (Reason::Ignored, format!("has no effect in Troop. {advice}"))
+        }
         Some(Handling::LeftOut) => (Reason::Ignored, "has no effect in Troop".to_owned()),
         None => match table::similar_guard(name) {
             Some(similar) => {

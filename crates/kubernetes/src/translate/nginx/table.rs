@@ -41,6 +41,8 @@ pub enum Handling {
     },
     /// Its Ingress responds with 503. The sentence says what to do instead.
     Refused(&'static str),
+    /// It gets a warning with this advice, as omitting it admits nobody and exposes nothing.
+    Omitted(&'static str),
     /// It gets a warning.
     LeftOut,
     /// It tunes something that Troop doesn't have.
@@ -79,6 +81,19 @@ const fn refused(
     }
 }
 
+const fn omitted(
+    names: &'static [&'static str],
+    concern: Concern,
+    advice: &'static str,
+) -> AnnotationGroup {
+    let handling = Handling::Omitted(advice);
+    AnnotationGroup {
+        names,
+        concern,
+        handling,
+    }
+}
+
 /// All annotations. The first group that has a name counts.
 pub static ANNOTATIONS: &[AnnotationGroup] = &[
     followed(
@@ -105,6 +120,19 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
          query and other variables are refused.",
     ),
     followed(
+        &[
+            "temporal-redirect",
+            "permanent-redirect",
+            "temporal-redirect-code",
+            "permanent-redirect-code",
+        ],
+        Concern::Routing,
+        Some("redirect"),
+        effects::redirect,
+        "Redirect all requests to a URL. `$request_uri` can follow its host. Other variables are \
+         refused.",
+    ),
+    followed(
         &["backend-protocol"],
         Concern::Routing,
         None,
@@ -118,6 +146,14 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         Some(effects::FILTERS),
         effects::upstream_host,
         "Sets the `Host` that the backend gets.",
+    ),
+    followed(
+        &["x-forwarded-prefix"],
+        Concern::Other,
+        Some(effects::FILTERS),
+        effects::forwarded_prefix,
+        "Sets `X-Forwarded-Prefix` beside `rewrite-target`. A value with a variable only gets a \
+         warning.",
     ),
     followed(
         &["configuration-snippet"],
@@ -185,19 +221,24 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
          credentials if the origins are listed.",
     ),
     followed(
-        &["whitelist-source-range", "allowlist-source-range"],
+        &[
+            "whitelist-source-range",
+            "allowlist-source-range",
+            "denylist-source-range",
+        ],
         Concern::Guard,
         Some("ip-restriction"),
         effects::source_ranges,
-        "Other addresses get 403.",
+        "Addresses that aren't allowed, or that are denied, get 403. A deny list is refused while \
+         the proxy's Service hides the addresses of clients.",
     ),
     followed(
-        &["limit-rps", "limit-burst-multiplier"],
+        &["limit-rps", "limit-rpm", "limit-burst-multiplier"],
         Concern::Guard,
         Some("rate-limiting-advanced"),
         effects::request_rate,
-        "Limit each address on each pod. The rate is averaged over as many seconds as the \
-         multiplier says, which is 5 by default. Further requests get 503.",
+        "Limit each address on each pod. The rate is averaged over as many seconds or minutes as \
+         the multiplier says, which is 5 by default. Further requests get 503.",
     ),
     followed(
         &["limit-connections"],
@@ -266,11 +307,25 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
             "ssl-ciphers",
             "ssl-prefer-server-ciphers",
             "upstream-hash-by*",
-            "x-forwarded-prefix",
         ],
         concern: Concern::Other,
         handling: Handling::LeftOut,
     },
+    omitted(
+        &["app-root", "from-to-www-redirect", "use-port-in-redirects"],
+        Concern::Routing,
+        "Add an Ingress with `permanent-redirect` or `temporal-redirect`.",
+    ),
+    omitted(
+        &["server-alias"],
+        Concern::Routing,
+        "Add a rule for each host.",
+    ),
+    omitted(
+        &["limit-allowlist", "limit-whitelist"],
+        Concern::Other,
+        "Limits apply to all addresses.",
+    ),
     refused(
         &["auth-tls-*"],
         Concern::HostGuard,
@@ -285,11 +340,6 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         &["auth-*", "enable-global-auth", "satisfy"],
         Concern::Guard,
         "Configure `forward-auth` or another plugin for authentication in a KongPlugin.",
-    ),
-    refused(
-        &["denylist-source-range"],
-        Concern::Guard,
-        "Use the plugin `ip-restriction`.",
     ),
     refused(
         &["limit-*", "global-rate-limit*"],
@@ -316,17 +366,6 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         "Use a TCPRoute or UDPRoute.",
     ),
     refused(
-        &[
-            "app-root",
-            "from-to-www-redirect",
-            "permanent-redirect*",
-            "temporal-redirect*",
-            "use-port-in-redirects",
-        ],
-        Concern::Routing,
-        "Use the plugin `redirect`.",
-    ),
-    refused(
         &["proxy-redirect-*"],
         Concern::Routing,
         "Let the backend send its public URL.",
@@ -335,11 +374,6 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         &["proxy-ssl-*"],
         Concern::Routing,
         "Use Kong's annotations for TLS on the Service.",
-    ),
-    refused(
-        &["server-alias"],
-        Concern::Routing,
-        "Add a rule for each host.",
     ),
     refused(&["ssl-passthrough"], Concern::Routing, "Use a TLSRoute."),
 ];
@@ -390,6 +424,7 @@ pub fn similar_guard(name: &str) -> Option<&'static str> {
 pub fn nginx_annotation_lists() -> String {
     let mut followed = String::from("| Annotations | Plugin | Effect |\n|---|---|---|\n");
     let mut refused = String::from("| Annotations | What to do instead |\n|---|---|\n");
+    let mut omitted = String::from("| Other annotations with a warning | Advice |\n|---|---|\n");
     let mut others = String::new();
 
     for group in ANNOTATIONS {
@@ -400,6 +435,7 @@ pub fn nginx_annotation_lists() -> String {
                 followed += &format!("| {names} | {} | {effect} |\n", link.unwrap_or_default());
             }
             Handling::Refused(advice) => refused += &format!("| {names} | {advice} |\n"),
+            Handling::Omitted(advice) => omitted += &format!("| {names} | {advice} |\n"),
             Handling::LeftOut => others += &format!("These get a warning: {names}.\n\n"),
             Handling::Needless => others += &format!("These need no effect: {names}.\n\n"),
         }
@@ -410,7 +446,7 @@ pub fn nginx_annotation_lists() -> String {
         .map(|(name, value)| format!("`{name}: {value}`"));
     let usual = Vec::from_iter(usual).join(", ");
     format!(
-        "### Followed\n\n{followed}\n### Without effect\n\n{others}\
+        "### Followed\n\n{followed}\n### Without effect\n\n{others}{omitted}\n\
          These ask for what Troop does anyway: {usual}.\n\n### Refused\n\n{refused}"
     )
 }

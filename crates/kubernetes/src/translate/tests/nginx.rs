@@ -158,6 +158,25 @@ fn annotations_configure_their_plugins() {
         ),
         ("proxy-read-timeout", "600", "read_timeout", json!(600_000)),
         ("limit-rps", "10", "limit", json!([50])),
+        ("limit-rpm", "10", "window_size", json!([300])),
+        (
+            "denylist-source-range",
+            "192.0.2.1",
+            "deny",
+            json!(["192.0.2.1"]),
+        ),
+        (
+            "temporal-redirect",
+            "https://a.test/b",
+            "status_code",
+            json!(302),
+        ),
+        (
+            "permanent-redirect",
+            "https://a.test$request_uri",
+            "keep_incoming_path",
+            json!(true),
+        ),
         ("limit-connections", "3", "limit", json!(3)),
         ("enable-cors", "true", "credentials", json!(false)),
         (
@@ -183,7 +202,12 @@ fn what_is_not_followed_is_refused_by_name() {
         ),
         ("rewrite-target", "https://a.test/$1", Reason::Unsupported),
         ("rewrite-target", "/a?b=$1", Reason::Invalid),
-        ("denylist-source-range", "192.0.2.1", Reason::Unsupported),
+        ("denylist-source-range", "192.0.2", Reason::Invalid),
+        (
+            "permanent-redirect",
+            "https://a.test/b$request_uri",
+            Reason::Unsupported,
+        ),
         ("whitelist-source-ranges", "192.0.2.1", Reason::Invalid),
         (
             "whitelist-source-range",
@@ -514,4 +538,29 @@ fn a_host_with_an_unusable_secret_is_served_over_https_with_a_warning() {
         assert!(cluster.is_accepted("Ingress shop/web"));
         assert_eq!(cluster.row("routes")["protocols"], json!(["https"]));
     }
+}
+
+#[test]
+fn what_admits_nobody_if_it_is_omitted_only_gets_a_warning() {
+    for (name, value) in [
+        ("app-root", "/app"),
+        ("from-to-www-redirect", "true"),
+        ("server-alias", "other.test"),
+        ("limit-whitelist", "192.0.2.1"),
+    ] {
+        let cluster = following([web().nginx(name, value)]);
+        assert_eq!(cluster.get("shop.test/"), "a", "{name}");
+        cluster.assert_problem("Ingress shop/web", &field(name), Reason::Ignored);
+    }
+}
+
+#[test]
+fn a_deny_list_is_refused_while_the_addresses_of_clients_are_hidden() {
+    let name = "denylist-source-range";
+    let mut cluster = following([web().nginx(name, "192.0.2.1")]);
+    assert_eq!(cluster.get("shop.test/"), "a");
+
+    cluster.translator.hides_client_addresses = true;
+    assert_eq!(cluster.translate().get("shop.test/"), "503");
+    cluster.assert_problem("Ingress shop/web", &field(name), Reason::Unsupported);
 }
