@@ -21,6 +21,7 @@ mod postgres;
 pub mod redis;
 mod tls_server;
 mod upstream;
+mod workers;
 mod yaml;
 
 use std::path::Path;
@@ -30,12 +31,13 @@ pub use client::{Client, Connection, JSON};
 pub use command::{Output, curl, output, program, send_signal, shell, tool_path, troop};
 pub use folder::Folder;
 pub use message::{Request, Response};
-pub use namespaces::{in_namespaces, run_in_namespaces};
+pub use namespaces::{in_namespaces, run_each_in_namespaces, run_in_namespaces};
 pub use node::{HTTP2, Node, Process};
 pub use ports::free_ports;
 pub use postgres::PostgresServer;
 pub use tls_server::TlsTestServer;
 pub use upstream::Upstream;
+pub use workers::{WORKERS_VARIABLE, run_on_actix_web, uses_actix_web};
 pub use yaml::yaml_documents;
 
 /// The folder of the repository.

@@ -24,7 +24,6 @@ mod split_counters;
 pub mod streams;
 pub mod tag_mistakes;
 pub mod target;
-pub mod tls_failure;
 pub mod upstream_names;
 pub mod upstream_tls;
 pub mod weighted_routes;
@@ -58,6 +57,7 @@ use route_table::RouteTable;
 use service::splits_segment;
 pub use service::{ServiceDefaults, ServiceEntry, Timeouts};
 pub use target::{AddressPreview, AddressSelection, Destination, SelectedAddress};
+pub use troop_base::tls_failure;
 pub use upstream_tls::UpstreamTls;
 
 /// One version of the configuration, ready for requests.
@@ -304,6 +304,10 @@ impl ConfigView for Snapshot {
         value: &str,
     ) -> Option<Arc<dyn Any + Send + Sync>> {
         self.catalog.find_any(entity, field, value)
+    }
+
+    fn find_expired_key(&self, entity: &'static str, key: &str) -> Option<(Uuid, u64)> {
+        self.catalog.find_expired_key(entity, key)
     }
 
     fn get_any(&self, entity: &'static str, id: Uuid) -> Option<Arc<dyn Any + Send + Sync>> {

@@ -51,7 +51,6 @@ use troop_http::grpc::GrpcStatus;
 use troop_http::message::path_of;
 use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, Headers, LineText, Response, date};
-use troop_plugin::exchange::hooks::BeforeFilters;
 use troop_plugin::exchange::{GatewayError, RequestId, ResponseSource};
 use troop_plugin::reply::{ReplyBody, ServiceResponse, default_message};
 use troop_plugin::variables::VariableSource;
@@ -334,7 +333,6 @@ impl ProxyEngine {
             response_headers::remove_internal(x, &self.options.added);
         }
         if !x.plugins.is_empty() {
-            BeforeFilters::run(x);
             self.filter_headers(x);
         }
         self.add_headers(x, origin);
@@ -519,7 +517,11 @@ impl RequestHandler for ProxyEngine {
     }
 
     fn finish(&self, mut x: Box<Exchange>, mut end: ExchangeEnd) {
-        x.timing.finished = Some(clock::now());
+        let now = clock::now();
+        x.timing.finished = Some(now);
+        if end == ExchangeEnd::Complete {
+            self.admission.note_duration(&x, now);
+        }
         if x.response.status == 0 {
             // nginx's status for a client that closed the connection before the response
             x.response.status = 499;

@@ -38,6 +38,7 @@ const REPORT_RULES: &[fn(&AlertRound) -> Vec<Alert>] = &[
     rules::conflict::alerts,
     rules::draining::alerts,
     rules::mcp::alerts,
+    rules::missing_secrets::alerts,
     rules::quarantine::alerts,
     rules::redis::alerts,
     rules::reload::alerts,
@@ -85,6 +86,7 @@ pub async fn evaluate(
         now: row::now(),
     };
     let mut alerts = routes::unusual_requests(context, &round).await;
+    rules::maintenance::lower_severity(&mut alerts, &round.catalog);
     alerts.extend(routes::client_errors(context, &at_present(&round)).await);
     let (lost, probed) = routes::lost_requests(context, &round).await;
     alerts.extend(lost);
