@@ -450,10 +450,11 @@ fn counter_name(NginxAnnotations(ingress): NginxAnnotations) -> String {
 /// nginx allows a burst of several seconds' requests, which browsers need to load a page. A sliding
 /// window of that length allows the same burst and the same lasting rate.
 pub fn request_rate(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
-    let rates = [
-        (nginx.number("limit-rps")?, 1),
-        (nginx.number("limit-rpm")?, 60),
-    ];
+    let per_minute = match nginx.text("limit-rpm") {
+        Some(value) if changes_nothing("limit-rpm", value) => Some(0),
+        _ => nginx.number("limit-rpm")?,
+    };
+    let rates = [(nginx.number("limit-rps")?, 1), (per_minute, 60)];
     if rates.iter().all(|(rate, _)| rate.is_none()) {
         return effects.lacks(nginx, "limit-rps");
     }
