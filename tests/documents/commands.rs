@@ -10,11 +10,19 @@ use super::compare;
 const INTRODUCTION: &str = "# Commands
 
 This page lists the commands of `troop` with their options. `troop COMMAND --help` prints the same.
-If the program is called `kong`, for example through a link, it accepts the same commands.
+If the binary is called `kong`, for example through a link, it accepts the same commands.
 
 A command finds its node through the [settings](settings.md). If you have started the node with
 `-c FILE` or `-p DIRECTORY`, give the same option to the other commands.
 ";
+
+/// The options that most commands have, which the page lists once.
+const COMMON_OPTIONS: [&str; 4] = [
+    "-c, --conf <CONF>",
+    "-p, --prefix <PREFIX>",
+    "-v, --v",
+    "--vv",
+];
 
 /// An entry's own line is indented by less than this, and further lines of its description aren't.
 const DESCRIPTION_INDENT: &str = "        ";
@@ -77,6 +85,14 @@ impl Help {
         help.arguments.retain(|entry| entry.name != "-h, --help");
         help
     }
+
+    /// Removes the common options, if the command has all of them.
+    fn take_common_options(&mut self) -> Option<Vec<Entry>> {
+        let is_common = |entry: &Entry| COMMON_OPTIONS.contains(&entry.name.as_str());
+        let found = self.arguments.iter().filter(|entry| is_common(entry));
+        (found.count() == COMMON_OPTIONS.len())
+            .then(|| (self.arguments.extract_if(.., |entry| is_common(entry))).collect())
+    }
 }
 
 /// A text as the content of a table's cell.
@@ -84,14 +100,28 @@ fn cell(text: &str) -> String {
     text.trim().replace('|', "\\|")
 }
 
+fn write_arguments(page: &mut String, arguments: &[Entry]) {
+    if !arguments.is_empty() {
+        page.push_str("\n| Argument or option | Description |\n|---|---|\n");
+    }
+    for argument in arguments {
+        let (name, description) = (cell(&argument.name), cell(&argument.description));
+        writeln!(page, "| `{name}` | {description} |").expect("a string");
+    }
+}
+
 /// Writes the section of a command, and then those of its subcommands.
 fn write_command(page: &mut String, words: &[&str]) {
-    let help = Help::of(words);
+    let mut help = Help::of(words);
     let name = [&["troop"][..], words].concat().join(" ");
 
     let heading = "#".repeat(words.len().max(1) + 1);
     write!(page, "\n{heading} {name}\n\n{}.\n", help.description).expect("a string");
     write!(page, "\n```text\n{}\n```\n", help.usage.join("\n")).expect("a string");
+
+    if help.take_common_options().is_some() {
+        page.push_str("\nTakes the [common options](#common-options).\n");
+    }
 
     if !help.commands.is_empty() {
         page.push_str("\n| Command | Description |\n|---|---|\n");
@@ -102,13 +132,7 @@ fn write_command(page: &mut String, words: &[&str]) {
         writeln!(page, "| [`{}`](#{anchor}) | {description} |", command.name).expect("a string");
     }
 
-    if !help.arguments.is_empty() {
-        page.push_str("\n| Argument or option | Description |\n|---|---|\n");
-    }
-    for argument in &help.arguments {
-        let (name, description) = (cell(&argument.name), cell(&argument.description));
-        writeln!(page, "| `{name}` | {description} |").expect("a string");
-    }
+    write_arguments(page, &help.arguments);
 
     for command in &help.commands {
         write_command(page, &[words, &[command.name.as_str()]].concat());
@@ -118,6 +142,9 @@ fn write_command(page: &mut String, words: &[&str]) {
 #[test]
 fn the_reference_of_commands_is_up_to_date() {
     let mut page = String::from(INTRODUCTION);
+    page.push_str("\n## Common options\n");
+    let common = Help::of(&["start"]).take_common_options();
+    write_arguments(&mut page, &common.expect("the common options"));
     write_command(&mut page, &[]);
 
     assert!(page.contains("\n### troop config sync\n"), "{page}");

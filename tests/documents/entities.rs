@@ -18,7 +18,7 @@ names that the entities have in files. The concepts explain how to use
 [services](../concepts/services.md), [routes](../concepts/routes.md),
 [consumers](../concepts/consumers.md) and [plugins](../concepts/plugins.md).
 
-The tables leave out these common fields:
+The tables omit these common fields:
 
 | Field | Description |
 |---|---|
@@ -50,6 +50,11 @@ fn collections(entity: &EntitySchema, endpoints: &[&str]) -> Vec<String> {
 /// A field's own description, followed by what else its declaration says.
 fn description(field: &Field) -> String {
     let mut text = field.doc.trim().replace('\n', " ").replace('|', "\\|");
+
+    if text.is_empty() && matches!(field.kind, FieldKind::Foreign { .. }) {
+        text = format!("The {} that it belongs to.", field.name.replace('_', " "));
+    }
+    assert!(!text.is_empty(), "describe the field {}", field.name);
 
     if field.unique && !text.contains("unique") {
         text += " Must be unique.";
@@ -138,7 +143,7 @@ fn write_entity(page: &mut String, entity: &EntitySchema, endpoints: &[&str]) {
     if !collections.is_empty() {
         facts.push(format!("In the Admin API: {}.", collections.join(", ")));
         if let Some(key) = entity.endpoint_key {
-            facts.push(format!("In a path, its `{key}` can stand for its ID."));
+            facts.push(format!("In a path, its `{key}` can replace its ID."));
         }
     }
     if entity.ttl {

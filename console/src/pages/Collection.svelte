@@ -534,7 +534,7 @@
     {#if isConsumers || kind.path === "upstreams"}<Incomplete />{/if}
     {#if isConsumers && traffic && isCutOff(traffic)}
       <p class="note gap-x">
-        Only the {loads.size} busiest consumers have traffic figures. For others, open their pages.
+        Only the {loads.size} busiest consumers have traffic metrics. For others, open their pages.
       </p>
     {/if}
     {#if own === null}<Empty {loading} title={kind.many} />{/if}

@@ -16,6 +16,7 @@ use serde::Deserialize;
 pub struct StoredSession {
     #[field(auto)]
     pub id: Id,
+    /// The ID in the session's cookie.
     #[field(unique, sensitive)]
     pub session_id: String,
     /// Unix timestamp in seconds.

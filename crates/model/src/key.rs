@@ -59,8 +59,10 @@ pub struct Key {
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(check(Check::at_least_one_of(&["private_key", "public_key"])))]
 pub struct PemPair {
+    /// The private key as PEM.
     #[field(multiline, referenceable, encrypted)]
     pub private_key: Option<String>,
+    /// The public key as PEM.
     #[field(multiline, referenceable)]
     pub public_key: Option<String>,
 }

@@ -39,12 +39,16 @@ pub struct PluginRow {
     /// A name for this configuration.
     #[field(unique)]
     pub instance_name: Option<UtfName>,
+    /// If set, the plugin only runs for this route.
     #[field(parent("routes"), cascade)]
     pub route: Option<ForeignKey>,
+    /// If set, the plugin only runs for the routes of this service.
     #[field(parent("services"), cascade)]
     pub service: Option<ForeignKey>,
+    /// If set, the plugin only runs for this consumer.
     #[field(parent("consumers"), cascade)]
     pub consumer: Option<ForeignKey>,
+    /// If set, the plugin only runs for the members of this group.
     #[field(parent("consumer_groups"), cascade, extension)]
     pub consumer_group: Option<ForeignKey>,
     /// Configuration of the plugin; its schema is the plugin's.

@@ -51,7 +51,7 @@ pub struct Route {
     pub created_at: i64,
     #[field(auto, timestamp)]
     pub updated_at: i64,
-    /// A unique string representing a UTF-8 encoded name.
+    /// A unique name, which you can use instead of the ID.
     #[field(unique)]
     pub name: Option<UtfName>,
     /// The protocols that clients may use.

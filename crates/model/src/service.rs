@@ -31,20 +31,22 @@ pub struct Service {
     pub created_at: i64,
     #[field(auto, timestamp)]
     pub updated_at: i64,
-    /// A unique string representing a UTF-8 encoded name.
+    /// A unique name, which you can use instead of the ID.
     #[field(unique)]
     pub name: Option<UtfName>,
     /// How many more attempts are made after a connection error or timeout.
     #[field(default = 5, between(0, 32767))]
     pub retries: Option<i64>,
-    /// A string representing a protocol, such as HTTP or HTTPS.
+    /// The protocol with which Troop connects to the service.
     #[field(default = "http", one_of(&["grpc", "grpcs", "http", "https", "tcp", "tls",
         "tls_passthrough", "udp"]))]
     pub protocol: String,
+    /// The service's host name or IP address, or the name of an upstream.
     pub host: Host,
-    /// An integer representing a port number between 0 and 65535, inclusive.
+    /// The service's port. The targets of an upstream have their own.
     #[field(default = 80, between(0, 65535))]
     pub port: u16,
+    /// A prefix for the path of each request to the service, such as `/api`.
     pub path: Option<Path>,
     /// How long to wait for a connection, in milliseconds.
     #[field(default = 60000, between(1, 2147483646))]

@@ -55,7 +55,7 @@ pub struct Upstream {
     pub created_at: i64,
     #[field(auto, timestamp)]
     pub updated_at: i64,
-    /// This is a hostname, which must be equal to the host of a Service.
+    /// The name that services use as their `host`.
     #[field(unique, check("name", check_name))]
     pub name: String,
     /// Which load balancing algorithm to use.
@@ -67,10 +67,13 @@ pub struct Upstream {
     /// What to use as hashing input when there is none of the primary kind.
     #[field(default = "none", one_of(HASH_INPUTS))]
     pub hash_fallback: Option<String>,
+    /// With `hash_on = header`, the header whose value is hashed.
     pub hash_on_header: Option<HeaderName>,
+    /// With `hash_fallback = header`, the header whose value is hashed.
     pub hash_fallback_header: Option<HeaderName>,
     /// The cookie name to take the value from as hash input.
     pub hash_on_cookie: Option<CookieName>,
+    /// The path of the cookie that Troop sets for a client without one.
     #[field(default = "/")]
     pub hash_on_cookie_path: Option<Path>,
     /// The query argument to take the value from as hash input.
@@ -94,6 +97,8 @@ pub struct Upstream {
     #[field(title = "Health checks")]
     pub healthchecks: Healthchecks,
     pub tags: Option<Tags>,
+    /// The `Host` header for the targets. Unset: the target's own address. A route's
+    /// `preserve_host` wins.
     pub host_header: Option<HostWithOptionalPort>,
     /// If set, the certificate to be used as client certificate while TLS handshaking to the
     /// upstream server.
@@ -222,16 +227,20 @@ pub struct Active {
     /// Number of targets probed at the same time.
     #[field(optional, default = 10, between(1, 2147483648))]
     pub concurrency: u32,
+    /// The path that HTTP probes request.
     #[field(optional, default = "/")]
     pub http_path: Path,
+    /// The server name for TLS probes.
     pub https_sni: Option<Sni>,
+    /// Whether TLS probes verify the target's certificate.
     #[field(default = true)]
     pub https_verify_certificate: bool,
     pub healthy: ActiveHealthy,
     pub unhealthy: ActiveUnhealthy,
-    /// Seconds.
+    /// How long a probe may take, in seconds.
     #[field(optional, default = 1, between(0, 65535))]
     pub timeout: f64,
+    /// The protocol of the probes. `tcp` only opens a connection.
     #[field(optional, default = "http", one_of(CHECK_TYPES))]
     pub r#type: String,
     /// A map of header names to arrays of header values.
@@ -245,6 +254,7 @@ const CHECK_TYPES: &[&str] = &["tcp", "http", "https", "grpc", "grpcs"];
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(important(&["interval", "successes"]))]
 pub struct ActiveHealthy {
+    /// The statuses with which a probe succeeds.
     #[field(optional, default = [200, 302], elements(status))]
     pub http_statuses: Vec<u16>,
     /// Seconds between probes of healthy targets; 0 turns them off.
@@ -262,6 +272,7 @@ pub struct ActiveUnhealthy {
     /// Seconds between probes of unhealthy targets; 0 turns them off.
     #[field(optional, default = 0, between(0, 65535))]
     pub interval: f64,
+    /// The statuses with which a probe fails.
     #[field(optional, default = [429, 404, 500, 501, 502, 503, 504, 505], elements(status))]
     pub http_statuses: Vec<u16>,
     /// Failed connections that mark a target unhealthy; 0 turns this off.
@@ -281,6 +292,7 @@ pub struct ActiveUnhealthy {
 pub struct Passive {
     pub unhealthy: PassiveUnhealthy,
     pub healthy: PassiveHealthy,
+    /// Without effect, as the service's protocol decides what is checked.
     #[field(optional, default = "http", one_of(CHECK_TYPES))]
     pub r#type: String,
 }
@@ -295,6 +307,7 @@ pub struct PassiveUnhealthy {
     /// Failed connections that mark a target unhealthy; 0 turns this off.
     #[field(optional, default = 0, between(0, 255))]
     pub tcp_failures: u32,
+    /// The statuses that count as failures.
     #[field(optional, default = [429, 500, 503], elements(status))]
     pub http_statuses: Vec<u16>,
     /// Responses with one of `http_statuses` that mark a target unhealthy; 0 turns this off.
@@ -306,6 +319,7 @@ pub struct PassiveUnhealthy {
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(important(&["successes"]))]
 pub struct PassiveHealthy {
+    /// The statuses that count as successes.
     #[field(optional, default = HEALTHY_STATUSES, elements(status))]
     pub http_statuses: Vec<u16>,
     /// Successful responses that mark a target healthy; 0 turns this off. They reset its failure

@@ -26,6 +26,7 @@ pub struct Vault {
     // all kinds read the node's files, environment or credentials
     #[field(reaches_node)]
     pub name: String,
+    /// A note for people.
     pub description: Option<String>,
     /// Configuration of the vault; its schema is that of its kind.
     #[field(subschema)]

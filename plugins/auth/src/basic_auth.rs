@@ -116,6 +116,7 @@ pub struct BasicAuthCredential {
     pub created_at: i64,
     #[field(parent("consumers"), cascade)]
     pub consumer: ForeignKey,
+    /// The name that the client sends with its password.
     #[field(unique)]
     pub username: String,
     /// Stored as a hash, so it can't be shown again.

@@ -141,8 +141,10 @@ pub struct HmacAuthCredential {
     pub created_at: i64,
     #[field(parent("consumers"), cascade)]
     pub consumer: ForeignKey,
+    /// The name that the client sends with its signature.
     #[field(unique)]
     pub username: String,
+    /// The key with which the client signs its requests.
     #[field(optional, auto, sensitive)]
     pub secret: String,
     pub tags: Option<Tags>,

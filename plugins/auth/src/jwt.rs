@@ -174,6 +174,7 @@ pub struct JwtSecret {
     /// The public key as PEM, for all other algorithms.
     #[field(multiline)]
     pub rsa_public_key: Option<String>,
+    /// The algorithm with which tokens must be signed.
     #[field(optional, default = "HS256", one_of(ALGORITHMS))]
     pub algorithm: String,
     pub tags: Option<Tags>,

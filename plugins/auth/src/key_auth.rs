@@ -73,6 +73,7 @@ pub struct KeyAuthCredential {
     pub created_at: i64,
     #[field(parent("consumers"), cascade)]
     pub consumer: ForeignKey,
+    /// The API key that the client sends.
     #[field(optional, auto, unique, sensitive)]
     pub key: String,
     pub tags: Option<Tags>,

@@ -116,7 +116,7 @@
 {#if found?.total.calls}
   <section class="region rule">
     <div class="head wrap">
-      <h2>Language models</h2>
+      <h2>LLM usage</h2>
       <span class="dim small">{summary(found.total)}</span>
     </div>
     <div class="usage">
@@ -129,4 +129,4 @@
       </p>
     {/if}
   </section>
-{:else}<Empty {loading} title="Language models" />{/if}
+{:else}<Empty {loading} title="LLM usage" />{/if}

@@ -22,4 +22,4 @@
     {:else}Counted since {moment(since)}{/if}
   </p>
 {/if}
-{#if age > MAX_AGE}<p class="small warn">These figures are {elapsed(age)} old</p>{/if}
+{#if age > MAX_AGE}<p class="small warn">These numbers are {elapsed(age)} old</p>{/if}

@@ -33,7 +33,7 @@
     <li>
       <h2>Protect an MCP server</h2>
       <p class="mid">
-        Enter its URL, and get a key, a limit on tool calls, and figures for each tool.
+        Enter its URL, and get a key, a limit on tool calls, and metrics for each tool.
       </p>
       <a class="btn" href="{to('new')}?for=mcp" {@attach needs("create", "services")}>
         Add an MCP server

@@ -81,7 +81,7 @@
     </table>
     {#if traffic && isCutOff(traffic)}
       <p class="dim small">
-        Only the {traffic.data.length} busiest of all routes have figures. For others, open their pages.
+        Only the {traffic.data.length} busiest of all routes have metrics. For others, open their pages.
       </p>
     {/if}
   {:else}

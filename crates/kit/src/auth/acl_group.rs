@@ -17,6 +17,7 @@ pub struct AclGroup {
     pub created_at: i64,
     #[field(parent("consumers"), cascade)]
     pub consumer: ForeignKey,
+    /// The name that `acl` looks for in `allow` and `deny`.
     pub group: String,
     pub tags: Option<Tags>,
 }

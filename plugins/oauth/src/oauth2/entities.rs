@@ -28,7 +28,9 @@ pub struct OAuth2Credential {
     pub created_at: i64,
     #[field(parent("consumers"), cascade)]
     pub consumer: ForeignKey,
+    /// The application's name, for people.
     pub name: String,
+    /// The ID that the application sends as `client_id`.
     #[field(optional, auto, unique)]
     pub client_id: String,
     /// Not used for public clients.
