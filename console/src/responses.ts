@@ -18,6 +18,7 @@ export type Responses = {
   "/debug/node/log-level": LogLevel;
   "/endpoints": PathList;
   "/model-usage": ModelUsage;
+  "/consumers/{consumers}/quotas": QuotaList;
   "/near-limit": NearLimitList;
   "/plugins/enabled": AvailablePlugins;
   "/rbac/users/{rbac_users}/roles": UserRoles;
@@ -927,6 +928,26 @@ export type NearLimit = {
   window: number;
   /** What the limit counts, unless that is requests */
   unit?: string;
+};
+
+export type QuotaList = {
+  data: Quota[];
+  missing_nodes: string[];
+};
+
+export type Quota = {
+  plugin: Reference;
+  route: Reference | null;
+  service: Reference | null;
+  /** Set if each node counts by itself */
+  node: Reference | null;
+  /** In seconds */
+  window: number;
+  limit: number;
+  /** Null if the counter is unavailable */
+  used: number | null;
+  /** Seconds until the window ends */
+  reset: number;
 };
 
 export type SearchResults = {

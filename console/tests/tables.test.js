@@ -52,7 +52,10 @@ test("the access of a route isn't cut off", async () => {
 test("long names that only differ at the end can be told apart", async () => {
   const name = "customer-notification-preferences-europe-west-production";
   for (const end of ["list", "item"]) {
-    await node.add("/services/orders/routes", { name: `${name}-${end}`, paths: [`/${name}/${end}`] });
+    await node.add("/services/orders/routes", {
+      name: `${name}-${end}`,
+      paths: [`/${name}/${end}`],
+    });
   }
 
   for (const width of [390, 1366]) {

@@ -32,7 +32,11 @@ async function add(path, body) {
 before(async () => {
   [browser, server] = [await launch(), await upstream()];
   node = await start({ KONG_AUDIT_LOG: "on" });
-  await node.add("/rbac/users", { name: "root", roles: "super-admin", user_token: tokenOf("root") });
+  await node.add("/rbac/users", {
+    name: "root",
+    roles: "super-admin",
+    user_token: tokenOf("root"),
+  });
 
   for (const team of TEAMS) {
     const [url, tags] = [`http://127.0.0.1:${server.address().port}`, [team]];
@@ -40,7 +44,11 @@ before(async () => {
     await add(`/services/${team}-api/routes`, { name: `${team}-route`, paths: [`/${team}`], tags });
     await add("/rbac/roles", { name: team });
     await add(`/rbac/roles/${team}/endpoints`, { endpoint: "*", actions: "*" });
-    await add(`/rbac/roles/${team}/entities`, { entity_type: "team_tag", entity_id: team, actions: "*" });
+    await add(`/rbac/roles/${team}/entities`, {
+      entity_type: "team_tag",
+      entity_id: team,
+      actions: "*",
+    });
   }
   for (const [name, { roles }] of Object.entries(USERS)) {
     await add("/rbac/users", { name, roles, user_token: tokenOf(name) });
@@ -95,7 +103,10 @@ for (const [name, { sees }] of Object.entries(USERS)) {
       assert.equal(await revert.getAttribute("aria-disabled"), "true");
     } else {
       await revert.click();
-      await page.getByRole("dialog").getByRole("button", { name: /^Revert/ }).click();
+      await page
+        .getByRole("dialog")
+        .getByRole("button", { name: /^Revert/ })
+        .click();
       await page.locator(".toast").getByText("Reverted").waitFor();
       assert.equal((await fetch(`${node.proxy}/shop`)).status, 200);
     }
@@ -127,7 +138,8 @@ test("a team role and its user are made in the console, and the audit log has th
   await page.getByRole("button", { name: "Add user" }).click();
 
   const row = page.getByRole("row", { name: /search-ci/ });
-  const services = async () => (await (await call("GET", "/services", undefined, token)).json()).data;
+  const services = async () =>
+    (await (await call("GET", "/services", undefined, token)).json()).data;
   await row.waitFor();
   assert.deepEqual(await services(), []);
 

@@ -5,7 +5,7 @@
   import Empty from "../parts/lists/Empty.svelte";
   import Paging from "../parts/lists/Paging.svelte";
   import AccessTabs from "../parts/users/AccessTabs.svelte";
-  import { place } from "../router.svelte";
+  import { place, withQuery } from "../router.svelte";
   import { keepFresh, mayHavePeers } from "../state.svelte";
 
   // The requests to this node's Admin API, newest first.
@@ -22,21 +22,42 @@
   /** `hint` is only there while the log is off. */
   type AuditPage = { data: AuditEntry[]; offset?: string; hint?: string };
 
-  const PAGE_SIZE = "100";
+  const PAGE_SIZE = "200";
+  /** Most entries are reads, so it can take several pages to find some changes. */
+  const [MIN_ROWS, MAX_PAGES] = [25, 25];
 
+  const showsReads = $derived(place.query.reads === "1");
   let page = $state.raw<AuditPage | null>(null);
+
   const loading = keepFresh(async () => {
-    const { offset } = place.query;
-    const query = new URLSearchParams({ size: PAGE_SIZE, ...(offset && { offset }) });
-    page = await get<AuditPage>(`/audit/requests?${query}`);
+    const withReads = showsReads;
+    let found: AuditPage = { data: [], offset: place.query.offset };
+    for (let pages = 0; pages < MAX_PAGES; pages++) {
+      const { offset } = found;
+      const query = new URLSearchParams({ size: PAGE_SIZE, ...(offset && { offset }) });
+      const next = await get<AuditPage>(`/audit/requests?${query}`);
+
+      const wanted = next.data.filter(({ method }) => withReads || method !== "GET");
+      found = { ...next, data: [...found.data, ...wanted] };
+      if (!found.offset || found.data.length >= MIN_ROWS) break;
+    }
+    page = found;
   });
 </script>
 
 <AccessTabs />
+{#if !page?.hint}
+  <div class="bar">
+    <span class="seg" role="group" aria-label="Entries">
+      <a href={withQuery({ reads: "", offset: "" })} aria-current={!showsReads}>Without reads</a>
+      <a href={withQuery({ reads: "1", offset: "" })} aria-current={showsReads}>All requests</a>
+    </span>
+    {#if mayHavePeers()}
+      <span class="dim small">This is the log of {ownName()}. Each node keeps its own.</span>
+    {/if}
+  </div>
+{/if}
 {#if page?.data.length && !loading.error}
-  {#if mayHavePeers()}
-    <p class="bar dim small">This is the log of {ownName()}. Each node keeps its own.</p>
-  {/if}
   <table class="audit-list">
     <caption class="hidden">Audit log</caption>
     <thead>

@@ -265,9 +265,9 @@
     <div class="cols wide-left rule fill">
       <div>
         {#if kind.path === "services"}<ServiceRoutes service={row} />{/if}
-        {#if kind.path === "consumers"}<Quotas consumer={row.id} /><Budgets consumer={row.id} /><Credentials
-            consumer={row}
-          /><Access consumer={row} />{/if}
+        {#if kind.path === "consumers"}<Quotas consumer={row.id} /><Budgets
+            consumer={row.id}
+          /><Credentials consumer={row} /><Access consumer={row} />{/if}
         {#if upstream}<Balancing {upstream} />{/if}
         {#if kind.path === "consumer_groups"}<Members group={row} />{/if}
         {#if kind.path === "key-sets"}<Keys set={row} />{/if}

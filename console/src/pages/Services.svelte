@@ -62,7 +62,7 @@
   import Owner from "../parts/common/Owner.svelte";
 
   /** Longer summaries of access and rate limits are cut off. */
-  const MAX_SUMMARY_LENGTH = 24;
+  const MAX_SUMMARY_LENGTH = 28;
   const UNUSED_DAYS = 30;
   const VIEWS = $derived<[string, string, (route: Route) => boolean][]>([
     ["", "All", () => true],

@@ -4,10 +4,13 @@
 
   /** Shorter texts always fit. */
   const MIN_LENGTH = 13;
-  /** The last word with its separator, or else the last characters. */
-  const END = /[-_./ ][^-_./ ]{1,9}[-_./ ]?$|.{6}$/u;
+  /** The last word with its separator, unless that is long. */
+  const LAST_WORD = /[-_./ ][^-_./ ]{1,9}[-_./ ]?$/u;
+  const LAST_CHARACTERS = /.{6}$/u;
 
-  const end = $derived(text.length >= MIN_LENGTH && text.match(END)?.[0]);
+  const end = $derived(
+    text.length >= MIN_LENGTH && (text.match(LAST_WORD) ?? text.match(LAST_CHARACTERS))?.[0],
+  );
 </script>
 
 {#if end}

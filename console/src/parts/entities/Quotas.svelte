@@ -22,14 +22,21 @@
   }, 15);
 
   function scopeOf({ route, service, node }: Quota): string {
-    const scope = route ? labelBy("routes", route) : service ? labelBy("services", service) : "All routes";
+    const scope = route
+      ? labelBy("routes", route)
+      : service
+        ? labelBy("services", service)
+        : "All routes";
     return node && mayHavePeers() ? `${scope} · on ${node.name}` : scope;
   }
 
   async function reset() {
     const effect = "All rate limits and budgets of this consumer start again from zero.";
     if (!(await accepted("Reset quotas", [effect]))) return;
-    await request("DELETE", `/consumers/${consumer}/quotas`).then(() => say({ text: "Reset the quotas" }), sayError);
+    await request("DELETE", `/consumers/${consumer}/quotas`).then(
+      () => say({ text: "Reset the quotas" }),
+      sayError,
+    );
   }
 </script>
 
@@ -38,7 +45,12 @@
     <div class="head">
       <h2>Quotas</h2>
       {#if connection.includesAllRows}
-        <button type="button" class="link small end" onclick={reset} {@attach needs("delete", `/consumers/${consumer}/quotas`)}>
+        <button
+          type="button"
+          class="link small end"
+          onclick={reset}
+          {@attach needs("delete", `/consumers/${consumer}/quotas`)}
+        >
           Reset
         </button>
       {/if}
@@ -53,7 +65,9 @@
           {const share = $derived((quota.used ?? 0) / quota.limit)}
           <tr>
             <td class="flex">
-              <a class="m" href={to("plugins", quota.plugin.id)}>{perWindow(quota.limit, quota.window)}</a>
+              <a class="m" href={to("plugins", quota.plugin.id)}>
+                {perWindow(quota.limit, quota.window)}
+              </a>
               <p class="dim cut">{scopeOf(quota)}</p>
             </td>
             <td class="num">
