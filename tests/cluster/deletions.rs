@@ -4,6 +4,14 @@ use serde_json::json;
 use support::{Node, wait_for};
 
 use super::link::LinkedCluster;
+use super::write;
+
+/// Creates a key without waiting for other nodes. Returns its ID.
+fn add_key(node: &Node, number: usize) -> String {
+    let key = json!({"key": format!("key-{number}")});
+    let created = write(node, "POST", "/consumers/ann/key-auth", "none", key).expect(201);
+    created["id"].as_str().expect("an ID").to_owned()
+}
 
 fn key_of(node: &Node, consumer: &str) -> String {
     let path = format!("/consumers/{consumer}/key-auth");
