@@ -15,6 +15,8 @@ from pathlib import Path
 LOCAL = {"DecoratorMessage", "SupervisedNode"}
 # Parts of a plugin's configuration, which are only encoded for the Admin API or for clients.
 LOCAL |= {"AclAttribute", "LimitConfig", "LimitIdentifier", "Pinning", "ProxyMode", "ToolAnnotations"}
+# An entry of a response of the Admin API.
+LOCAL |= {"ExpiredKey"}
 # Tests, and crates that declare no formats.
 SKIPPED = re.compile(r"[/_]test(s|ing)?[/_.]|^crates/(http|schema)")
 ITEM = re.compile(
