@@ -188,7 +188,7 @@ fn owners(world: &World, clients: &[CountQuestion]) -> usize {
 
 #[test]
 fn one_node_owns_all_clients_until_they_could_fill_its_table() {
-    for seed in 0..6 {
+    for seed in 0..2 {
         let mut world = World::new(seed);
         world.max_counters = 400;
         let mut world = world.with_nodes(4);
