@@ -1,7 +1,9 @@
 //! A burst that exceeds a healthy service's share of connections is queued, and not rejected.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -122,6 +124,47 @@ fn assert_http2_streams_succeed(node: &Node) {
 #[test]
 fn http2_streams_wait_for_upstream_connections() {
     assert_http2_streams_succeed(&start(&[]));
+}
+
+/// Starts an HTTP/2 server that only allows one stream on each connection.
+fn server_without_multiplexing() -> SocketAddr {
+    async fn serve(tcp: tokio::net::TcpStream) -> Option<()> {
+        let mut builder = h2::server::Builder::new();
+        let handshake = builder.max_concurrent_streams(1).handshake::<_, Bytes>(tcp);
+        let mut connection = handshake.await.ok()?;
+        loop {
+            let (_, mut responder) = connection.accept().await?.ok()?;
+            tokio::spawn(async move {
+                tokio::time::sleep(LATENCY).await;
+                responder.send_response(http::Response::new(()), true).ok();
+            });
+        }
+    }
+
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("its address");
+    listener.set_nonblocking(true).expect("a socket");
+    std::thread::spawn(move || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().expect("a runtime");
+        runtime.block_on(async {
+            let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
+            while let Ok((tcp, _)) = listener.accept().await {
+                tokio::spawn(serve(tcp));
+            }
+        });
+    });
+    address
+}
+
+#[test]
+fn requests_wait_for_http2_connections_to_upstreams() {
+    let node = start(&[]);
+    let url = format!("http://{}", server_without_multiplexing());
+    let service = json!({"url": url, "tags": ["troop:http2"]});
+    node.admin.patch("/services/healthy", service).expect(200);
+
+    assert_http2_streams_succeed(&node);
 }
 
 #[test]

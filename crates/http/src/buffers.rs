@@ -209,8 +209,8 @@ impl Reservation {
         self.grow_within_sixteenths(bytes, 1)
     }
 
-    /// Like [`Reservation::grow`], for bytes on their way to or from a temporary file. Files are needed
-    /// most when bodies have filled their sixteenth, so these bytes can use another one.
+    /// Like [`Reservation::grow`], for bytes on their way to or from a temporary file. Files are
+    /// needed most when bodies have filled their sixteenth, so these bytes can use another one.
     pub fn grow_for_file(&mut self, bytes: usize, need: Need) -> bool {
         if need == Need::Required {
             return self.grow(bytes, need);

@@ -2,8 +2,9 @@
 //!
 //! This is a table. Each test is a row, and runs for each [`Kind`], unless it gives a reason.
 //!
-//! Two things have no row. Active health checks don't depend on the clients' traffic. The shares of
-//! connections need a node of their own for each kind, and are tested in `overload` and `bursts`.
+//! Three things have no row. Active health checks don't depend on the clients' traffic. Limits on
+//! the size of a body only apply to uploads. The shares of connections need a node of their own for
+//! each kind, and are tested in `overload` and `bursts`.
 
 mod annotations;
 mod metrics;
@@ -11,6 +12,7 @@ mod target;
 mod traffic;
 
 use std::net::TcpListener;
+use std::time::Duration;
 
 use serde_json::json;
 use support::wait_for;
@@ -308,6 +310,22 @@ fn failures_roll_back_a_canary_and_set_its_metric() {
             assert!(!traffic.attempt().1);
         }
         wait_for("the release is rolled back", || {
+            traffic.metric("troop_canary_rolled_back", "plugin", id) == 1.0
+        });
+    });
+}
+
+#[test]
+fn a_canary_that_hangs_is_rolled_back_although_its_clients_give_up_first() {
+    for_each_kind(&[ONLY_HTTP], |traffic| {
+        traffic.add_target(Hangs);
+        let config = json!({"upstream_host": traffic.name, "percentage": 100,
+            "rollback_error_percentage": 50, "rollback_minimum_requests": 2, "rollback_window": 1});
+        let canary = traffic.add_plugin("canary", config);
+        let id = canary["id"].as_str().expect("an ID");
+
+        wait_for("the release is rolled back", || {
+            traffic.give_up_after(Duration::from_millis(1_200));
             traffic.metric("troop_canary_rolled_back", "plugin", id) == 1.0
         });
     });

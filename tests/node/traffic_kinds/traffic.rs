@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::io::{BufRead, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use support::http2::{ACK, DATA, END_STREAM, PREFACE, RST_STREAM, SETTINGS, frame, post};
@@ -171,6 +172,13 @@ impl<'a> Traffic<'a> {
         let mut client = self.begin("short");
         client.finish_upload();
         (client.target, client.is_served())
+    }
+
+    /// Sends a whole request, and disconnects after this time.
+    pub fn give_up_after(&self, patience: Duration) {
+        let mut client = self.begin("short");
+        client.finish_upload();
+        std::thread::sleep(patience);
     }
 
     /// `ending` tells the target whether it responds to a request or an upload.
