@@ -55,10 +55,9 @@ fn patience(usage: &ServiceUsage) -> Duration {
     (2 * usage.slowest_request()).clamp(minimum, MAX_PATIENCE)
 }
 
-/// Whether a service has sent no response for much longer than its requests usually take.
-fn is_silent(usage: &ServiceUsage) -> bool {
-    let expected = (2 * usage.slowest_request()).clamp(MIN_SILENCE, MAX_SILENCE);
-    usage.time_without_change() >= expected
+/// How long a service may send no response while its queue keeps other clients out.
+fn expected_silence(usage: &ServiceUsage) -> Duration {
+    (2 * usage.slowest_request()).clamp(MIN_SILENCE, MAX_SILENCE)
 }
 
 /// A request's place in a queue. The last one removes the queue when it is dropped.
@@ -123,7 +122,7 @@ impl ServiceQueues {
                     tracing::debug!(%service, "the service has stalled; emptying its queue");
                     return None;
                 }
-                if is_silent(usage) && usage.has_active_neighbor() && blocks_clients() {
+                if usage.must_give_way(expected_silence(usage), &blocks_clients) {
                     tracing::debug!(%service, "the node is full; a silent service gives way");
                     return None;
                 }

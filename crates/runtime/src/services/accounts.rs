@@ -114,8 +114,8 @@ pub struct ServiceUsage {
     /// The state when the service was last seen to make progress, for the connections of clients
     /// and for those to upstreams.
     last_progress: Mutex<[Option<Checkpoint>; 2]>,
-    /// The state when the service was last seen to respond, to grow or to shrink.
-    last_change: Mutex<Option<Checkpoint>>,
+    /// This begins anew when the service is seen to respond, to grow or to shrink.
+    last_change: Mutex<Option<Silence>>,
     /// These are in the order of [`Resource::ALL`].
     rejections: [RejectionCount; Resource::ALL.len()],
 }
@@ -138,6 +138,14 @@ impl Checkpoint {
         // If most of the earlier requests are gone, they say nothing about the present ones.
         is_moving || self.in_progress < earlier.in_progress / 2
     }
+}
+
+/// A time in which a service has sent no response, and kept about as many connections.
+#[derive(Clone, Copy)]
+struct Silence {
+    start: Checkpoint,
+    /// Whether the service's queue has kept out new clients after its responses were overdue.
+    has_blocked_clients: bool,
 }
 
 #[derive(Default)]
@@ -231,7 +239,7 @@ impl ServiceUsage {
     }
 
     /// Whether another service has responded to a request, and so may have clients now.
-    pub fn has_active_neighbor(&self) -> bool {
+    fn has_active_neighbor(&self) -> bool {
         ACTIVE_SERVICES.load(Ordering::Relaxed) > u64::from(self.responses() > 0)
     }
 
@@ -269,9 +277,10 @@ impl ServiceUsage {
         now.at - last_progress.insert(last.unwrap_or(now)).at
     }
 
-    /// For how long the service has sent no response and kept about as many connections, as far as
-    /// calls of this method have seen.
-    pub fn time_without_change(&self) -> Duration {
+    /// Whether the service's queue must give way to other clients. That begins if it
+    /// `blocks_clients` after the service has been silent for longer than `expected`, and lasts
+    /// until the silence ends. Freeing one connection at a time would keep the backlog waiting.
+    pub fn must_give_way(&self, expected: Duration, blocks_clients: impl Fn() -> bool) -> bool {
         let mut last_change = self.last_change.lock();
         let now = Checkpoint {
             at: Instant::now(),
@@ -279,11 +288,18 @@ impl ServiceUsage {
             in_progress: self.held(Resource::ClientConnections),
         };
 
-        let last = last_change.filter(|last| {
-            let margin = last.in_progress / CHANGE_DIVISOR;
-            now.responses == last.responses && now.in_progress.abs_diff(last.in_progress) <= margin
+        last_change.take_if(|Silence { start, .. }| {
+            let margin = start.in_progress / CHANGE_DIVISOR;
+            now.responses != start.responses || now.in_progress.abs_diff(start.in_progress) > margin
         });
-        now.at - last_change.insert(last.unwrap_or(now)).at
+        let silence = last_change.get_or_insert(Silence {
+            start: now,
+            has_blocked_clients: false,
+        });
+
+        silence.has_blocked_clients |=
+            now.at - silence.start.at >= expected && self.has_active_neighbor() && blocks_clients();
+        silence.has_blocked_clients
     }
 
     /// Counts a request that was rejected because the service may hold no more of the resource.
@@ -492,6 +508,20 @@ mod tests {
 
         (0..=SLOWEST_LASTS).for_each(|_| usage.count_response());
         assert_eq!(usage.slowest_request(), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_silent_service_that_has_blocked_clients_gives_way_until_it_responds() {
+        let [usage, neighbor] = [3, 4].map(|id| ServiceUsage::of(Uuid::from_u128(id)));
+        neighbor.count_response();
+        assert!(!usage.must_give_way(Duration::MAX, || true));
+        assert!(!usage.must_give_way(Duration::ZERO, || false));
+
+        assert!(usage.must_give_way(Duration::ZERO, || true));
+        assert!(usage.must_give_way(Duration::ZERO, || false));
+
+        usage.count_response();
+        assert!(!usage.must_give_way(Duration::ZERO, || false));
     }
 
     #[test]
