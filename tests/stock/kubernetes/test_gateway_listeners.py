@@ -10,8 +10,8 @@ from collections import Counter
 
 import pytest
 from api_server import path_of
-from gateways import HTTP, conditions
-from harness import wait_for
+from gateways import HTTP, LISTENER_PORTS, Door, conditions
+from harness import free_port, wait_for
 from team import SERVICE_PORT, changes, get, wait_for_status
 
 HOST = "db.shop.test"
@@ -419,3 +419,16 @@ def test_a_restart_writes_nothing_for_any_kind(gateway_team):
         "a round of statuses", lambda: team.read("UDPRoute", "stream").get("status")
     )
     assert (status_writes(), changes(node)) == before
+
+
+def test_a_follower_with_the_ports_of_listeners_serves_a_gateway(gateway_team):
+    team = gateway_team
+    team.application()
+    listen, secret = f"127.0.0.1:{free_port()}", {"cluster_read_only_secret": "0123456789abcdef" * 4}
+    member = team.gateway(cluster_listen=listen, **secret)
+
+    # As in the chart, the follower has no setting of the controller, and no access to the API server.
+    dns = {name: value for name, value in team.settings().items() if name.startswith("dns_")}
+    team.lab.gateway(cluster_follow=listen, listener_ports=LISTENER_PORTS, listener_addresses="127.0.0.2", **secret, **dns)
+    door = Door("127.0.0.2", team.door(member).port)
+    wait_for("the follower reaches the pod", lambda: get(door).body == b"10.1.0.1", 30)
