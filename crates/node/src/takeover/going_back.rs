@@ -99,9 +99,9 @@ pub fn revocation_warning(settings: &Settings) -> Option<String> {
     let count = changes.iter().filter(|change| change.revocation).count();
     (count > 0).then(|| {
         format!(
-            "Kong's tables lack revocations that were made in Troop ({count}), so Kong would accept \
-             these credentials; see `troop changes-for-kong`, or if Kong is gone for good, rename \
-             its table schema_meta"
+            "Kong's tables lack revocations that were made in Troop ({count}), so Kong would \
+             accept these credentials; see `troop changes-for-kong`, or if Kong is gone for good, \
+             rename its table schema_meta"
         )
     })
 }

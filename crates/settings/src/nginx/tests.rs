@@ -260,12 +260,12 @@ fn settings_are_judged_like_the_lines_of_files() {
         ("nginx_proxy_proxy_ssl_certificate", "/missing.crt", None),
         ("nginx_location_mirror", "/copy", None),
         (
-            "nginx_http_ssl_conf_command",
+            "nginx_proxy_ssl_conf_command",
             "Options +UnsafeLegacyRenegotiation",
             None,
         ),
         (
-            "nginx_http_ssl_conf_command",
+            "nginx_proxy_ssl_conf_command",
             "Options -SessionTicket",
             Some(""),
         ),
