@@ -185,6 +185,11 @@ fn start_response(mut active: ActiveExchange, original: &OriginalRequest) -> Htt
 
     let sends_body = !original.is_head && !matches!(x.response.status, 100..=199 | 204 | 304);
     engine.prepare_for_client(x, sends_body);
+    if is_http2 && x.response.status == 204 {
+        // With HTTP/2, nginx removes the headers that describe a missing body.
+        x.response.headers.remove("content-type");
+        x.response.headers.remove("last-modified");
+    }
 
     let keep_alive = original.keep_alive
         && !original.is_upgrade
