@@ -534,7 +534,9 @@ redis-cli flushall
 with_file
 message -i -H 'Origin: https://yourdomain.com' > response
 contains "the path is kept" '"path": "/message"' "$(cat response)"
-contains "rate-limiting applies" "X-RateLimit-Limit-Minute: 100" "$(cat response)"
+# actix-web only writes a capital letter at the start of each word.
+[ "${TROOP_PROXY_WORKERS-}" = actix-web ] && name=X-Ratelimit-Limit-Minute || name=X-RateLimit-Limit-Minute
+contains "rate-limiting applies" "$name: 100" "$(cat response)"
 contains "so does cors" "Access-Control-Allow-Origin: https://yourdomain.com" "$(cat response)"
 
 ## Load balancing
