@@ -23,6 +23,25 @@ const HANGING_REQUEST: &str = "GET /hanging HTTP/1.1\r\nHost: a\r\n\r\n";
 /// A node with the services `hanging` and `healthy`. They share one server, and so its idle
 /// connections. The healthy one responds with the address of the gateway's end of the connection.
 fn start(settings: &[(&str, &str)]) -> (Node, Upstream) {
+    start_limited("-n 512", settings)
+}
+
+/// The same for tests that count on the order and the number of HTTP/1 connections.
+fn start_with_one_worker() -> (Node, Upstream) {
+    // actix-web takes two descriptors for a connection. On a port with `http2`, it doesn't report
+    // one before its first byte.
+    let ulimit = if support::uses_actix_web() {
+        "-n 880"
+    } else {
+        "-n 512"
+    };
+    start_limited(
+        ulimit,
+        &[("nginx_worker_processes", "1"), ("proxy_listen", "PROXY")],
+    )
+}
+
+fn start_limited(ulimit: &str, settings: &[(&str, &str)]) -> (Node, Upstream) {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("the hard limit can be reached");
 
@@ -34,7 +53,7 @@ fn start(settings: &[(&str, &str)]) -> (Node, Upstream) {
         connection.write_all(&Response::ok(peer).to_bytes("GET"))
     });
 
-    let node = Node::start_limited("-n 512", &[&[HTTP2], settings].concat());
+    let node = Node::start_limited(ulimit, &[&[HTTP2], settings].concat());
     for name in ["hanging", "healthy"] {
         let service = json!({"name": name, "url": upstream.url(), "read_timeout": 600_000});
         node.admin.add("/services", service);
@@ -105,7 +124,7 @@ fn a_hanging_service_gets_most_client_connections_but_not_the_last() {
 
 #[test]
 fn a_burst_of_rejected_requests_does_not_hold_back_another_busy_service() {
-    let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
+    let (node, upstream) = start_with_one_worker();
     let (events, requests) = Upstream::manual();
     let routes = json!({"paths": ["/events"]});
     node.admin
@@ -160,7 +179,7 @@ fn a_hanging_service_gives_back_the_client_connections_that_streams_need() {
 #[test]
 fn a_rejected_client_gets_503_and_an_alert_names_the_service() {
     // A single worker accepts connections in their order.
-    let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
+    let (node, upstream) = start_with_one_worker();
     let _connections = hang(&node, &upstream, node.proxy);
 
     // These take what was left of the service's share, in case some is.
@@ -333,7 +352,7 @@ fn a_login_server_that_hangs_counts_for_its_service() {
 
 #[test]
 fn rejected_uploads_make_room_for_other_clients() {
-    let (node, upstream) = start(&[("nginx_worker_processes", "1")]);
+    let (node, upstream) = start_with_one_worker();
     let _connections = hang(&node, &upstream, node.proxy);
     let _others: Vec<_> = (0..10).map(|_| node.proxy.connect()).collect();
 

@@ -62,6 +62,7 @@ impl Frame {
             [0x8e, ..] => "500".to_owned(),
             // a new entry under the name at index 8
             [0x48, 3, digits @ ..] => String::from_utf8(digits[..3].to_vec()).unwrap(),
+            [0x48, 0x82 | 0x83, code @ ..] => huffman_digits(code),
             other => panic!("{other:x?}"),
         }
     }
@@ -70,6 +71,20 @@ impl Frame {
     pub fn last_stream(&self) -> u32 {
         u32::from_be_bytes(self.payload[..4].try_into().unwrap())
     }
+}
+
+/// Decodes three digits (RFC 7541, appendix B): 0 to 2 have five bits, and the others six.
+fn huffman_digits(code: &[u8]) -> String {
+    let mut bits = u32::from_be_bytes([code[0], code[1], code[2], 0]);
+    let mut next_digit = || {
+        let (digit, length) = match bits >> 27 {
+            short @ 0..=2 => (short, 5),
+            _ => ((bits >> 26) - 0x19 + 3, 6),
+        };
+        bits <<= length;
+        digit
+    };
+    format!("{}{}{}", next_digit(), next_digit(), next_digit())
 }
 
 /// A frame's bytes.

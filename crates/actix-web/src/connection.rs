@@ -18,7 +18,7 @@ use actix_tls::accept::rustls_0_23::TlsStream;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::{Interval, MissedTickBehavior, sleep};
 use troop_plugin::exchange::ClientInfo;
 use troop_proxy::handler::ClientConnection;
 use troop_proxy::server::counters::ConnectionPhase;
@@ -30,6 +30,9 @@ use crate::worker::WebWorker;
 /// How often to check whether an HTTP/2 client with requests in progress is still connected.
 /// actix-web doesn't cancel its requests when it leaves.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the responses of a connection that is cut have for each step of their end.
+const LAST_WRITES: Duration = Duration::from_millis(50);
 
 /// Who has configured the `HttpServer`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -171,13 +174,17 @@ impl Connection {
         }
     }
 
-    pub fn end_request(&self) {
+    /// If the request was turned away, its connection is the first to be closed for a new one.
+    pub fn end_request(&self, was_turned_away: bool) {
         self.in_progress.set(self.in_progress.get() - 1);
         if self.in_progress.get() > 0 || self.worker.group.owner == ServerOwner::Application {
             return;
         }
 
         self.monitor.enter(ConnectionPhase::Waiting);
+        if was_turned_away {
+            self.monitor.offer_room();
+        }
         if self.is_http2.get() {
             self.wake_supervisor();
         }
@@ -261,46 +268,52 @@ impl Connection {
     /// Runs until the connection is closed, by actix-web or by this task.
     async fn supervise(self: Rc<Self>) {
         let mut probes = None;
-        poll_fn(|cx| {
+        let closing = poll_fn(|cx| {
             self.monitor.set_waker(cx);
             self.supervisor.replace(Some(cx.waker().clone()));
             if self.socket.borrow().is_none() {
-                return Poll::Ready(());
+                return Poll::Ready(None);
             }
             if self.worker.state().closing() {
                 self.enter(ConnectionState::Stopping);
             }
 
-            let Some((reason, how)) = self.reason_to_close(cx, &mut probes) else {
-                return Poll::Pending;
-            };
-            tracing::debug!(client = %self.client.client.peer, reason, "closing a connection");
-            self.shut_down(how);
-            self.enter(ConnectionState::Closed);
-            Poll::Ready(())
-        })
-        .await;
+            let reason = self.reason_to_close(cx, &mut probes);
+            reason.map_or(Poll::Pending, |reason| Poll::Ready(Some(reason)))
+        });
+        let Some(reason) = closing.await else {
+            return;
+        };
+
+        tracing::debug!(client = %self.client.client.peer, reason, "closing a connection");
+        if self.in_progress.get() == 0 {
+            // A request that arrives now would be canceled after it has reached the upstream.
+            self.forbid_reuse();
+            return self.shut_down(Shutdown::Read);
+        }
+
+        // WebSockets first send their Close frame. Then the other responses abort themselves,
+        // because a body without a length would look complete after a normal close.
+        sleep(LAST_WRITES).await;
+        self.enter(ConnectionState::Closed);
+        sleep(LAST_WRITES).await;
+        self.shut_down(Shutdown::Both);
     }
 
     fn reason_to_close(
         &self,
         cx: &mut Context<'_>,
         probes: &mut Option<Interval>,
-    ) -> Option<(&'static str, Shutdown)> {
+    ) -> Option<&'static str> {
         let is_idle = self.in_progress.get() == 0;
         if is_idle && self.worker.group.owner == ServerOwner::Application {
             return None;
         }
         if self.monitor.must_close() {
-            let how = if is_idle {
-                Shutdown::Read
-            } else {
-                Shutdown::Both
-            };
-            return Some(("the node is stopping or needs room", how));
+            return Some("the node is stopping or needs room");
         }
         if self.is_send_overdue() {
-            return Some(("the client doesn't read", Shutdown::Both));
+            return Some("the client doesn't read");
         }
         if !self.is_http2.get() {
             return None;
@@ -312,7 +325,7 @@ impl Connection {
             let limit = self.worker.limits().keepalive_timeout;
             let has_expired =
                 !self.worker.state().draining() && self.monitor.is_expired(Direction::Read, limit);
-            return has_expired.then_some(("idle for too long", Shutdown::Read));
+            return has_expired.then_some("idle for too long");
         }
 
         let probes = probes.get_or_insert_with(|| {
@@ -322,7 +335,7 @@ impl Connection {
         });
         while probes.poll_tick(cx).is_ready() {
             if self.has_client_left() {
-                return Some(("the client has left", Shutdown::Both));
+                return Some("the client has left");
             }
         }
         None

@@ -51,12 +51,13 @@ impl ActiveExchange {
 impl Drop for ActiveExchange {
     fn drop(&mut self) {
         let worker = &self.connection.worker;
+        let was_turned_away = self.exchange.as_deref().is_some_and(is_turned_away);
         if let Some(mut x) = self.exchange.take() {
             x.size.request += self.data.as_ref().map_or(0, |data| data.received.get());
             x.size.response += x.size.response_body;
             worker.engine().finish(x, self.end);
         }
-        self.connection.end_request();
+        self.connection.end_request(was_turned_away);
 
         // Dropping an unread stream resets it, and some clients (curl 7.88) then drop the response.
         if self.is_http2
@@ -120,7 +121,9 @@ pub async fn serve(
     };
 
     let data = ClientData::new(payload);
-    let original = OriginalRequest::new(&x.request, &parsed, data.is_some());
+    let mut original = OriginalRequest::new(&x.request, &parsed, data.is_some());
+    // actix-web can't reuse a connection after a request with `Connection: upgrade`.
+    original.keep_alive &= head.keep_alive();
     if let Some(data) = &data {
         let timeout = limits.body_timeout;
         x.request.body = request::read_body(data, parsed.framing, original.version, timeout).await;

@@ -137,7 +137,8 @@ pub struct ResponseBody {
     is_sending: bool,
     /// Whether the client got all announced bytes while the source had yet to end.
     was_delivered_early: bool,
-    /// With HTTP/2, actix-web doesn't drop a body when its connection is closed.
+    /// Ends the body when the connection is cut. With HTTP/2, actix-web wouldn't drop the body, and
+    /// with HTTP/1, it would close the connection as it does after a complete one.
     closed: Option<LocalBoxFuture<'static, ()>>,
 }
 
@@ -181,7 +182,7 @@ impl ResponseBody {
                 Progress::Reading,
             ),
         };
-        let closed = (exchange.is_http2 && source.is_some())
+        let closed = (source.is_some() && (exchange.is_http2 || framing == Framing::UntilClose))
             .then(|| Box::pin(exchange.connection.reaches(ConnectionState::Closed)) as _);
 
         Self {
@@ -212,6 +213,11 @@ impl ResponseBody {
                     let polled = self.poll_source(cx);
                     self.was_delivered_early |= polled.is_pending() && self.left == Some(0);
                     if let Err(end) = ready!(polled) {
+                        if self.is_tunnel {
+                            // A reset could destroy the Close frame.
+                            self.progress = Progress::Read;
+                            continue;
+                        }
                         self.exchange.end = end;
                         self.progress = Progress::Failing;
                     }

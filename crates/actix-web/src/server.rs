@@ -26,7 +26,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a node that is stopping checks whether it has connections left.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the requests of connections that were cut have for their log phase.
-const LAST_LOGS: Duration = Duration::from_millis(200);
+const LAST_LOGS: Duration = Duration::from_millis(300);
 
 /// Why the workers can't be started.
 #[derive(Debug, thiserror::Error)]

@@ -113,7 +113,7 @@ fn two_applications_share_routes_keys_and_a_rate_limit() {
     let file = file
         .replace("http://localhost:9000", &upstream.url())
         .replace("hour:", "year:");
-    let synced = apps[0].run(&["sync", &apps[0].folder.write("kong.yml", file)]);
+    let synced = apps[0].run(&["config", "sync", &apps[0].folder.write("kong.yml", file)]);
     assert!(synced.success, "{synced:?}");
     wait_for("both nodes have the configuration", || {
         apps[0].admin.post("/cluster/barrier", json!({})).json()["reached"] == true

@@ -247,7 +247,11 @@ fn an_offer_to_upgrade_to_h2c_is_ignored_and_keeps_the_body() {
         let mut client = node.proxy.connect();
         for _ in 0..2 {
             client.send(request);
-            assert_eq!(client.response().text(), "None hi");
+            let response = client.response();
+            assert_eq!(response.text(), "None hi");
+            if response.header("Connection") == Some("close") {
+                client = node.proxy.connect();
+            }
         }
     });
 }

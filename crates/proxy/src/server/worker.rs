@@ -441,7 +441,7 @@ impl ConnectionMonitor {
     }
 
     /// Lets an idle connection be closed for a new one at once, as if it had been idle the longest.
-    pub(super) fn offer_room(self: &Rc<Self>) {
+    pub fn offer_room(self: &Rc<Self>) {
         self.since.set(0);
         self.set_evictable(true);
         self.shared.idle.borrow_mut().clear();
