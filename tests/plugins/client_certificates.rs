@@ -585,3 +585,13 @@ fn upstreams_can_get_certificates_that_nobody_verifies() {
     let fingerprint = request.header("X-Fingerprint").expect("a fingerprint");
     assert_eq!(fingerprint.len(), 40);
 }
+
+mod long {
+    #[test]
+    #[ignore = "takes minutes, needs all-tools"]
+    fn client_certificates_work_on_actix_web() {
+        // Its server can't ask only the clients of some names.
+        let by_name = "only_clients_of_protected_server_names_are_asked";
+        support::run_on_actix_web(&["client_certificates::"], &[by_name]);
+    }
+}

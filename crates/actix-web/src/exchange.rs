@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use actix_web::HttpResponse;
 use actix_web::dev::{Payload, RequestHead as ActixHead};
-use actix_web::http::Version as ActixVersion;
+use actix_web::http::{ConnectionType, Version as ActixVersion};
 use troop_http::grpc::{self, GrpcStatus};
 use troop_http::request_head::{self, RequestHead};
 use troop_http::{Body, Framing, HttpError, Method, Request, Response, Version};
@@ -123,7 +123,7 @@ pub async fn serve(
     let data = ClientData::new(payload);
     let mut original = OriginalRequest::new(&x.request, &parsed, data.is_some());
     // actix-web can't reuse a connection after a request with `Connection: upgrade`.
-    original.keep_alive &= head.keep_alive();
+    original.keep_alive &= head.connection_type() == ConnectionType::KeepAlive;
     if let Some(data) = &data {
         let timeout = limits.body_timeout;
         x.request.body = request::read_body(data, parsed.framing, original.version, timeout).await;

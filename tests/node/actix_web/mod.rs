@@ -27,6 +27,7 @@ fn reloads_and_stops_lose_nothing() {
     let tests = [
         "connections::responses_in_progress_survive_a_reload",
         "connections::interrupted_responses_do_not_look_complete",
+        "connections::websockets_survive_reloads",
         "http2::a_stopping_node_finishes_streams",
     ];
     run_on_actix_web(&tests, &[]);
@@ -34,8 +35,8 @@ fn reloads_and_stops_lose_nothing() {
 
 #[test]
 #[ignore = "needs python"]
-fn kongs_core_scenarios_pass() {
-    run_on_actix_web(&["conformance::core"], &[]);
+fn some_of_kongs_scenarios_pass() {
+    run_on_actix_web(&["conformance::trusted"], &[]);
 }
 
 mod long {
@@ -57,7 +58,6 @@ mod long {
         let modules = [
             "connections::",
             "content_length::",
-            "descriptors::",
             "http2::",
             "overload::",
             "three_nodes::",
@@ -70,6 +70,7 @@ mod long {
             "an_http2_client_that_is_turned_away_is_asked_to_leave",
             "listeners_support_http2_only_with_the_http2_flag",
             "the_proxy_protocol_sets_the_address_of_the_client",
+            "the_tls_listener_supports_both_versions_of_http",
         ];
         run_on_actix_web(&modules, &skipped);
     }

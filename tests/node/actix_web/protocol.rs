@@ -305,3 +305,18 @@ fn cookies_of_an_http2_request_are_joined() {
         assert_eq!(received.header("Transfer-Encoding"), None);
     });
 }
+
+#[test]
+fn idle_connections_make_room_for_new_clients() {
+    let upstream = Upstream::start("hello");
+    for workers in ["builtin", "actix-web"] {
+        let node = Node::start_limited("-n 512", &[("proxy_workers", workers)]);
+        node.admin
+            .add("/services", json!({"name": "s", "url": upstream.url()}));
+        node.admin
+            .add("/services/s/routes", json!({"paths": ["/"]}));
+
+        let _idle: Vec<Connection> = (0..160).map(|_| node.proxy.connect()).collect();
+        assert_eq!(node.proxy.get("/").text(), "hello", "{workers}");
+    }
+}
