@@ -247,7 +247,11 @@ fn an_offer_to_upgrade_to_h2c_is_ignored_and_keeps_the_body() {
         let mut client = node.proxy.connect();
         for _ in 0..2 {
             client.send(request);
-            assert_eq!(client.response().text(), "None hi");
+            let response = client.response();
+            assert_eq!(response.text(), "None hi");
+            if response.header("Connection") == Some("close") {
+                client = node.proxy.connect();
+            }
         }
     });
 }
@@ -300,4 +304,19 @@ fn cookies_of_an_http2_request_are_joined() {
         assert_eq!(received.header_values("Cookie"), ["a=1; b=2"]);
         assert_eq!(received.header("Transfer-Encoding"), None);
     });
+}
+
+#[test]
+fn idle_connections_make_room_for_new_clients() {
+    let upstream = Upstream::start("hello");
+    for workers in ["builtin", "actix-web"] {
+        let node = Node::start_limited("-n 512", &[("proxy_workers", workers)]);
+        node.admin
+            .add("/services", json!({"name": "s", "url": upstream.url()}));
+        node.admin
+            .add("/services/s/routes", json!({"paths": ["/"]}));
+
+        let _idle: Vec<Connection> = (0..160).map(|_| node.proxy.connect()).collect();
+        assert_eq!(node.proxy.get("/").text(), "hello", "{workers}");
+    }
 }
