@@ -60,7 +60,7 @@ pub struct Installation {
     /// The node that users and clients talk to.
     pub node: Node,
     /// Is set if that node is a follower.
-    _member: Option<Node>,
+    member: Option<Node>,
     _upstream: Upstream,
 }
 
@@ -78,14 +78,14 @@ impl Installation {
         );
         let [address] = support::free_ports();
         let address = address.to_string();
-        let member = Self::set_up(Node::start(&[("cluster_listen", &address), SECRET]));
+        let first = Self::set_up(Node::start(&[("cluster_listen", &address), SECRET]));
 
         let follower = Node::start(&[("cluster_follow", &address), SECRET]);
         wait_for("the follower is ready", || follower.proxy.is_ok("/shop"));
         Self {
             node: follower,
-            _member: Some(member.node),
-            _upstream: member._upstream,
+            member: Some(first.node),
+            _upstream: first._upstream,
         }
     }
 
@@ -120,7 +120,7 @@ impl Installation {
 
         let this = Self {
             node,
-            _member: None,
+            member: None,
             _upstream: upstream,
         };
         for Person { name, roles, .. } in PEOPLE {
@@ -288,7 +288,9 @@ fn undo_reverts_the_callers_own_change(gateway: &Installation) {
             .expect(404);
     }
 
-    let local = gateway.node.run(&["undo"]);
+    // A follower passes commands on, so only a member takes them without a token.
+    let member = gateway.member.as_ref().unwrap_or(&gateway.node);
+    let local = member.run(&["undo"]);
     assert!(!local.success && local.stderr.contains("lena"), "{local:?}");
 }
 
