@@ -272,7 +272,10 @@ impl FaultTrial {
             }
         });
         if alone.role.follows() {
-            fleet.until_followed(FOLLOWERS - 1);
+            for node in fleet.proxies().filter(|node| node.name != name) {
+                let what = format!("{} holds the share of {name} back (guarantee 4)", node.name);
+                until(&what, || maintenance::holds_a_share_back(node));
+            }
         } else {
             fleet.until_connected(Some(name));
         }

@@ -109,7 +109,7 @@ impl Machine {
     }
 
     pub fn store(&self) -> PathBuf {
-        let copy_of_database = self.disk().join("postgres/troop.redb");
+        let copy_of_database = self.disk().join("postgres/data/troop.redb");
         if copy_of_database.exists() {
             return copy_of_database;
         }

@@ -16,6 +16,7 @@ use super::report::{step, until, violation};
 use super::script::add_route;
 use crate::guarantees::topology::Topology;
 
+const STRICT_LIMIT: u64 = 1_000_000_000;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 /// A limit that isn't fault tolerant fails a request that it can't decide in 500 ms. That also
 /// happens without any restart if the machine is busy.
@@ -37,9 +38,17 @@ const PREPARATIONS: [Preparation; 3] = [
 
 /// Adds `/strict`, whose limit is never reached, but fails each request that it can't count.
 pub fn add_strict_route(balancer: &Balancer) {
-    let config = json!({"year": 1_000_000_000, "policy": "cluster", "fault_tolerant": false});
+    let config = json!({"year": STRICT_LIMIT, "policy": "cluster", "fault_tolerant": false});
     let plugin = json!({"name": "rate-limiting", "config": config});
     add_route(balancer, "strict", plugin);
+}
+
+/// Whether a part of the limit of `/strict` is kept for a node that is cut off.
+pub fn holds_a_share_back(node: &Machine) -> bool {
+    let response = node.endpoints.proxy.get("/strict");
+    let remaining = response.header("RateLimit-Remaining");
+    let remaining = remaining.and_then(|number| number.parse::<u64>().ok());
+    remaining.is_some_and(|remaining| remaining < STRICT_LIMIT / 100 * 99)
 }
 
 /// Sends requests to each of these proxies in turn, until the sender of `end` is dropped.
