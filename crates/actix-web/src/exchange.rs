@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use actix_web::HttpResponse;
 use actix_web::dev::{Payload, RequestHead as ActixHead};
-use actix_web::http::Version as ActixVersion;
+use actix_web::http::{ConnectionType, Version as ActixVersion};
 use troop_http::grpc::{self, GrpcStatus};
 use troop_http::request_head::{self, RequestHead};
 use troop_http::{Body, Framing, HttpError, Method, Request, Response, Version};
@@ -51,12 +51,13 @@ impl ActiveExchange {
 impl Drop for ActiveExchange {
     fn drop(&mut self) {
         let worker = &self.connection.worker;
+        let was_turned_away = self.exchange.as_deref().is_some_and(is_turned_away);
         if let Some(mut x) = self.exchange.take() {
             x.size.request += self.data.as_ref().map_or(0, |data| data.received.get());
             x.size.response += x.size.response_body;
             worker.engine().finish(x, self.end);
         }
-        self.connection.end_request();
+        self.connection.end_request(was_turned_away);
 
         // Dropping an unread stream resets it, and some clients (curl 7.88) then drop the response.
         if self.is_http2
@@ -120,7 +121,9 @@ pub async fn serve(
     };
 
     let data = ClientData::new(payload);
-    let original = OriginalRequest::new(&x.request, &parsed, data.is_some());
+    let mut original = OriginalRequest::new(&x.request, &parsed, data.is_some());
+    // actix-web can't reuse a connection after a request with `Connection: upgrade`.
+    original.keep_alive &= head.connection_type() == ConnectionType::KeepAlive;
     if let Some(data) = &data {
         let timeout = limits.body_timeout;
         x.request.body = request::read_body(data, parsed.framing, original.version, timeout).await;
@@ -185,6 +188,11 @@ fn start_response(mut active: ActiveExchange, original: &OriginalRequest) -> Htt
 
     let sends_body = !original.is_head && !matches!(x.response.status, 100..=199 | 204 | 304);
     engine.prepare_for_client(x, sends_body);
+    if is_http2 && x.response.status == 204 {
+        // With HTTP/2, nginx removes the headers that describe a missing body.
+        x.response.headers.remove("content-type");
+        x.response.headers.remove("last-modified");
+    }
 
     let keep_alive = original.keep_alive
         && !original.is_upgrade
