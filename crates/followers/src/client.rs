@@ -32,6 +32,8 @@ use crate::wire::split_head;
 /// keys that were revoked since. This begins when no address is left to try, and the follower
 /// doesn't wait once all have failed.
 const COPY_DELAY: Duration = Duration::from_secs(3);
+/// How much longer it waits if a member has accepted it, and is sending what it has missed.
+const CATCH_UP_DELAY: Duration = Duration::from_secs(10);
 /// The pauses between two rounds through all addresses.
 const REDIAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(4));
 /// After a connection that has lasted this long, the pauses begin at the shortest again.
@@ -85,9 +87,11 @@ impl FollowerClient {
         move_on_request(&link);
 
         let (open_copy, all_tried) = (mirror.copy_opener(), search.all_tried());
+        let mut connections = link.connections();
         let open_copy_later = async move {
             all_tried.await;
             sleep(COPY_DELAY).await;
+            let _ = timeout(CATCH_UP_DELAY, connections.wait_for(Option::is_none)).await;
             open_copy();
         };
 

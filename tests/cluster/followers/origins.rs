@@ -1,6 +1,6 @@
 //! Members that have another configuration than their followers, and those that only seem to.
 
-use support::{Folder, Upstream, wait_for};
+use support::{Upstream, wait_for};
 
 use super::{
     KEY, READ_ONLY, WITH_KEY, WRITABLE, cluster, follower, member, member_at, publish_with_key,
@@ -73,27 +73,6 @@ fn each_restore_of_a_member_needs_an_operator_to_bring_a_key_back() {
             proxies(&follower, WITH_KEY)
         });
     }
-}
-
-#[test]
-fn a_follower_needs_no_operator_if_its_member_has_a_declarative_file() {
-    let (folder, upstream) = (Folder::create(), Upstream::start("from upstream"));
-    let [address] = support::free_ports();
-    let deploy = |path: &str| {
-        let service = serde_json::json!({"url": upstream.url(), "routes": [{"paths": [path]}]});
-        let document = serde_json::json!({"_format_version": "3.0", "services": [service]});
-        let file = folder.write("kong.json", document.to_string());
-        member_at(
-            address,
-            &[("database", "off"), ("declarative_config", &file)],
-        )
-    };
-
-    let first = deploy("/before");
-    let follower = follower(&[address], &[READ_ONLY]);
-    drop(first);
-    let _second = deploy("/after");
-    wait_for_status(&follower, "/after", 200);
 }
 
 #[test]

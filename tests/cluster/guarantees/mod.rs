@@ -3,14 +3,12 @@
 //! the other topologies are long trials.
 
 mod configuration;
-pub mod topology;
-
-use topology::Topology;
-
 mod maintenance;
+pub mod topology;
 
 use configuration::*;
 use maintenance::*;
+use topology::Topology;
 
 /// Declares a test for each of these guarantees in one topology.
 macro_rules! check {

@@ -165,9 +165,8 @@ impl ConfigurationSource for MemberSource {
             .await
     }
 
-    /// Without a database, an operator gives the node its whole configuration, which confirms it.
     fn may_replace(&self, copy: Uuid) -> bool {
-        self.origins.is_released(copy) || self.running.dbless && self.catalog().is_configured()
+        self.origins.is_released(copy)
     }
 
     fn is_draining(&self) -> bool {
