@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use support::{JSON, Node, Response, wait_for};
+use support::{JSON, Node, Response, oauth2, wait_for};
 
 use super::topology::{Gateway, KEY, Topology, WITH_KEY, follower_id, listed, member_of};
 use crate::{proxies, publish, ready, status, write};
@@ -52,26 +52,62 @@ pub fn a_session_works_on_the_next_node(topology: Topology) {
     }
     gateway.wait_for_all("/app", 403);
 
-    // A login only waits half a second, which can be too short on a busy machine.
+    // A node only waits for a second, which can be too short on a busy machine.
     let (nodes, mut logins) = (gateway.proxies(), 0);
-    wait_for("twenty logins were confirmed in time", || {
+    wait_for("ten sessions have arrived in time", || {
         let started = Instant::now();
         let login = nodes[logins % nodes.len()]
             .proxy
             .get("/app?apikey=annas-key");
-        if started.elapsed() >= Duration::from_millis(500) {
-            return false;
-        }
-
         let cookie = login
             .header("Set-Cookie")
             .and_then(|it| it.split(';').next());
         let cookie = [("Cookie", cookie.expect("a cookie"))];
-        for node in nodes.iter().rev() {
-            assert_eq!(node.proxy.send("GET", "/app", &cookie, "").status, 200);
+
+        let next = nodes[(logins + 1) % nodes.len()];
+        let status = next.proxy.send("GET", "/app", &cookie, "").status;
+        assert!(status == 200 || started.elapsed() >= Duration::from_secs(1));
+        logins += usize::from(status == 200);
+        logins == 10
+    });
+}
+
+pub fn a_token_works_on_the_next_node(topology: Topology) {
+    let mut gateway = Gateway::start(topology);
+    let first = gateway.members.remove(0);
+    let first = first.restart_with(&[("trusted_ips", "127.0.0.1".to_owned())]);
+    gateway.members.insert(0, first);
+    gateway.wait_for_all(WITH_KEY, 200);
+
+    let member = &gateway.members[0];
+    let service = json!({"name": "s", "url": gateway.upstream.url()});
+    member.admin.add("/services", service);
+    member
+        .admin
+        .add("/services/s/routes", json!({"paths": ["/"]}));
+    oauth2::add_oauth2(member);
+    gateway.wait_for_all("/", 401);
+    wait_for("the member knows the followers", || {
+        let current = status(member)["followers"]["current"].as_u64();
+        current.unwrap_or(0) == gateway.followers.len() as u64
+    });
+
+    // The response only waits for half a second, which can be too short on a busy machine.
+    let mut tokens = 0;
+    wait_for("ten tokens were confirmed in time", || {
+        let started = Instant::now();
+        let form = "grant_type=client_credentials&client_id=app&client_secret=secret";
+        let token = oauth2::post(&member.proxy, "/oauth2/token", form).expect(200);
+        let is_confirmed = started.elapsed() < Duration::from_millis(500);
+
+        for node in gateway.proxies().into_iter().rev() {
+            assert!(!is_confirmed || oauth2::status(&node.proxy, &token) == 200);
+            wait_for("the token arrives", || {
+                oauth2::status(&node.proxy, &token) == 200
+            });
         }
-        logins += 1;
-        logins == 20
+        tokens += usize::from(is_confirmed);
+        tokens == 10
     });
 }
 

@@ -68,7 +68,12 @@ mod members_with_followers {
     check_all_nodes!(MembersWithFollowers, []);
     check_followers!(MembersWithFollowers, []);
     check_moves!(MembersWithFollowers, []);
-    check!(MembersWithFollowers, [], a_session_works_on_the_next_node);
+    check!(
+        MembersWithFollowers,
+        [],
+        a_session_works_on_the_next_node,
+        a_token_works_on_the_next_node
+    );
 }
 
 mod long {
@@ -80,6 +85,7 @@ mod long {
             Members,
             [ignore = "takes minutes"],
             a_session_works_on_the_next_node,
+            a_token_works_on_the_next_node,
             a_change_that_other_nodes_cannot_run_is_rejected_by_name
         );
     }
@@ -99,7 +105,8 @@ mod long {
         check!(
             Postgres,
             [ignore = "takes minutes, needs postgres"],
-            a_session_works_on_the_next_node
+            a_session_works_on_the_next_node,
+            a_token_works_on_the_next_node
         );
     }
 
@@ -119,6 +126,7 @@ mod long {
         check!(
             PostgresWithFollowers,
             [ignore = "takes minutes, needs postgres"],
+            a_session_works_on_the_next_node,
             followers_keep_a_revocation_that_a_restore_has_lost
         );
     }

@@ -49,9 +49,9 @@
 //! With `storage = cookie`, the cookie contains the whole session. Nodes with `database = off`,
 //! data planes and other read-only followers only support this.
 //!
-//! With `storage = kong`, sessions are stored with the configuration. Other nodes learn of a login
-//! or logout a little later, usually within 100 ms. Sessions are saved in the background, so a
-//! crash can lose those that have just begun.
+//! With `storage = kong`, sessions are stored with the configuration. They are saved in the
+//! background, so a crash can lose those that have just begun. A node that hasn't received a
+//! session yet waits for it, until a second after the login.
 //!
 //! A credential can start 1,000 stored sessions on each node within the lifetime of a session, or
 //! within a day if that is unlimited. After that, the credential still works, but gets no cookie.
@@ -92,6 +92,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use schema::types::Set;
 use schema::{EntitySchema, EntityType, Violations};
 use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
 use troop_http::Headers;
 use troop_http::query::{self, QueryValue};
 use troop_kit::auth::{self, AuthenticatedClient};
@@ -123,6 +124,9 @@ const NOT_READ_ONLY: &str = "session with storage = kong can't run on data plane
 const DAY: f64 = 86_400.0;
 /// Minimum time between two writes of a session that its timeouts don't require, in seconds.
 const MIN_INTERVAL: f64 = 1.0;
+/// How long a stored session may take to reach this node after its login, in seconds.
+const ARRIVAL_TIMEOUT: f64 = 1.0;
+const ARRIVAL_CHECKS: Duration = Duration::from_millis(5);
 
 /// For plugins without a secret. Different on each node.
 static NODE_SECRET: LazyLock<String> = LazyLock::new(|| Uuid::new_v4().to_string());
@@ -269,7 +273,14 @@ impl Plugin for Session {
             // only the gateway may set it
             CredentialLocation::Header(session_header(name)).clear(x, false);
         }
-        let session = self.open(x);
+        let mut session = self.open(x);
+        if session.is_none()
+            && let Some((id, limit)) = self.expected_session(x)
+        {
+            Box::pin(self.wait_for_session(&id, limit)).await;
+            session = self.open(x);
+        }
+
         if session.is_none() && !self.has_stored_session(x) {
             return Ok(());
         }
@@ -418,13 +429,38 @@ impl Session {
         self.storage.is_some() && self.ids(x).iter().any(|id| self.stored(id).is_some())
     }
 
+    /// The ID of a stored session that may still be on its way from another node, because the
+    /// client has only just logged in, and how long to wait for it.
+    fn expected_session(&self, x: &Exchange) -> Option<(String, Duration)> {
+        self.storage.as_ref()?;
+        let now = x.timing.unix_time().as_secs_f64();
+
+        let cookies = self.cookies.iter();
+        let mut tickets = cookies.flat_map(|cookie| self.tickets(x, cookie));
+        tickets.find_map(|ticket| {
+            let left = ARRIVAL_TIMEOUT - (now - ticket.times.created).max(0.0);
+            let is_expected = left > 0.0 && !self.ended.contains(&ticket.id);
+            is_expected.then(|| (ticket.id, seconds(left)))
+        })
+    }
+
+    async fn wait_for_session(&self, id: &str, limit: Duration) {
+        let arrival = async {
+            while self.stored(id).is_none() {
+                sleep(ARRIVAL_CHECKS).await;
+            }
+        };
+        let has_arrived = timeout(limit, arrival).await.is_ok();
+        tracing::debug!(has_arrived, "waited for a session that has just begun");
+    }
+
     /// Ends all sessions that the request has tickets for.
     async fn end(&self, x: &mut Exchange) -> PhaseResult {
         for id in self.ids(x) {
-            match &self.storage {
-                Some(storage) => storage.delete(&self.services, &id).await?,
-                None => self.ended.add(&id),
+            if let Some(storage) = &self.storage {
+                storage.delete(&self.services, &id).await?;
             }
+            self.ended.add(&id);
         }
         self.state.set(x, SessionState::Ended);
         Ok(())
