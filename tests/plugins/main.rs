@@ -42,6 +42,7 @@ mod outages;
 mod properties;
 mod proxy_cache;
 mod proxy_cache_misses;
+mod quota_resets;
 mod redis;
 mod statsd;
 mod threats;

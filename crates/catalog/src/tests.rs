@@ -204,3 +204,26 @@ fn pages_of_many_rows_are_full_with_every_kind_of_filter() {
         assert_eq!(found.next, Some(Uuid::from_u128(next)), "{page:?}");
     }
 }
+
+#[test]
+fn an_expired_key_is_known_after_its_deletion_until_it_is_used_again() {
+    use troop_plugin::ConfigView;
+
+    const KEYS: &str = "keyauth_credentials";
+    let key = |id: u128| row(KEYS, id, json!({"key": "k", "consumer": of(9)}));
+    let expired = Arc::into_inner(key(1))
+        .expect("a new row")
+        .expiring(Some(5));
+    let deleted = |catalog: &Catalog, id: u128| {
+        let entity = entities::entity(KEYS).expect("an entity");
+        catalog.edited(&[Edit::Remove(entity, Uuid::from_u128(id))])
+    };
+
+    let swept = deleted(&Catalog::of([Arc::new(expired)]), 1);
+    let found = swept.find_expired_key(KEYS, "k");
+    assert_eq!(found, Some((Uuid::from_u128(9), 5)));
+    assert_eq!(swept.find_expired_key(KEYS, "other"), None);
+
+    let revoked = deleted(&swept.edited(&[Edit::Put(key(2))]), 2);
+    assert_eq!(revoked.find_expired_key(KEYS, "k"), None);
+}

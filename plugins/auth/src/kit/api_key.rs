@@ -32,8 +32,11 @@ pub trait ApiKeyCredential: Sized {
     /// The credential with this key.
     fn find(x: &Exchange, key: &str) -> Option<Arc<Self>>;
 
-    /// See [`ConfigView::find_expired_key`](troop_plugin::ConfigView::find_expired_key).
-    fn find_expired(x: &Exchange, key: &str) -> Option<(Uuid, u64)>;
+    /// The consumer of a key that has expired, and when that was, in milliseconds since the Unix
+    /// epoch. This only explains a rejection.
+    fn find_expired(_x: &Exchange, _key: &str) -> Option<(Uuid, u64)> {
+        None
+    }
 
     /// IDs of the credential and of its consumer.
     fn ids(&self) -> (Uuid, Uuid);

@@ -1,0 +1,85 @@
+//! A reset of a consumer's quotas applies to each kind of limit, and to no other consumer.
+
+use serde_json::{Value, json};
+use support::{Node, Response, Upstream};
+
+const YEAR: u64 = 31_536_000;
+
+type NamedConfig = (&'static str, Value);
+
+/// The plugins of each kind of limit, and the body of a request that it counts.
+fn limits(upstream: &Upstream) -> [(Vec<NamedConfig>, Value); 4] {
+    let graphql = json!({"limit": [3], "window_size": [YEAR], "sync_rate": -1});
+    let responses = json!({"limits": {"sms": {"year": 1}}, "block_on_first_violation": true});
+
+    let options = json!({"upstream_url": upstream.url(), "max_tokens": 1});
+    let model = json!({"provider": "openai", "name": "m", "options": options});
+    let proxy = json!({"route_type": "llm/v1/chat", "model": model});
+    let budget = json!({"policies": [{"match": [{"type": "consumer", "partition_by": true}],
+        "limits": [{"limit": 1000, "window_size": YEAR}]}]});
+
+    let tool = json!({"tool": "search", "limit": 1, "window_size": 86_400,
+        "identifier": "consumer"});
+    let mcp = json!({"mode": "passthrough-listener", "limits": [tool]});
+    [
+        (
+            vec![("graphql-rate-limiting-advanced", graphql)],
+            json!({"query": "{ a }"}),
+        ),
+        (vec![("response-ratelimiting", responses)], json!({})),
+        (
+            vec![("ai-proxy", proxy), ("ai-rate-limiting-advanced", budget)],
+            json!({"messages": [{"role": "user", "content": "hi"}]}),
+        ),
+        (
+            vec![("ai-mcp-proxy", mcp)],
+            json!({"jsonrpc": "2.0", "id": 1, "method": "tools/call",
+                "params": {"name": "search"}}),
+        ),
+    ]
+}
+
+#[test]
+fn a_reset_lets_only_its_consumer_through_again() {
+    let upstream = Upstream::respond(|_| {
+        let usage = json!({"prompt_tokens": 500, "completion_tokens": 500, "total_tokens": 1000});
+        let body = json!({"jsonrpc": "2.0", "id": 1, "result": {"content": []},
+            "choices": [{"message": {"content": "hello"}}], "usage": usage});
+        Response::ok(body.to_string())
+            .with("Content-Type", "application/json")
+            .with("X-Kong-Limit", "sms=1")
+    });
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("key-auth", json!({}));
+    for name in ["anna", "bob"] {
+        node.admin.add("/consumers", json!({"username": name}));
+        let path = format!("/consumers/{name}/key-auth");
+        node.admin.add(&path, json!({"key": name}));
+    }
+
+    for (plugins, body) in limits(&upstream) {
+        let kind = plugins[0].0;
+        let added = plugins.into_iter();
+        let added: Vec<Value> = added
+            .map(|(name, config)| node.add_plugin(name, config))
+            .collect();
+        let gets_through = |name: &str| {
+            let before = upstream.requests().len();
+            node.proxy.post(&format!("/?apikey={name}"), body.clone());
+            upstream.requests().len() > before
+        };
+        for name in ["anna", "bob"] {
+            assert!(gets_through(name), "{kind} {name}");
+            assert!((0..10).any(|_| !gets_through(name)), "{kind} {name}");
+        }
+
+        node.admin.delete("/consumers/anna/quotas").expect(204);
+        assert!(gets_through("anna"), "{kind}");
+        assert!(!gets_through("bob"), "{kind}");
+
+        for plugin in added {
+            let id = plugin["id"].as_str().expect("an ID");
+            node.admin.delete(&format!("/plugins/{id}")).expect(204);
+        }
+    }
+}
