@@ -246,11 +246,11 @@ impl Connection {
         }
     }
 
-    /// Makes closing the connection reset it, which tells the client that a response without a
-    /// length is incomplete.
-    pub fn reset_on_close(&self) {
+    /// Sets whether closing the connection resets it, which tells the client that a response
+    /// without a length is incomplete.
+    pub fn reset_on_close(&self, resets: bool) {
         if let Some(socket) = &*self.socket.borrow() {
-            let _ = SockRef::from(socket).set_linger(Some(Duration::ZERO));
+            let _ = SockRef::from(socket).set_linger(resets.then_some(Duration::ZERO));
         }
     }
 

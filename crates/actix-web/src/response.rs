@@ -154,6 +154,10 @@ impl ResponseBody {
             Framing::Chunked | Framing::UntilClose => (body, BodySize::Stream),
         };
 
+        if head.framing == Framing::UntilClose {
+            exchange.connection.reset_on_close(true);
+        }
+
         let mut this = Self::with_body(exchange, body, size, head.framing);
         this.left = head.length();
         if this.unsent.is_empty() && (this.source.is_none() || size == BodySize::Sized(0)) {
@@ -332,14 +336,10 @@ impl Drop for ResponseBody {
         if !self.was_delivered_early {
             connection.complete_response();
         }
-        if self.framing != Framing::UntilClose {
-            return;
-        }
-        if self.exchange.end == ExchangeEnd::Complete {
+        if self.framing == Framing::UntilClose && self.exchange.end == ExchangeEnd::Complete {
+            connection.reset_on_close(false);
             // Otherwise, actix-web would wait for the client, which is waiting for the end.
             connection.shut_down(Shutdown::Read);
-        } else {
-            connection.reset_on_close();
         }
     }
 }
