@@ -101,6 +101,7 @@ pub async fn check(
 fn has_other_nodes(context: &AdminContext) -> bool {
     let (overview, followers) = (context.peers.overview(), context.running.followers());
     overview.is_some_and(|overview| overview.status.members.len() > 1)
+        || context.peers.has_unknown_nodes()
         || followers.is_some_and(|followers| followers.connected_count() > 0)
 }
 
