@@ -2,7 +2,7 @@
 //!
 //! Requests only use the counts in memory, and never wait. The nodes exchange their counts in the
 //! background, so a limit can be exceeded by what others let through in the meantime. Without the
-//! database, each node counts for itself.
+//! database, each node only allows its share of what a client has left.
 
 use std::collections::HashMap;
 use std::future::ready;
@@ -16,7 +16,7 @@ use troop_base::census::FollowerCensus;
 use troop_base::eviction::{self, EvictionCandidate};
 use troop_runtime::services::counters::{CounterKey, KeyHasher, Moment};
 use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome};
-use troop_store::postgres::{OpenCount, PostgresStore, SharedWindow};
+use troop_store::postgres::{CountingPeers, OpenCount, PostgresStore, SharedWindow};
 
 /// Number of shards: enough to avoid contention.
 const SHARDS: usize = 64;
@@ -34,7 +34,7 @@ pub type SavedCount = (u128, (u64, i64));
 struct OpenWindow {
     limit: u64,
     counts: Arc<SharedWindow>,
-    /// The share of the followers that are cut off.
+    /// The share of the followers and other nodes that are cut off.
     held_back: i64,
 }
 
@@ -77,6 +77,7 @@ pub struct DatabaseLimits {
     by_name: Box<[Mutex<NameShard>]>,
     has_followers: AtomicBool,
     census: RwLock<FollowerCensus>,
+    peers: RwLock<CountingPeers>,
     /// What a single node had saved before its start. `None` with PostgreSQL.
     restored: Option<RwLock<HashMap<u128, (u64, i64)>>>,
     /// Empty without PostgreSQL.
@@ -94,6 +95,7 @@ impl Default for DatabaseLimits {
             by_name: (0..SHARDS).map(|_| Mutex::default()).collect(),
             has_followers: AtomicBool::new(false),
             census: RwLock::default(),
+            peers: RwLock::default(),
             restored: None,
             inherited: RwLock::default(),
             has_added: AtomicBool::new(false),
@@ -107,8 +109,11 @@ impl DatabaseLimits {
     /// Starts exchanging counts with the other nodes.
     pub fn start(store: &PostgresStore) -> Arc<Self> {
         let limits = Arc::new(Self::default());
-        let shared = Arc::clone(&limits);
-        store.share_counters(move || shared.take_used(SystemTime::now().into()));
+        let (counting, dividing) = (Arc::clone(&limits), Arc::clone(&limits));
+        store.share_counters_with_peers(
+            move || counting.take_used(SystemTime::now().into()),
+            move |peers| dividing.set_peers(peers),
+        );
         limits
     }
 
@@ -232,12 +237,36 @@ impl DatabaseLimits {
         }
     }
 
-    /// How much of a window's rest the followers that are cut off may allow by themselves.
+    fn set_peers(&self, peers: CountingPeers) {
+        if std::mem::replace(&mut *self.peers.write(), peers).cut_off != peers.cut_off {
+            tracing::debug!(?peers, "holding back the shares of cut-off nodes");
+            self.hold_shares_back();
+        }
+    }
+
+    /// Divides the rest of each window anew.
+    fn hold_shares_back(&self) {
+        for shard in &self.shards {
+            for window in shard.write().values_mut() {
+                window.held_back = self.share_of_cut_off(window.limit, &window.counts);
+                let name = window.counts.name;
+                if let Some((_, held_back)) = self.names(name).lock().get_mut(&name) {
+                    *held_back = window.held_back;
+                }
+            }
+        }
+    }
+
+    /// How much of a window's rest the nodes that are cut off may allow by themselves.
     fn share_of_cut_off(&self, limit: u64, counts: &SharedWindow) -> i64 {
         let rest = room(limit, counts).saturating_sub(counts.own.load(Ordering::Relaxed));
         let census = self.census.read();
         let nodes = census.proxying_nodes.max(census.cut_off + 1);
-        rest.max(0) / nodes as i64 * census.cut_off as i64
+        let of_followers = rest.max(0) / nodes as i64 * census.cut_off as i64;
+
+        let peers = *self.peers.read();
+        let of_one_peer = (rest.max(0) - of_followers) / (peers.all as i64 + 1);
+        of_followers + of_one_peer * peers.cut_off as i64
     }
 
     /// The counts with which a window begins on this node.
@@ -407,15 +436,7 @@ impl Quota for DatabaseLimits {
         }
 
         tracing::debug!(cut_off, "holding back the shares of cut-off followers");
-        for shard in &self.shards {
-            for window in shard.write().values_mut() {
-                window.held_back = self.share_of_cut_off(window.limit, &window.counts);
-                let name = window.counts.name;
-                if let Some((_, held_back)) = self.names(name).lock().get_mut(&name) {
-                    *held_back = window.held_back;
-                }
-            }
-        }
+        self.hold_shares_back();
     }
 
     fn is_shared(&self) -> bool {
@@ -454,6 +475,17 @@ mod tests {
                 Duration::ZERO,
             )),
             known => known,
+        }
+    }
+
+    #[test]
+    fn the_rest_is_divided_while_other_nodes_are_cut_off() {
+        let limits = DatabaseLimits::default();
+        assert_eq!(spend(&limits, 31), QuotaOutcome::Left(30));
+
+        for (cut_off, left) in [(2, 10), (1, 20), (0, 30)] {
+            limits.set_peers(CountingPeers { all: 2, cut_off });
+            assert_eq!(limits.left(key("a")), Some(left));
         }
     }
 

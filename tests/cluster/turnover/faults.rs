@@ -271,13 +271,14 @@ impl FaultTrial {
                 alone.metric("kong_datastore_reachable") == 0.0
             }
         });
-        if alone.role.follows() {
-            for node in fleet.proxies().filter(|node| node.name != name) {
-                let what = format!("{} holds the share of {name} back (guarantee 4)", node.name);
+        if fleet.is_cluster() && !alone.role.follows() {
+            fleet.until_connected(Some(name));
+        } else {
+            let counts_itself = |node: &&Machine| node.name != name || !node.role.follows();
+            for node in fleet.proxies().filter(counts_itself) {
+                let what = format!("{} holds a share back (guarantee 4)", node.name);
                 until(&what, || maintenance::holds_a_share_back(node));
             }
-        } else {
-            fleet.until_connected(Some(name));
         }
 
         self.check_invariants(Some(name));

@@ -17,6 +17,8 @@ use super::{PostgresError, log};
 
 /// How often nodes exchange their counts.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// How often a node that has counted requests looks for the others.
+const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of windows per query.
@@ -38,6 +40,14 @@ pub struct OpenCount {
     /// The window's end, in milliseconds since the Unix epoch.
     pub end: u64,
     pub count: i64,
+}
+
+/// The other nodes that count requests in the same database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CountingPeers {
+    pub all: usize,
+    /// Those that may be allowing requests without exchanging their counts with this node.
+    pub cut_off: usize,
 }
 
 /// A window of a limit, with the requests that were counted in it.
@@ -67,10 +77,16 @@ impl SharedWindow {
 }
 
 /// Exchanges counts for as long as the node runs. `take_used` returns the windows that were used
-/// since the last time.
-pub async fn run(server: PostgresServer, take_used: impl Fn() -> Vec<Arc<SharedWindow>>) {
+/// since the last time, and `set_peers` is told about the other nodes.
+pub async fn run(
+    server: PostgresServer,
+    take_used: impl Fn() -> Vec<Arc<SharedWindow>>,
+    set_peers: impl Fn(CountingPeers),
+) {
     // an earlier process on this machine counts as another node
-    let node = Uuid::new_v4().to_string();
+    let id = Uuid::new_v4();
+    let node = id.to_string();
+    let (mut peers, mut next_roll_call) = (CountingPeers::default(), None::<Instant>);
     let (mut connection, mut cleaned, mut failures) = (None, Instant::now(), 0);
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -85,6 +101,19 @@ pub async fn run(server: PostgresServer, take_used: impl Fn() -> Vec<Arc<SharedW
                 break;
             }
         }
+
+        if !windows.is_empty() {
+            next_roll_call.get_or_insert_with(Instant::now);
+        }
+        let is_due = next_roll_call.is_some_and(|due| failures > 0 || due <= Instant::now());
+        if exchanged.is_ok() && is_due {
+            next_roll_call = Some(Instant::now() + ROLL_CALL_INTERVAL);
+            exchanged = call_roll(&server, &mut connection, id).await.map(|found| {
+                peers = found;
+                set_peers(peers);
+            });
+        }
+
         if exchanged.is_ok() && connection.is_some() && cleaned.elapsed() >= CLEAN_INTERVAL {
             cleaned = Instant::now();
             exchanged = clean(&server, &mut connection).await;
@@ -98,11 +127,44 @@ pub async fn run(server: PostgresServer, take_used: impl Fn() -> Vec<Arc<SharedW
                 if failures == 2 {
                     tracing::warn!(%error, "each node counts its requests for itself: cannot \
                         exchange rate limits");
+                    peers.cut_off = peers.all;
+                    set_peers(peers);
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
+}
+
+/// Marks this node's session with an advisory lock, and counts the marked sessions of other nodes.
+///
+/// The session of a node that stops or crashes ends at once. That of a node which is cut off stays,
+/// but runs no more queries. After 15 minutes, such a node is assumed to be gone, like a follower.
+async fn call_roll(
+    server: &PostgresServer,
+    connection: &mut Option<PgConnection>,
+    node: Uuid,
+) -> Result<CountingPeers, PostgresError> {
+    // The table's OID tells the gateways of different schemas apart. The silence of another user's
+    // session is null, unless this one has the role `pg_read_all_stats`.
+    let query = sqlx::query_as::<_, (bool, i64, i64)>(
+        "SELECT pg_try_advisory_lock_shared('troop_counters'::regclass::oid::int4, $1), \
+             count(*), count(*) FILTER (WHERE silence > interval '10 seconds') \
+         FROM (SELECT now() - max(query_start) AS silence \
+             FROM pg_locks JOIN pg_stat_activity USING (pid) \
+             WHERE locktype = 'advisory' AND objsubid = 2 AND datname = current_database() \
+                 AND classid = 'troop_counters'::regclass::oid AND objid::int4 <> $1 \
+             GROUP BY objid) AS peers \
+         WHERE silence IS NULL OR silence < interval '15 minutes'",
+    );
+    let query = query.bind(node.as_fields().0.cast_signed());
+    let connection = connected(connection, server).await?;
+    let (_, all, cut_off) = server.within(query.fetch_one(connection)).await?;
+
+    Ok(CountingPeers {
+        all: usize::try_from(all).unwrap_or(0),
+        cut_off: usize::try_from(cut_off).unwrap_or(0),
+    })
 }
 
 /// Makes the counts survive a crash of PostgreSQL, and reach its standbys. The table is created

@@ -44,7 +44,7 @@ use super::embedded::position::Position;
 use super::{EmbeddedStore, HistoryLimits, Store, StoreError, StoredRows};
 pub use announcements::MAX_ANNOUNCEMENT;
 pub use commands::CommandTable;
-pub use counters::{OpenCount, SharedWindow};
+pub use counters::{CountingPeers, OpenCount, SharedWindow};
 pub use error::PostgresError;
 pub use health::PostgresHealth;
 pub use kong::KongDatabase;
@@ -249,9 +249,18 @@ impl PostgresStore {
         &self,
         take_used: impl Fn() -> Vec<Arc<SharedWindow>> + Send + Sync + 'static,
     ) {
+        self.share_counters_with_peers(take_used, |_| ());
+    }
+
+    /// The same, and regularly tells `set_peers` about the other nodes that count.
+    pub fn share_counters_with_peers(
+        &self,
+        take_used: impl Fn() -> Vec<Arc<SharedWindow>> + Send + Sync + 'static,
+        set_peers: impl Fn(CountingPeers) + Send + Sync + 'static,
+    ) {
         if let Some(runtime) = &self.runtime {
             runtime.spawn(counters::make_durable(self.server.clone()));
-            runtime.spawn(counters::run(self.server.clone(), take_used));
+            runtime.spawn(counters::run(self.server.clone(), take_used, set_peers));
         }
     }
 
