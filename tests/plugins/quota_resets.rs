@@ -20,7 +20,7 @@ fn limits(upstream: &Upstream) -> [(Vec<NamedConfig>, Value); 4] {
 
     let tool = json!({"tool": "search", "limit": 1, "window_size": 86_400,
         "identifier": "consumer"});
-    let mcp = json!({"mode": "passthrough-listener", "limits": [tool]});
+    let mcp = json!({"mode": "passthrough-listener", "rate_limiting": {"limits": [tool]}});
     [
         (
             vec![("graphql-rate-limiting-advanced", graphql)],
