@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 use troop_base::census::FollowerCensus;
 use troop_followers::limits::QuotaNews;
 use troop_followers::limits::messages::UsedQuota;
-use troop_settings::value::Role;
 
-use super::{KnownFollower, exchange};
+use super::{KnownFollower, exchange, is_proxy};
 use crate::all_nodes::NodeQuery;
 use crate::context::AdminContext;
 
@@ -42,11 +41,6 @@ impl NodeQuery for QuotaAnnouncement {
 #[derive(Default)]
 struct ServingFollowers(AtomicUsize);
 
-fn is_without_proxy(context: &AdminContext) -> bool {
-    let settings = context.node.configuration.load();
-    settings["role"] == Role::ControlPlane.as_str() || settings["proxy_listen"][0] == "off"
-}
-
 /// The number of nodes among which followers divide a limit during an outage. The other members are
 /// assumed to have the same role as this one.
 pub(super) fn proxying_nodes(context: &AdminContext) -> usize {
@@ -55,7 +49,7 @@ pub(super) fn proxying_nodes(context: &AdminContext) -> usize {
     let own = context.running.followers().map(|own| own.connected_count());
     let followers = own.unwrap_or(0).max(of_all.0.load(Ordering::Relaxed));
 
-    if is_without_proxy(context) {
+    if !is_proxy(context) {
         return followers;
     }
     let overview = context.peers.overview();
@@ -74,7 +68,7 @@ pub(super) fn take_census(context: &AdminContext, serving: &[&KnownFollower]) {
     let connected = serving.iter().filter(|it| it.state.is_connected());
     quota.set_followers(serving.len());
     quota.set_census(FollowerCensus {
-        is_without_proxy: is_without_proxy(context),
+        is_without_proxy: !is_proxy(context),
         proxying_nodes: proxying_nodes(context),
         cut_off: serving.iter().filter(|it| it.has_gone_silent).count(),
         members_with_followers: connected.map(|it| it.member.as_u128()).collect(),
