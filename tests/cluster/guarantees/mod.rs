@@ -3,14 +3,12 @@
 //! the other topologies are long trials.
 
 mod configuration;
-pub mod topology;
-
-use topology::Topology;
-
 mod maintenance;
+pub mod topology;
 
 use configuration::*;
 use maintenance::*;
+use topology::Topology;
 
 /// Declares a test for each of these guarantees in one topology.
 macro_rules! check {
@@ -70,7 +68,12 @@ mod members_with_followers {
     check_all_nodes!(MembersWithFollowers, []);
     check_followers!(MembersWithFollowers, []);
     check_moves!(MembersWithFollowers, []);
-    check!(MembersWithFollowers, [], a_session_works_on_the_next_node);
+    check!(
+        MembersWithFollowers,
+        [],
+        a_session_works_on_the_next_node,
+        a_token_works_on_the_next_node
+    );
 }
 
 mod long {
@@ -82,6 +85,7 @@ mod long {
             Members,
             [ignore = "takes minutes"],
             a_session_works_on_the_next_node,
+            a_token_works_on_the_next_node,
             a_change_that_other_nodes_cannot_run_is_rejected_by_name
         );
     }
@@ -101,7 +105,8 @@ mod long {
         check!(
             Postgres,
             [ignore = "takes minutes, needs postgres"],
-            a_session_works_on_the_next_node
+            a_session_works_on_the_next_node,
+            a_token_works_on_the_next_node
         );
     }
 
@@ -121,6 +126,7 @@ mod long {
         check!(
             PostgresWithFollowers,
             [ignore = "takes minutes, needs postgres"],
+            a_session_works_on_the_next_node,
             followers_keep_a_revocation_that_a_restore_has_lost
         );
     }
