@@ -49,7 +49,7 @@ use crate::id::NodeId;
 pub use counting::{CountQuestion, CountVerdict};
 use demand::Review;
 pub use grant::Grant;
-use holder::{Lease, OwnerResponse};
+use holder::Lease;
 pub use ledger::QuotaTotals;
 use ledger::{Ledger, QuotaRequest};
 use placement::Placement;
@@ -507,23 +507,9 @@ impl Leases {
                 };
                 self.handle_request(request, window, totals, now)
             }
-            LeaseMessage::Grant {
-                number,
-                id,
-                amount,
-                left,
-                outstanding,
-                totals,
-            } => {
+            grant @ LeaseMessage::Grant { .. } => {
                 self.silent_owners.remove(&from);
-                let response = OwnerResponse {
-                    number,
-                    amount,
-                    left,
-                    outstanding,
-                    totals,
-                };
-                self.handle_grant(id, response, now)
+                self.handle_grant(grant, now)
             }
             LeaseMessage::Recall { window } => self.handle_recall(from, window, now),
             LeaseMessage::Return { id, totals, rows } => {

@@ -27,15 +27,6 @@ impl PendingRequest {
     }
 }
 
-/// The fields of [`LeaseMessage::Grant`].
-pub(super) struct OwnerResponse {
-    pub number: u64,
-    pub amount: u64,
-    pub left: i64,
-    pub outstanding: i64,
-    pub totals: QuotaTotals,
-}
-
 /// A waiting request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingRequest {
@@ -462,14 +453,18 @@ impl Leases {
         self.send(owner, message, now);
     }
 
-    pub(super) fn handle_grant(&mut self, id: WindowId, response: OwnerResponse, now: u64) {
-        let OwnerResponse {
+    pub(super) fn handle_grant(&mut self, grant: LeaseMessage, now: u64) {
+        let LeaseMessage::Grant {
             number,
+            id,
             amount,
             left,
             outstanding,
             totals,
-        } = response;
+        } = grant
+        else {
+            return;
+        };
         let Some(lease) = self.held.get_mut(&id) else {
             return;
         };

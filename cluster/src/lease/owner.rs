@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::holder::OwnerResponse;
 use super::ledger::{Ledger, QuotaRequest, QuotaTotals};
 use super::{
     ALONE_GRACE, LeaseMessage, Leases, MAX_TOTALS, QuotaWindow, RECALL_TIMEOUT, WindowId,
@@ -34,6 +33,25 @@ fn copy_of(ledger: &Ledger, number: u64) -> LeaseMessage {
         number,
         window: ledger.window,
         rows: ledger.rows(),
+    }
+}
+
+/// The response to a request that gets this amount.
+fn grant_for(
+    request: &QuotaRequest,
+    amount: u64,
+    ledger: &Ledger,
+    cap: i64,
+    members: &BTreeSet<NodeId>,
+) -> LeaseMessage {
+    let outstanding = ledger.outstanding(members);
+    LeaseMessage::Grant {
+        number: request.number,
+        id: ledger.window.id,
+        amount,
+        left: cap.saturating_sub(outstanding),
+        outstanding,
+        totals: ledger.row(request.from).unwrap_or_default(),
     }
 }
 
@@ -222,15 +240,7 @@ impl Leases {
             return true;
         }
 
-        let outstanding = ledger.outstanding(&self.members);
-        let grant = LeaseMessage::Grant {
-            number: request.number,
-            id: ledger.window.id,
-            amount,
-            left: cap.saturating_sub(outstanding),
-            outstanding,
-            totals: ledger.row(request.from).unwrap_or_default(),
-        };
+        let grant = grant_for(&request, amount, ledger, cap, &self.members);
         round.messages.push((request.from, grant));
         round.has_delivered |= is_new;
         true
@@ -371,15 +381,8 @@ impl Leases {
             && let Some(amount) = ledger.previous_response(&request)
         {
             let cap = ledger.cap(&self.members, division);
-            let outstanding = ledger.outstanding(&self.members);
-            let response = OwnerResponse {
-                number,
-                amount,
-                left: cap.saturating_sub(outstanding),
-                outstanding,
-                totals: ledger.row(self.node).unwrap_or_default(),
-            };
-            self.handle_grant(id, response, now);
+            let grant = grant_for(&request, amount, ledger, cap, &self.members);
+            self.handle_grant(grant, now);
         }
     }
 

@@ -11,9 +11,7 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{
-    CountQuestion, CountVerdict, LeaseAction, LeaseMessage, Leases, RESEND_AFTER, count, has_passed,
-};
+use super::{CountQuestion, CountVerdict, LeaseAction, LeaseMessage, Leases, count, has_passed};
 use crate::id::NodeId;
 use handover::Handover;
 use notes::{FrameRoute, NodeFlags, Note};
@@ -78,9 +76,6 @@ pub struct LimitSharing {
     links: u64,
     /// The nodes that may know more than the owner, about windows that began until this time.
     uncertain: Vec<(NodeId, u64)>,
-    /// The connected nodes that haven't sent a status yet, and when they last got one.
-    unknown: Vec<NodeId>,
-    greeted_at: u64,
     handover: Option<Handover>,
     /// The last epoch in which all nodes had handed their counters over, the owners then, and
     /// whether clients were spread over them.
@@ -114,8 +109,6 @@ impl LimitSharing {
             view: 0,
             links: 0,
             uncertain: Vec::new(),
-            unknown: Vec::new(),
-            greeted_at: now,
             handover: None,
             settled_epoch: 0,
             settled_owners: BTreeSet::new(),
@@ -281,7 +274,6 @@ impl LimitSharing {
     pub fn is_at_rest(&self) -> bool {
         self.leases.is_at_rest()
             && self.handover.is_none()
-            && self.unknown.is_empty()
             && self.held.is_empty()
             && self.to_repeat.is_empty()
     }
@@ -295,13 +287,6 @@ impl LimitSharing {
         self.tick_questions(now);
         self.peers.flush_overdue(now);
 
-        // A status is lost while the connection for its direction isn't open yet.
-        if has_passed(self.greeted_at, RESEND_AFTER, now) {
-            self.greeted_at = now;
-            for node in self.unknown.clone() {
-                self.repeat_status(node);
-            }
-        }
         if has_passed(self.repeated_at, REPEAT_EVERY, now) {
             let elapsed = now.saturating_sub(self.repeated_at).max(REPEAT_EVERY);
             let decisions = std::mem::take(&mut self.decisions);

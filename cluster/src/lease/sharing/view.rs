@@ -176,13 +176,8 @@ impl LimitSharing {
         self.update_uncertain();
     }
 
-    /// Finds the nodes that haven't responded yet, and those that may know more than an owner.
+    /// Finds the nodes that may know more than an owner.
     fn update_uncertain(&mut self) {
-        let unknown = self
-            .connected_peers()
-            .filter(|(_, peer)| peer.status.is_none());
-        self.unknown = unknown.map(|(node, _)| *node).collect();
-
         self.uncertain.clear();
         let peers = self.peers.all.iter();
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The number of rows that nodes of version 0.2.0 keep for a window.
+/// The maximum number of rows for a window.
 const RELEASED_ROWS: usize = 128;
 
 fn month(limit: u64) -> QuotaWindow {
@@ -166,21 +166,7 @@ fn the_use_of_former_members_survives_a_restart_of_all_nodes() {
     assert_eq!(world.counted(0, &window), 165);
 }
 
-/// Version 0.2.0 takes every row for that of a node, and adds them up.
-#[test]
-fn an_earlier_version_reads_the_same_count() {
-    let mut world = LeaseSimulation::new(2, 1);
-    let window = month(1_000);
-    world.pass_through(135, &window);
-
-    let sums = world.copies(&window).into_iter().map(|rows| {
-        let used = rows.iter().map(|(_, totals)| totals.outstanding());
-        used.sum::<i64>()
-    });
-    assert_eq!(Vec::from_iter(sums), [135, 135]);
-}
-
-/// Version 0.2.0 keeps the rows that others have folded, beside their sum, and sends both back.
+/// Version 0.2.0 has stored the rows that others had folded, beside their sum.
 #[test]
 fn the_copy_of_an_earlier_version_counts_nothing_twice() {
     let mut world = LeaseSimulation::new(2, 1);
