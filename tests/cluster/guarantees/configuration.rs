@@ -320,9 +320,9 @@ fn remove(node: &Node, plugin: &Value) {
 
 pub fn a_change_that_other_nodes_cannot_run_is_rejected_by_name(topology: Topology) {
     let mut gateway = Gateway::start(topology);
-    let only_first = "{vault://env/kong-node-name}";
+    let only_first = "{vault://env/kong-cluster-forget-after}";
     let first = gateway.members.remove(0);
-    let first = first.restart_with(&[("node_name", "first".to_owned())]);
+    let first = first.restart_with(&[("cluster_forget_after", "3600".to_owned())]);
     wait_for("the member knows the other nodes", || {
         let followers = status(&first)["followers"]["current"].as_u64();
         ready(&first)

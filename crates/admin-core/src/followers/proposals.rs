@@ -64,7 +64,7 @@ pub async fn check(
     change: &Change,
     origin: &ChangeOrigin,
 ) -> Result<(), WriteError> {
-    if !may_depend_on_node(change) || !has_other_nodes(context) {
+    if !may_depend_on_node(change) || !has_other_nodes(context).await {
         return Ok(());
     }
     let (change, origin) = (change.clone(), origin.clone());
@@ -98,8 +98,10 @@ pub async fn check(
     all.decide()
 }
 
-fn has_other_nodes(context: &AdminContext) -> bool {
-    let (overview, followers) = (context.peers.overview(), context.running.followers());
+async fn has_other_nodes(context: &AdminContext) -> bool {
+    let overview = context.peers.cluster().map(|it| it.latest_overview());
+    let overview = OptionFuture::from(overview).await.flatten();
+    let followers = context.running.followers();
     overview.is_some_and(|overview| overview.status.members.len() > 1)
         || followers.is_some_and(|followers| followers.connected_count() > 0)
 }
