@@ -41,6 +41,7 @@ pub struct KeptCopy {
     /// When a member last confirmed it, in milliseconds since the Unix epoch.
     pub last_contact: u64,
     latest_write: u64,
+    digest: Option<u128>,
     can_be_sent: bool,
 }
 
@@ -61,15 +62,17 @@ impl KeptCopy {
             has_users: follower.has_users,
             last_contact: follower.last_contact,
             latest_write,
+            digest: follower.digest,
             can_be_sent: follower.revision >= 1,
         }
     }
 }
 
-/// The follower whose copy an operator waits for, and the receiver of its rows.
+/// The followers with the copy that an operator waits for. The first one that connects sends it.
 pub(crate) struct WantedCopy {
-    pub follower: Uuid,
-    pub rows: oneshot::Sender<Bytes>,
+    pub followers: Vec<Uuid>,
+    /// Gets the name of that follower, and its rows.
+    pub rows: oneshot::Sender<(String, Bytes)>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -109,15 +112,29 @@ impl ReceivedCopy {
 /// Gets the newest copy that a refused follower keeps.
 pub async fn fetch(followers: &Followers) -> Result<ReceivedCopy, FetchError> {
     let (kept, chosen) = newest(followers.list())?;
-    let (name, audience) = (chosen.node.name.clone(), Audience::of(chosen.is_read_only));
-    let not_received = || FetchError::NotReceived(name.clone());
+    let audience = Audience::of(chosen.is_read_only);
 
+    // The chosen follower may have ended since its last attempt, so one with the same rows will do.
+    let equals = followers.list().into_iter().filter(|other| {
+        let is_same = |copy: KeptCopy| {
+            let has_same_rows = copy.digest.is_some() && copy.digest == kept.digest;
+            copy.can_be_sent && copy.id == kept.id && has_same_rows
+        };
+        other.is_read_only == chosen.is_read_only && other.kept_copy.is_some_and(is_same)
+    });
     let (rows, arriving) = oneshot::channel();
-    let follower = chosen.node.id;
-    *followers.wanted_copy.lock() = Some(WantedCopy { follower, rows });
-    let Ok(Ok(bytes)) = timeout(FETCH_TIMEOUT, arriving).await else {
-        return Err(not_received());
+    *followers.wanted_copy.lock() = Some(WantedCopy {
+        followers: equals
+            .map(|other| other.node.id)
+            .chain([chosen.node.id])
+            .collect(),
+        rows,
+    });
+
+    let Ok(Ok((name, bytes))) = timeout(FETCH_TIMEOUT, arriving).await else {
+        return Err(FetchError::NotReceived(chosen.node.name.clone()));
     };
+    let not_received = || FetchError::NotReceived(name.clone());
 
     let reading = spawn_blocking(move || {
         let mut received = ReceivedRows::default();

@@ -134,7 +134,8 @@ impl ServerState {
             _ => None,
         };
         let keeps_copy = kept_copy.is_some();
-        let is_wanted = |wanted: &mut WantedCopy| keeps_copy && wanted.follower == greeting.node.id;
+        let is_wanted =
+            |wanted: &mut WantedCopy| keeps_copy && wanted.followers.contains(&greeting.node.id);
         let wanted = self.followers.wanted_copy.lock().take_if(is_wanted);
         let response = MemberGreeting {
             protocol: ProtocolVersions::OWN,
@@ -172,7 +173,7 @@ impl ServerState {
         if let Some(wanted) = wanted {
             reader.max_message = MAX_BODY + MAX_HEAD;
             match read_message(&mut stream, &mut reader).await {
-                Ok(copy) => _ = wanted.rows.send(copy.body),
+                Ok(copy) => _ = wanted.rows.send((name.to_owned(), copy.body)),
                 Err(error) => tracing::warn!(%id, name, %error, "cannot get a follower's copy"),
             }
         }
