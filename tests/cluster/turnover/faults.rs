@@ -316,6 +316,7 @@ impl FaultTrial {
         if !restored.role.proxies() {
             // Only the data planes still know of the revocation.
             apply_lost_changes(until_alert_about_store(fleet, check_others));
+            self.count_anew();
         } else if began.elapsed() < RESTART_PATIENCE {
             self.key.check_revoked(restored);
         }
@@ -389,9 +390,8 @@ impl FaultTrial {
             check_protection(node);
         }
 
-        // Two nodes have each count, and all have those of exhausted clients.
-        self.trial.quotas.forget_counts();
         self.trial.fleet.machine(keeper).signal(Signal::SIGCONT);
+        self.count_anew();
     }
 
     /// Only the followers keep their disks.
@@ -474,7 +474,8 @@ impl FaultTrial {
         self.count_anew();
     }
 
-    /// Begins with new clients, as counts aren't part of the configuration that nodes keep.
+    /// Begins with new clients, after the loss of all disks that had a count. Those are the disks
+    /// of two members, of the only control plane, or of the database.
     fn count_anew(&mut self) {
         self.settle();
         self.trial.quotas.forget_counts();

@@ -156,6 +156,12 @@ impl Trial {
         names.shuffle(&mut self.rng);
         if first_fate == Fate::Restore {
             names.sort_by_key(|name| self.fleet.machine(name).snapshot.is_none());
+
+            // All snapshots can have been lost together with their disks.
+            let victim = self.fleet.machine(&names[0]);
+            if victim.snapshot.is_none() {
+                victim.take_snapshot();
+            }
         }
 
         // A node that stays has a snapshot, so that the next round can restore one.
