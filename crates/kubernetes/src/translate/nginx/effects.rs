@@ -13,6 +13,9 @@ use crate::{Object, Reason};
 /// The plugin that several annotations share, each with its own filters.
 pub const FILTERS: &str = "route-filters";
 
+/// The newer and the older name of the allow list.
+const ALLOW_LISTS: [&str; 2] = ["allowlist-source-range", "whitelist-source-range"];
+
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;
 /// ingress-nginx makes three attempts by default.
 const DEFAULT_RETRIES: u32 = 2;
@@ -90,6 +93,8 @@ impl NginxEffects {
                 (Err(fault), _) => effects.faults.push(fault),
             }
         }
+
+        effects.faults.extend(empty_allow_list(nginx));
         effects
     }
 
@@ -410,8 +415,28 @@ fn origin_patterns(listed: &[&str], effects: &mut NginxEffects) -> Vec<String> {
     patterns
 }
 
+/// A template whose list has no entries leaves an empty annotation. ingress-nginx then rejects all
+/// requests, except that its current versions ignore the older name.
+fn empty_allow_list(nginx: NginxAnnotations) -> Option<Fault> {
+    if ALLOW_LISTS.iter().any(|name| nginx.text(name).is_some()) {
+        return None;
+    }
+
+    let [newer, older] = ALLOW_LISTS;
+    if nginx.is_written(newer) {
+        return Some(Fault::invalid(
+            field(newer),
+            "expected addresses or networks",
+        ));
+    }
+    let message = "is empty, so all addresses are allowed";
+    nginx
+        .is_written(older)
+        .then(|| Fault::new(field(older), Reason::Ignored, message))
+}
+
 pub fn source_ranges(nginx: NginxAnnotations, effects: &mut NginxEffects) -> PluginOptions {
-    let [newer, older] = ["allowlist-source-range", "whitelist-source-range"];
+    let [newer, older] = ALLOW_LISTS;
     let name = if nginx.text(newer).is_some() {
         newer
     } else {

@@ -40,6 +40,11 @@ impl<'a> NginxAnnotations<'a> {
             .find_map(|(found, value)| (found == name).then_some(value))
     }
 
+    /// Whether the Ingress has this annotation, even if it is empty.
+    fn is_written(self, name: &str) -> bool {
+        self.0.annotations.contains_key(&format!("{PREFIX}{name}"))
+    }
+
     /// The values between commas.
     fn list(self, name: &str) -> Vec<&'a str> {
         annotations::list(self.0, &format!("{PREFIX}{name}"))

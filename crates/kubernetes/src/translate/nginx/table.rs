@@ -229,8 +229,9 @@ pub static ANNOTATIONS: &[AnnotationGroup] = &[
         Concern::Guard,
         Some("ip-restriction"),
         effects::source_ranges,
-        "Addresses that aren't allowed, or that are denied, get 403. A deny list is refused while \
-         the proxy's Service hides the addresses of clients.",
+        "Addresses that aren't allowed, or that are denied, get 403. An empty \
+         `allowlist-source-range` is refused, and so is a deny list while the proxy's Service \
+         hides the addresses of clients.",
     ),
     followed(
         &["limit-rps", "limit-rpm", "limit-burst-multiplier"],

@@ -247,6 +247,23 @@ fn what_is_not_followed_is_refused_by_name() {
 }
 
 #[test]
+fn an_empty_allow_list_admits_only_those_that_ingress_nginx_admits() {
+    let [newer, older] = ["allowlist-source-range", "whitelist-source-range"];
+    for (name, reason, response) in [
+        (newer, Reason::Invalid, "503"),
+        (older, Reason::Ignored, "a"),
+    ] {
+        let cluster = following([web().nginx(name, "")]);
+        assert_eq!(cluster.get("shop.test/"), response, "{name}");
+        cluster.assert_problem("Ingress shop/web", &field(name), reason);
+    }
+
+    let cluster = following([web().nginx(newer, "").nginx(older, "192.0.2.1")]);
+    cluster.assert_no_problems();
+    assert_eq!(cluster.get("shop.test/"), "403");
+}
+
+#[test]
 fn a_refused_guard_of_a_host_covers_its_other_ingresses() {
     let guard = ingress("guard", &["Prefix shop.test/b b"]).nginx("auth-tls-secret", "shop/ca");
     assert_eq!(following([web(), guard.clone()]).get("shop.test/"), "503");
