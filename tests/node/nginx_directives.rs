@@ -1,5 +1,6 @@
 //! Directives for nginx in the settings and files of a Kong installation take effect.
 
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
 use support::{Folder, Node, Upstream, certificates, curl, free_ports, troop};
 
@@ -97,6 +98,99 @@ fn the_proxy_verifies_the_certificates_of_clients() {
                 assert_eq!(seen, ["SUCCESS", "", without_certificate], "{settings:?}");
             }
         }
+    }
+}
+
+/// The paths of a new CA, of a client's chain with two intermediate CAs, and of the client's key.
+/// The chain ends with the CA itself, as those of many clients do.
+fn new_deep_chain(folder: &Folder) -> [String; 3] {
+    let [mut current, below @ ..] = ["root", "upper", "lower", "client"].map(|name| {
+        let mut fields = CertificateParams::default();
+        fields.distinguished_name.push(DnType::CommonName, name);
+        if name != "client" {
+            fields.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        (fields, KeyPair::generate().expect("a key"))
+    });
+
+    let root = current.0.self_signed(&current.1).expect("a CA").pem();
+    let mut chain = root.clone();
+    for (fields, key) in below {
+        let signed = fields.signed_by(&key, &Issuer::from_params(&current.0, &current.1));
+        chain.insert_str(0, &signed.expect("a certificate").pem());
+        current = (fields, key);
+    }
+
+    [
+        folder.write("ca.pem", root),
+        folder.write("chain.pem", chain),
+        folder.write("client.key", current.1.serialize_pem()),
+    ]
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn the_proxy_limits_the_depth_of_the_chains_of_clients() {
+    let (folder, upstream) = (Folder::create(), Upstream::start("hello"));
+    let [authority, chain, key] = new_deep_chain(&folder);
+
+    // Without the directive, nginx allows one intermediate CA.
+    for (depth, is_served) in [("", false), ("2", true)] {
+        let settings = [
+            ("nginx_proxy_ssl_verify_client", "on"),
+            ("nginx_proxy_ssl_client_certificate", &authority),
+            ("nginx_proxy_ssl_verify_depth", depth),
+        ];
+        let node = Node::with_route_to(&upstream, &settings);
+        let url = format!("https://{}/", node.tls);
+        let done = curl(&["--include", "--cert", &chain, "--key", &key, &url]);
+        assert_eq!(done.stdout.contains(" 200"), is_served, "{done:?}");
+    }
+}
+
+#[test]
+fn only_upstreams_are_verified_with_proxy_ssl_trusted_certificate() {
+    let (own, foreign) = (Folder::create(), Folder::create());
+    let (own, foreign) = (new_certificates(&own), new_certificates(&foreign));
+    let [address] = free_ports();
+    let _server = Node::start(&[
+        ("admin_listen", &format!("ADMIN, {address} ssl")),
+        ("admin_ssl_cert", &own[1]),
+        ("admin_ssl_cert_key", &own[2]),
+    ]);
+    let url = format!("https://localhost:{}/status", address.port());
+
+    // The last case is the set-up that version 0.3.0 asked for.
+    let both = format!("{}, {}", own[0], foreign[0]);
+    for (for_upstreams, for_plugins, are_served) in [
+        (&own[0], &foreign[0], [true, false]),
+        (&foreign[0], &own[0], [false, true]),
+        (&foreign[0], &both, [true, true]),
+    ] {
+        let settings = [
+            ("nginx_proxy_proxy_ssl_verify", "on"),
+            ("nginx_proxy_proxy_ssl_trusted_certificate", for_upstreams),
+            ("lua_ssl_trusted_certificate", for_plugins),
+        ];
+        let node = Node::start(&settings);
+        node.admin
+            .add("/services", json!({"name": "a", "url": url}));
+        let route = json!({"paths": ["/upstream"]});
+        node.admin.add("/services/a/routes", route);
+
+        // This route responds with 200 if its plugin can call the same server.
+        let route = json!({"name": "b", "paths": ["/plugin"]});
+        node.admin.add("/routes", route);
+        for (name, config) in [
+            ("forward-auth", json!({"url": url, "ssl_verify": true})),
+            ("request-termination", json!({"status_code": 200})),
+        ] {
+            let plugin = json!({"name": name, "config": config});
+            node.admin.add("/routes/b/plugins", plugin);
+        }
+
+        let seen = ["/upstream", "/plugin"].map(|path| node.proxy.get(path).status == 200);
+        assert_eq!(seen, are_served, "{settings:?}");
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256};
-use rustls::RootCertStore;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, RootCertStore};
 use troop_base::tls_verifier::{self, CertificateRequest, PeerChain, SignatureCheck};
 use troop_model::anchors::TrustAnchors;
 use troop_model::pem;
@@ -17,7 +17,7 @@ use troop_settings::Settings;
 use troop_settings::files::{self, create_directory};
 use troop_settings::value::ClientVerification;
 use troop_snapshot::certificates::KeyPairs;
-use webpki::KeyUsage;
+use webpki::{EndEntityCert, KeyUsage};
 
 use crate::StartError;
 use crate::check::writable;
@@ -91,7 +91,8 @@ pub fn client_verifier(
         settings.nginx_admin_ssl_verify_client,
         &settings.nginx_admin_ssl_client_certificate,
     );
-    verifier_for(mode, "nginx_admin_ssl_client_certificate", entry.as_deref())
+    let setting = "nginx_admin_ssl_client_certificate";
+    verifier_for(mode, setting, entry.as_deref(), usize::MAX)
 }
 
 /// Verifies the certificates of the proxy's clients, if the settings require it.
@@ -99,7 +100,8 @@ pub(crate) fn proxy_client_verifier(
     settings: &Settings,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, StartError> {
     let entry = settings.proxy_client_ca_cert.as_deref();
-    verifier_for(settings.proxy_verify_client, "proxy_client_ca_cert", entry)
+    let (mode, depth) = (settings.proxy_verify_client, settings.proxy_verify_depth);
+    verifier_for(mode, "proxy_client_ca_cert", entry, depth as usize)
 }
 
 /// `entry` is the value of `setting`, which has the CAs.
@@ -107,6 +109,7 @@ fn verifier_for(
     mode: ClientVerification,
     setting: &str,
     entry: Option<&str>,
+    max_intermediates: usize,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, StartError> {
     let optional = match mode {
         ClientVerification::Off => return Ok(None),
@@ -139,9 +142,39 @@ fn verifier_for(
 
         // rustls doesn't check the dates of the CA certificates.
         anchors.check_dates(certificate, intermediates, now, KeyUsage::client_auth())?;
-        Ok(())
+        check_depth(&anchors, chain, max_intermediates)
     });
     Ok(Some(verifier))
+}
+
+/// Fails if too many certificates are between a client's and its CA. Only those on that path count,
+/// as clients may send further ones, such as the CA's own.
+fn check_depth(
+    anchors: &TrustAnchors,
+    chain: PeerChain<'_>,
+    max_intermediates: usize,
+) -> Result<(), rustls::Error> {
+    if chain.intermediates.len() <= max_intermediates {
+        return Ok(());
+    }
+
+    let own =
+        EndEntityCert::try_from(chain.certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let (path, _) = anchors
+        .verify(
+            &own,
+            chain.intermediates,
+            chain.now,
+            KeyUsage::client_auth(),
+        )
+        .map_err(|_| CertificateError::UnknownIssuer)?;
+
+    let intermediates = path.intermediate_certificates().count();
+    if intermediates > max_intermediates {
+        tracing::debug!(intermediates, "a client's chain exceeds proxy_verify_depth");
+        return Err(CertificateError::UnknownIssuer.into());
+    }
+    Ok(())
 }
 
 /// Finds errors that would prevent a start, for each listener with TLS. Does not create

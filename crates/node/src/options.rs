@@ -306,3 +306,17 @@ pub fn services(settings: &Settings) -> Result<ServiceDefaults, StartError> {
         client_certificate,
     })
 }
+
+/// The defaults for proxied requests, which can have other CAs than the calls of plugins.
+pub(crate) fn upstreams(
+    settings: &Settings,
+    general: &ServiceDefaults,
+) -> Result<ServiceDefaults, StartError> {
+    let mut defaults = general.clone();
+    if let Some(entry) = &settings.upstream_ca_cert {
+        let found = files::pem(entry).and_then(|text| pem::authorities(&text));
+        defaults.authorities =
+            found.map_err(|error| StartError::Settings(format!("upstream_ca_cert: {error}")))?;
+    }
+    Ok(defaults)
+}

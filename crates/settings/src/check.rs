@@ -408,6 +408,9 @@ fn certificates(settings: &Settings, errors: &mut Vec<String>) {
     {
         authorities("lua_ssl_trusted_certificate", entry, errors);
     }
+    if let Some(entry) = &settings.upstream_ca_cert {
+        authorities("upstream_ca_cert", entry, errors);
+    }
     for version in settings.ssl_protocols.split_whitespace() {
         if !matches!(
             version,

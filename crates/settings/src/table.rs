@@ -263,6 +263,8 @@ settings! {
     proxy_verify_client: ClientVerification = "off";
     /// Certificate authorities for `proxy_verify_client`: a path or PEM text.
     proxy_client_ca_cert: Option<String> = "";
+    /// Maximum number of intermediate certificates for `proxy_verify_client`.
+    proxy_verify_depth: u32 = "1";
     /// Presents a client certificate to upstreams that request one.
     client_ssl: bool = "off";
     /// The client certificate for `client_ssl`: a path or PEM text.
@@ -272,6 +274,9 @@ settings! {
     /// Certificate authorities for verifying upstreams and servers that plugins call: `system` for
     /// those of the operating system, or paths of PEM files.
     lua_ssl_trusted_certificate: Vec<String> = "system";
+    /// Certificate authorities for verifying the upstreams of services without `ca_certificates`:
+    /// a path or PEM text. Unset: those of `lua_ssl_trusted_certificate`.
+    upstream_ca_cert: Option<String> = "";
     /// Maximum length of an upstream's certificate chain, for services without `tls_verify_depth`.
     lua_ssl_verify_depth: u32 = "1";
     /// Verifies the certificates of upstreams, for services without `tls_verify`.

@@ -129,7 +129,7 @@ impl Actors {
         let schemas = control_plane::with_checks(schemas, settings, Arc::clone(&services));
         let mut builder = SnapshotBuilder::new(
             settings.router_flavor,
-            defaults.clone(),
+            options::upstreams(settings, &defaults)?,
             Arc::clone(&services),
             resolver,
         )

@@ -178,11 +178,12 @@ pub fn replacing_setting(directive: &str, block: NginxBlock) -> Option<&'static 
         // In `http`, this protects the other servers too, so the proxy's setting isn't enough.
         "ssl_verify_client" if block == NginxBlock::ProxyServer => "proxy_verify_client",
         "ssl_client_certificate" if is_proxy => "proxy_client_ca_cert",
+        "ssl_verify_depth" if is_proxy => "proxy_verify_depth",
         "proxy_ssl_certificate" if is_proxy => "client_ssl_cert",
         "proxy_ssl_certificate_key" if is_proxy => "client_ssl_cert_key",
         "proxy_ssl_verify_depth" if is_proxy => "lua_ssl_verify_depth",
         "set_real_ip_from" => "trusted_ips",
-        "proxy_ssl_trusted_certificate" => "lua_ssl_trusted_certificate",
+        "proxy_ssl_trusted_certificate" if is_proxy => "upstream_ca_cert",
         other => other,
     };
 
