@@ -103,7 +103,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
     # in the response to the query "inspection"
     queries.append("SourceReport")
     # what a member responds for its followers
-    queries.append("FollowerResponses")
+    queries += ["FollowerResponses", "NodeVerdicts"]
     roots = {
         f"cluster.{versions.protocol}": [*queries, *kinds, *commands, "ChangeOrigin", "Imprint"],
         f"postgres.{migration}": [

@@ -53,23 +53,20 @@ pub fn a_session_works_on_the_next_node(topology: Topology) {
     gateway.wait_for_all("/app", 403);
 
     // A node only waits for a second, which can be too short on a busy machine.
-    let (nodes, mut logins) = (gateway.proxies(), 0);
-    wait_for("ten sessions have arrived in time", || {
+    let nodes = gateway.proxies();
+    for login in 0..10 {
+        let (issuer, next) = (nodes[login % nodes.len()], nodes[(login + 1) % nodes.len()]);
         let started = Instant::now();
-        let login = nodes[logins % nodes.len()]
-            .proxy
-            .get("/app?apikey=annas-key");
+        let login = issuer.proxy.get("/app?apikey=annas-key");
         let cookie = login
             .header("Set-Cookie")
             .and_then(|it| it.split(';').next());
         let cookie = [("Cookie", cookie.expect("a cookie"))];
 
-        let next = nodes[(logins + 1) % nodes.len()];
-        let status = next.proxy.send("GET", "/app", &cookie, "").status;
-        assert!(status == 200 || started.elapsed() >= Duration::from_secs(1));
-        logins += usize::from(status == 200);
-        logins == 10
-    });
+        let is_accepted = || next.proxy.send("GET", "/app", &cookie, "").status == 200;
+        assert!(is_accepted() || started.elapsed() >= Duration::from_secs(1));
+        wait_for("the session arrives", is_accepted);
+    }
 }
 
 pub fn a_token_works_on_the_next_node(topology: Topology) {
@@ -93,8 +90,7 @@ pub fn a_token_works_on_the_next_node(topology: Topology) {
     });
 
     // The response only waits for half a second, which can be too short on a busy machine.
-    let mut tokens = 0;
-    wait_for("ten tokens were confirmed in time", || {
+    for _ in 0..10 {
         let started = Instant::now();
         let form = "grant_type=client_credentials&client_id=app&client_secret=secret";
         let token = oauth2::post(&member.proxy, "/oauth2/token", form).expect(200);
@@ -106,9 +102,7 @@ pub fn a_token_works_on_the_next_node(topology: Topology) {
                 oauth2::status(&node.proxy, &token) == 200
             });
         }
-        tokens += usize::from(is_confirmed);
-        tokens == 10
-    });
+    }
 }
 
 pub fn a_follower_that_lacks_a_change_is_named(topology: Topology) {
