@@ -103,6 +103,7 @@ async fn has_other_nodes(context: &AdminContext) -> bool {
     let overview = OptionFuture::from(overview).await.flatten();
     let followers = context.running.followers();
     overview.is_some_and(|overview| overview.status.members.len() > 1)
+        || context.peers.has_unknown_nodes()
         || followers.is_some_and(|followers| followers.connected_count() > 0)
 }
 
