@@ -28,8 +28,7 @@ fn start(settings: &[(&str, &str)]) -> (Node, Upstream) {
 
 /// The same for tests that count on the order and the number of HTTP/1 connections.
 fn start_with_one_worker() -> (Node, Upstream) {
-    // actix-web takes two descriptors for a connection. On a port with `http2`, it doesn't report
-    // one before its first byte.
+    // actix-web takes two descriptors for a connection.
     let ulimit = if support::uses_actix_web() {
         "-n 880"
     } else {

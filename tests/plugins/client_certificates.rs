@@ -590,8 +590,6 @@ mod long {
     #[test]
     #[ignore = "takes minutes, needs all-tools"]
     fn client_certificates_work_on_actix_web() {
-        // Its server can't ask only the clients of some names.
-        let by_name = "only_clients_of_protected_server_names_are_asked";
-        support::run_on_actix_web(&["client_certificates::"], &[by_name]);
+        support::run_on_actix_web(&["client_certificates::"], &[]);
     }
 }

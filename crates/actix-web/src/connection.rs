@@ -34,7 +34,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the responses of a connection that is cut have for each step of their end.
 const LAST_WRITES: Duration = Duration::from_millis(50);
 
-/// Who has configured the `HttpServer`.
+/// Who has configured the server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ServerOwner {
     /// All requests are for the proxy, which therefore knows when a connection is idle.
@@ -66,7 +66,10 @@ pub struct ConnectionHandle(Rc<Connection>);
 
 impl ConnectionHandle {
     /// `stream` is what `HttpServer::on_connect` passes.
-    pub fn open(worker: Rc<WebWorker>, stream: &dyn Any) -> Result<Self, ConnectionError> {
+    pub fn of_application(
+        worker: Rc<WebWorker>,
+        stream: &dyn Any,
+    ) -> Result<Self, ConnectionError> {
         let (tcp, session) = if let Some(tls) = stream.downcast_ref::<TlsStream<TcpStream>>() {
             let (tcp, session) = tls.get_ref();
             (tcp, Some(session))
@@ -86,15 +89,24 @@ impl ConnectionHandle {
             port: (worker.group.parts.external_port)(local.port()),
             tls: session.map(|session| Arc::new(tls::facts(session))),
         };
-        let socket = StdStream::from(tcp.as_fd().try_clone_to_owned()?);
 
-        let monitor = worker.state().watch();
+        let (client, monitor) = (ClientConnection::new(client, None), worker.state().watch());
+        Ok(Self::new(worker, tcp, client, monitor)?)
+    }
+
+    /// Starts to supervise a connection that is ready for HTTP.
+    pub fn new(
+        worker: Rc<WebWorker>,
+        tcp: &TcpStream,
+        client: Rc<ClientConnection>,
+        monitor: Rc<ConnectionMonitor>,
+    ) -> io::Result<Self> {
+        let socket = StdStream::from(tcp.as_fd().try_clone_to_owned()?);
         match worker.group.owner {
             ServerOwner::Node => {
                 // This covers the end of a response, which waits in a buffer of actix-web.
                 #[cfg(target_os = "linux")]
                 SockRef::from(tcp).set_tcp_user_timeout(Some(worker.limits().send_timeout))?;
-                worker.make_room();
             }
             // A connection in this phase is never closed for being idle.
             ServerOwner::Application => monitor.enter(ConnectionPhase::Writing),
@@ -102,7 +114,7 @@ impl ConnectionHandle {
 
         let connection = Rc::new(Connection {
             worker,
-            client: ClientConnection::new(client, None),
+            client,
             socket: RefCell::new(Some(socket)),
             monitor,
             state: watch::Sender::new(ConnectionState::Open),

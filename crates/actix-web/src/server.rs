@@ -1,4 +1,4 @@
-//! The workers of `proxy_workers = actix-web`: an `HttpServer` whose only service is the proxy.
+//! The workers of `proxy_workers = actix-web`: a server whose only service is the proxy.
 //!
 //! A reload starts another server on the same sockets, and the old one finishes its connections.
 
@@ -8,41 +8,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::Arbiter;
+use actix_service::fn_factory;
 use actix_web::dev::{Server, ServerHandle};
-use actix_web::{App, HttpServer};
-use rustls::ServerConfig;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use troop_proxy::server::{BoundListener, ShutdownStage};
+use troop_proxy::server::{BoundListener, ListenerOptions, ShutdownStage};
 use troop_proxy::workers::{WorkerParts, Workers};
 
 use crate::connection::ServerOwner;
+use crate::port;
 use crate::service::ProxyService;
-use crate::tls;
 use crate::worker::{WebWorker, WorkerGroup};
 
-/// The longest TLS handshake. Until it is complete, a connection can't be closed for another one.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a node that is stopping checks whether it has connections left.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the requests of connections that were cut have for their log phase.
 const LAST_LOGS: Duration = Duration::from_millis(300);
-
-/// Why the workers can't be started.
-#[derive(Debug, thiserror::Error)]
-pub enum ServerError {
-    #[error(transparent)]
-    Socket(#[from] io::Error),
-    #[error("cannot set up TLS: {0}")]
-    Tls(#[from] rustls::Error),
-}
-
-/// A listener of `proxy_listen`.
-struct Port {
-    socket: TcpListener,
-    tls: Option<ServerConfig>,
-    http2: bool,
-}
 
 /// Starts `count` workers for these listeners, each of which must have a single socket.
 /// `on_thread` is called on each new thread.
@@ -51,19 +32,10 @@ pub fn start_workers(
     parts: WorkerParts,
     listeners: &[BoundListener],
     on_thread: fn(),
-) -> Result<Arc<Workers>, ServerError> {
+) -> io::Result<Arc<Workers>> {
     let mut ports = Vec::new();
     for bound in listeners {
-        let tls = parts.tls.as_ref().filter(|_| bound.listen.ssl);
-        if tls.is_some() && !bound.listen.http2 {
-            tracing::warn!(address = %bound.address, "actix-web offers HTTP/2 on a TLS port even \
-                without the flag http2");
-        }
-        ports.push(Port {
-            socket: bound.socket(0)?,
-            tls: tls.map(|tls| tls::config(&tls.http2, &parts)).transpose()?,
-            http2: bound.listen.http2,
-        });
+        ports.push((bound.socket(0)?, Arc::new(parts.listener_options(bound))));
     }
 
     let workers = Arc::new(Workers::default());
@@ -90,38 +62,33 @@ pub fn start_workers(
 fn build(
     service: &ProxyService,
     count: usize,
-    ports: Vec<Port>,
+    ports: Vec<(TcpListener, Arc<ListenerOptions>)>,
     on_thread: fn(),
 ) -> io::Result<Server> {
     let parts = &service.group.parts;
-    let limits = &parts.limits;
     // The connection that exceeds the node's limit makes a worker close an idle one.
     let per_worker = usize::try_from(parts.counters.max()).unwrap_or(usize::MAX - 1) / count + 1;
 
-    let proxy = service.clone();
-    let app = move || {
-        prepare_thread(&proxy.group, on_thread);
-        App::new().default_service(proxy.clone())
-    };
-    let mut server = HttpServer::new(app)
-        .on_connect(service.on_connect())
+    let mut server = Server::build()
         .workers(count)
-        .max_connections(per_worker)
-        .max_connection_rate(per_worker)
-        .keep_alive(limits.keepalive_timeout)
-        .client_request_timeout(limits.header_timeout)
-        .tls_handshake_timeout(limits.header_timeout.min(HANDSHAKE_TIMEOUT))
-        // Otherwise, a request would go on after its client has left.
-        .h1_allow_half_closed(false)
+        .max_concurrent_connections(per_worker)
         // The node handles signals, and decides when connections are cut.
         .disable_signals()
         .shutdown_timeout(u64::MAX);
+    let signal = server.graceful_shutdown_signal();
+    let stopped = move || {
+        let signal = signal.clone();
+        async move { signal.notified().await }
+    };
 
-    for port in ports {
-        server = match port.tls {
-            Some(config) => server.listen_rustls_0_23(port.socket, config)?,
-            None => server.auto_h2c(port.http2).listen(port.socket)?,
+    for (socket, options) in ports {
+        let name = options.address.to_string();
+        let (proxy, stopped) = (service.clone(), stopped.clone());
+        let start = move || {
+            prepare_thread(&proxy.group, on_thread);
+            port::start(proxy.clone(), Arc::clone(&options), stopped.clone())
         };
+        server = server.listen(name, socket, move || fn_factory(start.clone()))?;
     }
     Ok(server.run())
 }

@@ -44,7 +44,10 @@ impl ProxyService {
     /// rustls 0.23. Requests on other connections are rejected with 500.
     pub fn on_connect(&self) -> impl Fn(&dyn Any, &mut Extensions) + Send + Sync + use<> {
         let group = Arc::clone(&self.group);
-        move |stream, data| match ConnectionHandle::open(WebWorker::current(&group), stream) {
+        move |stream, data| match ConnectionHandle::of_application(
+            WebWorker::current(&group),
+            stream,
+        ) {
             Ok(handle) => {
                 data.insert(handle);
             }

@@ -58,6 +58,10 @@ impl WebWorker {
         worker
     }
 
+    pub fn server(&self) -> &Worker<ProxyEngine> {
+        &self.worker
+    }
+
     pub fn engine(&self) -> &ProxyEngine {
         &self.worker.handler
     }

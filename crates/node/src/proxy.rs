@@ -376,5 +376,4 @@ fn start_actix_web(
     troop_lua::restart_worker_ids();
     let on_thread = || drop(actix_rt::spawn(return_free_memory()));
     troop_actix_web::start_workers(count, parts.clone(), sockets, on_thread)
-        .map_err(io::Error::other)
 }

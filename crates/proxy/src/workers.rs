@@ -64,6 +64,19 @@ pub struct WorkerParts {
 }
 
 impl WorkerParts {
+    /// The options for the connections of a listener of `proxy_listen`.
+    pub fn listener_options(&self, bound: &BoundListener) -> ListenerOptions {
+        let (address, listen) = (bound.address, &bound.listen);
+        let tls = self.tls.as_ref().filter(|_| listen.ssl);
+        ListenerOptions {
+            address,
+            external: (self.external_port)(address.port()),
+            http2: listen.http2,
+            proxy_protocol: listen.proxy_protocol,
+            tls: tls.map(|tls| Arc::clone(if listen.http2 { &tls.http2 } else { &tls.http1 })),
+        }
+    }
+
     /// Waits for a cluster node that is starting, so that clients wait instead of getting 503.
     pub async fn wait_for_cluster(&self, stages: &mut watch::Receiver<ShutdownStage>) {
         let Some(mut ready) = self.ready.clone() else {
@@ -145,21 +158,14 @@ fn ports_of(
         if listen.udp && !listen.reuseport && worker > 0 {
             continue;
         }
-        let external = (parts.external_port)(address.port());
-        let tls = parts.tls.as_ref().filter(|_| listen.ssl);
-        let port = match bound.is_stream {
-            true => WorkerPort::Stream(StreamPort {
+        let port = if bound.is_stream {
+            WorkerPort::Stream(StreamPort {
                 listen: listen.clone(),
                 address,
-                external,
-            }),
-            false => WorkerPort::Http(ListenerOptions {
-                address,
-                external,
-                http2: listen.http2,
-                proxy_protocol: listen.proxy_protocol,
-                tls: tls.map(|tls| Arc::clone(if listen.http2 { &tls.http2 } else { &tls.http1 })),
-            }),
+                external: (parts.external_port)(address.port()),
+            })
+        } else {
+            WorkerPort::Http(parts.listener_options(bound))
         };
         ports.push((port, bound.any_socket(worker)?));
     }

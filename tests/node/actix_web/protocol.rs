@@ -6,7 +6,7 @@ use std::net::Shutdown;
 
 use serde_json::json;
 use support::http2::{END_HEADERS, END_STREAM, Frames, HEADERS, frame, get, request, run};
-use support::{Connection, Folder, HTTP2, Node, Response, Upstream, wait_for};
+use support::{Client, Connection, Folder, HTTP2, Node, Response, Upstream, wait_for};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const HANDSHAKE: &str =
@@ -307,16 +307,22 @@ fn cookies_of_an_http2_request_are_joined() {
 }
 
 #[test]
-fn idle_connections_make_room_for_new_clients() {
+fn silent_connections_make_room_for_new_clients() {
     let upstream = Upstream::start("hello");
-    for workers in ["builtin", "actix-web"] {
-        let node = Node::start_limited("-n 512", &[("proxy_workers", workers)]);
-        node.admin
-            .add("/services", json!({"name": "s", "url": upstream.url()}));
-        node.admin
-            .add("/services/s/routes", json!({"paths": ["/"]}));
+    let settings = [
+        HTTP2,
+        super::ACTIX_WEB,
+        ("nginx_http_client_header_timeout", "1h"),
+    ];
+    let node = Node::start_limited("-n 512", &settings);
+    node.admin
+        .add("/services", json!({"name": "s", "url": upstream.url()}));
+    node.admin
+        .add("/services/s/routes", json!({"paths": ["/"]}));
 
-        let _idle: Vec<Connection> = (0..160).map(|_| node.proxy.connect()).collect();
-        assert_eq!(node.proxy.get("/").text(), "hello", "{workers}");
+    // On both ports, the version of HTTP is unknown until the client sends something.
+    for port in [node.proxy.address, node.tls] {
+        let _silent: Vec<Connection> = (0..120).map(|_| Client::to(port).connect()).collect();
+        assert_eq!(node.proxy.get("/").text(), "hello", "{port}");
     }
 }

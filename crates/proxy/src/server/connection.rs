@@ -38,7 +38,7 @@ pub struct ListenerOptions {
 }
 
 /// A connection that is ready for HTTP. `None` if it has failed or was rejected.
-pub(crate) type OpenedConnection = Option<(Stream, Rc<ClientConnection>)>;
+pub type OpenedConnection = Option<(Stream, Rc<ClientConnection>)>;
 
 /// Serves a connection until it is closed.
 pub fn serve<H: RequestHandler>(
@@ -83,7 +83,7 @@ pub(crate) async fn serve_opened<H: RequestHandler>(
 }
 
 /// Reads what comes before HTTP.
-async fn open<H: RequestHandler>(
+pub async fn open<H: RequestHandler>(
     worker: &Worker<H>,
     mut tcp: TcpStream,
     peer: SocketAddr,

@@ -89,25 +89,6 @@ impl TlsListener {
         }
     }
 
-    /// One configuration for all handshakes, for a server that can't choose one by the server name.
-    /// `when_needed` wraps the verifier, and decides whether a client is asked for a certificate.
-    pub fn shared_config(
-        &self,
-        when_needed: impl FnOnce(Arc<dyn ClientCertVerifier>) -> Arc<dyn ClientCertVerifier>,
-    ) -> Result<ServerConfig, Error> {
-        if self.verifier.is_some() {
-            return Ok(ServerConfig::clone(&self.asking));
-        }
-
-        let verifier = when_needed(certificate_verifier(Vec::new(), None));
-        let certificates = Arc::clone(&self.certificates) as Arc<_>;
-        let mut config = self
-            .options
-            .without_sessions(certificates, self.http2, verifier)?;
-        self.options.add_sessions(&mut config)?;
-        Ok(config)
-    }
-
     /// Reads the server name first, which decides whether to ask for a certificate.
     async fn accept_by_name(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let started = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
