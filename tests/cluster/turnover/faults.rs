@@ -169,7 +169,7 @@ impl FaultTrial {
         let admin = *admins.choose(rng).expect("there is a member");
         self.key.rotate(fleet, admin);
 
-        // A node that shares a database only asks its own followers, and no other node.
+        // A node that shares a database only checks a change itself and on its own followers.
         let follows = |node: &Machine| node.link()["member"] == admin.cluster_address();
         if fleet.database.is_none() {
             let member = fleet.machines.iter().find(|node| node.name == admin.name);
@@ -451,13 +451,17 @@ impl FaultTrial {
             let what = format!("{} notices that the tables are gone", node.name);
             until(&what, || node.metric("kong_datastore_reachable") == 0.0);
         }
+        self.check_invariants(None);
         database.bootstrap();
 
         let keeper = find(fleet, name);
         until("a node offers its configuration (guarantee 3)", || {
             keeper.run(&["changes", "lost"]).stdout.contains("rotating")
         });
-        self.check_invariants(None);
+        for node in &fleet.machines {
+            self.key.check_still_served(node);
+            check_protection(node);
+        }
 
         let lost = other_member(fleet, name).expect("three nodes").name.clone();
         self.wipe(std::slice::from_ref(&lost));

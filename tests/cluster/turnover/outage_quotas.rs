@@ -99,6 +99,11 @@ impl OutageQuotas {
         self.clients += 1;
         let (client, mut rest) = (self.clients, LIMIT);
         until("all proxies know that a part is used (guarantee 4)", || {
+            // This also gives nodes the two seconds in which they learn who else counts.
+            if fleet.database.is_some() {
+                std::thread::sleep(SLOW_INTERVAL);
+            }
+
             let said = fleet.proxies().map(|node| request(node, client));
             let said: Vec<usize> = said.map(|remaining| remaining.unwrap_or(0)).collect();
             rest = said.into_iter().max().expect("there are proxies");
