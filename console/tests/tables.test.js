@@ -61,9 +61,9 @@ test("long names that only differ at the end can be told apart", async () => {
   for (const width of [390, 1366]) {
     const page = await open(browser, node, "/services", { width });
     const link = page.getByRole("link", { name: `${name}-item` });
-    const [whole, end] = [await link.boundingBox(), await link.getByText("-item").boundingBox()];
-    assert.ok(end.x + end.width <= whole.x + whole.width + 1, `the end is visible at ${width} px`);
-    assert.ok(whole.width > 120, `${whole.width} px for the name at ${width} px`);
+    const shortened = link.locator('[data-end="-item"]');
+    const [{ width: room }, cell] = [await shortened.boundingBox(), await link.boundingBox()];
+    assert.ok(room > 120 && room <= cell.width + 1, `${room} px for the name at ${width} px`);
     await close(page);
   }
 });

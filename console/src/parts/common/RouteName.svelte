@@ -36,7 +36,7 @@
   {:else if load && mostlyFails(load.total)}
     <Status is="warn" label="most requests have failed" />
   {:else}<Status is="ok" label="enabled" />{/if}
-  <a class="m cut" href={pageOf("routes", route)} aria-label={labelOf(route)}>
+  <a class="m cut" href={pageOf("routes", route)}>
     <Shortened text={labelOf(route)} />
   </a>
   <Waiting id={route.id} />
