@@ -1,13 +1,12 @@
 <script lang="ts">
-  import { all, request } from "../api.svelte";
+  import { all, post, request } from "../api.svelte";
   import { accepted } from "../confirm.svelte";
-  import { newId } from "../credentials";
   import Icon from "../parts/common/Icon.svelte";
   import Empty from "../parts/lists/Empty.svelte";
   import AccessTabs from "../parts/users/AccessTabs.svelte";
   import FormDialog from "../parts/users/FormDialog.svelte";
   import { changesAccess, loadPermissions, type Role } from "../parts/users/rbac";
-  import { keepFresh, saySaved, sayError } from "../state.svelte";
+  import { keepFresh, say, saySaved, sayError } from "../state.svelte";
 
   // The built-in and custom roles of the Admin API, and what they permit.
 
@@ -29,15 +28,19 @@
   let tag: string | undefined = $state();
 
   async function addTeam() {
-    const id = newId();
-    const requests = Object.entries({
-      "": { id, name: tag, comment: `The entities with the tag ${tag}` },
-      [`/${id}/entities`]: { entity_type: "team_tag", entity_id: tag, actions: "*" },
-      [`/${id}/endpoints`]: { endpoint: "*", actions: "*" },
-    }).map(([path, body]) => ({ method: "POST", path: `/rbac/roles${path}`, body }));
+    const comment = `The entities with the tag ${tag}`;
+    const { id } = await post<Role>("/rbac/roles", { name: tag, comment });
 
-    const [, response] = await request("POST", "/batch", { requests });
-    await saySaved(`Added the role ${tag}`, id, response);
+    // The limit comes first, so that the role never applies to all entities.
+    const path = `/rbac/roles/${id}`;
+    try {
+      await post(`${path}/entities`, { entity_type: "team_tag", entity_id: tag, actions: "*" });
+      await post(`${path}/endpoints`, { endpoint: "*", actions: "*" });
+    } catch (failure) {
+      await request("DELETE", path).catch(() => {});
+      throw failure;
+    }
+    say({ text: `Added the role ${tag}` });
   }
 
   async function remove({ id, name }: Role) {

@@ -13,7 +13,7 @@
   import FormDialog from "../parts/users/FormDialog.svelte";
   import { changesAccess, type Role, type User } from "../parts/users/rbac";
   import { place } from "../router.svelte";
-  import { keepFresh, saySaved, sayError } from "../state.svelte";
+  import { keepFresh, say, saySaved, sayError } from "../state.svelte";
 
   // The users of the Admin API, with their roles.
 
@@ -71,10 +71,10 @@
     if (!changes.length) return true;
     if (!(await accepted("Change roles", warningFor(name)))) return false;
 
-    const path = `/rbac/users/${id}/roles`;
-    const requests = changes.map(([method, own]) => ({ method, path, body: { roles: own } }));
-    const [, response] = await request("POST", "/batch", { requests });
-    await saySaved(`Changed the roles of ${name}`, id, response, "parent");
+    for (const [method, own] of changes) {
+      await request(method, `/rbac/users/${id}/roles`, { roles: own });
+    }
+    say({ text: `Changed the roles of ${name}` });
     return true;
   }
 
