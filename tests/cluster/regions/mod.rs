@@ -36,6 +36,7 @@ const BETWEEN_REGIONS: Duration = Duration::from_millis(40);
 const WITHIN_A_REGION: Duration = Duration::from_millis(1);
 
 const FOLLOWER_SECRET: &str = "another secret that only admits followers";
+const MAX_FOLLOWERS_OF_A_MEMBER: usize = 4_096;
 const KEYS: usize = 100;
 const REVOCATIONS: usize = 20;
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -159,6 +160,19 @@ impl Regions {
     }
 }
 
+fn revoke_after_a_crash(regions: &mut Regions) {
+    let count = regions.followers.len();
+    let rows_before = regions.received_rows();
+    regions.members[0].kill();
+    let took = regions.revoke(REVOCATIONS);
+    let rows = (regions.received_rows() - rows_before) as f64 / count as f64;
+    print(format!(
+        "when a region's member is killed, a revocation reaches all after {took:.1?}, with \
+        {rows:.2} rows for each"
+    ));
+    assert!(rows < 5.0, "followers have fetched more than they lacked");
+}
+
 fn simulate(count: usize) {
     // Each follower needs its socket, and two more in its region's load balancer.
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
@@ -193,15 +207,11 @@ fn simulate(count: usize) {
         memory / 1_000,
     ));
 
-    let rows_before = regions.received_rows();
-    regions.members[0].kill();
-    let took = regions.revoke(REVOCATIONS);
-    let rows = (regions.received_rows() - rows_before) as f64 / count as f64;
-    print(format!(
-        "when a region's member is killed, a revocation reaches all after {took:.1?}, with \
-        {rows:.2} rows for each"
-    ));
-    assert!(rows < 5.0, "followers have fetched more than they lacked");
+    if count <= (REGIONS - 1) * MAX_FOLLOWERS_OF_A_MEMBER {
+        revoke_after_a_crash(&mut regions);
+    } else {
+        print("no member is killed, as the others have no room for its followers".to_owned());
+    }
 
     let digest = || regions.followers[count - 1].link.status().digest;
     regions.until_all("followers agree", |one| {
