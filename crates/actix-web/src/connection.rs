@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, sleep};
 use troop_plugin::exchange::ClientInfo;
-use troop_proxy::handler::ClientConnection;
+use troop_proxy::handler::{ClientConnection, RequestHandler};
 use troop_proxy::server::counters::ConnectionPhase;
 use troop_proxy::server::tls;
 use troop_proxy::server::worker::{ConnectionMonitor, Direction};
@@ -50,6 +50,16 @@ pub enum ConnectionState {
     /// The node is stopping, so WebSockets should be closed.
     Stopping,
     Closed,
+}
+
+/// What the next bytes from an HTTP/1 client would be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Input {
+    Expected,
+    /// A pipelined request: the previous one has been read, and its response isn't complete.
+    Pipelined,
+    /// The client has pipelined a request, so nothing else is served.
+    Refused,
 }
 
 /// Why the requests of a connection can't be proxied.
@@ -125,6 +135,7 @@ impl ConnectionHandle {
             blocked_responses: Cell::new(0),
             last_response_turn: Cell::new(None),
             is_reusable: Cell::new(true),
+            input: Cell::new(Input::Expected),
         });
         actix_rt::spawn(Rc::clone(&connection).supervise());
         Ok(Self(connection))
@@ -161,6 +172,7 @@ pub struct Connection {
     last_response_turn: Cell<Option<u64>>,
     /// False once a response has announced that the connection will be closed.
     is_reusable: Cell<bool>,
+    input: Cell<Input>,
 }
 
 impl Connection {
@@ -202,9 +214,39 @@ impl Connection {
         }
     }
 
+    /// Notes that a request has been read to its end.
+    pub fn complete_request(&self) {
+        if self.expects_input() {
+            self.input.set(Input::Pipelined);
+        }
+    }
+
     /// Notes that the last bytes of an HTTP/1 response are about to be sent.
     pub fn complete_response(&self) {
         self.last_response_turn.set(Some(self.worker.end_turn()));
+        if self.input.get() == Input::Refused {
+            self.shut_down(Shutdown::Read);
+        } else {
+            self.input.set(Input::Expected);
+        }
+    }
+
+    /// Whether an HTTP/1 client may send something now.
+    pub fn expects_input(&self) -> bool {
+        self.input.get() == Input::Expected
+    }
+
+    /// Makes the response in progress the last one, because a request was sent behind it.
+    #[cold]
+    pub fn refuse_pipelining(&self) {
+        if self.input.replace(Input::Refused) == Input::Refused {
+            return;
+        }
+
+        let details = "actix-web workers serve one request at a time on an HTTP/1 connection";
+        let engine = self.worker.engine();
+        engine.rejected(self.client.client.peer, "pipelined request", &details);
+        self.forbid_reuse();
     }
 
     /// Whether a new HTTP/1 request was sent before the client could have the previous response.

@@ -120,7 +120,7 @@ pub async fn serve(
         }
     };
 
-    let data = ClientData::new(payload);
+    let data = ClientData::new(payload, connection);
     let mut original = OriginalRequest::new(&x.request, &parsed, data.is_some());
     // actix-web can't reuse a connection after a request with `Connection: upgrade`.
     original.keep_alive &= head.connection_type() == ConnectionType::KeepAlive;
@@ -130,6 +130,8 @@ pub async fn serve(
     } else if original.has_body {
         let rejection = HttpError::new(500, "a middleware has taken the body");
         return reject(connection, head, &mut Vec::new(), rejection);
+    } else {
+        connection.complete_request();
     }
 
     connection.begin_request(is_http2);
@@ -196,6 +198,7 @@ fn start_response(mut active: ActiveExchange, original: &OriginalRequest) -> Htt
 
     let keep_alive = original.keep_alive
         && !original.is_upgrade
+        && connection.is_reusable()
         && data.as_ref().is_none_or(|data| data.is_read.get())
         && connection.served() < worker.limits().keepalive_requests
         && !engine.draining()
@@ -259,10 +262,13 @@ fn reject(
         .reject(&rejected, &connection.client);
     connection.forbid_reuse();
 
+    if head.version == ActixVersion::HTTP_2 {
+        // A body would wait for the client's flow control, and no limit counts such a stream.
+        response.body = Body::Empty;
+    }
     if rejection == NO_GRPC {
         // A response without a body can have its status in the headers.
         response.status = 200;
-        response.body = Body::Empty;
         response.headers.set("Content-Type", "application/grpc");
         GrpcStatus::Unimplemented.write(rejection.reason, &mut response.headers);
     }
@@ -296,17 +302,12 @@ fn set_error(response: &mut Response, status: u16, message: &str) {
 /// it has read last, so a pipelined HEAD would remove the body of an earlier response.
 #[cold]
 async fn close_without_response(connection: &Connection) -> HttpResponse {
-    let (worker, peer) = (&connection.worker, connection.client.client.peer);
-    let details = "actix-web workers serve one request at a time on an HTTP/1 connection";
-    worker
-        .engine()
-        .rejected(peer, "pipelined request", &details);
-    connection.forbid_reuse();
+    connection.refuse_pipelining();
 
     // Unless the server allows half-closed connections, it now sends the previous response and
     // drops this future.
     connection.shut_down(Shutdown::Read);
-    tokio::time::sleep(worker.limits().lingering_timeout).await;
+    tokio::time::sleep(connection.worker.limits().lingering_timeout).await;
     connection.shut_down(Shutdown::Both);
     HttpResponse::BadRequest().force_close().finish()
 }

@@ -11,6 +11,7 @@ mod request;
 mod response;
 mod server;
 mod service;
+mod stream;
 mod websocket;
 mod worker;
 

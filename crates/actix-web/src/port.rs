@@ -4,7 +4,6 @@
 //! clients could occupy all places without being closed for others. This service is made of the
 //! same parts, and monitors each connection from the start.
 
-use std::cell::Cell;
 use std::fmt::Display;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -26,6 +25,7 @@ use troop_proxy::socket::Stream;
 
 use crate::connection::ConnectionHandle;
 use crate::service::ProxyService;
+use crate::stream::ClientStream;
 use crate::worker::WebWorker;
 
 /// How the connection preface of HTTP/2 starts (RFC 9113, section 3.4).
@@ -35,7 +35,7 @@ const HTTP2_PREFACE: [u8; 4] = *b"PRI ";
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection as the HTTP service of actix-web takes it.
-type HttpConnection = (Stream, Protocol, Option<SocketAddr>);
+type HttpConnection = (ClientStream, Protocol, Option<SocketAddr>);
 
 /// Creates the service for the current thread. The futures of `stopped` must complete when the
 /// server begins to stop.
@@ -45,10 +45,8 @@ pub async fn start<F: Future<Output = ()> + 'static>(
     stopped: impl Fn() -> F + 'static,
 ) -> Result<impl Service<TcpStream, Response = (), Error = (), Future: 'static> + 'static, ()> {
     let worker = WebWorker::current(&proxy.group);
-    let opened = Rc::new(Cell::new(None::<ConnectionHandle>));
 
     let app = App::new().default_service(proxy);
-    let handle = Rc::clone(&opened);
     let http = HttpServiceBuilder::default()
         .keep_alive(worker.limits().keepalive_timeout)
         .client_request_timeout(worker.limits().header_timeout)
@@ -56,11 +54,7 @@ pub async fn start<F: Future<Output = ()> + 'static>(
         // Otherwise, a request would go on after its client has left.
         .h1_allow_half_closed(false)
         .graceful_shutdown_signal(stopped)
-        .on_connect_ext(move |_: &Stream, data| {
-            if let Some(handle) = handle.take() {
-                data.insert(handle);
-            }
-        })
+        .on_connect_ext(ClientStream::on_connect)
         .finish(map_config(app, |()| AppConfig::default()));
     let http = http.new_service(()).await?;
 
@@ -68,7 +62,6 @@ pub async fn start<F: Future<Output = ()> + 'static>(
         worker,
         options,
         http,
-        opened,
     })))
 }
 
@@ -91,7 +84,7 @@ impl<S: Service<HttpConnection, Error: Display> + 'static> Service<TcpStream> fo
             let Some(connection) = Box::pin(port.open(tcp, monitor)).await else {
                 return Ok(());
             };
-            if let Err(error) = port.serve(connection).await {
+            if let Err(error) = port.http.call(connection).await {
                 tracing::debug!(%error, "a connection has ended with an error");
             }
             Ok(())
@@ -103,17 +96,11 @@ struct Port<S> {
     worker: Rc<WebWorker>,
     options: Arc<ListenerOptions>,
     http: S,
-    /// Passes a connection's handle to the callback that `http` runs when it is called.
-    opened: Rc<Cell<Option<ConnectionHandle>>>,
 }
 
 impl<S: Service<HttpConnection>> Port<S> {
     /// Waits until the connection is ready for HTTP, unless the node needs to close it first.
-    async fn open(
-        &self,
-        tcp: TcpStream,
-        monitor: Rc<ConnectionMonitor>,
-    ) -> Option<(HttpConnection, ConnectionHandle)> {
+    async fn open(&self, tcp: TcpStream, monitor: Rc<ConnectionMonitor>) -> Option<HttpConnection> {
         let peer = tcp.peer_addr().ok()?;
         let opening = async {
             let worker = self.worker.server();
@@ -141,7 +128,10 @@ impl<S: Service<HttpConnection>> Port<S> {
         monitor.moved(Direction::Read);
 
         match ConnectionHandle::new(Rc::clone(&self.worker), stream.tcp(), client, monitor) {
-            Ok(handle) => Some(((stream, protocol, Some(peer)), handle)),
+            Ok(handle) => {
+                let stream = ClientStream::new(stream, protocol, handle);
+                Some((stream, protocol, Some(peer)))
+            }
             Err(error) => {
                 tracing::error!(%error, client = %peer, "cannot serve a connection");
                 None
@@ -177,10 +167,5 @@ impl<S: Service<HttpConnection>> Port<S> {
         } else {
             Protocol::Http1
         }))
-    }
-
-    fn serve(&self, (connection, handle): (HttpConnection, ConnectionHandle)) -> S::Future {
-        self.opened.set(Some(handle));
-        self.http.call(connection)
     }
 }

@@ -19,6 +19,8 @@ use troop_http::request_head::{self, HeadLimits, RequestHead};
 use troop_http::{Body, BodyError, BodySource, Framing, HttpError, Request, Version};
 use troop_proxy::deadline::Deadline;
 
+use crate::connection::Connection;
+
 /// Reads the request line and headers into `request`, and leaves their text in `text`.
 pub fn read_head(
     head: &ActixHead,
@@ -130,6 +132,7 @@ fn write_header(name: &[u8], value: &[u8], text: &mut Vec<u8>) {
 /// would read and discard a chunked body without any limit.
 pub struct ClientData {
     payload: RefCell<Payload>,
+    connection: Rc<Connection>,
     /// The number of bytes so far.
     pub received: Cell<u64>,
     /// Whether a body has been read to its end.
@@ -138,10 +141,11 @@ pub struct ClientData {
 
 impl ClientData {
     /// Returns `None` if actix-web expects nothing after the headers.
-    pub fn new(payload: Payload) -> Option<Rc<Self>> {
+    pub fn new(payload: Payload, connection: &Rc<Connection>) -> Option<Rc<Self>> {
         (!matches!(payload, Payload::None)).then(|| {
             Rc::new(Self {
                 payload: RefCell::new(payload),
+                connection: Rc::clone(connection),
                 received: Cell::new(0),
                 is_read: Cell::new(false),
             })
@@ -275,9 +279,10 @@ impl RequestBody {
 
         self.is_waiting = false;
         self.is_broken = matches!(next, Some(Err(_)));
-        self.data
-            .is_read
-            .set(next.is_none() || self.left == Some(0));
+        if next.is_none() || self.left == Some(0) {
+            self.data.is_read.set(true);
+            self.data.connection.complete_request();
+        }
         Poll::Ready(next)
     }
 

@@ -215,7 +215,9 @@ impl ResponseBody {
             match self.progress {
                 Progress::Reading => {
                     let polled = self.poll_source(cx);
-                    self.was_delivered_early |= polled.is_pending() && self.left == Some(0);
+                    if polled.is_pending() && self.left == Some(0) {
+                        self.deliver_early();
+                    }
                     if let Err(end) = ready!(polled) {
                         if self.is_tunnel {
                             // A reset could destroy the Close frame.
@@ -288,6 +290,13 @@ impl ResponseBody {
             self.progress = Progress::Read;
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Notes that the client gets all announced bytes, although their source has yet to end.
+    fn deliver_early(&mut self) {
+        if !std::mem::replace(&mut self.was_delivered_early, true) && !self.exchange.is_http2 {
+            self.exchange.connection.complete_response();
+        }
     }
 
     fn set_sending(&mut self, is_sending: bool) {

@@ -1,6 +1,7 @@
 //! What actix-web can't do is refused, with the reason.
 
 use serde_json::json;
+use support::http2::{END_HEADERS, END_STREAM, Frames, HEADERS, frame, request, run};
 use support::{HTTP2, Node, Upstream, curl, free_ports, troop, wait_for};
 
 use super::ACTIX_WEB;
@@ -82,6 +83,52 @@ fn a_pipelined_request_closes_the_connection_after_the_first_response() {
     assert_eq!(upstream.count(), 51);
     wait_for("the log says why", || {
         node.log().contains("pipelined request")
+    });
+}
+
+#[test]
+fn requests_that_are_pipelined_during_a_response_are_dropped() {
+    let (upstream, requests) = Upstream::manual();
+    let node = Node::with_route_to(&upstream, &[ACTIX_WEB]);
+    let get = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
+    let start_response = || {
+        let mut client = node.proxy.connect();
+        client.send(get);
+        let mut streaming = requests.recv().expect("the request");
+        streaming.send("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nfirst");
+        client.read_until("first");
+        (client, streaming)
+    };
+
+    let (mut client, mut streaming) = start_response();
+    client.send(get);
+    wait_for("the log says why", || {
+        node.log().contains("pipelined request")
+    });
+    streaming.send("-last");
+    assert!(client.rest().0.ends_with(b"-last"));
+
+    // With a full buffer, actix-web would spin, and not notice that the client has left.
+    let (mut client, mut streaming) = start_response();
+    client.send(get.repeat(12_000));
+    client.close();
+    streaming.rest();
+}
+
+#[test]
+fn a_rejected_http2_request_does_not_wait_for_flow_control() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[ACTIX_WEB, HTTP2]);
+    run(async {
+        let mut client = Frames::open(node.proxy.address).await;
+        let two_hosts = request("GET", "/", &[("host", "b.test")]);
+        client
+            .send(frame(HEADERS, END_HEADERS | END_STREAM, 1, two_hosts))
+            .await;
+
+        let response = client.until(|it| it.kind == HEADERS).await;
+        assert_eq!(response.status(), "400");
+        assert!(response.ends_stream());
     });
 }
 
