@@ -69,6 +69,7 @@ mod long {
         let skipped = [
             "a_hanging_tcp_service_leaves_connections_for_http",
             "an_http2_client_that_is_turned_away_is_asked_to_leave",
+            "listeners_support_http2_only_with_the_http2_flag",
             "the_proxy_protocol_sets_the_address_of_the_client",
         ];
         run_on_actix_web(&modules, &skipped);

@@ -6,7 +6,7 @@ use std::net::Shutdown;
 
 use serde_json::json;
 use support::http2::{END_HEADERS, END_STREAM, Frames, HEADERS, frame, get, request, run};
-use support::{Client, Connection, Folder, HTTP2, Node, Response, Upstream, wait_for};
+use support::{Client, Connection, Folder, HTTP2, Node, Response, Upstream, curl, wait_for};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const HANDSHAKE: &str =
@@ -304,6 +304,17 @@ fn cookies_of_an_http2_request_are_joined() {
         assert_eq!(received.header_values("Cookie"), ["a=1; b=2"]);
         assert_eq!(received.header("Transfer-Encoding"), None);
     });
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn a_tls_port_offers_http2_only_with_its_flag() {
+    let upstream = Upstream::start("hello");
+    let settings = [super::ACTIX_WEB, ("proxy_listen", "PROXY, TLS ssl")];
+    let node = Node::with_route_to(&upstream, &settings);
+
+    let response = curl(&["-i", "--http2", &format!("https://{}/", node.tls)]).stdout;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
 #[test]
