@@ -177,3 +177,27 @@ fn lint_finds_checks_that_ignore_refused_connections() {
         );
     }
 }
+
+#[test]
+fn adding_health_checks_keeps_the_balancing_of_an_upstream() {
+    let node = Node::start(&[]);
+    let upstreams = [
+        json!({"name": "a", "algorithm": "least-connections"}),
+        json!({"name": "b", "algorithm": "latency"}),
+        json!({"name": "c", "hash_on": "ip"}),
+        json!({"name": "d", "hash_on": "consumer", "hash_fallback": "ip"}),
+        json!({"name": "e", "algorithm": "sticky-sessions", "sticky_sessions_cookie": "target",
+            "sticky_sessions_cookie_path": "/shop"}),
+    ];
+    let checks = json!({"healthchecks": {"passive": {"unhealthy": {"timeouts": 2}}}});
+
+    for upstream in upstreams {
+        let before = node.admin.add("/upstreams", upstream);
+        let path = format!("/upstreams/{}", before["id"].as_str().expect("an ID"));
+        let after = node.admin.patch(&path, checks.clone()).expect(200);
+
+        for field in ["algorithm", "hash_on", "sticky_sessions_cookie_path"] {
+            assert_eq!(after[field], before[field], "{field}");
+        }
+    }
+}

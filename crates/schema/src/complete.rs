@@ -221,10 +221,13 @@ pub fn echo(shape: EffectiveSchema, data: &mut Object) {
     }
 }
 
-/// Removes deprecated names.
+/// Removes deprecated names. A shorthand that is also a field, such as the `algorithm` of an
+/// upstream, keeps its value.
 pub fn remove_deprecated_names(shape: EffectiveSchema, data: &mut Object) {
     for shorthand in &shape.record.shorthands {
-        data.remove(shorthand.field.name);
+        if shape.field(shorthand.field.name).is_none() {
+            data.remove(shorthand.field.name);
+        }
     }
     for field in shape.fields() {
         if let Some(inside) = shape.inside(field)
