@@ -48,6 +48,27 @@ fn finish(mut upstream: Connection) {
 }
 
 #[test]
+fn a_websocket_frees_its_slot_if_only_one_side_closes_it() {
+    let limited = Limited::start(json!({"limit": 2}));
+    let patient = json!({"read_timeout": 3_600_000});
+    limited.node.admin.patch("/services/s", patient).expect(200);
+    let open = || {
+        let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n";
+        let mut client = limited.send("/", upgrade);
+        let mut server = limited.arrival();
+        server.send(format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}\r\n"));
+        assert_eq!(client.response().status, 101);
+        (client, server)
+    };
+    let (client, _silent_server) = open();
+    let (_silent_client, server) = open();
+    limited.wait_until("active", 2);
+
+    drop((client, server));
+    limited.wait_until("active", 0);
+}
+
+#[test]
 fn requests_beyond_the_limit_wait_in_order_until_the_queue_is_full() {
     let config = json!({"limit": 1, "queue_size": 2, "queue_timeout": 60_000});
     let limited = Limited::start(config);

@@ -41,7 +41,8 @@ pub fn idle_timeout(x: &Exchange) -> Duration {
 }
 
 /// Copies data in both directions until both sides have closed the connection, one fails, or
-/// nothing was sent for `idle`.
+/// nothing was sent for `idle`. Once one side has closed a WebSocket, the other one only gets
+/// [`CLOSING_HANDSHAKE`]. It may never react, and the request would keep its place in all limits.
 pub async fn run(
     io: &Rc<RefCell<Http1Io>>,
     mut tunnel: Box<dyn Tunnel>,
@@ -73,6 +74,11 @@ pub async fn run(
         let io = io.borrow();
         let closed = closing.borrow().close_is_sent()
             && io.monitor.is_expired(Direction::Write, CLOSING_HANDSHAKE);
+        let idle = if websocket && closing.borrow().is_half_closed {
+            idle.min(CLOSING_HANDSHAKE)
+        } else {
+            idle
+        };
         if closed || io.monitor.is_expired(Direction::Read, idle) {
             Poll::Ready(ExchangeEnd::Complete)
         } else {
@@ -90,9 +96,18 @@ struct WebSocketClose {
     from_client: WebSocketFrames,
     /// Number of bytes of [`GOING_AWAY`] that were sent.
     close_bytes_sent: usize,
+    /// Whether the client or the service has closed its side of the connection.
+    is_half_closed: bool,
 }
 
 impl WebSocketClose {
+    /// Notes that one side has closed the connection, and restarts the idle timeout.
+    fn note_half_close(&mut self, io: &Http1Io) {
+        if !std::mem::replace(&mut self.is_half_closed, true) {
+            io.monitor.moved(Direction::Read);
+        }
+    }
+
     /// Whether the gateway's Close frame can be sent now.
     fn close_is_due(&self, io: &Http1Io) -> bool {
         self.websocket
@@ -158,6 +173,8 @@ impl AsyncRead for TunnelClient<'_> {
             if closing.websocket {
                 closing.from_client.pass(read);
             }
+        } else if result.is_ready() {
+            closing.note_half_close(io);
         }
         result
     }
@@ -196,6 +213,8 @@ impl AsyncWrite for TunnelClient<'_> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io.borrow_mut().stream).poll_shutdown(cx)
+        let io = &mut *self.io.borrow_mut();
+        self.closing.borrow_mut().note_half_close(io);
+        Pin::new(&mut io.stream).poll_shutdown(cx)
     }
 }
