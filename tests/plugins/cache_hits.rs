@@ -160,3 +160,16 @@ fn lua_code_that_skips_hits_finds_its_changes_in_the_cache() {
         assert_eq!(get(&node, "/", cache_status).header("X-Id"), None);
     }
 }
+
+#[test]
+fn a_filter_that_depends_on_a_later_access_phase_changes_hits_too() {
+    let upstream = upstream();
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("proxy-cache", json!({"strategy": "memory"}));
+    let filter = "if ngx.ctx.hide then kong.response.clear_header('X-Id') end";
+    node.add_plugin("pre-function", json!({"header_filter": [filter]}));
+    node.add_plugin("post-function", json!({"access": ["ngx.ctx.hide = true"]}));
+
+    assert_eq!(get(&node, "/", "Miss").header("X-Id"), None);
+    assert_eq!(get(&node, "/", "Hit").header("X-Id"), None);
+}

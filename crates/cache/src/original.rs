@@ -66,6 +66,31 @@ struct Observer {
     observed: RefCell<Option<(Uuid, Weak<SharedCopy>)>>,
 }
 
+impl Observer {
+    /// Whether a plugin's filters treat a hit like an upstream's response. Custom code says so
+    /// itself, and converters of protocols rely on their result being cached.
+    fn filters_hits(&self, x: &Exchange, plugin: &Instance) -> bool {
+        let of_custom_code = x.find_shared::<FiltersCacheHits>();
+        let says_so = of_custom_code.is_some_and(|plugins| plugins.0.contains(&plugin.id));
+
+        is_predictable(plugin) || (says_so && !self.hits_skip_custom_code(x))
+    }
+
+    /// Whether custom code has an `access` phase after the cache's. A hit skips that phase, so
+    /// filters wouldn't find what it leaves for them, for example in `ngx.ctx`.
+    fn hits_skip_custom_code(&self, x: &Exchange) -> bool {
+        let plugins = x.plugins.iter();
+        let mut later = plugins.skip_while(|plugin| plugin.id != self.cache).skip(1);
+        later.any(|plugin| plugin.phases.has(Phases::ACCESS) && !is_predictable(plugin))
+    }
+}
+
+/// Whether this is a bundled plugin that neither runs custom code nor converts a protocol.
+fn is_predictable(plugin: &Instance) -> bool {
+    let (version, properties) = (plugin.descriptor.version, &plugin.descriptor.properties);
+    version.is_none() && properties.is_copyable() && !properties.serves_mcp()
+}
+
 impl FilterObserver for Observer {
     fn before_filters(&self, x: &mut Exchange) {
         let filters = Phases::HEADER_FILTER.or(Phases::BODY_FILTER);
@@ -77,8 +102,9 @@ impl FilterObserver for Observer {
         let earlier: Vec<_> = earlier.cloned().collect();
 
         // Without a header filter, there is no call at which to keep a plugin's result.
-        let is_observable =
-            |plugin: &Instance| plugin.phases.has(Phases::HEADER_FILTER) || filters_hits(x, plugin);
+        let is_observable = |plugin: &Instance| {
+            plugin.phases.has(Phases::HEADER_FILTER) || self.filters_hits(x, plugin)
+        };
         if x.source == ResponseSource::Upstream
             && !earlier.is_empty()
             && earlier.iter().all(is_observable)
@@ -92,7 +118,7 @@ impl FilterObserver for Observer {
     fn after_header_filter(&self, x: &mut Exchange, plugin: &Instance) {
         let earlier = self.earlier.borrow();
         let position = earlier.iter().position(|other| other.id == plugin.id);
-        let Some(position) = position.filter(|_| !filters_hits(x, plugin)) else {
+        let Some(position) = position.filter(|_| !self.filters_hits(x, plugin)) else {
             return;
         };
 
@@ -186,16 +212,6 @@ impl OriginalResponse {
 
         (self.headers, BodyCopy { copy, source })
     }
-}
-
-/// Whether a plugin's filters treat a hit like an upstream's response. Custom code says so itself,
-/// and converters of protocols rely on their result being cached.
-fn filters_hits(x: &Exchange, plugin: &Instance) -> bool {
-    let (version, properties) = (plugin.descriptor.version, &plugin.descriptor.properties);
-    let of_custom_code = x.find_shared::<FiltersCacheHits>();
-
-    (version.is_none() && properties.is_copyable() && !properties.serves_mcp())
-        || of_custom_code.is_some_and(|plugins| plugins.0.contains(&plugin.id))
 }
 
 impl BodyCopy {
