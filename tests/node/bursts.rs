@@ -1,5 +1,6 @@
 //! A burst that exceeds a healthy service's share of connections is queued, and not rejected.
 
+use std::io::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -222,8 +223,19 @@ fn a_burst_for_a_hanging_service_is_rejected_and_other_services_are_served() {
 
 #[test]
 fn the_queue_of_a_silent_service_gives_way_to_clients_of_another_one() {
-    let node = start(&[("nginx_worker_processes", "1"), ("log_level", "debug")]);
+    let stops_responding = Upstream::serve(|request, connection| match request.path.as_str() {
+        "/fast" => connection.write_all(&Response::ok("ok").to_bytes("GET")),
+        _ => Ok(()),
+    });
+    let node = start_with(
+        &[("nginx_worker_processes", "1"), ("log_level", "debug")],
+        vec![
+            ("healthy", healthy_upstream()),
+            ("hanging", stops_responding),
+        ],
+    );
     assert_eq!(node.proxy.get("/healthy").status, 200);
+    assert_eq!(node.proxy.get("/hanging/fast").status, 200);
 
     let _flood = burst(&node, 2 * MANY, HANGING);
     assert_eq!(node.proxy.get("/healthy").status, 200);
@@ -303,4 +315,35 @@ fn many_slow_uploads_use_little_of_the_memory_for_bodies() {
         client.send("0\r\n\r\n");
     }
     assert_all_succeed(&mut clients);
+}
+
+#[test]
+fn small_uploads_stay_in_memory_if_they_get_no_file() {
+    let unusable = "/dev/null/files";
+    let without_files = [
+        ("nginx_proxy_client_body_temp_path", unusable),
+        ("temp_file_space", "1k"),
+        ("request_temp_file_size", "1k"),
+    ];
+    let head = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let body: String = (0..50_000).map(|number| format!("{number:06}")).collect();
+    let upload = format!("{head}{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
+    let upstream = Upstream::respond(|request| Response::ok(request.body.clone()));
+
+    for setting in without_files {
+        // The body is larger than the part of this budget in which uploads usually stay.
+        let settings = [("request_buffer_memory", "2m"), setting];
+        let directory = tempfile::tempdir().expect("a directory");
+        let prefix = directory.path().join("prefix");
+        let node = Node::start_in(prefix, &settings, &[("TMPDIR", unusable)]);
+        (node.admin).add("/services", json!({"name": "s", "url": upstream.url()}));
+        (node.admin).add("/services/s/routes", json!({"paths": ["/"]}));
+
+        let mut client = node.proxy.connect();
+        client.send(&upload);
+
+        let response = client.response();
+        assert_eq!(response.status, 200, "{setting:?}");
+        assert!(response.text() == body, "{setting:?}");
+    }
 }

@@ -30,6 +30,8 @@ const MAX_WAIT_FACTOR: u32 = 5;
 /// Minimum and maximum time for which a silent service may keep clients of others waiting.
 const MIN_SILENCE: Duration = Duration::from_millis(100);
 const MAX_SILENCE: Duration = Duration::from_secs(1);
+/// The maximum if the service's latest request was slow, and not only one of many fast ones.
+const MAX_SILENCE_IF_SLOW: Duration = Duration::from_secs(5);
 /// Requests that are faster than this can't change any of these times.
 pub(crate) const NEGLIGIBLE_DURATION: Duration = Duration::from_millis(50);
 /// Maximum number of requests in one queue.
@@ -57,7 +59,13 @@ fn patience(usage: &ServiceUsage) -> Duration {
 
 /// How long a service may send no response while its queue keeps other clients out.
 fn expected_silence(usage: &ServiceUsage) -> Duration {
-    (2 * usage.slowest_request()).clamp(MIN_SILENCE, MAX_SILENCE)
+    // A service that hasn't responded yet isn't known to be fast.
+    let Some(latest) = usage.latest_request() else {
+        return MAX_SILENCE;
+    };
+
+    let maximum = (2 * latest).clamp(MAX_SILENCE, MAX_SILENCE_IF_SLOW);
+    (2 * usage.slowest_request()).clamp(MIN_SILENCE, maximum)
 }
 
 /// A request's place in a queue. The last one removes the queue when it is dropped.
@@ -154,6 +162,24 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn only_a_service_that_is_known_to_be_fast_gives_way_early() {
+        let usage = ServiceUsage::of(Uuid::from_u128(1));
+        assert_eq!(expected_silence(&usage), MAX_SILENCE);
+
+        usage.count_response();
+        assert_eq!(expected_silence(&usage), MIN_SILENCE);
+
+        usage.count_response();
+        usage.note_duration(Duration::from_secs(2));
+        assert_eq!(expected_silence(&usage), Duration::from_secs(4));
+        usage.note_duration(Duration::from_secs(60));
+        assert_eq!(expected_silence(&usage), MAX_SILENCE_IF_SLOW);
+
+        usage.count_response();
+        assert_eq!(expected_silence(&usage), MAX_SILENCE);
+    }
 
     #[actix_rt::test]
     async fn a_queue_is_bounded_and_keeps_its_order() {

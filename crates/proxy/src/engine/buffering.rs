@@ -68,6 +68,7 @@ impl ProxyEngine {
             max_size,
             need,
         ));
+        spooled.allow_in_memory(self.options.request_buffer as u64);
         let mut filled = poll_fn(|cx| spooled.poll_fill(cx)).await;
 
         // The queue for descriptors counts the request itself.

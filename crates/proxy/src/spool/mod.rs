@@ -30,8 +30,6 @@ pub use file::used_space;
 const BLOCK: usize = 128 * 1024;
 /// Fewer bytes than this aren't worth a write, even if memory is short.
 const MIN_WRITE: usize = 4 * 1024;
-/// Maximum number of bytes of an upload that stay in memory while descriptors are short.
-const MAX_WITHOUT_FILE: usize = 1 << 20;
 /// Time from the reader's first pause until the body is read ahead. Most responses are complete by
 /// then, and never touch the disk.
 const PATIENCE: Duration = Duration::from_millis(200);
@@ -78,6 +76,8 @@ pub(crate) struct SpooledBody {
     /// The service that the file and the memory count for.
     account: Arc<ServiceUsage>,
     max_size: u64,
+    /// Up to this many bytes can stay in memory if there is no file for them.
+    max_in_memory: u64,
     need: Need,
     source: Body,
     /// How the source has ended.
@@ -116,6 +116,7 @@ impl SpooledBody {
             spool: Rc::clone(spool),
             account: Arc::clone(account),
             max_size,
+            max_in_memory: 0,
             need,
             source,
             end: None,
@@ -134,6 +135,11 @@ impl SpooledBody {
         }
     }
 
+    /// Lets a body of up to this size stay in memory if it can't be written to a file.
+    pub fn allow_in_memory(&mut self, max_size: u64) {
+        self.max_in_memory = max_size;
+    }
+
     /// Reads the source until it ends or fails, or there is no room for more.
     pub fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SpoolFull>> {
         loop {
@@ -148,13 +154,16 @@ impl SpooledBody {
                 }
                 return Poll::Ready(Ok(()));
             }
-            if self.buffered > self.max_size {
+            if self.buffered > self.max_size.max(self.max_in_memory) {
                 return Poll::Ready(Err(SpoolFull::Body));
             }
 
             if !self.may_keep_tail() {
-                self.write_tail()?;
-                continue;
+                match self.write_tail() {
+                    Ok(()) => continue,
+                    Err(_) if self.may_do_without_file() => {}
+                    Err(full) => return Poll::Ready(Err(full)),
+                }
             }
 
             match ready!(self.source.poll_chunk(cx)) {
@@ -181,13 +190,21 @@ impl SpooledBody {
         // Files must not take the descriptors with which their bodies will be sent.
         let lacks_descriptor = self.file.is_none() && self.spool.descriptors.is_nearly_reached();
         if lacks_descriptor && self.need == Need::Required {
-            return held <= MAX_WITHOUT_FILE && self.memory().grow(held, Need::Optional);
+            return self.may_do_without_file();
         }
 
         // Without memory to collect a whole block, the bytes are written as they arrive.
         let with_next_chunk = BLOCK.min(held + UNCHARGED);
         held < MIN_WRITE
             || (held < BLOCK && self.memory().grow_for_file(with_next_chunk, Need::Optional))
+    }
+
+    /// Whether `tail` can stay in memory, beyond the small part of it that bodies with files get.
+    fn may_do_without_file(&mut self) -> bool {
+        let held = self.tail.len();
+        self.need == Need::Required
+            && self.buffered <= self.max_in_memory
+            && self.memory().grow(held, Need::Optional)
     }
 
     /// Gives the body a file with this descriptor, after [`SpoolFull::Descriptors`].
@@ -219,6 +236,9 @@ impl SpooledBody {
 
     /// Starts to write as much of `tail` as fits into the next block.
     fn write_tail(&mut self) -> Result<(), SpoolFull> {
+        if self.buffered > self.max_size {
+            return Err(SpoolFull::Body);
+        }
         if let Some(kind) = self.disk_error.filter(|_| self.free.is_empty()) {
             return Err(SpoolFull::Disk(kind));
         }
