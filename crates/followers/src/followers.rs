@@ -30,6 +30,10 @@ type CallHandler = Arc<dyn Fn(&Arc<ConnectedFollower>, Bytes) -> Handling + Send
 type NoticeHandler = Arc<dyn Fn(&Arc<ConnectedFollower>, Bytes) + Send + Sync>;
 type Listener = Arc<dyn Fn(&Arc<ConnectedFollower>) + Send + Sync>;
 
+/// Followers retry at least every four seconds. So this long after its start, a member has heard
+/// from all that it had before.
+pub(crate) const FOLLOWERS_RETURN_WITHIN: Duration = Duration::from_secs(5);
+
 /// One connection of a follower.
 pub struct ConnectedFollower {
     /// Identifies the connection on this member. Use it as the key of what you keep for a follower:
@@ -175,6 +179,8 @@ pub struct Followers {
     /// See [`Self::set_in_doubt`].
     pub(crate) is_in_doubt: AtomicBool,
     offer: Mutex<Option<CopyOffer>>,
+    /// See [`Self::expect_return`].
+    returned_by: OnceLock<Instant>,
     calls: RwLock<HashMap<&'static str, CallHandler>>,
     notices: RwLock<HashMap<&'static str, NoticeHandler>>,
     join_listeners: RwLock<Vec<Listener>>,
@@ -190,6 +196,7 @@ impl Followers {
             wanted_copy: Mutex::default(),
             is_in_doubt: AtomicBool::new(false),
             offer: Mutex::default(),
+            returned_by: OnceLock::new(),
             calls: RwLock::default(),
             notices: RwLock::default(),
             join_listeners: RwLock::default(),
@@ -297,6 +304,25 @@ impl Followers {
     /// When this member's configuration last changed.
     pub fn changed_at(&self) -> Option<Instant> {
         self.feed.get()?.upgrade()?.current().0.changed_at
+    }
+
+    /// Notes that this member has just restarted, so that followers which it doesn't know yet may
+    /// be serving its configuration.
+    #[doc(hidden)]
+    pub fn expect_return(&self) {
+        let _ = self
+            .returned_by
+            .set(Instant::now() + FOLLOWERS_RETURN_WITHIN);
+    }
+
+    /// Waits until the followers from before a restart have had the time to connect again, but not
+    /// beyond the `deadline`.
+    #[doc(hidden)]
+    pub async fn wait_for_return(&self, deadline: Instant) {
+        if let Some(returned_by) = self.returned_by.get().filter(|at| **at > Instant::now()) {
+            tracing::debug!("waiting for the followers from before the restart");
+            tokio::time::sleep_until(deadline.min(*returned_by).into()).await;
+        }
     }
 
     /// Waits at most `limit` until the connected followers serve the configuration that is now in

@@ -113,6 +113,11 @@ impl FollowerRole {
             None => listen(&accepted).await?,
         };
 
+        // The followers of a cluster move to another member, which announces them.
+        if running.replication.is_none() && node.configuration.catalog().is_configured() {
+            followers.expect_return();
+        }
+
         tracing::info!(address = %accepted.listen.address, "accepting followers");
         let server = FollowerServer::start(Arc::clone(followers), entrance, options);
         Ok(Self::Member(server))

@@ -132,6 +132,39 @@ pub fn a_follower_that_lacks_a_change_is_named(topology: Topology) {
     assert!(missing.to_string().contains(&id), "{missing}");
 }
 
+pub fn waiting_covers_the_followers_of_a_member_that_has_just_restarted(topology: Topology) {
+    let mut gateway = Gateway::start(topology);
+    let mut member = gateway.members.remove(0);
+    member.kill();
+
+    // The follower misses the start of its member, as it does during a pause between attempts.
+    let follower = &gateway.followers[0];
+    wait_for("the follower has no member", || {
+        member_of(follower).is_none()
+    });
+    follower.signal(Signal::SIGSTOP);
+    let started = Instant::now();
+    let member = member.restart();
+
+    std::thread::scope(|threads| {
+        let is_truthful = threads.spawn(|| {
+            let deleted = write(&member, "DELETE", KEY, "all", json!({}));
+            assert_eq!(deleted.status, 204);
+            let is_named = deleted.header("X-Cluster-Pending").is_some();
+            is_named || follower.proxy.get(WITH_KEY).status == 401
+        });
+        wait_for("the member has deleted the key", || {
+            member.admin.responds_with(404, KEY)
+        });
+        follower.signal(Signal::SIGCONT);
+        wait_for("the follower is back", || member_of(follower).is_some());
+
+        // The member only waits for five seconds, which can be too short on a busy machine.
+        let is_late = started.elapsed() >= Duration::from_secs(5);
+        assert!(is_truthful.join().expect("a response") || is_late);
+    });
+}
+
 pub fn a_node_that_returns_rejects_a_revoked_key_although_a_member_hangs(topology: Topology) {
     let mut gateway = Gateway::start(topology);
     let is_follower = !gateway.followers.is_empty();
@@ -252,9 +285,24 @@ pub fn followers_keep_the_last_copy_until_it_is_taken_over(topology: Topology) {
 pub fn followers_keep_the_last_copy_until_it_is_discarded(topology: Topology) {
     let mut gateway = Gateway::start(topology);
     let new = lose_data_and_write(&mut gateway);
-    gateway.followers.push(new);
+
+    // No change reaches these followers, so a response must not say that all nodes have it.
+    let admin = &gateway.members[0].admin;
+    wait_for("the barrier names both followers", || {
+        let barrier = admin.post("/cluster/barrier?timeout=1", json!({}));
+        let is_named = |number| barrier.text().contains(&follower_id(number));
+        barrier.status == 504 && is_named(1) && is_named(2)
+    });
 
     changes_lost(&gateway.members[0], &["--discard"]);
+    wait_for("all followers have the members' configuration", || {
+        admin.post("/cluster/barrier?timeout=5", json!({})).status == 200
+    });
+    for follower in &gateway.followers {
+        assert_eq!(follower.proxy.get(WITH_KEY).status, 404);
+    }
+
+    gateway.followers.push(new);
     gateway.wait_for_all("/later", 200);
     gateway.wait_for_all(WITH_KEY, 404);
 }

@@ -96,7 +96,8 @@ mod long {
         check!(
             Hybrid,
             [ignore = "takes minutes"],
-            followers_keep_a_revocation_that_a_restore_has_lost
+            followers_keep_a_revocation_that_a_restore_has_lost,
+            waiting_covers_the_followers_of_a_member_that_has_just_restarted
         );
     }
 

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use troop_catalog::row;
-use troop_followers::configuration::kept::RETRIES_WITHIN;
 use troop_followers::followers::CopyOffer;
 use troop_followers::{ConnectedFollower, Followers};
 use troop_plugin::Services;
@@ -236,7 +235,7 @@ fn note_kept_copies(own: &Followers, all: &[KnownFollower]) {
 
     // An offer makes the member unready. It must expire soon, because followers may only reach the
     // member through a load balancer that checks its readiness.
-    keeping.retain(|follower| now.saturating_sub(follower.last_seen) < RETRIES_WITHIN);
+    keeping.retain(|follower| follower.offers_copy(now));
     let has_users = keeping.iter().any(|follower| follower.keeps_users);
     own.set_offer((!keeping.is_empty()).then_some(CopyOffer { has_users }));
 }

@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use troop_catalog::row;
 use troop_followers::FollowerStatus;
+use troop_followers::configuration::kept::RETRIES_WITHIN;
 use troop_settings::value::Role;
 use uuid::Uuid;
 
@@ -157,6 +158,11 @@ impl KnownFollower {
         self.kept_origin.is_some() && self.is_missed(now)
     }
 
+    /// Whether it was turned away because of its copy, and is still trying to connect.
+    fn offers_copy(&self, now: u64) -> bool {
+        self.keeps_copy(now) && now.saturating_sub(self.last_seen) < RETRIES_WITHIN
+    }
+
     /// Whether it has disappeared so recently that it may still be serving requests.
     pub fn is_missed(&self, now: u64) -> bool {
         self.state == FollowerState::Gone && now.saturating_sub(self.last_seen) < MISSED_FOR
@@ -169,6 +175,15 @@ impl KnownFollower {
 pub fn all(context: &AdminContext) -> Vec<KnownFollower> {
     let directory = FollowerDirectory::of(&context.services);
     with_announced(directory.own(context), context)
+}
+
+/// The followers that are known to serve their own copy instead of the members' configuration. An
+/// operator's decision only ends that when they have connected again.
+fn serving_own_copy(context: &AdminContext) -> Vec<KnownFollower> {
+    let (directory, now) = (FollowerDirectory::of(&context.services), row::now());
+    let mut found = each_once([directory.announced(), directory.own(context)].concat());
+    found.retain(|follower| follower.offers_copy(now));
+    found
 }
 
 /// Adds the followers of other members to those of this one.

@@ -67,11 +67,15 @@ impl EntityWriter for WaitingWriter {
     }
 }
 
-/// Returns the IDs of the connected followers that aren't known to serve this node's configuration
-/// at the deadline. `lagging` are the members of a cluster that may lack it themselves.
+/// Returns the IDs of the followers that aren't known to serve this node's configuration at the
+/// deadline, among those that are connected or keep their own copy. `lagging` are the members of a
+/// cluster that may lack it themselves.
 pub async fn behind(context: &AdminContext, lagging: &[NodeId], deadline: Instant) -> Vec<Uuid> {
-    if !super::may_exist(context) {
+    if !super::may_exist(context) && super::serving_own_copy(context).is_empty() {
         return Vec::new();
+    }
+    if let Some(own) = context.running.followers() {
+        own.wait_for_return(deadline).await;
     }
 
     // A member only responds within a few seconds, so a longer wait takes several rounds.
@@ -101,6 +105,7 @@ pub(super) async fn own_behind(context: &AdminContext, limit: Duration) -> Vec<U
 
 async fn wait_once(context: &AdminContext, lagging: &[NodeId], end: Instant) -> BTreeSet<Uuid> {
     let limit = end.saturating_duration_since(Instant::now());
+    let turned_away = super::serving_own_copy(context);
     let query = limit.as_micros().div_ceil(1_000).to_string();
     let others = relay::ask(context, WAIT, query.as_bytes(), limit, lagging);
     let (own, others) = join(own_behind(context, limit), others).await;
@@ -117,13 +122,15 @@ async fn wait_once(context: &AdminContext, lagging: &[NodeId], end: Instant) -> 
     let unconfirmed = super::all(context)
         .into_iter()
         .filter(|follower| follower.state.is_connected() && !responded.contains(&follower.member))
+        .chain(turned_away)
         .map(|follower| follower.id);
     behind.extend(wait_for_announcements(context, unconfirmed.collect(), end).await);
     behind
 }
 
-/// For the followers of members that can't be asked, such as other nodes with the same database. A
-/// follower is current once it is announced with a digest that this node has had since the call.
+/// For the followers that were turned away, and those of members that can't be asked, such as other
+/// nodes with the same database. A follower is current once it is announced with a digest that this
+/// node has had since the call.
 async fn wait_for_announcements(
     context: &AdminContext,
     mut unconfirmed: BTreeSet<Uuid>,

@@ -22,7 +22,9 @@ use crate::configuration::kept::{KeptCopy, WantedCopy};
 use crate::configuration::transfer::FollowerTransfer;
 use crate::connection::{Connection, ConnectionEnd, SendLimits, read_message, shortened, tune};
 use crate::credentials::{FollowerRights, HandshakeError, VerifiedFollower};
-use crate::followers::{ConnectedFollower, FollowerProgress, FollowerStatus};
+use crate::followers::{
+    ConnectedFollower, FOLLOWERS_RETURN_WITHIN, FollowerProgress, FollowerStatus,
+};
 use crate::greeting::{self, FollowerGreeting, MAX_GREETING, MemberGreeting, ProtocolVersions};
 use crate::wire::{MAX_BODY, MAX_HEAD, MessageReader};
 
@@ -38,9 +40,6 @@ const MAJORITY_PATIENCE: Duration = Duration::from_secs(30);
 /// A member that may be outdated is better than none. A follower of revision 0 can't say that it
 /// has tried the others, so that is assumed after this time.
 const OUTDATED_SEARCH: Duration = Duration::from_secs(1);
-/// Followers retry at least every four seconds. So after this time, a member that has started
-/// without a configuration knows whether they have one.
-const FOLLOWERS_RETURN_WITHIN: Duration = Duration::from_secs(5);
 const RETURN_CHECKS: Duration = Duration::from_millis(50);
 
 /// Why a follower must not follow this member, at least for now.
