@@ -7,7 +7,7 @@
 //! Some filters leave hits alone, and rely on their result being cached. The response is then kept
 //! as the last of them leaves it, so that each later filter still makes its changes once.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -64,6 +64,9 @@ struct Observer {
     earlier: RefCell<Vec<Instance>>,
     /// The plugin whose body filter's output is copied, and that copy.
     observed: RefCell<Option<(Uuid, Weak<SharedCopy>)>>,
+    /// Whether custom code has an `access` phase after the cache's. A hit skips that phase, so
+    /// filters wouldn't find what it leaves for them, for example in `ngx.ctx`.
+    hits_skip_custom_code: Cell<bool>,
 }
 
 impl Observer {
@@ -73,15 +76,7 @@ impl Observer {
         let of_custom_code = x.find_shared::<FiltersCacheHits>();
         let says_so = of_custom_code.is_some_and(|plugins| plugins.0.contains(&plugin.id));
 
-        is_predictable(plugin) || (says_so && !self.hits_skip_custom_code(x))
-    }
-
-    /// Whether custom code has an `access` phase after the cache's. A hit skips that phase, so
-    /// filters wouldn't find what it leaves for them, for example in `ngx.ctx`.
-    fn hits_skip_custom_code(&self, x: &Exchange) -> bool {
-        let plugins = x.plugins.iter();
-        let mut later = plugins.skip_while(|plugin| plugin.id != self.cache).skip(1);
-        later.any(|plugin| plugin.phases.has(Phases::ACCESS) && !is_predictable(plugin))
+        is_predictable(plugin) || (says_so && !self.hits_skip_custom_code.get())
     }
 }
 
@@ -93,6 +88,12 @@ fn is_predictable(plugin: &Instance) -> bool {
 
 impl FilterObserver for Observer {
     fn before_filters(&self, x: &mut Exchange) {
+        let from_last = x.plugins.iter().rev();
+        let mut later = from_last.take_while(|plugin| plugin.id != self.cache);
+        let has_custom_code =
+            later.any(|plugin| plugin.phases.has(Phases::ACCESS) && !is_predictable(plugin));
+        self.hits_skip_custom_code.set(has_custom_code);
+
         let filters = Phases::HEADER_FILTER.or(Phases::BODY_FILTER);
         let plugins = x
             .plugins
@@ -164,6 +165,7 @@ impl OriginalResponse {
             cache: plugin,
             earlier: RefCell::default(),
             observed: RefCell::default(),
+            hits_skip_custom_code: Cell::default(),
         };
         FilterObservers::add(x, observer);
     }
