@@ -123,6 +123,11 @@ fn busy_upstreams_do_not_block_the_admin_api() {
             }
             connections.push(connection);
         }
+
+        // Requests are queued for 8 seconds, which is most of the time that a frame may take.
+        wait_for("the service has stalled", || {
+            node.log().contains("no file descriptor is available")
+        });
         let last = connections.last_mut().expect("connections");
         let response = last.until(|frame| frame.kind == HEADERS).await;
         assert_eq!(response.status(), "503");
