@@ -235,7 +235,7 @@ fn start_response(mut active: ActiveExchange, original: &OriginalRequest) -> Htt
         }
         _ => ResponseBody::new(active, &head),
     };
-    head.into_response(body)
+    head.into_response(&mut worker.header_names.borrow_mut(), body)
 }
 
 /// Logs a request that the engine doesn't get, and responds to it. `text` has its headers.
@@ -280,9 +280,10 @@ fn reject(
         from_gateway: true,
     };
     let head = ResponseHead::new(&response, &context, text);
+    let names = &mut connection.worker.header_names.borrow_mut();
     match response.body {
-        Body::Bytes(bytes) => head.into_response(bytes),
-        Body::Empty | Body::Stream(_) => head.into_response(()),
+        Body::Bytes(bytes) => head.into_response(names, bytes),
+        Body::Empty | Body::Stream(_) => head.into_response(names, ()),
     }
 }
 

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
-use actix_web::http::header::{HeaderName, HeaderValue};
+use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{ConnectionType, StatusCode};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -59,7 +59,11 @@ impl ResponseHead {
         }
     }
 
-    pub fn into_response(self, body: impl MessageBody + 'static) -> HttpResponse {
+    pub fn into_response(
+        self,
+        names: &mut HeaderNames,
+        body: impl MessageBody + 'static,
+    ) -> HttpResponse {
         let mut response = HttpResponse::with_body(self.status, BoxBody::new(body));
         let head = response.head_mut();
         head.set_camel_case_headers(true);
@@ -70,37 +74,62 @@ impl ResponseHead {
             head.set_connection_type(ConnectionType::Close);
         }
 
-        for (name, value) in header_lines(&self.text) {
-            // actix-web writes these itself, except for the length of a body that isn't sent.
-            let is_written = same(name, b"connection")
-                || same(name, b"transfer-encoding")
-                || (self.framing != Framing::None && same(name, b"content-length"));
-            if is_written {
+        for (position, line) in header_lines(&self.text).enumerate() {
+            let header = names.split(position, line).and_then(|(name, value)| {
+                let value = HeaderValue::from_maybe_shared(self.text.slice_ref(trim(value)));
+                Some((name, value.ok()?))
+            });
+            let Some((name, value)) = header else {
+                let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
+                let name = name.escape_ascii();
+                tracing::warn!(%name, "response header dropped: actix-web can't represent it");
                 continue;
-            }
+            };
 
-            let value = HeaderValue::from_maybe_shared(self.text.slice_ref(value));
-            match (HeaderName::from_bytes(name), value) {
-                (Ok(name), Ok(value)) => head.headers.append(name, value),
-                _ => {
-                    let name = name.escape_ascii();
-                    tracing::warn!(%name, "response header dropped: actix-web can't represent it");
-                }
+            // actix-web writes these itself, except for the length of a body that isn't sent.
+            let is_written = name == header::CONNECTION
+                || name == header::TRANSFER_ENCODING
+                || (self.framing != Framing::None && name == header::CONTENT_LENGTH);
+            if !is_written {
+                head.headers.append(name, value);
             }
         }
         response
     }
 }
 
-/// The names and values between the status line and the empty line.
-fn header_lines(text: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+/// The lines between the status line and the empty line.
+fn header_lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut line_ends = memchr::memchr_iter(b'\n', text);
     let mut start = line_ends.next().map_or(0, |end| end + 1);
-    line_ends.filter_map(move |end| {
-        let line = &text[std::mem::replace(&mut start, end + 1)..end - 1];
+    line_ends
+        .map(move |end| &text[std::mem::replace(&mut start, end + 1)..end - 1])
+        .take_while(|line| !line.is_empty())
+}
+
+/// The names in a worker's latest responses, by position. Most responses repeat them, and parsing
+/// a name that isn't a standard one needs an allocation.
+#[derive(Default)]
+pub struct HeaderNames([Option<HeaderName>; 32]);
+
+impl HeaderNames {
+    /// Splits a line at its colon. Returns `None` if the name is invalid.
+    fn split<'a>(&mut self, position: usize, line: &'a [u8]) -> Option<(HeaderName, &'a [u8])> {
+        let slot = self.0.get_mut(position);
+        if let Some(Some(known)) = slot.as_deref()
+            && let Some((name, [b':', value @ ..])) = line.split_at_checked(known.as_str().len())
+            && same(name, known.as_str().as_bytes())
+        {
+            return Some((known.clone(), value));
+        }
+
         let colon = memchr::memchr(b':', line)?;
-        Some((&line[..colon], trim(&line[colon + 1..])))
-    })
+        let name = HeaderName::from_bytes(&line[..colon]).ok()?;
+        if let Some(slot) = slot {
+            *slot = Some(name.clone());
+        }
+        Some((name, &line[colon + 1..]))
+    }
 }
 
 /// Why a response ends early. actix-web then closes the connection or resets the stream.

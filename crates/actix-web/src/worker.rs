@@ -12,6 +12,7 @@ use troop_proxy::server::{ClientLimits, Worker};
 use troop_proxy::workers::{WorkerParts, Workers};
 
 use crate::connection::ServerOwner;
+use crate::response::HeaderNames;
 
 thread_local! {
     /// actix-web creates an `App` for each pair of thread and listener. They share one engine.
@@ -31,6 +32,7 @@ pub struct WebWorker {
     worker: Rc<Worker<ProxyEngine>>,
     /// A buffer for the headers of one message at a time.
     pub head_buffer: RefCell<Vec<u8>>,
+    pub header_names: RefCell<HeaderNames>,
     /// See [`WebWorker::end_turn`].
     turn: Cell<u64>,
     turn_counter: Cell<Option<Waker>>,
@@ -49,6 +51,7 @@ impl WebWorker {
             group: Arc::clone(group),
             worker: group.workers.start_here(&group.parts),
             head_buffer: RefCell::default(),
+            header_names: RefCell::default(),
             turn: Cell::new(0),
             turn_counter: Cell::new(None),
             is_making_room: Cell::new(false),

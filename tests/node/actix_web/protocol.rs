@@ -85,6 +85,29 @@ fn repeated_headers_and_the_date_of_the_upstream_are_kept() {
 }
 
 #[test]
+fn similar_header_names_of_successive_responses_are_not_confused() {
+    let (upstream, requests) = Upstream::manual();
+    for_each_server(&upstream, &[], |node| {
+        let mut client = node.proxy.connect();
+        for name in [
+            "X-Name-A",
+            "X-Name-B",
+            "X-Name",
+            "X-Name-AB",
+            "X-Name^",
+            "X-Name~",
+        ] {
+            client.send(GET);
+            let mut waiting = requests.recv().expect("the request");
+            waiting.send(format!(
+                "HTTP/1.1 204 No Content\r\n{name}: a:b\r\nConnection: close\r\n\r\n"
+            ));
+            assert_eq!(client.response().header(name), Some("a:b"), "{name}");
+        }
+    });
+}
+
+#[test]
 fn a_client_that_expects_100_gets_it_once() {
     let upstream = Upstream::respond(|request| Response::ok(request.body.clone()));
     for_each_server(&upstream, &[], |node| {
