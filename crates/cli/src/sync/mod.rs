@@ -304,7 +304,7 @@ fn diff_node(options: &SyncOptions, name: Program) -> anyhow::Result<SyncReport>
     let mut found = compare(&file, &state)?;
     if state.has_hidden_secrets {
         ignore_hidden_secrets(&mut found, &state.schemas.context());
-        let note = "secrets weren't compared, as your role doesn't show them";
+        let note = "secrets weren't compared where your role doesn't show them";
         file.warnings.push(note.to_owned());
     }
     Ok(state.report(&found, &file))
