@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 use support::Node;
 
+use crate::access::User;
+
 fn node_with_anna() -> Node {
     let node = Node::start(&[]);
     node.admin.add("/consumers", json!({"username": "anna"}));
@@ -283,4 +285,60 @@ fn a_route_that_skips_preflights_is_less_protected() {
         tried.expect(200)["bypassed"],
         json!([{"route": "strict", "through": "lax"}])
     );
+}
+
+#[test]
+fn a_revert_names_the_users_and_roles_that_it_restricts_less() {
+    let node = Node::start(&[]);
+    let tag = |tag: &str| json!({"entity_type": "tags", "entity_id": tag, "actions": "*"});
+    let root = json!({"name": "root", "user_token": "root", "roles": "super-admin"});
+    node.admin.add("/rbac/users", root);
+    let root = User::with_token(&node.admin, "root");
+
+    let ola = json!({"name": "ola", "user_token": "ola", "roles": "operator"});
+    let denial = json!({"endpoint": "/consumers", "actions": "*", "negative": true});
+    let mut exclusion = tag("private");
+    exclusion["negative"] = true.into();
+    let negative = Some("role shop without a negative permission");
+    for (path, body, label) in [
+        ("users", ola, None),
+        ("roles", json!({"name": "shop"}), None),
+        (
+            "roles/shop/entities",
+            tag("shop"),
+            Some("role shop without entity permissions"),
+        ),
+        ("roles/shop/entities", tag("carts"), None),
+        ("roles/shop/entities", exclusion, negative),
+        (
+            "roles/shop/endpoints",
+            json!({"endpoint": "/services", "actions": "*"}),
+            None,
+        ),
+        ("roles/shop/endpoints", denial, negative),
+        ("users/ola/roles", json!({"roles": "viewer"}), None),
+        (
+            "users/ola/roles",
+            json!({"roles": "shop"}),
+            Some("user ola without role shop"),
+        ),
+    ] {
+        root.send("POST", &format!("/rbac/{path}"), body.clone())
+            .expect(201);
+        let page = root.send("GET", "/changes?size=1", Value::Null).expect(200);
+        let id = page["data"][0]["id"].as_str().expect("an ID");
+
+        let revert = format!("/changes/{id}/revert?dry_run=1");
+        let tried = root.send("POST", &revert, json!({})).expect(200);
+        let expected = json!(label.map(|label| [label]));
+        assert_eq!(tried["restored_unrestricted"], expected, "{path}: {body}");
+
+        if label.is_some() {
+            let refused = node.run(&["revert", id]);
+            assert!(
+                !refused.success && refused.stderr.contains("--force"),
+                "{refused:?}"
+            );
+        }
+    }
 }

@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use schema::EntityType;
 use troop_catalog::{Catalog, Edit, Plan, Row, WriteError};
-use troop_model::{PluginRow, RbacRole, RbacRoleEntity, RbacUser, Route};
+use troop_model::{
+    PluginRow, RbacRole, RbacRoleEndpoint, RbacRoleEntity, RbacUser, RbacUserRole, Route,
+};
 use troop_plugin::entities::ENTITIES;
 use troop_plugin::registry;
 use uuid::Uuid;
@@ -128,6 +130,63 @@ pub(super) fn check_deleted_roles(
         }
     }
     Ok(())
+}
+
+/// Names the user or role that may be permitted more in `after`, because the assignment or
+/// permission `former` was deleted or changed.
+pub fn lifted_restriction(former: &Row, before: &Catalog, after: &Catalog) -> Option<String> {
+    let entity = former.schema.name;
+    if entity == RbacUserRole::entity().name {
+        let assigned = former.typed::<RbacUserRole>()?;
+        let user = after.get(RbacUser::entity().name, &assigned.user.id)?;
+        let mut others: Vec<Uuid> = roles::roles_of(after, user.id).collect();
+        others.retain(|other| roles::name_of(after, *other).is_some());
+
+        // The denials of `viewer` don't apply to a user's other roles.
+        let mut built_in = BuiltInRole::all().iter();
+        let is_viewer = built_in.any(|role| role.id == assigned.role && role.name == roles::VIEWER);
+        if is_viewer
+            || others.contains(&assigned.role)
+            || !restricts(before, assigned.role, &others)
+        {
+            return None;
+        }
+        let role = roles::name_of(before, assigned.role)?;
+        return Some(format!("user {} without role {role}", user.name()?));
+    }
+
+    let was_limit = entity == RbacRoleEntity::entity().name;
+    let (role, is_negative) = if was_limit {
+        let permission = former.typed::<RbacRoleEntity>()?;
+        (permission.role.id, permission.negative)
+    } else if entity == RbacRoleEndpoint::entity().name {
+        let permission = former.typed::<RbacRoleEndpoint>()?;
+        (permission.role.id, permission.negative)
+    } else {
+        return None;
+    };
+    let name = roles::name_of(after, role)?;
+
+    let old = former.object();
+    let is_unchanged = after.get(entity, &former.id).is_some_and(|row| {
+        let new = row.object();
+        let fields = [
+            "endpoint",
+            "entity_type",
+            "entity_id",
+            "actions",
+            "negative",
+        ];
+        fields
+            .iter()
+            .all(|field| old.get(*field) == new.get(*field))
+    });
+    if is_negative && !is_unchanged {
+        return Some(format!("role {name} without a negative permission"));
+    }
+
+    let is_unlimited = roles::permissions(after, [role].into_iter()).includes_all_rows();
+    (was_limit && is_unlimited).then(|| format!("role {name} without entity permissions"))
 }
 
 /// Rejects a change after which a team role would apply to all entities.

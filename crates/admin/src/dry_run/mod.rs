@@ -234,7 +234,13 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
         for (kind, labels) in revived::by_kind(&rows, &places, &draft.context.schemas) {
             tried["revived"][kind] = labels.into();
         }
-        let labels = restored::unrestricted(&draft.context, &rows, user.as_deref()).await?;
+        let labels = restored::unrestricted(
+            &draft.authority.before,
+            &draft.context,
+            &rows,
+            user.as_deref(),
+        )
+        .await?;
         if !labels.is_empty() {
             tried["restored_unrestricted"] = labels.into();
         }

@@ -1,11 +1,11 @@
 //! The routes and consumers that a revert restores, compared with the access that they had when
-//! they stopped working.
+//! they stopped working, and the users and roles from which it takes a restriction.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use troop_admin_core::access::AdminUser;
+use troop_admin_core::access::{AdminUser, teams};
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::last_use::credentials;
 use troop_admin_core::response::AdminResponse;
@@ -19,8 +19,9 @@ use super::lookback::{changed_since, is_active, last_stop};
 use super::read;
 
 /// Labels such as `bill without acl` and `consumer eve without group banned`. `draft` has the
-/// configuration with the reverted `rows`.
+/// configuration with the reverted `rows`, and `before` is the one without them.
 pub async fn unrestricted(
+    before: &Catalog,
     draft: &AdminContext,
     rows: &[ChangedRow],
     user: Option<&AdminUser>,
@@ -31,8 +32,12 @@ pub async fn unrestricted(
     let shows_routes = may_read(&["routes", "plugins"]);
     let shows_consumers = may_read(&["consumers", "plugins", "acls", "consumer_groups"]);
     let (catalog, rows) = (draft.catalog.load_full(), rows.to_vec());
+
+    let former = rows.iter().filter_map(|row| row.before.as_deref());
+    let lifted = former.filter_map(|row| teams::lifted_restriction(row, before, &catalog));
+    let mut found = Vec::from_iter(BTreeSet::from_iter(lifted));
+
     let found = read(draft, move |history| {
-        let mut found = Vec::new();
         if shows_routes
             && let Some((first, routes)) = restored_routes(&rows, &catalog)
             && let Some(stop) = last_stop(history, first)?
