@@ -143,8 +143,7 @@ pub fn lifted_restriction(former: &Row, before: &Catalog, after: &Catalog) -> Op
         others.retain(|other| roles::name_of(after, *other).is_some());
 
         // The denials of `viewer` don't apply to a user's other roles.
-        let mut built_in = BuiltInRole::all().iter();
-        let is_viewer = built_in.any(|role| role.id == assigned.role && role.name == roles::VIEWER);
+        let is_viewer = assigned.role == BuiltInRole::viewer().id;
         if is_viewer
             || others.contains(&assigned.role)
             || !restricts(before, assigned.role, &others)
