@@ -1,6 +1,7 @@
 //! Clients of a limit that is fault tolerant, so that nodes decide by themselves in an outage.
 //! Used quota must stay used, and only the rest may be divided (guarantee 4).
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use serde_json::json;
@@ -21,8 +22,9 @@ const SLOW_INTERVAL: Duration = Duration::from_millis(600);
 
 pub struct OutageQuotas {
     clients: usize,
-    /// The clients that every proxy has rejected.
-    exhausted: Vec<usize>,
+    /// The clients that every proxy has rejected, each with what it hasn't got of its limit. That
+    /// is the share of a node which seemed to be cut off, and may be released later.
+    exhausted: Vec<(usize, Cell<usize>)>,
 }
 
 /// Returns how many requests the client has left, if this one was allowed.
@@ -71,20 +73,26 @@ impl OutageQuotas {
     pub fn start_anew(&mut self, fleet: &Fleet) {
         self.clients += 1;
         self.exhausted.clear();
-        self.exhaust(fleet, self.clients);
+        self.exhaust(fleet, self.clients, 0);
     }
 
     /// Lets a client use all that it has left on connected nodes. Returns how much that was.
-    fn exhaust(&mut self, fleet: &Fleet, client: usize) -> usize {
-        self.exhausted.push(client);
+    fn exhaust(&mut self, fleet: &Fleet, client: usize, used: usize) -> usize {
         let proxies = fleet.proxies();
-        proxies.map(|node| use_up(fleet, node, client)).sum()
+        let allowed: usize = proxies.map(|node| use_up(fleet, node, client)).sum();
+        let unused = LIMIT.saturating_sub(used + allowed);
+        self.exhausted.push((client, Cell::new(unused)));
+        allowed
     }
 
     /// Checks that a node rejects the clients that have nothing left.
     pub fn check_exhausted(&self, node: &Machine) {
-        for client in &self.exhausted {
-            if let Some(remaining) = request(node, *client) {
+        for (client, unused) in &self.exhausted {
+            let Some(remaining) = request(node, *client) else {
+                continue;
+            };
+
+            if unused.replace(unused.get().saturating_sub(1)) == 0 {
                 violation(format!(
                     "guarantee 4: client {client} has used up its quota, but {} allows a request \
                     and says that {remaining} remain",
@@ -97,7 +105,7 @@ impl OutageQuotas {
     /// Adds a client that has used a part of its quota, as every proxy has told it.
     pub fn use_part(&mut self, fleet: &Fleet) -> PartlyUsed {
         self.clients += 1;
-        let (client, mut rest) = (self.clients, LIMIT);
+        let (client, mut rest, mut used) = (self.clients, LIMIT, 0);
         until("all proxies know that a part is used (guarantee 4)", || {
             // This also gives nodes the two seconds in which they learn who else counts.
             if fleet.database.is_some() {
@@ -106,6 +114,7 @@ impl OutageQuotas {
 
             let said = fleet.proxies().map(|node| request(node, client));
             let said: Vec<usize> = said.map(|remaining| remaining.unwrap_or(0)).collect();
+            used += said.len();
             rest = said.into_iter().max().expect("there are proxies");
             rest <= LIMIT - USED_BEFORE_A_PARTITION
         });
@@ -113,6 +122,7 @@ impl OutageQuotas {
         PartlyUsed {
             client,
             rest,
+            used,
             allowed: 0,
         }
     }
@@ -120,7 +130,7 @@ impl OutageQuotas {
     /// Checks that a client hasn't got more than its rest, during a partition and after it.
     pub fn check_total(&mut self, fleet: &Fleet, quota: &PartlyUsed) {
         let (client, rest, during) = (quota.client, quota.rest, quota.allowed);
-        let afterwards = self.exhaust(fleet, client);
+        let afterwards = self.exhaust(fleet, client, quota.used + during);
 
         // Each proxy may round its share up. With a database, it also learns the count late.
         let per_proxy = 1 + usize::from(fleet.database.is_some());
@@ -137,6 +147,7 @@ impl OutageQuotas {
 pub struct PartlyUsed {
     client: usize,
     rest: usize,
+    used: usize,
     /// What it has got since.
     allowed: usize,
 }
