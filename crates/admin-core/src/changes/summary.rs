@@ -209,7 +209,8 @@ pub fn main_row(row: &ChangedRow, find: impl Fn(&str, Uuid) -> Option<ChangedRow
     let parents = version.parents().into_iter();
     let owner = parents
         .filter(|(entity, _)| is_owned_by(row.entity, entity))
-        .filter_map(|(entity, id)| find(entity, id))
+        // Entities of different kinds can have the same ID, so this may find the row itself.
+        .filter_map(|(entity, id)| find(entity, id).filter(|found| found.entity.name == entity))
         .find(|owner| {
             owner.before.is_some() == row.before.is_some()
                 && owner.after.is_some() == row.after.is_some()
@@ -402,6 +403,21 @@ mod tests {
         let (rows, catalog) = ([row], Catalog::of([]));
         let places = Places::new(&rows, &catalog);
         of(&rows, total, &places, &Schemas::bare()).expect("a row")
+    }
+
+    #[test]
+    fn a_row_with_the_id_of_its_parent_is_not_its_own_owner() {
+        let (entity, id) = (troop_model::PluginRow::entity(), Uuid::from_u128(1));
+        let body = json!({"name": "cors", "route": {"id": id.to_string()}});
+        let plugin = ChangedRow {
+            entity,
+            id,
+            before: None,
+            after: Some(Row::new(entity, id, body.as_object().expect("an object")).into()),
+            missed: false,
+        };
+        let main = main_row(&plugin, |_, _| Some(plugin.clone()));
+        assert_eq!(main.entity.name, "plugins");
     }
 
     #[test]
