@@ -373,6 +373,8 @@ test("deleting a service says what else is deleted, and can be reverted", async 
   await page.getByText("Deleted service old").waitFor();
   assert.equal((await fetch(`${gateway.admin}/routes/old`)).status, 404);
   await page.getByRole("button", { name: "Undo" }).click();
+  await page.getByText("This restores 1 route without authentication").waitFor();
+  await page.getByRole("button", { name: "Undo the change" }).click();
   await page.getByText("Reverted").waitFor();
   assert.equal((await fetch(`${gateway.admin}/routes/old`)).status, 200);
   await close(page);

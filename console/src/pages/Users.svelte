@@ -11,7 +11,7 @@
   import Filter from "../parts/lists/Filter.svelte";
   import AccessTabs from "../parts/users/AccessTabs.svelte";
   import FormDialog from "../parts/users/FormDialog.svelte";
-  import { changesAccess, type Role, type User } from "../parts/users/rbac";
+  import { changesAccess, liftedLimits, type Role, type User } from "../parts/users/rbac";
   import { place } from "../router.svelte";
   import { keepFresh, say, saySaved, sayError } from "../state.svelte";
 
@@ -69,7 +69,10 @@
       DELETE: before.filter((role) => !roles.includes(role)),
     }).filter(([, own]) => own.length);
     if (!changes.length) return true;
-    if (!(await accepted("Change roles", warningFor(name)))) return false;
+
+    const removed = allRoles.filter((role) => before.includes(role.id) && !roles.includes(role.id));
+    const effects = [...warningFor(name), ...(roles.length ? await liftedLimits(removed) : [])];
+    if (!(await accepted("Change roles", effects))) return false;
 
     for (const [method, own] of changes) {
       await request(method, `/rbac/users/${id}/roles`, { roles: own });

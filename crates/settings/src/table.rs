@@ -373,7 +373,7 @@ settings! {
     // Connections and limits.
     /// Number of threads that handle requests, or `auto` for one per CPU core.
     nginx_worker_processes: WorkerCount = "auto" = nginx_main_worker_processes [live];
-    /// The HTTP server of the proxy: Troop's own (`builtin`), or the `HttpServer` of `actix-web`.
+    /// The HTTP server of the proxy: Troop's own (`builtin`), or that of `actix-web`.
     /// The latter can't serve gRPC clients, the PROXY protocol, `stream_listen` or
     /// `listener_ports`.
     proxy_workers: ProxyWorkers = "builtin";

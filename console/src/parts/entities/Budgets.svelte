@@ -6,6 +6,7 @@
   import { to } from "../../router.svelte";
   import { keepFresh, mayHavePeers, nameBy } from "../../state.svelte";
   import Empty from "../lists/Empty.svelte";
+  import ResetQuotas from "./ResetQuotas.svelte";
 
   /** How much of its budgets for language models a consumer has used. */
   let { consumer }: { consumer: string } = $props();
@@ -44,7 +45,7 @@
 
 {#if budgets.length}
   <section class="region">
-    <div class="head"><h2>Budgets</h2></div>
+    <div class="head"><h2>Budgets</h2><ResetQuotas {consumer} /></div>
     <table class="inset described">
       <caption class="hidden">Budgets</caption>
       <thead>

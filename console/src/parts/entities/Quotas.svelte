@@ -1,13 +1,12 @@
 <script lang="ts">
-  import { allowed, connection, get, request } from "../../api.svelte";
-  import { accepted } from "../../confirm.svelte";
+  import { allowed, get } from "../../api.svelte";
   import { elapsed, grouped } from "../../format";
   import { perWindow } from "../../limits";
   import type { Quota } from "../../responses";
-  import { needs } from "../../roles";
   import { to } from "../../router.svelte";
-  import { keepFresh, labelBy, mayHavePeers, say, sayError } from "../../state.svelte";
+  import { keepFresh, labelBy, mayHavePeers } from "../../state.svelte";
   import Empty from "../lists/Empty.svelte";
+  import ResetQuotas from "./ResetQuotas.svelte";
 
   /** How much of its rate limits a consumer has used, and a button that resets them. */
   let { consumer }: { consumer: string } = $props();
@@ -16,9 +15,11 @@
   const NEAR = 0.8;
 
   let quotas: Quota[] = $state.raw([]);
+  let missing: string[] = $state.raw([]);
   const loading = keepFresh(async () => {
-    const found = (await allowed(get(`/consumers/${consumer}/quotas`), null))?.data ?? [];
-    quotas = found.filter(({ used }) => used !== 0);
+    const found = await allowed(get(`/consumers/${consumer}/quotas`), null);
+    quotas = found?.data.filter(({ used }) => used !== 0) ?? [];
+    missing = found?.missing_nodes ?? [];
   }, 15);
 
   function scopeOf({ route, service, node }: Quota): string {
@@ -29,31 +30,13 @@
         : "All routes";
     return node && mayHavePeers() ? `${scope} · on ${node.name}` : scope;
   }
-
-  async function reset() {
-    const effect = "All rate limits and budgets of this consumer start again from zero.";
-    if (!(await accepted("Reset quotas", [effect]))) return;
-    await request("DELETE", `/consumers/${consumer}/quotas`).then(
-      () => say({ text: "Reset the quotas" }),
-      sayError,
-    );
-  }
 </script>
 
 {#if quotas.length}
   <section class="region">
     <div class="head">
       <h2>Quotas</h2>
-      {#if connection.includesAllRows}
-        <button
-          type="button"
-          class="link small end"
-          onclick={reset}
-          {@attach needs("delete", `/consumers/${consumer}/quotas`)}
-        >
-          Reset
-        </button>
-      {/if}
+      <ResetQuotas {consumer} />
     </div>
     <table class="inset described">
       <caption class="hidden">Quotas</caption>
@@ -81,5 +64,6 @@
         {/each}
       </tbody>
     </table>
+    {#if missing.length}<p class="small warn">Without the counts of {missing.join(", ")}</p>{/if}
   </section>
 {:else}<Empty {loading} title="Quotas" />{/if}

@@ -45,6 +45,22 @@ export async function loadPermissions(role: Role): Promise<string[]> {
   return [...onEntities, ...onEndpoints];
 }
 
+/** A warning for each of these roles that restricts the other roles of its users. */
+export async function liftedLimits(roles: Role[]): Promise<string[]> {
+  const warnings = roles.map(async ({ id, name, created_at: isCustom }) => {
+    if (!isCustom) return [];
+    const { endpoints, entities } = await get<Permissions>(`/rbac/roles/${id}/permissions`);
+
+    const onEndpoints = Object.values(endpoints).flatMap(Object.values<Permission>);
+    const onEntities = Object.values(entities);
+    const isTeam = onEntities.some(({ entity_type: type }) => type === "team_tag");
+    const denies = [...onEndpoints, ...onEntities].some(({ negative }) => negative);
+    const restricts = denies || (onEntities.length > 0 && !isTeam);
+    return restricts ? [`Without ${name}, the user's other roles may permit more.`] : [];
+  });
+  return (await Promise.all(warnings)).flat();
+}
+
 function subjectOf(id: string, { entity_type: type }: Permission): string {
   if (type === "team_tag") return `the team's entities, with the tag ${id}`;
   if (type === "tags") return `entities with the tag ${id}`;
