@@ -225,9 +225,8 @@ test("a chart has the failures of an interval that has just begun", async () => 
     const times = { from, until, recorded_since: from, complete_since: from };
     return route.fulfill({ json: { ...times, step: 10, data } });
   });
-  // the number next to the mark is still that of all routes
-  const { total } = await node.get("/routes?total=only");
-  await page.getByRole("link", { name: new RegExp(`routes 1 failing ${total}$`) }).waitFor();
+  // The number beside the mark counts the failing routes, and not all.
+  await page.getByRole("link", { name: /routes 1 failing 1$/ }).waitFor();
   await page.getByRole("link", { name: "Overview" }).click();
   await page.getByText("Last 12 s").waitFor();
   const chart = page.getByRole("table", { name: "Failed: 33.3%" });

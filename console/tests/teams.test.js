@@ -157,7 +157,7 @@ test("a team role and its user are made in the console, and the audit log has th
   assert.equal((await call("GET", "/services", undefined, token)).status, 401);
 
   await page.getByRole("link", { name: "Audit log" }).click();
-  await page.locator("tr", { hasText: /root\s+PATCH \/rbac\/users/ }).waitFor();
+  await page.locator("tr", { hasText: /root\s*PATCH \/rbac\/users/ }).waitFor();
   assert.ok(!(await page.locator("main").textContent()).includes(token));
   await close(page);
 });

@@ -97,7 +97,9 @@
         <p class="mid">
           To record each request to the Admin API, set <code>audit_log = on</code> and restart the node.
         </p>
-      {:else}<h2>{page?.offset ? "Only reads so far. There are older entries." : "No entries"}</h2>{/if}
+      {:else}<h2>
+          {page?.offset ? "Only reads so far. There are older entries." : "No entries"}
+        </h2>{/if}
     </Empty>
   </div>
 {/if}

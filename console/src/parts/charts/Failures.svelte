@@ -36,7 +36,7 @@
   <section class="region">
     <div class="head">
       <h2>Recent errors</h2>
-      <a class="link small end" href="{to('requests')}?{scope}={id}">All requests</a>
+      <a class="link small end" href="{to('requests')}?{scope}={id}">Show all</a>
     </div>
     <RequestTable {requests} caption="Recent errors" layout={isNarrow ? "narrow" : "section"} />
   </section>

@@ -45,7 +45,10 @@
 
 {#if budgets.length}
   <section class="region">
-    <div class="head"><h2>Budgets</h2><ResetQuotas {consumer} /></div>
+    <div class="head">
+      <h2>Budgets</h2>
+      <ResetQuotas {consumer} />
+    </div>
     <table class="inset described">
       <caption class="hidden">Budgets</caption>
       <thead>
