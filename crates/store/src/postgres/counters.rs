@@ -91,27 +91,27 @@ pub async fn run(
     loop {
         tokio::time::sleep(INTERVAL).await;
         let windows = take_used();
-        let mut exchanged = Ok(());
-        let mut batches = windows.chunks(BATCH);
-        while let Some(batch) = batches.next() {
-            exchanged = exchange(&server, &mut connection, &node, batch).await;
-            if exchanged.is_err() {
-                let rest = batch.iter().chain(batches.flatten());
-                rest.for_each(|window| window.is_used.store(true, Ordering::Release));
-                break;
-            }
-        }
-
         if !windows.is_empty() {
             next_roll_call.get_or_insert_with(Instant::now);
         }
-        let is_due = next_roll_call.is_some_and(|due| failures > 0 || due <= Instant::now());
-        if exchanged.is_ok() && is_due {
+
+        // A new session begins with a roll call, which ends the former one.
+        let mut exchanged = Ok(());
+        if next_roll_call.is_some_and(|due| connection.is_none() || due <= Instant::now()) {
             next_roll_call = Some(Instant::now() + ROLL_CALL_INTERVAL);
-            exchanged = call_roll(&server, &mut connection, id).await.map(|found| {
-                peers = found;
-                set_peers(peers);
-            });
+            let found = call_roll(&server, &mut connection, id).await;
+            exchanged = found.map(|found| peers = found);
+        }
+
+        for batch in windows.chunks(BATCH) {
+            if exchanged.is_ok() {
+                exchanged = exchange(&server, &mut connection, &node, batch).await;
+            }
+            if exchanged.is_err() {
+                for window in batch {
+                    window.is_used.store(true, Ordering::Release);
+                }
+            }
         }
 
         if exchanged.is_ok() && connection.is_some() && cleaned.elapsed() >= CLEAN_INTERVAL {
@@ -119,7 +119,10 @@ pub async fn run(
             exchanged = clean(&server, &mut connection).await;
         }
         match exchanged {
-            Ok(()) => failures = 0,
+            Ok(()) => {
+                failures = 0;
+                set_peers(peers);
+            }
             Err(error) => {
                 connection = None;
                 failures += 1;
@@ -140,6 +143,9 @@ pub async fn run(
 ///
 /// The session of a node that stops or crashes ends at once. That of a node which is cut off stays,
 /// but runs no more queries. After 15 minutes, such a node is assumed to be gone, like a follower.
+///
+/// This also ends the node's own former sessions. A query that was sent into a partition arrives
+/// when that ends, and would overwrite newer counts.
 async fn call_roll(
     server: &PostgresServer,
     connection: &mut Option<PgConnection>,
@@ -147,8 +153,13 @@ async fn call_roll(
 ) -> Result<CountingPeers, PostgresError> {
     // The table's OID tells the gateways of different schemas apart. The silence of another user's
     // session is null, unless this one has the role `pg_read_all_stats`.
-    let query = sqlx::query_as::<_, (bool, i64, i64)>(
+    let query = sqlx::query_as::<_, (bool, i64, i64, i64)>(
         "SELECT pg_try_advisory_lock_shared('troop_counters'::regclass::oid::int4, $1), \
+             (SELECT count(pg_terminate_backend(pid)) \
+                 FROM pg_locks JOIN pg_stat_activity USING (pid) \
+                 WHERE locktype = 'advisory' AND objsubid = 2 AND datname = current_database() \
+                     AND classid = 'troop_counters'::regclass::oid AND objid::int4 = $1 \
+                     AND pid <> pg_backend_pid() AND usename = current_user), \
              count(*), count(*) FILTER (WHERE silence > interval '10 seconds') \
          FROM (SELECT now() - max(query_start) AS silence \
              FROM pg_locks JOIN pg_stat_activity USING (pid) \
@@ -159,7 +170,7 @@ async fn call_roll(
     );
     let query = query.bind(node.as_fields().0.cast_signed());
     let connection = connected(connection, server).await?;
-    let (_, all, cut_off) = server.within(query.fetch_one(connection)).await?;
+    let (_, _, all, cut_off) = server.within(query.fetch_one(connection)).await?;
 
     Ok(CountingPeers {
         all: usize::try_from(all).unwrap_or(0),
