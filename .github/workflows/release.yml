@@ -1,4 +1,4 @@
-# Publishes packages, an image and the Helm chart for a tag such as v0.4.0.
+# Publishes packages, an image and the Helm chart for a tag such as v0.5.0.
 name: release
 
 on:

@@ -1,5 +1,5 @@
 variable "package" {
-  description = "Path of Troop's Debian package, such as troop_0.4.0_amd64.deb."
+  description = "Path of Troop's Debian package, such as troop_0.5.0_amd64.deb."
   type        = string
 
   validation {

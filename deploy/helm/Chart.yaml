@@ -3,6 +3,6 @@ apiVersion: v2
 name: kong
 description: Troop, a Kong-compatible API gateway, with the values of Kong's chart
 type: application
-version: 0.4.0
-appVersion: "0.4.0"
+version: 0.5.0
+appVersion: "0.5.0"
 kubeVersion: ">=1.27.0-0"

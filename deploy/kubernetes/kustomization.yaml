@@ -17,4 +17,4 @@ labels:
 images:
   - name: troop
     newName: registry.example.com/troop
-    newTag: "0.4.0"
+    newTag: "0.5.0"

@@ -2,7 +2,7 @@
 # Pastes the README's commands into a minimal Debian that only has Rust and the last commit: from `./run` to three nodes.
 # With a package, the three nodes come from that instead, and nothing is compiled.
 # Needs root, debootstrap and access to Debian's archive.
-#   tests/guide/fresh.sh [target/packages/troop_0.4.0_amd64.deb]
+#   tests/guide/fresh.sh [target/packages/troop_0.5.0_amd64.deb]
 set -euo pipefail
 package=${1:+$(realpath "$1")}
 cd "$(dirname "$0")/../.."
