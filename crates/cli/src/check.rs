@@ -10,7 +10,7 @@ use troop_settings::Settings;
 use super::args::NodeLocation;
 use super::connection::NodeConnection;
 use super::output::{print_error, print_json, print_line};
-use super::{CommandResult, process, running_rows, settings_with_errors};
+use super::{CommandResult, changed_defaults, process, running_rows, settings_with_errors};
 
 pub fn run(location: &NodeLocation, is_json: bool) -> CommandResult {
     let (settings, mut errors) = settings_with_errors(location)?;
@@ -22,10 +22,14 @@ pub fn run(location: &NodeLocation, is_json: bool) -> CommandResult {
 
     let mut warnings = settings.warnings();
     warnings.extend(member_warnings(&settings));
+    let mut notices = Vec::new();
     if errors.0.is_empty() {
         let found = configuration_problems(&settings);
         errors.0.extend(found.errors);
         warnings.extend(found.warnings);
+        if let Some(snapshot) = &found.snapshot {
+            notices = changed_defaults::find(&settings, snapshot);
+        }
     }
     let missing = node::check::missing_secrets(&settings).into_iter();
     warnings.extend(missing.map(|secret| secret.message));
@@ -51,13 +55,19 @@ pub fn run(location: &NodeLocation, is_json: bool) -> CommandResult {
 
     let is_valid = errors.0.is_empty();
     if is_json {
-        print_json(&json!({"valid": is_valid, "errors": errors.0, "warnings": warnings}));
+        print_json(&json!({
+            "valid": is_valid,
+            "errors": errors.0,
+            "warnings": warnings,
+            "changed_defaults": changed_defaults::to_json(&notices),
+        }));
         return Ok(ExitCode::from(u8::from(!is_valid)));
     }
 
     for warning in &warnings {
         print_error(warning);
     }
+    changed_defaults::print(&notices);
     if !is_valid {
         return Err(errors.into());
     }

@@ -6,6 +6,7 @@ mod api;
 mod api_text;
 mod args;
 mod background;
+mod changed_defaults;
 mod changes;
 mod changes_for_kong;
 mod check;

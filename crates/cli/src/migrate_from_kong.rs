@@ -28,7 +28,9 @@ use super::connection::NodeConnection;
 use super::{
     CommandResult, Program, fail, print_error, print_line, process, running_rows, settings,
 };
+use crate::changed_defaults;
 use troop_node as node;
+use troop_snapshot::offline;
 
 /// Maximum time for connecting and for each query.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -98,6 +100,11 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
             ));
         }
     };
+
+    let copied = offline::snapshot(Catalog::of(document.rows.clone()), settings.router_flavor);
+    changed_defaults::print(&changed_defaults::find(&settings, &copied));
+    drop(copied);
+
     if options.dry_run {
         let catalog = Catalog::of(present.clone());
         must_not_merge_consumers(&catalog, &document.rows).or_else(fail)?;

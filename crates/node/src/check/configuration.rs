@@ -13,7 +13,7 @@ use troop_plugin::entities::ENTITIES;
 use troop_runtime::services::NodeInfo;
 use troop_settings::Settings;
 use troop_settings::value::Database;
-use troop_snapshot::{offline, tag_mistakes};
+use troop_snapshot::{Snapshot, offline, tag_mistakes};
 use troop_store::postgres::PostgresError;
 use troop_store::{EmbeddedStore, Store, StoreError};
 use uuid::Uuid;
@@ -26,6 +26,8 @@ use crate::{StartError, control_plane, database, options, takeover};
 pub struct ConfigurationProblems {
     pub errors: Vec<String>,
     pub warnings: Vec<String>,
+    /// What the node would serve. It is missing if the configuration couldn't be read.
+    pub snapshot: Option<Snapshot>,
 }
 
 /// Checks the stored or declared configuration. `ask_node` gets the rows from a running node whose
@@ -188,5 +190,6 @@ impl ConfigurationProblems {
                 self.warnings.push(message);
             }
         }
+        self.snapshot = Some(snapshot);
     }
 }

@@ -1,0 +1,5 @@
+//! Changed defaults about who can use the Admin API.
+
+use super::ChangedDefault;
+
+pub(super) const DEFAULTS: &[ChangedDefault] = &[];
