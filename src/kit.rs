@@ -1,13 +1,5 @@
 //! Building blocks for plugins: authentication, limits, caching and bodies.
 
-#[doc(hidden)]
-pub use crate::compat::kit::{
-    aws, cloud_functions, failure_window, form_part, functions, graphql, json_fields, json_schema,
-    json_tree, json_value, ldap, llm, llm_usage, logs, mcp_call, old_options, openapi,
-    redis_options, request_json, seal, session, shared_results, threats, tracing, transform,
-    unique_json, upstream_failure,
-};
-
 /// Consumers, identity headers, credentials and tokens, for authentication plugins.
 pub mod auth {
     pub use troop_kit::auth::{
@@ -15,11 +7,6 @@ pub mod auth {
         challenge, clear_external_groups, finish_authentication, forget_client, group_list,
         id_text, is_identity, limit_guesses, note_accepted, passes_as_preflight, reject_if_blocked,
         set_external_groups,
-    };
-
-    #[doc(hidden)]
-    pub use crate::compat::kit::auth::{
-        access_token, certificate, client_certificate, grant, key_set, oauth2_token,
     };
 
     /// The groups of consumers.
@@ -71,11 +58,6 @@ pub mod cache {
         Cache, CacheKey, CacheLock, CacheLocks, CacheStats, CacheStorage, CacheUnavailable,
         CachedResponse, Evicted, FetchGuard, LockKey, MemoryCache, Offer, Purge, ReceivedBody,
         ResponseCaching, receive, start,
-    };
-
-    #[doc(hidden)]
-    pub use crate::compat::kit::cache::{
-        cache_control, conditional, fetches, locks, memory, redis,
     };
 
     /// Endpoints that show and purge cached responses.

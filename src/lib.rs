@@ -4,12 +4,11 @@
 //! and then [`cli::run`]. `docs/how-to/rust-plugin.md` has an example. To mount the proxy in an
 //! application of actix-web, see [`web`].
 //!
-//! This crate lists the names that programs can use, and what it has released keeps working: see
-//! `docs/internals/formats.md`. The code is in the internal crates that `docs/ARCHITECTURE.md`
-//! describes.
+//! This crate lists the names that programs can use. `docs/reference/own-plugins.md` says what
+//! later versions promise about them. The code is in the internal crates that
+//! `docs/ARCHITECTURE.md` describes.
 
 pub mod cli;
-mod compat;
 pub mod http;
 pub mod kit;
 pub mod model;
@@ -18,9 +17,4 @@ pub mod plugins;
 pub mod services;
 pub mod web;
 
-#[doc(hidden)]
-pub use compat::{
-    actors, admin, balancer, catalog, clock, declarative, entities, flat_map, lint, lua, metrics,
-    node, proxy, router, settings, snapshot, store,
-};
 use troop_bundled as _;

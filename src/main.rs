@@ -1,6 +1,6 @@
 use std::process::ExitCode;
 
-use troop::node::allocator::Allocator;
+use troop_node::allocator::Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;

@@ -2,12 +2,6 @@
 
 pub use troop_runtime::services::{LuaPermissions, NodeInfo, Services, TracingOptions, hostname};
 
-#[doc(hidden)]
-pub use crate::compat::services::{
-    circuits, connection_login, delivery, encoder, failing_secrets, failure_window, log_messages,
-    mailbox, own_ports, printable, recent_requests, redact, secret_fields, traffic, tunnel, usage,
-};
-
 /// Looks up entities in the configuration.
 pub mod config_view {
     pub use troop_runtime::services::config_view::{

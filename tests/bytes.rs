@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use support::{Client, Connection, Folder, Node, PATIENCE, free_ports, root, wait_for};
-use troop::settings::Settings;
+use troop_settings::Settings;
 
 const RECORD: &str = "loadtest/bytes.json";
 const TOLERANCE_PERCENT: isize = 10;
@@ -45,7 +45,7 @@ fn start_node(folder: &Folder) -> [Client; 2] {
     let (started, has_started) = mpsc::sync_channel(1);
     // as large as that of a main thread
     let thread = thread::Builder::new().stack_size(8 << 20).spawn(move || {
-        troop::node::run(settings, move || started.send(()).expect("the test waits"))
+        troop_node::run(settings, move || started.send(()).expect("the test waits"))
             .expect("the node starts");
     });
     thread.expect("a thread");

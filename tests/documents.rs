@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use schema::{Field, FieldKind, RecordSchema, Rule, Value};
 use support::root;
 use troop::plugin::{Descriptor, Phases};
-use troop::plugins::{MISSING_ENTERPRISE, PLUGINS, similar};
 use troop_model::reserved_tags;
+use troop_plugin::registry::{MISSING_ENTERPRISE, PLUGINS, similar};
 use troop_settings::{IGNORED, Settings, Sources, TABLE};
 
 use crate::tidy::files::plugin_file;
@@ -597,7 +597,7 @@ fn shipped_configuration_files_are_valid() {
                 );
             }
             Some("yml") => {
-                let schemas = troop::node::schemas(&settings, PLUGINS.iter().collect());
+                let schemas = troop_node::schemas(&settings, PLUGINS.iter().collect());
                 let document = troop_declarative::parse(&text, &schemas.context())
                     .unwrap_or_else(|e| panic!("{name}: {}", e.listing()));
                 assert!(

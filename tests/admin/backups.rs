@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 use support::{Folder, Node, troop, yaml_documents};
-use troop::entities::ENTITIES;
 use troop_catalog::is_access_control;
+use troop_plugin::entities::ENTITIES;
 
 use super::rows_and_schemas::{collection, samples};
 

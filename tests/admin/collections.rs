@@ -202,7 +202,7 @@ fn consumer(n: u128) -> Arc<Row> {
     let body = json!({"id": id, "username": format!("user-{n}"), "custom_id": null,
         "tags": ["all"], "created_at": 1, "updated_at": 1});
     Arc::new(Row::new(
-        troop::entities::entity("consumers").expect("an entity"),
+        troop_plugin::entities::entity("consumers").expect("an entity"),
         id,
         body.as_object().expect("a table"),
     ))

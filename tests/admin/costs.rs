@@ -29,7 +29,7 @@ fn serve(
     let address = Client::to(socket.local_addr().expect("bound"));
     let system = actix_web::rt::System::new();
     let ended = system.block_on(async move {
-        let table = troop::node::endpoints::admin_table(&context).into();
+        let table = troop_node::endpoints::admin_table(&context).into();
         let api = server::admin(
             context,
             table,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use support::Response;
-use troop::entities;
 use troop_catalog::{Catalog, Row};
+use troop_plugin::entities;
 use uuid::Uuid;
 
 use crate::in_memory::InMemoryNode;

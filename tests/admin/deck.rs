@@ -205,7 +205,7 @@ fn field<'a>(fields: &'a Value, name: &str) -> &'a Value {
 }
 
 fn is_built(plugin: &str) -> bool {
-    troop::plugins::plugin(plugin).is_some()
+    troop_plugin::registry::plugin(plugin).is_some()
 }
 
 /// Whether a call is about a plugin that does not exist.

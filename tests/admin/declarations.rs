@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use actix_web::http::Method;
-use troop::node::endpoints::admin_table;
 use troop_admin_core::access::permissions::AdminAction;
 use troop_admin_core::access::roles::{self, BuiltInRole};
 use troop_admin_core::context::AdminOptions;
 use troop_admin_core::declaration::Operation;
 use troop_admin_core::table::EndpointTable;
 use troop_catalog::Catalog;
+use troop_node::endpoints::admin_table;
 
 use crate::in_memory::context;
 

@@ -12,11 +12,8 @@ use support::Client;
 use troop::http::Headers;
 use troop::kit::cache::response::CacheStatus;
 use troop::kit::cache::{Cache, CacheKey, CachedResponse};
-use troop::node::endpoints::{admin_table, status_table};
 use troop::plugin::{Exchange, Services};
-use troop::plugins::PLUGINS;
 use troop::services::counters::Moment;
-use troop::services::traffic::TrafficHistory;
 use troop_admin::server::{self, AdminListener};
 use troop_admin_core::context::{AdminContext, AdminOptions, NodeIdentity, Schemas};
 use troop_admin_core::log_levels::LogLevels;
@@ -27,10 +24,13 @@ use troop_catalog::history::{
     ChangeHistory, ChangedRow, FormerRow, HistoryFilter, HistoryPage, HistoryPosition, PastChange,
 };
 use troop_catalog::{Catalog, Change, WriteError, Written};
+use troop_node::endpoints::{admin_table, status_table};
+use troop_plugin::registry::PLUGINS;
 use troop_routing::balancer::upstream_health::{
     AddressHealth, BalancerHealth, SetHealthError, TargetHealth, TargetSelector, TargetState,
     UpstreamHealth,
 };
+use troop_runtime::services::traffic::TrafficHistory;
 use troop_settings::value::LogLevel;
 use uuid::Uuid;
 
@@ -144,7 +144,7 @@ fn bind() -> TcpListener {
 pub fn context(options: AdminOptions, catalog: Arc<ArcSwap<Catalog>>) -> Arc<AdminContext> {
     let schemas = Schemas {
         find_subschema: Arc::new(|entity: &str, name: &str| match entity {
-            "plugins" => troop::plugins::plugin(name).map(|plugin| plugin.subschema()),
+            "plugins" => troop_plugin::registry::plugin(name).map(|plugin| plugin.subschema()),
             _ => None,
         }),
         ..Schemas::bare()

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
-use troop::entities::ENTITIES;
-use troop::plugins::PLUGINS;
 use troop_declarative as declarative;
+use troop_plugin::entities::ENTITIES;
+use troop_plugin::registry::PLUGINS;
 use uuid::Uuid;
 
 use crate::in_memory::InMemoryNode;
@@ -222,7 +222,9 @@ pub fn collection(entity: &str, row: &Value) -> String {
         ),
         entity => format!(
             "/{}",
-            troop::entities::entity(entity).expect("an entity").path()
+            troop_plugin::entities::entity(entity)
+                .expect("an entity")
+                .path()
         ),
     }
 }
@@ -327,7 +329,9 @@ fn entities_have_all_fields_of_their_schemas() {
         node.admin.add(&path, sample.clone());
         let made = shown(&node, entity, &sample, "POST", &mut wrong);
         let row = format!("{path}/{}", sample["id"].as_str().expect("an id"));
-        let record = troop::entities::entity(entity).expect("an entity").record;
+        let record = troop_plugin::entities::entity(entity)
+            .expect("an entity")
+            .record;
         let patch = match record.get("tags") {
             Some(_) => json!({"tags": null}),
             None => json!({}),
@@ -373,7 +377,7 @@ fn imported_entities_have_all_fields_of_their_schemas() {
         declarative::export(ENTITIES.iter().flat_map(|entity| catalog.rows(entity.name)));
     node.admin.add("/config", json!({"config": exported}));
     for ((entity, sample), first) in samples.iter().zip(first) {
-        if !troop::entities::entity(entity).is_some_and(|entity| entity.exported) {
+        if !troop_plugin::entities::entity(entity).is_some_and(|entity| entity.exported) {
             continue;
         }
         let again = shown(

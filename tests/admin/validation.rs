@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use troop::entities;
 use troop_catalog::Catalog;
+use troop_plugin::entities;
 
 use crate::in_memory::InMemoryNode;
 
@@ -60,7 +60,7 @@ fn invalid_bodies_get_the_responses_of_kong() {
             .as_str()
             .filter(|_| entity.name == "plugins")
             .unwrap_or("nope");
-        let built = plugin == "nope" || troop::plugins::plugin(plugin).is_some();
+        let built = plugin == "nope" || troop_plugin::registry::plugin(plugin).is_some();
         if !built || NOT_HERE.iter().any(|(name, _)| *name == case) {
             continue;
         }
@@ -106,7 +106,7 @@ fn declarative_documents_get_the_responses_of_kong() {
     let mut wrong = Vec::new();
     for example in examples("config") {
         let case = example["case"].as_str().unwrap_or_default();
-        if case == "nested ok" && troop::plugins::plugin("cors").is_none() {
+        if case == "nested ok" && troop_plugin::registry::plugin("cors").is_none() {
             continue;
         }
         let node = InMemoryNode::dbless();

@@ -5,8 +5,8 @@ use std::fmt::Write;
 
 use schema::{EntitySchema, Field, FieldKind, OnDelete, RecordSchema, Value};
 use support::Node;
-use troop::entities::ENTITIES;
-use troop::plugins::PLUGINS;
+use troop_plugin::entities::ENTITIES;
+use troop_plugin::registry::PLUGINS;
 
 use super::{compare, kind};
 

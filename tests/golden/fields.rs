@@ -3,7 +3,7 @@
 use schema::{Field, FieldKind, RecordSchema};
 use serde_json::json;
 use support::{Node, wait_for};
-use troop::plugins::{PLUGINS, plugin};
+use troop_plugin::registry::{PLUGINS, plugin};
 
 use crate::tidy::files::{Files, GATEWAY, following, module_of, plugin_file, split_at_crate};
 

@@ -8,9 +8,9 @@ use schema::{
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use troop::entities;
 use troop::plugin::{Descriptor, Phases};
-use troop::plugins::{self, PLUGINS};
+use troop_plugin::entities;
+use troop_plugin::registry::{self, PLUGINS};
 
 /// Phases that only one of Troop's and Kong's plugin uses, and why.
 const OTHER_PHASES: &[(&str, &str, &str)] = &[
@@ -151,7 +151,7 @@ fn with_facts<F: DeserializeOwned>(text: &str) -> Vec<(&'static Descriptor, F)> 
 
 fn row(name: &str, more: Value) -> Result<Object, Violations> {
     let context = ValidationContext {
-        find_subschema: &|_, name| plugins::plugin(name).map(Descriptor::subschema),
+        find_subschema: &|_, name| registry::plugin(name).map(Descriptor::subschema),
         ..ValidationContext::bare()
     };
     let Value::Object(mut input) = more else {

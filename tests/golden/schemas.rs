@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use schema::{ValidationContext, describe};
-use troop::entities;
 use troop::model;
+use troop_plugin::entities;
 
 #[test]
 fn entity_schemas_are_up_to_date() {

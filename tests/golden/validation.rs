@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use schema::{Object, RecordSchema, ValidationContext, Value, Violations, validate};
 use serde::Deserialize;
-use troop::{entities, plugins};
+use troop_plugin::{entities, registry};
 
 /// Responses that differ on purpose, and why.
 const EXCEPTIONS: &[(&str, &str)] = &[
@@ -61,7 +61,7 @@ fn replay(example: &Example) -> Result<(), String> {
     let entity = entities::entity(&example.entity).ok_or("no such entity")?;
     let context = ValidationContext {
         now: 1_700_000_000.0,
-        find_subschema: &|_, name| plugins::plugin(name).map(|plugin| plugin.subschema()),
+        find_subschema: &|_, name| registry::plugin(name).map(|plugin| plugin.subschema()),
         ..ValidationContext::bare()
     };
     let (status, response) = match validate::insert(entity, example.request.clone(), &context) {
@@ -72,7 +72,7 @@ fn replay(example: &Example) -> Result<(), String> {
                 .get("name")
                 .and_then(Value::as_str)
                 .filter(|_| example.entity == "plugins")
-                .and_then(plugins::plugin);
+                .and_then(registry::plugin);
             if let (Some(plugin), Some(Value::Object(config))) = (plugin, row.get_mut("config")) {
                 without_extensions(config, (plugin.config)());
             }
@@ -114,7 +114,7 @@ fn examples_are_validated_like_in_kong() {
             .and_then(Value::as_str)
             .filter(|_| example.entity == "plugins");
         let missing = match plugin {
-            Some(name) if name != "nope" && plugins::plugin(name).is_none() => Some(name),
+            Some(name) if name != "nope" && registry::plugin(name).is_none() => Some(name),
             _ if entities::entity(&example.entity).is_none() => Some(example.entity.as_str()),
             _ => None,
         };

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use support::{Folder, Node, in_namespaces, output, program, troop};
-use troop::plugins::PLUGINS;
+use troop_plugin::registry::PLUGINS;
 
 #[test]
 #[ignore = "needs curl, namespaces, openssl, postgres, prometheus, python, redis"]

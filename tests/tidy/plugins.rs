@@ -1,6 +1,6 @@
 //! Plugins are independent of each other, and listed.
 
-use troop::plugins::PLUGINS;
+use troop_plugin::registry::PLUGINS;
 
 use super::check;
 use super::files::{Files, following, module_of, plugin_file, split_at_crate};

@@ -9,8 +9,7 @@ use actix_rt::Arbiter;
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
 use tokio::task::yield_now;
-use troop::actors::cache::{CacheActor, MAILBOX};
-use troop::actors::supervise::Supervised;
+use troop_actors::cache::{CacheActor, MAILBOX};
 use troop_cache::caching::{CacheHeaders, CachePolicy, ResponseCaching};
 use troop_cache::locks::CatchUp;
 use troop_cache::response::CacheStatus;
@@ -20,6 +19,7 @@ use troop_plugin::Services;
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::testing::{env, exchange, run};
 use troop_runtime::services::counters::Moment;
+use troop_supervise::Supervised;
 
 use super::{restart, wait_for};
 
@@ -122,7 +122,7 @@ async fn the_actor_frees_what_a_program_has_evicted() {
 #[actix_rt::test]
 #[expect(deprecated, reason = "programs for 741415d9 use these")]
 async fn the_former_ends_of_a_fetch_decide_whether_requests_wait() {
-    use troop::kit::cache::locks::{CacheLock, CacheMiss, FetchKind, LockKey};
+    use troop_cache::locks::{CacheLock, CacheMiss, FetchKind, LockKey};
 
     let (_, cache, _actor) = start().await;
     let key = LockKey {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use troop::actors::circuit_breakers::{CircuitBreakers, MAILBOX};
-use troop::actors::supervise::Supervised;
+use troop_actors::circuit_breakers::{CircuitBreakers, MAILBOX};
 use troop_runtime::services::circuits::{Circuit, CircuitOptions, CircuitState, Circuits};
+use troop_supervise::Supervised;
 use uuid::Uuid;
 
 use super::{caught_up, restart, wait_for};

@@ -11,8 +11,7 @@ use cluster::{KeeperCell, LeaseHandle, LeaseKeeper};
 use futures_util::future::join_all;
 use schema::{EntityType, ValidationContext};
 use serde_json::{Value, json};
-use troop::actors::rate_limits::{CLUSTER_MAILBOX, ClusterCounters, RateLimits};
-use troop::actors::supervise::Supervised;
+use troop_actors::rate_limits::{CLUSTER_MAILBOX, ClusterCounters, RateLimits};
 use troop_authority::replication::SharedLimits;
 use troop_http::Headers;
 use troop_model::PluginRow;
@@ -21,6 +20,7 @@ use troop_plugin::testing::{env, exchange, run};
 use troop_plugin::{Env, Exchange, Instance, Services};
 use troop_runtime::services::counters::{CounterKey, Moment, Period, Salt};
 use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaOutcome};
+use troop_supervise::Supervised;
 
 use super::{TestMessage, caught_up, restart, wait_for};
 

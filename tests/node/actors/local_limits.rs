@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use troop::actors::rate_limits::{MAILBOX, RateLimits};
-use troop::actors::supervise::Supervised;
+use troop_actors::rate_limits::{MAILBOX, RateLimits};
 use troop_runtime::services::counters::{CounterKey, Counters, GENERATION, Moment, Period, Salt};
+use troop_supervise::Supervised;
 
 use super::{caught_up, restart, wait_for};
 

@@ -10,11 +10,11 @@ mod upstream_limits;
 use std::time::{Duration, Instant};
 
 use actix::{Actor, Context, Handler, Message};
-use troop::actors::cache::CacheActor;
-use troop::actors::circuit_breakers::CircuitBreakers;
-use troop::actors::rate_limits::RateLimits;
-use troop::actors::supervise::Supervised;
+use troop_actors::cache::CacheActor;
+use troop_actors::circuit_breakers::CircuitBreakers;
+use troop_actors::rate_limits::RateLimits;
 use troop_actors::upstream_limits::UpstreamLimitsActor;
+use troop_supervise::Supervised;
 
 #[derive(Message)]
 #[rtype(result = "()")]

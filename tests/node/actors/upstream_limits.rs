@@ -6,12 +6,12 @@ use std::sync::Arc;
 use actix_rt::Arbiter;
 use futures_util::FutureExt;
 use support::PATIENCE;
-use troop::actors::supervise::Supervised;
 use troop_actors::upstream_limits::{MAILBOX, UpstreamLimitsActor};
 use troop_runtime::services::upstream_limits::UpstreamLimits;
 use troop_runtime::services::upstream_limits::concurrency::{
     ConcurrencyKey, ConcurrencyPolicy, ConcurrencySlot, LimitSubject, NoSlot, SlotFreed,
 };
+use troop_supervise::Supervised;
 use uuid::Uuid;
 
 use super::{caught_up, restart, wait_for};
