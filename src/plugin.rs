@@ -118,8 +118,6 @@ pub mod panics {
 
 /// All plugins of this program: those of its `Bundle`, and those that users add.
 pub mod registry {
-    #[expect(deprecated, reason = "released programs may use it")]
-    pub use troop_plugin::registry::unused_custom;
     pub use troop_plugin::registry::{
         Bundle, LuaLoader, MISSING_ENTERPRISE, MISSING_OPEN_SOURCE, OPEN_SOURCE, PLUGINS, SIMILAR,
         UnavailablePlugin, add, grows_since_creation, included, is_replaced, load_custom, lua,

@@ -106,12 +106,6 @@ impl LeaseHandle {
         });
     }
 
-    /// Whether [`Self::ask_owner`] is worth trying.
-    #[deprecated(note = "it always is")]
-    pub fn counts_by_client(&self) -> bool {
-        true
-    }
-
     /// Asks a client's owner to count a request. There is no verdict if too many are waiting. The
     /// caller is responsible for the timeout, and gives up by dropping the receiver.
     pub fn ask_owner(&self, question: CountQuestion) -> oneshot::Receiver<CountVerdict> {
@@ -157,13 +151,11 @@ impl LeaseHandle {
 
     /// Whether the node has got the counts of its peers since its start, or has stopped waiting for
     /// them. If it were cut off before, it would give exhausted clients a new share.
-    #[doc(hidden)]
     pub fn has_counts(&self) -> bool {
         *self.0.has_counts.borrow()
     }
 
     /// Returns when [`Self::has_counts`] is true.
-    #[doc(hidden)]
     pub async fn wait_for_counts(&self) {
         // This can't fail, as `self` has the sender.
         let _ = self.0.has_counts.subscribe().wait_for(|has| *has).await;

@@ -25,15 +25,9 @@ pub type Guest = (StartHandshake<TcpStream>, SocketAddr);
 pub struct GuestEntrance(Arc<OnceLock<mpsc::Sender<Guest>>>);
 
 impl GuestEntrance {
-    /// Like [`Self::open_with_capacity`], with the smallest capacity.
-    #[deprecated(since = "0.4.0", note = "use `open_with_capacity`")]
-    pub fn open(&self) -> mpsc::Receiver<Guest> {
-        self.open_with_capacity(MIN_CAPACITY)
-    }
-
     /// Receives the connections from now on. Only the first call gets any. Connections are rejected
     /// while `capacity` others wait to be taken over, but at least 256 can wait.
-    pub fn open_with_capacity(&self, capacity: usize) -> mpsc::Receiver<Guest> {
+    pub fn open(&self, capacity: usize) -> mpsc::Receiver<Guest> {
         let (sender, receiver) = mpsc::channel(capacity.max(MIN_CAPACITY));
         let _ = self.0.set(sender);
         receiver

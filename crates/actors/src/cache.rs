@@ -88,8 +88,6 @@ impl Actor for CacheActor {
         cache.purges.connect(ctx.address().recipient());
         cache.locks.requests.connect(ctx.address().recipient());
         cache.locks.catch_up.connect(ctx.address().recipient());
-        #[expect(deprecated, reason = "released programs use `evictions`")]
-        cache.memory.evictions.connect(ctx.address().recipient());
         self.sweep(ctx);
     }
 }
@@ -112,16 +110,6 @@ impl Handler<CatchUp> for CacheActor {
     type Result = ();
 
     fn handle(&mut self, _: CatchUp, _: &mut Self::Context) {
-        self.catch_up();
-    }
-}
-
-/// Frees what a program has evicted by itself. Troop's own plugins leave evictions to the actor.
-impl Handler<Evicted> for CacheActor {
-    type Result = ();
-
-    fn handle(&mut self, responses: Evicted, _: &mut Self::Context) {
-        drop(responses);
         self.catch_up();
     }
 }

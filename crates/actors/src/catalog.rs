@@ -32,10 +32,6 @@ use replicated::{dependents, usable};
 pub use stored::change_stored;
 use troop_supervise::{Supervised, supervise};
 
-// A release has made these paths public.
-pub use self::CatalogHandle as Configuration;
-pub use troop_store::load;
-
 mod replicated;
 mod secrets;
 mod shared;

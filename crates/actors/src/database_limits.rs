@@ -116,12 +116,11 @@ impl DatabaseLimits {
             used
         };
         let set_peers = move |peers| dividing.set_peers(peers);
-        store.share_counters_with_peers(exchange, take_used, set_peers);
+        store.share_counters(exchange, take_used, set_peers);
         limits
     }
 
     /// The state of the exchange with PostgreSQL, if the node has that.
-    #[doc(hidden)]
     pub fn exchange(&self) -> Option<&CountExchange> {
         self.exchange.as_deref()
     }
@@ -152,7 +151,6 @@ impl DatabaseLimits {
     }
 
     /// Adds what the previous process of a single node has counted.
-    #[doc(hidden)]
     pub fn add_counts(&self, added: &[SavedCount]) {
         let Some(restored) = self.restored.as_ref().filter(|_| !added.is_empty()) else {
             return;
@@ -176,7 +174,6 @@ impl DatabaseLimits {
     }
 
     /// Whether counts were taken over, or taken for an exchange, since the last call.
-    #[doc(hidden)]
     pub fn take_has_added(&self) -> bool {
         self.has_added.swap(false, Ordering::Acquire)
     }

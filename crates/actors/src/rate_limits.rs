@@ -13,10 +13,9 @@ use std::time::{Duration, SystemTime};
 
 use actix::{Actor, AsyncContext, Context, Handler, Message};
 use actix_rt::ArbiterHandle;
-use cluster::lease::WindowLabel;
 use cluster::{KeeperCell, LeaseKeeper};
 use futures_util::{FutureExt, stream};
-use troop_authority::replication::{AllowanceNeeded, LabeledAllowanceNeeded, SharedLimits};
+use troop_authority::replication::{AllowanceNeeded, SharedLimits};
 use troop_runtime::services::counters::{Counters, GenerationRetired, Moment};
 
 use troop_supervise::{Supervised, supervise};
@@ -94,19 +93,12 @@ impl RateLimits {
         }
     }
 
-    fn decide(
-        &mut self,
-        request: AllowanceNeeded,
-        label: Option<WindowLabel>,
-        context: &mut Context<Self>,
-    ) {
+    fn decide(&mut self, request: AllowanceNeeded, context: &mut Context<Self>) {
         if let Some(cluster) = &self.cluster {
             // The decision must include the costs of earlier requests.
             let mut leases = cluster.leases.lock();
             leases.advance();
-            if let Some(label) = label {
-                leases.label(&request.window, label);
-            }
+            leases.label(&request.window, request.label);
 
             // The allowance comes first, as the request may correct its cost right after the reply.
             if let Some(grant) = leases.grant(&request.window) {
@@ -141,8 +133,6 @@ impl Actor for RateLimits {
         if let Some(cluster) = &self.cluster {
             let recipient = context.address().recipient();
             cluster.allowances.actor.connect(recipient);
-            let recipient = context.address().recipient();
-            cluster.allowances.labeled_actor.connect(recipient);
 
             let keeper = cluster.leases.clone();
             context.run_interval(SAVE_INTERVAL, move |_, _| keeper.lock().save_changes());
@@ -180,15 +170,7 @@ impl Handler<AllowanceNeeded> for RateLimits {
     type Result = ();
 
     fn handle(&mut self, request: AllowanceNeeded, context: &mut Self::Context) {
-        self.decide(request, None, context);
-    }
-}
-
-impl Handler<LabeledAllowanceNeeded> for RateLimits {
-    type Result = ();
-
-    fn handle(&mut self, labeled: LabeledAllowanceNeeded, context: &mut Self::Context) {
-        self.decide(labeled.request, Some(labeled.label), context);
+        self.decide(request, context);
     }
 }
 

@@ -31,7 +31,6 @@ pub trait NodeQuery: Serialize + DeserializeOwned + Send + 'static {
     const NAME: &'static str;
     /// Whether the nodes that share a PostgreSQL database are asked too. Their responses are
     /// written to a table unencrypted, so this only suits rare queries without secrets.
-    #[doc(hidden)]
     const REACHES_DATABASE_NODES: bool = false;
     type Response: Serialize + DeserializeOwned + Send + 'static;
 
@@ -39,14 +38,12 @@ pub trait NodeQuery: Serialize + DeserializeOwned + Send + 'static {
     fn respond(self, context: &AdminContext) -> Self::Response;
 
     /// Whether followers are asked too. They have traffic, but no history and no part in a cluster.
-    #[doc(hidden)]
     fn reaches_followers(&self) -> bool {
         false
     }
 
     /// Prepares the responses of a member's followers for being passed on. It can add them up in
     /// the first one, and should remove what a follower has no right to say.
-    #[doc(hidden)]
     fn combine(&self, _responses: &mut [(NodeLabel, Self::Response)]) {}
 }
 

@@ -55,7 +55,6 @@ impl LogLevelChange {
     }
 
     /// The same change, for followers too.
-    #[doc(hidden)]
     pub fn including_followers(self) -> Self {
         Self {
             includes_followers: true,

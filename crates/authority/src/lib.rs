@@ -53,7 +53,6 @@ pub trait Authority: Send + Sync {
     }
 
     /// Adds the secrets that these edits refer to to the node's catalog, without making the edits.
-    #[doc(hidden)]
     async fn fetch_secrets(&self, _edits: &[troop_catalog::Edit]) {}
 }
 

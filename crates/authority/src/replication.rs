@@ -45,7 +45,7 @@ use crate::{ChangeOrigin, ChangeSource};
 pub use commands::{Commands, is_command};
 pub use inactive::in_time;
 pub use load::{MeasuredChange, NodeLoad, processor_time};
-pub use quota::{AllowanceNeeded, LabeledAllowanceNeeded, LimitStats, SharedLimits};
+pub use quota::{AllowanceNeeded, LimitStats, SharedLimits};
 pub use unsupported::stored_rows;
 
 /// How often to update the status for metrics.

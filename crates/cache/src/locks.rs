@@ -11,7 +11,6 @@ use actix::Message;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
-use troop_runtime::services::counters::Moment;
 use troop_runtime::services::mailbox::Mailbox;
 use uuid::Uuid;
 
@@ -163,12 +162,6 @@ impl CacheLocks {
         None
     }
 
-    /// Starts a fetch for which no other request waits, without asking the actor.
-    #[deprecated(note = "fetch without a guard, or ask the actor with `lock`")]
-    pub fn unshared(self: &Arc<Self>, key: LockKey) -> FetchGuard {
-        self.guard(key, None, self.reports.clone().try_reserve_owned().ok())
-    }
-
     /// Number of requests that waited, and of those that were then sent to the upstream themselves.
     pub fn totals(&self) -> (u64, u64) {
         (
@@ -193,28 +186,18 @@ impl CacheLocks {
             return None;
         };
 
-        Some(self.guard(key, overdue, Some(report)))
-    }
-
-    /// Without a place for its `report`, the actor doesn't learn how the fetch has ended.
-    fn guard(
-        self: &Arc<Self>,
-        key: LockKey,
-        overdue: Option<&FetchProgress>,
-        report: Option<mpsc::OwnedPermit<FetchReport>>,
-    ) -> FetchGuard {
         let progress = FetchProgress {
             key,
             has_headers: AtomicBool::new(false),
             turn: overdue.map_or(0, |fetch| fetch.turn + 1),
             stored_turn: overdue.map_or_else(Arc::default, |fetch| Arc::clone(&fetch.stored_turn)),
         };
-        FetchGuard {
+        Some(FetchGuard {
             locks: Arc::clone(self),
             progress: Arc::new(progress),
-            report,
+            report: Some(report),
             outcome: LockReleased::Abandoned,
-        }
+        })
     }
 
     pub(super) fn next_report(&self) -> Option<FetchReport> {
@@ -238,19 +221,6 @@ impl FetchGuard {
     /// Ends the fetch, so that waiting requests continue.
     pub fn release(mut self, outcome: LockReleased) {
         self.outcome = outcome;
-    }
-
-    /// Ends the fetch of a response that is now cached.
-    #[deprecated(note = "use `release(LockReleased::Cached)`")]
-    pub fn done(self) {
-        self.release(LockReleased::Cached);
-    }
-
-    /// Ends the fetch of a response that can't be cached. No request waits for its key for a few
-    /// seconds, which the actor measures with its own clock.
-    #[deprecated(note = "use `release(LockReleased::NotCacheable)`")]
-    pub fn not_cacheable(self, _now: Moment) {
-        self.release(LockReleased::NotCacheable);
     }
 }
 

@@ -10,12 +10,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use actix::Message;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use troop_runtime::services::counters::Moment;
-use troop_runtime::services::mailbox::Mailbox;
 
 use crate::{CacheKey, CachedResponse};
 
@@ -39,9 +37,6 @@ pub struct MemoryCache {
     offer_counts: Box<[AtomicU32]>,
     /// Budget of a shard, in bytes.
     part: usize,
-    /// Takes evicted responses to the cache actor, which frees them.
-    #[deprecated(note = "store responses with `CacheStorage::store`, so that the actor evicts")]
-    pub evictions: Mailbox<Evicted>,
 }
 
 type CachedResponses = LruCache<CacheKey, Arc<CachedResponse>, ahash::RandomState>;
@@ -89,13 +84,10 @@ pub struct PurgedResponses(
 );
 
 /// The responses that had to make room for a new one. Dropping this frees them.
-#[derive(Message)]
-#[rtype(result = "()")]
 pub struct Evicted(pub Vec<Arc<CachedResponse>>);
 
 impl MemoryCache {
     /// Uses at most `budget` bytes.
-    #[expect(deprecated, reason = "released programs use `evictions`")]
     pub fn new(budget: usize) -> Self {
         let mut shards = Vec::with_capacity(SHARDS);
         for _ in 0..SHARDS {
@@ -111,7 +103,6 @@ impl MemoryCache {
             shards: shards.into(),
             epochs: (0..EPOCHS).map(|_| AtomicU32::new(0)).collect(),
             part: budget / SHARDS,
-            evictions: Mailbox::default(),
             offer_counts: (0..EPOCHS).map(|_| AtomicU32::new(0)).collect(),
         }
     }

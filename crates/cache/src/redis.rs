@@ -19,7 +19,7 @@ use troop_runtime::services::redis::{RedisClient, RedisError};
 
 use crate::response::CacheStatus;
 use crate::vary::{Vary, VaryHeaders};
-use crate::{Cache, CacheKey, CacheStorage, CacheUnavailable, CachedResponse};
+use crate::{Cache, CacheKey, CacheUnavailable, CachedResponse};
 
 const GENERATION: &str = "troop:proxy-cache:generation";
 /// Responses are stored for at most this time, in milliseconds: a year.
@@ -115,13 +115,6 @@ impl RedisCache {
         {
             self.generation.store(current, Ordering::Relaxed);
         }
-    }
-
-    /// Stores a response in the background, unless it is too large or the key was purged since
-    /// `epoch`.
-    #[deprecated(note = "use `CacheStorage::store`")]
-    pub fn store(self: &Arc<Self>, key: CacheKey, entry: &CachedResponse, epoch: u32) {
-        CacheStorage::Redis(Arc::clone(self)).store(key, entry.clone(), epoch);
     }
 
     /// Writes a response that the cache actor has accepted, unless the key was purged since

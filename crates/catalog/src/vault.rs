@@ -328,7 +328,6 @@ impl<'a> Vaults<'a> {
     }
 
     /// The same, but also returns the references.
-    #[doc(hidden)]
     pub fn resolve_references(
         &self,
         record: &RecordSchema,

@@ -192,7 +192,6 @@ pub struct Followers {
     returned_by: OnceLock<Instant>,
     calls: RwLock<HashMap<&'static str, CallHandler>>,
     notices: RwLock<HashMap<&'static str, NoticeHandler>>,
-    join_listeners: RwLock<Vec<Listener>>,
     leave_listeners: RwLock<Vec<Listener>>,
 }
 
@@ -208,7 +207,6 @@ impl Followers {
             returned_by: OnceLock::new(),
             calls: RwLock::default(),
             notices: RwLock::default(),
-            join_listeners: RwLock::default(),
             leave_listeners: RwLock::default(),
         }
     }
@@ -234,12 +232,6 @@ impl Followers {
         handler: impl Fn(&Arc<ConnectedFollower>, Bytes) + Send + Sync + 'static,
     ) {
         self.notices.write().insert(topic, Arc::new(handler));
-    }
-
-    /// Calls `listener` for each new connection, before anything of it is handled.
-    #[deprecated(since = "0.4.0", note = "Troop no longer uses it; see `connected`")]
-    pub fn on_join(&self, listener: impl Fn(&Arc<ConnectedFollower>) + Send + Sync + 'static) {
-        self.join_listeners.write().push(Arc::new(listener));
     }
 
     /// Calls `listener` when a connection has ended. The follower may still be serving.
@@ -317,7 +309,6 @@ impl Followers {
 
     /// Notes that this member has just restarted, so that followers which it doesn't know yet may
     /// be serving its configuration.
-    #[doc(hidden)]
     pub fn expect_return(&self) {
         let _ = self
             .returned_by
@@ -326,7 +317,6 @@ impl Followers {
 
     /// Waits until the followers from before a restart have had the time to connect again, but not
     /// beyond the `deadline`.
-    #[doc(hidden)]
     pub async fn wait_for_return(&self, deadline: Instant) {
         if let Some(returned_by) = self.returned_by.get().filter(|at| **at > Instant::now()) {
             tracing::debug!("waiting for the followers from before the restart");
@@ -342,7 +332,6 @@ impl Followers {
 
     /// Like [`Self::wait_until_current`], but skips the followers that have already been behind for
     /// longer than `limit`. So one that hangs doesn't delay each call.
-    #[doc(hidden)]
     pub async fn wait_unless_lagging(&self, limit: Duration) -> Vec<Uuid> {
         let mut followers = self.connected();
         followers.retain(|follower| {
@@ -379,13 +368,11 @@ impl Followers {
         self.is_in_doubt.store(is_in_doubt, Ordering::Relaxed);
     }
 
-    #[doc(hidden)]
     pub fn set_offer(&self, offer: Option<CopyOffer>) {
         *self.offer.lock() = offer;
     }
 
     /// What the followers of all members offer if the members have lost their configuration.
-    #[doc(hidden)]
     pub fn offer(&self) -> Option<CopyOffer> {
         *self.offer.lock()
     }
@@ -394,7 +381,6 @@ impl Followers {
     pub(crate) fn clear_handlers(&self) {
         self.calls.write().clear();
         self.notices.write().clear();
-        self.join_listeners.write().clear();
         self.leave_listeners.write().clear();
     }
 
@@ -403,10 +389,6 @@ impl Followers {
         lists
             .connected
             .insert(follower.number, Arc::clone(follower));
-        drop(lists);
-
-        let listeners = self.join_listeners.read().clone();
-        listeners.iter().for_each(|listener| listener(follower));
     }
 
     pub(crate) fn remove(

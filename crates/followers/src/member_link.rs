@@ -176,7 +176,6 @@ impl MemberLink {
 
     /// The connection for a change, which can't be repeated if that connection ends. The follower
     /// doesn't move while the guard lives, unless its member is outdated.
-    #[doc(hidden)]
     pub async fn member_for_change(
         &self,
     ) -> Option<(Arc<ConnectedMember>, RwLockReadGuard<'_, ()>)> {

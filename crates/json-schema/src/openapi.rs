@@ -258,15 +258,9 @@ impl Specification {
         Ok(specification)
     }
 
-    /// Reads JSON, or YAML 1.2 as OpenAPI recommends, in which the country `NO` is a string.
-    pub fn parse_yaml_1_2(text: &str) -> Result<Self, String> {
-        Self::parse_with(text, yaml::scalar::plain_1_2)
-    }
-
-    /// Like [`Specification::parse_yaml_1_2`], for a description that is only converted. It has no
-    /// [`Specification::paths`], whose patterns are costly, and the limit of values applies to JSON
-    /// too. The configurations of plugins were stored without that limit.
-    #[doc(hidden)]
+    /// Reads a description that is only converted, in JSON or in YAML 1.2, where the country `NO`
+    /// is a string. It has no [`Specification::paths`], whose patterns are costly, and the limit of
+    /// values applies to JSON too. The configurations of plugins were stored without that limit.
     pub fn parse_for_conversion(text: &str) -> Result<Self, String> {
         if text.trim_start().starts_with(['{', '[']) && count_json_values(text) > MAX_VALUES {
             return Err(format!("the description has more than {MAX_VALUES} values"));

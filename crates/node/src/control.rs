@@ -63,17 +63,7 @@ impl Drop for ControlSocket {
 }
 
 /// Opens the socket. The caller must ensure that no other node runs in the prefix.
-pub fn serve(
-    settings: &Settings,
-    context: Arc<AdminContext>,
-    secrets: Arc<SecretCache>,
-    store: Weak<EmbeddedStore>,
-) -> io::Result<(ControlSocket, Server, mpsc::Receiver<ReloadRequest>)> {
-    serve_with_upgrades(settings, context, secrets, store, &Weak::new(), None)
-}
-
-/// The same, with `POST /upgrade` if there is a receiver for its requests.
-pub(crate) fn serve_with_upgrades(
+pub(crate) fn serve(
     settings: &Settings,
     context: Arc<AdminContext>,
     secrets: Arc<SecretCache>,

@@ -120,7 +120,7 @@ impl FollowerRole {
                 // The followers of a member that has died arrive together. Each one that waits has
                 // a file descriptor, so their number depends on the node's limit too.
                 let capacity = node.max_followers / 4;
-                Entrance::Mesh(cluster.handle().guests().open_with_capacity(capacity))
+                Entrance::Mesh(cluster.handle().guests().open(capacity))
             }
             None => listen(&accepted).await?,
         };

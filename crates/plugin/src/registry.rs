@@ -132,23 +132,6 @@ pub fn is_replaced(name: &str) -> bool {
     included(name).is_some() && plugin(name).is_some_and(Descriptor::is_custom)
 }
 
-/// Warnings about plugins in `lua_package_path` that lose to an included one of the same name.
-#[deprecated(note = "a node reports these files as losses")]
-pub fn unused_custom(paths: &str) -> Vec<String> {
-    let included = INCLUDED.iter().map(|plugin| plugin.name);
-    let warnings = included.filter_map(|name| {
-        let file = (lua().handler_file)(name, paths).filter(|_| !is_replaced(name))?;
-        let fix = match OPEN_SOURCE.contains(&name) {
-            true => "give it another name",
-            false => "add its name to the setting plugins and restart",
-        };
-        Some(format!(
-            "Troop's own '{name}' is used instead of {file}; to use yours, {fix}"
-        ))
-    });
-    warnings.collect()
-}
-
 /// The included plugins that open-source Kong has too. Files with these names are usually Kong's.
 #[rustfmt::skip]
 pub const OPEN_SOURCE: &[&str] = &[

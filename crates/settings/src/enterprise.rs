@@ -73,14 +73,6 @@ pub fn has(name: &str) -> bool {
     PROTECTING.iter().any(|(protecting, _)| *protecting == name) || OTHER_SETTINGS.contains(&name)
 }
 
-/// Adds an error for each protection that is switched on, unless its loss is accepted.
-#[deprecated(note = "a node checks this itself when it starts")]
-pub fn check(settings: &Settings, errors: &mut Vec<String>) {
-    let refused = losses(settings).into_iter();
-    let refused = refused.filter(|loss| !settings.accepts(loss));
-    errors.extend(refused.map(|loss| loss.to_string()));
-}
-
 /// A loss for each protection that is switched on.
 pub(crate) fn losses(settings: &Settings) -> Vec<Loss> {
     let mut losses = Vec::new();

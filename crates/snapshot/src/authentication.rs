@@ -24,21 +24,6 @@ pub fn identification(row: &PluginRow) -> Identification {
     found.unwrap_or_default()
 }
 
-/// Whether a plugin also accepts the tokens that `oauth2` has issued to consumers.
-pub fn accepts_oauth2_tokens(row: &PluginRow) -> bool {
-    identification(row).accepts_tokens_of.is_some()
-}
-
-/// Whether a plugin finds consumers by a name, so that they need no stored credential.
-pub fn maps_consumers(row: &PluginRow) -> bool {
-    identification(row).maps_consumers
-}
-
-/// Whether an authentication plugin provides groups from a token, a directory or a certificate.
-pub fn provides_groups(row: &PluginRow) -> bool {
-    identification(row).provides_groups
-}
-
 /// `None` unless the plugin admits clients by their groups.
 pub fn group_rules(row: &PluginRow) -> Option<GroupRules<'_>> {
     let rules = registry::plugin(&row.name)?.group_rules?;

@@ -81,25 +81,6 @@ impl RouteTable {
         self.chunks.get(index / CHUNK)?.sources[index % CHUNK].as_deref()
     }
 
-    /// Sets a finished entry, for programs that fill a table themselves. The builder of snapshots
-    /// sets sources instead, as a finished plan can't be joined with other global plugins.
-    pub fn set(&mut self, index: usize, entry: Option<Arc<RouteEntry>>) {
-        let source = entry.as_ref().map(|entry| RouteSource {
-            route: LazyRoute::new(entry.route.row()),
-            service: entry.service.clone(),
-            plugins: None,
-            protocols: entry.protocols,
-            rewrite: entry.rewrite,
-            buffers: entry.buffers,
-        });
-        self.set_source(index, source);
-
-        if let Some(entry) = entry {
-            let entries = self.chunks[index / CHUNK].entries.get_or_init(no_entries);
-            entries[index % CHUNK].get_or_init(|| entry);
-        }
-    }
-
     pub(crate) fn set_source(&mut self, index: usize, source: Option<RouteSource>) {
         while self.chunks.len() <= index / CHUNK {
             self.chunks.push(Arc::new(RouteChunk {

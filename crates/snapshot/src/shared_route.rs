@@ -5,7 +5,6 @@ use ahash::{AHashMap, AHashSet};
 use troop_model::Route;
 use troop_plugin::registry::plugin;
 use troop_plugin::{Exchange, Instance};
-use troop_routing::router::normal_form::ConditionsKey;
 use uuid::Uuid;
 
 use crate::plan::InstancesByScope;
@@ -147,24 +146,4 @@ fn equal_routes(
         }
     }
     equal
-}
-
-/// The fields that decide which requests a route matches, and with which priority. To compare
-/// routes, use [`has_same_conditions`], as different values can mean the same.
-pub const CONDITIONS: [&str; 10] = [
-    "paths",
-    "hosts",
-    "methods",
-    "headers",
-    "snis",
-    "protocols",
-    "regex_priority",
-    "expression",
-    "priority",
-    "listeners",
-];
-
-/// Whether two routes match the same requests with the same priority.
-pub fn has_same_conditions(a: &Route, b: &Route) -> bool {
-    ConditionsKey::of(a) == ConditionsKey::of(b)
 }

@@ -71,7 +71,6 @@ impl SelectedAddress {
     }
 
     /// See [`Peer::counts_as_connection`].
-    #[doc(hidden)]
     #[inline]
     pub fn counts_as_connection(&self) -> bool {
         self.peer.as_ref().is_some_and(Peer::counts_as_connection)
@@ -79,7 +78,6 @@ impl SelectedAddress {
 
     /// Ends the attempt's wait without a report. Otherwise, dropping this would count the whole
     /// time since the selection as the target's latency.
-    #[doc(hidden)]
     pub fn stop_waiting(&self) {
         if let Some(peer) = &self.peer {
             peer.stop_waiting();

@@ -99,20 +99,6 @@ where
     A: Actor<Context = Context<A>> + HandOver,
     F: Fn() -> A + Send + Sync + 'static,
 {
-    supervise_foreign(name, arbiter, capacity, build)
-}
-
-/// The same for the actors of other programs, which were written without [`HandOver`].
-pub fn supervise_foreign<A, F>(
-    name: &'static str,
-    arbiter: &ArbiterHandle,
-    capacity: usize,
-    build: F,
-) -> Supervised<A>
-where
-    A: Actor<Context = Context<A>>,
-    F: Fn() -> A + Send + Sync + 'static,
-{
     let (sender, mailbox) = channel::channel(capacity);
     let shared = Arc::new(Supervision {
         name,

@@ -105,51 +105,6 @@ async fn responses_and_their_expiry_survive_a_panic() {
     assert_eq!(stored.map(|response| response.strong_count()), [0, 1]);
 }
 
-#[actix_rt::test]
-#[expect(deprecated, reason = "programs for 741415d9 use this")]
-async fn the_actor_frees_what_a_program_has_evicted() {
-    let (_, cache, actor) = start().await;
-    let stored = store(&cache, 1, 0, NEVER);
-    let evicted = troop::kit::cache::Evicted(Vec::from_iter(stored.upgrade()));
-    cache.memory.purge(&key(1));
-
-    assert!(cache.memory.evictions.notify(evicted));
-    assert_eq!(stored.strong_count(), 1);
-    caught_up(&actor).await;
-    assert_eq!(stored.strong_count(), 0);
-}
-
-#[actix_rt::test]
-#[expect(deprecated, reason = "programs for 741415d9 use these")]
-async fn the_former_ends_of_a_fetch_decide_whether_requests_wait() {
-    use troop_cache::locks::{CacheLock, CacheMiss, FetchKind, LockKey};
-
-    let (_, cache, _actor) = start().await;
-    let key = LockKey {
-        plugin: uuid::Uuid::nil(),
-        response: key(1),
-    };
-    let timeout = std::time::Duration::from_millis(PATIENT);
-    let miss = CacheMiss {
-        key,
-        kind: FetchKind::Whole,
-        timeout,
-    };
-    let lock = || {
-        cache
-            .locks
-            .lock(miss, tokio::time::Instant::now() + timeout)
-    };
-
-    cache.locks.unshared(key).not_cacheable(Moment(0));
-    let (_first, second) = (lock().await, lock().await);
-    assert!(matches!(second, Some(CacheLock::Fetch(_))));
-
-    cache.locks.unshared(key).done();
-    let (_first, second) = (lock().await, lock().await);
-    assert!(matches!(second, Some(CacheLock::Wait(_))));
-}
-
 fn proxy_cache(services: Services, lock_timeout: u64) -> ResponseCaching {
     let policy = CachePolicy {
         methods: vec![troop_http::Method::Get],

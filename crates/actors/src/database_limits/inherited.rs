@@ -69,7 +69,6 @@ impl InheritedCounts {
 impl DatabaseLimits {
     /// Begins with the counts in the database, which replace those that the previous process has
     /// known. This blocks.
-    #[doc(hidden)]
     pub fn inherit(&self, store: &PostgresStore) {
         // An error is logged for the next query.
         let peers = store.counting_peers().unwrap_or_default();
@@ -103,7 +102,6 @@ impl DatabaseLimits {
 
     /// Begins with what was saved on the node's disk. The node counts as cut off until it has
     /// reached the database. Returns whether there are counts that the database may lack.
-    #[doc(hidden)]
     pub fn restore(&self, saved: &KnownCounts) -> bool {
         self.peers.write().all = saved.peers;
         self.set_peers(None);
@@ -112,7 +110,6 @@ impl DatabaseLimits {
     }
 
     /// Takes over from the previous process. Adding the same counts again changes nothing.
-    #[doc(hidden)]
     pub fn add_known(&self, known: &KnownCounts) {
         let (windows, unsent_processes) = (known.windows.len(), known.unsent.len());
         tracing::debug!(windows, unsent_processes, "taking over rate-limit counts");
@@ -128,7 +125,6 @@ impl DatabaseLimits {
     }
 
     /// What the next process needs to know. `None` without PostgreSQL.
-    #[doc(hidden)]
     pub fn known_counts(&self, now: Moment) -> Option<KnownCounts> {
         let exchange = self.exchange.as_ref()?;
         let mut windows = self.inherited.read().by_name.clone();

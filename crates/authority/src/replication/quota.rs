@@ -40,26 +40,17 @@ type GrantShard = HashMap<CounterKey, Arc<Grant>, BuildHasherDefault<KeyHasher>>
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AllowanceNeeded {
+    /// Whose window it is.
+    pub label: WindowLabel,
     pub key: CounterKey,
     pub window: QuotaWindow,
     pub question: LeaseQuestion,
     pub reply_to: oneshot::Sender<LeaseReply>,
 }
 
-/// An [`AllowanceNeeded`] that says whose window it is about.
-#[derive(Message)]
-#[rtype(result = "()")]
-#[non_exhaustive]
-pub struct LabeledAllowanceNeeded {
-    pub label: WindowLabel,
-    pub request: AllowanceNeeded,
-}
-
 /// The allowances of this node, by the plugins' keys.
 pub struct SharedLimits {
     pub actor: Mailbox<AllowanceNeeded>,
-    /// The same actor, as the workers reach it.
-    pub labeled_actor: Mailbox<LabeledAllowanceNeeded>,
     leases: LeaseHandle,
     speeds: ClientSpeeds,
     used_up: UsedUpWindows,
@@ -82,7 +73,6 @@ impl SharedLimits {
         let grants = (0..SHARDS).map(|_| RwLock::default()).collect();
         Self {
             actor: Mailbox::default(),
-            labeled_actor: Mailbox::default(),
             leases,
             speeds: ClientSpeeds::default(),
             used_up: UsedUpWindows::default(),
@@ -132,14 +122,13 @@ impl SharedLimits {
 
         loop {
             let (reply_to, reply) = oneshot::channel();
-            let request = AllowanceNeeded {
+            self.actor.notify(AllowanceNeeded {
+                label,
                 key,
                 window,
                 question,
                 reply_to,
-            };
-            self.labeled_actor
-                .notify(LabeledAllowanceNeeded { label, request });
+            });
             if let Ok(reply) = reply.await {
                 return reply;
             }

@@ -200,14 +200,12 @@ impl Followers {
     }
 
     /// Waits until a follower has sent its copy.
-    #[doc(hidden)]
     pub async fn copy_arrived(&self) {
         self.best_copy.has_arrived.notified().await;
     }
 
     /// Returns the best copy that has arrived. It is dropped once it is released, or no follower
     /// offers it anymore.
-    #[doc(hidden)]
     pub fn best_copy(&self, is_released: impl Fn(&KeptCopy) -> bool) -> Option<Arc<ReceivedCopy>> {
         let held = self.best_copy.copy.borrow().clone()?;
         let mut offers = self.offered_copies(is_released).into_iter();
@@ -219,7 +217,6 @@ impl Followers {
     }
 
     /// Waits for the best of the copies that followers offer now.
-    #[doc(hidden)]
     pub async fn fetch_copy(
         &self,
         is_released: impl Fn(&KeptCopy) -> bool + Copy,

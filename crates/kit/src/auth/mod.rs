@@ -11,7 +11,6 @@
 
 pub mod acl_group;
 pub mod certificate;
-#[doc(hidden)]
 pub mod fingerprint;
 pub mod grant;
 pub mod header_credentials;

@@ -174,16 +174,8 @@ impl StartingNode {
         // the socket must not keep the store open when the node stops
         let (store, database) = (Arc::downgrade(&storage.store), running.database.clone());
         let (admin, secrets) = (Arc::clone(&context), actors.secrets);
-        let open_control = || {
-            control::serve_with_upgrades(
-                &settings,
-                admin,
-                secrets,
-                store,
-                &database,
-                upgrade_sender,
-            )
-        };
+        let open_control =
+            || control::serve(&settings, admin, secrets, store, &database, upgrade_sender);
         let (process, control) = match mode {
             // The command that follows an upgrade must already reach this process.
             StartMode::Successor(predecessor) => {

@@ -69,13 +69,11 @@ impl ListenerSockets {
 
     /// Has ports use these sockets of the previous process. Closes those of an earlier call that no
     /// port has taken.
-    #[doc(hidden)]
     pub fn inherit(&self, sockets: Vec<BoundListener>) {
         self.state.send_modify(|state| state.inherited = sockets);
     }
 
     /// Duplicates the sockets of all open ports, for the next process.
-    #[doc(hidden)]
     pub fn duplicate(&self) -> io::Result<Vec<BoundListener>> {
         let state = self.state.borrow();
         let sockets = state.open.values().flat_map(|port| &port.sockets);

@@ -343,7 +343,6 @@ impl Peer {
     }
 
     /// Whether it has to be kept until the response or tunnel has ended.
-    #[doc(hidden)]
     #[inline]
     pub fn counts_as_connection(&self) -> bool {
         matches!(self.count, PeerCount::Connection)
@@ -351,7 +350,6 @@ impl Peer {
 
     /// Notes that the attempt no longer waits for the address. Returns when it began, if it was
     /// counted as pending until now.
-    #[doc(hidden)]
     #[inline]
     pub fn stop_waiting(&self) -> Option<Instant> {
         match &self.count {

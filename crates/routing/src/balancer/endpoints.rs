@@ -95,7 +95,6 @@ impl Resolver {
     }
 
     /// A number that changes whenever the source of endpoints has news about a target.
-    #[doc(hidden)]
     pub fn endpoints_version(&self) -> u64 {
         self.cache().endpoint_changes.load(Ordering::Acquire)
     }
@@ -179,7 +178,6 @@ impl Balancer {
     }
 
     /// The targets for which the source of endpoints has current addresses, each with these.
-    #[doc(hidden)]
     pub fn current_endpoints(&self) -> Vec<(BalancerTarget, Vec<SocketAddr>)> {
         let ring = self.ring.load();
         let found = ring.targets.iter().filter_map(|each| {

@@ -108,7 +108,6 @@ impl AddressHistory {
     }
 
     /// The addresses that are unhealthy, or have failures.
-    #[doc(hidden)]
     pub fn save_health(&self) -> Vec<SavedHealth> {
         let mut saved = Vec::new();
         for ((target, ip, port), known) in self.stats.lock().iter() {
@@ -126,7 +125,6 @@ impl AddressHistory {
     }
 
     /// Sets the health of these addresses, even if their targets' names aren't resolved yet.
-    #[doc(hidden)]
     pub fn restore_health(&self, saved: Vec<SavedHealth>) {
         let mut known = self.stats.lock();
         for address in saved {

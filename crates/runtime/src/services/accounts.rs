@@ -91,9 +91,6 @@ impl Supply {
     }
 }
 
-/// The name of [`ServiceUsage`] in version 0.3.0.
-pub use ServiceUsage as ServiceAccount;
-
 /// What one service holds. It outlasts changes of the service, as its requests do.
 pub struct ServiceUsage {
     service: Uuid,

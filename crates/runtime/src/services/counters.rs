@@ -223,10 +223,9 @@ impl Hasher for KeyHasher {
 /// A shard has grown beyond [`GENERATION`] keys, so its expired ones should be deleted soon.
 #[derive(Message)]
 #[rtype(result = "()")]
-#[expect(clippy::manual_non_exhaustive, reason = "it was released like this")]
+#[non_exhaustive]
 pub struct GenerationRetired {
     pub shard: usize,
-    _private: (),
 }
 
 /// The counters.
@@ -360,7 +359,6 @@ impl Counters {
         if needs_sweep {
             self.retirements.notify(GenerationRetired {
                 shard: key.shard_of(SHARDS),
-                _private: (),
             });
         }
         result

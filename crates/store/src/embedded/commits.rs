@@ -65,7 +65,6 @@ fn key(process: Uuid) -> String {
 
 impl EmbeddedStore {
     /// The process that has made the last commit, and the number of that commit.
-    #[doc(hidden)]
     pub fn last_commit(&self) -> Option<(Uuid, u64)> {
         let last = self.commits.last.lock();
         let (process, number) = last.iter().max_by_key(|(_, number)| **number)?;
@@ -74,7 +73,6 @@ impl EmbeddedStore {
 
     /// Whether the store has a commit that [`Self::last_commit`] has once returned. That is assumed
     /// for those of evicted processes.
-    #[doc(hidden)]
     pub fn has_commit(&self, process: Uuid, number: u64) -> bool {
         let last = self.commits.last.lock();
         match last.get(&process) {

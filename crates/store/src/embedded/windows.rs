@@ -14,15 +14,8 @@ const COMPLETE: &str = "limits_complete";
 pub type SavedWindow = (u64, u128, Vec<u8>);
 
 impl EmbeddedStore {
-    /// Loads the counters and returns whether they are complete. Marks them as incomplete from now
-    /// on.
-    pub fn load_windows(&self) -> Result<(Vec<Vec<u8>>, bool), StoreError> {
-        let mut windows = Vec::new();
-        let complete = self.read_windows(&mut |window| windows.push(window.to_vec()))?;
-        Ok((windows, complete))
-    }
-
-    /// Like [`Self::load_windows`], but passes the counters on one by one.
+    /// Passes the counters to `each`, and returns whether they are complete. Marks them as
+    /// incomplete from now on.
     pub fn read_windows(&self, each: &mut dyn FnMut(&[u8])) -> Result<bool, StoreError> {
         let complete = self.with(|database| {
             let read = database.begin_read()?;
@@ -84,11 +77,17 @@ mod tests {
         (end, name, text.as_bytes().to_vec())
     }
 
+    fn load_windows(store: &EmbeddedStore) -> (Vec<Vec<u8>>, bool) {
+        let mut windows = Vec::new();
+        let is_complete = store.read_windows(&mut |window| windows.push(window.to_vec()));
+        (windows, is_complete.expect("a readable store"))
+    }
+
     #[test]
     fn books_survive_until_their_window_is_over_and_are_complete_once() {
         let directory = tempfile::tempdir().expect("a directory");
         let store = EmbeddedStore::open(directory.path()).expect("a new store");
-        assert_eq!(store.load_windows().expect("none"), (vec![], false));
+        assert_eq!(load_windows(&store), (vec![], false));
         store
             .save_windows(&[window(10, 1, "short"), window(20, 2, "old")], 5, false)
             .expect("a commit");
@@ -97,13 +96,7 @@ mod tests {
             .expect("a commit");
         drop(store);
         let store = EmbeddedStore::open(directory.path()).expect("the store");
-        assert_eq!(
-            store.load_windows().expect("books"),
-            (vec![b"new".to_vec()], true)
-        );
-        assert_eq!(
-            store.load_windows().expect("books"),
-            (vec![b"new".to_vec()], false)
-        );
+        assert_eq!(load_windows(&store), (vec![b"new".to_vec()], true));
+        assert_eq!(load_windows(&store), (vec![b"new".to_vec()], false));
     }
 }

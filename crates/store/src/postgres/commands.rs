@@ -80,7 +80,6 @@ impl CommandTable {
         !self.peers.is_empty()
     }
 
-    #[doc(hidden)]
     pub fn peers(&self) -> &PeerRoster {
         &self.peers
     }
@@ -148,7 +147,6 @@ impl CommandTable {
 
     /// The last commands, oldest first, and since when the list is complete. All times are in
     /// milliseconds since the Unix epoch.
-    #[doc(hidden)]
     pub async fn earlier(self: &Arc<Self>) -> Result<(Vec<(u64, String)>, u64), PostgresError> {
         let table = Arc::clone(self);
         let reading = self.runtime.spawn(async move {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schema::{Object, Value};
 use troop_catalog::row;
 
-use super::{PostgresError, PostgresStore};
+use super::PostgresError;
 pub use convert::{KongFields, MEMBERSHIPS};
 pub use snapshot::{GoneRow, KongCounter, KongRow, KongSnapshot, KongTable, RowSelection};
 
@@ -19,13 +19,6 @@ pub struct KongDatabase {
     pub document: Object,
     /// What Troop doesn't have, with the number of rows.
     pub left_out: Vec<String>,
-}
-
-impl PostgresStore {
-    /// Reads the configuration from Kong's own tables.
-    pub fn read_kong(&self, workspace: &str) -> Result<KongDatabase, PostgresError> {
-        KongSnapshot::open(self, workspace)?.document()
-    }
 }
 
 impl KongSnapshot<'_> {

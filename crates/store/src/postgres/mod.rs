@@ -241,18 +241,9 @@ impl PostgresStore {
     }
 
     /// Starts exchanging the counts of rate limits with other nodes. `take_used` returns the
-    /// windows that were used since the last time.
+    /// windows that were used since the last time. `set_peers` is regularly told about the other
+    /// nodes that count, and gets `None` if this node is cut off.
     pub fn share_counters(
-        &self,
-        take_used: impl Fn() -> Vec<Arc<SharedWindow>> + Send + Sync + 'static,
-    ) {
-        self.share_counters_with_peers(Arc::default(), take_used, |_| ());
-    }
-
-    /// The same, and regularly tells `set_peers` about the other nodes that count. That gets
-    /// `None` if this node is cut off.
-    #[doc(hidden)]
-    pub fn share_counters_with_peers(
         &self,
         state: Arc<CountExchange>,
         take_used: impl Fn() -> Vec<Arc<SharedWindow>> + Send + Sync + 'static,
@@ -275,14 +266,12 @@ impl PostgresStore {
     }
 
     /// The other nodes that count requests. This blocks.
-    #[doc(hidden)]
     pub fn counting_peers(&self) -> Result<CountingPeers, PostgresError> {
         self.wait(counters::call_roll(&self.server, &mut None, &[]))
     }
 
     /// Starts announcing each new list of texts to all nodes, and passes theirs to `receive`. A
     /// text has at most [`MAX_ANNOUNCEMENT`] bytes.
-    #[doc(hidden)]
     pub fn exchange_announcements(
         &self,
         mut outgoing: tokio::sync::watch::Receiver<Vec<String>>,

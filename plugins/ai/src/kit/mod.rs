@@ -1,3 +1,3 @@
-//! What only these plugins share. Authors of plugins find it in `troop::kit`.
+//! What only these plugins share.
 
 pub mod llm;

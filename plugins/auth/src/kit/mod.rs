@@ -1,4 +1,4 @@
-//! What only these plugins share. Authors of plugins find it in `troop::kit`.
+//! What only these plugins share. Parts of it are exported as `troop::kit`.
 
 pub mod api_key;
 pub mod client_certificate;

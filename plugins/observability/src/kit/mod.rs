@@ -1,4 +1,4 @@
-//! What only these plugins share. Authors of plugins find it in `troop::kit`.
+//! What only these plugins share.
 
 pub mod attempts;
 pub mod collector;

@@ -77,7 +77,6 @@ impl Transferable for Circuits {
 
 impl Circuits {
     /// Ends the circuits of the previous process that no plugin has taken.
-    #[doc(hidden)]
     pub fn release_inherited(&self) {
         self.inherited.lock().clear();
     }

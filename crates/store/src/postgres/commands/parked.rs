@@ -9,7 +9,6 @@ use super::{CommandTable, PostgresError};
 
 impl CommandTable {
     /// Stores counts at most once. After an error, they may have been stored.
-    #[doc(hidden)]
     pub async fn park(self: &Arc<Self>, json: &str) -> Result<(), PostgresError> {
         let table = Arc::clone(self);
         let row = TableMessage::Parked(json.to_owned()).into_row();
@@ -23,7 +22,6 @@ impl CommandTable {
 
     /// Calls `take` with the JSON of each parked row, which no other node gets. It may block. The
     /// database is only asked if rows may have been parked since the last call.
-    #[doc(hidden)]
     pub async fn take_parked(
         self: &Arc<Self>,
         take: impl Fn(&str) + Clone + Send + 'static,

@@ -34,7 +34,6 @@ pub(super) type QueryResponses = HashMap<Uuid, HashMap<Uuid, (i64, Vec<u8>)>>;
 impl CommandTable {
     /// From now on, responds to the queries of other nodes, on the caller's runtime. They know this
     /// node by `id` and `name`.
-    #[doc(hidden)]
     pub fn serve_queries(&self, id: Uuid, name: String, respond: RespondToQuery) {
         let runtime = Handle::current();
         self.handler
@@ -45,7 +44,6 @@ impl CommandTable {
     /// Asks the connected nodes, apart from those with the `skipped` IDs and those of version
     /// 0.3.0. Returns the responses that arrive within `limit`, with the IDs of their nodes. A node
     /// that can't read the query sends an empty response.
-    #[doc(hidden)]
     pub async fn ask(
         self: &Arc<Self>,
         topic: &str,

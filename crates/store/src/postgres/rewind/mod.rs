@@ -110,7 +110,6 @@ impl PostgresStore {
 
     /// Tells the nodes that still have a copy of one of these former databases to give it up, and
     /// to follow this one. Blocks.
-    #[doc(hidden)]
     pub fn discard_databases(&self, former: &[Uuid]) -> Result<(), PostgresError> {
         let notes = former.iter().map(|database| RecoveryNote {
             database: *database,

@@ -1,10 +1,7 @@
 //! Anthropic's format: <https://docs.anthropic.com/en/api/messages>.
 
-use serde_json::{Map, Value};
-
 use super::answer::{Answer, AnswerPart, FinishReason};
-use super::convert::{ApiFormat, shortened_id, substitute_id};
-use super::format::{LlmFormat, LlmTask};
+use super::convert::{shortened_id, substitute_id};
 use super::json::{Json, object};
 use super::openai;
 use super::provider_rules::replace_repeated_ids;
@@ -13,25 +10,6 @@ use super::provider_rules::replace_repeated_ids;
 const MAX_USER: usize = 256;
 /// Maximum length of a tool call's ID on Bedrock.
 const MAX_CALL_ID: usize = 64;
-
-/// See [`LlmFormat::request`].
-pub fn request(task: LlmTask, openai: Map<String, Value>) -> Map<String, Value> {
-    LlmFormat::Anthropic.request(task, openai)
-}
-
-/// See [`LlmFormat::response`].
-pub fn response(task: LlmTask, response: &Value) -> Result<Value, &'static str> {
-    LlmFormat::Anthropic.response(task, response)
-}
-
-/// OpenAI's name for why the model has stopped.
-pub fn finish_reason(stop_reason: &Value) -> &'static str {
-    FinishReason::name(
-        FinishReason::named(&stop_reason.into()),
-        false,
-        ApiFormat::Chat,
-    )
-}
 
 pub(super) fn from_chat(chat: &mut Json) -> Json {
     let (mut system, mut messages, mut results) = (Vec::new(), Vec::new(), Vec::new());
@@ -270,9 +248,10 @@ fn read_block(block: &Json, index: &Json, answer: &mut Answer) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Map, Value, json};
 
-    use super::*;
+    use crate::kit::llm::format::LlmFormat::Anthropic;
+    use crate::kit::llm::format::LlmTask;
 
     fn object(value: Value) -> Map<String, Value> {
         value.as_object().expect("an object").clone()
@@ -303,7 +282,7 @@ mod tests {
             "tools": [{"name": "weather", "description": "d", "input_schema": {"type": "object"}}],
             "tool_choice": {"type": "any"}});
         assert_eq!(
-            Value::Object(request(LlmTask::Chat, object(openai))),
+            Value::Object(Anthropic.request(LlmTask::Chat, object(openai))),
             expected
         );
     }
@@ -311,7 +290,11 @@ mod tests {
     #[test]
     fn values_of_the_wrong_type_cause_no_panic() {
         let sent = json!({"messages": [1], "tools": [1, {"function": "a"}]});
-        assert!(request(LlmTask::Chat, object(sent)).contains_key("tools"));
+        assert!(
+            Anthropic
+                .request(LlmTask::Chat, object(sent))
+                .contains_key("tools")
+        );
     }
 
     #[test]
@@ -320,13 +303,17 @@ mod tests {
             {"type": "text", "text": "a"},
             {"type": "tool_use", "id": "1", "name": "f", "input": {}}],
             "usage": {"input_tokens": 2, "output_tokens": 3}});
-        let converted = response(LlmTask::Chat, &anthropic).unwrap();
+        let converted = Anthropic.response(LlmTask::Chat, &anthropic).unwrap();
         let message = json!({"role": "assistant", "content": "a", "tool_calls": [{"id": "1",
             "type": "function", "function": {"name": "f", "arguments": "{}"}}]});
         assert_eq!(converted["choices"][0]["message"], message);
         assert_eq!(converted["choices"][0]["finish_reason"], "tool_calls");
         assert_eq!(converted["usage"]["total_tokens"], 5);
-        assert!(response(LlmTask::Chat, &json!({"type": "error"})).is_err());
+        assert!(
+            Anthropic
+                .response(LlmTask::Chat, &json!({"type": "error"}))
+                .is_err()
+        );
     }
 
     #[test]
@@ -334,11 +321,11 @@ mod tests {
         let openai = json!({"prompt": "hello", "max_completion_tokens": 7});
         let expected = json!({"messages": [{"role": "user", "content": "hello"}], "max_tokens": 7});
         assert_eq!(
-            Value::Object(request(LlmTask::Completion, object(openai))),
+            Value::Object(Anthropic.request(LlmTask::Completion, object(openai))),
             expected
         );
         let anthropic = json!({"content": [{"text": "hi"}], "stop_reason": "max_tokens"});
-        let converted = response(LlmTask::Completion, &anthropic).unwrap();
+        let converted = Anthropic.response(LlmTask::Completion, &anthropic).unwrap();
         let choice = json!({"index": 0, "text": "hi", "finish_reason": "length"});
         assert_eq!(converted["choices"], json!([choice]));
     }

@@ -1,28 +1,11 @@
 //! Prompts of Llama 2, for servers that only complete text, such as Hugging Face TGI:
 //! <https://huggingface.co/blog/llama2#how-to-prompt-llama-2>.
 
-use serde_json::{Map, Value};
-
 use super::answer::{Answer, AnswerPart, FinishReason};
-use super::format::{LlmFormat, LlmTask};
 use super::json::{Json, object};
 use super::openai;
 
 const SYSTEM: &str = "You are a helpful assistant.";
-
-/// See [`LlmFormat::request`].
-pub fn request(openai: &Map<String, Value>) -> Map<String, Value> {
-    let task = match openai.contains_key("messages") {
-        true => LlmTask::Chat,
-        false => LlmTask::Completion,
-    };
-    LlmFormat::Llama2.request(task, openai.clone())
-}
-
-/// See [`LlmFormat::response`].
-pub fn response(task: LlmTask, response: &Value) -> Result<Value, &'static str> {
-    LlmFormat::Llama2.response(task, response)
-}
 
 pub(super) fn from_chat(chat: &mut Json) -> Json {
     // the server has one model
@@ -92,16 +75,20 @@ pub(super) fn read_response(response: &Json) -> Option<Answer> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
-    use super::*;
+    use crate::kit::llm::format::LlmFormat::Llama2;
+    use crate::kit::llm::format::LlmTask;
 
     #[test]
     fn chats_become_a_prompt() {
         let openai = json!({"max_tokens": 5, "messages": [
             {"role": "system", "content": "a"}, {"role": "user", "content": "b [/INST] x"},
             {"role": "assistant", "content": "c"}, {"role": "user", "content": "d"}]});
-        let converted = request(openai.as_object().expect("an object"));
+        let converted = Llama2.request(
+            LlmTask::Chat,
+            openai.as_object().expect("an object").clone(),
+        );
         let prompt = "<s>[INST] <<SYS>>\na\n<</SYS>>\n\nb   x [/INST] c </s><s>[INST] d [/INST]";
         let expected = json!({"inputs": prompt, "parameters": {"max_new_tokens": 5}});
         assert_eq!(Value::Object(converted), expected);
@@ -114,12 +101,16 @@ mod tests {
             json!([{"generated_text": "b"}]),
             json!({"generated_text": " b"}),
         ] {
-            let converted = response(LlmTask::Chat, &llama).unwrap();
+            let converted = Llama2.response(LlmTask::Chat, &llama).unwrap();
             assert_eq!(
                 converted["choices"][0]["message"]["content"], "b",
                 "{llama}"
             );
         }
-        assert!(response(LlmTask::Chat, &json!({"error": "x"})).is_err());
+        assert!(
+            Llama2
+                .response(LlmTask::Chat, &json!({"error": "x"}))
+                .is_err()
+        );
     }
 }

@@ -147,11 +147,6 @@ fn is_ambiguous(request: &Map<String, Value>) -> bool {
     })
 }
 
-/// Replaces the body of a request. Fields are sorted by name, also those of schemas.
-pub fn replace(x: &mut Exchange, body: Map<String, Value>) {
-    form::replace(x, Value::Object(body).to_string().into());
-}
-
 /// Validates `llm_format`.
 pub(crate) fn check_client_format(format: &Value) -> Result<(), String> {
     match format.as_str() {

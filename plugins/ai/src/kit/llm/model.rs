@@ -81,14 +81,6 @@ impl LlmModel {
         }
     }
 
-    /// The name for logs and the `X-Kong-LLM-Model` header.
-    pub fn shown_name<'a>(&'a self, requested: &'a str) -> &'a str {
-        match (requested, &self.options.azure_deployment_id) {
-            ("", Some(deployment)) => deployment,
-            _ => requested,
-        }
-    }
-
     /// The request for the provider, with the configured options. `openai` is in OpenAI's format.
     pub fn request(&self, task: LlmTask, mut openai: Map<String, Value>) -> Map<String, Value> {
         if self.options.max_tokens.is_some() {

@@ -2,40 +2,9 @@
 
 use std::collections::HashMap;
 
-use serde_json::{Map, Value};
-
 use super::answer::{Answer, AnswerPart, FinishReason};
-use super::convert::ApiFormat;
-use super::format::{LlmFormat, LlmTask};
 use super::json::{Json, object};
 use super::openai;
-
-/// See [`LlmFormat::request`].
-pub fn request(openai: Map<String, Value>) -> Map<String, Value> {
-    LlmFormat::Ollama.request(LlmTask::Chat, openai)
-}
-
-/// See [`LlmFormat::response`].
-pub fn response(task: LlmTask, response: &Value) -> Result<Value, &'static str> {
-    LlmFormat::Ollama.response(task, response)
-}
-
-/// A message or a part of it.
-pub fn openai_message(message: &Value) -> Value {
-    let answer = read(&object! {"message": message}).unwrap_or_default();
-    let mut converted = answer.chat_message();
-    for (at, call) in converted.list_mut("tool_calls").iter_mut().enumerate() {
-        let index = message["tool_calls"][at]["function"]["index"].as_u64();
-        *call = std::mem::take(call).with("index", index.unwrap_or(at as u64));
-    }
-    converted.to_value()
-}
-
-/// OpenAI's name for why the model has stopped.
-pub fn finish_reason(response: &Value, message: &Value) -> &'static str {
-    let reason = FinishReason::named(&Json::from(&response["done_reason"]));
-    FinishReason::name(reason, message["tool_calls"].is_array(), ApiFormat::Chat)
-}
 
 /// Converts a chat or a completion.
 pub(super) fn from_openai(request: &mut Json) -> Json {
@@ -154,9 +123,10 @@ pub(super) fn read(response: &Json) -> Option<Answer> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
-    use super::*;
+    use crate::kit::llm::format::LlmFormat::Ollama;
+    use crate::kit::llm::format::LlmTask;
 
     #[test]
     fn requests_have_options() {
@@ -167,7 +137,10 @@ mod tests {
         let expected = json!({"model": "m", "stream": false,
             "options": {"num_predict": 5, "temperature": 0.5},
             "messages": [{"role": "assistant", "tool_calls": [call]}]});
-        let converted = request(openai.as_object().expect("an object").clone());
+        let converted = Ollama.request(
+            LlmTask::Chat,
+            openai.as_object().expect("an object").clone(),
+        );
         assert_eq!(Value::Object(converted), expected);
     }
 
@@ -175,12 +148,18 @@ mod tests {
     fn responses_have_usage() {
         let ollama = json!({"model": "m", "message": {"role": "assistant", "content": "a"},
             "done_reason": "length", "prompt_eval_count": 2, "eval_count": 3});
-        let converted = response(LlmTask::Chat, &ollama).unwrap();
+        let converted = Ollama.response(LlmTask::Chat, &ollama).unwrap();
         assert_eq!(converted["choices"][0]["message"]["content"], "a");
         assert_eq!(converted["choices"][0]["finish_reason"], "length");
         assert_eq!(converted["usage"]["total_tokens"], 5);
-        let converted = response(LlmTask::Completion, &json!({"response": "b"})).unwrap();
+        let converted = Ollama
+            .response(LlmTask::Completion, &json!({"response": "b"}))
+            .unwrap();
         assert_eq!(converted["choices"][0]["text"], "b");
-        assert!(response(LlmTask::Chat, &json!({"error": "x"})).is_err());
+        assert!(
+            Ollama
+                .response(LlmTask::Chat, &json!({"error": "x"}))
+                .is_err()
+        );
     }
 }
