@@ -127,32 +127,17 @@ impl JoinToken {
     pub fn to_text(&self) -> String {
         let bytes = bincode::encode_to_vec(self, bincode::config::standard())
             .expect("encoding into a vector cannot fail");
-        bytes
-            .iter()
-            .fold(TOKEN.to_owned(), |text, byte| text + &format!("{byte:02x}"))
+        format!("{TOKEN}{}", hex::encode(bytes))
     }
 
     pub fn from_text(text: &str) -> Result<Self, CaError> {
-        let digits = text
-            .trim()
-            .strip_prefix(TOKEN)
-            .ok_or(CaError::Token)?
-            .as_bytes();
-        if digits.len() % 2 == 1 || digits.len() > 64 * 1024 {
+        let digits = text.trim().strip_prefix(TOKEN).ok_or(CaError::Token)?;
+        if digits.len() > 64 * 1024 {
             return Err(CaError::Token);
         }
-        let bytes = from_hex(digits).ok_or(CaError::Token)?;
+        let bytes = hex::decode(digits).map_err(|_| CaError::Token)?;
         let config = bincode::config::standard().with_limit::<{ 64 * 1024 }>();
         let (token, _) = bincode::decode_from_slice(&bytes, config).map_err(|_| CaError::Token)?;
         Ok(token)
     }
-}
-
-fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(digits.len() / 2);
-    for pair in digits.chunks(2) {
-        let pair = std::str::from_utf8(pair).ok()?;
-        bytes.push(u8::from_str_radix(pair, 16).ok()?);
-    }
-    Some(bytes)
 }

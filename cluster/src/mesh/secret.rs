@@ -64,12 +64,8 @@ impl DerivedAuthority {
             .map_err(|_| CaError::Derive)?;
         let key = KeyPair::try_from([&ED25519[..], &seed].concat())?;
         // authorities of different secrets need different names
-        let name = key.public_key_raw()[..8]
-            .iter()
-            .fold("troop cluster authority ".to_owned(), |name, byte| {
-                name + &format!("{byte:02x}")
-            });
-        let params = authority_params(name);
+        let id = hex::encode(&key.public_key_raw()[..8]);
+        let params = authority_params(format!("troop cluster authority {id}"));
         Ok(Self { key, params })
     }
 

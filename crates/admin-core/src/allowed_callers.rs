@@ -12,6 +12,7 @@ use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderMap, HeaderName};
 use arc_swap::ArcSwap;
 use troop_http::host::split_port;
+use troop_http::origin::Origin;
 use troop_settings::Settings;
 
 /// Decides about requests by their headers.
@@ -145,20 +146,15 @@ impl AllowedCallers {
     }
 
     fn admits_origin(&self, origin: &str, host: Option<&str>) -> bool {
-        let Some(origin) = origin_of(origin) else {
+        let Some(origin) = Origin::parse(origin).filter(Origin::is_http) else {
             return false;
         };
-        if self.console.contains(&origin) {
+        if self.console.contains(&origin.to_string()) {
             return true;
         }
-        let (scheme, authority) = origin.split_once("://").unwrap_or_default();
-        let (name, port) = split_port(authority);
-        let port = match port {
-            Some(port) => port,
-            None if name != authority => return false,
-            None if scheme == "https" => 443,
-            None => 80,
-        };
+
+        let default_port = if origin.scheme == "https" { 443 } else { 80 };
+        let (name, port) = (origin.host.as_str(), origin.port.unwrap_or(default_port));
         if self.proxy_ports.load().contains(&port) {
             return false;
         }
@@ -182,16 +178,8 @@ impl AllowedCallers {
 /// The origin of a URL: scheme, host and non-default port, in lower case. `None` for the origin
 /// `null` and for schemes other than http and https.
 pub fn origin_of(url: &str) -> Option<String> {
-    let url = url.trim().to_ascii_lowercase();
-    let (scheme, rest) = url.split_once("://")?;
-    let own_port = match scheme {
-        "http" => ":80",
-        "https" => ":443",
-        _ => return None,
-    };
-    let authority = authority(rest);
-    let authority = authority.strip_suffix(own_port).unwrap_or(authority);
-    (!authority.is_empty() && !authority.contains('@')).then(|| format!("{scheme}://{authority}"))
+    let origin = Origin::of_url(url).filter(Origin::is_http)?;
+    Some(origin.to_string())
 }
 
 /// The part before the path.

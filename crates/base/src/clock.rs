@@ -13,16 +13,20 @@ use parking_lot::Mutex;
 /// How far the cluster's time is ahead of this machine's clock, in milliseconds.
 static CORRECTION: AtomicI64 = AtomicI64::new(0);
 
+/// The time since the Unix epoch, by this machine's clock.
+pub fn local_unix_time(time: SystemTime) -> Duration {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
 /// Milliseconds since the Unix epoch, in the cluster's time.
 pub fn unix_millis(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_millis() as u64)
-        .saturating_add_signed(CORRECTION.load(Ordering::Relaxed))
+    let millis = local_unix_time(time).as_millis() as u64;
+    millis.saturating_add_signed(CORRECTION.load(Ordering::Relaxed))
 }
 
 /// The time since the Unix epoch, in the cluster's time.
 pub fn unix_time(time: SystemTime) -> Duration {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = local_unix_time(time);
     let behind = CORRECTION.load(Ordering::Relaxed);
     let correction = Duration::from_millis(behind.unsigned_abs());
     match behind < 0 {

@@ -1,22 +1,30 @@
 //! Calls the Admin API of the node that runs in a prefix, through its control socket.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use anyhow::anyhow;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, TRANSFER_ENCODING};
+use hyper::{HeaderMap, Method, Request, Response};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
 use troop_admin::transport::WARNING_HEADER;
 use troop_admin_core::changes::groups::COMMAND_HEADER;
 use troop_admin_core::response::ETAG;
+use troop_node::control;
 use troop_settings::Settings;
 use uuid::Uuid;
 
-use super::{fail, print_error};
-use bytes::{Buf, BytesMut};
-use troop_http::{ChunkedDecoder, Framing, Response, response_head};
-use troop_node::control;
+use super::print_error;
 
 /// Maximum time without receiving data. A reload may first read a large document.
-const READ_TIMEOUT: Duration = Duration::from_secs(600);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum size of a response, in bytes.
 const LIMIT: usize = 256 << 20;
 
@@ -39,215 +47,159 @@ pub fn call(
     call_within(settings, method, path, body, READ_TIMEOUT)
 }
 
-/// The same with lines of additional headers.
-pub fn call_with(
-    settings: &Settings,
-    method: &str,
-    path: &str,
-    headers: &str,
-    body: &str,
-) -> anyhow::Result<ApiResponse> {
-    let sent = send(settings, method, path, headers, body, READ_TIMEOUT);
-    explained(sent, settings)
-}
-
-/// The same as [`call`] with another timeout.
+/// The same with another timeout.
 pub fn call_within(
     settings: &Settings,
     method: &str,
     path: &str,
     body: &str,
-    timeout: Duration,
+    max_wait: Duration,
 ) -> anyhow::Result<ApiResponse> {
-    explained(send(settings, method, path, "", body, timeout), settings)
+    send(settings, request(method, path, body)?, max_wait)
 }
 
-fn explained(sent: io::Result<ApiResponse>, settings: &Settings) -> anyhow::Result<ApiResponse> {
-    match sent {
-        Ok(response) => Ok(response),
-        Err(error) => {
-            let (prefix, socket) = (settings.prefix.display(), settings.control_socket());
-            fail(format!(
-                "the node in {prefix} does not respond at {}: {error}; check its log",
-                socket.display()
-            ))
-        }
-    }
+/// A request with a JSON body.
+pub fn request(method: &str, path: &str, body: &str) -> anyhow::Result<Request<String>> {
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(HOST, "localhost")
+        .header(COMMAND_HEADER, COMMAND.to_string())
+        .header(CONNECTION, "close")
+        .header(CONTENT_TYPE, "application/json")
+        .header(CONTENT_LENGTH, body.len());
+    Ok(request.body(body.to_owned())?)
 }
 
-fn send(
+/// Sends a request through the control socket.
+pub fn send(
     settings: &Settings,
-    method: &str,
-    path: &str,
-    headers: &str,
-    body: &str,
-    timeout: Duration,
-) -> io::Result<ApiResponse> {
-    let stream = control::connect(settings)?;
-    stream.set_read_timeout(Some(timeout))?;
-    stream.set_write_timeout(Some(timeout))?;
-    let head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}");
-    transfer(stream, &head, body)
-}
-
-/// Sends a request with a JSON body, and reads the response. Prints the server's warning, if there
-/// is one. `head` are the first lines of the request.
-pub fn transfer(mut stream: impl Read + Write, head: &str, body: &str) -> io::Result<ApiResponse> {
-    let (length, command) = (body.len(), *COMMAND);
-    // one write, as a second one can fail before a TLS alert is read
-    let request = format!(
-        "{head}{COMMAND_HEADER}: {command}\r\nConnection: close\r\nContent-Type: \
-            application/json\r\nContent-Length: {length}\r\n\r\n{body}"
-    );
-    let sent = stream.write_all(request.as_bytes());
-    let sent = sent.and_then(|()| stream.flush());
-
-    // A server can reject a large body before it has read all of it, so its response counts even
-    // if the request couldn't be sent.
-    let mut reader = ResponseReader {
-        stream,
-        buffer: BytesMut::new(),
-        received: 0,
-    };
-    let response = reader.read(head.starts_with("HEAD "));
-    if reader.received == 0 {
-        sent?;
-        let is_closed = response
-            .as_ref()
-            .is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
-        if is_closed && !head.starts_with("GET ") {
-            let reason = "connection closed without a response, so the change may have been made";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-        }
-    }
-
-    let (response, body) = response?;
-    if let Some(warning) = response.headers.get_str(WARNING_HEADER) {
-        print_error(&format!("warning: {warning}"));
-    }
-    Ok(ApiResponse {
-        status: response.status,
-        body: String::from_utf8_lossy(&body).into_owned(),
-        etag: response.headers.get_str(ETAG).map(str::to_owned),
+    request: Request<String>,
+    max_wait: Duration,
+) -> anyhow::Result<ApiResponse> {
+    let response = block_on(async {
+        let stream = control::connect(settings)?;
+        stream.set_nonblocking(true)?;
+        transfer(UnixStream::from_std(stream)?, request, max_wait).await
+    });
+    response.map_err(|error| {
+        let (prefix, socket) = (settings.prefix.display(), settings.control_socket());
+        anyhow!(
+            "the node in {prefix} does not respond at {}: {error:#}; check its log",
+            socket.display()
+        )
     })
 }
 
-/// Reads one response with the proxy's parsers.
-struct ResponseReader<S> {
-    stream: S,
-    /// What has arrived and isn't parsed yet.
-    buffer: BytesMut,
-    received: usize,
+/// Runs an exchange on this thread. Its connection is closed afterward.
+pub fn block_on(
+    exchange: impl Future<Output = anyhow::Result<ApiResponse>>,
+) -> anyhow::Result<ApiResponse> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build()?.block_on(exchange)
 }
 
-impl<S: Read> ResponseReader<S> {
-    fn read(&mut self, is_to_head: bool) -> io::Result<(Response, BytesMut)> {
-        let mut response = Response::default();
-        let framing = loop {
-            let head = response_head::parse(&self.buffer, is_to_head, &mut response);
-            let Some(head) = head.map_err(malformed)? else {
-                self.require_more()?;
-                continue;
-            };
+/// Sends a request, and reads the response. Prints the server's warning, if there is one.
+pub async fn transfer(
+    stream: impl AsyncRead + AsyncWrite + Send + 'static,
+    request: Request<String>,
+    max_wait: Duration,
+) -> anyhow::Result<ApiResponse> {
+    // A server can reject a large body and close the connection before it has read all of it.
+    // After a failed write, hyper wouldn't read that response, so it writes to a pipe instead.
+    let (reader, mut writer) = tokio::io::split(stream);
+    let (mut pipe_reader, pipe_writer) = tokio::io::simplex(usize::MAX);
+    tokio::spawn(async move { tokio::io::copy(&mut pipe_reader, &mut writer).await });
 
-            // A load balancer may send informational responses first.
-            self.buffer.advance(head.len);
-            if response.status >= 200 {
-                break head.framing;
-            }
-        };
+    let stream = TokioIo::new(tokio::io::join(reader, pipe_writer));
+    let mut builder = http1::Builder::new();
+    let (mut sender, connection) = builder.title_case_headers(true).handshake(stream).await?;
+    tokio::spawn(connection);
 
-        Ok((response, self.read_body(framing)?))
-    }
-
-    fn read_body(&mut self, framing: Framing) -> io::Result<BytesMut> {
-        match framing {
-            Framing::None => Ok(BytesMut::new()),
-            Framing::Length(length) => {
-                let length = usize::try_from(length).unwrap_or(usize::MAX);
-                while self.buffer.len() < length {
-                    self.require_more()?;
-                }
-                Ok(self.buffer.split_to(length))
-            }
-            Framing::Chunked => {
-                let (mut decoder, mut body) = (ChunkedDecoder::tolerant(), BytesMut::new());
-                loop {
-                    match decoder.decode(&mut self.buffer).map_err(malformed)? {
-                        Some(data) => body.extend_from_slice(&data),
-                        None if decoder.is_finished() => return Ok(body),
-                        None => self.require_more()?,
-                    }
-                }
-            }
-            Framing::UntilClose => {
-                while self.read_more()? {}
-                Ok(self.buffer.split())
-            }
+    let is_change = request.method() != Method::GET;
+    let response = timeout(max_wait, sender.send_request(request)).await?;
+    let response = response.map_err(|error| {
+        let is_incomplete = error.is_incomplete_message();
+        let error = anyhow::Error::new(error);
+        if is_change && (is_incomplete || is_unexpected_end(&error)) {
+            return anyhow!(
+                "connection closed without a response, so the change may have been made"
+            );
         }
-    }
+        error
+    })?;
 
-    fn require_more(&mut self) -> io::Result<()> {
-        if !self.read_more()? {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        Ok(())
+    if let Some(warning) = header(response.headers(), WARNING_HEADER) {
+        print_error(&format!("warning: {warning}"));
     }
-
-    /// Returns `false` if the server has closed the connection.
-    fn read_more(&mut self) -> io::Result<bool> {
-        let mut chunk = [0; 64 << 10];
-        let length = loop {
-            match self.stream.read(&mut chunk) {
-                Ok(length) => break length,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Servers often close TLS connections without saying so.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break 0,
-                Err(error) => return Err(error),
-            }
-        };
-
-        self.received += length;
-        if self.received > LIMIT {
-            return Err(io::Error::other("the response is too large"));
-        }
-        self.buffer.extend_from_slice(&chunk[..length]);
-        Ok(length > 0)
-    }
+    Ok(ApiResponse {
+        status: response.status().as_u16(),
+        etag: header(response.headers(), ETAG),
+        body: read_body(response, max_wait).await?,
+    })
 }
 
-fn malformed(reason: &str) -> io::Error {
-    let message = format!("not an HTTP response: {reason}");
-    io::Error::new(io::ErrorKind::InvalidData, message)
+async fn read_body(response: Response<Incoming>, max_wait: Duration) -> anyhow::Result<String> {
+    let headers = response.headers();
+    let has_end = headers.contains_key(CONTENT_LENGTH) || headers.contains_key(TRANSFER_ENCODING);
+
+    let (mut frames, mut body) = (Limited::new(response.into_body(), LIMIT), Vec::new());
+    while let Some(frame) = timeout(max_wait, frames.frame()).await? {
+        match frame.map_err(anyhow::Error::from_boxed) {
+            Ok(frame) => body.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            // Servers often close TLS connections without saying so.
+            Err(error) if !has_end && is_unexpected_end(&error) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(String::from_utf8_lossy(&body).into_owned())
+}
+
+fn header(headers: &HeaderMap, name: &str) -> Option<String> {
+    Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()).into_owned())
+}
+
+/// The error of the socket or of TLS behind a failure.
+pub fn io_cause(error: &anyhow::Error) -> Option<&io::Error> {
+    error.chain().find_map(|cause| cause.downcast_ref())
+}
+
+fn is_unexpected_end(error: &anyhow::Error) -> bool {
+    io_cause(error).is_some_and(|cause| cause.kind() == io::ErrorKind::UnexpectedEof)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
+
     use super::*;
 
-    /// Reads a response that arrives in two parts.
-    fn read(first: &str, second: &str) -> io::Result<(u16, BytesMut)> {
-        let mut reader = ResponseReader {
-            stream: Read::chain(first.as_bytes(), second.as_bytes()),
-            buffer: BytesMut::new(),
-            received: 0,
-        };
-        reader
-            .read(false)
-            .map(|(response, body)| (response.status, body))
+    /// Posts a body to a server that only reads the request's head, responds and disconnects.
+    fn post(body: &str, response: &str) -> anyhow::Result<ApiResponse> {
+        let (client, mut server) = std::os::unix::net::UnixStream::pair()?;
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                let mut lines = BufReader::new(&server).lines().map(Result::unwrap);
+                assert!(lines.any(|line| line.is_empty()));
+                server.write_all(response.as_bytes()).unwrap();
+            });
+            block_on(async {
+                client.set_nonblocking(true)?;
+                let request = request("POST", "/", body)?;
+                transfer(UnixStream::from_std(client)?, request, READ_TIMEOUT).await
+            })
+        })
     }
 
     #[test]
-    fn each_framing_gives_the_body_wherever_the_response_is_split() {
+    fn each_framing_gives_the_body() {
         for response in [
             "HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\n{}",
             "HTTP/1.1 201 Created\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n",
             "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.0 201 Created\r\n\r\n{}",
         ] {
-            for at in 0..response.len() {
-                let (first, second) = response.split_at(at);
-                assert_eq!(read(first, second).unwrap(), (201, "{}".into()));
-            }
+            let response = post("", response).unwrap();
+            assert_eq!((response.status, response.body.as_str()), (201, "{}"));
         }
     }
 
@@ -257,8 +209,24 @@ mod tests {
             "Content-Length: 2\r\n\r\n{",
             "Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n",
         ] {
-            let error = read("HTTP/1.1 200 OK\r\n", framing).unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+            let error = post("", &format!("HTTP/1.1 200 OK\r\n{framing}")).err();
+            assert!(error.is_some_and(|error| is_unexpected_end(&error)));
         }
+    }
+
+    #[test]
+    fn a_rejection_during_an_upload_is_shown() {
+        let rejection = "HTTP/1.1 413 Content Too Large\r\nContent-Length: 9\r\n\r\ntoo large";
+        let response = post(&"x".repeat(16 << 20), rejection).unwrap();
+        assert_eq!(
+            (response.status, response.body.as_str()),
+            (413, "too large")
+        );
+    }
+
+    #[test]
+    fn a_change_without_a_response_may_have_been_made() {
+        let error = post("", "").err().unwrap();
+        assert!(error.to_string().contains("may have been made"), "{error}");
     }
 }

@@ -19,8 +19,10 @@ use super::args::{AuthorityStep, ClusterCommand, NodeAccess, NodeLocation};
 use super::connection::NodeConnection;
 use super::output::print_json;
 use super::privileges::as_owner;
+use super::table::columns;
 use super::{
-    CommandResult, Program, api, fail, print_error, print_line, process, running_settings,
+    CommandResult, Program, api, fail, print_error, print_line, print_lines, process,
+    running_settings,
 };
 
 const CA_CERT: &str = "ca.crt";
@@ -523,12 +525,10 @@ fn status(is_json: bool, node: &NodeAccess, name: Program) -> CommandResult {
 }
 
 fn print_nodes(nodes: &[Value]) {
-    let names = nodes.iter().filter_map(|node| node["name"].as_str());
-    let width = names.map(str::len).fold(20, usize::max);
-    print_line(&format!(
-        "{:36}  {:width$}  {:5}  {:8}  {:>8}  {:14}  {}",
-        "id", "name", "alive", "ready", "lag ms", "version", "digest"
-    ));
+    let headings = [
+        "id", "name", "alive", "ready", "lag ms", "version", "digest",
+    ];
+    let mut rows = vec![headings.map(str::to_owned).to_vec()];
     for node in nodes {
         let [id, name, alive, ready, lag, version, digest] =
             ["id", "name", "alive", "ready", "lag", "version", "digest"].map(|field| {
@@ -548,10 +548,10 @@ fn print_nodes(nodes: &[Value]) {
             Some(commit) => format!("{version}+{commit}"),
             None => version,
         };
-        print_line(&format!(
-            "{id:36}  {name:width$}  {alive:5}  {ready:8}  {lag:>8}  {version:14}  {digest}"
-        ));
+        rows.push(vec![id, name, alive, ready, lag, version, digest]);
     }
+
+    print_lines(&columns(&rows));
     for error in nodes.iter().filter_map(last_error) {
         print_line(&error);
     }

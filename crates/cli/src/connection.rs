@@ -2,20 +2,25 @@
 //! address.
 
 use std::io;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use hyper::header::{HOST, HeaderName, HeaderValue, IF_MATCH};
+use hyper::{HeaderMap, Request};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use schema::url::Url;
 use serde_json::Value;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 use troop_model::pem;
 use troop_settings::Settings;
 use troop_snapshot::tls_failure::{self, TlsSettingNames};
 use troop_snapshot::upstream_tls::{UpstreamTls, UpstreamTlsOptions};
+use url::{Position, Url};
 
 use super::api::{self, ApiResponse};
 use super::api_text::is_unknown_path;
@@ -58,17 +63,15 @@ pub enum NodeConnection {
 pub struct RemoteAddress {
     /// As the user has written it, for messages.
     url: String,
-    host: String,
-    port: u16,
-    /// The path before that of endpoints; usually empty.
-    base: String,
+    /// Its path, which is usually empty, comes before that of endpoints.
+    address: Url,
     tls: Option<Arc<ClientConfig>>,
     /// The host name that the certificate must have.
     server_name: String,
     /// Replaces the default timeouts.
     timeout: Option<Duration>,
-    /// Lines with additional headers.
-    headers: String,
+    /// The headers that the user wants to send.
+    headers: HeaderMap,
 }
 
 impl NodeAccess {
@@ -110,34 +113,27 @@ impl NodeConnection {
 
     /// Sends a request with a JSON body.
     pub fn call(&self, method: &str, path: &str, body: &str) -> anyhow::Result<ApiResponse> {
-        self.call_with(method, path, "", body)
+        self.call_if_match(method, path, None, body)
     }
 
-    /// The same with lines of additional headers.
-    pub fn call_with(
+    /// The same, but the node rejects the request with 412 unless its `ETag` is this one.
+    pub fn call_if_match(
         &self,
         method: &str,
         path: &str,
-        lines: &str,
+        etag: Option<&str>,
         body: &str,
     ) -> anyhow::Result<ApiResponse> {
+        let mut request = api::request(method, path, body)?;
+        if let Some(etag) = etag {
+            request.headers_mut().insert(IF_MATCH, etag.parse()?);
+        }
+
         match self {
-            Self::Local(settings) => api::call_with(settings, method, path, lines, body),
-            Self::Remote(remote) => remote.send(method, path, lines, body).map_err(|error| {
-                let hint = match error.kind() {
-                    io::ErrorKind::ConnectionRefused => "; is this the address of the Admin API?",
-                    io::ErrorKind::InvalidData if remote.tls.is_some() => {
-                        let reason = tls_failure::sentence(&error, &TLS_OPTIONS);
-                        return anyhow!("cannot use {}: {reason}", remote.url);
-                    }
-                    io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-                        let url = &remote.url;
-                        return anyhow!("{url} doesn't respond in time; --timeout sets the limit");
-                    }
-                    _ => "",
-                };
-                anyhow!("{} doesn't respond: {error}{hint}", remote.url)
-            }),
+            Self::Local(settings) => api::send(settings, request, api::READ_TIMEOUT),
+            Self::Remote(remote) => {
+                api::block_on(remote.send(request)).map_err(|error| remote.explain(&error))
+            }
         }
     }
 
@@ -186,24 +182,13 @@ impl RemoteAddress {
             true => written,
             false => format!("http://{written}"),
         };
-        let parsed = Url::parse(&url);
-        let (is_tls, default_port) = match parsed.scheme {
-            Some("http") => (false, 80),
-            Some("https") => (true, 443),
-            _ => {
-                return fail(format!(
-                    "{url}: the address begins with http:// or https://"
-                ));
-            }
-        };
-        let port = match parsed.port.map(str::parse) {
-            None => default_port,
-            Some(Ok(port)) => port,
-            Some(Err(_)) => return fail(format!("{url}: invalid port")),
-        };
-        let Some(host) = parsed.host.filter(|host| !host.is_empty()) else {
-            return fail(format!("{url}: the host is missing"));
-        };
+        let address = Url::parse(&url).map_err(|error| anyhow!("{url}: {error}"))?;
+        let is_tls = address.scheme() == "https";
+        if !is_tls && address.scheme() != "http" {
+            return fail(format!(
+                "{url}: the address begins with http:// or https://"
+            ));
+        }
         if !is_tls && let Some(option) = tls_option(&node.tls) {
             return fail(format!(
                 "{url}: {option} needs an address that begins with https://"
@@ -213,53 +198,74 @@ impl RemoteAddress {
         let server_name = node.tls.tls_server_name.clone();
         let server_name = server_name.or_else(|| non_empty_variable(SERVER_NAME_VARIABLE));
         let seconds = node.timeout.map(|seconds| u64::from(seconds.get()));
+        let host = address
+            .host_str()
+            .unwrap_or_default()
+            .trim_matches(['[', ']']);
         Ok(Self {
-            host: host.to_owned(),
-            port,
-            base: parsed
-                .path
-                .unwrap_or_default()
-                .trim_end_matches('/')
-                .to_owned(),
             tls,
             server_name: server_name.unwrap_or_else(|| host.to_owned()),
             timeout: seconds.map(Duration::from_secs),
             headers: headers(node)?,
             url: url.trim_end_matches('/').to_owned(),
+            address,
         })
     }
 
-    fn send(&self, method: &str, path: &str, lines: &str, body: &str) -> io::Result<ApiResponse> {
+    async fn send(&self, mut request: Request<String>) -> anyhow::Result<ApiResponse> {
+        let base = self.address.path().trim_end_matches('/');
+        *request.uri_mut() = format!("{base}{}", request.uri()).parse()?;
+        let host = &self.address[Position::BeforeHost..Position::AfterPort];
+        request.headers_mut().insert(HOST, host.parse()?);
+        request.headers_mut().extend(self.headers.clone());
+
+        let stream = self.connect()?;
+        let max_wait = self.timeout.unwrap_or(READ_TIMEOUT);
+        let Some(tls) = &self.tls else {
+            return api::transfer(stream, request, max_wait).await;
+        };
+
+        let name = ServerName::try_from(self.server_name.clone())?;
+        let handshake = TlsConnector::from(Arc::clone(tls)).connect(name, stream);
+        api::transfer(timeout(max_wait, handshake).await??, request, max_wait).await
+    }
+
+    /// Tries each address of the host, with a timeout of its own.
+    fn connect(&self) -> io::Result<tokio::net::TcpStream> {
         let mut connected = Err(io::Error::other("the host name has no address"));
         let timeout = self.timeout.unwrap_or(CONNECT_TIMEOUT);
-        for address in (&*self.host, self.port).to_socket_addrs()? {
+        for address in self.address.socket_addrs(|| None)? {
             connected = TcpStream::connect_timeout(&address, timeout);
             if connected.is_ok() {
                 break;
             }
         }
+
         let stream = connected?;
-        stream.set_read_timeout(self.timeout.or(Some(READ_TIMEOUT)))?;
-        stream.set_write_timeout(self.timeout.or(Some(READ_TIMEOUT)))?;
         stream.set_nodelay(true)?;
-        let host = match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
-        };
-        let path = format!("{}{path}", self.base);
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{}{lines}",
-            self.headers
-        );
-        match &self.tls {
-            None => api::transfer(stream, &head, body),
-            Some(tls) => {
-                let name = ServerName::try_from(self.server_name.clone());
-                let name = name.map_err(io::Error::other)?;
-                let session = ClientConnection::new(Arc::clone(tls), name);
-                let session = session.map_err(io::Error::other)?;
-                api::transfer(StreamOwned::new(session, stream), &head, body)
+        stream.set_nonblocking(true)?;
+        tokio::net::TcpStream::from_std(stream)
+    }
+
+    /// Says why a request has failed, and what to check.
+    fn explain(&self, error: &anyhow::Error) -> anyhow::Error {
+        let (url, cause) = (&self.url, api::io_cause(error));
+        let kind = cause.map(io::Error::kind);
+        if error.is::<Elapsed>() || kind == Some(io::ErrorKind::TimedOut) {
+            return anyhow!("{url} doesn't respond in time; --timeout sets the limit");
+        }
+
+        match cause {
+            Some(cause) if cause.kind() == io::ErrorKind::ConnectionRefused => {
+                anyhow!("{url} doesn't respond: {cause}; is this the address of the Admin API?")
             }
+            Some(cause) if cause.kind() == io::ErrorKind::InvalidData && self.tls.is_some() => {
+                anyhow!(
+                    "cannot use {url}: {}",
+                    tls_failure::sentence(cause, &TLS_OPTIONS)
+                )
+            }
+            _ => anyhow!("{url} doesn't respond: {error:#}"),
         }
     }
 }
@@ -331,8 +337,8 @@ fn non_empty_variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The lines of the headers that the user wants to send.
-fn headers(node: &NodeAccess) -> anyhow::Result<String> {
+/// The headers that the user wants to send.
+fn headers(node: &NodeAccess) -> anyhow::Result<HeaderMap> {
     let mut headers = node.admin_headers.clone();
     headers.extend_from_slice(&node.listed_headers);
     if headers.is_empty()
@@ -348,18 +354,18 @@ fn headers(node: &NodeAccess) -> anyhow::Result<String> {
         };
         headers.push(format!("Kong-Admin-Token: {}", token.trim()));
     }
-    let mut lines = String::new();
+
+    let mut map = HeaderMap::new();
     for header in headers.iter().filter(|header| !header.trim().is_empty()) {
         let Some((name, value)) = header.split_once(':') else {
             // the text may be a secret
             return fail("a header must be written as 'Name: value'");
         };
-        if header.contains(['\r', '\n']) {
-            return fail("a header can't contain line breaks");
-        }
-        lines.push_str(&format!("{}: {}\r\n", name.trim(), value.trim()));
+        let value = HeaderValue::try_from(value.trim())
+            .map_err(|_| anyhow!("a header can't contain line breaks or control characters"))?;
+        map.append(HeaderName::try_from(name.trim())?, value);
     }
-    Ok(lines)
+    Ok(map)
 }
 
 impl ApiResponse {

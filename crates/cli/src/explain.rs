@@ -8,6 +8,7 @@ use troop_catalog::row;
 use troop_runtime::services::printable::one_line;
 
 use super::args::ExplainOptions;
+use super::table::columns;
 use super::{CommandResult, Program, fail, print_exact, print_lines};
 use crate::connection::NodeConnection;
 
@@ -239,28 +240,6 @@ fn section(out: &mut String, title: &str, rows: Vec<Vec<String>>) {
     }
 }
 
-/// Lines with aligned columns.
-pub fn columns(rows: &[Vec<String>]) -> String {
-    let rows: Vec<Vec<String>> = rows
-        .iter()
-        .map(|row| row.iter().map(|cell| one_line(cell)).collect())
-        .collect();
-    let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len))
-        .map(|column| {
-            let cells = rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-        })
-        .collect();
-    let lines = rows.iter().map(|row| {
-        let cells = row.iter().zip(&widths);
-        let cells: Vec<_> = cells
-            .map(|(cell, width)| format!("{cell:width$}"))
-            .collect();
-        cells.join("  ").trim_end().to_owned()
-    });
-    lines.collect::<Vec<_>>().join("\n")
-}
-
 pub fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
@@ -296,12 +275,6 @@ mod tests {
     fn options_for_the_node_are_noticed_after_curl() {
         let words = ["curl", "a.test", "-c", "troop.conf"].map(str::to_owned);
         assert!(has_node_option(&words) && !has_node_option(&words[..2]));
-    }
-
-    #[test]
-    fn columns_are_aligned() {
-        let rows = [["a", "b"], ["long", "c"]].map(|row| row.map(str::to_owned).to_vec());
-        assert_eq!(columns(&rows), "a     b\nlong  c");
     }
 
     #[test]

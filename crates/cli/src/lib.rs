@@ -31,6 +31,7 @@ mod process;
 mod reference;
 mod running_rows;
 mod sync;
+mod table;
 mod troubleshooting;
 mod upgrade;
 mod vault;

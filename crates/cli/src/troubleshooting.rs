@@ -8,8 +8,9 @@ use troop_admin_core::page::escape;
 
 use super::args::NodeAccess;
 use super::connection::NodeConnection;
-use super::explain::{columns, entity_name, list, text_of};
+use super::explain::{entity_name, list, text_of};
 use super::output::print_json;
+use super::table::columns;
 use super::{CommandResult, Program, print_error, print_line, print_lines};
 
 /// Options of `alerts`.

@@ -237,10 +237,7 @@ pub fn located(text: &str, messages: Vec<(&str, usize, String)>) -> Vec<String> 
 
 /// The hash of a configuration's text: 32 hexadecimal digits.
 pub fn hash(text: &str) -> String {
-    Md5::digest(text)
-        .iter()
-        .map(|b| format!("{b:02x}"))
-        .collect()
+    troop_model::hex(&Md5::digest(text))
 }
 
 /// The hash of an empty configuration.

@@ -16,6 +16,7 @@ pub mod host;
 pub mod line_text;
 pub mod message;
 pub mod multipart;
+pub mod origin;
 pub mod path;
 pub mod percent;
 pub mod query;

@@ -16,33 +16,16 @@ fn digit(byte: u8) -> Option<u32> {
 
 /// Decodes each `%XX`. Incomplete ones are not changed.
 pub fn decode(text: &[u8]) -> Cow<'_, [u8]> {
-    let Some(start) = memchr::memchr(b'%', text) else {
+    // Most texts have no escapes, and `memchr` finds that out faster than the decoder.
+    if memchr::memchr(b'%', text).is_none() {
         return text.into();
-    };
-    let mut out = Vec::with_capacity(text.len());
-    out.extend_from_slice(&text[..start]);
-    let mut rest = &text[start..];
-    while let [byte, after @ ..] = rest {
-        match first(rest) {
-            Some(decoded) => {
-                out.push(decoded);
-                rest = &rest[3..];
-            }
-            None => {
-                out.push(*byte);
-                rest = after;
-            }
-        }
     }
-    out.into()
+    percent_encoding::percent_decode(text).into()
 }
 
 /// Appends `%XX`.
 pub fn push_encoded(out: &mut String, byte: u8) {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    out.push('%');
-    out.push(char::from(DIGITS[usize::from(byte >> 4)]));
-    out.push(char::from(DIGITS[usize::from(byte & 15)]));
+    out.push_str(percent_encoding::percent_encode_byte(byte));
 }
 
 /// Encodes control characters, which would end a header field. Other characters are not changed.

@@ -85,7 +85,7 @@ pub const WORKSPACE: &str = "default";
 
 /// Formats bytes in hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
+    hex::encode(bytes)
 }
 
 /// A number for people: `72190` as `72,190`.

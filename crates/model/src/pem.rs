@@ -241,7 +241,6 @@ fn summary(pem: &str) -> Option<CertificateSummary> {
     let der = list.first()?;
     let certificate = parse(der).ok()?;
     let digest = digest::digest(&digest::SHA256, der);
-    let digest = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
     let names = certificate.subject_alternative_name().ok().flatten();
     let names = names.iter().flat_map(|names| &names.value.general_names);
     let key = certificate.public_key();
@@ -273,7 +272,7 @@ fn summary(pem: &str) -> Option<CertificateSummary> {
         not_after,
         self_signed: certificate.subject().as_raw() == certificate.issuer().as_raw(),
         serial: certificate.raw_serial_as_string(),
-        fingerprint: digest.collect(),
+        fingerprint: hex::encode(digest),
     })
 }
 

@@ -45,7 +45,7 @@ use rustls::sign::CertifiedKey;
 use schema::{Check, EntitySchema, Object, RecordType, Violations};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-pub use troop_base::clock::{now, unix_now};
+pub use troop_base::clock::{local_unix_time, now, unix_now};
 use troop_model::PluginRow;
 pub use troop_runtime::services::Services;
 pub use troop_runtime::services::config_view::{ConfigView, EmptyConfig, SecretError};

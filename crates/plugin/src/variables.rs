@@ -5,11 +5,12 @@ use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use troop_base::clock::local_unix_time;
 use troop_http::query::raw_arguments;
 use troop_http::{Headers, Version, cookie, host, path, percent};
 use troop_model::{WORKSPACE, WORKSPACE_ID};
@@ -203,10 +204,7 @@ fn of_response(name: &str) -> Option<WriteValue> {
     Some(match name {
         "body_bytes_sent" => |s, out| number(out, s.x.size.response_body),
         "bytes_sent" => |s, out| number(out, s.x.size.response),
-        "msec" => |s, out| {
-            let now = s.x.timing.time_of_day(s.now);
-            seconds(out, now.duration_since(UNIX_EPOCH).ok()?)
-        },
+        "msec" => |s, out| seconds(out, local_unix_time(s.x.timing.time_of_day(s.now))),
         // Troop reads a pipelined request after the previous response, like any other.
         "pipe" => |_, out| text(out, "."),
         "request_time" | "session_time" => {

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crc::{CRC_16_XMODEM, Crc};
 use redis::{Arg, Cmd, Value};
 use troop_runtime::services::redis::RedisNode;
 
 use super::connection::RedisConnection;
 
 const SLOTS: u16 = 16_384;
+static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// The masters of a cluster, and their slots.
 pub struct ClusterTopology {
@@ -141,29 +143,13 @@ fn slot_of_command(command: &Cmd) -> Option<u16> {
 
 /// The slot of a key. If it contains a tag, as in `{tag}name`, only the tag matters.
 fn slot_of(key: &[u8]) -> u16 {
-    crc16(tag(key).unwrap_or(key)) % SLOTS
+    CRC16.checksum(tag(key).unwrap_or(key)) % SLOTS
 }
 
 fn tag(key: &[u8]) -> Option<&[u8]> {
     let start = key.iter().position(|byte| *byte == b'{')? + 1;
     let length = key[start..].iter().position(|byte| *byte == b'}')?;
     (length > 0).then(|| &key[start..start + length])
-}
-
-/// CRC-16/XMODEM.
-fn crc16(bytes: &[u8]) -> u16 {
-    let mut crc = 0_u16;
-    for byte in bytes {
-        crc ^= u16::from(*byte) << 8;
-        for _ in 0..8 {
-            let carry = crc & 0x8000 != 0;
-            crc <<= 1;
-            if carry {
-                crc ^= 0x1021;
-            }
-        }
-    }
-    crc
 }
 
 #[cfg(test)]

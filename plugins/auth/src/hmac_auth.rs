@@ -53,7 +53,7 @@
 //! | 500 | The consumer in `anonymous` doesn't exist |
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use aws_lc_rs::{digest, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -71,7 +71,8 @@ use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
-    Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services, unix_now,
+    Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services, local_unix_time,
+    unix_now,
 };
 
 /// Headers that contain the time of the request.
@@ -276,8 +277,7 @@ impl HmacAuth {
             .get_str(name)
             .and_then(|text| httpdate::parse_http_date(text).ok());
         date.is_some_and(|date| {
-            let date = date.duration_since(UNIX_EPOCH).unwrap_or_default();
-            let away = unix_now().abs_diff(date);
+            let away = unix_now().abs_diff(local_unix_time(date));
             // dates have a resolution of one second
             away.as_secs() <= allowed.as_secs()
         })

@@ -107,13 +107,8 @@ pub struct KeyAuthEncCredential {
 }
 
 fn hash(key: &str) -> String {
-    use std::fmt::Write;
-    let mut hash = PREFIX.to_owned();
-    for byte in hmac::sign(&PURPOSE_KEY, key.as_bytes()).as_ref() {
-        // writing to a string can't fail
-        let _ = write!(hash, "{byte:02x}");
-    }
-    hash
+    let tag = hmac::sign(&PURPOSE_KEY, key.as_bytes());
+    format!("{PREFIX}{}", troop_model::hex(tag.as_ref()))
 }
 
 fn is_hash(text: &str) -> bool {

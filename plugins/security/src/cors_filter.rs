@@ -37,7 +37,7 @@
 
 use schema::{Check, Record, Value, Violations};
 use serde::Deserialize;
-use troop_http::host::split_port;
+use troop_http::origin::Origin;
 use troop_http::syntax::{is_host, is_token};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
@@ -49,7 +49,8 @@ use crate::kit::vary::vary_by_origin;
 const ANY: &str = "*";
 
 pub struct CorsFilter {
-    origins: Vec<String>,
+    allows_any_origin: bool,
+    origins: Vec<Origin>,
     headers: CorsHeaders,
 }
 
@@ -81,10 +82,12 @@ pub struct Config {
 
 fn check_origin(origin: &Value) -> Result<(), String> {
     let origin = origin.as_str().unwrap_or_default();
-    let is_valid = OriginParts::of(origin).is_some_and(|parts| {
-        let host = parts.host;
-        host == ANY || is_plain_host(host.strip_prefix("*.").unwrap_or(host))
-    });
+    let is_valid = Origin::parse(origin)
+        .filter(Origin::is_http)
+        .is_some_and(|origin| {
+            let host = origin.host.as_str();
+            host == ANY || is_plain_host(host.strip_prefix("*.").unwrap_or(host))
+        });
     match is_valid || origin == ANY {
         true => Ok(()),
         false => Err("expected '*', or an origin such as https://*.example.com".to_owned()),
@@ -120,7 +123,12 @@ impl Plugin for CorsFilter {
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {
         Ok(Self {
-            origins: config.origins,
+            allows_any_origin: config.origins.iter().any(|origin| origin == ANY),
+            origins: config
+                .origins
+                .iter()
+                .filter_map(|origin| Origin::of_url(origin))
+                .collect(),
             headers: CorsHeaders {
                 credentials: config.credentials,
                 private_network: false,
@@ -133,10 +141,15 @@ impl Plugin for CorsFilter {
     }
 
     fn allows_origin(&self, origin: &str) -> bool {
-        let requested = OriginParts::of(origin).filter(|parts| is_plain_host(parts.host));
-        self.origins.iter().any(|allowed| {
-            let both = OriginParts::of(allowed).zip(requested);
-            allowed == ANY || both.is_some_and(|(allowed, requested)| allowed.covers(requested))
+        if self.allows_any_origin {
+            return true;
+        }
+
+        let requested = Origin::parse(origin).filter(|origin| is_plain_host(&origin.host));
+        requested.is_some_and(|requested| {
+            self.origins
+                .iter()
+                .any(|allowed| covers(allowed, &requested))
         })
     }
 
@@ -192,37 +205,13 @@ fn is_cors_header(name: &[u8]) -> bool {
     start.is_some_and(|start| start.eq_ignore_ascii_case(START))
 }
 
-/// An origin, or a pattern for origins.
-#[derive(Clone, Copy)]
-struct OriginParts<'a> {
-    scheme: &'a str,
-    host: &'a str,
-    port: u16,
-}
-
-impl<'a> OriginParts<'a> {
-    fn of(origin: &'a str) -> Option<Self> {
-        let (scheme, authority) = origin.split_once("://")?;
-        let default_port = match scheme {
-            "http" => 80,
-            "https" => 443,
-            _ => return None,
-        };
-
-        let (host, port) = split_port(authority);
-        let has_port = host.len() < authority.len();
-        let port = if has_port { port? } else { default_port };
-        Some(Self { scheme, host, port })
-    }
-
-    fn covers(self, requested: Self) -> bool {
-        let host = requested.host.to_ascii_lowercase();
-        let has_host = match self.host.strip_prefix('*') {
-            Some(suffix) => host.ends_with(&suffix.to_ascii_lowercase()),
-            None => host.eq_ignore_ascii_case(self.host),
-        };
-        has_host && (self.scheme, self.port) == (requested.scheme, requested.port)
-    }
+/// Whether an origin is the allowed one, whose host can start with a wildcard.
+fn covers(allowed: &Origin, requested: &Origin) -> bool {
+    let has_host = match allowed.host.strip_prefix('*') {
+        Some(suffix) => requested.host.ends_with(suffix),
+        None => requested.host == allowed.host,
+    };
+    has_host && allowed.scheme == requested.scheme && allowed.port == requested.port
 }
 
 #[cfg(test)]

@@ -57,7 +57,8 @@ use schema::types::HeaderName;
 use schema::{Record, Violations};
 use serde::Deserialize;
 use serde_json::Value;
-use troop_http::{Method, cookie, host};
+use troop_http::origin::Origin;
+use troop_http::{Method, cookie};
 use troop_plugin::forwarded::uses_tls;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
@@ -70,7 +71,7 @@ const EXPIRY: usize = 8;
 const SIGNATURE: usize = 32;
 
 pub struct Csrf {
-    allowed_origins: Vec<WebOrigin>,
+    allowed_origins: Vec<Origin>,
     tokens: Option<CsrfTokens>,
     error_code: u16,
     /// The cookie for the response.
@@ -113,9 +114,7 @@ impl Plugin for Csrf {
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let allowed_origins = config.allowed_origins.iter().flatten();
         Ok(Self {
-            allowed_origins: allowed_origins
-                .filter_map(|text| WebOrigin::parse(text))
-                .collect(),
+            allowed_origins: allowed_origins.filter_map(|text| website(text)).collect(),
             tokens: config.key.map(|key| CsrfTokens {
                 key: hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()),
                 name: config.name.to_string(),
@@ -174,11 +173,11 @@ impl Csrf {
             return site.is_none();
         };
         // `null` for documents without an origin, such as sandboxed frames
-        let source = std::str::from_utf8(source).ok().and_then(WebOrigin::parse);
+        let source = std::str::from_utf8(source).ok().and_then(website);
         let Some(source) = source else {
             return false;
         };
-        let is_own = site.is_none() && source.is_target_of(x);
+        let is_own = site.is_none() && is_target(&source, x);
         is_own || self.allowed_origins.contains(&source)
     }
 }
@@ -279,49 +278,21 @@ fn now(x: &Exchange) -> u64 {
     Moment::from(x.timing.started_at).0 / 1000
 }
 
-/// Scheme, host and port of a website.
-#[derive(Clone, Debug, PartialEq)]
-struct WebOrigin {
-    scheme: String,
-    host: String,
-    port: Option<u16>,
+/// The website of a URL. A dot at the end of its host makes no difference.
+fn website(url: &str) -> Option<Origin> {
+    let mut origin = Origin::of_url(url)?;
+    if origin.host.ends_with('.') {
+        origin.host.pop();
+    }
+    Some(origin)
 }
 
-impl WebOrigin {
-    /// The origin of a URL.
-    fn parse(url: &str) -> Option<Self> {
-        let (scheme, rest) = url.split_once("://")?;
-        let authority = rest.split(['/', '?', '#']).next()?;
-        if authority.is_empty() || authority.contains('@') {
-            return None;
-        }
-        let scheme = scheme.to_ascii_lowercase();
-        let (host, port) = host::parts(authority);
-        Some(Self {
-            port: port.or(default_port(&scheme)),
-            host: host.into_owned(),
-            scheme,
-        })
-    }
-
-    /// Whether a request is for this website. One that arrives over HTTP can be for an HTTPS
-    /// website, as a proxy in front of Troop may have terminated TLS.
-    fn is_target_of(&self, x: &Exchange) -> bool {
-        let is_https = uses_tls(x);
-        if is_https && self.scheme != "https" {
-            return false;
-        }
-        let (host, port) = host::parts(x.request.headers.get_str("host").unwrap_or_default());
-        self.host == host && self.port == port.or(default_port(&self.scheme))
-    }
-}
-
-fn default_port(scheme: &str) -> Option<u16> {
-    match scheme {
-        "http" => Some(80),
-        "https" => Some(443),
-        _ => None,
-    }
+/// Whether a request is for this website. One that arrives over HTTP can be for an HTTPS website,
+/// as a proxy in front of Troop may have terminated TLS.
+fn is_target(origin: &Origin, x: &Exchange) -> bool {
+    let scheme = if uses_tls(x) { "https" } else { &origin.scheme };
+    let host = x.request.headers.get_str("host").unwrap_or_default();
+    website(&format!("{scheme}://{host}")).as_ref() == Some(origin)
 }
 
 fn check_origin(value: &Value) -> Result<(), String> {
@@ -336,7 +307,7 @@ fn check_origin(value: &Value) -> Result<(), String> {
     let has_path = text
         .split_once("://")
         .is_none_or(|(_, rest)| rest.contains(['/', '?', '#', ',', ' ']));
-    if has_path || WebOrigin::parse(text).is_none() {
+    if has_path || website(text).is_none() {
         return Err("expected a website such as https://app.example.com".to_owned());
     }
     if text.contains('*') {

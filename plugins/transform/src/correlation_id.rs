@@ -26,7 +26,6 @@
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::UNIX_EPOCH;
 
 use schema::types::HeaderName;
 use schema::{Object, Record, Value, Violations};
@@ -34,7 +33,9 @@ use serde::Deserialize;
 use troop_kit::transform::headers::remove_other_spellings;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
-use troop_plugin::{AccessPreview, Env, Exchange, GENERATED, PhaseResult, Phases, Plugin};
+use troop_plugin::{
+    AccessPreview, Env, Exchange, GENERATED, PhaseResult, Phases, Plugin, local_unix_time,
+};
 use uuid::Uuid;
 
 /// The prefix of `uuid#counter`, which is kept as long as the process runs.
@@ -85,12 +86,7 @@ impl Generator {
             Self::Uuid => Uuid::new_v4().to_string(),
             Self::Counter => format!("{}#{}", *PROCESS, next_number()),
             Self::Tracker => {
-                let seconds = x
-                    .timing
-                    .started_at
-                    .duration_since(UNIX_EPOCH)
-                    .unwrap_or_default()
-                    .as_secs_f64();
+                let seconds = local_unix_time(x.timing.started_at).as_secs_f64();
                 let (client, process) = (&x.client, std::process::id());
                 format!(
                     "{}-{}-{process}-{}-{}-{seconds:.3}",

@@ -749,7 +749,7 @@ fn named_path(pattern: &str, params: &PathParams, catalog: &Catalog) -> Vec<Name
 
 /// Seconds since the Unix epoch.
 fn now() -> u64 {
-    Moment::from(SystemTime::now()).0 / 1000
+    troop_base::clock::unix_now().as_secs()
 }
 
 #[cfg(test)]

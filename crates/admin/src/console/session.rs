@@ -271,7 +271,7 @@ fn cipher(key: &[u8], stored_hash: &str) -> Option<RandomizedNonceKey> {
 }
 
 fn now() -> u64 {
-    troop_catalog::row::now() / 1000
+    troop_plugin::unix_now().as_secs()
 }
 
 /// Both parts of a session, in base64 except for the ID.

@@ -48,7 +48,7 @@ pub fn draft(row: &Row) -> Draft {
         .map(|(field, value)| UniqueField {
             field: format!("{}.{field}", row.schema.name).into(),
             value: if value.len() > MAX_VALUE {
-                format!("{:x}", Hex(&Sha256::digest(value))).into()
+                troop_model::hex(&Sha256::digest(value)).into()
             } else {
                 value.into()
             },
@@ -169,15 +169,6 @@ pub fn matches(present: &Row, record: &Record) -> bool {
             Some(Value::Null) if NAMES.contains(&(present.schema.name, field.as_str())) => true,
             there => there == Some(value),
         })
-}
-
-/// Formats bytes in hexadecimal.
-struct Hex<'a>(&'a [u8]);
-
-impl std::fmt::LowerHex for Hex<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::print_line;
+use crate::table::columns;
 
 /// The maximum number of followers in the table.
 const MAX_ROWS: usize = 20;
@@ -45,15 +46,9 @@ fn lines(followers: &Value) -> Vec<String> {
     }
 
     let headings = ["name", "state", "member", "lag ms", "last seen", "reason"];
-    let mut rows = vec![headings.map(str::to_owned)];
+    let mut rows = vec![headings.map(str::to_owned).to_vec()];
     rows.extend(troubled.iter().take(MAX_ROWS).map(|follower| row(follower)));
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    let widths = [0, 1, 2, 3, 4, 5].map(width);
-    for row in &rows {
-        let cells = row.iter().zip(widths);
-        let cells = Vec::from_iter(cells.map(|(text, width)| format!("{text:width$}")));
-        lines.push(cells.join("  ").trim_end().to_owned());
-    }
+    lines.extend(columns(&rows).lines().map(str::to_owned));
 
     if troubled.len() > MAX_ROWS {
         let others = troubled.len() - MAX_ROWS;
@@ -62,7 +57,7 @@ fn lines(followers: &Value) -> Vec<String> {
     lines
 }
 
-fn row(follower: &Value) -> [String; 6] {
+fn row(follower: &Value) -> Vec<String> {
     let fields = [
         &follower["name"],
         &follower["state"],
@@ -71,12 +66,12 @@ fn row(follower: &Value) -> [String; 6] {
         &follower["last_seen"],
         &follower["last_error"],
     ];
-    fields.map(|field| match field {
+    let cells = fields.map(|field| match field {
         Value::Null => "-".to_owned(),
-        // A follower chooses its own name, which must not control the terminal.
-        Value::String(text) => text.replace(char::is_control, " "),
+        Value::String(text) => text.clone(),
         other => other.to_string(),
-    })
+    });
+    cells.into()
 }
 
 #[cfg(test)]

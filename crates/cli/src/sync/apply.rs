@@ -225,9 +225,8 @@ pub fn replace(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<bool>
     let own: Vec<_> = own.collect();
     let text = troop_declarative::export(others.chain(&own));
     let body = json!({"config": text}).to_string();
-    let (connection, tag) = (&state.connection, state.tag.as_ref());
-    let condition = tag.map_or_else(String::new, |tag| format!("If-Match: {tag}\r\n"));
-    let response = connection.call_with("POST", "/config", &condition, &body)?;
+    let (connection, tag) = (&state.connection, state.tag.as_deref());
+    let response = connection.call_if_match("POST", "/config", tag, &body)?;
     if response.status == 412 {
         return Ok(false);
     }

@@ -9,7 +9,7 @@ pub mod writer;
 use std::borrow::Cow;
 use std::hash::Hash;
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use indexmap::IndexMap;
@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 use troop_http::{Headers, query};
 use troop_model::{WORKSPACE, WORKSPACE_ID};
 use troop_plugin::exchange::{Attempt, ResponseSource, Timing};
+use troop_plugin::local_unix_time;
 use troop_runtime::services::redact::Redactor;
 
 use crate::logs::finished::FinishedRequest;
@@ -94,7 +95,7 @@ fn ms(duration: Duration) -> u64 {
 
 /// Milliseconds since the Unix epoch.
 pub fn milliseconds(at: SystemTime) -> u64 {
-    ms(at.duration_since(UNIX_EPOCH).unwrap_or_default())
+    ms(local_unix_time(at))
 }
 
 /// The requested host, in lower case and without a port; `kong` if there is none.
@@ -289,11 +290,7 @@ impl Serialize for LoggedTries<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut list = serializer.serialize_seq(Some(self.0.len()))?;
         for each in self.0 {
-            let started = self
-                .1
-                .time_of_day(each.started)
-                .duration_since(UNIX_EPOCH)
-                .unwrap_or_default();
+            let started = local_unix_time(self.1.time_of_day(each.started));
             let balancer = each
                 .started
                 .saturating_duration_since(each.balancer_started);

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
-use std::time::UNIX_EPOCH;
+use std::time::SystemTime;
 
 use mlua::{BString, Function, Lua, Table, Value};
+use troop_plugin::local_unix_time;
 
 use super::set;
 use crate::current::with;
@@ -56,7 +57,7 @@ fn listen(lua: &Lua, function: Function) -> mlua::Result<()> {
 
 /// Seconds since the Unix epoch, more precise than `ngx.now`.
 fn time(_: &Lua, (): ()) -> mlua::Result<f64> {
-    Ok(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64())
+    Ok(local_unix_time(SystemTime::now()).as_secs_f64())
 }
 
 /// The IDs of the trace and of the request's span, as bytes.

@@ -16,6 +16,7 @@ use sha1::Sha1;
 use sha2::{Sha256, Sha384, Sha512};
 use troop_http::multipart::{FormPart, Multipart, parameter};
 use troop_http::{percent, query};
+use troop_plugin::local_unix_time;
 
 use super::set;
 use crate::json::{self, Nulls};
@@ -346,8 +347,7 @@ fn encode_form(_: &Lua, (content_type, fields): (String, Table)) -> mlua::Result
 
 /// Seconds since the Unix epoch, with milliseconds.
 fn now(_: &Lua, (): ()) -> mlua::Result<f64> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    Ok(now.unwrap_or_default().as_millis() as f64 / 1000.0)
+    Ok(local_unix_time(SystemTime::now()).as_millis() as f64 / 1000.0)
 }
 
 fn http_time(_: &Lua, seconds: u32) -> mlua::Result<String> {
@@ -357,7 +357,7 @@ fn http_time(_: &Lua, seconds: u32) -> mlua::Result<String> {
 
 fn parse_http_time(_: &Lua, text: String) -> mlua::Result<Option<u64>> {
     let time = httpdate::parse_http_date(&text).ok();
-    Ok(time.and_then(|time| Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())))
+    Ok(time.map(|time| local_unix_time(time).as_secs()))
 }
 
 /// A seed for `math.random`.

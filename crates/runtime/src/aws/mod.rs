@@ -1,4 +1,8 @@
 //! Amazon Web Services.
+//!
+//! This doesn't use `reqsign`, which always starts by requesting a token for the instance's
+//! metadata. With EC2's default hop limit, that request times out in containers, where Kong's
+//! default (`aws_imds_protocol_version = v1`) works.
 
 pub mod credentials;
 pub mod signature;

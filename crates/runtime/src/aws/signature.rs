@@ -3,12 +3,19 @@
 use std::fmt::Write;
 
 use aws_lc_rs::{digest, hmac};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use time::OffsetDateTime;
 use time::macros::format_description;
-use troop_http::percent::push_encoded;
 use troop_model::hex;
 
 use super::credentials::AwsCredentials;
+
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+const RESERVED_IN_PATHS: &AsciiSet = &RESERVED.remove(b'/');
 
 /// Signs requests to one service.
 pub struct RequestSigner<'a> {
@@ -80,27 +87,12 @@ impl RequestSigner<'_> {
 
 /// Encodes a path again, as all services except S3 require.
 fn encode_path(path: &str, out: &mut String) {
-    for byte in path.bytes() {
-        match byte {
-            b'/' => out.push('/'),
-            byte => encode_byte(byte, out),
-        }
-    }
+    out.extend(utf8_percent_encode(path, RESERVED_IN_PATHS));
 }
 
 /// Encodes a value for a path or query.
 pub fn encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    text.bytes().for_each(|byte| encode_byte(byte, &mut out));
-    out
-}
-
-fn encode_byte(byte: u8, out: &mut String) {
-    if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        out.push(char::from(byte));
-    } else {
-        push_encoded(out, byte);
-    }
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 fn hmac_sha256(key: &[u8], text: &str) -> hmac::Tag {

@@ -1,9 +1,10 @@
 //! Saves the records of a cluster node in their wire format. They also contain deletions and
 //! entities that are not in effect.
 
-use std::time::UNIX_EPOCH;
+use std::time::SystemTime;
 
 use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError};
+use troop_base::clock::local_unix_time;
 use troop_catalog::history::AppliedChange;
 
 use super::bulk::insert_all;
@@ -143,7 +144,7 @@ impl EmbeddedStore {
     /// A number that is greater than all previous ones. It follows the clock, so that a disk that
     /// is restored from a snapshot doesn't repeat the numbers that were used after the snapshot.
     pub fn next_generation(&self) -> Result<u64, StoreError> {
-        let millis = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let millis = local_unix_time(SystemTime::now()).as_millis() as u64;
         let next = millis.max(self.fact(GENERATION)? + 1);
         self.write(|database| {
             let write = begin_write(database)?;

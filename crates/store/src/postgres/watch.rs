@@ -2,10 +2,11 @@
 //! again.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use sqlx::postgres::PgListener;
 use sqlx::{Acquire, AssertSqlSafe, Connection, PgConnection};
+use troop_base::clock::local_unix_time;
 
 use super::server::PostgresServer;
 use super::{PostgresError, PostgresHealth, log};
@@ -217,6 +218,5 @@ async fn try_locks(server: &PostgresServer) -> Result<(), PostgresError> {
 
 /// This machine's clock.
 fn machine_millis() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_or(0, |now| now.as_millis() as i64)
+    local_unix_time(SystemTime::now()).as_millis() as i64
 }

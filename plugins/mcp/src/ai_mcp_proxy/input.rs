@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use schema::json;
 use troop_http::host::split_port;
+use troop_http::origin::Origin;
 use troop_http::{Headers, Method, Need};
 use troop_kit::form;
 use troop_kit::mcp_call::BodyTraceParent;
@@ -75,10 +76,7 @@ pub fn accepts_events(headers: &Headers) -> bool {
 
 /// Guards against DNS rebinding. The server can't, as it doesn't get the client's `Host`.
 fn is_allowed(x: &Exchange, origin: &str) -> bool {
-    let authority = origin
-        .split_once("://")
-        .map_or("", |(_, authority)| authority);
-    let host = split_port(authority).0.to_ascii_lowercase();
+    let host = Origin::parse(origin).map_or_else(String::new, |origin| origin.host);
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     let mut hosts = x
         .route

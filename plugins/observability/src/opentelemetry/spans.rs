@@ -1,13 +1,14 @@
 //! The spans of a request. Names and attributes are Kong's.
 
 use std::net::IpAddr;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime};
 
 use troop_kit::logs::finished::FinishedRequest;
 use troop_kit::logs::record::host;
 use troop_kit::mcp_call::McpCall;
 use troop_lua::spans::plugin_span_id;
 use troop_model::Upstream;
+use troop_plugin::local_unix_time;
 use troop_plugin::timed::PluginRun;
 use troop_runtime::services::TracingOptions;
 use troop_runtime::services::redact::Redactor;
@@ -163,8 +164,7 @@ pub fn describe_mcp(root: &mut Span, call: &McpCall) {
 
 /// Nanoseconds since the Unix epoch.
 pub fn nanoseconds(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+    u64::try_from(local_unix_time(time).as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// A span within that of the request.

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use troop_kit::logs::finished::FinishedRequest;
 use troop_kit::logs::record::host_name;
 use troop_kit::logs::record::writer::RecordJson;
 use troop_kit::tracing::short_hex;
+use troop_plugin::local_unix_time;
 use troop_runtime::services::delivery::Outbox;
 use uuid::Uuid;
 
@@ -32,7 +33,6 @@ impl ZipkinReporter {
     #[inline(never)]
     pub(super) fn report(&self, x: &FinishedRequest, trace: &ZipkinTrace) {
         let method = trace.request.method.as_str();
-        let since_epoch = x.timing.started_at.duration_since(UNIX_EPOCH);
         let spans = RequestSpans {
             config: &self.config,
             node_id: &self.node_id,
@@ -42,7 +42,7 @@ impl ZipkinReporter {
                 "method_path" => [method, " ", &trace.request.path].concat(),
                 _ => method.to_owned(),
             },
-            started: since_epoch.unwrap_or_default(),
+            started: local_unix_time(x.timing.started_at),
             finished: x.timing.finished.unwrap_or_else(Instant::now),
         };
 

@@ -6,11 +6,10 @@
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use time::OffsetDateTime;
 use troop_model::Route;
-use troop_plugin::ConfigView;
+use troop_plugin::{ConfigView, local_unix_time};
 
 use super::config::AcmeSettings;
 
@@ -87,7 +86,7 @@ impl RecentOrders<'_> {
 }
 
 fn now() -> u64 {
-    OffsetDateTime::now_utc().unix_timestamp().unsigned_abs()
+    local_unix_time(SystemTime::now()).as_secs()
 }
 
 /// The host names that routes have, in lower case. They are only read again when the configuration

@@ -82,7 +82,7 @@ fn answered() -> Exchange {
         response: 300,
         response_body: 2,
     };
-    let at = UNIX_EPOCH + Duration::from_nanos(1_795_332_695_177_000_005);
+    let at = SystemTime::UNIX_EPOCH + Duration::from_nanos(1_795_332_695_177_000_005);
     let start = Instant::now();
     for (failure, status) in [(Some(502), None), (None, Some(200))] {
         x.attempts.push(Attempt {

@@ -12,7 +12,7 @@ pub mod sparse;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
 use parking_lot::Mutex;
@@ -113,7 +113,7 @@ pub fn host_hash(host: &str) -> u64 {
 
 /// The time in seconds since the Unix epoch. The same on all nodes of a cluster.
 pub fn now() -> u64 {
-    clock::unix_millis(SystemTime::now()) / 1000
+    clock::unix_now().as_secs()
 }
 
 impl TrafficHistory {

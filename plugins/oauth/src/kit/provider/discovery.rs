@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use troop_kit::auth::token_cache::TokenCache;
 use troop_kit::json_value;
-use troop_plugin::Services;
+use troop_plugin::{Services, local_unix_time};
 use troop_runtime::services::disk_cache::DiskCache;
 use troop_runtime::services::http::HttpRequest;
 use troop_runtime::services::tunnel::HttpProxy;
@@ -148,10 +148,8 @@ impl ProviderData {
 
     /// When it was fetched, as Unix timestamp in seconds.
     pub fn time(&self) -> u64 {
-        let since = self.since.unwrap_or(SystemTime::UNIX_EPOCH);
-        since
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .map_or(0, |time| time.as_secs())
+        self.since
+            .map_or(0, |since| local_unix_time(since).as_secs())
     }
 }
 
