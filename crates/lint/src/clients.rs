@@ -1,5 +1,5 @@
 //! Plugins that treat clients differently than people expect: browsers whose preflight requests
-//! find no route, and tokens that never expire.
+//! find no route.
 
 use troop_model::Route;
 
@@ -38,26 +38,6 @@ impl Linter<'_> {
                     "add OPTIONS to its methods",
                 ],
             );
-        }
-    }
-
-    pub(super) fn unverified_expiry(&mut self) {
-        for (row, plugin) in self.enabled_plugins() {
-            let mut claims = plugin.config["claims_to_verify"]
-                .as_array()
-                .into_iter()
-                .flatten();
-            if &*plugin.name == "jwt" && !claims.any(|claim| claim == "exp") {
-                self.add(
-                    (FindingLevel::Warning, "expired-tokens"),
-                    row,
-                    [
-                        "accepts expired tokens",
-                        "it only checks the claims in config.claims_to_verify",
-                        "add exp to that list; tokens without it are then rejected",
-                    ],
-                );
-            }
         }
     }
 }

@@ -155,7 +155,6 @@ pub fn lint(
     linter.run(Linter::uncounted_functions);
     linter.run(Linter::competing_cors_plugins);
     linter.run(Linter::late_rejections);
-    linter.run(Linter::unverified_expiry);
     linter.run(Linter::loose_budgets);
     linter.run(Linter::vault_references);
     linter.run(Linter::weak_secrets);

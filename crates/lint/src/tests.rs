@@ -711,17 +711,3 @@ fn a_route_with_cors_needs_a_route_for_preflight_requests() {
         assert_eq!(is_found, expected, "{methods} {other_path}");
     }
 }
-
-#[test]
-fn jwt_should_verify_the_expiry() {
-    for (claims, expected) in [
-        (Value::Null, true),
-        (json!(["nbf"]), true),
-        (json!(["exp"]), false),
-    ] {
-        let plugin = json!({"name": "jwt", "config": {"claims_to_verify": claims}});
-        let found = linted(json!({"plugins": [plugin]}));
-        let is_found = found.iter().any(|each| each.rule == "expired-tokens");
-        assert_eq!(is_found, expected, "{claims}");
-    }
-}

@@ -30,7 +30,9 @@
 //! Supported algorithms are HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256,
 //! ES384, ES512 and EdDSA with Ed25519.
 //!
-//! Expired tokens are only rejected if `claims_to_verify` contains `exp`.
+//! A token is rejected after the time in its claim `exp`, and before that in `nbf`. To also reject
+//! tokens without these claims, list them in `claims_to_verify`. Unless `nbf` is listed there, it
+//! may be up to a minute ahead, as the issuer's clock may be.
 //!
 //! Upstreams only get the token that was verified. Requests with several different tokens are
 //! rejected.
@@ -77,6 +79,8 @@ use uuid::Uuid;
 
 /// Maximum number of cached public keys.
 const KEYS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+/// How far an optional `nbf` may be in the future, in seconds. Issuers set it to their own time.
+const CLOCK_SKEW: f64 = 60.0;
 
 pub struct Jwt {
     config: Config,
@@ -93,9 +97,32 @@ pub struct Jwt {
 struct SignedClaims {
     /// The credential as it was when it verified the signature.
     credential: Arc<JwtSecret>,
-    /// `exp` and `nbf`, if they are numbers.
-    expires: Option<f64>,
-    not_before: Option<f64>,
+    expires: TimeClaim,
+    not_before: TimeClaim,
+}
+
+/// The claim `exp` or `nbf`, which is a Unix timestamp in seconds.
+#[derive(Clone, Copy)]
+enum TimeClaim {
+    Missing,
+    Number(f64),
+    /// A number in a string, which some issuers write although RFC 7519 doesn't allow it.
+    Quoted(f64),
+    Unreadable,
+}
+
+impl TimeClaim {
+    fn of(claim: Option<&Value>) -> Self {
+        let time = match claim {
+            None | Some(Value::Null) => return Self::Missing,
+            Some(Value::String(text)) => {
+                let time = text.parse::<f64>().ok();
+                time.filter(|time| time.is_finite()).map(Self::Quoted)
+            }
+            Some(other) => other.as_f64().map(Self::Number),
+        };
+        time.unwrap_or(Self::Unreadable)
+    }
 }
 
 /// The different tokens of a request, at most two.
@@ -122,9 +149,13 @@ pub struct Config {
     /// Decodes the secrets of credentials from Base64.
     #[field(default = false)]
     secret_is_base64: bool,
-    /// Claims to verify: `exp` (expiration) and `nbf` (not before).
+    /// Claims that tokens must have: `exp` (expiration) and `nbf` (not before).
     #[field(elements(|e| e.one_of(&["exp", "nbf"])))]
     claims_to_verify: Option<Set<String>>,
+    /// Accepts tokens that have expired or aren't valid yet, unless that claim is in
+    /// `claims_to_verify`.
+    #[field(extension)]
+    ignore_token_times: Option<bool>,
     /// Consumer (ID or username) to use for requests without valid credentials, instead of
     /// rejecting them.
     #[field(names_entity("consumers"))]
@@ -332,7 +363,7 @@ impl Jwt {
         if !self.is_signed(&token, &credential)? {
             return Err(self.unauthorized("Invalid signature"));
         }
-        let time = |name| token.claims.get(name).and_then(Value::as_f64);
+        let time = |name| TimeClaim::of(token.claims.get(name));
         Ok(SignedClaims {
             credential,
             expires: time("exp"),
@@ -441,29 +472,45 @@ impl Jwt {
     fn wrong_claims(&self, claims: &SignedClaims) -> Map<String, Value> {
         let now = unix_now().as_secs() as f64;
         let mut wrong = Map::new();
-        for name in self
-            .config
-            .claims_to_verify
-            .iter()
-            .flat_map(|names| names.iter())
-        {
-            let text = match (name.as_str(), claims.expires, claims.not_before) {
-                ("exp", None, _) | ("nbf", _, None) => "must be a number",
-                ("exp", Some(end), _) if end <= now => "token expired",
-                ("nbf", _, Some(start)) if start > now => "token not valid yet",
-                _ => continue,
-            };
-            wrong.insert(name.clone(), text.into());
+
+        for (name, claim) in [("exp", claims.expires), ("nbf", claims.not_before)] {
+            if let Err(text) = self.check_time(name, claim, now) {
+                wrong.insert(name.to_owned(), text.into());
+            }
         }
+
         let maximum = self.config.maximum_expiration;
-        if wrong.is_empty() && maximum > 0.0 && claims.expires.is_none_or(|exp| exp - now > maximum)
-        {
+        let ends_in_time = matches!(claims.expires, TimeClaim::Number(end) if end - now <= maximum);
+        if wrong.is_empty() && maximum > 0.0 && !ends_in_time {
             wrong.insert(
                 "exp".to_owned(),
                 "exceeds maximum allowed expiration".into(),
             );
         }
         wrong
+    }
+
+    /// Compares the claim `exp` or `nbf` with the current time.
+    fn check_time(&self, name: &str, claim: TimeClaim, now: f64) -> Result<(), &'static str> {
+        let mut required = self.config.claims_to_verify.iter();
+        let is_required = required.any(|names| names.iter().any(|listed| listed == name));
+        if !is_required && self.config.ignore_token_times == Some(true) {
+            return Ok(());
+        }
+
+        let time = match claim {
+            TimeClaim::Number(time) => time,
+            TimeClaim::Quoted(time) if !is_required => time,
+            TimeClaim::Missing if !is_required => return Ok(()),
+            _ => return Err("must be a number"),
+        };
+
+        let skew = if is_required { 0.0 } else { CLOCK_SKEW };
+        match name {
+            "exp" if time <= now => Err("token expired"),
+            "nbf" if time > now + skew => Err("token not valid yet"),
+            _ => Ok(()),
+        }
     }
 
     fn unauthorized(&self, message: &str) -> Reply {

@@ -95,10 +95,6 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
       .filter(hostError)
       .map((host) => `${host}: ${hostError(host)}`),
   "ip-restriction": ({ config }) => listedBy(config).map(wideRange),
-  jwt: ({ config }) => [
-    !items(asRecord(config).claims_to_verify).includes("exp") &&
-      "Expired tokens are accepted. To reject them, add exp to claims_to_verify.",
-  ],
 };
 
 export function mistakesOf(name: string, row: Row): string[] {

@@ -294,6 +294,37 @@ fn claims() {
 }
 
 #[test]
+fn the_times_of_a_token_count_unless_they_are_ignored() {
+    let now = now();
+    let expired = invalid_claims(json!({"exp": "token expired"}));
+    let early = invalid_claims(json!({"nbf": "token not valid yet"}));
+    let unreadable = invalid_claims(json!({"exp": "must be a number"}));
+
+    for (mut claims, expected) in [
+        (json!({}), bob()),
+        (json!({"exp": null, "nbf": null}), bob()),
+        (json!({"exp": now + 600, "nbf": now + 30}), bob()),
+        (json!({"exp": (now + 600).to_string()}), bob()),
+        (json!({"exp": now - 5}), expired.clone()),
+        (json!({"exp": (now - 5).to_string()}), expired.clone()),
+        (json!({"nbf": now + 86_400}), early),
+        (json!({"exp": "NaN"}), unreadable.clone()),
+        (json!({"exp": "2020-01-01"}), unreadable),
+    ] {
+        claims["iss"] = "a".into();
+        let token = token(claims.clone());
+        assert_eq!(with_token(json!({}), &token), expected, "{claims}");
+
+        let ignoring = json!({"ignore_token_times": true});
+        assert_eq!(with_token(ignoring, &token), bob(), "{claims}");
+    }
+
+    let required = json!({"ignore_token_times": true, "claims_to_verify": ["exp"]});
+    let token = token(json!({"iss": "a", "exp": now - 5}));
+    assert_eq!(with_token(required, &token), expired);
+}
+
+#[test]
 fn secrets_in_base64() {
     let token = hs256("s\u{ff}", &json!({"alg": "HS256"}), &json!({"iss": "b"}));
     for (secret, expected) in [

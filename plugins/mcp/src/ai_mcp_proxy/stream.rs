@@ -392,7 +392,7 @@ fn token_expiry(x: &Exchange) -> Option<Instant> {
         None => {
             let token = x.find_shared::<VerifiedToken>()?.0.as_deref()?;
             let expiry = JsonWebToken::read(token).ok()?.claims.get("exp")?.as_f64();
-            // `jwt` accepts expired tokens unless it is told to verify `exp`.
+            // `jwt` accepts expired tokens with `ignore_token_times`.
             expiry.filter(|expiry| *expiry > started)?
         }
     };
