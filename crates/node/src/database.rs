@@ -1,11 +1,13 @@
 //! The PostgreSQL database that nodes share, with `database = postgres`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use troop_plugin::Services;
 use troop_settings::{Settings, files};
 use troop_store::postgres::{
-    DatabaseLogin, LoginSource, PostgresOptions, PostgresStore, PostgresTls,
+    DatabaseLogin, LoginSource, PostgresHealth, PostgresOptions, PostgresStore, PostgresTls,
 };
 use troop_store::{EmbeddedStore, StoreError};
 
@@ -14,6 +16,8 @@ use crate::{StartError, options};
 /// Directory in the prefix for the node's copy. Separate from the embedded store, so that changing
 /// `database` doesn't mix their rows.
 pub const DIRECTORY: &str = "postgres";
+/// How often the node compares the time for which it is refused with `pg_max_refusal`.
+const REFUSAL_CHECKS: Duration = Duration::from_secs(1);
 
 /// The configured database. Nodes have a copy, commands don't. Connects when it is used.
 pub fn connect(
@@ -71,6 +75,24 @@ pub fn renew_refused_logins(store: &PostgresStore, settings: &Settings) {
         login_source(settings.clone(), primary_login),
         login_source(settings.clone(), replica_login),
     );
+}
+
+/// Makes authentication fail closed whenever PostgreSQL has refused the node for more than `limit`.
+pub async fn limit_refusal(health: Arc<PostgresHealth>, services: Arc<Services>, limit: Duration) {
+    loop {
+        tokio::time::sleep(REFUSAL_CHECKS).await;
+
+        let is_exceeded = health.refused_for() > limit;
+        let was_exceeded = services
+            .misses_revocations
+            .swap(is_exceeded, Ordering::Relaxed);
+        if is_exceeded && !was_exceeded {
+            tracing::error!(
+                "PostgreSQL has refused this node for pg_max_refusal; consumers get 503, because \
+                 their credentials may have been revoked"
+            );
+        }
+    }
 }
 
 /// Uses the logins of reloaded settings. Returns a warning for each that doesn't work. Blocks.

@@ -527,6 +527,10 @@ settings! {
     pg_schema: Option<String> = "";
     /// Maximum time for connecting and for each query, in milliseconds.
     pg_timeout: u32 = "5000";
+    /// How long the node still accepts consumers while PostgreSQL refuses its password or
+    /// privileges, in seconds or with a unit. After that, it responds to them with 503, because
+    /// other nodes may have revoked their credentials. 0: no limit.
+    pg_max_refusal: TimeSpan = "10m";
     /// Encrypts connections with TLS. Servers without TLS are rejected.
     pg_ssl: bool = "off";
     /// Verifies the server's certificate and host name, with `lua_ssl_trusted_certificate` and the

@@ -196,6 +196,9 @@ pub fn finish_authentication(
     }
     let reply = match outcome {
         Ok(verified) => {
+            if verified.consumer.is_some() {
+                require_current_credentials(services)?;
+            }
             authenticate(x, verified);
             note_accepted(x, credential_locations);
             return Ok(());
@@ -217,6 +220,16 @@ pub fn finish_authentication(
         .unverified
         .push(Arc::clone(credential_locations));
     x.request.headers.append("X-Anonymous-Consumer", "true");
+    Ok(())
+}
+
+/// Fails if the node may have missed that a consumer or a credential was revoked.
+#[inline]
+pub fn require_current_credentials(services: &Services) -> PhaseResult {
+    if services.misses_revocations.load(Ordering::Relaxed) {
+        let reply = Reply::error(503, "Credentials can't be verified at the moment");
+        return Err(reply.because("PostgreSQL has refused this node for pg_max_refusal"));
+    }
     Ok(())
 }
 

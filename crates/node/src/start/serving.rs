@@ -26,6 +26,7 @@ use troop_settings::value::{LogTarget, ProxyWorkers, Role};
 use troop_snapshot::listeners::PortNumber;
 
 use crate::certificates::ListenerKind;
+use crate::database::limit_refusal;
 use crate::declared::DeclaredHashes;
 use crate::encrypt_again::encrypt_again;
 use crate::endpoints::{admin_table, status_table};
@@ -270,6 +271,10 @@ impl StartingNode {
                 .then(|| Arc::clone(&services.metrics)),
         });
         actix_rt::spawn(watch(Arc::clone(&writing)));
+        let max_refusal = self.settings.pg_max_refusal.0;
+        if let Some(health) = running.postgres.clone().filter(|_| !max_refusal.is_zero()) {
+            actix_rt::spawn(limit_refusal(health, Arc::clone(services), max_refusal));
+        }
         services.metrics.register(Box::new(NodeMetrics {
             id: services.node.id.to_string(),
             log: Arc::clone(&self.log),

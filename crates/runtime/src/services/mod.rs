@@ -35,7 +35,7 @@ pub mod tunnel;
 pub mod upstream_limits;
 pub mod usage;
 
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -95,6 +95,8 @@ pub struct Services {
     pub quota: OnceLock<Arc<dyn quota::Quota>>,
     /// Failed authentications that an address may have per minute; 0 for no limit.
     pub auth_failure_limit: AtomicU32,
+    /// Whether other nodes may have revoked credentials that this one still has (`pg_max_refusal`).
+    pub misses_revocations: AtomicBool,
     /// Networks whose `X-Forwarded-*` headers are accepted (`trusted_ips`).
     pub trusted_ips: ArcSwap<Vec<IpNet>>,
     /// Maximum memory for cached responses, in bytes (`mem_cache_size`). `None` for the default.

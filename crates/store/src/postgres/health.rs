@@ -27,6 +27,9 @@ pub struct PostgresHealth {
     behind: Mutex<Option<PostgresError>>,
     /// Why the node can't find out whether the database has changed, although the server responds.
     refusal: Mutex<Option<PostgresError>>,
+    /// The first and the latest time at which the server has refused the node's login or queries,
+    /// since it has last accepted them.
+    refused_between: Mutex<Option<(Instant, Instant)>>,
     /// The database's time when it last had all changes of the node, in milliseconds since the Unix
     /// epoch.
     contact: Mutex<Option<i64>>,
@@ -111,6 +114,13 @@ impl PostgresHealth {
         self.refusal.lock().clone()
     }
 
+    /// For how long PostgreSQL has refused the node's login or queries. An outage after the latest
+    /// refusal doesn't count, because no other node can make changes then.
+    pub fn refused_for(&self) -> Duration {
+        let times = *self.refused_between.lock();
+        times.map_or(Duration::ZERO, |(first, latest)| latest - first)
+    }
+
     /// Why the node may lack changes of others, although the server responds.
     pub fn outdated(&self) -> Option<PostgresError> {
         self.behind().or_else(|| self.refusal())
@@ -134,6 +144,15 @@ impl PostgresHealth {
         if is_compared {
             *self.refusal.lock() = None;
         }
+
+        // Nobody can revoke a credential in a database without tables.
+        if is_compared || *error == PostgresError::NeedsBootstrap {
+            *self.refused_between.lock() = None;
+        } else if error.is_refusal() {
+            let now = Instant::now();
+            self.refused_between.lock().get_or_insert((now, now)).1 = now;
+        }
+
         if error.is_refusal()
             && self.is_watched.load(Ordering::Relaxed)
             && self.refusal.lock().replace(error.clone()).is_none()
@@ -184,6 +203,7 @@ impl PostgresHealth {
         self.has_caught_up.store(true, Ordering::Release);
         *self.refused_database.lock() = None;
         self.keeps_configuration.send_if_modified(std::mem::take);
+        *self.refused_between.lock() = None;
         let refusal = self.refusal.lock().take();
         if refusal.is_some() {
             self.recover_from(PostgresError::is_refusal);
@@ -379,6 +399,25 @@ mod tests {
                 assert_eq!(health.outdated().or(health.problem()), None, "{case}");
             }
         }
+    }
+
+    #[test]
+    fn only_refusals_count_toward_the_time_that_a_node_is_refused() {
+        let refused = PostgresError::Refused {
+            server: "db:5432".to_owned(),
+            reason: "password authentication failed".to_owned(),
+        };
+        let health = PostgresHealth::default();
+        let start = Instant::now() - Duration::from_secs(1);
+        *health.refused_between.lock() = Some((start, start));
+
+        fail(&health, &unavailable());
+        assert_eq!(health.refused_for(), Duration::ZERO);
+        fail(&health, &refused);
+        fail(&health, &unavailable());
+        assert!(health.refused_for() >= Duration::from_secs(1));
+        fail(&health, &PostgresError::NeedsBootstrap);
+        assert_eq!(health.refused_for(), Duration::ZERO);
     }
 
     #[test]
