@@ -1,10 +1,10 @@
 //! Which changes the sessions of the plugin `session` survive.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
+use support::oauth2::{add_oauth2, post};
 use support::{Folder, Node, Request, Response, Upstream, program, wait_for};
 
 const ANNA: &str = "c1f7cb2e-5d7c-4a43-8f2e-5a56b26d7b4b";
@@ -40,8 +40,8 @@ const WITH_FILES: &[Situation] = &[
     (&[Load(&["k"])], true),
     (&[LoadWithTaggedAnna], true),
     (&[Load(&["k", "second"])], true),
-    (&[Load(&["new"])], true),
-    (&[Load(&[])], true),
+    (&[Load(&["new"])], false),
+    (&[Load(&[])], false),
     (&[Reload], true),
     (&[Restart], true),
     (&[LoadWithTaggedAnna, Restart], true),
@@ -55,7 +55,6 @@ const WITHOUT_DATABASE: &[Situation] = &[
     (&[LoadWithoutAnna, Load(&["new"]), UseOtherNode], false),
     // Nothing tells this from a restart with the same file.
     (&[LoadWithoutAnna, Load(&["k"])], true),
-    // Nothing tells this from a node that has another Anna.
     (&[Load(&["new"]), UseOtherNode], false),
 ];
 
@@ -69,8 +68,9 @@ const WITH_ADMIN_API: &[Situation] = &[
     (&[Recreate("new"), PutPlugin], false),
     (&[Recreate("new"), Restart], false),
     (&[DeleteKey, Recreate("new")], false),
-    (&[ChangeKey], true),
-    (&[DeleteKey, Restart], true),
+    (&[ChangeKey], false),
+    (&[DeleteKey], false),
+    (&[DeleteKey, Restart], false),
 ];
 
 /// Where a gateway keeps its configuration and its sessions.
@@ -223,17 +223,6 @@ fn let_the_clock_advance() {
     wait_for("the clock has advanced", || now().as_secs() >= start + 3);
 }
 
-/// Gives Anna a `created_at` that she has never had, as if she had been created again.
-fn change_creation_time(node: &Node) {
-    static NEXT: AtomicU64 = AtomicU64::new(1_000);
-    let change = json!({"created_at": NEXT.fetch_add(1, Ordering::Relaxed)});
-    let changed = node
-        .admin
-        .patch("/consumers/anna", change.clone())
-        .expect(200);
-    assert_eq!(changed["created_at"], change["created_at"]);
-}
-
 fn check(storage: Storage, tables: [&[Situation]; 2]) {
     let mut logins = Vec::new();
     for situation in tables.concat() {
@@ -255,19 +244,19 @@ fn check(storage: Storage, tables: [&[Situation]; 2]) {
 }
 
 #[test]
-fn a_session_lasts_as_long_as_its_consumer_without_a_database() {
+fn a_session_lasts_as_long_as_its_credential_without_a_database() {
     check(Storage::File, [WITH_FILES, WITHOUT_DATABASE]);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_session_lasts_as_long_as_its_consumer_with_a_database() {
+fn a_session_lasts_as_long_as_its_credential_with_a_database() {
     check(Storage::Database, [WITH_FILES, WITH_ADMIN_API]);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_stored_session_lasts_as_long_as_its_consumer() {
+fn a_stored_session_lasts_as_long_as_its_credential() {
     check(Storage::DatabaseWithSessions, [WITH_FILES, WITH_ADMIN_API]);
 }
 
@@ -319,7 +308,7 @@ fn node_that_trusts_credential_ids(upstream: &Upstream) -> Node {
 }
 
 #[test]
-fn each_kind_of_credential_identifies_its_consumer_until_its_secret_changes() {
+fn each_kind_of_credential_identifies_its_consumer_until_it_is_changed_or_deleted() {
     let upstream = Upstream::respond(consumer_name);
     let node = node_that_trusts_credential_ids(&upstream);
     let public_key = include_str!("../conformance/tls/exact.pub");
@@ -355,14 +344,66 @@ fn each_kind_of_credential_identifies_its_consumer_until_its_secret_changes() {
         let path = format!("{collection}/{id}");
         let cookie = cookie_of(&node.proxy.get(&format!("/?id={id}")));
 
-        change_creation_time(&node);
         node.admin.put(&path, credential).expect(200);
         assert!(is_anna(&node, &cookie), "{kind}");
 
         let change = json!({secret: format!("new-{id}")});
         node.admin.patch(&path, change).expect(200);
         assert!(!is_anna(&node, &cookie), "{kind}");
+
+        let cookie = cookie_of(&node.proxy.get(&format!("/?id={id}")));
+        assert!(is_anna(&node, &cookie), "{kind}");
+        node.admin.delete(&path).expect(204);
+        assert!(!is_anna(&node, &cookie), "{kind}");
     }
+}
+
+#[test]
+fn a_session_ends_when_its_key_expires() {
+    let gateway = Gateway::start(program(), Storage::Database);
+    let (node, cookie) = (&gateway.node, gateway.log_in());
+    node.admin.patch(KEY, json!({"ttl": 3600})).expect(200);
+    assert!(is_anna(node, &cookie));
+
+    node.admin.patch(KEY, json!({"ttl": 1})).expect(200);
+    wait_for("the key expires", || node.admin.responds_with(404, KEY));
+    assert!(!is_anna(node, &cookie));
+}
+
+#[test]
+fn a_session_ends_with_the_access_token_that_has_started_it() {
+    let upstream = Upstream::respond(consumer_name);
+    let node = Node::with_route_to(&upstream, &[("trusted_ips", "127.0.0.1")]);
+    let admin = &node.admin;
+    add_oauth2(&node);
+    admin.add("/consumers", json!({"username": "anonymous"}));
+    let renamed = json!({"username": "anna"});
+    admin.patch("/consumers/bob", renamed).expect(200);
+
+    let plugins = admin.get("/plugins").expect(200);
+    let oauth2 = plugins["data"][0]["id"].as_str().expect("an ID");
+    let optional = json!({"config": {"anonymous": "anonymous"}});
+    admin
+        .patch(&format!("/plugins/{oauth2}"), optional)
+        .expect(200);
+    node.add_plugin("session", json!({}));
+
+    let [revoked, expired, kept] = [(); 3].map(|()| {
+        let form = "grant_type=client_credentials&client_id=app&client_secret=secret";
+        let issued = post(&node.proxy, "/oauth2/token", form).expect(200);
+        let token = issued["access_token"].as_str().expect("a token");
+        let cookie = cookie_of(&node.proxy.get(&format!("/?access_token={token}")));
+        assert!(is_anna(&node, &cookie));
+        (format!("/oauth2_tokens/{token}"), cookie)
+    });
+
+    admin.delete(&revoked.0).expect(204);
+    admin
+        .patch(&expired.0, json!({"expires_in": 1}))
+        .expect(200);
+    assert!(!is_anna(&node, &revoked.1));
+    wait_for("the token expires", || !is_anna(&node, &expired.1));
+    assert!(is_anna(&node, &kept.1));
 }
 
 #[test]
@@ -376,7 +417,6 @@ fn a_session_of_an_external_user_ends_when_its_consumer_stands_for_another() {
         (json!({"custom_id": "another-subject"}), false),
     ] {
         node.admin.put("/consumers/anna", consumer).expect(200);
-        change_creation_time(&node);
         assert_eq!(is_anna(&node, &cookie), survives);
     }
 }
@@ -408,7 +448,6 @@ fn a_slow_login_gets_no_session_for_a_key_that_has_replaced_its_own() {
         login.join().expect("a response")
     });
 
-    change_creation_time(node);
     assert!(!is_anna(node, &cookie_of(&response)));
     assert!(is_anna(node, &cookie_of(&proxy.get("/?apikey=new"))));
 }

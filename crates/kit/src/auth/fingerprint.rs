@@ -1,4 +1,4 @@
-//! Recognizes a session's consumer by the credential that started the session.
+//! Tells whether the credential that has started a session is still the same.
 //!
 //! IDs aren't enough for that. Those in a file are derived from names, so a new consumer with a new
 //! key can get both IDs of a deleted one. Nor are creation times, because `PUT` resets them, and

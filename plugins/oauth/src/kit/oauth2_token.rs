@@ -3,6 +3,7 @@
 use schema::Entity;
 use schema::types::{ForeignKey, Id};
 use serde::Deserialize;
+use troop_plugin::Exchange;
 
 /// An access token, with its refresh token.
 #[derive(Clone, Debug, Deserialize, Entity)]
@@ -42,5 +43,20 @@ impl OAuth2Token {
     pub fn has_expired(&self, now: f64) -> bool {
         let end = self.created_at.saturating_add(self.expires_in);
         self.expires_in != 0 && now > end as f64
+    }
+}
+
+/// The ID of the access token that a request was accepted with. A session that the request starts
+/// ends with that token.
+#[derive(Default)]
+pub(crate) struct AcceptedOAuth2Token(Option<Id>);
+
+impl AcceptedOAuth2Token {
+    pub fn of(x: &Exchange) -> Option<Id> {
+        x.find_shared::<Self>()?.0
+    }
+
+    pub fn set(x: &mut Exchange, token: Id) {
+        x.shared::<Self>().0 = Some(token);
     }
 }

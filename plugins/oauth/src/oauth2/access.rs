@@ -12,6 +12,7 @@ use troop_plugin::{Exchange, PhaseResult, Reply};
 
 use super::entities::{OAuth2Credential, OAuth2Token};
 use super::{ACCESS_TOKEN, OAuth2};
+use crate::kit::oauth2_token::AcceptedOAuth2Token;
 
 const INVALID: &str = "The access token is invalid or has expired";
 const GLOBAL: &str = "The access token is global, but the current plugin is configured without \
@@ -51,6 +52,7 @@ impl OAuth2 {
             outcome,
         )?;
         if let Some(token) = token {
+            AcceptedOAuth2Token::set(x, token.id);
             let headers = &mut x.request.headers;
             if let Some(scope) = &token.scope {
                 headers.set("X-Authenticated-Scope", scope);

@@ -19,7 +19,7 @@ use super::requests::Question;
 use super::{OpenIdConnect, unix_time};
 use crate::kit::access_token::TokenTimes;
 use crate::kit::key_set::SignedToken;
-use crate::kit::oauth2_token::OAuth2Token;
+use crate::kit::oauth2_token::{AcceptedOAuth2Token, OAuth2Token};
 use crate::kit::provider::claims::{is_split_text, warn_about_split_text};
 use crate::kit::provider::discovery::ProviderData;
 use crate::kit::provider::issued::OidcTokens;
@@ -86,7 +86,9 @@ impl OpenIdConnect {
             && !contains_reference(&text)
             && let Some(token) = x.configuration.find::<OAuth2Token>("access_token", &text)
         {
-            return self.verify_oauth2_token(x, &token);
+            let identity = self.verify_oauth2_token(x, &token)?;
+            AcceptedOAuth2Token::set(x, token.id);
+            return Ok(identity);
         }
         Box::pin(self.verify_at_provider(x, text)).await
     }

@@ -64,14 +64,14 @@
 //!   persistent cookie of `remember`. If a thief renews a copy of a cookie, the user's own cookie
 //!   becomes invalid. The user can still log out with it, which ends the thief's session.
 //!
-//! Deleting or changing a credential doesn't end the sessions that it has started. To end them at
-//! once, delete the consumer. They stay ended if you create it again, even with the same `id`,
-//! unless you restore its `created_at`, or the credential with its `id` and secret. For a user
-//! without a stored credential, as from `openid-connect`, `username` and `custom_id` count instead.
+//! A session also ends when the stored credential that has started it is deleted, gets another
+//! secret, or expires. That includes the access tokens of `oauth2`. A JWT or a provider's token
+//! only has to be valid at the login. For a user without a stored credential, as from
+//! `openid-connect`, the session ends when the consumer's `username` or `custom_id` changes.
+//! Deleting a consumer ends all of its sessions.
 //!
-//! `PUT` gives a consumer a new `created_at`, and with `database = off` each node gives it its own.
-//! Its sessions then only continue if their credential is unchanged. In a declarative file, give
-//! each key and JWT credential an `id`, as a generated one changes with its tags and its position.
+//! In a declarative file, give each key and JWT credential an `id`. A generated one changes with
+//! its tags and its position, and its users then have to log in again.
 //!
 //! # Scope
 //! Global, service or route.
@@ -80,7 +80,7 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 200 | Logged out |
-//! | 503 | The stored session can't be deleted |
+//! | 503 | The stored session can't be deleted, or the node may have missed revocations |
 
 mod config;
 mod storage;
@@ -114,6 +114,7 @@ use troop_plugin::{
 };
 use uuid::Uuid;
 
+use crate::kit::oauth2_token::{AcceptedOAuth2Token, OAuth2Token};
 use crate::kit::session::{
     CookieSettings, EndedSessions, SessionKey, SessionTimeouts, SessionTimes, may_start,
 };
@@ -199,10 +200,11 @@ struct Renewal {
 struct SessionIdentity {
     consumer: Uuid,
     credential: String,
-    /// The credential's [`fingerprint`] at the login. This and the next field are missing if 0.3.0
-    /// has started or renewed the session.
+    /// The credential's [`fingerprint`] at the login. It is missing if 0.3.0 has started or
+    /// renewed the session.
     fingerprint: Option<String>,
-    consumer_created_at: Option<i64>,
+    /// The ID of the access token of `oauth2` with which the client has logged in.
+    oauth2_token: Option<Uuid>,
     groups: Option<Vec<String>>,
     group_source: Option<u64>,
 }
@@ -362,10 +364,11 @@ impl Session {
         };
 
         // The session isn't deleted, because this node may not have received a new credential yet.
-        if identity.is_of_predecessor(x, &consumer) {
-            tracing::debug!(consumer = %consumer.id, "ignoring a session of a replaced consumer");
+        if !identity.has_valid_credential(x, &consumer) {
+            tracing::debug!(consumer = %consumer.id, "ignoring a session of an ended credential");
             return Ok(None);
         }
+        auth::require_current_credentials(&self.services)?;
 
         let credential = Credential {
             id: identity.credential.clone(),
@@ -378,6 +381,9 @@ impl Session {
         };
         auth::authenticate(x, client);
         auth::note_accepted(x, &self.credential_locations);
+        if let Some(token) = identity.oauth2_token {
+            AcceptedOAuth2Token::set(x, token);
+        }
         if let Some(groups) = &identity.groups {
             auth::set_external_groups(x, groups.clone());
         }
@@ -669,15 +675,20 @@ impl SessionIdentity {
     fn is_same(&self, other: &Self) -> bool {
         self.consumer == other.consumer
             && self.credential == other.credential
+            && self.oauth2_token == other.oauth2_token
             && self.group_source == other.group_source
     }
 
-    /// Whether the consumer only has the ID of the one that has logged in. Its creation time and
-    /// its credential can each change in ordinary use, so both must differ.
-    fn is_of_predecessor(&self, x: &Exchange, consumer: &Consumer) -> bool {
-        let current = || fingerprint::of(&*x.configuration, consumer, &self.credential);
-        self.consumer_created_at != Some(consumer.created_at)
-            && (self.fingerprint.as_ref()).is_some_and(|at_login| *at_login != current())
+    /// Whether the client could still log in with what has started the session.
+    fn has_valid_credential(&self, x: &Exchange, consumer: &Consumer) -> bool {
+        let is_unchanged = self.fingerprint.as_ref().is_none_or(|at_login| {
+            *at_login == fingerprint::of(&*x.configuration, consumer, &self.credential)
+        });
+        let has_valid_token = self.oauth2_token.is_none_or(|id| {
+            let token = x.configuration.get::<OAuth2Token>(id);
+            token.is_some_and(|token| !token.has_expired(x.timing.unix_time().as_secs_f64()))
+        });
+        is_unchanged && has_valid_token
     }
 }
 
@@ -688,7 +699,7 @@ fn identity(x: &Exchange) -> Option<SessionIdentity> {
         consumer: consumer.id,
         credential: x.authenticated.credential.as_ref()?.id.clone(),
         fingerprint: fingerprint::of_client(x),
-        consumer_created_at: Some(consumer.created_at),
+        oauth2_token: AcceptedOAuth2Token::of(x),
         groups: x.authenticated.external_groups.clone(),
         group_source: x.authenticated.group_source,
     })
