@@ -328,7 +328,7 @@ fn after_a_restore_no_node_offers_to_create_a_key_that_was_revoked_later() {
 
 #[test]
 #[ignore = "needs postgres"]
-fn after_a_restore_an_alert_names_the_lost_changes_and_one_command_applies_them() {
+fn a_restore_undoes_no_revocation_and_one_command_applies_the_other_lost_changes() {
     let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
     let secret = "k".repeat(32);
     let encrypted = [("encryption_keys", secret.as_str())];
@@ -341,17 +341,17 @@ fn after_a_restore_an_alert_names_the_lost_changes_and_one_command_applies_them(
 
     server.restore(&backup);
     wait_until_writable(&[&one, &other]);
-    assert_eq!(status_with(&one, "revoked"), 200);
-    let alert = alert_with(&one, "has lost 2 changes, including 1 revocation");
+    for node in [&one, &other, &server.node(&encrypted)] {
+        assert_eq!(status_with(node, "revoked"), 401);
+        assert_eq!(status_with(node, "added-since"), 401);
+    }
+    let alert = alert_with(&one, "has lost 1 change");
     let detail = alert["detail"].as_str().expect("a text");
-    let first = detail.split(';').next().unwrap_or_default();
-    assert!(first.ends_with("of consumer anna deleted"), "{detail}");
-    assert_eq!(alert["severity"], "failing");
+    assert!(detail.contains("of consumer anna created"), "{detail}");
     assert!(one.status.get("/metrics").text().contains("rule=\"store\""));
 
     let other = other.restart();
-    let actions = ["keyauth_credentials deleted", "keyauth_credentials created"];
-    assert_eq!(lost_actions(&other), actions);
+    assert_eq!(lost_actions(&other), ["keyauth_credentials created"]);
     let copy = std::fs::read(other.prefix().join("postgres/data/troop.redb")).expect("the copy");
     for shown in [
         String::from_utf8_lossy(&copy).into(),
@@ -362,7 +362,7 @@ fn after_a_restore_an_alert_names_the_lost_changes_and_one_command_applies_them(
     }
 
     let applied = decide(&other, &["--apply"]);
-    assert!(applied.contains("anna deleted (revocation)"), "{applied}");
+    assert!(applied.contains("anna created"), "{applied}");
     wait_for_status(&[&one, &other], "revoked", 401);
     wait_for_status(&[&one, &other], "added-since", 200);
     assert!(lost_actions(&one).is_empty() && lost_actions(&other).is_empty());
@@ -632,20 +632,19 @@ mod long {
         delete_key(nodes[1], "leaked");
         add_key(nodes[2], "later");
         wait_for_status(nodes, "later", 200);
+        traffic.expect("leaked", 401);
 
         // Nothing but their own checks tells the nodes.
         server.restore(&backup);
         for node in nodes {
-            alert_with(node, "has lost 2 changes, including 1 revocation");
+            alert_with(node, "has lost 1 change");
         }
         wait_until_writable(nodes);
         traffic.continues_for(1_000);
 
         decide(nodes[2], &["--apply"]);
-        for (key, status) in [("leaked", 401), ("later", 200)] {
-            wait_for_status(nodes, key, status);
-            traffic.expect(key, status);
-        }
+        wait_for_status(nodes, "later", 200);
+        traffic.expect("later", 200);
         wait_until_alerts_end(nodes);
     }
 

@@ -58,20 +58,17 @@ fn a_backup_from_before_the_takeover_does_not_bring_back_a_revoked_key() {
 
 #[test]
 #[ignore = "needs postgres"]
-fn a_revocation_that_a_later_backup_lacks_can_be_applied_again() {
+fn a_revocation_that_a_later_backup_lacks_is_made_again() {
     let kong = UsedByKong::without_losses();
     let node = kong.start(&[]);
     let backup = kong.server.dump();
     revoke_key(&node);
 
     kong.server.restore(&backup);
-    wait_for("the node lists the revocation", || {
-        let listed = node.run(&["changes", "lost"]);
-        listed.stdout.contains("anna deleted (revocation)")
+    wait_for("the key is revoked again", || {
+        let count = "SELECT count(*) FROM troop_entities WHERE entity = 'keyauth_credentials'";
+        kong.server.query(count) == "1"
     });
-
-    let applied = node.run(&["changes", "lost", "--apply"]);
-    assert!(applied.success, "{applied:?}");
     assert_kong_is_followed_without_the_revoked_key(&kong, &node);
 
     let log = node.log();
@@ -114,7 +111,7 @@ fn a_revoked_key_is_not_copied_again_from_a_backup_of_kongs_tables() {
 
 #[test]
 #[ignore = "needs postgres"]
-fn a_revoked_key_that_a_new_node_has_copied_again_is_a_lost_revocation() {
+fn a_revoked_key_that_a_new_node_has_copied_again_is_revoked_again() {
     let kong = UsedByKong::without_losses();
     let (backup, node) = revoke_a_key_that_the_backup_has_not_copied(&kong);
 
@@ -122,13 +119,6 @@ fn a_revoked_key_that_a_new_node_has_copied_again_is_a_lost_revocation() {
     kong.server.restore(&backup);
     let new = kong.start(&[]);
     node.signal(Signal::SIGCONT);
-    wait_for("the node lists the revocation", || {
-        let listed = node.run(&["changes", "lost"]);
-        listed.stdout.contains("anna deleted (revocation)")
-    });
-
-    let applied = node.run(&["changes", "lost", "--apply"]);
-    assert!(applied.success, "{applied:?}");
     wait_for("the key is revoked again", || {
         status_with_key(&new, "uncopied") == 401
     });

@@ -79,9 +79,7 @@ impl NodeCopy {
 pub enum RewindCause {
     /// A standby has taken over without the last changes.
     Failover,
-    /// It may be a failover to a standby that was far behind, or a restored snapshot of the disk.
-    FailoverOrRestore,
-    /// Somebody has wanted an earlier state.
+    /// Somebody has wanted an earlier state, or a standby that was far behind has taken over.
     Restore,
     /// It is empty or another database, and nobody has confirmed that.
     Replacement,
@@ -175,8 +173,6 @@ pub async fn compare(
         RewindCause::Failover
     } else if starts_anew && drops_rows && notes.is_empty() {
         RewindCause::Replacement
-    } else if may_be_standby {
-        RewindCause::FailoverOrRestore
     } else {
         RewindCause::Restore
     };

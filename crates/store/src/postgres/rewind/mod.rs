@@ -2,9 +2,9 @@
 //!
 //! The node locks the database and compares it with its own copy. After a failover, it writes the
 //! lost changes again before it takes the database's configuration, so requests never notice that
-//! they were gone. If it can't tell a failover from a restore, it only writes the revocations. What
-//! it doesn't write, it saves on its disk first. It doesn't take an empty or another database until
-//! a note in that database's log says that somebody has confirmed it.
+//! they were gone. After a restore, it only writes the revocations. What it doesn't write, it saves
+//! on its disk first. It doesn't take an empty or another database until a note in that database's
+//! log says that somebody has confirmed it.
 //!
 //! The database can also lose both the creation and the revocation of a credential. The node then
 //! announces the revocation, so that no node with an older copy, and no comparison with Kong's
@@ -168,8 +168,7 @@ impl PostgresStore {
         let mut lost = found.lost;
         let wanted = match found.cause {
             RewindCause::Failover => lost.clone(),
-            RewindCause::FailoverOrRestore => merge::revocations(&lost),
-            RewindCause::Restore => Vec::new(),
+            RewindCause::Restore => merge::revocations(&lost),
             RewindCause::Replacement => {
                 self.health.refuse_database(state.position);
                 return Err(PostgresError::LostChanges);
