@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use troop_catalog::{Catalog, Row};
+use troop_catalog::{Catalog, Row, grants_access, is_access_control};
 use troop_declarative::diff::Ownership;
 use troop_declarative::import::{must_not_merge_consumers, must_not_take_plugins};
 use troop_node::takeover;
@@ -101,6 +101,8 @@ pub fn run(options: &KongMigration, name: Program) -> CommandResult {
         }
     };
 
+    must_not_undo_revocations(&present, &document.rows, name)?;
+
     let copied = offline::snapshot(Catalog::of(document.rows.clone()), settings.router_flavor);
     changed_defaults::print(&changed_defaults::find(&settings, &copied));
     drop(copied);
@@ -190,7 +192,44 @@ fn present_rows(settings: Settings, name: Program) -> anyhow::Result<Vec<Arc<Row
     stored_rows(&settings, name)
 }
 
-/// Warns about entities that only the store has, such as keys that were revoked in Kong since an
+/// Fails if the store has an earlier copy, and credentials differ since. A credential that only one
+/// side has may be new there or revoked on the other, and nothing tells which.
+fn must_not_undo_revocations(
+    present: &[Arc<Row>],
+    copied: &[Arc<Row>],
+    name: Program,
+) -> anyhow::Result<()> {
+    let store = Catalog::of(present.iter().cloned());
+    let is_stored = |row: &Arc<Row>| store.get(row.schema.name, &row.id).is_some();
+    if !copied.iter().any(is_stored) {
+        return Ok(());
+    }
+
+    let kong = Catalog::of(copied.iter().cloned());
+    let mut differing = BTreeSet::new();
+    for (rows, other_side) in [(present, &kong), (copied, &store)] {
+        let credentials = rows.iter().filter(|row| {
+            let gives_access = grants_access(row.schema) || row.schema.issued;
+            gives_access && row.schema.exported && !is_access_control(row.schema) && !row.expired()
+        });
+        let unmatched = credentials.filter(|row| !other_side.has_same_values(row));
+        differing.extend(unmatched.map(|row| row.schema.name));
+    }
+    if differing.is_empty() {
+        return Ok(());
+    }
+
+    let kinds: Vec<_> = differing.into_iter().collect();
+    let (kinds, command) = (kinds.join(", "), name.command);
+    fail(format!(
+        "nothing was copied: the store has an earlier copy whose credentials differ from Kong's \
+         ({kinds}), so a revoked one could stay valid or come back. Copy into an empty store, or \
+         repeat this command with '-o kong.yml', review '{command} config diff kong.yml', and run \
+         '{command} config sync kong.yml'"
+    ))
+}
+
+/// Warns about entities that only the store has, such as routes that were deleted in Kong since an
 /// earlier migration.
 fn not_in_kong(present: &[Arc<Row>], copied: &[Arc<Row>], name: Program) {
     // in a dry run, the store still has those with the same name and another ID

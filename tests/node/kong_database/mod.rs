@@ -397,11 +397,32 @@ fn a_second_copy_counts_what_kong_has_deleted() {
     let first = kong.copy(&[&address], &[EXPRESSIONS]);
     assert!(first.success, "{first:?}");
     assert!(!first.stderr.contains("keeps them"), "{first:?}");
-    kong.server.query("DELETE FROM keyauth_credentials");
+    kong.server.query("DELETE FROM routes WHERE name = 'regex'");
     for options in [&[&*address, "--dry-run"][..], &[&*address][..]] {
         let again = kong.copy(options, &[EXPRESSIONS]);
-        let warning = "keeps them (keyauth_credentials: ";
+        let warning = "keeps them (routes: 1";
         assert!(again.success && again.stderr.contains(warning), "{again:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_second_copy_is_refused_if_a_credential_may_have_been_revoked_on_either_side() {
+    // A key that only Kong has looks like one that was revoked in Troop.
+    for change in [
+        "DELETE FROM keyauth_credentials",
+        "UPDATE keyauth_credentials SET key = 'rotated' WHERE key = 'permanent'",
+        &add_key("later"),
+    ] {
+        let kong = UsedByKong::create();
+        let address = kong.server.address("kong");
+        let first = kong.copy(&[&address], &[EXPRESSIONS]);
+        assert!(first.success, "{first:?}");
+
+        kong.server.query(change);
+        let again = kong.copy(&[&address], &[EXPRESSIONS]);
+        let is_explained = again.stderr.contains("from Kong's (keyauth_credentials)");
+        assert!(!again.success && is_explained, "{change}: {again:?}");
     }
 }
 
