@@ -57,7 +57,9 @@ fn content(folder: &Folder, file: &str) -> Value {
     for (entity, rows) in document.as_object_mut().expect("an object") {
         for row in rows.as_array_mut().into_iter().flatten() {
             let fields = row.as_object_mut().expect("an object");
-            fields.retain(|name, _| !["created_at", "updated_at", "ttl"].contains(&name.as_str()));
+            fields.retain(|name, _| {
+                !["created_at", "updated_at", "expires_at"].contains(&name.as_str())
+            });
             if entity == "consumer_group_consumers" {
                 fields.remove("id");
             }

@@ -147,7 +147,10 @@ fn write_entity(page: &mut String, entity: &EntitySchema, endpoints: &[&str]) {
         }
     }
     if entity.ttl {
-        facts.push("With `ttl`, it expires after that many seconds.".to_owned());
+        facts.push(
+            "With `ttl`, it expires after that many seconds. A file can have `expires_at` instead."
+                .to_owned(),
+        );
     }
     if !facts.is_empty() {
         write!(page, "\n{}\n", facts.join("\n")).expect("a string");

@@ -60,8 +60,7 @@ fn an_export_contains_the_whole_configuration() {
     for part in [
         "a-service",
         "the-key",
-        // a slow machine takes more than a second
-        "ttl: 35",
+        "expires_at: ",
         "basicauth_credentials:",
         "name: gold",
         "consumer_group_consumers:",

@@ -1,5 +1,6 @@
 //! The node, as endpoints see it.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use troop_authority::{Authority, ChangeOrigin, WriteConcern, validate_limited};
 pub use troop_catalog::Schemas;
 use troop_catalog::history::ChangeHistory;
 use troop_catalog::{Catalog, Change, Row, WriteError};
+use troop_declarative::running_ttls;
 use troop_plugin::{Descriptor, Services};
 use troop_routing::balancer::upstream_health::UpstreamHealth;
 use troop_settings::Settings;
@@ -110,6 +112,8 @@ pub fn configuration(settings: &Settings) -> Value {
 pub struct AdminOptions {
     /// `database = off`: only `/config` and `troop reload` can change the configuration.
     pub dbless: bool,
+    /// Where such a node remembers when its API keys expire. `None` if it has no data directory.
+    pub ttl_file: Option<PathBuf>,
     /// Whether a controller runs, whose entities the Admin API must not change.
     pub respects_owners: bool,
     /// Maximum size of a request body, in bytes (`nginx_admin_client_max_body_size`).
@@ -132,6 +136,7 @@ impl Default for AdminOptions {
     fn default() -> Self {
         Self {
             dbless: false,
+            ttl_file: None,
             respects_owners: false,
             max_body: 10 << 20,
             server_header: true,
@@ -148,6 +153,7 @@ impl AdminOptions {
     pub fn of(settings: &Settings) -> Self {
         Self {
             dbless: settings.database == Database::Off,
+            ttl_file: Some(settings.path(running_ttls::FILE)),
             respects_owners: settings.ingress_controller,
             max_body: match settings.nginx_admin_client_max_body_size.0 {
                 0 => usize::MAX,
@@ -171,7 +177,11 @@ impl AdminContext {
     ) -> Self {
         Self {
             node: self.node.clone(),
-            options: self.options.clone(),
+            // A change that is only tried must not start or end a `ttl`.
+            options: AdminOptions {
+                ttl_file: None,
+                ..self.options.clone()
+            },
             plugins: self.plugins.clone(),
             schemas: self.schemas.clone(),
             services: Arc::clone(&self.services),
@@ -198,12 +208,29 @@ impl AdminContext {
         hash: String,
         origin: ChangeOrigin,
     ) -> Result<(), WriteError> {
-        let change = Change::Replace(rows);
+        let change = self.replacement(rows).await?;
         self.authority
             .decide(change, origin, WriteConcern::default())
             .await?;
         self.configuration_hash.store(Arc::new(hash));
         Ok(())
+    }
+
+    /// The change that puts a document's rows into effect on a node without a database. The `ttl`
+    /// of a key that the node has had before doesn't start again. The caller must hold `loading`.
+    pub async fn replacement(&self, mut rows: Vec<Arc<Row>>) -> Result<Change, WriteError> {
+        let Some(path) = self.options.ttl_file.clone() else {
+            return Ok(Change::Replace(rows));
+        };
+
+        self.validate(move |_, _| {
+            running_ttls::resume(&path, &mut rows).map_err(|error| {
+                tracing::error!(%error, "cannot load the declarative configuration");
+                WriteError::database()
+            })?;
+            Ok(Change::Replace(rows))
+        })
+        .await
     }
 
     /// Validates something on another thread, so that other requests don't wait.

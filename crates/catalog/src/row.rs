@@ -52,6 +52,16 @@ struct RowExtras {
     logged: OnceLock<Box<RawValue>>,
     /// See [`Row::with_generated_secrets`].
     generated_secrets: Vec<String>,
+    declared_expiry: Option<DeclaredExpiry>,
+}
+
+/// How a document says when a row expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeclaredExpiry {
+    /// With `ttl`, here in milliseconds.
+    Ttl(u64),
+    /// With `expires_at`.
+    Time,
 }
 
 impl Row {
@@ -124,8 +134,9 @@ impl Row {
     pub fn with_generated_secrets(mut self, pointers: Vec<String>) -> Self {
         if !pointers.is_empty() {
             self.extras = OnceLock::from(Box::new(RowExtras {
-                logged: OnceLock::new(),
                 generated_secrets: pointers,
+                declared_expiry: self.declared_expiry(),
+                ..RowExtras::default()
             }));
         }
         self
@@ -137,6 +148,26 @@ impl Row {
             Some(extras) => &extras.generated_secrets,
             None => &[],
         }
+    }
+
+    /// Notes how the document that contains the row has given its expiry.
+    pub fn with_declared_expiry(mut self, expiry: DeclaredExpiry) -> Self {
+        let mut extras = self.extras.take().unwrap_or_default();
+        extras.declared_expiry = Some(expiry);
+        self.extras = OnceLock::from(extras);
+        self
+    }
+
+    /// `None` if the row doesn't expire, or isn't from a document.
+    pub fn declared_expiry(&self) -> Option<DeclaredExpiry> {
+        self.extras.get()?.declared_expiry
+    }
+
+    /// A copy of a document's row that expires at another time.
+    pub fn with_expiry(&self, at: u64) -> Self {
+        Self::from_text(self.schema, self.id, self.text().into())
+            .expiring(Some(at))
+            .with_automatic(self.automatic)
     }
 
     /// This row in place of the one that has its ID now. Keeps automatic values, such as

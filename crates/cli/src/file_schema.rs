@@ -106,6 +106,9 @@ fn of_entity(entity: &'static EntitySchema, context: &ValidationContext) -> Valu
     if entity.ttl {
         let ttl = Field::new(FieldKind::Number).doc("Seconds until the entity expires.");
         properties["ttl"] = of_value(&ttl);
+        let time = Field::new(FieldKind::Number)
+            .doc("When the entity expires, as a Unix timestamp in seconds.");
+        properties[troop_declarative::expiry::EXPIRES_AT] = of_value(&time);
     }
     for (child, _) in children(entity) {
         properties[child.name] = list_of(child);

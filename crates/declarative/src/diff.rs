@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use schema::{Field, FieldKind, Object, RecordSchema, ValidationContext, Value, validate};
+use troop_catalog::row::DeclaredExpiry;
 use troop_catalog::{Catalog, Row, is_access_control, row};
 use troop_plugin::entities::ENTITIES;
 
@@ -252,6 +253,11 @@ fn has_other_ttl(before: &Row, after: &Row) -> bool {
     let (Some(end), Some(wanted)) = (before.expires(), after.expires()) else {
         return before.expires() != after.expires();
     };
+    if after.declared_expiry() == Some(DeclaredExpiry::Time) {
+        // The node only reports the remaining seconds, so its time isn't known exactly.
+        return wanted.abs_diff(end) / 1000 > TTL_TOLERANCE;
+    }
+
     let created = before.object().get("created_at").and_then(Value::as_u64);
     let age = created.map_or(0, |created| (row::now() / 1000).saturating_sub(created));
     wanted < end || (wanted - end) / 1000 > age + TTL_TOLERANCE

@@ -179,9 +179,7 @@ impl DumpWriter<'_> {
                 body.remove("tags");
             }
         }
-        if let Some(ttl) = row.input_ttl() {
-            body.insert("ttl".to_owned(), ttl.into());
-        }
+        crate::expiry::write_time(row, &mut body);
         for (child, key) in children(schema) {
             let rows = self.catalog.children(child.name, key, row.id);
             let nested = rows.filter(|nested| {

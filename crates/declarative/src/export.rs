@@ -9,6 +9,7 @@ use troop_catalog::Row;
 use troop_plugin::entities::ENTITIES;
 
 use super::deck::VARIABLE_START;
+use super::expiry;
 
 /// YAML needs `?` before keys that are much longer than this, in bytes.
 const MAX_IMPLICIT_KEY: usize = 1_000;
@@ -16,6 +17,15 @@ const MAX_IMPLICIT_KEY: usize = 1_000;
 /// A document with the rows of all exported entities, parents before children, with foreign keys as
 /// IDs. Passwords are already hashed, so it contains `_transform: false`.
 pub fn export<'a>(rows: impl IntoIterator<Item = &'a Arc<Row>>) -> String {
+    export_with_ttls(rows, |_| false)
+}
+
+/// Like [`export`], for a document that is loaded immediately. The rows that `has_ttl` selects get
+/// their remaining `ttl` instead of `expires_at`, which Kong doesn't know.
+pub fn export_with_ttls<'a>(
+    rows: impl IntoIterator<Item = &'a Arc<Row>>,
+    has_ttl: impl Fn(&Row) -> bool,
+) -> String {
     let mut lists: Vec<(&EntitySchema, Vec<Object>)> = ENTITIES
         .iter()
         .filter(|entity| entity.exported)
@@ -26,7 +36,7 @@ pub fn export<'a>(rows: impl IntoIterator<Item = &'a Arc<Row>>) -> String {
             .iter_mut()
             .find(|(entity, _)| entity.name == row.schema.name)
         {
-            list.push(flat(row));
+            list.push(flat(row, has_ttl(row)));
         }
     }
     let mut out = String::from("_format_version: '3.0'\n_transform: false\n");
@@ -59,8 +69,8 @@ pub fn input(row: &Row) -> Object {
     body
 }
 
-/// A row with foreign keys as IDs, and its remaining time.
-fn flat(row: &Row) -> Object {
+/// A row with foreign keys as IDs, and its expiry.
+fn flat(row: &Row, has_ttl: bool) -> Object {
     let mut body = input(row);
     for (field, _) in row.schema.record.foreign_keys() {
         if let Some(Value::Object(key)) = body.get_mut(field.name) {
@@ -68,7 +78,9 @@ fn flat(row: &Row) -> Object {
             body.insert(field.name.to_owned(), id);
         }
     }
-    if let Some(ttl) = row.input_ttl() {
+    if !has_ttl {
+        expiry::write_time(row, &mut body);
+    } else if let Some(ttl) = row.input_ttl() {
         body.insert("ttl".to_owned(), ttl.into());
     }
     body

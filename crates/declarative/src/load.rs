@@ -7,7 +7,7 @@ use schema::violations::{MUST_BE_NULL, UNKNOWN_FIELD};
 use schema::{EntitySchema, Object, ValidationContext, Value, Violations, rules, validate};
 use serde_json::json;
 use troop_catalog::Row;
-use troop_catalog::row::{automatic_fields, now};
+use troop_catalog::row::automatic_fields;
 use troop_model::{is_plugin_not_enabled, pem};
 use troop_plugin::enterprise::remove_enterprise_fields;
 use troop_plugin::entities::ENTITIES;
@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 use super::Document;
 use super::error::{DeclarativeError, MAX_ERRORS, already_declared};
+use super::expiry::{self, Expiry};
 use super::flatten::{Faulty, sentences};
 use super::generated::derive_options;
 use super::ids::{id_of, id_of_content};
@@ -22,9 +23,6 @@ use super::problem::{DECK_ENTITY_FIELDS, DECK_HINT, DocumentError};
 use super::tree::{DocumentEntity, EntityPosition, Tree, similar_list};
 use crate::match_existing::hashed_secrets;
 use crate::{secrets, service_url, short_booleans};
-
-/// Maximum `ttl`, in seconds.
-const MAX_TTL: f64 = 100_000_000.0;
 
 /// Completes and validates all entities of a document. The resulting rows are also consistent with
 /// each other.
@@ -84,15 +82,17 @@ pub(super) fn load_tree(
     if !twice.is_empty() || unresolved {
         return Err(conflicts(&tree, &names, &checked, twice));
     }
+
+    let mut warnings = ignored(&tree, &checked);
+    warnings.extend(hashes_as_passwords(&tree));
+    warnings.extend(expired_authorities(&tree, context.now));
+    let mut rows = rows(checked);
+    warnings.extend(expiry::remove_expired(&mut rows));
     Ok(Document {
-        warnings: ignored(&tree, &checked)
-            .into_iter()
-            .chain(hashes_as_passwords(&tree))
-            .chain(expired_authorities(&tree, context.now))
-            .collect(),
+        warnings,
         has_stored_values: !tree.transform,
         secrets: HashMap::new(),
-        rows: rows(checked),
+        rows,
     })
 }
 
@@ -281,7 +281,7 @@ impl ValidEntity {
         entity: &'static EntitySchema,
         id: Uuid,
         mut body: Object,
-        end: Option<u64>,
+        end: Option<Expiry>,
         automatic: u32,
         secrets: Vec<String>,
     ) -> Self {
@@ -298,13 +298,15 @@ impl ValidEntity {
             .collect();
         claims.extend(compound(entity, &body));
         body.retain(|name, _| entity.record.get(name).is_none_or(|f| !f.transient));
+
+        let mut row = Row::new(entity, id, &body)
+            .with_automatic(automatic)
+            .with_generated_secrets(secrets);
+        if let Some(Expiry { end, declared }) = end {
+            row = row.expiring(Some(end)).with_declared_expiry(declared);
+        }
         Self {
-            row: Arc::new(
-                Row::new(entity, id, &body)
-                    .expiring(end)
-                    .with_automatic(automatic)
-                    .with_generated_secrets(secrets),
-            ),
+            row: Arc::new(row),
             claims,
         }
     }
@@ -378,22 +380,9 @@ fn check(
     }
     let mut end = None;
     if item.entity.ttl {
-        match input.remove("ttl") {
-            None | Some(Value::Null) => {}
-            Some(Value::Number(ttl))
-                if ttl
-                    .as_f64()
-                    .is_some_and(|ttl| (0.0..=MAX_TTL).contains(&ttl)) =>
-            {
-                end = ttl
-                    .as_f64()
-                    .filter(|ttl| *ttl > 0.0)
-                    .map(|ttl| now() + (ttl * 1000.0) as u64);
-            }
-            Some(Value::Number(_)) => {
-                wrong.set("ttl", "value should be between 0 and 100000000".into())
-            }
-            Some(_) => wrong.set("ttl", "expected a number".into()),
+        match expiry::take(&mut input) {
+            Ok(expiry) => end = expiry,
+            Err(errors) => wrong.merge(errors),
         }
     }
     let automatic = automatic_fields(item.entity, &input);

@@ -561,9 +561,9 @@ fn compared<'a>(
     input: &'a Object,
     parents: &'a Object,
 ) -> impl Iterator<Item = (&'a String, &'a Value)> {
-    let own = input
-        .iter()
-        .filter(move |(name, _)| !parents.contains_key(*name) && *name != "ttl");
+    let own = input.iter().filter(move |(name, _)| {
+        !parents.contains_key(*name) && !matches!(name.as_str(), "ttl" | crate::expiry::EXPIRES_AT)
+    });
     parents.iter().chain(own)
 }
 

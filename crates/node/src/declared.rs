@@ -10,7 +10,7 @@ use troop_admin_core::context::AdminContext;
 use troop_authority::{ChangeOrigin, ChangeSource};
 use troop_base::text_file;
 use troop_catalog::{Catalog, Change, Row, Schemas, WriteError};
-use troop_declarative::{Document, missing_plugins};
+use troop_declarative::{Document, missing_plugins, running_ttls};
 use troop_plugin::entities::{self, ENTITIES};
 use troop_settings::Settings;
 use troop_store::{Store, load};
@@ -166,7 +166,7 @@ pub fn store_declared(
     store: &dyn Store,
 ) -> Result<DeclaredConfig, StartError> {
     if let Some(document) = read(settings, schemas)? {
-        return store_document(document, schemas, store);
+        return store_document(document, settings, schemas, store);
     }
 
     let stored = load(store)?;
@@ -197,14 +197,14 @@ pub fn inherit_declared(
         match read(settings, schemas)? {
             None => hashes.file = None,
             Some(read) if !previous.differs_from_file() => {
-                return store_document(read, schemas, store);
+                return store_document(read, settings, schemas, store);
             }
             Some(read) if hashes.file.as_ref() != Some(&read.hash) => {
                 tracing::warn!(
                     path = read.path,
                     "the declarative configuration has changed, and replaces the last POST /config"
                 );
-                return store_document(read, schemas, store);
+                return store_document(read, settings, schemas, store);
             }
             Some(_) => tracing::info!("keeping the configuration of the last POST /config"),
         }
@@ -231,10 +231,14 @@ fn parse_rows(rows: Vec<RowInEffect>) -> Result<Vec<Arc<Row>>, StartError> {
 }
 
 fn store_document(
-    read: ParsedDocument,
+    mut read: ParsedDocument,
+    settings: &Settings,
     schemas: &Schemas,
     store: &dyn Store,
 ) -> Result<DeclaredConfig, StartError> {
+    let resumed = running_ttls::resume(&settings.path(running_ttls::FILE), &mut read.document.rows);
+    resumed.map_err(|error| StartError::Settings(error.to_string()))?;
+
     Ok(DeclaredConfig {
         catalog: replace_stored(read.document.rows, &read.path, schemas, store)?,
         hashes: DeclaredHashes {

@@ -179,7 +179,8 @@ async fn post(mut call: AdminRequest) -> AdminResult {
     let Ok(_turn) = timeout(QUEUE_TIMEOUT, context.loading.lock()).await else {
         return Err(busy());
     };
-    call.write(Change::Replace(document.rows)).await?;
+    let change = context.replacement(document.rows).await?;
+    call.write(change).await?;
     context.configuration_hash.store(Arc::new(hash));
     Ok(AdminResponse::raw(201, shown))
 }

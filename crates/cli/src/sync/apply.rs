@@ -5,6 +5,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use troop_catalog::Row;
+use troop_catalog::row::DeclaredExpiry;
 use troop_declarative::diff::{Ownership, RowDifference};
 use troop_plugin::entities::ENTITIES;
 use troop_runtime::services::printable::one_line;
@@ -223,7 +225,15 @@ pub fn replace(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<bool>
             None => Arc::clone(row),
         });
     let own: Vec<_> = own.collect();
-    let text = troop_declarative::export(others.chain(&own));
+
+    let with_time: HashSet<_> = file
+        .rows
+        .iter()
+        .filter(|row| row.declared_expiry() == Some(DeclaredExpiry::Time))
+        .map(|row| (row.schema.name, row.id))
+        .collect();
+    let has_ttl = |row: &Row| !with_time.contains(&(row.schema.name, row.id));
+    let text = troop_declarative::export_with_ttls(others.chain(&own), has_ttl);
     let body = json!({"config": text}).to_string();
     let (connection, tag) = (&state.connection, state.tag.as_deref());
     let response = connection.call_if_match("POST", "/config", tag, &body)?;

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use troop_catalog::Row;
 use troop_catalog::expired::has_expiring_keys;
+use troop_catalog::row::DeclaredExpiry;
 use troop_declarative::expired::ExpiredKey;
 
 use super::ConfiguredNode;
@@ -11,7 +12,7 @@ use crate::output::label;
 
 pub fn ignore(file: &mut StateFile, node: &ConfiguredNode) -> anyhow::Result<()> {
     let may_have_expired = |row: &Row| {
-        row.expires().is_some()
+        matches!(row.declared_expiry(), Some(DeclaredExpiry::Ttl(_)))
             && has_expiring_keys(row.schema)
             && node.catalog.get(row.schema.name, &row.id).is_none()
     };
