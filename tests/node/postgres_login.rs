@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use serde_json::json;
-use support::{Folder, Node, PostgresServer, Response, Upstream, wait_for};
+use support::{Folder, Node, PostgresServer, Response, Upstream, troop, wait_for};
 
 /// The password `first` as the server stores it (RFC 5803), with one iteration. With the usual
 /// 4,096, logins of an unoptimized gateway time out on a busy machine instead of being refused.
@@ -68,6 +68,72 @@ fn a_refused_node_reads_its_password_file_again() {
     wait_until_connected(&node, &server);
     assert_eq!(node.metric("kong_datastore_reachable"), 1.0);
     assert!(!node.log().contains("second-secret"));
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn a_node_that_stays_refused_accepts_no_consumers_until_it_has_caught_up() {
+    let (server, folder, upstream) = (database(), Folder::create(), Upstream::start("hello"));
+    let other = server.node(&[]);
+    let admin = &other.admin;
+    admin.add("/services", json!({"name": "s", "url": upstream.url()}));
+    for name in ["open", "closed"] {
+        let route = json!({"name": name, "paths": [format!("/{name}")]});
+        admin.add("/services/s/routes", route);
+    }
+    admin.add("/routes/closed/plugins", json!({"name": "key-auth"}));
+    admin.add("/consumers", json!({"username": "ben"}));
+    for key in ["kept", "revoked"] {
+        admin.add("/consumers/ben/key-auth", json!({ "key": key }));
+    }
+
+    let file = folder.write("password", "first");
+    let login = [("pg_user", "blue"), ("pg_password_file", &*file)];
+    let patient = start(&server, &login);
+    let strict = start(&server, &[&login[..], &[("pg_max_refusal", "1")]].concat());
+    let status = |node: &Node, key: &str| node.proxy.get(&format!("/closed?apikey={key}")).status;
+    assert_eq!(status(&strict, "revoked"), 200);
+
+    server.query(&format!("ALTER ROLE blue PASSWORD '{SECOND}'"));
+    wait_for("both nodes say that they are refused", || {
+        server
+            .query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'blue'");
+        let mut nodes = [&patient, &strict].into_iter();
+        nodes.all(|node| node.status.get("/status").text().contains("refuses"))
+    });
+    admin.delete("/consumers/ben/key-auth/revoked").expect(204);
+    wait_for("the node fails closed", || {
+        status(&strict, "revoked") == 503
+    });
+    assert_eq!(strict.proxy.get("/open").status, 200);
+    assert_eq!(status(&patient, "kept"), 200);
+
+    folder.write("password", "second-secret");
+    wait_for("the node recovers", || status(&strict, "kept") == 200);
+    assert_eq!(status(&strict, "revoked"), 401);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn check_names_a_password_that_a_running_node_cannot_read_again() {
+    let (server, folder) = (database(), Folder::create());
+    let (port, prefix) = (server.port.to_string(), folder.path("prefix"));
+    let file = folder.write("password", "first");
+
+    for (password, is_named) in [
+        (("pg_password", "first"), true),
+        (("pg_password_file", &*file), false),
+    ] {
+        let settings = [
+            ("prefix", &*prefix),
+            ("pg_port", &*port),
+            ("pg_user", "blue"),
+            password,
+        ];
+        let checked = troop(&["check"], &settings);
+        assert!(checked.success, "{checked:?}");
+        assert_eq!(checked.stdout.contains("[refused-nodes]"), is_named);
+    }
 }
 
 #[test]
