@@ -160,12 +160,11 @@ fn only_upstreams_are_verified_with_proxy_ssl_trusted_certificate() {
     ]);
     let url = format!("https://localhost:{}/status", address.port());
 
-    // The last case is the set-up that version 0.3.0 asked for.
     let both = format!("{}, {}", own[0], foreign[0]);
     for (for_upstreams, for_plugins, are_served) in [
         (&own[0], &foreign[0], [true, false]),
         (&foreign[0], &own[0], [false, true]),
-        (&foreign[0], &both, [true, true]),
+        (&foreign[0], &both, [false, true]),
     ] {
         let settings = [
             ("nginx_proxy_proxy_ssl_verify", "on"),

@@ -1,7 +1,5 @@
 //! Commands, queries and confirmations reach the nodes that share a PostgreSQL database.
 
-use std::process::Command;
-
 use nix::sys::signal::Signal;
 use serde_json::json;
 use support::{Node, PostgresServer, Response, free_ports, program, wait_for};
@@ -181,7 +179,7 @@ fn a_node_that_lacks_a_secret_objects_and_the_query_is_deleted() {
 /// With the path of an earlier version's program in `PREVIOUS_TROOP`, the other node has that one.
 #[test]
 #[ignore = "needs postgres"]
-fn a_node_of_the_previous_release_confirms_changes_and_ignores_queries() {
+fn a_node_of_the_previous_release_confirms_changes_and_reads_commands() {
     let server = PostgresServer::start();
     let previous = std::env::var("PREVIOUS_TROOP").unwrap_or_else(|_| program().to_owned());
     let settings = server.settings();
@@ -207,12 +205,4 @@ fn a_node_of_the_previous_release_confirms_changes_and_ignores_queries() {
             .contains("warn")
     });
     assert!(!other.log().contains("cannot read the command"));
-
-    // A feature that came after 0.3.0 has to wait for the last upgrade.
-    one.admin.add("/rbac/roles", json!({"name": "shop"}));
-    let permission = json!({"entity_id": "shop", "entity_type": "team_tag", "actions": "read"});
-    let added = one.admin.post("/rbac/roles/shop/entities", permission);
-    let version = Command::new(&previous).arg("version").output();
-    let is_too_old = version.expect("it runs").stdout.starts_with(b"0.3.");
-    assert_eq!(added.status, if is_too_old { 400 } else { 201 });
 }

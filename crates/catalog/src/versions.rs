@@ -12,49 +12,6 @@ use super::{Catalog, Row};
 /// ignore.
 pub const ADDITIVE: &str = "_additive";
 
-/// A value of a field that earlier versions would misread.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Feature {
-    entity: &'static str,
-    field: &'static str,
-    value: &'static str,
-    /// The major and the minor number of the first version that has it.
-    since: (u32, u32),
-}
-
-/// The features that a node's version decides about. Since 0.4.0, nodes can also be asked about
-/// fields and plugins that they don't know.
-static FEATURES: [Feature; 1] = [Feature {
-    entity: "rbac_role_entities",
-    field: "entity_type",
-    value: "team_tag",
-    since: (0, 4),
-}];
-
-impl Feature {
-    /// The features that a row uses.
-    pub fn used_by(row: &Row) -> impl Iterator<Item = &'static Self> {
-        FEATURES.iter().filter(move |feature| {
-            feature.entity == row.schema.name
-                && (row.object().get(feature.field)).is_some_and(|found| *found == feature.value)
-        })
-    }
-
-    /// Whether this version of Troop has the feature. One that can't be read doesn't.
-    pub fn is_in(&self, version: &str) -> bool {
-        let mut numbers = version
-            .split('.')
-            .map_while(|number| number.parse::<u32>().ok());
-        numbers.next().zip(numbers.next()) >= Some(self.since)
-    }
-}
-
-impl fmt::Display for Feature {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} with {} = {}", self.entity, self.field, self.value)
-    }
-}
-
 /// Describes a row of an entity that this version doesn't have.
 pub fn unknown_entity(entity: &str, id: impl fmt::Display) -> String {
     format!("{entity} {id}: unknown kind of entity")
@@ -109,20 +66,5 @@ impl Catalog {
     pub fn with_unsupported(mut self, what: Option<&str>) -> Self {
         self.unsupported = what.map(Arc::from);
         self
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::FEATURES;
-
-    #[test]
-    fn a_feature_is_in_its_first_version_and_all_later_ones() {
-        for version in ["0.4.0", "0.4.0-rc.1", "0.10.2", "1.0.0"] {
-            assert!(FEATURES[0].is_in(version), "{version}");
-        }
-        for version in ["0.3.0", "0.3.12", "0.2.0", "", "1", "next"] {
-            assert!(!FEATURES[0].is_in(version), "{version}");
-        }
     }
 }

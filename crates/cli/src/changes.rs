@@ -279,12 +279,10 @@ pub fn undo(options: &RevertOptions, name: Program) -> CommandResult {
         ));
     }
 
-    // Nodes of earlier versions don't say who the caller is.
     let mut warnings = Vec::new();
-    let caller = call(&node, "GET", "/changes?size=1")?
-        .get("caller")
-        .cloned();
-    if let Some(caller) = caller.filter(|caller| *caller != last.changes[0]["user"]) {
+    let listed = call(&node, "GET", "/changes?size=1")?;
+    let caller = &listed["caller"];
+    if *caller != last.changes[0]["user"] {
         // Callers without a name can't be told apart, so an earlier change may not be their own.
         let own = match caller.as_str() {
             Some(user) => newest(&node, &format!("&user={}", escape(user)), 1)?.pop(),

@@ -11,8 +11,7 @@ use troop_settings::Settings;
 use super::args::{NodeLocation, StartOptions};
 use super::check::configuration_problems;
 use super::{
-    CommandResult, Program, advice, api, fail, migrations, print_line, process, running_settings,
-    sources,
+    CommandResult, Program, api, fail, migrations, print_line, process, running_settings, sources,
 };
 
 #[derive(Clone, Debug, clap::Args)]
@@ -56,11 +55,6 @@ pub fn run(arguments: &UpgradeArguments, name: Program) -> CommandResult {
             print_line(&format!("{} upgraded to {version}", name.title));
             Ok(ExitCode::SUCCESS)
         }
-        (404, _) => fail(format!(
-            "the running binary can't hand over its connections, which needs 0.3.0 or later; \
-             use {} or your service manager this time",
-            advice::command(name, "restart", settings)
-        )),
         _ => {
             let reason = outcome["message"].as_str().unwrap_or(&response.body);
             fail(format!("{} was not upgraded: {reason}", name.title))

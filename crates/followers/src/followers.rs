@@ -45,8 +45,6 @@ pub struct ConnectedFollower {
     pub is_read_only: bool,
     /// In milliseconds since the Unix epoch.
     pub connected_at: u64,
-    /// See [`REVISION`](crate::greeting::REVISION).
-    pub(crate) revision: u32,
     pub(crate) credential: VerifiedFollower,
     pub(crate) connection: Arc<Connection>,
     pub(crate) transfer: FollowerTransfer,

@@ -31,8 +31,8 @@ impl ProtocolVersions {
     };
 }
 
-/// The revision of the protocol that this version of Troop has. With revision 1, a follower leaves
-/// an outdated member by itself, reads rows that come with a difference, and can send its copy.
+/// The revision within a version of the protocol. A member refuses followers of an earlier one,
+/// which would misread its responses.
 pub const REVISION: u32 = 1;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

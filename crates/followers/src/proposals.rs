@@ -149,11 +149,7 @@ async fn check(
         return Ok(());
     }
 
-    match follower.call(CHECK, call, CHECK_TIMEOUT).await {
-        // A follower of version 0.3.0 can't check anything.
-        Ok(_) | Err(CallError::UnknownTopic) => Ok(()),
-        Err(error) => Err(error),
-    }
+    follower.call(CHECK, call, CHECK_TIMEOUT).await.map(drop)
 }
 
 /// On a follower: responds to proposals with `check`, which fails with the reason why this node

@@ -33,9 +33,6 @@ const LAST_MOVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The maximum number of connections whose credentials aren't known yet.
 const MAX_HANDSHAKES: usize = 256;
-/// A member that may be outdated disconnects the followers that don't leave by themselves, at this
-/// interval. They then try the other members.
-const OUTDATED_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) const MAY_BE_OUTDATED: &str = "the member can't reach its database or a majority of its \
     cluster, so other members are preferred";
 /// How often the member checks its own readiness and the transfers.
@@ -188,7 +185,6 @@ impl ServerState {
         let mut checks = interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut credentials_checked = Instant::now();
-        let mut send_away_at = Instant::now();
 
         loop {
             tokio::select! {
@@ -203,16 +199,6 @@ impl ServerState {
             match self.feed.refresh().await {
                 Ok(_) => _ = self.ready_since.get_or_init(Instant::now),
                 Err(obstacle) => self.disconnect_all(&not_ready(&obstacle)),
-            }
-            if !self.feed.current().1.may_be_outdated {
-                send_away_at = Instant::now();
-            } else if Instant::now() >= send_away_at {
-                send_away_at = Instant::now() + OUTDATED_INTERVAL;
-                for follower in self.followers.connected() {
-                    if follower.revision == 0 {
-                        follower.disconnect(MAY_BE_OUTDATED);
-                    }
-                }
             }
 
             if credentials_checked.elapsed() >= CREDENTIALS_INTERVAL {

@@ -72,7 +72,7 @@ struct NodeModelUsage {
     total: ModelUsageCounts,
     models: Vec<(Option<UsedModel>, ModelUsageCounts)>,
     consumers: Vec<(Option<Uuid>, ModelUsageCounts)>,
-    /// Who has made the calls without a consumer. Version 0.3.0 doesn't send it.
+    /// Who has made the calls without a consumer.
     others: Option<Vec<(CallerIdentity, ModelUsageCounts)>>,
 }
 
@@ -161,10 +161,6 @@ impl UsageSums {
         }
         for (consumer, counts) in node.consumers {
             self.consumers.entry(consumer).or_default().add(&counts);
-            if consumer.is_none() && node.others.is_none() {
-                let unnamed = self.others.entry(CallerIdentity::Others);
-                unnamed.or_default().add(&counts);
-            }
         }
         for (identity, counts) in node.others.into_iter().flatten() {
             self.others.entry(identity).or_default().add(&counts);
@@ -284,21 +280,4 @@ fn caller_entry(
     entry["credential"] = json!(credential);
     entry["address"] = json!(address);
     entry
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn calls_without_a_consumer_on_version_0_3_0_count_as_those_of_others() {
-        let counts = json!({"calls": 2, "estimated_calls": 0, "prompt_tokens": 5,
-            "completion_tokens": 1, "cost": 0.5});
-        let response = json!({"since": 1, "dropped_at": null, "total": counts, "models": [],
-            "consumers": [[null, counts]]});
-
-        let mut sums = UsageSums::default();
-        sums.add(serde_json::from_value(response).expect("a response"));
-        assert_eq!(sums.others[&CallerIdentity::Others], sums.total);
-    }
 }

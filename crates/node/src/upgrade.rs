@@ -58,10 +58,7 @@ enum UpgradeError {
     /// The successor has said why it can't start.
     #[error("{0}")]
     Reported(String),
-    #[error(
-        "the new process has ended ({0}); see the node's log. Versions before 0.3.0 can't take \
-         over a running node"
-    )]
+    #[error("the new process has ended ({0}); see the node's log")]
     Ended(ExitStatus),
     #[error("the new process was not ready within {} seconds; see the node's log", .0.as_secs())]
     TimedOut(Duration),

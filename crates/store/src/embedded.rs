@@ -33,7 +33,6 @@ mod audit;
 mod bulk;
 mod commits;
 mod conflicts;
-mod digest;
 mod encrypt_again;
 mod followed;
 mod format;
@@ -104,9 +103,10 @@ impl EmbeddedStore {
             encryption: Encryption::default(),
             lock: Mutex::new(Some(lock)),
         };
-        // a node must be able to start with a full disk
-        if let Err(error) = store.with(digest::verify) {
-            tracing::warn!(%error, "cannot check whether the history is complete");
+
+        // A node must be able to start with a full disk.
+        if let Err(error) = store.with(format::remove_digest) {
+            tracing::warn!(%error, "cannot remove outdated metadata from the store");
         }
         Ok(store)
     }
@@ -224,7 +224,6 @@ impl EmbeddedStore {
         let write = begin_write(database)?;
         first(&write)?;
         let mut past = Vec::with_capacity(changes.len());
-        let mut changed = 0;
         {
             let mut rows = write.open_table(ROWS)?;
             let mut facts = write.open_table(METADATA)?;
@@ -251,8 +250,6 @@ impl EmbeddedStore {
                             (before, None)
                         }
                     };
-                    changed ^= digest::of(entity, before.as_deref());
-                    changed ^= digest::of(entity, after.as_deref());
                     if saved.is_some() {
                         let row = EncodedChange {
                             entity,
@@ -271,7 +268,6 @@ impl EmbeddedStore {
             }
             facts.insert("rows", count)?;
         }
-        digest::update(&write, changed)?;
         history::save(&write, past, order, &self.history, &self.encryption)?;
         Ok(write.commit()?)
     }
@@ -348,10 +344,8 @@ fn create(path: &Path) -> Result<(), StoreError> {
         let mut facts = write.open_table(METADATA)?;
         facts.insert("format", u64::from(FORMAT))?;
         facts.insert("rows", 0)?;
-        facts.insert(digest::OWN_NEXT, 0)?;
         drop(facts);
         history::restart(&write)?;
-        digest::renew(&write)?;
         Ok(write.commit()?)
     })?;
     drop(database);

@@ -16,7 +16,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use troop_followers::credentials::{FollowerCredential, MemberCredentials};
-use troop_followers::greeting::{self, FollowerGreeting, MemberGreeting, ProtocolVersions};
+use troop_followers::greeting::{
+    self, FollowerGreeting, MemberGreeting, ProtocolVersions, REVISION,
+};
 use troop_followers::wire::{
     FrameKind, MAX_BODY, Message, MessageHead, MessageReader, OutgoingMessage,
 };
@@ -79,6 +81,7 @@ impl Peer {
     pub async fn follower(member: SocketAddr, secret: (&str, &str)) -> Self {
         let own = FollowerGreeting {
             protocol: ProtocolVersions::OWN,
+            revision: REVISION,
             ..FollowerGreeting::default()
         };
         let (peer, response) = Self::greet(member, secret, &own).await;

@@ -2,9 +2,7 @@
 
 use serde_json::json;
 use support::{Folder, Node, Upstream, wait_for};
-use troop_followers::greeting::{FollowerGreeting, ProtocolVersions};
 
-use super::peer::Peer;
 use super::{READ_ONLY, follower, member};
 use crate::{publish, ready, status};
 
@@ -52,33 +50,6 @@ fn a_plugin_is_rejected_unless_only_one_of_several_followers_lacks_it() {
 
     let _also_lacking = follower(&[address], &settings);
     member.admin.post("/plugins", plugin).expect(400);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_feature_is_rejected_while_a_node_of_the_previous_release_is_connected() {
-    let (member, address) = member(&[]);
-    member.admin.add("/rbac/roles", json!({"name": "shop"}));
-    let mut greeting = FollowerGreeting {
-        protocol: ProtocolVersions::OWN,
-        ..FollowerGreeting::default()
-    };
-    (greeting.node.name, greeting.node.version) = ("edge".to_owned(), "0.3.0".to_owned());
-    let (previous, _) = Peer::greet(address, READ_ONLY, &greeting).await;
-    wait_for("the follower is listed", || {
-        status(&member)["followers"]["data"][0]["name"] == "edge"
-    });
-
-    let path = "/rbac/roles/shop/entities";
-    let permission = json!({"entity_id": "shop", "entity_type": "team_tag", "actions": "read"});
-    let rejection = member.admin.post(path, permission.clone()).expect(400);
-    let expected =
-        "edge: version 0.3.0 doesn't have rbac_role_entities with entity_type = team_tag";
-    assert!(rejection.to_string().contains(expected), "{rejection}");
-
-    drop(previous);
-    wait_for("the feature is accepted", || {
-        member.admin.post(path, permission.clone()).status == 201
-    });
 }
 
 #[test]

@@ -27,9 +27,12 @@ fn no_rows() -> Bytes {
 /// Fetches the whole configuration. Returns its position, and its rows as they were sent.
 async fn fetch_all(peer: &mut Peer) -> (u64, String) {
     let compared = peer.call(COMPARE, no_rows()).await.expect("a difference");
-    let (difference, _) = split_head::<Difference>(&compared).expect("a head");
+    let (difference, rows) = split_head::<Difference>(&compared).expect("a head");
+    let mut text = String::from_utf8_lossy(&rows).into_owned();
+    if difference.includes_rows || difference.buckets.is_empty() {
+        return (difference.version.position, text);
+    }
 
-    let mut text = String::new();
     loop {
         let page = peer.call(ROWS, Bytes::new()).await.expect("a page");
         let (PageHead { is_last }, rows) = split_head(&page).expect("a head");
@@ -130,6 +133,7 @@ async fn a_follower_without_a_common_protocol_is_told_what_to_upgrade() {
             oldest: 98,
             newest: 99,
         },
+        revision: REVISION,
         ..FollowerGreeting::default()
     };
     own.node.version = "99.0.0".to_owned();
@@ -141,6 +145,11 @@ async fn a_follower_without_a_common_protocol_is_told_what_to_upgrade() {
 
     own.protocol.oldest = 1;
     assert_eq!(Peer::greet(address, READ_ONLY, &own).await.1.refusal, None);
+
+    own.revision = 0;
+    let (_, response) = Peer::greet(address, READ_ONLY, &own).await;
+    let refusal = response.refusal.expect("a refusal");
+    assert!(refusal.ends_with("upgrade the follower"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -170,12 +179,7 @@ async fn a_difference_that_fits_into_a_page_comes_with_the_comparison() {
     for (size, fits) in [(10, true), (100_000, false)] {
         let (member, address) = member(&[]);
         add_consumers(&member, 2, size);
-        let own = FollowerGreeting {
-            protocol: ProtocolVersions::OWN,
-            revision: REVISION,
-            ..FollowerGreeting::default()
-        };
-        let (mut peer, _) = Peer::greet(address, READ_ONLY, &own).await;
+        let mut peer = Peer::follower(address, READ_ONLY).await;
 
         let compared = peer.call(COMPARE, no_rows()).await.expect("a difference");
         let (difference, rows) = split_head::<Difference>(&compared).expect("a head");

@@ -146,7 +146,7 @@ fn wait_until_members_agree(members: &[Node]) {
 }
 
 #[test]
-fn a_follower_of_an_earlier_version_keeps_its_copy_too() {
+fn a_follower_of_the_previous_release_keeps_its_copy_too() {
     let (previous, upstream) = (previous(), Upstream::start("from upstream"));
     let [address] = free_ports::<1>().map(|address| address.to_string());
     let settings = [("cluster_listen", &*address), WRITABLE];

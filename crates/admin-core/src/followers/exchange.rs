@@ -24,7 +24,7 @@ use troop_followers::endpoints::{
     EndpointChanges, EndpointLog, EndpointPosition, FollowerEndpoints,
 };
 use troop_followers::limits::FollowerLimits;
-use troop_followers::{CallError, ConnectedFollower, Followers, MemberLink};
+use troop_followers::{ConnectedFollower, Followers, MemberLink};
 use troop_plugin::Services;
 use troop_routing::balancer::upstream_health::TargetSelector;
 use troop_runtime::services::counters::Moment;
@@ -68,7 +68,7 @@ struct FollowerReport {
     uses: Vec<LastUse>,
     /// Whether the follower is about to stop on purpose.
     is_stopping: bool,
-    /// Version 0.3.0 doesn't send it.
+    /// The targets that the follower finds unhealthy.
     unhealthy: Option<Vec<TargetSelector>>,
     /// Whether the follower has just got its first configuration, and knows no target's health.
     #[serde(default)]
@@ -84,7 +84,7 @@ struct MemberNews {
     /// The response to [`FollowerReport::needs_health`].
     #[serde(default)]
     unhealthy: Vec<TargetSelector>,
-    /// The cluster's time, in milliseconds since the Unix epoch. Version 0.3.0 doesn't send it.
+    /// The cluster's time, in milliseconds since the Unix epoch.
     time: Option<u64>,
 }
 
@@ -144,8 +144,7 @@ pub(super) async fn send_commands(
     }
 
     let mut responses = followers.call_all(NEWS_TOPIC, &Bytes::new(), limit).await;
-    // A follower of version 0.3.0 can't confirm commands.
-    responses.retain(|(_, response)| !matches!(response, Ok(_) | Err(CallError::UnknownTopic)));
+    responses.retain(|(_, response)| response.is_err());
     responses
         .iter()
         .map(|(follower, _)| follower.node.id)

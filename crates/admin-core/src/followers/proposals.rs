@@ -10,8 +10,7 @@ use schema::{EntityType, Violations};
 use serde::{Deserialize, Serialize};
 use troop_authority::ChangeOrigin;
 use troop_catalog::vault::{Vaults, process_variable};
-use troop_catalog::versions::Feature;
-use troop_catalog::{Catalog, Change, Edit, Plan, Row, Schemas, WriteError, is_access_control};
+use troop_catalog::{Catalog, Change, Edit, Plan, Row, Schemas, WriteError};
 use troop_followers::MemberLink;
 use troop_followers::proposals::{self, CHECK_TIMEOUT, Proposal, Verdicts};
 use troop_model::PluginRow;
@@ -86,7 +85,7 @@ pub async fn check(
         let (change, origin) = (change.clone(), origin.clone());
         context.validate(move |catalog, validation| {
             let plan = origin.permit(catalog, catalog.plan(change, validation)?)?;
-            Ok((proposal(catalog, &plan), new_features(catalog, &plan)))
+            Ok(proposal(catalog, &plan))
         })
     };
     let mut planned = plan().await;
@@ -96,13 +95,10 @@ pub async fn check(
         let _ = join(context.authority.catch_up(), context.peers.catch_up()).await;
         planned = plan().await;
     }
-    let Ok((proposal, features)) = planned else {
+    let Ok(proposal) = planned else {
         return Ok(());
     };
 
-    if !features.is_empty() {
-        judge_by_version(context, &features).await.decide()?;
-    }
     if proposal.has_rows() {
         ask_all(context, &proposal).await?.decide()?;
     }
@@ -159,31 +155,6 @@ pub(super) async fn ask_here(context: &AdminContext, proposal: &Proposal) -> Nod
         members,
         followers: followers.unwrap_or_default(),
     }
-}
-
-/// Compares the version of each connected node with those that have introduced the features.
-async fn judge_by_version(context: &AdminContext, features: &[&Feature]) -> NodeVerdicts {
-    let verdict = |version: &str| match features.iter().find(|it| !it.is_in(version)) {
-        Some(feature) => Err(format!("version {version} doesn't have {feature}")),
-        None => Ok(()),
-    };
-
-    let (mut all, overview) = (NodeVerdicts::default(), context.peers.overview());
-    for member in overview.iter().flat_map(|overview| overview.alive.values()) {
-        all.members.add(&member.name, verdict(&member.version));
-    }
-    if let Some(database) = context.peers.database() {
-        for node in database.peers().connected(CHECK_TIMEOUT).await {
-            all.members.add(node.name(), verdict(node.release()));
-        }
-    }
-    for follower in super::all(context) {
-        if follower.state.is_connected() {
-            all.followers
-                .add(&follower.name, verdict(&follower.version));
-        }
-    }
-    all
 }
 
 /// On a follower: responds to the proposals of its member from now on.
@@ -260,7 +231,7 @@ fn problem(row: &Row, catalog: &Catalog, schemas: &Schemas) -> Option<String> {
 /// Whether the change may write a row that not every node can use, or delete a vault.
 fn may_depend_on_node(change: &Change) -> bool {
     let is_relevant = |entity: &'static schema::EntitySchema| {
-        REFERRING.contains(&entity.name) || entity.name == VAULTS || is_access_control(entity)
+        REFERRING.contains(&entity.name) || entity.name == VAULTS
     };
     match change {
         Change::Create { entity, .. }
@@ -275,19 +246,6 @@ fn may_depend_on_node(change: &Change) -> bool {
         Change::Exact { rows, .. } => rows.iter().any(|row| is_relevant(row.entity)),
         Change::Sweep => false,
     }
-}
-
-/// The features that the change begins to use in a row.
-fn new_features(before: &Catalog, plan: &Plan) -> Vec<&'static Feature> {
-    let mut features = Vec::new();
-    for row in plan.edits.iter().filter_map(written) {
-        let former = before.get(row.schema.name, &row.id);
-        let was_used = |feature: &Feature| {
-            former.is_some_and(|former| Feature::used_by(former).any(|it| it == feature))
-        };
-        features.extend(Feature::used_by(row).filter(|feature| !was_used(feature)));
-    }
-    features
 }
 
 fn proposal(before: &Catalog, plan: &Plan) -> Proposal {

@@ -129,9 +129,8 @@ async fn wait_once(context: &AdminContext, lagging: &[NodeId], end: Instant) -> 
     behind
 }
 
-/// For the followers that were turned away, and those of members that can't be asked, such as those
-/// of version 0.3.0. A follower is current once it is announced with a digest that this
-/// node has had since the call.
+/// For the followers that were turned away, and those of members that can't be asked. A follower is
+/// current once it is announced with a digest that this node has had since the call.
 async fn wait_for_announcements(
     context: &AdminContext,
     mut unconfirmed: BTreeSet<Uuid>,

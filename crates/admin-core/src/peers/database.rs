@@ -107,7 +107,7 @@ impl Peers for DatabasePeers {
 }
 
 /// Asks the other nodes of the database, and returns each with its response if that has arrived in
-/// time. Nodes of version 0.3.0 never respond.
+/// time.
 pub(crate) async fn ask_all(
     table: &Arc<CommandTable>,
     own_id: Uuid,

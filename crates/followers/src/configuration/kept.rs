@@ -67,7 +67,6 @@ pub struct KeptCopy {
     /// The member or database that has made that write.
     pub writer: Uuid,
     digest: u128,
-    can_be_sent: bool,
 }
 
 impl KeptCopy {
@@ -97,7 +96,6 @@ impl KeptCopy {
             latest_write,
             writer,
             digest,
-            can_be_sent: follower.revision >= 1,
         }
     }
 
@@ -153,11 +151,6 @@ pub enum FetchError {
          member that `troop cluster status` lists for such a follower"
     )]
     NoFollower,
-    #[error(
-        "the followers' version of troop can't send a copy; upgrade one of them, or run `troop \
-         config db_export` there and import the file here"
-    )]
-    EarlierVersion,
     #[error("no follower has sent a readable copy; try again")]
     NotReceived,
     #[error("the copy needs a later version of troop: {0}")]
@@ -187,7 +180,7 @@ impl Followers {
         let best = &self.best_copy;
         let guard = best.receiving.try_lock().ok()?;
         let held = best.copy.borrow().as_ref().map(|held| held.kept);
-        if !kept.can_be_sent || held.is_some_and(|held| !kept.is_better_than(&held)) {
+        if held.is_some_and(|held| !kept.is_better_than(&held)) {
             return None;
         }
 
@@ -221,13 +214,9 @@ impl Followers {
         &self,
         is_released: impl Fn(&KeptCopy) -> bool + Copy,
     ) -> Result<Arc<ReceivedCopy>, FetchError> {
-        let mut offers = self.offered_copies(is_released);
+        let offers = self.offered_copies(is_released);
         if offers.is_empty() {
             return Err(FetchError::NoFollower);
-        }
-        offers.retain(|offer| offer.can_be_sent);
-        if offers.is_empty() {
-            return Err(FetchError::EarlierVersion);
         }
 
         let mut copies = self.best_copy.copy.subscribe();

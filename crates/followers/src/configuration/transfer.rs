@@ -140,14 +140,10 @@ impl Transfers {
             return Ok(with_head(&difference, &[]));
         }
 
-        if follower.revision >= 1 {
-            let mut transfer = Transfer::new(self.rows_of(state).await?, &difference, None);
-            let mut page = Vec::new();
-            transfer.write_page(audience, &mut page);
-            if transfer.buckets.is_empty() {
-                difference.includes_rows = true;
-                return Ok(with_head(&difference, &page));
-            }
+        // Neither do those whose difference fits into one page.
+        if let Some(page) = self.single_page(state, &difference, audience).await? {
+            difference.includes_rows = true;
+            return Ok(with_head(&difference, &page));
         }
 
         // The configuration may have changed while the follower was waiting.
@@ -160,6 +156,19 @@ impl Transfers {
         *follower.transfer.transfer.lock() =
             (!difference.buckets.is_empty()).then(|| Transfer::new(rows, &difference, turn));
         Ok(with_head(&difference, &[]))
+    }
+
+    /// The rows of a difference, if they fit into one page.
+    async fn single_page(
+        &self,
+        state: Arc<FeedState>,
+        difference: &Difference,
+        audience: Audience,
+    ) -> Result<Option<Vec<u8>>, String> {
+        let mut transfer = Transfer::new(self.rows_of(state).await?, difference, None);
+        let mut page = Vec::new();
+        transfer.write_page(audience, &mut page);
+        Ok(transfer.buckets.is_empty().then_some(page))
     }
 
     fn difference(

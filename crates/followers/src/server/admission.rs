@@ -26,7 +26,9 @@ use crate::credentials::{FollowerRights, HandshakeError, VerifiedFollower};
 use crate::followers::{
     ConnectedFollower, FOLLOWERS_RETURN_WITHIN, FollowerProgress, FollowerStatus,
 };
-use crate::greeting::{self, FollowerGreeting, MAX_GREETING, MemberGreeting, ProtocolVersions};
+use crate::greeting::{
+    self, FollowerGreeting, MAX_GREETING, MemberGreeting, ProtocolVersions, REVISION,
+};
 use crate::wire::{MAX_BODY, MAX_HEAD, MessageReader};
 
 /// How long a connection has to show its credential and its greeting.
@@ -40,9 +42,6 @@ const MAX_QUEUED: usize = 16 << 20;
 /// How long a follower keeps writes that a majority of the cluster lacks. The node that has them
 /// may only be restarting. After that, getting later changes matters more.
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(30);
-/// A member that may be outdated is better than none. A follower of revision 0 can't say that it
-/// has tried the others, so that is assumed after this time.
-const OUTDATED_SEARCH: Duration = Duration::from_secs(1);
 const RETURN_CHECKS: Duration = Duration::from_millis(50);
 
 /// Why a follower must not follow this member, at least for now.
@@ -225,11 +224,7 @@ impl ServerState {
             }
         }
 
-        let needs_current = match follower.revision {
-            0 => Duration::from_millis(follower.waiting_for) < OUTDATED_SEARCH,
-            _ => follower.needs_current,
-        };
-        if needs_current && self.feed.current().1.may_be_outdated {
+        if follower.needs_current && self.feed.current().1.may_be_outdated {
             return Err(Refusal::MayBeOutdated);
         }
 
@@ -245,7 +240,7 @@ impl ServerState {
 
     fn check_compatible(&self, follower: &FollowerGreeting) -> Result<(), Refusal> {
         let (own, its) = (ProtocolVersions::OWN, follower.protocol);
-        let is_older = its.newest < own.oldest;
+        let is_older = its.newest < own.oldest || follower.revision < REVISION;
         if is_older || its.oldest > own.newest {
             return Err(Refusal::Protocol {
                 follower: follower.node.version.clone(),
@@ -329,7 +324,6 @@ impl ServerState {
             address,
             is_read_only: credential.rights == FollowerRights::ReadOnly,
             connected_at: now(),
-            revision: greeting.revision,
             credential,
             connection: Connection::new(SendLimits {
                 max_body: MAX_BODY,

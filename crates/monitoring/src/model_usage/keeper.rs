@@ -111,7 +111,7 @@ pub async fn hand_over(context: &AdminContext) {
     }
 
     // Counts can't be offered again if their recipient doesn't respond, as it may have taken them.
-    // An empty offer first shows who responds, which older versions never do.
+    // An empty offer first shows who responds.
     let empty = &ModelUsageOffer {
         counts: SavedModelUsage::empty(),
     };

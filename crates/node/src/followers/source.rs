@@ -112,7 +112,7 @@ impl MemberSource {
             }
             position.into_iter().collect()
         } else {
-            // Followers of 0.3.0 have no other place for the origin.
+            // The origin counts as a writer, so that a copy says where it is from.
             let origin = (self.origins.current()?, 0);
             let commit = self.store.upgrade()?.last_commit();
             std::iter::once(origin).chain(commit).collect()

@@ -134,40 +134,6 @@ pub struct LimitCounts {
     /// The requests in progress under `concurrency-limiting`, where their number has changed.
     #[serde(default)]
     pub active: Vec<ActiveRequests>,
-    /// The counts of `GET /model-usage`. Version 0.3.0 doesn't send them.
+    /// The counts of `GET /model-usage`.
     pub model_usage: Option<SavedModelUsage>,
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::from_str;
-
-    use super::*;
-
-    /// Never edit these texts: running nodes send them to all later versions.
-    #[test]
-    fn the_messages_of_version_0_3_0_can_be_read() {
-        let offer = r#"{"is_check": false, "prefix": "/data", "cluster_port": 8005,
-            "settings": {"file": null, "overrides": {}, "reloaded": {}, "fixed": null},
-            "of_settings": [{"address": "[::]:80", "udp": false, "reuseport": true,
-            "ipv6only": true, "sockets": 2}], "of_entities": [], "counter_seed": 7}"#;
-        let offer: UpgradeOffer = from_str(offer).expect("an offer");
-        assert_eq!(offer.of_settings[0].listen().address.port(), 80);
-
-        let released = r#"{"is_draining": true, "unusable_plugins": [], "counts":
-            {"local": [[340282366920938463463374607431768211455, [2, 3]]], "saved": []}}"#;
-        let released: DataReleased = from_str(released).expect("a message");
-        assert_eq!(released.counts.local, [(u128::MAX, (2, 3))]);
-        assert!(released.declared.is_none());
-
-        let counts = r#"{"local": [], "saved": [], "active": [
-            [{"namespace": "n", "subject": {"Address": "192.0.2.1"}}, 2],
-            [{"namespace": "n", "subject": {"Entity": "00000000-0000-0000-0000-000000000001"}}, 0]
-            ]}"#;
-        let counts: LimitCounts = from_str(counts).expect("counts");
-        assert_eq!((counts.active[0].1, counts.active[1].1), (2, 0));
-
-        assert!(from_str::<SuccessorReply>(r#"{"Done": {"version": "0.3.0"}}"#).is_ok());
-        assert!(from_str::<SuccessorReply>(r#"{"Failed": {"reason": "no"}}"#).is_ok());
-    }
 }

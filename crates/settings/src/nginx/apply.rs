@@ -66,7 +66,7 @@ impl Settings {
             }
             return;
         }
-        if has_effect(self, setting, directive) {
+        if effects::has_value(self, setting, directive) {
             return;
         }
 
@@ -191,18 +191,7 @@ pub fn is_in_effect(settings: &Settings, directive: &Directive, block: NginxBloc
     let present = &settings.nginx_proxy_add_header.added;
     let setting = effects::replacing_setting(&directive.name, block);
     headers::is_applied(directive, block, present)
-        || setting.is_some_and(|setting| has_effect(settings, setting, directive))
-}
-
-/// Whether the settings already do what a directive asks of this setting.
-fn has_effect(settings: &Settings, setting: &Setting, directive: &Directive) -> bool {
-    // Version 0.3.0 asked operators to list the upstreams' CAs among the general ones. Their
-    // upstreams may rely on the other CAs of that list, so it stays in effect.
-    let mut general = settings.lua_ssl_trusted_certificate.iter();
-    let is_listed = setting.name == "upstream_ca_cert"
-        && general.any(|entry| entry.as_str() == directive.argument(0));
-
-    is_listed || effects::has_value(settings, setting, directive)
+        || setting.is_some_and(|setting| effects::has_value(settings, setting, directive))
 }
 
 /// Which directives of the proxy have no effect in nginx, because an inner block has its own.

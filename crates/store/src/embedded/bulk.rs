@@ -6,19 +6,17 @@ use redb::{CursorError, Key, Table};
 
 use super::DatabaseFailure;
 
-/// Inserts entries, and calls `replaced` with each key that had a value, and with that value.
+/// Inserts entries, or replaces their values.
 ///
 /// Entries that end up next to each other are written as whole pages. So this is fastest if they
 /// are sorted by key, but the result is the same in any order.
 pub(super) fn insert_all<'k, K: Key + 'static>(
     table: &mut Table<'_, K, &'static [u8]>,
     entries: impl Iterator<Item = (K::SelfType<'k>, Vec<u8>)>,
-    mut replaced: impl FnMut(&K::SelfType<'k>, &[u8]),
 ) -> Result<(), DatabaseFailure> {
     let mut entries = entries.peekable();
     while let Some((first, value)) = entries.next() {
-        if let Some(former) = table.insert(&first, value.as_slice())? {
-            replaced(&first, former.value());
+        if table.insert(&first, value.as_slice())?.is_some() {
             continue;
         }
         if entries.peek().is_none() {
@@ -68,15 +66,8 @@ mod tests {
             let value = |nth: usize| format!("entry {nth} of batch {batch}").into_bytes();
             let entries = keys.into_iter().enumerate();
             let entries: Vec<_> = entries.map(|(nth, key)| (key, value(nth))).collect();
-            let mut formers = Vec::new();
-            for (key, value) in entries.clone() {
-                formers.extend(expected.insert(key, value).map(|former| (key, former)));
-            }
-
-            let mut replaced = Vec::new();
-            let note = |key: &u64, former: &[u8]| replaced.push((*key, former.to_vec()));
-            assert!(insert_all(&mut table, entries.into_iter(), note).is_ok());
-            assert_eq!(replaced, formers);
+            expected.extend(entries.clone());
+            insert_all(&mut table, entries.into_iter()).expect("inserted entries");
         }
 
         let mut saved = BTreeMap::new();

@@ -8,7 +8,7 @@ use super::conflicts::{self, CONFLICTS};
 use super::history::{CHANGED_ROWS, DecodedChange};
 use super::lost_rows::LOST_ROWS;
 use super::records::{self, PREVIOUS_RECORDS, RECORDS};
-use super::{DatabaseFailure, EmbeddedStore, ROWS, begin_write, checked, digest, encode, guarded};
+use super::{DatabaseFailure, EmbeddedStore, ROWS, begin_write, checked, encode, guarded};
 use crate::{Encryption, StoreError};
 
 /// Maximum number of values per commit.
@@ -35,7 +35,6 @@ impl EmbeddedStore {
             numbered(conflicts::NAME, *number, bytes, keys)
         })?;
         if renewed > 0 {
-            self.write(digest::verify)?;
             self.compact()?;
         }
         Ok(renewed)
@@ -63,7 +62,6 @@ impl EmbeddedStore {
         for part in outdated.chunks(PART) {
             self.write(|database| {
                 let write = begin_write(database)?;
-                digest::suspend(&write)?;
                 {
                     let mut saved = write.open_table(table)?;
                     for key in part {

@@ -2,17 +2,20 @@
 
 use std::path::Path;
 
-use redb::{MultimapTableHandle, ReadableDatabase, ReadableTable, TableHandle};
+use redb::{Database, MultimapTableHandle, ReadableDatabase, ReadableTable, TableHandle};
 use troop_catalog::versions::ADDITIVE;
 
 use super::{
-    DatabaseFailure, METADATA, ROWS, audit, conflicts, guarded, history, position, records, usage,
-    windows,
+    DatabaseFailure, METADATA, ROWS, audit, begin_write, conflicts, guarded, history, position,
+    records, usage, windows,
 };
 use crate::StoreError;
 
 /// The version of the encoding of all tables.
 pub const FORMAT: u32 = 1;
+
+/// Metadata: a checksum of all rows, which only versions up to 0.4.0 keep up to date.
+const DIGEST: &str = "digest";
 
 pub(super) fn check_format(
     database: &impl ReadableDatabase,
@@ -34,6 +37,19 @@ pub(super) fn check_format(
             reason: "it has no format version".to_owned(),
         }),
     }
+}
+
+/// Removes [`DIGEST`]. After a rollback, an outdated one would make the node conclude that its
+/// history lacks changes. A missing one is simply computed again.
+pub(super) fn remove_digest(database: &Database) -> Result<(), DatabaseFailure> {
+    let metadata = database.begin_read()?.open_table(METADATA)?;
+    if metadata.get(DIGEST)?.is_none() {
+        return Ok(());
+    }
+
+    let write = begin_write(database)?;
+    write.open_table(METADATA)?.remove(DIGEST)?;
+    Ok(write.commit()?)
 }
 
 fn check_tables(database: &impl ReadableDatabase) -> Result<(), DatabaseFailure> {
@@ -73,4 +89,30 @@ fn is_known(table: &str) -> bool {
         windows::WINDOWS.name(),
     ]
     .contains(&table)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::EmbeddedStore;
+
+    #[test]
+    fn a_rollback_finds_no_outdated_digest() {
+        let prefix = tempfile::tempdir().expect("a folder");
+        let store = EmbeddedStore::open(prefix.path()).expect("a store");
+        let written = store.with(|database| {
+            let write = begin_write(database)?;
+            write.open_table(METADATA)?.insert(DIGEST, 7)?;
+            Ok(write.commit()?)
+        });
+        written.expect("a commit");
+        drop(store);
+
+        let store = EmbeddedStore::open(prefix.path()).expect("a store");
+        let has_digest = store.with(|database| {
+            let metadata = database.begin_read()?.open_table(METADATA)?;
+            Ok(metadata.get(DIGEST)?.is_some())
+        });
+        assert!(!has_digest.expect("readable metadata"));
+    }
 }

@@ -15,7 +15,6 @@ use troop_plugin::entities;
 use uuid::Uuid;
 
 use super::bulk::insert_all;
-use super::digest::OWN_NEXT;
 use super::position::SharedHistory;
 use super::{DatabaseFailure, METADATA, wrap};
 use crate::{Encryption, HistoryLimits};
@@ -457,7 +456,7 @@ impl<'t> HistoryTables<'t> {
             sizes.push(bytes.len() as u64 + ROW_OVERHEAD);
             ((number, nth), bytes)
         });
-        insert_all(&mut self.rows, entries, |_, _| {})?;
+        insert_all(&mut self.rows, entries)?;
         for (row, size) in change.rows.iter().zip(sizes) {
             self.count_row(at, row, size, &mut header)?;
         }
@@ -625,12 +624,7 @@ impl<'t> HistoryTables<'t> {
 
     fn close(mut self) -> Result<(), DatabaseFailure> {
         self.update_index()?;
-        for (name, number) in [
-            (SINCE, self.since),
-            (NEXT, self.next),
-            (OWN_NEXT, self.next),
-            (BYTES, self.bytes),
-        ] {
+        for (name, number) in [(SINCE, self.since), (NEXT, self.next), (BYTES, self.bytes)] {
             self.facts.insert(name, number)?;
         }
         Ok(())

@@ -8,8 +8,7 @@ use uuid::Uuid;
 
 use super::lost_rows::LOST_ROWS;
 use super::{
-    DatabaseFailure, EmbeddedStore, METADATA, ROWS, begin_write, digest, history, journal,
-    revocations,
+    DatabaseFailure, EmbeddedStore, METADATA, ROWS, begin_write, history, journal, revocations,
 };
 use crate::StoreError;
 
@@ -92,7 +91,6 @@ impl EmbeddedStore {
 fn clear(write: &WriteTransaction) -> Result<(), DatabaseFailure> {
     write.open_table(ROWS)?.retain(|_, _| false)?;
     write.open_table(METADATA)?.insert("rows", 0)?;
-    digest::renew(write)?;
     Ok(())
 }
 

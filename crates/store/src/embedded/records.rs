@@ -9,7 +9,7 @@ use troop_catalog::history::AppliedChange;
 
 use super::bulk::insert_all;
 use super::history::{HistoryOrder, restart, save_applied};
-use super::{DatabaseFailure, EmbeddedStore, METADATA, ROWS, begin_write, checksum, digest};
+use super::{DatabaseFailure, EmbeddedStore, METADATA, ROWS, begin_write, checksum};
 use crate::{Encryption, StoreError};
 
 /// (kind, ID) to checksum and record.
@@ -71,7 +71,6 @@ impl EmbeddedStore {
                 facts.insert("rows", 0)?;
                 write.open_table(ROWS)?.retain(|_, _| false)?;
             }
-            digest::renew(&write)?;
             // the cluster's history says nothing about the rows that the node had before
             restart(&write)?;
             Ok(write.commit()?)
@@ -98,26 +97,18 @@ impl EmbeddedStore {
             let write = begin_write(database)?;
             {
                 let mut records = write.open_table(RECORDS)?;
-                let mut changed = 0;
                 let mut put = Vec::from_iter(put);
                 // so that a page is complete before it leaves the cache
                 put.sort_by(|a, b| a.name().cmp(&b.name()));
-                let mut added = 0;
-                let entries = put.into_iter().map(|record| {
-                    let (name, bytes) = (record.name(), wrap(record, &self.encryption));
-                    added ^= digest::of(name.0, Some(&bytes));
-                    (name, bytes)
-                });
-                insert_all(&mut records, entries, |name, former| {
-                    changed ^= digest::of(name.0, Some(former));
-                })?;
-                changed ^= added;
+                let entries = put
+                    .into_iter()
+                    .map(|record| (record.name(), wrap(record, &self.encryption)));
+                insert_all(&mut records, entries)?;
 
                 for name in removed {
-                    let former = records.remove(name)?;
-                    changed ^= digest::of(name.0, former.as_ref().map(|former| former.value()));
+                    records.remove(name)?;
                 }
-                digest::update(&write, changed)?;
+
                 let mut kept = write.open_table(PREVIOUS_RECORDS)?;
                 for (name, before) in before {
                     match before {

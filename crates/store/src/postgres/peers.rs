@@ -51,7 +51,7 @@ struct VersionNotice {
     version: i64,
     /// Asks the others for their versions.
     is_first: bool,
-    /// Troop's version. Up to 0.3.0, nodes don't send it.
+    /// Troop's version, which nodes of the previous release check before some changes.
     release: Option<String>,
     /// The node's ID and name, once it responds to queries.
     label: Option<(Uuid, String)>,
@@ -76,11 +76,6 @@ impl PeerNode {
     pub fn name(&self) -> &str {
         let label = self.notice.label.as_ref();
         label.map_or("a node with the same database", |(_, name)| name)
-    }
-
-    /// The latest version of Troop that the node can have.
-    pub fn release(&self) -> &str {
-        self.notice.release.as_deref().unwrap_or("0.3.0")
     }
 
     /// The process that responds to queries, if the node does that.

@@ -12,7 +12,6 @@ use crate::alerts::alert::Alert;
 use crate::alerts::rules;
 use crate::alerts::state::AlertRound;
 
-/// Nodes of version 0.2.0 and earlier decline this query.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ControllerQuery;
 

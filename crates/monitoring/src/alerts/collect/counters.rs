@@ -6,7 +6,6 @@ use troop_admin_core::context::AdminContext;
 use troop_catalog::row;
 use troop_runtime::services::counters::Moment;
 
-/// Nodes of version 0.2.0 and earlier decline this query.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct CounterOverflowQuery;
 

@@ -11,7 +11,6 @@ use uuid::Uuid;
 /// For how long a service is reported after its last rejected request.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
 
-/// Nodes of earlier versions decline this query.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct OverloadQuery;
 

@@ -11,8 +11,7 @@ pub fn alerts(nodes: &[(NodeLabel, ControllerFailures)], round: &AlertRound) -> 
     let alerts = nodes.iter().filter_map(|(node, failures)| {
         let (first, _) = failures.causes.first_key_value()?;
 
-        // Earlier versions can't read a list with an unknown rule, so this is an alert of `store`
-        // with an ID of its own.
+        // The alert needs an ID of its own, as the node may be unable to store changes too.
         let controller = AlertEntity {
             id: format!("{}:ingress-controller", node.id),
             ..AlertEntity::node(node)

@@ -24,8 +24,7 @@ pub fn alerts(nodes: &[(NodeLabel, CounterOverflows)], round: &AlertRound) -> Ve
 }
 
 fn alert(node: &NodeLabel, policy: &str, round: &AlertRound) -> Alert {
-    // Earlier versions can't read a list with an unknown rule, so this is an alert of `store`. It
-    // needs an ID of its own, as the node may be unable to store changes at the same time.
+    // The alert needs an ID of its own, as the node may be unable to store changes too.
     let table = AlertEntity {
         id: format!("{}:{policy}-counters", node.id),
         ..AlertEntity::node(node)

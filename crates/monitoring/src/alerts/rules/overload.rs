@@ -33,7 +33,6 @@ pub fn alerts(nodes: &[(NodeLabel, Vec<ServiceOverload>)], round: &AlertRound) -
 }
 
 fn alert(service: Uuid, shortage: Shortage<'_>, round: &AlertRound) -> Option<Alert> {
-    // Earlier versions can't read a list with an unknown rule, so this is an alert of `rejections`.
     let row = round.catalog.get("services", &service)?;
     let mut alert = round.open(AlertRule::Rejections, AlertEntity::of(row));
     alert.severity = AlertSeverity::Failing;

@@ -492,7 +492,7 @@ fn statuses(counts: &TrafficCounts) -> Vec<u16> {
     let all = FAILURES.into_iter().zip(counts.failures);
     let common = all.filter(|(_, count)| *count >= counts.failed.div_ceil(50).max(1));
     let (statuses, sizes): (Vec<u16>, Vec<u64>) = common.unzip();
-    // older nodes round the counts of statuses by up to 6%
+
     let known = sizes.into_iter().fold(0, u64::saturating_add);
     match known >= counts.failed - counts.failed / 10 {
         true => statuses,
