@@ -10,7 +10,7 @@ use std::time::Duration;
 use actix::{Actor, AsyncContext, Context, Handler};
 use actix_rt::ArbiterHandle;
 use tokio::sync::oneshot;
-use troop_runtime::services::accounts::ServiceUsage;
+use troop_runtime::services::accounts::{ServiceAccounts, ServiceUsage};
 use troop_runtime::services::upstream_limits::UpstreamLimits;
 use troop_runtime::services::upstream_limits::concurrency::{
     ConcurrencyCount, ConcurrencyKey, ConcurrencySlot, RequestQueued, SlotFreed,
@@ -26,6 +26,7 @@ const WINDOW: usize = 10;
 
 pub struct UpstreamLimitsActor {
     limits: Arc<UpstreamLimits>,
+    accounts: Arc<ServiceAccounts>,
     queues: HashMap<ConcurrencyKey, RequestQueue>,
     /// The key is the account's address, which isn't reused while there is a weak reference to it.
     windows: HashMap<usize, RetryWindow>,
@@ -82,9 +83,14 @@ impl RetryWindow {
 }
 
 impl UpstreamLimitsActor {
-    pub fn start(limits: Arc<UpstreamLimits>, arbiter: &ArbiterHandle) -> Supervised<Self> {
+    pub fn start(
+        limits: Arc<UpstreamLimits>,
+        accounts: Arc<ServiceAccounts>,
+        arbiter: &ArbiterHandle,
+    ) -> Supervised<Self> {
         supervise("upstream limits", arbiter, MAILBOX, move || Self {
             limits: Arc::clone(&limits),
+            accounts: Arc::clone(&accounts),
             queues: HashMap::new(),
             windows: HashMap::new(),
         })
@@ -125,7 +131,7 @@ impl Actor for UpstreamLimitsActor {
         limits.budget_used.connect(ctx.address().recipient());
 
         // After a panic, budgets still have their counts, but no windows.
-        for account in ServiceUsage::all() {
+        for account in self.accounts.all() {
             if account.retries.totals().requests > 0 {
                 self.watch(&account);
             }
@@ -178,7 +184,7 @@ mod tests {
 
     #[test]
     fn requests_and_retries_leave_the_window_of_a_budget() {
-        let account = ServiceUsage::of(Uuid::from_u128(1));
+        let account = Arc::<ServiceAccounts>::default().of(Uuid::from_u128(1));
         let budget = RetryBudget {
             percentage: 20,
             minimum: 3,

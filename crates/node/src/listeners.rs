@@ -108,7 +108,6 @@ pub fn proxy_tls(
     });
 
     let verifier = certificates::proxy_client_verifier(settings)?;
-    troop_plugin::variables::set_handshakes_verify(verifier.is_some());
     let listener = |http2| {
         let listener = TlsListener::new(options::tls(settings), Arc::clone(&certificates), http2)?;
         match &verifier {

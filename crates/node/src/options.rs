@@ -118,6 +118,7 @@ pub fn engine(settings: &Settings, services: &Services) -> Result<ProxyOptions, 
                 &[],
             )
             .with_label_values(&[] as &[&str]),
+        accounts: Arc::clone(&services.accounts),
         recent_requests: Arc::clone(&services.recent_requests),
         usage: Arc::clone(&services.usage),
         traffic: Arc::clone(&services.traffic),

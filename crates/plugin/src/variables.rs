@@ -4,7 +4,6 @@ use std::fmt::Display;
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
@@ -27,14 +26,6 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 static HOSTNAME: LazyLock<String> = LazyLock::new(troop_runtime::services::hostname);
-
-/// Whether the proxy's handshakes fail for all client certificates that aren't valid.
-static HANDSHAKES_VERIFY: AtomicBool = AtomicBool::new(false);
-
-/// Says whether the certificates of all clients are verified before any plugin sees them.
-pub fn set_handshakes_verify(verifies: bool) {
-    HANDSHAKES_VERIFY.store(verifies, Ordering::Relaxed);
-}
 
 /// What variables get their values from.
 #[derive(Clone, Copy)]
@@ -296,14 +287,11 @@ pub fn decode_user_and_password(text: &str) -> Option<(String, String)> {
 
 fn client_verification(source: &VariableSource<'_>, out: &mut Vec<u8>) -> Option<()> {
     let tls = source.x.client.tls.as_ref()?;
-
-    // The listeners of streams don't verify certificates.
-    let is_http = source.x.client.scheme == "https";
     let result = match source.x.authenticated.certificate {
         _ if tls.client_chain.is_empty() => "NONE",
         Some(true) => "SUCCESS",
         Some(false) => "FAILED:rejected",
-        None if is_http && HANDSHAKES_VERIFY.load(Ordering::Relaxed) => "SUCCESS",
+        None if tls.is_chain_verified => "SUCCESS",
         None => "FAILED:not verified",
     };
     text(out, result)

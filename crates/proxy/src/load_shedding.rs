@@ -177,13 +177,16 @@ impl ServiceQueues {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use futures_util::FutureExt;
+    use troop_runtime::services::accounts::ServiceAccounts;
 
     use super::*;
 
     #[test]
     fn only_a_service_that_is_known_to_be_fast_gives_way_early() {
-        let usage = ServiceUsage::of(Uuid::from_u128(1));
+        let usage = Arc::<ServiceAccounts>::default().of(Uuid::from_u128(1));
         assert_eq!(expected_silence(&usage), MAX_SILENCE);
 
         usage.count_response();
@@ -202,7 +205,7 @@ mod tests {
     #[actix_rt::test]
     async fn a_queue_is_bounded_and_keeps_its_order() {
         let queues = ServiceQueues::new(Resource::ClientConnections);
-        let usage = ServiceUsage::of(Uuid::max());
+        let usage = Arc::<ServiceAccounts>::default().of(Uuid::max());
         let next_ticket = Cell::new(None);
         let take_ticket = || {
             let ticket: usize = next_ticket.get()?;

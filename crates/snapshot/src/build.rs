@@ -396,6 +396,7 @@ impl SnapshotBuilder {
             let destination = self.destinations.of(&service.host);
             let entry = ServiceEntry::new(
                 service,
+                self.plugin_services.accounts.of(id),
                 destination,
                 catalog,
                 certificates,

@@ -100,6 +100,7 @@ impl Keyed<uuid::Uuid> for ServiceEntry {
 impl ServiceEntry {
     pub fn new(
         service: Arc<Service>,
+        account: Arc<ServiceUsage>,
         destination: Destination,
         catalog: &Catalog,
         certificates: &Certificates,
@@ -133,7 +134,7 @@ impl ServiceEntry {
             host_header: host_with_port(&service.host, service.port, &service.protocol).into(),
             tls,
             is_closed: tag_mistakes::is_service_closed(&service, catalog),
-            account: ServiceUsage::of(service.id),
+            account,
             service,
         }
     }

@@ -38,7 +38,8 @@ async fn start() -> (
     ConcurrencySlot,
 ) {
     let limits = Arc::<UpstreamLimits>::default();
-    let actor = UpstreamLimitsActor::start(Arc::clone(&limits), &Arbiter::current());
+    let actor =
+        UpstreamLimitsActor::start(Arc::clone(&limits), Arc::default(), &Arbiter::current());
     caught_up(&actor).await;
     let slot = limits.enter(key("a"), POLICY).await.expect("a slot");
     (limits, actor, slot)

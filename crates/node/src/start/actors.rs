@@ -114,7 +114,8 @@ impl Actors {
         handover.register(Cache::of(&services));
         let _ = CircuitBreakers::start(Arc::clone(&services.circuits), &arbiter);
         let _ = CacheActor::start(Cache::of(&services), &arbiter);
-        let _ = UpstreamLimitsActor::start(UpstreamLimits::of(&services), &arbiter);
+        let accounts = Arc::clone(&services.accounts);
+        let _ = UpstreamLimitsActor::start(UpstreamLimits::of(&services), accounts, &arbiter);
         troop_runtime::metrics::accounts::register(&services);
         troop_proxy::http2::set_memory_limit(settings.http2_buffer_memory.0);
         services.encoder.start(&services.tasks);

@@ -216,6 +216,8 @@ pub struct ClientTls {
     pub sni: Option<String>,
     /// The client's certificate chain, in DER format.
     pub client_chain: Vec<Vec<u8>>,
+    /// Whether the handshake would have failed for an invalid chain (`proxy_verify_client`).
+    pub is_chain_verified: bool,
 }
 
 /// The authenticated client.

@@ -12,7 +12,9 @@ use std::time::Instant;
 use ahash::AHashMap;
 use troop_http::Version;
 use troop_plugin::{Exchange, Reply};
-use troop_runtime::services::accounts::{ClientCharge, RequestCharge, Resource, ServiceUsage};
+use troop_runtime::services::accounts::{
+    ClientCharge, RequestCharge, Resource, ServiceAccounts, ServiceUsage,
+};
 use troop_runtime::services::call_scope::{CallPermit, NoConnection, PendingPermit};
 use troop_snapshot::RouteEntry;
 use uuid::Uuid;
@@ -48,11 +50,11 @@ struct Charges {
     connection: Option<Rc<ClientCharge>>,
 }
 
-impl Default for Admission {
-    fn default() -> Self {
+impl Admission {
+    pub fn new(accounts: &Arc<ServiceAccounts>) -> Self {
         Self {
             connections: OnceCell::new(),
-            without_service: ServiceUsage::of(Uuid::nil()),
+            without_service: accounts.of(Uuid::nil()),
             multiplexed: RefCell::default(),
             queues: ServiceQueues::new(Resource::ClientConnections),
             queued: RefCell::default(),

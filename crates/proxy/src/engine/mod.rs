@@ -151,6 +151,7 @@ impl ProxyEngine {
         );
         let usage = UsageRecorder::new(Arc::clone(&options.usage));
         let traffic = TrafficRecorder::new(Arc::clone(&options.traffic));
+        let admission = admission::Admission::new(&options.accounts);
         Self {
             is_stopping: watch::Sender::new(false),
             may_serve: Cell::new((true, None)),
@@ -172,7 +173,7 @@ impl ProxyEngine {
             usage,
             traffic,
             sampler: PluginSampler::default(),
-            admission: admission::Admission::default(),
+            admission,
             empty_config: Arc::new(EmptyConfig),
         }
     }

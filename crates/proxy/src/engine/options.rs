@@ -8,6 +8,7 @@ use troop_http::Version;
 use troop_http::directives::{FixedHeader, GzipProxied, GzipTypes, RetryConditions};
 use troop_plugin::log_format::LogFormat;
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
+use troop_runtime::services::accounts::ServiceAccounts;
 use troop_runtime::services::files::LogFile;
 use troop_runtime::services::recent_requests::RecentRequests;
 use troop_runtime::services::redact::Redactor;
@@ -53,6 +54,7 @@ pub struct ProxyOptions {
     pub aborted_responses: IntCounter,
     /// Counts gRPC calls by their status.
     pub grpc_calls: IntCounterVec,
+    pub accounts: Arc<ServiceAccounts>,
     pub recent_requests: Arc<RecentRequests>,
     pub usage: Arc<UsageLog>,
     pub traffic: Arc<TrafficHistory>,

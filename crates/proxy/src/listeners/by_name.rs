@@ -104,7 +104,7 @@ impl TlsPort {
         };
 
         client.scheme = "https";
-        client.tls = Some(Arc::new(tls::facts(stream.get_ref().1)));
+        client.tls = Some(Arc::new(self.tls.facts(stream.get_ref().1)));
         let stream = Stream::Tls(Box::new(stream.into()));
         Some((stream, ClientConnection::new(client, proxied)))
     }

@@ -149,7 +149,7 @@ pub async fn open<H: RequestHandler>(
     };
     let session = stream.get_ref().1;
     client.scheme = "https";
-    client.tls = Some(Arc::new(tls::facts(session)));
+    client.tls = Some(Arc::new(listener.facts(session)));
     let stream = Stream::Tls(Box::new(TlsStream::Server(stream)));
     Some((stream, ClientConnection::new(client, proxied)))
 }

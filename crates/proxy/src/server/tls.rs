@@ -154,6 +154,7 @@ pub fn facts(connection: &ServerConnection) -> ClientTls {
             .flatten()
             .map(|der| der.to_vec())
             .collect(),
+        is_chain_verified: false,
     }
 }
 

@@ -13,6 +13,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 use troop_base::tls_verifier::{CertificateRequest, SignatureCheck, client_verifier};
 use troop_model::anchors::TrustAnchors;
+use troop_plugin::exchange::ClientTls;
 use troop_snapshot::certificates::KeyPairs;
 use troop_snapshot::listeners::ListenerEntry;
 
@@ -86,6 +87,14 @@ impl TlsListener {
         } else {
             // boxed to keep the future small for other connections
             Box::pin(self.accept_by_name(tcp)).await
+        }
+    }
+
+    /// What plugins learn about a connection that this listener has accepted.
+    pub(crate) fn facts(&self, connection: &rustls::ServerConnection) -> ClientTls {
+        ClientTls {
+            is_chain_verified: self.verifier.is_some(),
+            ..super::tls::facts(connection)
         }
     }
 

@@ -1,5 +1,7 @@
 //! Metrics from the accounts of services. Values of 0 are left out, as most services have no other.
 
+use std::sync::Arc;
+
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{MetricFamily, MetricType};
 use troop_model::Service;
@@ -7,7 +9,7 @@ use uuid::Uuid;
 
 use super::family::{counter_sample, family, gauge_sample};
 use crate::services::Services;
-use crate::services::accounts::{Resource, ServiceUsage};
+use crate::services::accounts::{Resource, ServiceAccounts, ServiceUsage};
 use crate::services::config_view::CurrentConfig;
 
 const HELD: &str = "troop_service_resources_held";
@@ -19,6 +21,7 @@ pub fn register(services: &Services) {
     let description = Desc::new(HELD.into(), HELD_HELP.into(), vec![], Default::default());
     services.metrics.register(Box::new(AccountMetrics {
         description: description.expect("the name is valid"),
+        accounts: Arc::clone(&services.accounts),
         configuration: services.configuration.clone(),
     }));
 }
@@ -37,6 +40,7 @@ fn is_notable(account: &ServiceUsage) -> bool {
 
 struct AccountMetrics {
     description: Desc,
+    accounts: Arc<ServiceAccounts>,
     configuration: CurrentConfig,
 }
 
@@ -61,7 +65,7 @@ impl Collector for AccountMetrics {
 
     fn collect(&self) -> Vec<MetricFamily> {
         let (mut held, mut rejections, mut retries) = (Vec::new(), Vec::new(), Vec::new());
-        for account in ServiceUsage::all() {
+        for account in self.accounts.all() {
             let service = std::cell::LazyCell::new(|| self.label(account.service()));
             let shows_held = is_notable(&account);
             for resource in Resource::ALL {

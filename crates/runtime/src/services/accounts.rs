@@ -25,11 +25,6 @@ const PROGRESS_DIVISOR: u64 = 4;
 /// A service's connections have changed if they differ by more than their number divided by this.
 const CHANGE_DIVISOR: u64 = 8;
 
-/// The accounts by the ID of their service. Like descriptors, they belong to the process.
-static ACCOUNTS: Mutex<BTreeMap<Uuid, Weak<ServiceUsage>>> = Mutex::new(BTreeMap::new());
-/// The number of accounts that have counted a response.
-static ACTIVE_SERVICES: AtomicU64 = AtomicU64::new(0);
-
 /// Something of which a node has a fixed amount for all services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
@@ -94,6 +89,7 @@ impl Supply {
 /// What one service holds. It outlasts changes of the service, as its requests do.
 pub struct ServiceUsage {
     service: Uuid,
+    accounts: Arc<ServiceAccounts>,
     /// The bytes of the service's bodies.
     pub memory: Arc<MemoryShare>,
     pub retries: RetryCounts,
@@ -155,16 +151,25 @@ struct RejectionCount {
     last_at: AtomicU64,
 }
 
-impl ServiceUsage {
+/// The accounts of all services of a node.
+#[derive(Default)]
+pub struct ServiceAccounts {
+    by_service: Mutex<BTreeMap<Uuid, Weak<ServiceUsage>>>,
+    /// The number of accounts that have counted a response.
+    active: AtomicU64,
+}
+
+impl ServiceAccounts {
     /// The account of this service. This takes a lock, so requests use the one in their snapshot.
-    pub fn of(service: Uuid) -> Arc<Self> {
-        let mut accounts = ACCOUNTS.lock();
+    pub fn of(self: &Arc<Self>, service: Uuid) -> Arc<ServiceUsage> {
+        let mut accounts = self.by_service.lock();
         if let Some(account) = accounts.get(&service).and_then(Weak::upgrade) {
             return account;
         }
 
-        let account = Arc::new(Self {
+        let account = Arc::new(ServiceUsage {
             service,
+            accounts: Arc::clone(self),
             memory: Arc::default(),
             retries: RetryCounts::default(),
             client_connections: AtomicU64::new(0),
@@ -185,10 +190,13 @@ impl ServiceUsage {
     }
 
     /// All accounts that are in use.
-    pub fn all() -> Vec<Arc<Self>> {
-        ACCOUNTS.lock().values().filter_map(Weak::upgrade).collect()
+    pub fn all(&self) -> Vec<Arc<ServiceUsage>> {
+        let accounts = self.by_service.lock();
+        accounts.values().filter_map(Weak::upgrade).collect()
     }
+}
 
+impl ServiceUsage {
     /// The ID of the service.
     pub fn service(&self) -> Uuid {
         self.service
@@ -207,7 +215,7 @@ impl ServiceUsage {
     #[inline]
     pub fn count_response(&self) {
         if self.responses.fetch_add(1, Ordering::Relaxed) == 0 {
-            ACTIVE_SERVICES.fetch_add(1, Ordering::Relaxed);
+            self.accounts.active.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -253,12 +261,12 @@ impl ServiceUsage {
     /// Whether the node has no other service. Routes without a service count once they are used.
     pub fn is_only_service(&self) -> bool {
         let is_other = |id: &Uuid| *id != self.service && !id.is_nil();
-        !self.has_active_neighbor() && !ACCOUNTS.lock().keys().any(is_other)
+        !self.has_active_neighbor() && !self.accounts.by_service.lock().keys().any(is_other)
     }
 
     /// Whether another service has responded to a request, and so may have clients now.
     fn has_active_neighbor(&self) -> bool {
-        ACTIVE_SERVICES.load(Ordering::Relaxed) > u64::from(self.responses() > 0)
+        self.accounts.active.load(Ordering::Relaxed) > u64::from(self.responses() > 0)
     }
 
     /// Whether the requests that hold this kind of connection have stopped making progress. Only
@@ -358,11 +366,11 @@ impl ServiceUsage {
 impl Drop for ServiceUsage {
     fn drop(&mut self) {
         if self.responses() > 0 {
-            ACTIVE_SERVICES.fetch_sub(1, Ordering::Relaxed);
+            self.accounts.active.fetch_sub(1, Ordering::Relaxed);
         }
 
         // The service may have got a new account since the last reference to this one was dropped.
-        let mut accounts = ACCOUNTS.lock();
+        let mut accounts = self.accounts.by_service.lock();
         let current = accounts.get(&self.service);
         if current.is_some_and(|account| account.strong_count() == 0) {
             accounts.remove(&self.service);
@@ -518,7 +526,7 @@ mod tests {
 
     #[test]
     fn a_slow_request_is_forgotten_after_many_faster_ones() {
-        let usage = ServiceUsage::of(Uuid::from_u128(2));
+        let usage = Arc::<ServiceAccounts>::default().of(Uuid::from_u128(2));
         for seconds in [3, 1] {
             usage.note_duration(Duration::from_secs(seconds));
         }
@@ -530,7 +538,8 @@ mod tests {
 
     #[test]
     fn a_silent_service_that_has_blocked_clients_gives_way_until_it_responds() {
-        let [usage, neighbor] = [3, 4].map(|id| ServiceUsage::of(Uuid::from_u128(id)));
+        let accounts = Arc::<ServiceAccounts>::default();
+        let [usage, neighbor] = [3, 4].map(|id| accounts.of(Uuid::from_u128(id)));
         neighbor.count_response();
         assert!(!usage.must_give_way(Duration::MAX, || true));
         assert!(!usage.must_give_way(Duration::ZERO, || false));
@@ -544,12 +553,12 @@ mod tests {
 
     #[test]
     fn an_account_lasts_as_long_as_anything_is_charged_to_it() {
-        let service = Uuid::from_u128(1);
-        let charge = ClientCharge::new(&ServiceUsage::of(service));
-        let held = ServiceUsage::of(service).held(Resource::ClientConnections);
+        let (accounts, service) = (Arc::<ServiceAccounts>::default(), Uuid::from_u128(1));
+        let charge = ClientCharge::new(&accounts.of(service));
+        let held = accounts.of(service).held(Resource::ClientConnections);
         assert_eq!(held, 1);
 
         drop(charge);
-        assert!(!ACCOUNTS.lock().contains_key(&service));
+        assert!(accounts.by_service.lock().is_empty());
     }
 }

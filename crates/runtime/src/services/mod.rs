@@ -65,6 +65,9 @@ pub struct Services {
     pub metrics: Arc<Metrics>,
     /// Counters in memory, for rate limits.
     pub counters: Arc<counters::Counters>,
+    /// What each service holds of the node's connections and memory.
+    #[doc(hidden)]
+    pub accounts: Arc<accounts::ServiceAccounts>,
     /// The circuits of circuit breakers.
     pub circuits: Arc<circuits::Circuits>,
     /// Encodes log records, traces and metrics.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use troop_admin_core::all_nodes::NodeQuery;
 use troop_admin_core::context::AdminContext;
-use troop_runtime::services::accounts::{Resource, ServiceUsage};
+use troop_runtime::services::accounts::Resource;
 use uuid::Uuid;
 
 /// For how long a service is reported after its last rejected request.
@@ -30,9 +30,9 @@ impl NodeQuery for OverloadQuery {
         true
     }
 
-    fn respond(self, _: &AdminContext) -> Vec<ServiceOverload> {
+    fn respond(self, context: &AdminContext) -> Vec<ServiceOverload> {
         let mut overloads = Vec::new();
-        for account in ServiceUsage::all() {
+        for account in context.services.accounts.all() {
             for resource in Resource::ALL {
                 if account.has_rejected_within(resource, REPORTED_FOR) {
                     overloads.push(ServiceOverload {
