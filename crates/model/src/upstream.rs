@@ -24,7 +24,6 @@ const ALGORITHMS: &[&str] = &[
 #[record(
     expand(text("algorithm").one_of(ALGORITHMS), expand_algorithm),
     expand(text("hash_on"), expand_hash_on),
-    expand(text("sticky_sessions_cookie_path"), expand_cookie_path),
     check(Check::conditional("algorithm", Condition::eq("sticky-sessions"),
         "sticky_sessions_cookie", Condition::Required)),
     check(needs("hash_on", "^header$", "hash_on_header")),
@@ -150,17 +149,6 @@ fn expand_hash_on(value: &Value) -> Object {
         ],
     };
     fields.into_iter().collect()
-}
-
-/// The default isn't stored. Exports of Kong have it for each upstream, and earlier versions of
-/// Troop refuse rows in which this field has a value.
-fn expand_cookie_path(value: &Value) -> Object {
-    let stored = if value == "/" {
-        Value::Null
-    } else {
-        value.clone()
-    };
-    Object::from_iter([("sticky_sessions_cookie_path".to_owned(), stored)])
 }
 
 fn needs(when: &'static str, is: &'static str, then: &'static str) -> Check {

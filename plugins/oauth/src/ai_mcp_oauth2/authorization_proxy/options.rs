@@ -14,9 +14,6 @@ use crate::kit::provider::resource::check_scope;
 /// How long a client can refresh its token without `refresh_token_ttl`, in seconds.
 const DEFAULT_REFRESH_TIME: u32 = 30 * 24 * 60 * 60;
 
-/// How long a used refresh token works without `refresh_token_grace`, in seconds.
-const DEFAULT_GRACE_TIME: u32 = 60;
-
 /// The parameters of the provider's login page that only the gateway may choose.
 const OWN_PARAMETERS: [&str; 9] = [
     "client_id",
@@ -64,10 +61,10 @@ pub struct AuthorizationProxyOptions {
     /// provider can end this earlier.
     #[field(between(1, 2_147_483_646))]
     refresh_token_ttl: Option<u32>,
-    /// How long a used refresh token gets the same result again, in seconds. By default, 60. Using
-    /// it later ends the login.
-    #[field(between(0, 600))]
-    refresh_token_grace: Option<u32>,
+    /// How long a used refresh token gets the same result again, in seconds. Using it later ends
+    /// the login.
+    #[field(optional, default = 60, between(0, 600))]
+    refresh_token_grace: u32,
     /// Lets clients use the URL of their metadata document as their ID, instead of registering.
     pub metadata_documents: Option<DocumentOptions>,
 }
@@ -102,13 +99,8 @@ impl AuthorizationProxyOptions {
             .into()
     }
 
-    /// `refresh_token_grace` or its default.
     pub fn grace_time(&self) -> Duration {
-        Duration::from_secs(
-            self.refresh_token_grace
-                .unwrap_or(DEFAULT_GRACE_TIME)
-                .into(),
-        )
+        Duration::from_secs(self.refresh_token_grace.into())
     }
 }
 

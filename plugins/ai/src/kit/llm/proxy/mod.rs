@@ -63,10 +63,10 @@ pub struct ClientOptions {
     /// More headers of clients that providers get, such as `anthropic-beta`.
     #[field(extension, comma_separated)]
     allowed_client_headers: Option<Vec<HeaderName>>,
-    /// Lets clients name more models than `model.name`, in fields such as `fallbacks`. Unset: such
-    /// requests are rejected.
-    #[field(extension)]
-    allow_other_models: Option<bool>,
+    /// Lets clients name more models than `model.name`, in fields such as `fallbacks`. Otherwise,
+    /// such requests are rejected.
+    #[field(extension, optional, default = false)]
+    allow_other_models: bool,
 }
 
 pub struct ModelProxy {
@@ -228,7 +228,7 @@ impl ModelProxy {
                 "is not allowed, as the gateway restricts the models",
             ));
         }
-        if self.options.allow_other_models == Some(true)
+        if self.options.allow_other_models
             && let Some(path) = request.other_model.take()
         {
             tracing::debug!(path, "allowing a field that names another model");
