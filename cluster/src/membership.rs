@@ -41,7 +41,7 @@ pub struct Member {
     pub advertise: String,
     /// Its software version.
     pub version: String,
-    /// The commit that its software was built from. Version 0.1.0 doesn't publish one.
+    /// The commit that its software was built from, if that is known.
     pub commit: Option<String>,
     pub state: Option<NodeState>,
     /// Increases with each start.
@@ -279,7 +279,7 @@ pub fn format_state(
         digest,
     }: NodeState,
 ) -> String {
-    // Versions before 0.3.0 ignore this last field.
+    // This last field is optional.
     let awaits_seeds = if awaits_seeds { ":1" } else { "" };
     format!(
         "{}:{:x}:{}:{}:{}{awaits_seeds}",

@@ -135,7 +135,7 @@ fn the_status_shows_the_version_and_commit_of_each_node() {
         .enable_all()
         .build()
         .expect("a runtime");
-    // Like a node of version 0.1.0, this one publishes no commit.
+    // This node publishes no commit.
     let _later = runtime.block_on(later(&cluster));
     until_equal(&cluster, 3);
 

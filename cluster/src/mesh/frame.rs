@@ -31,7 +31,7 @@ pub struct Hello {
 }
 
 /// A [`Hello`] with the name of the sender's cluster. The name follows the other fields in the same
-/// frame, where version 0.1.0 ignores it.
+/// frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Greeting {
     pub hello: Hello,

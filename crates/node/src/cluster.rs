@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use crate::StartError;
 
-/// What all nodes send in handshakes and gossip, beside `cluster_name`. Version 0.1.0 requires it.
+/// What all nodes send in handshakes and gossip, beside `cluster_name`.
 const NAME: &str = "troop";
 /// The address with which the mesh listens on IPv4 alone. It takes `0.0.0.0` for both families.
 const ALL_IPV4_ADDRESSES: Ipv6Addr = Ipv4Addr::UNSPECIFIED.to_ipv6_mapped();

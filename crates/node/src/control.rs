@@ -188,7 +188,7 @@ async fn keys(store: web::Data<Weak<EmbeddedStore>>) -> HttpResponse {
     }
 }
 
-/// Takes `{"program": "/path", "conf": null, "timeout": 60}`. Responds with `{"version": "0.3.0"}`
+/// Takes `{"program": "/path", "conf": null, "timeout": 60}`. Responds with `{"version": "0.5.0"}`
 /// when that program serves.
 async fn upgrade(
     body: web::Bytes,

@@ -140,7 +140,7 @@ impl Transfers {
             return Ok(with_head(&difference, &[]));
         }
 
-        // Neither do those whose difference fits into one page.
+        // A difference that fits into one page comes with the response, and needs no turn either.
         if let Some(page) = self.single_page(state, &difference, audience).await? {
             difference.includes_rows = true;
             return Ok(with_head(&difference, &page));

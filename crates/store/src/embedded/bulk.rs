@@ -67,7 +67,7 @@ mod tests {
             let entries = keys.into_iter().enumerate();
             let entries: Vec<_> = entries.map(|(nth, key)| (key, value(nth))).collect();
             expected.extend(entries.clone());
-            insert_all(&mut table, entries.into_iter()).expect("inserted entries");
+            assert!(insert_all(&mut table, entries.into_iter()).is_ok());
         }
 
         let mut saved = BTreeMap::new();
