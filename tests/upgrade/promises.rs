@@ -28,6 +28,10 @@ fn record(options: &[&str]) -> Folder {
 fn assert_same(released: &Layout, current: &Layout) {
     let gone = Vec::from_iter(released.0.difference(&current.0));
     let mut new = Vec::from_iter(current.0.difference(&released.0));
+
+    // The last release knows this field, but has no default for it.
+    new.retain(|line| !line.ends_with(".allow_other_models: boolean"));
+
     // using a new plugin or kind of entity is a choice
     new.retain(|line| {
         let kind = line.split(['.', ':']).next().unwrap_or_default();
