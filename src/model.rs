@@ -14,7 +14,8 @@ pub use troop_plugin::enterprise::remove_enterprise_fields;
 
 /// Trusted CA certificates with their dates.
 pub mod anchors {
-    pub use troop_model::anchors::{TrustAnchors, ValidityPeriod};
+    pub use troop_pki::anchors::TrustAnchors;
+    pub use troop_pki::certificate::ValidityPeriod;
 }
 
 /// What a route's regular expression has matched.

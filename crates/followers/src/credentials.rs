@@ -14,7 +14,6 @@
 
 mod follower;
 mod member;
-mod pki;
 mod refusal;
 mod token;
 mod trust;
@@ -24,6 +23,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use troop_model::pem;
+use troop_pki::certificate::parse;
 use troop_settings::followers::{HybridCertificates, HybridTrust};
 use troop_settings::{Settings, files};
 
@@ -94,10 +94,10 @@ impl Credential {
 
         let trust = match &certificates.trust {
             HybridTrust::Shared => Trust::Certificate(own.cert[0].clone()),
-            HybridTrust::Authorities(entries) => Trust::Pki(pki::Authorities::load(entries)?),
+            HybridTrust::Authorities(entries) => Trust::in_authorities(entries)?,
         };
         let expiry =
-            (trust::parse(&own.cert[0]).ok()).map(|parsed| parsed.validity().not_after.timestamp());
+            (parse(&own.cert[0]).ok()).map(|parsed| parsed.validity().not_after.timestamp());
         Ok(Self {
             expiry,
             ..Self::new(own, trust)

@@ -1,7 +1,6 @@
 //! The gateway's own entities, in one file each. Plugins can have more: `troop_plugin::entities`
 //! has all.
 
-pub mod anchors;
 pub mod captures;
 mod certificate;
 mod consumer;

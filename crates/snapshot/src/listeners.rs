@@ -7,9 +7,9 @@ use std::sync::Arc;
 use ahash::AHashMap;
 use troop_catalog::Catalog;
 use troop_http::host;
-use troop_model::anchors::TrustAnchors;
 use troop_model::listen::PortRange;
 use troop_model::{CaCertificate, Listener, Route, pem};
+use troop_pki::anchors::TrustAnchors;
 use troop_routing::router::{Router, RouterBuilder, RouterFlavor, RouterInput};
 use uuid::Uuid;
 

@@ -13,8 +13,8 @@ use rustls::{CertificateError, ClientConfig, RootCertStore};
 use sha2::{Digest, Sha256};
 use tokio_rustls::TlsConnector;
 use troop_base::tls_verifier::{ALGORITHMS, PeerChain, SignatureCheck, server_verifier};
-use troop_model::anchors::TrustAnchors;
 use troop_model::pem;
+use troop_pki::anchors::TrustAnchors;
 use webpki::KeyUsage;
 
 use crate::upstream_names::UpstreamNames;

@@ -11,12 +11,13 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCertUsin
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
+use troop_base::tls_verifier::PeerChain;
+use troop_pki::certificate::{Purpose, parse};
 use troop_settings::followers::{AcceptedFollowers, FollowerRights};
 
-use super::pki::Purpose;
 use super::refusal::NOT_A_FOLLOWER;
 use super::token::{self, KEY_NAME_PREFIX};
-use super::trust::{self, Trust};
+use super::trust::Trust;
 use super::{ACCEPTED, Credential, CredentialError, HandshakeError, PROTOCOL, provider};
 
 /// For how long, and up to how many bytes, a member reads from a client that it has rejected.
@@ -74,7 +75,12 @@ impl MemberCredentials {
         let now = UnixTime::now();
         self.0.load().iter().any(|accepted| {
             let trust = &accepted.trust;
-            let verified = trust.verify(certificate, intermediates, Purpose::Client, now);
+            let chain = PeerChain {
+                certificate,
+                intermediates,
+                now,
+            };
+            let verified = trust.verify(chain, Purpose::Client);
             accepted.rights == follower.rights && verified.is_ok()
         })
     }
@@ -126,7 +132,7 @@ impl MemberCredentials {
 
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let certificate = chain.first().filter(|_| accepted.key_name.is_none());
-        let certificate = certificate.and_then(|certificate| trust::parse(certificate).ok());
+        let certificate = certificate.and_then(|certificate| parse(certificate).ok());
         let follower = VerifiedFollower {
             rights: accepted.rights,
             certificate_expiry: certificate.map(|parsed| parsed.validity().not_after.timestamp()),

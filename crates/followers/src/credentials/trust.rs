@@ -1,22 +1,19 @@
 //! Decides whether the certificate of the other side is accepted.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::CertificateError;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
-use troop_base::tls_verifier::{
-    CertificateRequest, SignatureCheck, client_verifier, server_verifier,
-};
-use x509_parser::certificate::X509Certificate;
-use x509_parser::time::ASN1Time;
+use troop_base::tls_verifier::{CertificateRequest, PeerChain, client_verifier, server_verifier};
+use troop_model::pem;
+use troop_pki::authorities::Authorities;
+use troop_pki::certificate::{ANY_VERSION, Purpose, ValidityPeriod, parse};
+use troop_pki::names::{NameRules, verify_name};
+use troop_settings::files;
 
-use super::pki::{self, Authorities, Purpose};
-
-/// Kong's `hybrid gen_cert` makes certificates of X.509 version 1, which rustls can't parse.
-const SIGNATURES: SignatureCheck = SignatureCheck::WithKeyFrom(public_key);
+use super::CredentialError;
 
 /// Which certificates a node accepts.
 #[derive(Debug)]
@@ -30,14 +27,27 @@ pub(super) enum Trust {
 }
 
 impl Trust {
+    /// Trusts the CAs in entries that are paths, PEM texts or `system`.
+    pub(super) fn in_authorities(entries: &[String]) -> Result<Self, CredentialError> {
+        let (mut configured, mut system) = (Vec::new(), Vec::new());
+        for entry in entries {
+            if entry == "system" {
+                system = rustls_native_certs::load_native_certs().certs;
+                continue;
+            }
+            let found = files::pem(entry).and_then(|text| pem::authorities(&text));
+            configured.extend(found.map_err(|why| CredentialError::of("cluster_ca_cert", why))?);
+        }
+        Ok(Self::Pki(Authorities::new(configured, system)))
+    }
+
     /// Checks a certificate. That the other side has its key is checked later in the handshake.
     pub(super) fn verify(
         &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        chain: PeerChain<'_>,
         purpose: Purpose,
-        now: UnixTime,
     ) -> Result<(), CertificateError> {
+        let certificate = chain.certificate;
         match self {
             Self::PublicKey(expected) => {
                 let parsed = parse(certificate)?;
@@ -54,26 +64,22 @@ impl Trust {
 
                 // The start of its validity isn't checked. It is the moment at which the operator
                 // has created the certificate, so only a clock that is behind could fail that.
-                check_expiry(&parse(certificate)?, now)
+                let period = ValidityPeriod::of_parsed(&parse(certificate)?);
+                period.check(chain.now.max(period.not_before))
             }
-            Self::Pki(authorities) => authorities.verify(certificate, intermediates, purpose, now),
+            Self::Pki(authorities) => authorities.verify_node(chain, purpose),
         }
     }
 
     /// The verifier with which a follower checks members.
     pub(super) fn server_verifier(self: Arc<Self>) -> Arc<dyn ServerCertVerifier> {
-        server_verifier(SIGNATURES, move |chain, name| {
-            self.verify(
-                chain.certificate,
-                chain.intermediates,
-                Purpose::Server,
-                chain.now,
-            )?;
+        server_verifier(ANY_VERSION, move |chain, name| {
+            self.verify(chain, Purpose::Server)?;
 
             // An authority also issues the certificates of the data planes. Only the name keeps
             // them from posing as the control plane.
             if matches!(*self, Self::Pki(_)) {
-                pki::verify_name(&parse(chain.certificate)?, name)?;
+                verify_name(&parse(chain.certificate)?, name, NameRules::OpenSsl)?;
             }
             Ok(())
         })
@@ -85,45 +91,9 @@ impl Trust {
             is_mandatory: true,
             authorities: Vec::new(),
         };
-        client_verifier(request, SIGNATURES, move |chain| {
-            self.verify(
-                chain.certificate,
-                chain.intermediates,
-                Purpose::Client,
-                chain.now,
-            )?;
+        client_verifier(request, ANY_VERSION, move |chain| {
+            self.verify(chain, Purpose::Client)?;
             Ok(())
         })
     }
-}
-
-pub(super) fn parse<'a>(
-    certificate: &'a CertificateDer<'_>,
-) -> Result<X509Certificate<'a>, CertificateError> {
-    match x509_parser::parse_x509_certificate(certificate) {
-        Ok((_, parsed)) => Ok(parsed),
-        Err(_) => Err(CertificateError::BadEncoding),
-    }
-}
-
-pub(super) fn unix_time(time: ASN1Time) -> UnixTime {
-    let seconds = u64::try_from(time.timestamp()).unwrap_or(0);
-    UnixTime::since_unix_epoch(Duration::from_secs(seconds))
-}
-
-pub(super) fn check_expiry(
-    certificate: &X509Certificate<'_>,
-    time: UnixTime,
-) -> Result<(), CertificateError> {
-    let not_after = unix_time(certificate.validity().not_after);
-    if time > not_after {
-        return Err(CertificateError::ExpiredContext { time, not_after });
-    }
-    Ok(())
-}
-
-fn public_key(
-    certificate: &CertificateDer<'_>,
-) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
-    Ok(parse(certificate)?.public_key().raw.to_vec().into())
 }

@@ -3,11 +3,12 @@
 use std::net::IpAddr;
 
 use mlua::{BString, Lua, Table};
+use rustls::pki_types::CertificateDer;
 use troop_model::pem;
 use x509_parser::error::X509Error;
 use x509_parser::prelude::{FromDer, GeneralName, SubjectPublicKeyInfo, X509Certificate, X509Name};
 
-use super::{chains, set};
+use super::set;
 
 /// Maximum size of a text with a certificate, in bytes.
 const MAX_TEXT: usize = 256 << 10;
@@ -15,7 +16,19 @@ const MAX_TEXT: usize = 256 << 10;
 pub fn add(lua: &Lua, native: &Table) -> mlua::Result<()> {
     set(lua, native, "read", read)?;
     set(lua, native, "verify_signature", verify_signature)?;
-    set(lua, native, "verify_chain", chains::verify)
+    set(lua, native, "verify_chain", verify_chain)
+}
+
+/// Why a certificate isn't trusted, or `nil` if it is. `stored` are the certificates of a store,
+/// and `untrusted` further intermediates. All are in DER format.
+fn verify_chain(
+    _: &Lua,
+    (leaf, stored, untrusted): (BString, Vec<BString>, Vec<BString>),
+) -> mlua::Result<Option<String>> {
+    let certificate = |der: BString| CertificateDer::from(Vec::from(der));
+    let [stored, untrusted]: [Vec<_>; 2] =
+        [stored, untrusted].map(|list| list.into_iter().map(certificate).collect());
+    Ok(troop_pki::openssl::verify(&certificate(leaf), &stored, &untrusted).err())
 }
 
 /// The fields of the first certificate in a text, or `nil` and an error. `format` is `PEM`, `DER`,

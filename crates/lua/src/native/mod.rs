@@ -20,7 +20,6 @@
 //! |---|---|
 //! | [`bundled`] | the handlers and schemas of Troop's own plugins |
 //! | [`certificates`] | X.509 |
-//! | [`chains`] | the part of `certificates` that verifies chains |
 //! | [`ciphers`] | AES and PBKDF2 |
 //! | [`compression`] | gzip and zlib |
 //! | [`dictionaries`] | `ngx.shared` |
@@ -31,7 +30,6 @@
 
 mod bundled;
 mod certificates;
-mod chains;
 mod ciphers;
 mod client;
 mod compression;

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 use troop_base::tls_verifier::{CertificateRequest, SignatureCheck, client_verifier};
-use troop_model::anchors::TrustAnchors;
+use troop_pki::anchors::TrustAnchors;
 use troop_plugin::exchange::ClientTls;
 use troop_snapshot::certificates::KeyPairs;
 use troop_snapshot::listeners::ListenerEntry;

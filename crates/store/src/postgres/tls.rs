@@ -5,7 +5,6 @@
 //! process connects the driver to it.
 
 mod relay;
-mod verifier;
 
 use std::io;
 use std::sync::Arc;
@@ -21,6 +20,8 @@ use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
 use troop_base::tls_verifier::{SignatureCheck, server_verifier};
 use troop_model::pem;
+use troop_pki::authorities::Authorities;
+use troop_pki::certificate::ANY_VERSION;
 
 pub use self::relay::Relay;
 
@@ -128,7 +129,12 @@ impl TlsClient {
                 None | Some("system") => Vec::new(),
                 Some(entry) => pem::certificates(&read_pem(entry)?).map_err(unusable)?,
             };
-            verifier::trusting(authorities, matches!(self.mode, PgSslMode::VerifyFull))
+            let system = rustls_native_certs::load_native_certs().certs;
+            let authorities = Authorities::new(authorities, system);
+            let checks_name = matches!(self.mode, PgSslMode::VerifyFull);
+            server_verifier(ANY_VERSION, move |chain, name| {
+                authorities.verify_database(chain, checks_name.then_some(name))
+            })
         } else {
             server_verifier(SignatureCheck::Skipped, |_, _| Ok(()))
         };

@@ -1,5 +1,4 @@
 //! Reads the certificates of clients.
 
-pub mod der;
 pub mod names;
 pub mod text;

@@ -3,11 +3,10 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use troop_model::hex;
+use troop_pki::der;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
-
-use super::der;
 
 /// OpenSSL's short names of attributes.
 const ATTRIBUTES: [(&str, &str); 17] = [

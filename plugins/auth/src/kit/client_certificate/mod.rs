@@ -5,11 +5,7 @@
 //! consumer has this name.
 
 pub mod config;
-mod constraints;
-mod list;
-mod ocsp;
 pub mod revocation;
-mod signed;
 mod trust;
 
 use std::num::NonZeroUsize;

@@ -11,6 +11,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use schema::types::Host;
 use sha2::{Digest, Sha256};
+use troop_pki::crl::{ListSubject, PathCertificate, RevocationList};
+use troop_pki::ocsp::{CertificateStatus, OcspSubject};
 use troop_plugin::unix_now;
 use troop_runtime::services::Services;
 use troop_runtime::services::http::{HttpClient, HttpRequest};
@@ -18,10 +20,6 @@ use troop_runtime::services::tunnel::HttpProxy;
 use troop_runtime::shared_results::{ResultKey, SharedResults, result_key};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtension};
-
-use super::list::{ListSubject, RevocationList};
-use super::ocsp::{CertificateStatus, OcspSubject};
-use super::trust::PathCertificate;
 
 /// id-ad-ocsp
 const OCSP: &str = "1.3.6.1.5.5.7.48.1";

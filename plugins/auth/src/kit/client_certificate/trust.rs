@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use rustls_pki_types::{CertificateDer, UnixTime};
-use troop_kit::auth::certificate::der::{SEQUENCE, element};
 use troop_kit::auth::certificate::names::CertificateNames;
-use troop_model::anchors::{TrustAnchors, ValidityPeriod};
 use troop_model::{CaCertificate, pem};
+use troop_pki::anchors::TrustAnchors;
+use troop_pki::certificate::{ValidityPeriod, is_self_issued};
+use troop_pki::constraints;
+use troop_pki::crl::PathCertificate;
+use troop_pki::der::{SEQUENCE, element};
 use troop_plugin::unix_now;
 use uuid::Uuid;
 use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::parse_x509_certificate;
-
-use super::constraints;
 
 /// The trusted authorities.
 pub struct TrustStore {
@@ -38,16 +39,6 @@ pub struct TrustedPath {
     pub expires: UnixTime,
     /// Whether the common name is within the name constraints of all issuers.
     pub allows_common_name: bool,
-}
-
-/// A certificate in a trusted path.
-#[derive(Debug)]
-pub struct PathCertificate {
-    pub der: Vec<u8>,
-    /// The issuer's public key, as SubjectPublicKeyInfo.
-    pub issuer_key: Vec<u8>,
-    /// Whether the issuer may sign revocation lists.
-    pub issuer_signs_lists: bool,
 }
 
 impl TrustStore {
@@ -79,7 +70,7 @@ impl TrustStore {
     fn add(&mut self, row: &CaCertificate, allow_partial_chain: bool) -> Option<()> {
         let certificate = pem::certificates(&row.cert).ok()?.into_iter().next()?;
         let (_, parsed) = parse_x509_certificate(&certificate).ok()?;
-        if allow_partial_chain || parsed.subject().as_raw() == parsed.issuer().as_raw() {
+        if allow_partial_chain || is_self_issued(&parsed) {
             self.anchors.add(&certificate)?;
             self.roots.push((row.id, certificate));
         } else {
@@ -139,7 +130,7 @@ impl TrustStore {
             let (_, parsed) = parse_x509_certificate(&der).map_err(|_| webpki::Error::BadDer)?;
             let usage = parsed.key_usage().map_err(|_| webpki::Error::BadDer)?;
             let signs_lists = usage.is_none_or(|usage| usage.value.crl_sign());
-            expires = expires.min(ValidityPeriod::of(&der)?.not_after);
+            expires = expires.min(ValidityPeriod::of_parsed(&parsed).not_after);
             let key = parsed.public_key().raw.to_vec();
             certificates.push(PathCertificate {
                 der: der.clone(),

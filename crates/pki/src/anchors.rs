@@ -1,47 +1,15 @@
 //! Trusted CA certificates with their dates. rustls ignores these dates, but OpenSSL checks them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::{CertificateError, DistinguishedName, OtherError};
-use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{
-    ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert,
+    ALL_VERIFICATION_ALGS, EndEntityCert, ExtendedKeyUsageValidator, KeyUsage, VerifiedPath,
+    anchor_from_trusted_cert,
 };
-use x509_parser::parse_x509_certificate;
-use x509_parser::time::ASN1Time;
 
-/// When a certificate is valid.
-#[derive(Clone, Copy, Debug)]
-pub struct ValidityPeriod {
-    not_before: UnixTime,
-    pub not_after: UnixTime,
-}
-
-impl ValidityPeriod {
-    pub fn of(certificate: &[u8]) -> Result<Self, webpki::Error> {
-        let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| webpki::Error::BadDer)?;
-        let unix = |time: ASN1Time| {
-            let seconds = u64::try_from(time.timestamp()).unwrap_or(0);
-            UnixTime::since_unix_epoch(Duration::from_secs(seconds))
-        };
-        Ok(Self {
-            not_before: unix(parsed.validity().not_before),
-            not_after: unix(parsed.validity().not_after),
-        })
-    }
-
-    fn check(self, time: UnixTime) -> Result<(), webpki::Error> {
-        let (not_before, not_after) = (self.not_before, self.not_after);
-        if time < not_before {
-            Err(webpki::Error::CertNotValidYet { time, not_before })
-        } else if time > not_after {
-            Err(webpki::Error::CertExpired { time, not_after })
-        } else {
-            Ok(())
-        }
-    }
-}
+use crate::certificate::ValidityPeriod;
 
 /// The CA certificates at which chains can end.
 #[derive(Debug, Default)]
@@ -100,8 +68,32 @@ impl TrustAnchors {
         now: UnixTime,
         usage: KeyUsage,
     ) -> Result<(VerifiedPath<'p>, usize), webpki::Error> {
-        // after an error, the search goes on: a renewed certificate can have the same key
-        let check = |path: &VerifiedPath<'_>| self.periods[self.index(path)?].check(now);
+        self.verify_with(own, intermediates, now, usage, |_, _| Ok(()))
+    }
+
+    /// The same, but `check` must also accept the path and the index of its anchor.
+    pub(crate) fn verify_with<'p>(
+        &'p self,
+        own: &'p EndEntityCert<'p>,
+        intermediates: &'p [CertificateDer<'p>],
+        now: UnixTime,
+        usage: impl ExtendedKeyUsageValidator,
+        check: impl Fn(&VerifiedPath<'_>, usize) -> Result<(), webpki::Error>,
+    ) -> Result<(VerifiedPath<'p>, usize), webpki::Error> {
+        // After an error, the search goes on, as a renewed certificate can have the same key.
+        let check = |path: &VerifiedPath<'_>| {
+            let index = self.index(path)?;
+            match self.periods[index].check(now) {
+                Ok(()) => check(path, index),
+                Err(CertificateError::NotValidYetContext { time, not_before }) => {
+                    Err(webpki::Error::CertNotValidYet { time, not_before })
+                }
+                Err(_) => Err(webpki::Error::CertExpired {
+                    time: now,
+                    not_after: self.periods[index].not_after,
+                }),
+            }
+        };
         let path = own.verify_for_usage(
             ALL_VERIFICATION_ALGS,
             &self.anchors,
@@ -134,6 +126,7 @@ impl TrustAnchors {
         }
     }
 
+    /// Roots with different rules can have equal anchors, so only the address tells them apart.
     fn index(&self, path: &VerifiedPath<'_>) -> Result<usize, webpki::Error> {
         let mut anchors = self.anchors.iter();
         let index = anchors.position(|anchor| std::ptr::eq(anchor, path.anchor()));

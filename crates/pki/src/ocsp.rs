@@ -2,19 +2,19 @@
 
 use std::time::{Duration, SystemTime};
 
-use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use sha1::{Digest, Sha1};
 use time::PrimitiveDateTime;
 use time::macros::format_description;
-use troop_kit::auth::certificate::der::{
-    BIT_STRING, DerElement, DerReader, ENUMERATED, GENERALIZED_TIME, INTEGER, OBJECT_ID,
-    OCTET_STRING, SEQUENCE, element,
-};
-use troop_plugin::unix_now;
+use troop_base::clock::unix_now;
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage};
 use x509_parser::certificate::X509Certificate;
 
-use super::signed::SignedData;
+use crate::der::{
+    BIT_STRING, DerElement, DerReader, ENUMERATED, GENERALIZED_TIME, INTEGER, OBJECT_ID,
+    OCTET_STRING, SEQUENCE, element,
+};
+use crate::signed::SignedData;
 
 /// SHA-1, as AlgorithmIdentifier. All servers support it. It only identifies the certificate.
 const SHA1: &[u8] = &[

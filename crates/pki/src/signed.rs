@@ -1,8 +1,22 @@
-//! Verifies the signatures of OCSP responses and revocation lists.
+//! Verifies the signatures of certificates, OCSP responses and revocation lists.
 
-use rustls_pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
-use troop_kit::auth::certificate::der::{BIT_STRING, DerElement, DerReader, SEQUENCE};
+use rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
 use webpki::{ALL_VERIFICATION_ALGS, RawPublicKeyEntity};
+
+use crate::der::{BIT_STRING, DerElement, DerReader, SEQUENCE};
+
+/// Whether one of the algorithms accepts a signature of this key, a SubjectPublicKeyInfo.
+pub fn is_valid_signature(
+    key: &[u8],
+    mut algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
+    signed: &[u8],
+    signature: &[u8],
+) -> bool {
+    let key = SubjectPublicKeyInfoDer::from(key);
+    RawPublicKeyEntity::try_from(&key).is_ok_and(|key| {
+        algorithms.any(|algorithm| key.verify_signature(algorithm, signed, signature).is_ok())
+    })
+}
 
 /// A value with a signature that isn't verified yet.
 pub struct SignedData<'a> {
@@ -32,13 +46,6 @@ impl<'a> SignedData<'a> {
 
     /// Whether the signature is of this public key, which is a SubjectPublicKeyInfo.
     pub fn is_signed_with(&self, key: &[u8]) -> bool {
-        let key = SubjectPublicKeyInfoDer::from(key);
-        let Ok(key) = RawPublicKeyEntity::try_from(&key) else {
-            return false;
-        };
-        self.algorithms().any(|algorithm| {
-            key.verify_signature(algorithm, self.data.encoded, self.signature)
-                .is_ok()
-        })
+        is_valid_signature(key, self.algorithms(), self.data.encoded, self.signature)
     }
 }

@@ -4,10 +4,9 @@
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustls_pki_types::CertificateRevocationListDer;
-use rustls_pki_types::pem::PemObject;
-use troop_kit::auth::certificate::der::{DerReader, SEQUENCE};
-use troop_plugin::unix_now;
+use rustls::pki_types::CertificateRevocationListDer;
+use rustls::pki_types::pem::PemObject;
+use troop_base::clock::unix_now;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtension, X509Extension};
 use x509_parser::oid_registry::{
@@ -16,11 +15,21 @@ use x509_parser::oid_registry::{
 use x509_parser::parse_x509_crl;
 use x509_parser::time::ASN1Time;
 
-use super::signed::SignedData;
-use super::trust::PathCertificate;
+use crate::der::{DerReader, SEQUENCE};
+use crate::signed::SignedData;
 
 const MALFORMED: &str = "the list is malformed";
 const UNSUPPORTED: &str = "the list is partial, indirect, or has an unknown critical extension";
+
+/// A certificate in a trusted path.
+#[derive(Debug)]
+pub struct PathCertificate {
+    pub der: Vec<u8>,
+    /// The issuer's public key, as SubjectPublicKeyInfo.
+    pub issuer_key: Vec<u8>,
+    /// Whether the issuer may sign revocation lists.
+    pub issuer_signs_lists: bool,
+}
 
 /// A certificate and its issuer, as far as lists need them.
 #[derive(Debug)]
