@@ -539,6 +539,43 @@ fn a_team_only_asks_its_own_hosts_for_certificates(gateway: &Installation) {
         .expect(200);
 }
 
+fn a_team_only_takes_the_hosts_that_an_admin_has_given_it(gateway: &Installation) {
+    let (tom, routes) = (gateway.user("tom"), "/services/shop/routes");
+    let whole_host = json!({"name": "site", "hosts": ["shop.test"]});
+    tom.send("POST", routes, whole_host.clone()).expect(403);
+
+    // A route that takes nothing from others is no way to get the rest of its host.
+    let part = json!({"name": "cart", "hosts": ["shop.test"], "paths": ["/cart"]});
+    tom.send("POST", routes, part).expect(201);
+    tom.send("PATCH", "/routes/cart", json!({"paths": ["/"]}))
+        .expect(403);
+
+    gateway
+        .user("root")
+        .send("POST", routes, whole_host)
+        .expect(201);
+    tom.send("PATCH", "/routes/site", json!({"protocols": ["https"]}))
+        .expect(200);
+    tom.send("PATCH", "/routes/cart", json!({"paths": ["/"]}))
+        .expect(200);
+    let more_hosts = json!({"hosts": ["shop.test", "api.test"]});
+    tom.send("PATCH", "/routes/site", more_hosts).expect(403);
+}
+
+fn a_team_does_not_put_its_consumers_into_another_team(gateway: &Installation) {
+    let (tom, app) = (gateway.user("tom"), "/consumers/shop-app");
+    let both = json!({"tags": ["shop", "billing"]});
+    let refused = tom.send("PATCH", app, both.clone()).expect(403);
+    assert!(refused.to_string().contains("another team"), "{refused}");
+    tom.send("PATCH", app, json!({"tags": ["shop", "mobile"]}))
+        .expect(200);
+
+    // A member of both teams can share the consumer, which then doesn't get in either's way.
+    gateway.user("max").send("PATCH", app, both).expect(200);
+    tom.send("PATCH", app, json!({"custom_id": "7"}))
+        .expect(200);
+}
+
 fn a_denial_that_restricts_less_than_it_seems_gets_a_warning(gateway: &Installation) {
     let endpoint = |path: &str| json!({"endpoint": path, "actions": "*", "negative": true});
     let tag = |tag: &str| {
@@ -593,6 +630,8 @@ macro_rules! check {
 check!(
     a_team_role_keeps_its_last_tag,
     a_team_only_asks_its_own_hosts_for_certificates,
+    a_team_only_takes_the_hosts_that_an_admin_has_given_it,
+    a_team_does_not_put_its_consumers_into_another_team,
     a_denial_that_restricts_less_than_it_seems_gets_a_warning,
     users_see_the_changes_of_their_own_entities,
     users_revert_the_changes_of_their_own_entities,

@@ -31,10 +31,12 @@ pub use certificate::{CaCertificate, Certificate, Sni};
 pub use consumer::{Consumer, ConsumerGroup, ConsumerGroupConsumer};
 pub use key::{Key, KeySet, PemPair, check_jwk_fields, check_pem_pair};
 pub use listener::{LISTENERS, Listener};
-pub use plugin::{PluginRow, UNSUPPORTED_OPTION, derived_option, is_plugin_not_enabled};
+pub use plugin::{
+    PluginRow, UNSUPPORTED_OPTION, derived_option, is_derived_id, is_plugin_not_enabled,
+};
 pub use rbac::{
     BUILT_IN_ROLES, RBAC_ACTIONS, RbacEndedSession, RbacRole, RbacRoleEndpoint, RbacRoleEntity,
-    RbacUser, RbacUserRole, token_ident,
+    RbacUser, RbacUserRole, TEAM_TAG, token_ident,
 };
 pub use regex::{pattern_error, patterns_error};
 pub use route::{AddressAndPort, EXPRESSIONS, Route, TRADITIONAL, route_host, route_path};

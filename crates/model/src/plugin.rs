@@ -63,6 +63,12 @@ pub struct PluginRow {
     pub tags: Option<Tags>,
 }
 
+/// Whether a plugin's ID was derived from names, as in a file without IDs. Anybody can compute such
+/// an ID, whereas a random one is only known to the users of the Admin API.
+pub fn is_derived_id(plugin: uuid::Uuid) -> bool {
+    plugin.get_version() == Some(uuid::Version::Sha1)
+}
+
 /// The value that a plugin from a file gets for an omitted option with `#[field(derived)]`.
 /// `pointer` is the option's JSON pointer within `config`.
 pub fn derived_option(plugin: uuid::Uuid, pointer: &str) -> String {

@@ -123,6 +123,10 @@ pub struct RbacRoleEndpoint {
     pub created_at: i64,
 }
 
+/// The `entity_type` of the permission that makes a role a team role. Earlier versions take its tag
+/// for an ID that no entity has, so they permit less.
+pub const TEAM_TAG: &str = "team_tag";
+
 /// Limits a role to some entities.
 #[derive(Clone, Debug, Deserialize, Entity)]
 #[entity(name = "rbac_role_entities", cache_key = &["role", "entity_id"],

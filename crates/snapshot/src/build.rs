@@ -24,6 +24,7 @@ use crate::route_table::{RouteSource, RouteTable};
 use crate::shared_route::SharedRoutes;
 use crate::split_counters::SplitCounters;
 use crate::target::Destination;
+use crate::teams::Teams;
 use crate::upstream_tls::TlsConfigCache;
 use crate::weighted_routes::WeightedRoutesBuilder;
 use crate::{
@@ -246,6 +247,7 @@ impl SnapshotBuilder {
         self.last = Arc::clone(&catalog);
         self.building = false;
         Snapshot {
+            teams: Teams::of(&catalog),
             catalog,
             router: self.router.router(),
             listener_ports: self.listeners.reserved_ports(),

@@ -16,6 +16,7 @@ use troop_routing::router::{Router, RouterInput};
 use uuid::Uuid;
 
 use crate::route_table::RouteTable;
+use crate::teams::Teams;
 use crate::{RouteEntry, Snapshot};
 
 /// Even an empty catalog has a table for each kind of entity, so reduced snapshots share one.
@@ -180,6 +181,7 @@ impl Snapshot {
             rewriters: Vec::new(),
             certificates: Arc::default(),
             certificate_requests: Arc::default(),
+            teams: Teams::default(),
             forwarding: OnceLock::new(),
         });
         Arc::clone(self.forwarding.get_or_init(|| reduced))

@@ -24,6 +24,7 @@ mod split_counters;
 pub mod streams;
 pub mod tag_mistakes;
 pub mod target;
+pub mod teams;
 pub mod upstream_names;
 pub mod upstream_tls;
 pub mod weighted_routes;
@@ -80,6 +81,7 @@ pub struct Snapshot {
     destinations: Destinations,
     certificates: Arc<Certificates>,
     certificate_requests: Arc<CertificateRequests>,
+    teams: teams::Teams,
     /// See [`Snapshot::for_forwarding`].
     forwarding: OnceLock<Arc<Self>>,
 }

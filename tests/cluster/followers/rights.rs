@@ -3,7 +3,10 @@
 use serde_json::json;
 use support::{Folder, Upstream, free_ports};
 
-use super::{PASSWORD, READ_ONLY, WRITABLE, follower, member, publish_with_key, wait_for_problem};
+use super::{
+    PASSWORD, READ_ONLY, WITH_KEY, WRITABLE, follower, member, publish_with_key, wait_for_problem,
+    wait_for_status,
+};
 
 const ENFORCED: (&str, &str) = ("enforce_rbac", "on");
 
@@ -98,4 +101,23 @@ fn a_reload_does_not_change_the_kind_of_a_follower() {
 
     let reloaded = follower.run_with(&["reload"], &[(WRITABLE.0, ""), READ_ONLY]);
     assert!(reloaded.stderr.contains("with a restart"), "{reloaded:?}");
+}
+
+#[test]
+fn a_read_only_follower_keeps_a_teams_consumers_to_its_routes() {
+    let (member, address) = member(&[]);
+    let upstream = Upstream::start("from upstream");
+    publish_with_key(&member, &upstream);
+    let (admin, tagged) = (member.admin, json!({"tags": ["shop"]}));
+    admin.patch("/consumers/anna", tagged.clone()).expect(200);
+    let follower = follower(&[address], &[READ_ONLY]);
+    wait_for_status(&follower, WITH_KEY, 200);
+
+    admin.add("/rbac/roles", json!({"name": "shop"}));
+    let permission = json!({"entity_id": "shop", "entity_type": "team_tag", "actions": "*"});
+    admin.add("/rbac/roles/shop/entities", permission);
+    wait_for_status(&follower, WITH_KEY, 403);
+
+    admin.patch("/routes/orders", tagged).expect(200);
+    wait_for_status(&follower, WITH_KEY, 200);
 }

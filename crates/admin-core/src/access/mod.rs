@@ -600,6 +600,7 @@ impl AdminUser {
         let permissions = &self.permissions;
         permissions.violation(before, plan).is_none()
             && permissions.foreign_connection(before, plan).is_none()
+            && permissions.foreign_team(before, plan).is_none()
             && permissions.overreach(before, plan).is_none()
     }
 
@@ -656,9 +657,13 @@ impl ChangeGuard for AdminUser {
         if let Some(entity) = self.permissions.foreign_connection(before, plan) {
             return Err(WriteError::forbidden(format!(
                 "{}, by its name, host or path this would affect or use {entity} that your role \
-                 doesn't include",
+                 doesn't include; an admin can make this change",
                 self.name
             )));
+        }
+        if let Some(tag) = self.permissions.foreign_team(before, plan) {
+            let why = format!("{}, the tag '{tag}' belongs to another team", self.name);
+            return Err(WriteError::forbidden_field("tags".to_owned(), why));
         }
         if let Some((field, reason)) = self.permissions.overreach(before, plan) {
             let why = format!("{}, {field} {reason}", self.name);

@@ -13,11 +13,9 @@ use schema::rules::normalized_id;
 use schema::{EntitySchema, Object};
 use serde_json::Value;
 use troop_catalog::{Catalog, Edit, Plan, Row, parents};
-use troop_model::{RBAC_ACTIONS, RbacRoleEndpoint, RbacRoleEntity};
+use troop_model::{RBAC_ACTIONS, RbacRoleEndpoint, RbacRoleEntity, TEAM_TAG};
 use troop_plugin::entities::{self, ENTITIES};
 use uuid::Uuid;
-
-use super::teams::TEAM_TAG;
 
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -295,6 +293,18 @@ impl AdminPermissions {
             }
             _ => None,
         })
+    }
+
+    /// Whether entity permissions let the user create or update entities that only have this tag.
+    pub(super) fn may_change_tagged(&self, tag: &str) -> bool {
+        [AdminAction::Create, AdminAction::Update]
+            .into_iter()
+            .any(|action| {
+                let rules = self.entities.iter();
+                let applying = rules
+                    .filter_map(|rule| Some((rule.precedence(action, "", &[tag])?, rule.negative)));
+                applying.max().is_some_and(|(_, negative)| !negative)
+            })
     }
 
     /// The entities that the user can't see.

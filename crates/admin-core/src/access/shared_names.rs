@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use schema::{EntityType, Object, Value};
 use troop_catalog::{Catalog, Edit, Plan, Row};
-use troop_model::{PluginRow, Route, Service, Sni, Upstream};
-use troop_routing::router::overlap::{has_host, takes_requests};
+use troop_model::{Consumer, PluginRow, Route, Service, Sni, Upstream};
+use troop_routing::router::overlap::{has_host, includes_on_host, takes_requests};
 use troop_routing::router::pattern::HostPattern;
 use troop_snapshot::authentication::acl_groups;
 use troop_snapshot::references::names_host;
+use troop_snapshot::teams::Teams;
 use uuid::Uuid;
 
 use crate::access::permissions::{AdminAction, AdminPermissions};
@@ -60,10 +61,53 @@ impl AdminPermissions {
                 "services" => AdminAction::Read,
                 _ => AdminAction::Update,
             };
-            let mut connected = connected(row, &plan.next).into_iter();
+            let owns_hosts = entity == "routes" && self.owns_hosts(row, before);
+            let mut connected = connected(row, owns_hosts, &plan.next).into_iter();
             let foreign = connected.find(|other| !self.covers(action, other, &plan.next));
             if let Some(foreign) = foreign {
                 return Some(foreign.schema.name);
+            }
+        }
+        None
+    }
+
+    /// Whether the user's routes already match what this route does on each of its hosts. An admin
+    /// gives a team a host by creating such a route.
+    fn owns_hosts(&self, row: &Row, before: &Catalog) -> bool {
+        let Some(route) = row.typed::<Route>() else {
+            return false;
+        };
+        route.hosts.iter().flatten().all(|host| {
+            let wider = find(before, |other: &Route| {
+                includes_on_host(other, &route, host)
+            });
+            let mut wider = wider.into_iter();
+            wider.any(|other| self.covers(AdminAction::Update, other, before))
+        })
+    }
+
+    /// The tag of another team that a change gives to a consumer. The consumer's credentials would
+    /// then work on that team's routes.
+    pub fn foreign_team(&self, before: &Catalog, plan: &Plan) -> Option<String> {
+        if self.includes_all_rows() {
+            return None;
+        }
+
+        let teams = Teams::of(before);
+        let edits = plan.edits.iter();
+        for edit in edits.filter(|edit| edit.entity().name == "consumers") {
+            let Edit::Put(row) = edit else { continue };
+            let Some(consumer) = row.typed::<Consumer>() else {
+                continue;
+            };
+            let former = before.get(row.schema.name, &row.id);
+            let former = former.and_then(|former| former.typed::<Consumer>());
+            let former_tags = former.as_ref().and_then(|former| former.tags.as_ref());
+
+            let is_new = |tag: &str| teams.owners(former_tags).all(|known| known != tag);
+            let mut owners = teams.owners(consumer.tags.as_ref());
+            if let Some(tag) = owners.find(|tag| is_new(tag) && !self.may_change_tagged(tag)) {
+                return Some(tag.to_owned());
             }
         }
         None
@@ -78,7 +122,7 @@ fn are_equal(former: &Row, row: &Row, fields: &[&str]) -> bool {
 }
 
 /// The rows that a row affects or uses because of a name.
-fn connected<'a>(row: &Row, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
+fn connected<'a>(row: &Row, owns_hosts: bool, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
     let body = row.object();
     let [name, host] =
         ["name", "host"].map(|field| body.get(field).and_then(Value::as_str).unwrap_or_default());
@@ -93,7 +137,7 @@ fn connected<'a>(row: &Row, catalog: &'a Catalog) -> Vec<&'a Arc<Row>> {
                 other.id != row.id
                     && route
                         .as_ref()
-                        .is_none_or(|route| takes_requests(route, other))
+                        .is_none_or(|route| takes_requests(route, owns_hosts, other))
             })
         }
         "services" => find(catalog, |upstream: &Upstream| {

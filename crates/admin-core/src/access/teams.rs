@@ -10,7 +10,7 @@ use std::sync::Arc;
 use schema::EntityType;
 use troop_catalog::{Catalog, Edit, Plan, Row, WriteError};
 use troop_model::{
-    PluginRow, RbacRole, RbacRoleEndpoint, RbacRoleEntity, RbacUser, RbacUserRole, Route,
+    PluginRow, RbacRole, RbacRoleEndpoint, RbacRoleEntity, RbacUser, RbacUserRole, Route, TEAM_TAG,
 };
 use troop_plugin::entities::ENTITIES;
 use troop_plugin::registry;
@@ -20,10 +20,6 @@ use super::AdminUser;
 use super::permissions::AdminPermissions;
 use super::roles::{self, BuiltInRole};
 use crate::response::AdminResponse;
-
-/// The `entity_type` of the permission that makes a role a team role. Earlier versions take its tag
-/// for an ID that no entity has, so they permit less.
-pub const TEAM_TAG: &str = "team_tag";
 
 pub(super) fn is_team_role(catalog: &Catalog, role: Uuid) -> bool {
     let mut permissions = roles::entities_of(catalog, role);

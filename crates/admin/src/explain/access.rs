@@ -78,6 +78,13 @@ fn of_route(
     if let Some(closure) = snapshot.closure(entry, &plugins) {
         (admission, reason) = (ConsumerAdmission::Denied, Some(closure));
     }
+    let is_foreign = identity.is_identified
+        && entry.authenticates()
+        && snapshot.excludes_team_of(consumer, entry);
+    if is_foreign {
+        admission = ConsumerAdmission::Denied;
+        reason.get_or_insert_with(|| "its team doesn't own the route".to_owned());
+    }
     if address_condition(&entry.route).is_some() {
         admission = admission.min(ConsumerAdmission::Conditional);
     }

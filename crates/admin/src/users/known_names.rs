@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use schema::{Object, Value, Violations};
-use troop_admin_core::access::teams::TEAM_TAG;
 use troop_admin_core::request::{AdminRequest, uuid};
 use troop_admin_core::response::AdminResult;
 use troop_admin_core::table::{EndpointTable, MethodHandler, handler};
 use troop_catalog::WriteError;
+use troop_model::TEAM_TAG;
 use troop_plugin::entities::ENTITIES;
 
 /// Checks the endpoints of new and changed permissions. Requires the complete table.

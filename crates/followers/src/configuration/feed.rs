@@ -15,6 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use troop_catalog::row::now;
 use troop_catalog::{Catalog, Row, is_access_control};
+use troop_model::{RbacRoleEntity, TEAM_TAG};
 use troop_plugin::entities::ENTITIES;
 
 use super::checksums::{Checksums, RowHash};
@@ -60,19 +61,28 @@ impl Audience {
     /// A read-only follower gets neither the Admin API's users, nor the working data of plugins
     /// that have to write, such as authorization codes and the account of `acme`. It does need the
     /// sessions, as these also record which logins have ended, and the responses to the challenges
-    /// of an ACME server, which may reach any node.
+    /// of an ACME server, which may reach any node. It also needs the roles and their teams' tags,
+    /// which say where a consumer's credentials work.
     pub fn gets(self, row: &Row) -> bool {
         let entity = row.schema;
-        let serves_requests = match entity.name {
+        if self == Self::Everything {
+            return true;
+        }
+
+        match entity.name {
+            "rbac_roles" => true,
+            "rbac_role_entities" => {
+                let permission = row.typed::<RbacRoleEntity>();
+                permission.is_some_and(|permission| permission.entity_type == TEAM_TAG)
+            }
             "sessions" => true,
             "acme_storage" => {
                 let fields = row.object();
                 let key = fields.get("key").and_then(|key| key.as_str());
                 key.is_some_and(|key| key.starts_with("challenge:"))
             }
-            _ => entity.exported,
-        };
-        self == Self::Everything || serves_requests && !is_access_control(entity)
+            _ => entity.exported && !is_access_control(entity),
+        }
     }
 }
 

@@ -73,7 +73,12 @@ impl ProxyEngine {
         let (mut next, mut stopwatch) = (0, None);
         match entrant {
             Entrant::Client => stopwatch = self.sampler.start(entry),
-            Entrant::Inner(parent) => inherit_client(parent, x, entry),
+            Entrant::Inner(parent) => {
+                inherit_client(parent, x, entry);
+                if let Err(reply) = entry.check_team(x) {
+                    return Err(*before_plugins(x, entry, reply.into()));
+                }
+            }
             Entrant::Copy => next = next_slot(x, entry),
         }
 
@@ -114,6 +119,10 @@ impl ProxyEngine {
                 result = Err(memory::reject(x, Some(slot.name)));
             } else if calls.was_refused() {
                 result = Err(self.reject_call(x, entry));
+            } else if result.is_ok()
+                && (authenticates(instance) || instance.descriptor.may_identify)
+            {
+                result = entry.check_team(x);
             }
 
             if let Some(stopwatch) = &mut stopwatch {

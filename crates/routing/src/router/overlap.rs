@@ -14,12 +14,13 @@ const STREAMS: [&str; 4] = ["tcp", "tls", "tls_passthrough", "udp"];
 /// conditions can't be compared, such as expressions.
 ///
 /// A route for all paths and hosts only gets what others leave, so nothing is taken away from it.
-/// Other routes for all hosts only keep their own paths on the hosts of `route`.
-pub fn takes_requests(route: &Route, other: &Route) -> bool {
+/// `owns_hosts` says that the hosts of `route` are its owner's. Routes for all hosts then only keep
+/// their own paths there.
+pub fn takes_requests(route: &Route, owns_hosts: bool, other: &Route) -> bool {
     if is_stream(route)
         || is_stream(other)
         || is_for_the_rest(other)
-        || !share_paths(route, other)
+        || !share_paths(route, owns_hosts, other)
         || !share_methods(route, other)
         || !share_hosts(route, other)
     {
@@ -33,6 +34,31 @@ pub fn takes_requests(route: &Route, other: &Route) -> bool {
         ]
         .into_iter()
         .any(|flavor| precedes(route, other, flavor))
+}
+
+/// Whether `wider` has this host, and matches all requests to it that `route` matches. If their
+/// conditions can't be compared, they must be equal.
+pub fn includes_on_host(wider: &Route, route: &Route, host: &str) -> bool {
+    let mut hosts = wider.hosts.iter().flatten();
+    let has_host = hosts.any(|own| own.eq_ignore_ascii_case(host));
+
+    let includes_path = |path: &&str| {
+        let mut paths = wider.paths.iter().flatten();
+        paths.any(|own| own == "/" || !own.starts_with('~') && path.starts_with(own.as_str()))
+    };
+    let has_paths = wider.paths.iter().flatten().next().is_none()
+        || wider.paths == route.paths
+        || prefixes(route).iter().all(includes_path);
+
+    let (allowed, wanted) = (methods(wider), methods(route));
+    let has_methods = allowed.is_empty()
+        || !wanted.is_empty() && wanted.iter().all(|method| allowed.contains(method));
+    let has_headers =
+        wider.headers.iter().flatten().next().is_none() || wider.headers == route.headers;
+    let has_snis =
+        wider.snis.as_ref().is_none_or(|snis| snis.is_empty()) || wider.snis == route.snis;
+
+    has_host && has_paths && has_methods && has_headers && has_snis
 }
 
 /// Whether a route is limited to hosts of which one can have this name.
@@ -76,8 +102,8 @@ fn share_prefix(entry: &IndexedRoute, other: &IndexedRoute) -> bool {
     })
 }
 
-fn share_paths(route: &Route, other: &Route) -> bool {
-    let has_own_hosts = !hosts(route).is_empty() && hosts(other).is_empty();
+fn share_paths(route: &Route, owns_hosts: bool, other: &Route) -> bool {
+    let has_own_hosts = owns_hosts && !hosts(route).is_empty() && hosts(other).is_empty();
     let others = prefixes(other);
     prefixes(route).into_iter().any(|own| {
         let mut others = others.iter();
@@ -124,7 +150,43 @@ mod tests {
     use crate::router::tests::route;
 
     fn takes(own: Value, other: Value) -> bool {
-        takes_requests(&route("own", own), &route("other", other))
+        takes_requests(&route("own", own), true, &route("other", other))
+    }
+
+    #[test]
+    fn a_host_that_is_not_owned_takes_the_requests_of_routes_for_all_hosts() {
+        let pay = route("pay", json!({"paths": ["/pay"]}));
+        for (own, expected) in [
+            (json!({"hosts": ["api.test"]}), true),
+            (json!({"hosts": ["*.test"], "paths": ["/"]}), true),
+            (json!({"hosts": ["api.test"], "paths": ["/p"]}), true),
+            (json!({"hosts": ["api.test"], "paths": ["/own"]}), false),
+        ] {
+            let takes = takes_requests(&route("own", own.clone()), false, &pay);
+            assert_eq!(takes, expected, "{own}");
+        }
+    }
+
+    #[test]
+    fn a_route_only_includes_those_with_the_same_or_narrower_conditions() {
+        let new = json!({"hosts": ["a.test"], "paths": ["/api"], "methods": ["GET"]});
+        for (wider, expected) in [
+            (new.clone(), true),
+            (json!({"hosts": ["A.test", "b.test"]}), true),
+            (json!({"hosts": ["a.test"], "paths": ["/a"]}), true),
+            (json!({"hosts": ["b.test"]}), false),
+            (json!({"hosts": ["a.test"], "paths": ["/api/own"]}), false),
+            (json!({"hosts": ["a.test"], "paths": ["~/a$"]}), false),
+            (json!({"hosts": ["a.test"], "methods": ["PUT"]}), false),
+            (json!({"hosts": ["a.test"], "headers": {"a": ["b"]}}), false),
+        ] {
+            let (given, new) = (route("given", wider.clone()), route("new", new.clone()));
+            assert_eq!(
+                includes_on_host(&given, &new, "a.test"),
+                expected,
+                "{wider}"
+            );
+        }
     }
 
     #[test]

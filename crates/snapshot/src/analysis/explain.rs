@@ -69,6 +69,15 @@ pub struct PluginReply {
     pub unless: Option<&'static str>,
 }
 
+/// The response if this plugin has authenticated the consumer of another team.
+fn team_rejection(x: &Exchange, entry: &RouteEntry, plugin: &Descriptor) -> Option<PluginReply> {
+    Some(PluginReply {
+        plugin: plugin.name.into(),
+        reply: entry.check_team(x).err()?,
+        unless: None,
+    })
+}
+
 impl Snapshot {
     /// Whether both routes match a request with the same priority.
     pub fn is_tie(&self, x: &Exchange, selected: &Route, other: &Route) -> bool {
@@ -119,6 +128,10 @@ impl Snapshot {
             let authenticates = matches!(plugin.purpose, Purpose::Authentication(_));
             if authenticates && is_given {
                 trial.unauthenticated.push(plugin.name);
+                trial.reply = team_rejection(x, entry, plugin);
+                if trial.reply.is_some() {
+                    break;
+                }
                 continue;
             }
             // the entities of these plugins are credentials and groups
@@ -150,6 +163,10 @@ impl Snapshot {
                 Some(AccessPreview::Unknown) | None => None,
             };
             if authenticates {
+                trial.reply = team_rejection(x, entry, plugin);
+                if trial.reply.is_some() {
+                    break;
+                }
                 is_identified &= done.as_ref().map_or(is_optional, Result::is_ok);
                 if x.authenticated.credential.is_some() {
                     untried_login = None;
