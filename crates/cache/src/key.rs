@@ -1,9 +1,9 @@
 //! Cache keys of requests.
 //!
 //! A key is the SHA-256 digest of a text with these lines: consumer, route and scheme; method and
-//! path; the service's address, Host and path if they differ from the configured ones; query
-//! parameters; headers; and the digest of the body, if there is one. As none of them can contain a
-//! line feed, different requests have different texts.
+//! path; the service's address and path, and the Host that it gets; the upstream's path if a plugin
+//! has set it; query parameters; headers; and the digest of the body, if there is one. As none of
+//! them can contain a line feed, different requests have different texts.
 //!
 //! Kong's key consists of consumer, route, method, path and query parameters. The service's
 //! response may depend on the rest as well. If it were not part of the key, a client could
@@ -20,6 +20,7 @@ use troop_plugin::Exchange;
 
 use crate::{CacheKey, identifying_headers};
 use troop_kit::media_type::all_charsets;
+use troop_kit::tracing::inject::is_trace_header;
 
 /// How to compute keys, from the plugin's configuration.
 #[derive(Clone, Debug, Default)]
@@ -76,14 +77,13 @@ impl KeyOptions {
         if self.ignore_uri_case {
             out[path..].make_ascii_lowercase();
         }
-        if let Some(service) = &x.service
-            && (x.upstream.host != *service.host || x.upstream.port != service.port)
-        {
-            // another plugin has chosen the upstream
+        // Routes of different environments can have the same ID, and share a Redis server.
+        if let Some(service) = &x.service {
             out.extend_from_slice(x.upstream.host.as_bytes());
             out.push(b':');
             let mut port = itoa::Buffer::new();
             out.extend_from_slice(port.format(x.upstream.port).as_bytes());
+            out.extend_from_slice(service.path.as_deref().unwrap_or_default().as_bytes());
             out.push(b' ');
         }
         end_line(
@@ -145,11 +145,13 @@ impl KeyOptions {
 
     fn put_headers(&self, x: &Exchange, has_content: bool, out: &mut KeyText) {
         let mut counted: SmallVec<[(&[u8], &[u8]); 8]> = SmallVec::new();
-        for (name, value) in x.request.headers.iter() {
+        for (name, value, is_from_plugin) in x.request.headers.iter_since(x.received_headers) {
             // the meaning of a body depends on its Content-Type
             let of_body =
                 has_content && name.get(..8).is_some_and(|start| same(start, b"content-"));
-            if (of_body || identifying_headers::identifies_client(name))
+            // A plugin may have derived its header from a credential that is gone by now.
+            let may_describe_client = is_from_plugin && !identifies_request(x, name, value);
+            if (of_body || may_describe_client || identifying_headers::identifies_client(name))
                 && !self.ignores_header(name)
             {
                 counted.push((name, value));
@@ -183,6 +185,11 @@ impl KeyOptions {
             .iter()
             .any(|ignored| same(ignored.as_bytes(), name))
     }
+}
+
+/// Whether a header only serves to find the request in logs and traces.
+fn identifies_request(x: &Exchange, name: &[u8], value: &[u8]) -> bool {
+    is_trace_header(name) || x.correlation_id.as_deref().map(str::as_bytes) == Some(value)
 }
 
 fn end_line(out: &mut KeyText, text: &[u8]) {

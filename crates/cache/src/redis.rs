@@ -21,7 +21,6 @@ use crate::response::CacheStatus;
 use crate::vary::{Vary, VaryHeaders};
 use crate::{Cache, CacheKey, CacheUnavailable, CachedResponse};
 
-const GENERATION: &str = "troop:proxy-cache:generation";
 /// Responses are stored for at most this time, in milliseconds: a year.
 const MAX_TIME: u64 = 365 * 24 * 3600 * 1000;
 /// Maximum time to wait for a cached response. After that, the upstream is faster.
@@ -30,6 +29,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The responses in a Redis server.
 pub struct RedisCache {
     client: Arc<dyn RedisClient>,
+    /// The start of all keys.
+    prefix: String,
+    generation_key: String,
     /// The generation at the last lookup.
     generation: AtomicU64,
     /// Coordinates this node's requests, and limits the memory of responses that are being stored.
@@ -54,14 +56,13 @@ impl RedisCaches {
     }
 }
 
-fn redis_key(key: &CacheKey) -> String {
-    format!("troop:proxy-cache:{key}")
-}
-
 impl RedisCache {
     pub fn new(client: Arc<dyn RedisClient>, services: &Services) -> Arc<Self> {
+        let prefix = format!("{}troop:proxy-cache:", services.node.redis_prefix);
         let cache = Arc::new(Self {
             client,
+            generation_key: format!("{prefix}generation"),
+            prefix,
             generation: AtomicU64::new(0),
             local: Cache::of(services),
         });
@@ -70,6 +71,10 @@ impl RedisCache {
         caches.retain(|cache| cache.strong_count() > 0);
         caches.push(Arc::downgrade(&cache));
         cache
+    }
+
+    fn redis_key(&self, key: &CacheKey) -> String {
+        format!("{}{key}", self.prefix)
     }
 
     /// The response with this key.
@@ -83,8 +88,8 @@ impl RedisCache {
         }
 
         let mut commands = Pipeline::with_capacity(2);
-        commands.cmd("GET").arg(GENERATION);
-        commands.cmd("GET").arg(redis_key(key));
+        commands.cmd("GET").arg(&self.generation_key);
+        commands.cmd("GET").arg(self.redis_key(key));
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, self.client.execute(commands)).await;
         let Ok(Ok(found)) = found else {
             return Err(CacheUnavailable);
@@ -108,8 +113,12 @@ impl RedisCache {
     async fn start_generation(&self) {
         let new: u64 = rand::random();
         let mut commands = Pipeline::with_capacity(2);
-        commands.cmd("SET").arg(GENERATION).arg(new).arg("NX");
-        commands.cmd("GET").arg(GENERATION);
+        commands
+            .cmd("SET")
+            .arg(&self.generation_key)
+            .arg(new)
+            .arg("NX");
+        commands.cmd("GET").arg(&self.generation_key);
         if let Some(Ok(current)) = self.client.execute_each(commands).await.pop()
             && let Ok(current) = from_redis_value::<u64>(current)
         {
@@ -128,7 +137,7 @@ impl RedisCache {
         let mut commands = Pipeline::with_capacity(1);
         commands
             .cmd("SET")
-            .arg(redis_key(&key))
+            .arg(self.redis_key(&key))
             .arg(text)
             .arg("PX")
             .arg(lifetime.clamp(1, MAX_TIME));
@@ -138,14 +147,20 @@ impl RedisCache {
 
     /// Deletes a response, and the signpost to its variants. Returns whether there was a response.
     pub async fn purge(&self, key: &CacheKey) -> Result<bool, RedisError> {
-        let signpost = redis_key(&key.signpost());
+        let signpost = self.redis_key(&key.signpost());
         self.client.delete(&[signpost.as_bytes()]).await?;
-        let deleted = self.client.delete(&[redis_key(key).as_bytes()]).await?;
+        let deleted = self
+            .client
+            .delete(&[self.redis_key(key).as_bytes()])
+            .await?;
         Ok(deleted > 0)
     }
 
     pub async fn purge_all(&self) -> Result<(), RedisError> {
-        self.client.delete(&[GENERATION.as_bytes()]).await.map(drop)
+        self.client
+            .delete(&[self.generation_key.as_bytes()])
+            .await
+            .map(drop)
     }
 }
 

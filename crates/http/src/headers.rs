@@ -130,6 +130,14 @@ impl Headers {
             .map(|f| (f.name(&self.bytes), f.value(&self.bytes)))
     }
 
+    /// All fields in order, each with whether it was set after [`Headers::size`] returned `size`.
+    #[inline]
+    pub fn iter_since(&self, size: usize) -> impl Iterator<Item = (&[u8], &[u8], bool)> {
+        let is_new = self.fields.iter().map(move |f| f.place().start >= size);
+        let fields = self.iter().zip(is_new);
+        fields.map(|((name, value), is_new)| (name, value, is_new))
+    }
+
     /// Writes the fields for which `keep(name, value)` is true. Adjacent fields are written with
     /// one copy.
     pub fn write<'a>(

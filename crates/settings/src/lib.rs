@@ -600,7 +600,10 @@ impl Settings {
             }
             Some(_) if name == "cluster_max_isolation" && self.is_follower() => None,
             Some(_)
-                if name == "cluster_name" && (self.is_follower() || self.accepts_followers()) =>
+                if name == "cluster_name"
+                    && (self.is_follower()
+                        || self.accepts_followers()
+                        || self.database == Database::Off) =>
             {
                 None
             }

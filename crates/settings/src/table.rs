@@ -561,7 +561,8 @@ settings! {
     cluster: bool = "off";
     /// Name of the cluster, such as `shop/gateway`: up to 255 ASCII letters, digits and characters
     /// of `-_./:`. Nodes with different names reject each other, even if they have the same secret.
-    /// A running cluster can get its first name one node at a time.
+    /// A running cluster can get its first name one node at a time. With `database = off`, nodes
+    /// only share rate limits and cached responses in Redis if they have the same name.
     cluster_name: Option<String> = "";
     /// Address and port for connections from other nodes, including followers. Both `0.0.0.0` and
     /// `[::]` mean all IPv4 and IPv6 addresses of the host. For IPv4 alone, write

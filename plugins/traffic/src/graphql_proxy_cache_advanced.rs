@@ -12,7 +12,7 @@
 //!
 //! A cached response is only served to requests with the same body, which look the same to the
 //! upstream: see [cache keys](proxy-cache.md#cache-key). Add other headers on which responses
-//! depend to `vary_headers`, also those that other plugins set, such as `opa`.
+//! depend to `vary_headers`.
 //!
 //! Equal queries that arrive together [wait for one response](proxy-cache.md#concurrent-misses),
 //! for at most `lock_timeout`.
@@ -102,6 +102,9 @@ pub struct Config {
     /// Additional request headers in the cache key.
     #[field(comma_separated)]
     vary_headers: Option<Vec<String>>,
+    /// Request headers to omit from the cache key.
+    #[field(extension, comma_separated)]
+    ignore_headers: Option<Vec<String>>,
     /// Maximum time to wait for other requests that fetch the same response, in milliseconds.
     /// Unset: 1000.
     #[field(extension, between(1, 60_000))]
@@ -166,6 +169,7 @@ impl Plugin for GraphqlProxyCacheAdvanced {
             is_cacheable_body: is_without_errors,
             key: KeyOptions {
                 vary_headers: config.vary_headers.unwrap_or_default(),
+                ignore_headers: config.ignore_headers.unwrap_or_default(),
                 ..KeyOptions::default()
             },
             shown: CacheHeaders {
@@ -289,6 +293,22 @@ mod tests {
     use troop_plugin::testing::{exchange_with_body, plugin, run, values};
 
     use super::*;
+
+    #[test]
+    fn headers_that_plugins_set_are_in_the_key_unless_they_are_ignored() {
+        let config = json!({"ignore_headers": ["X-Stamp"]});
+        let plugin: GraphqlProxyCacheAdvanced = plugin(config);
+        let key = |name: &str, value: &str| {
+            let headers = [("Content-Type", "application/json")];
+            let mut x = exchange_with_body("POST", "/", &headers, r#"{"query": "{a}"}"#);
+            x.request.headers.set(name, value);
+            assert!(run(Plugin::access(&plugin, &mut x)).is_ok());
+            plugin.header_filter(&mut x);
+            values(&x.response.headers, "x-cache-key").concat()
+        };
+        assert_ne!(key("X-Clearance", "secret"), key("X-Clearance", "public"));
+        assert_eq!(key("X-Stamp", "1"), key("X-Stamp", "2"));
+    }
 
     /// The cache status of a request with this body, if the upstream responds with the other one.
     fn post(plugin: &GraphqlProxyCacheAdvanced, path: &str, body: &str, response: &str) -> String {

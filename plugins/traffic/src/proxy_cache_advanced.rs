@@ -7,9 +7,7 @@
 //! ```
 //!
 //! All that [proxy-cache](proxy-cache.md) says about cache keys, uncached responses and the
-//! `X-Cache-Status` header applies here too. Both plugins share one cache. If responses depend on
-//! headers that other plugins set, such as `opa` or `request-transformer`, add them to
-//! `vary_headers`.
+//! `X-Cache-Status` header applies here too. Both plugins share one cache.
 //!
 //! # Stale responses
 //! With `storage_ttl`, responses are kept for longer than they are fresh. With `cache_control`,

@@ -13,6 +13,7 @@ pub mod window;
 
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use schema::Check;
 use schema::check::Condition;
@@ -72,6 +73,8 @@ pub struct CounterScope {
     pub service: Uuid,
     /// A hash of plugin, route and service.
     salt: Salt,
+    /// What sets this gateway's keys in Redis apart from those of others.
+    redis_prefix: Arc<str>,
 }
 
 impl CounterScope {
@@ -86,13 +89,16 @@ impl CounterScope {
             route,
             service,
             salt: Salt::new(&[plugin.as_bytes(), route.as_bytes(), service.as_bytes()]),
+            redis_prefix: Arc::default(),
         };
         scope.registered(&env.services)
     }
 
-    /// Tells the node that this limit exists, for when it counts the requests of followers.
-    pub(crate) fn registered(self, services: &Services) -> Self {
+    /// Ties the scope to its gateway, and tells the node that this limit exists, for when it counts
+    /// the requests of followers.
+    pub(crate) fn registered(mut self, services: &Services) -> Self {
         CounterGroups::of(services).add(self.salt);
+        self.redis_prefix = Arc::clone(&services.node.redis_prefix);
         self
     }
 
@@ -107,6 +113,7 @@ impl CounterScope {
             route,
             service,
             salt: Salt::new(&[plugin.as_bytes(), namespace.as_bytes()]),
+            redis_prefix: Arc::default(),
         }
     }
 
@@ -152,13 +159,13 @@ impl CounterScope {
 
     /// The start of this identifier's keys in Redis. `prefix` is that of Kong's plugin.
     pub fn redis_key(&self, prefix: &str, identifier: &Identifier) -> String {
-        let (route, service) = (self.route, self.service);
+        let (gateway, route, service) = (&self.redis_prefix, self.route, self.service);
         match identifier {
             Identifier::Text(text) if text.len() > MAX_IDENTIFIER_BYTES => {
                 let digest = hex(&Sha256::digest(text.as_bytes()));
-                format!("{prefix}:{route}:{service}:sha256:{digest}")
+                format!("{gateway}{prefix}:{route}:{service}:sha256:{digest}")
             }
-            _ => format!("{prefix}:{route}:{service}:{identifier}"),
+            _ => format!("{gateway}{prefix}:{route}:{service}:{identifier}"),
         }
     }
 }

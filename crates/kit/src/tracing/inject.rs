@@ -135,6 +135,28 @@ fn digits(id: TraceId, default: usize) -> IdText {
     }
 }
 
+/// Whether one of the formats uses the header with this name for the context of a trace.
+pub fn is_trace_header(name: &[u8]) -> bool {
+    const PREFIXES: [&str; 12] = [
+        "b3",
+        "ot-baggage-",
+        "ot-tracer-",
+        "traceparent",
+        "tracestate",
+        "uber-trace-id",
+        "uberctx-",
+        "x-amzn-trace-id",
+        "x-b3-",
+        "x-cloud-trace-context",
+        "x-datadog-",
+        "x-instana-",
+    ];
+    PREFIXES.iter().any(|prefix| {
+        let start = name.get(..prefix.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
+    })
+}
+
 fn add_baggage(headers: &mut Headers, prefix: &str, incoming: &IncomingTrace) {
     for (key, value) in &incoming.baggage {
         headers.set(format!("{prefix}{key}"), value);

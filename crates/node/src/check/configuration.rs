@@ -16,7 +16,6 @@ use troop_settings::value::Database;
 use troop_snapshot::{Snapshot, offline, tag_mistakes};
 use troop_store::postgres::PostgresError;
 use troop_store::{EmbeddedStore, Store, StoreError};
-use uuid::Uuid;
 
 use super::{declarative, secret_errors, store_directory};
 use crate::{StartError, control_plane, database, options, takeover};
@@ -117,9 +116,8 @@ impl ConfigurationProblems {
         set_env_prefix(&settings.vault_env_prefix);
         let services = Services {
             node: NodeInfo {
-                id: Uuid::nil(),
-                hostname: String::new(),
                 has_database: settings.database != Database::Off,
+                ..NodeInfo::default()
             },
             lua: options::lua(settings),
             tracing: options::tracing(settings),

@@ -92,10 +92,16 @@ impl Actors {
             commit: crate::commit::get(),
             ..NodeIdentity::of(settings, node_id)
         };
+        let has_database = !storage.dbless || storage.is_follower;
+        let redis_prefix = match &settings.cluster_name {
+            Some(name) if !has_database => format!("{name}:"),
+            _ => String::new(),
+        };
         let node = NodeInfo {
             id: node_id,
             hostname: identity.hostname.clone(),
-            has_database: !storage.dbless || storage.is_follower,
+            has_database,
+            redis_prefix: redis_prefix.into(),
         };
         let defaults = options::services(settings)?;
         let redis = RedisConnections::new(

@@ -206,4 +206,7 @@ pub struct NodeInfo {
     /// Whether the configuration comes from a store: the node's own, or that of a member which it
     /// follows. Otherwise, it comes from a file (`database = off`).
     pub has_database: bool,
+    /// What comes before the keys in Redis, so that gateways which derive the same IDs from their
+    /// files stay apart. It is empty if the node has a store, or no `cluster_name`.
+    pub redis_prefix: Arc<str>,
 }

@@ -24,7 +24,9 @@
 //! could get each other's responses, or an attacker could change the response that others get
 //! (cache poisoning). The cache key consists of:
 //!
-//! - The consumer, route, method, path, query string and scheme
+//! - The consumer, route, method, path, query string and scheme, and the service's address
+//! - Headers that other plugins have set, such as those from `forward-auth`, `opa` or a
+//!   transformer. Correlation IDs and the headers of traces aren't included.
 //! - Headers that identify the user: `Authorization`, `Cookie`, and headers with a word such as
 //!   `key`, `token`, `user`, `session` or `tenant` in their name, such as `X-Api-Key`
 //! - Headers that change the address or method of the request: `Host`, `Origin`, `Forwarded`, and
@@ -39,10 +41,7 @@
 //! doesn't, add them to `vary_headers`. If one of the headers above has no effect on responses and
 //! prevents hits, add it to `ignore_headers`.
 //!
-//! **Headers that other plugins set** are no exception. If `opa`, `pre-function` or
-//! `request-transformer` sends `X-Clearance` to the upstream, and responses depend on it, add
-//! `X-Clearance` to `vary_headers`. Otherwise clients get responses for the clearance of others.
-//! The values are compared as the upstream gets them, except for changes by `post-function`, which
+//! Headers are compared as the upstream gets them, except for changes by `post-function`, which
 //! runs later.
 //!
 //! # What isn't cached
