@@ -12,26 +12,46 @@ const NAMESPACE: Uuid = Uuid::from_u128(0xfd02801f_0957_4a15_a55a_c8d9606f30b5);
 /// Redis contain IDs, so both would share rate limits and cached responses. The default changes
 /// nothing.
 #[derive(Clone, Copy, Default)]
-pub struct IdSalt(u64);
+pub struct IdSalt {
+    bits: u64,
+    pub(super) storage: IdStorage,
+}
+
+/// Where the IDs of a document are kept, which decides whether some of them can be random.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum IdStorage {
+    /// Each node derives them whenever it loads the document.
+    #[default]
+    None,
+    /// Members can be synced without knowing of each other, and should then agree on the IDs.
+    Cluster,
+    OneStore,
+}
 
 impl IdSalt {
     /// The salt of the store with this name. It must be the same for each sync, so that two of them
     /// can't create an entity twice.
     pub fn of(store: &str) -> Self {
         let (_, bits) = Uuid::new_v5(&NAMESPACE, store.as_bytes()).as_u64_pair();
-        // without the two bits of the UUID's variant
-        Self(bits & (u64::MAX >> 2))
+        Self {
+            // without the two bits of the UUID's variant
+            bits: bits & (u64::MAX >> 2),
+            storage: IdStorage::OneStore,
+        }
     }
 
-    /// Whether there is a single store. Otherwise, nodes have to derive the same IDs.
-    pub(super) fn is_of_one_store(self) -> bool {
-        self.0 != 0
+    /// The salt of all members of a cluster. Only a name tells it from other clusters.
+    pub fn of_cluster(name: Option<&str>) -> Self {
+        Self {
+            bits: name.map_or(0, |name| Self::of(name).bits),
+            storage: IdStorage::Cluster,
+        }
     }
 
     /// Keeps the first half, as the order of IDs can decide between routes.
     pub(super) fn apply(self, id: Uuid) -> Uuid {
         let (first, second) = id.as_u64_pair();
-        Uuid::from_u64_pair(first, second ^ self.0)
+        Uuid::from_u64_pair(first, second ^ self.bits)
     }
 
     pub(super) fn remove(self, id: Uuid) -> Uuid {
@@ -234,6 +254,13 @@ mod tests {
         });
         assert_eq!(staging.0, production.0);
         assert_ne!(staging.1, production.1);
+    }
+
+    #[test]
+    fn clusters_with_different_names_derive_different_ids() {
+        let id_in = |name| IdSalt::of_cluster(name).apply(NAMESPACE);
+        assert_eq!(id_in(None), NAMESPACE);
+        assert_ne!(id_in(Some("staging")), id_in(Some("production")));
     }
 
     #[test]

@@ -11,10 +11,12 @@ use serde_json::json;
 use troop_catalog::text::some_fields;
 use troop_catalog::{Catalog, Row};
 use troop_plugin::entities::ENTITIES;
+use troop_plugin::registry;
 use uuid::Uuid;
 
 use super::dump::remove_defaults;
 use super::error::DeclarativeError;
+use super::ids::IdStorage;
 use super::load::{
     document_of, has_plain_secret, ids, load_tree, reject_placeholders, written_ids,
 };
@@ -83,9 +85,7 @@ fn load_tree_onto(
     }
     let hash_warning = known.hashes_without_ids(&tree, &written);
     tree.reserved = ids_with_names(present);
-    if tree.salt.is_of_one_store() {
-        give_consumers_random_ids(&mut tree.items);
-    }
+    give_random_ids(&mut tree.items, tree.salt.storage);
     let referenced = known.add_referenced(&mut tree.items);
     let entities = tree.items.iter().map(|item| item.entity.name);
     let secrets = entities.zip(ids(&tree)).zip(secrets);
@@ -126,16 +126,26 @@ fn ids_with_names(present: &Catalog) -> HashSet<(&'static str, Uuid)> {
     ids
 }
 
-/// Session cookies of a deleted consumer must not be valid for a new one with the same name.
-fn give_consumers_random_ids(items: &mut [DocumentEntity]) {
-    for item in items
-        .iter_mut()
-        .filter(|item| item.entity.name == "consumers")
-    {
-        item.input
-            .entry("id")
-            .or_insert_with(|| json!(Uuid::new_v4()));
+/// Gives random IDs to the new entities for which a derived one isn't safe.
+fn give_random_ids(items: &mut [DocumentEntity], storage: IdStorage) {
+    for item in items {
+        let needs_random_id = match item.entity.name {
+            // Session cookies of a deleted consumer must not be valid for a new one with its name.
+            "consumers" => storage == IdStorage::OneStore,
+            "plugins" => storage != IdStorage::None && seals_with_id(&item.input),
+            _ => false,
+        };
+        if needs_random_id {
+            let id = item.input.entry("id");
+            id.or_insert_with(|| json!(Uuid::new_v4()));
+        }
     }
+}
+
+fn seals_with_id(plugin: &Object) -> bool {
+    let name = plugin.get("name").and_then(Value::as_str);
+    let found = name.and_then(registry::plugin);
+    found.is_some_and(|plugin| plugin.properties.seals_with_id())
 }
 
 /// The fields of an entity that are stored as hashes.

@@ -13,6 +13,7 @@ use crate::quotas::QuotaReader;
 pub struct PluginProperties {
     is_copyable: bool,
     pub(crate) credential: Option<ConsumerCredential>,
+    credential_headers: Option<fn(&Value) -> Vec<&str>>,
     own_users_option: Option<&'static str>,
     never_denies_groups: bool,
     has_origin_patterns: bool,
@@ -20,6 +21,7 @@ pub struct PluginProperties {
     /// Only budgets for language models have this.
     limits_cost: Option<fn(&Value) -> bool>,
     quota_reader: Option<QuotaReader>,
+    seals_with_id: bool,
     serves_mcp: bool,
     serves_metrics: bool,
     why_not_read_only: Option<fn(&Value) -> Option<&'static str>>,
@@ -42,12 +44,14 @@ impl PluginProperties {
         Self {
             is_copyable: false,
             credential: None,
+            credential_headers: None,
             own_users_option: None,
             never_denies_groups: false,
             has_origin_patterns: false,
             models: None,
             limits_cost: None,
             quota_reader: None,
+            seals_with_id: false,
             serves_mcp: false,
             serves_metrics: false,
             why_not_read_only: None,
@@ -79,6 +83,21 @@ impl PluginProperties {
             entity,
             required_fields,
         });
+        self
+    }
+
+    /// The plugin reads credentials from other headers than `Authorization`, `Proxy-Authorization`
+    /// and `Cookie`. `names` finds them in a valid configuration. If the plugin guards one source
+    /// of an MCP listener, the others don't get these headers.
+    pub const fn reading_credentials_from(mut self, names: fn(&Value) -> Vec<&str>) -> Self {
+        self.credential_headers = Some(names);
+        self
+    }
+
+    /// The plugin's ID can be the key of what it encrypts for clients, so `troop config sync` gives
+    /// it a random one.
+    pub const fn sealing_with_id(mut self) -> Self {
+        self.seals_with_id = true;
         self
     }
 
@@ -155,6 +174,17 @@ impl PluginProperties {
     /// See [`Self::with_credential`].
     pub fn credential(&self) -> Option<ConsumerCredential> {
         self.credential
+    }
+
+    /// See [`Self::reading_credentials_from`].
+    pub fn credential_headers<'a>(&self, config: &'a Value) -> Vec<&'a str> {
+        let names = self.credential_headers;
+        names.map(|names| names(config)).unwrap_or_default()
+    }
+
+    /// See [`Self::sealing_with_id`].
+    pub fn seals_with_id(&self) -> bool {
+        self.seals_with_id
     }
 
     /// Whether a valid configuration lists its users: see [`Self::with_own_users_in`].

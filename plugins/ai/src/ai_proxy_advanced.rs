@@ -92,25 +92,19 @@
 //!
 //! # Conversations
 //! In the Responses API, a request can refer to an earlier response, to its items or to its
-//! encrypted reasoning. Only the account that has made them knows them. If several accounts could
-//! serve a request, Troop therefore seals the account into these values of the response. A request
-//! that needs them goes to that account, on any node, and doesn't fail over to another one. An
-//! account is a server with an API key.
+//! encrypted reasoning. Troop [seals these values](ai-proxy.md#conversations) for their consumer.
 //!
-//! A sealed ID is of no use to another consumer. It only works with the same plugin, whose ID is
-//! the key of the seals. In a declarative file, give the plugin a random `id`, as it could be
-//! guessed otherwise. If you replace an API key, keep the order and the weights of the targets.
+//! Only the account that has made them knows them, so a seal also names that account. A request
+//! that needs them goes there, on any node, and doesn't fail over to another one. An account is a
+//! server with an API key. If you replace an API key, keep the order and the weights of the
+//! targets.
 //!
-//! **Set `seal_conversations: true` if clients don't trust each other.** Without it, nothing is
-//! sealed with a single account, or for a request that `consistent-hashing` keeps with its account
-//! by its header. Clients then get the provider's own IDs, which work for any consumer who learns
-//! them. That always holds with `preserve`, for a `conversation` and for Anthropic's `container`.
+//! If several accounts could serve a request, its response is sealed even for a client that isn't
+//! identified, or with `seal_conversations: false`. That isn't needed if `consistent-hashing` keeps
+//! the request with its account by its header.
 //!
 //! State without a seal, such as a response from before you added the second account, goes to the
 //! target that hashing chooses, or else to the first one with the highest weight.
-//!
-//! To retrieve, cancel or delete a response, use a route with `preserve` for its account. That
-//! route accepts a sealed ID in the path, though not in the body, from the same consumer.
 //!
 //! # Algorithms
 //! | `algorithm` | The first target is |
@@ -203,9 +197,9 @@ struct BalancedTargets {
     balancer: BalancerConfig,
     /// [Who may use which model](#access-to-models). Unset: all clients may use all.
     acls: Option<AclConfig>,
-    /// Whether to always [seal the IDs of responses](#conversations) for their consumer. Unset:
-    /// like `false`, but `troop config lint` warns if they may go unsealed.
-    #[field(extension)]
+    /// Whether to [seal the IDs of responses](#conversations) for their consumer, so that no other
+    /// can continue them.
+    #[field(extension, default = true)]
     seal_conversations: Option<bool>,
 }
 
@@ -325,6 +319,7 @@ impl Plugin for AiProxyAdvanced {
         ..EnterpriseOptions::NONE
     };
     const PROPERTIES: PluginProperties = PluginProperties::new()
+        .sealing_with_id()
         .calling_models(|config| config["targets"].as_array().into_iter().flatten().collect());
     type Config = Config;
 
@@ -353,23 +348,7 @@ impl Plugin for AiProxyAdvanced {
             reason: "a request that a provider has received isn't sent to another one",
             fix: "add non_idempotent to balancer.failover_criteria".to_owned(),
         });
-
-        let targets = row.config["targets"].as_array().into_iter().flatten();
-        let with_state = targets.filter(|target| target["route_type"] == "llm/v1/responses");
-        let may_be_unsealed = match with_state.count() {
-            0 => false,
-            1 => true,
-            _ => row.config["balancer"]["algorithm"] == "consistent-hashing",
-        };
-        let is_undecided = row.config["seal_conversations"].is_null();
-        let unsealed = (may_be_unsealed && is_undecided).then(|| Mistake {
-            rule: "unsealed-conversations",
-            problem: "gives clients the provider's own IDs of responses".to_owned(),
-            reason: "any client that learns an ID can continue that conversation",
-            fix: "set seal_conversations to true, or to false if clients trust each other"
-                .to_owned(),
-        });
-        no_failover.into_iter().chain(unsealed).collect()
+        no_failover.into_iter().collect()
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
@@ -391,13 +370,13 @@ impl Plugin for AiProxyAdvanced {
             .into_iter()
             .map(|at| &targets[at].target)
             .filter(|target| target.serves(ApiFormat::Responses));
-        let mut conversations = Conversations::new(env.id, with_state.map(ModelTarget::account));
-        conversations.always_seals = config.balanced.seal_conversations == Some(true);
+        let conversations = Conversations::new(env, with_state.map(ModelTarget::account_secret));
 
         let acl = ModelAcl::new(config.balanced.acls.unwrap_or_default());
         Ok(Self(Arc::new(ModelProxy {
             acl: acl.map_err(|problem| Violations::field("acls", problem))?,
-            conversations: Some(Arc::new(conversations)),
+            conversations,
+            seals_conversations: config.balanced.seal_conversations != Some(false),
             options: config.options,
             targets,
             balancer: Some(ModelBalancer::new(config.balanced.balancer, &weights)),

@@ -140,6 +140,12 @@ impl Plugin for HeaderCertAuth {
     const PURPOSE: Purpose = Purpose::Authentication("client certificate");
     const PROPERTIES: PluginProperties = PluginProperties::new()
         .copyable()
+        .reading_credentials_from(|config| {
+            config["certificate_header_name"]
+                .as_str()
+                .into_iter()
+                .collect()
+        })
         .with_credential(HeaderCertAuthCredential::entity, &["subject_name"]);
     type Config = Config;
 

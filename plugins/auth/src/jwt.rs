@@ -240,6 +240,10 @@ impl Plugin for Jwt {
     const PURPOSE: Purpose = Purpose::Authentication("JWT");
     const PROPERTIES: PluginProperties = PluginProperties::new()
         .copyable()
+        .reading_credentials_from(|config| {
+            let names = config["header_names"].as_array().into_iter().flatten();
+            names.filter_map(|name| name.as_str()).collect()
+        })
         .with_credential(JwtSecret::entity, &["key"]);
     type Config = Config;
 

@@ -50,7 +50,7 @@ use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 use uuid::Uuid;
 
-use crate::kit::api_key::{self, ApiKeyAuth, ApiKeyConfig, ApiKeyCredential};
+use crate::kit::api_key::{self, ApiKeyAuth, ApiKeyConfig, ApiKeyCredential, key_headers};
 
 pub struct KeyAuth(ApiKeyAuth);
 
@@ -112,6 +112,7 @@ impl Plugin for KeyAuth {
     };
     const PROPERTIES: PluginProperties = PluginProperties::new()
         .copyable()
+        .reading_credentials_from(key_headers)
         .with_credential(KeyAuthCredential::entity, &["key"]);
     type Config = ApiKeyConfig;
 

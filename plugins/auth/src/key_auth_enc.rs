@@ -50,7 +50,7 @@ use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Scopes};
 use uuid::Uuid;
 
-use crate::kit::api_key::{self, ApiKeyAuth, ApiKeyConfig, ApiKeyCredential};
+use crate::kit::api_key::{self, ApiKeyAuth, ApiKeyConfig, ApiKeyCredential, key_headers};
 
 /// How hashes start.
 const PREFIX: &str = "$hmac-sha256$";
@@ -158,6 +158,7 @@ impl Plugin for KeyAuthEnc {
     const PURPOSE: Purpose = Purpose::Authentication("API key");
     const PROPERTIES: PluginProperties = PluginProperties::new()
         .copyable()
+        .reading_credentials_from(key_headers)
         .with_credential(KeyAuthEncCredential::entity, &["key"]);
     type Config = Config;
 

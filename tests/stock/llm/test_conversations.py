@@ -84,10 +84,10 @@ def test_a_consumer_cannot_use_the_conversation_of_another(new_route: NewRoute, 
     assert respond(route, extra_headers=anna, previous_response_id=first.id).output_text == "Hello, world"
 
 
-def test_a_single_account_is_sealed_on_request(new_route: NewRoute, accounts: list[Provider]) -> None:
-    plugins = balanced(accounts[:1]) | {"key-auth": {}}
-    plugins["ai-proxy-advanced"]["seal_conversations"] = True
-    route = new_route(plugins)
+@pytest.mark.parametrize("plugin", ["ai-proxy", "ai-proxy-advanced"])
+def test_a_single_account_is_sealed_for_consumers(new_route: NewRoute, accounts: list[Provider], plugin: str) -> None:
+    plugins = {plugin: accounts[0].target("responses")} if plugin == "ai-proxy" else balanced(accounts[:1])
+    route = new_route(plugins | {"key-auth": {}})
     anna, bob = new_consumer(route.gateway), new_consumer(route.gateway)
     first = respond(route, streams=True, extra_headers=anna)
 

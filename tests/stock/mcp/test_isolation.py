@@ -154,6 +154,30 @@ def test_a_token_only_reaches_the_server_that_asks_for_it(
     assert (seen(scripted), seen(second)) == ({(None, None, None)}, {(*sent.values(), None)})
 
 
+@pytest.mark.parametrize("kind", ["key", "key with another name", "token", "password for a proxy"])
+def test_a_credential_for_one_source_reaches_no_other(route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, kind: str) -> None:
+    listener = route().listener()
+    add_consumer(listener)
+    notes, wiki = (route([server.port]).behind(listener) for server in (scripted, second))
+    basic = "Basic " + base64.b64encode(f"{listener.name}:{listener.name}".encode()).decode()
+    plugin, config, header, value = {
+        "key": ("key-auth", {}, "apikey", listener.name),
+        "key with another name": ("key-auth", {"key_names": ["X-Notes"]}, "X-Notes", listener.name),
+        "token": ("jwt", {"header_names": ["X-Notes"]}, "X-Notes", f"Bearer {token(iss=listener.name)}"),
+        "password for a proxy": ("basic-auth", {}, "Proxy-Authorization", basic),
+    }[kind]
+    notes.plugin(plugin, **config)
+
+    sent = {header: value, "X-Other": "kept"}
+    client = WireClient(listener.url, **sent).initialize()
+    assert [client.succeeds(f"{source.name}_search") for source in (notes, wiki)] == [True, True]
+
+    # Clients still send the credential while its source is disabled.
+    notes.admin("PATCH", f"/services/{notes.name}", {"enabled": False})
+    assert WireClient(listener.url, **sent).initialize().succeeds(f"{wiki.name}_search")
+    assert {(each.headers[header], each.headers["X-Other"]) for each in second.received} == {(None, "kept")}
+
+
 def test_a_source_that_asks_for_tokens_does_not_get_the_listeners(route: NewRoute, scripted: ScriptedServer) -> None:
     listener = route().listener(SAME_NAMES).plugin("jwt")
     add_consumer(listener)

@@ -244,7 +244,7 @@ def test_a_listeners_token_only_reaches_the_server_that_it_is_for(
     assert seen == [{None}, {f"Bearer {expected}"}]
 
 
-@pytest.mark.parametrize("names_wiki", [True, False], ids=["for the wiki", "for both"])
+@pytest.mark.parametrize("names_wiki", [True, False], ids=["for the wiki", "for neither"])
 def test_a_token_whose_audience_names_a_source_only_reaches_that(
     route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, provider: Provider, names_wiki: bool
 ) -> None:
@@ -258,10 +258,10 @@ def test_a_token_whose_audience_names_a_source_only_reaches_that(
     client = WireClient(url, Authorization=f"Bearer {provider.token(url)}").initialize()
     assert [client.succeeds(f"{source.name}_search") for source in (notes, wiki)] == [True, True]
     seen = [{each.headers["Authorization"] for each in server.received} for server in (scripted, second)]
-    assert seen == [{None if names_wiki else "Bearer exchanged"}, {"Bearer exchanged"}]
+    assert seen == [{None}, {"Bearer exchanged" if names_wiki else None}]
 
 
-@pytest.mark.parametrize("named_by", ["audience", "option"])
+@pytest.mark.parametrize("named_by", ["audience", "option", "nothing"])
 @pytest.mark.parametrize("disabled", ["service", "plugin"])
 def test_the_token_of_a_disabled_source_reaches_no_other(
     route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, provider: Provider, named_by: str, disabled: str
@@ -325,16 +325,22 @@ def test_the_token_of_another_service_only_reaches_a_source_that_asks_for_it(
 
 
 @pytest.mark.parametrize("named", ["resource", "service", "shared audience"])
-def test_a_token_for_the_listener_or_a_shared_audience_reaches_all_sources(
+def test_a_token_for_the_listener_or_a_shared_audience_only_reaches_several_sources_that_ask(
     route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, provider: Provider, named: str
 ) -> None:
     listener = route([second.port]).listener()
     audience = {"resource": listener.url, "service": listener.name, "shared audience": "api://company"}[named]
     protect(listener, provider, token_exchange=exchange_for(audience, route))
 
-    for server in (scripted, second):
-        source = route([server.port]).behind(listener)
-        assert tokens_at(server, source, listener, provider) == {"Bearer exchanged"}
+    notes = route([scripted.port]).behind(listener)
+    assert tokens_at(scripted, notes, listener, provider) == {"Bearer exchanged"}
+
+    sources = [(scripted, notes), (second, route([second.port]).behind(listener))]
+    assert [tokens_at(*each, listener, provider) for each in sources] == [{None}] * 2
+
+    for _, source in sources:
+        source.change(server={"forward_client_credentials": True})
+    assert [tokens_at(*each, listener, provider) for each in sources] == [{"Bearer exchanged"}] * 2
 
 
 @pytest.mark.parametrize("era", [LEGACY, MODERN])

@@ -165,37 +165,6 @@ def test_lint_names_a_listener_that_reads_any_resource(tmp_path: Path, listener:
     assert ("[mcp-unused-option]" in findings) == ("server" in source), findings
 
 
-@pytest.mark.parametrize(
-    ("login", "of_wiki", "is_named"),
-    [
-        ({"passthrough_credentials": True}, None, True),
-        ({"token_exchange": {"enabled": True, "token_endpoint": "https://id.test/token", "client_auth": "none"}}, None, True),
-        ({"passthrough_credentials": True}, True, False),
-        ({"passthrough_credentials": True}, False, False),
-        ({}, None, False),
-    ],
-)
-def test_lint_names_a_token_that_several_servers_get(tmp_path: Path, login: dict, of_wiki: bool | None, is_named: bool) -> None:
-    names = ["notes", "wiki"]
-    login = {"resource": "https://mcp.test/mcp", "authorization_servers": ["https://id.test"]} | login
-    wiki = {"mode": "upstream-server", "server": {"forward_client_credentials": of_wiki}}
-    config = {
-        "_format_version": "3.0",
-        "services": [{"name": name, "url": "http://127.0.0.1/mcp", "routes": [{"name": name, "paths": [f"/{name}"]}]} for name in names],
-        "routes": [{"name": "all", "paths": ["/mcp"]}],
-        "plugins": [
-            {"name": "ai-mcp-proxy", "route": "notes", "tags": ["all"], "config": {"mode": "upstream-server"}},
-            {"name": "ai-mcp-proxy", "route": "wiki", "tags": ["all"], "config": wiki},
-            {"name": "ai-mcp-proxy", "route": "all", "config": {"mode": "listener", "server": {"tag": "all"}}},
-            {"name": "ai-mcp-oauth2", "route": "all", "config": login},
-        ],
-    }
-    findings = "\n".join(lint(config, tmp_path))
-
-    assert "[mcp-session-secret]" in findings, "the file was linted"
-    assert ("[mcp-shared-token]" in findings) == is_named, findings
-
-
 ENTRA = "https://login.microsoftonline.com/tenant/v2.0"
 BY_CLAIM = {"acl_attribute_type": "oauth_access_token", "default_acl": [{"scope": "tools", "allow": ["readers"]}]}
 

@@ -260,9 +260,12 @@ impl ConfiguredNode {
 /// The salt for the node that has sent this response to `GET /`.
 fn id_salt(root: &serde_json::Value) -> IdSalt {
     let settings = &root["configuration"];
-    // such nodes can be synced without knowing of each other, and need the same IDs
-    if settings["database"] == "off" || settings["cluster"] == true {
+    if settings["database"] == "off" {
         return IdSalt::default();
+    }
+    if settings["cluster"] == true {
+        let name = settings["cluster_name"].as_str();
+        return IdSalt::of_cluster(name.filter(|name| !name.is_empty()));
     }
     if settings["troop_store"] == "embedded" {
         return IdSalt::of(&root["node_id"].to_string());

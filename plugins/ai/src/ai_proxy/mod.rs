@@ -175,6 +175,20 @@
 //! Errors of the provider and the gateway have the form that the client's SDK expects. A stream
 //! that breaks or times out ends with an error event.
 //!
+//! # Conversations
+//! In the Responses API, a request can refer to an earlier response, to its items or to its
+//! encrypted reasoning. The provider can't tell your consumers apart, so Troop seals these values
+//! for the consumer, or else the credential, that has got them. Any other client gets 404. With
+//! `seal_conversations: false`, or without authentication, clients get the provider's own IDs.
+//!
+//! A sealed ID only works with the same plugin, whose random ID is the key. A plugin from a file
+//! without IDs derives its key from the provider's credentials, so replacing these ends open
+//! conversations. Give it a random `id` to avoid that, or if the provider needs no credentials.
+//!
+//! To retrieve, cancel or delete a response, use a route with `preserve` for its account. That
+//! route accepts a sealed ID in the path, though not in the body, from the same consumer. It seals
+//! nothing itself. A `conversation` and Anthropic's `container` aren't sealed either.
+//!
 //! # Privacy
 //! Of the client's headers, providers only get `Accept`, `Content-Type`, `Idempotency-Key`,
 //! `traceparent`, `tracestate`, `User-Agent`, `Via`, `X-Client-Request-Id`, `X-Request-Id` and
@@ -223,7 +237,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use schema::check::at;
-use schema::{Check, RecordSchema, RecordType, Violations};
+use schema::{Check, Record, RecordSchema, RecordType, Violations};
 use serde::Deserialize;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
@@ -231,6 +245,8 @@ use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin};
 
 use crate::kit::llm::config::{TargetConfig, check_route_type};
+use crate::kit::llm::conversation::Conversations;
+use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::enterprise::{
     COHERE, DASHSCOPE, EMBEDDINGS_CATEGORY, GENAI_CATEGORY, MODEL_FEATURES,
 };
@@ -245,6 +261,16 @@ pub struct Config {
     target: TargetConfig,
     #[serde(flatten)]
     options: ClientOptions,
+    #[serde(flatten)]
+    conversations: ConversationOptions,
+}
+
+#[derive(Deserialize, Record)]
+struct ConversationOptions {
+    /// Whether to [seal the IDs of responses](#conversations) for their consumer, so that no other
+    /// can continue them. Unset: `true`.
+    #[field(extension)]
+    seal_conversations: Option<bool>,
 }
 
 impl RecordType for Config {
@@ -253,7 +279,12 @@ impl RecordType for Config {
             let check = Check::custom(&["llm_format", "route_type"], |config| {
                 check_route_type(at(config, "llm_format"), at(config, "route_type"))
             });
-            RecordSchema::merged(&[TargetConfig::record(), ClientOptions::record()]).check(check)
+            RecordSchema::merged(&[
+                TargetConfig::record(),
+                ClientOptions::record(),
+                ConversationOptions::record(),
+            ])
+            .check(check)
         });
         &SCHEMA
     }
@@ -281,12 +312,16 @@ impl Plugin for AiProxy {
         alternatives: &[("config.model.model_alias", "ai-proxy-advanced")],
         ..EnterpriseOptions::NONE
     };
-    const PROPERTIES: PluginProperties =
-        PluginProperties::new().calling_models(|config| vec![config]);
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .sealing_with_id()
+        .calling_models(|config| vec![config]);
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let target = config.target.build(&config.options.llm_format, env);
+        let has_state = target.serves(ApiFormat::Responses);
+        let account = has_state.then(|| target.account_secret());
+
         Ok(Self(Arc::new(ModelProxy {
             options: config.options,
             targets: vec![ProxyTarget {
@@ -295,7 +330,8 @@ impl Plugin for AiProxy {
             }],
             balancer: None,
             acl: ModelAcl::default(),
-            conversations: None,
+            conversations: Conversations::new(env, account.into_iter()),
+            seals_conversations: config.conversations.seal_conversations != Some(false),
         })))
     }
 

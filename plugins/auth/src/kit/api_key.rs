@@ -106,6 +106,15 @@ pub fn summary(config: &Object) -> Option<String> {
     Some(format!("API key in {}", names.join(" or ")))
 }
 
+/// The headers that a valid configuration reads keys from.
+pub fn key_headers(config: &schema::Value) -> Vec<&str> {
+    if config["key_in_header"] == false {
+        return Vec::new();
+    }
+    let names = config["key_names"].as_array().into_iter().flatten();
+    names.filter_map(|name| name.as_str()).collect()
+}
+
 impl ApiKeyAuth {
     pub fn new(config: ApiKeyConfig, env: &Env) -> Self {
         let challenge = auth::challenge("Key", config.realm.as_deref());

@@ -241,7 +241,7 @@ pub struct ServerConfig {
     pub forward_client_headers: bool,
     /// Whether this source gets [credentials](#credentials) from a listener: the client's
     /// `Authorization` and `Cookie`, and a token that the listener's route passes on. Unset: it
-    /// only gets such a token, and only if no other source asks for it.
+    /// only gets such a token, if it is the only source or the token's audience.
     #[field(extension)]
     pub forward_client_credentials: Option<bool>,
     /// Leaves out the service's name before those of tools and prompts.
@@ -328,8 +328,8 @@ pub struct SessionConfig {
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct SessionSecrets {
-    /// Secrets that encrypt session IDs. The first one encrypts, and all decrypt. If there is none,
-    /// the plugin's ID is used.
+    /// Secrets that encrypt session IDs. The first one encrypts, and all decrypt. Unset: a
+    /// [random key](#sessions-and-streams) of the plugin or the node.
     #[field(len_min(1), len_max(8), encrypted)]
     #[field(elements(|secret| secret.len_min(8).referenceable()))]
     pub secrets: Option<Vec<String>>,

@@ -1,16 +1,18 @@
 //! Finds the sources of a route among all routes that have this plugin.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
+use troop_http::syntax::same_variable;
 use troop_model::{PluginRow, Service};
 use troop_plugin::ConfigView;
 use troop_plugin::inner::{PluginRoute, RouteHandle};
 
 use super::AiMcpProxy;
 use super::config::{PLUGIN_NAME, ProxyMode};
-use super::listener::credentials::asks_for_credentials;
+use super::listener::credentials::{asks_for_credentials, has_own_rules};
 use super::listener::sources::Source;
-use super::other_plugins::login_of;
+use super::other_plugins::{PluginScope, credential_headers, login_of};
 use super::policy::Policy;
 
 pub fn policy_of(route: &PluginRoute) -> Option<&Arc<Policy>> {
@@ -44,15 +46,10 @@ pub fn sources_of(
         (source.name.clone(), route.name.clone(), route.id)
     });
 
-    // Once the operator has named the sources that get credentials, the others get none. That
-    // still holds while a named source is disabled.
-    if has_source_that_asks(listener, configuration) {
-        for source in &mut sources {
-            source.gets_listeners_token = asks_for_credentials(&source.policy);
-        }
-    } else {
-        keep_token_to_audience(&own.0, configuration, &mut sources);
-    }
+    // Disabled sources count too, as clients still send what is meant for them.
+    let declared = declared_sources(listener, configuration);
+    assign_token(&own.0, &declared, configuration, &mut sources);
+    assign_credential_headers(&declared, configuration, &mut sources);
 
     // A service's plugin runs on each of its routes, but the service is one source.
     let mut distinct = Vec::<Source>::new();
@@ -68,34 +65,70 @@ pub fn sources_of(
     distinct.into_iter().map(Arc::new).collect()
 }
 
-/// Whether any of a listener's sources, including disabled ones, has `forward_client_credentials`.
-fn has_source_that_asks(listener: &Policy, configuration: &(dyn ConfigView + 'static)) -> bool {
+/// The plugins of a listener's sources, including disabled ones.
+fn declared_sources(
+    listener: &Policy,
+    configuration: &(dyn ConfigView + 'static),
+) -> Vec<Arc<PluginRow>> {
     let Some(wanted) = &listener.config.server.tag else {
-        return false;
+        return Vec::new();
     };
 
-    configuration.all::<PluginRow>().iter().any(|row| {
+    let mut rows = configuration.all::<PluginRow>();
+    rows.retain(|row| {
         let mut tags = row.tags.iter().flat_map(|tags| tags.iter());
         row.name == PLUGIN_NAME
             && tags.any(|tag| tag.0 == *wanted)
-            && row.config["server"]["forward_client_credentials"] == true
             && !matches!(
                 row.config["mode"].as_str(),
                 Some("listener" | "passthrough-listener")
             )
-    })
+    });
+    rows
 }
 
-/// Keeps a token that the listener exchanges for certain servers from all other sources.
-///
-/// An audience is a server's if it is the name of any service, so it stays that server's when the
-/// service is no longer a source. Any other audience, and the listener's own service, stand for all
-/// sources: providers have their own names for audiences, and servers can share one.
-fn keep_token_to_audience(
+/// Decides which sources get the token that the listener's route passes on.
+fn assign_token(
     listener: &RouteHandle,
+    declared: &[Arc<PluginRow>],
     configuration: &(dyn ConfigView + 'static),
     sources: &mut [Source],
 ) {
+    let choice =
+        |row: &Arc<PluginRow>| row.config["server"]["forward_client_credentials"].as_bool();
+    let has_named_sources = declared.iter().any(|row| choice(row) == Some(true));
+    let audience = servers_in_audience(listener, configuration, sources);
+
+    // Sources that decline the token don't count. One global plugin can stand for several sources.
+    let undecided = declared.iter().filter(|row| choice(row).is_none());
+    let willing = sources.iter().filter(|source| source.gets_listeners_token);
+    let willing: HashSet<u64> = willing.map(|source| source.key).collect();
+    let has_several = undecided.count() > 1 || willing.len() > 1;
+
+    for source in sources {
+        source.gets_listeners_token &= match &audience {
+            _ if has_named_sources => asks_for_credentials(&source.policy),
+            Some(servers) => servers.contains(&source.name),
+            None => !has_several,
+        };
+        tracing::debug!(
+            route = %listener.route.id,
+            source = source.name,
+            gets_token = source.gets_listeners_token,
+            "decided whether an MCP source gets its listener's token"
+        );
+    }
+}
+
+/// The servers for which the listener exchanges its token. `None` if it isn't for certain ones.
+///
+/// An audience is a server's if it is the name of any service, so it stays that server's when the
+/// service is no longer a source. Any other audience, and the listener's own service, name none.
+fn servers_in_audience(
+    listener: &RouteHandle,
+    configuration: &(dyn ConfigView + 'static),
+    sources: &[Source],
+) -> Option<Vec<String>> {
     let audience = exchanged_audience(listener, configuration);
     let listeners_service = listener.service.as_ref().map(|service| service.id);
 
@@ -105,17 +138,40 @@ fn keep_token_to_audience(
         service.is_some_and(|service| Some(service.id) != listeners_service)
             || sources.iter().any(|source| source.name == *name)
     };
-    if audience.is_empty() || !audience.iter().all(names_server) {
-        return;
+    (!audience.is_empty() && audience.iter().all(names_server)).then_some(audience)
+}
+
+/// Tells each source in which headers only the others expect a credential.
+fn assign_credential_headers(
+    declared: &[Arc<PluginRow>],
+    configuration: &(dyn ConfigView + 'static),
+    sources: &mut [Source],
+) {
+    let declared: Vec<PluginScope> = declared
+        .iter()
+        .map(|row| PluginScope::of(row).with_service_of_route(configuration))
+        .collect();
+
+    let rows = configuration.all::<PluginRow>();
+    let mut expected = Vec::new();
+    for row in rows.iter().filter(|row| row.enabled) {
+        let names = credential_headers(row).into_iter();
+        let names = names.filter(|name| !has_own_rules(name));
+        let scope = PluginScope::of(row).with_service_of_route(configuration);
+        if declared.iter().any(|source| source.overlaps(&scope)) {
+            expected.extend(names.map(|name| (name, scope)));
+        }
     }
 
-    tracing::debug!(
-        route = %listener.route.id,
-        ?audience,
-        "an MCP listener's token is only for the services that its audience names"
-    );
     for source in sources {
-        source.gets_listeners_token &= audience.contains(&source.name);
+        let is_own = |name: &str| {
+            expected.iter().any(|(other, scope)| {
+                same_variable(name.as_bytes(), other.as_bytes()) && scope.covers(&source.route)
+            })
+        };
+        let names = expected.iter().map(|(name, _)| *name);
+        let foreign = names.filter(|name| !is_own(name)).map(str::to_owned);
+        source.foreign_credentials = foreign.collect();
     }
 }
 

@@ -1,5 +1,5 @@
-//! Finds listeners whose sources are missing, identify callers in their place, share one token, or
-//! can be asked for any resource, and routes that a whole tenant can use.
+//! Finds listeners whose sources are missing, identify callers in their place, or can be asked for
+//! any resource, and routes that a whole tenant can use.
 
 use std::sync::Arc;
 
@@ -58,19 +58,12 @@ pub fn mistakes(
         mistakes
             .extend(open_unlisted_resources(listener, &sources).map(|found| (listener.id, found)));
 
-        if login.as_deref().is_some_and(sends_token) {
-            mistakes.extend(shared_token(&sources).map(|found| (listener.id, found)));
-        }
-
         if has_login(&route.0) {
             continue;
         }
 
         for source in sources.iter().filter(|source| has_login(&source.route)) {
-            let shares_credential = sources
-                .iter()
-                .any(|other| other.key != source.key && other.forwards_headers);
-            if source.policy.has_acls || shares_credential {
+            if source.policy.has_acls {
                 mistakes.push((listener.id, login_behind_listener(&source.name)));
             }
         }
@@ -110,29 +103,6 @@ fn open_tenant() -> Mistake {
     }
 }
 
-/// Whether an MCP login gives the server the user's token, or one in exchange for it.
-fn sends_token(row: &PluginRow) -> bool {
-    let config = &row.config;
-    config["passthrough_credentials"] == true || config["token_exchange"]["enabled"] == true
-}
-
-/// Several sources that get the listener's token, although the operator has named none of them.
-fn shared_token(sources: &[Arc<Source>]) -> Option<Mistake> {
-    let mut unnamed = sources.iter().filter(|source| {
-        let is_named = source.policy.config.server.forward_client_credentials;
-        source.gets_listeners_token && source.forwards_headers && is_named.is_none()
-    });
-    let (first, second) = (&unnamed.next()?.name, &unnamed.next()?.name);
-
-    Some(Mistake {
-        rule: "mcp-shared-token",
-        problem: format!("sends each user's token to both '{first}' and '{second}'"),
-        reason: "one of these servers could use the token at the other",
-        fix: "set config.server.forward_client_credentials on the sources that the token is for"
-            .to_owned(),
-    })
-}
-
 fn without_sources(tag: &str) -> Mistake {
     Mistake {
         rule: "mcp-no-sources",
@@ -167,7 +137,7 @@ fn login_behind_listener(source: &str) -> Mistake {
     Mistake {
         rule: "mcp-source-authentication",
         problem: format!("has no authentication, but its source '{source}' has"),
-        reason: "lists can't follow that source's ACLs, and other sources may get the credential",
+        reason: "lists can't follow that source's ACLs",
         fix: "put the authentication plugin on the listener's route".to_owned(),
     }
 }

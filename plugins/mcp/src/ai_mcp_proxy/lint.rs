@@ -1,7 +1,7 @@
 //! Probable mistakes in a configuration.
 
 use schema::RecordType;
-use troop_model::PluginRow;
+use troop_model::{PluginRow, is_derived_id};
 use troop_plugin::lint::Mistake;
 
 use super::config::{AccessList, AclAttribute, Config, DEFAULT_TIMEOUT, Pinning, ProxyMode};
@@ -17,11 +17,11 @@ pub fn mistakes(row: &PluginRow) -> Vec<Mistake> {
         config.mode,
         ProxyMode::PassthroughListener | ProxyMode::Listener
     );
-    if has_servers && config.server.session.client.secrets.is_none() {
+    if has_servers && is_derived_id(row.id) && config.server.session.client.secrets.is_none() {
         mistakes.push(Mistake {
             rule: "mcp-session-secret",
             problem: "has no config.server.session.client.secrets".to_owned(),
-            reason: "the plugin's ID encrypts sessions then, and IDs from a file can be guessed",
+            reason: "with database = off, each node has its own key, and rejects others' sessions",
             fix: "add a long random secret".to_owned(),
         });
     }

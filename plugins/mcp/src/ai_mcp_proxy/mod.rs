@@ -39,6 +39,10 @@
 //! can serve the session. Only the consumer that has started a session can use it. For callers
 //! without a consumer, the session belongs to their credential.
 //!
+//! The key is `server.session.client.secrets`, or else the random ID that the Admin API or a sync
+//! has given the plugin. A file without IDs has no such secret, so with `database = off`, each node
+//! then uses a key of its own. Set the option if several nodes load the file.
+//!
 //! A target with weight 0 keeps its sessions. If a session's target is gone, the client gets 404.
 //! But if the service's host is a DNS name instead of an upstream, another address of that name is
 //! tried first. A request with a `requestState` or `taskId` also goes to the replica that has
@@ -187,7 +191,8 @@
 //!
 //! Anything else that a client sends in `Authorization` or `Cookie` only reaches the sources that
 //! ask for it. A source does that with `server.forward_client_credentials`, or with an
-//! authentication plugin on its own route that reads this header. All other headers reach all
+//! authentication plugin on its own route that reads this header. A header in which such a plugin
+//! expects its credential, such as `apikey`, reaches no other source. All other headers reach all
 //! sources, unless you turn off `server.forward_client_headers`.
 //!
 //! A plugin on the listener's route can also pass on or add an `Authorization` header, as
@@ -197,12 +202,11 @@
 //! 1. If sources have `server.forward_client_credentials: true`, only they get it.
 //! 2. If `token_exchange.request.audience` only has names of services, it only goes to the sources
 //!    with these names. If none of these services is a source, no source gets it.
-//! 3. Any other token is for all sources, apart from those where that option is `false`. That
-//!    includes a token for the listener's own service. `troop config lint` warns if several get it.
+//! 3. If there is only one source whose option isn't `false`, that source gets it.
+//! 4. Otherwise, no source gets it, as one server could use it at another.
 //!
-//! Troop can't tell the name of a deleted service from an audience that all sources share. So for a
-//! token that belongs to one server, let [ai-mcp-oauth2](ai-mcp-oauth2.md) exchange it on that
-//! source's route. It then reaches no other source, and is deleted together with the route.
+//! For a token that belongs to one server, let [ai-mcp-oauth2](ai-mcp-oauth2.md) exchange it on
+//! that source's route. It then reaches no other source, and is deleted together with the route.
 //!
 //! # Names and options behind a listener
 //! A listener offers a server's tools and prompts as `<service>_<name>`. Resources keep their URIs.
@@ -437,7 +441,10 @@ impl Plugin for AiMcpProxy {
         ..EnterpriseOptions::NONE
     };
     // Copies are for REST requests. The hooks of requests to an MCP endpoint prevent them.
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().serving_mcp();
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .sealing_with_id()
+        .serving_mcp();
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {

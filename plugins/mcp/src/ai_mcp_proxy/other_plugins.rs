@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use troop_model::PluginRow;
-use troop_plugin::ConfigView;
+use troop_model::{PluginRow, Route};
 use troop_plugin::inner::RouteHandle;
+use troop_plugin::{ConfigView, Purpose, registry};
 use uuid::Uuid;
 
 const LOGIN_PLUGIN: &str = "ai-mcp-oauth2";
 
 /// The routes that a plugin is configured for.
+#[derive(Clone, Copy)]
 pub struct PluginScope {
     route: Option<Uuid>,
     service: Option<Uuid>,
@@ -26,11 +27,31 @@ impl PluginScope {
         wanted.map(|row| Self::of(row)).collect()
     }
 
-    fn of(row: &PluginRow) -> Self {
+    pub fn of(row: &PluginRow) -> Self {
         Self {
             route: row.route.as_ref().map(|route| route.id),
             service: row.service.as_ref().map(|service| service.id),
         }
+    }
+
+    /// The same scope, but also with the service of its route. [`Self::overlaps`] needs that.
+    pub fn with_service_of_route(mut self, configuration: &(dyn ConfigView + 'static)) -> Self {
+        let route = self.route.and_then(|id| configuration.get::<Route>(id));
+        let service = route.and_then(|route| route.service);
+        self.service = self.service.or(service.map(|service| service.id));
+        self
+    }
+
+    /// Whether both scopes can have a route in common.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        match (self.route, other.route) {
+            (Some(own), Some(other)) => own == other,
+            _ => self.is_global() || other.is_global() || self.service == other.service,
+        }
+    }
+
+    fn is_global(&self) -> bool {
+        self.route.is_none() && self.service.is_none()
     }
 
     pub fn covers(&self, handle: &RouteHandle) -> bool {
@@ -48,4 +69,18 @@ pub fn login_of(
     let rows = configuration.all::<PluginRow>().into_iter();
     rows.filter(|row| row.enabled && row.name == LOGIN_PLUGIN && PluginScope::of(row).covers(route))
         .max_by_key(|row| (row.route.is_some(), row.service.is_some()))
+}
+
+/// The headers from which an authentication plugin may read a credential, besides `Authorization`
+/// and `Cookie`.
+pub fn credential_headers(row: &PluginRow) -> Vec<&str> {
+    let Some(plugin) = registry::plugin(&row.name) else {
+        return Vec::new();
+    };
+
+    let mut names = plugin.properties.credential_headers(&row.config);
+    if matches!(plugin.purpose, Purpose::Authentication(_)) {
+        names.push("Proxy-Authorization");
+    }
+    names
 }

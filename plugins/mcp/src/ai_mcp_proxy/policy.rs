@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use troop_kit::limits::budget::ReservedCost;
 use troop_kit::mcp_call::OTHER;
 use troop_kit::seal::SealKeys;
+use troop_model::is_derived_id;
 use troop_plugin::{Env, Exchange, Services};
 use uuid::Uuid;
 
@@ -54,6 +55,16 @@ pub struct ToolPolicy {
     /// The fields of the definition that clients get in place of the server's.
     pub overrides: Object,
     pub rest: Option<RestTool>,
+}
+
+/// The key of sessions if none is configured. Only a random ID is a secret.
+fn default_secret(env: &Env) -> String {
+    let node = &env.services.node;
+    if is_derived_id(env.id) && !node.has_database {
+        format!("{} {}", env.id, node.id)
+    } else {
+        env.id.to_string()
+    }
 }
 
 impl Policy {
@@ -117,7 +128,7 @@ impl Policy {
             changes_lists: has_acls || has_overrides || pinning == Pinning::Enforce,
             pinning,
             limits: limits.map(|limit| CallLimit::new(limit, env)).collect(),
-            keys: SealKeys::new(&secrets.unwrap_or_else(|| vec![env.id.to_string()])),
+            keys: SealKeys::new(&secrets.unwrap_or_else(|| vec![default_secret(env)])),
             watches: Watches::of(&env.services),
             retirement: Retirement::of(&env.services),
             services: Arc::clone(&env.services),

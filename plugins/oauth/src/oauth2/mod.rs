@@ -204,6 +204,9 @@ impl Plugin for OAuth2 {
     const PROPERTIES: PluginProperties = PluginProperties::new()
         .copyable()
         .changing_entities(|_| Some(NOT_READ_ONLY))
+        .reading_credentials_from(|config| {
+            config["auth_header_name"].as_str().into_iter().collect()
+        })
         .with_credential(OAuth2Credential::entity, &["name", "client_id"]);
     type Config = Config;
 

@@ -292,7 +292,15 @@ impl Plugin for OpenIdConnect {
     const PURPOSE: Purpose = Purpose::Authentication("OpenID Connect");
     const SERVES_REQUESTS: bool = true;
     const ENTERPRISE: EnterpriseOptions = config::ENTERPRISE;
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .reading_credentials_from(|config| {
+            let refresh_token = config["refresh_token_param_name"].as_str();
+            credentials::TOKEN_HEADERS
+                .into_iter()
+                .chain(refresh_token)
+                .collect()
+        });
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -1,30 +1,30 @@
-//! Keeps a conversation of the Responses API with the account that has its state.
+//! Keeps a conversation of the Responses API with its client, and with the account that has its
+//! state.
 //!
-//! A provider only knows the IDs that it has issued to the same account, and can only read
-//! encrypted reasoning for that account. So if several accounts could get a request, these values
-//! are sealed in the response, together with their account and for one consumer. Any node can open
-//! them, and none stores anything.
+//! A provider accepts the IDs that it has issued from all clients of the same account, and from no
+//! other account. The same holds for encrypted reasoning. So these values are sealed in the
+//! response, together with their account and for one consumer. Any node can open them, and none
+//! stores anything.
 //!
 //! An ID such as `resp_123` becomes `resp_troop-SEAL`. The ID is within the seal, so nobody who
 //! sees it can pass it off as their own. Encrypted content becomes `troop-SEAL.CONTENT`.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use memchr::memchr;
 use memchr::memmem::{self, Finder};
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use troop_http::{Response, query};
 use troop_json::{
     EditedChunk, JsonPlace, JsonScanner, ScanFailure, ScannedPlace, ValueEditor, quoted, unquoted,
 };
 use troop_kit::seal::{MAX_SEALED, SealKeys, SealKind};
-use troop_model::PluginRow;
-use troop_plugin::{Exchange, Reply};
-use uuid::Uuid;
+use troop_model::is_derived_id;
+use troop_plugin::{Env, Exchange, Reply};
+use xxhash_rust::xxh3::xxh3_64;
 
-/// The name of the plugin whose ID is the key of seals.
-const SEALING_PLUGIN: &str = "ai-proxy-advanced";
 /// What comes before a seal.
 const MARK: &str = "troop-";
 /// Maximum length of what stays visible of an ID, such as `resp_`.
@@ -37,14 +37,24 @@ const OWN_CONTENT: [&str; 4] = ["content", "arguments", "input", "output"];
 /// A hash of a server and of the credentials for it.
 pub type AccountHash = u32;
 
+pub fn account_hash(secret: &str) -> AccountHash {
+    xxh3_64(secret.as_bytes()) as AccountHash
+}
+
 /// The accounts of one plugin.
 pub struct Conversations {
+    /// The key that the plugin's ID gives.
     keys: SealKeys,
     /// At most 256. Those of the targets with the highest weight come first.
     accounts: Vec<AccountHash>,
-    /// Whether responses are also sealed if their account is certain without that.
-    pub always_seals: bool,
+    /// If that ID can be guessed, each account seals with a key from its credentials instead.
+    account_keys: Vec<SealKeys>,
+    all: Arc<AllConversations>,
 }
+
+/// The conversations of all plugins of the node.
+#[derive(Default)]
+struct AllConversations(Mutex<Vec<Weak<Conversations>>>);
 
 /// A value as its provider has issued it.
 struct OpenedState {
@@ -54,19 +64,56 @@ struct OpenedState {
 }
 
 impl Conversations {
-    /// `accounts` can have repetitions.
-    pub fn new(plugin: Uuid, accounts: impl Iterator<Item = AccountHash>) -> Self {
-        let mut distinct = Vec::new();
-        for account in accounts {
-            if !distinct.contains(&account) {
-                distinct.push(account);
+    /// `secrets` has the server and the credentials of each account, and can have repetitions.
+    pub fn new(env: &Env, secrets: impl Iterator<Item = String>) -> Arc<Self> {
+        let (mut accounts, mut account_keys) = (Vec::new(), Vec::new());
+        for secret in secrets {
+            let account = account_hash(&secret);
+            if accounts.contains(&account) {
+                continue;
+            }
+            accounts.push(account);
+            if is_derived_id(env.id) {
+                account_keys.push(SealKeys::new(&[format!("{} {secret}", env.id)]));
             }
         }
-        Self {
-            keys: SealKeys::new(&[plugin.to_string()]),
-            accounts: distinct,
-            always_seals: false,
+
+        let all = env.services.shared.get(AllConversations::default);
+        let conversations = Arc::new(Self {
+            keys: SealKeys::new(&[env.id.to_string()]),
+            accounts,
+            account_keys,
+            all: Arc::clone(&all),
+        });
+        if !conversations.accounts.is_empty() {
+            let mut all = all.0.lock();
+            all.retain(|other| other.strong_count() > 0);
+            all.push(Arc::downgrade(&conversations));
         }
+        conversations
+    }
+
+    /// Puts the provider's own ID into a path such as `/responses/ID/cancel`, if the ID there was
+    /// sealed for this client. Such requests come through a route with `preserve`, so the seal is
+    /// that of another route's plugin.
+    pub fn restore_path(&self, x: &mut Exchange) {
+        let Some((start, rest)) = x.upstream.target.split_once("/responses/") else {
+            return;
+        };
+        let (id, end) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        if !is_sealed(id) {
+            return;
+        }
+
+        let (owner, all) = (owner(x), self.all.0.lock().clone());
+        let mut sealing = all.iter().filter_map(Weak::upgrade);
+        let Some(opened) = sealing.find_map(|plugin| plugin.open(id, &owner)) else {
+            tracing::debug!("the ID in the path wasn't sealed for this client");
+            return;
+        };
+
+        let target = format!("{start}/responses/{}{end}", query::encode(&opened.original));
+        x.upstream.target = target.into();
     }
 
     /// The account that has the state which [`needed_state`] has found. `offered` are the accounts
@@ -123,9 +170,10 @@ impl Conversations {
         let position = self.accounts.iter().position(|known| *known == account)?;
         let mut data = account.to_be_bytes().to_vec();
         data.push(u8::try_from(position).ok()?);
+        let keys = self.account_keys.get(position).unwrap_or(&self.keys);
 
         if place == StatePlace::EncryptedContent {
-            let seal = self.keys.seal(SealKind::Conversation, owner, data);
+            let seal = keys.seal(SealKind::Conversation, owner, data);
             return Some(format!("{MARK}{seal}.{text}"));
         }
         if text.len() > MAX_ID {
@@ -136,15 +184,18 @@ impl Conversations {
         let prefix_length = text.find('_').map_or(0, |at| at + 1);
         let prefix = Some(&text[..prefix_length]).filter(|prefix| is_prefix(prefix));
         data.extend_from_slice(text.as_bytes());
-        let seal = self.keys.seal(SealKind::Conversation, owner, data);
+        let seal = keys.seal(SealKind::Conversation, owner, data);
         Some(format!("{}{MARK}{seal}", prefix.unwrap_or_default()))
     }
 
     fn open(&self, text: &str, owner: &[u8]) -> Option<OpenedState> {
         let (seal, content) = split_sealed(text)?;
-        let data = self
-            .keys
-            .open(SealKind::Conversation, owner, seal.as_bytes())?;
+
+        // A seal only hides the provider's ID, so nobody gains by making one with a guessed key.
+        let mut keys = self.account_keys.iter().chain([&self.keys]);
+        let data =
+            keys.find_map(|keys| keys.open(SealKind::Conversation, owner, seal.as_bytes()))?;
+
         let (hash, rest) = data.split_first_chunk()?;
         let (position, id) = rest.split_first()?;
 
@@ -176,33 +227,6 @@ fn split_sealed(text: &str) -> Option<(&str, &str)> {
 /// Whether the gateway has issued this value, rather than a provider.
 pub fn is_sealed(text: &str) -> bool {
     split_sealed(text).is_some()
-}
-
-/// Puts the provider's own ID into a path such as `/responses/ID/cancel`, if the ID there was
-/// sealed for this client. Such requests come through a route with `preserve`, so the seal is that
-/// of another route's plugin.
-pub fn restore_path(x: &mut Exchange) {
-    let Some((start, rest)) = x.upstream.target.split_once("/responses/") else {
-        return;
-    };
-    let (id, end) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    if !is_sealed(id) {
-        return;
-    }
-
-    let (owner, plugins) = (owner(x), x.configuration.all::<PluginRow>());
-    let mut sealing = plugins.iter().filter(|row| row.name == SEALING_PLUGIN);
-    let opened = sealing.find_map(|row| {
-        let conversations = Conversations::new(row.id, std::iter::empty());
-        conversations.open(id, &owner)
-    });
-    let Some(opened) = opened else {
-        tracing::debug!("the ID in the path wasn't sealed for this client");
-        return;
-    };
-
-    let target = format!("{start}/responses/{}{end}", query::encode(&opened.original));
-    x.upstream.target = target.into();
 }
 
 /// Who alone can continue the conversations that this request starts. All clients that aren't
@@ -415,32 +439,54 @@ fn edit(
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use troop_plugin::testing::mutations;
+    use troop_plugin::testing::{env, mutations};
+    use uuid::Uuid;
 
     use super::*;
 
     const EVENT: &str =
         r#"data: {"response":{"id":"resp_1","output":[{"id":"rs_1","encrypted_content":"a.b"}]}}"#;
 
-    fn conversations(accounts: &[AccountHash]) -> Arc<Conversations> {
-        Arc::new(Conversations::new(Uuid::nil(), accounts.iter().copied()))
+    fn plugin_with(id: Uuid, accounts: &[u8]) -> Arc<Conversations> {
+        Conversations::new(&Env { id, ..env() }, accounts.iter().map(u8::to_string))
+    }
+
+    fn conversations(accounts: &[u8]) -> Arc<Conversations> {
+        plugin_with(Uuid::nil(), accounts)
+    }
+
+    fn hash(account: u8) -> AccountHash {
+        account_hash(&account.to_string())
     }
 
     /// The ID of a response that the second of two accounts has made for Anna.
-    fn sealed_id() -> String {
-        let sealed = conversations(&[1, 2]).seal(StatePlace::Id, "resp_1", 2, b"anna");
+    fn sealed_by(plugin: Uuid) -> String {
+        let sealed = plugin_with(plugin, &[1, 2]).seal(StatePlace::Id, "resp_1", hash(2), b"anna");
         sealed.expect("the account is known")
+    }
+
+    /// That ID, as it is sealed with the plugin's ID alone.
+    fn sealed_with_id(plugin: Uuid) -> String {
+        let data = [&hash(2).to_be_bytes()[..], b"\x01resp_1"].concat();
+        let keys = SealKeys::new(&[plugin.to_string()]);
+        let seal = keys.seal(SealKind::Conversation, b"anna", data);
+        format!("resp_troop-{seal}")
     }
 
     #[test]
     fn the_layout_of_sealed_ids_stays_readable() {
-        let keys = SealKeys::new(&[Uuid::nil().to_string()]);
-        let seal = keys.seal(
-            SealKind::Conversation,
-            b"anna",
-            b"\0\0\0\x02\x01resp_1".to_vec(),
-        );
-        assert_eq!(sealed_id(), format!("resp_troop-{seal}"));
+        assert_eq!(sealed_by(Uuid::nil()), sealed_with_id(Uuid::nil()));
+    }
+
+    #[test]
+    fn a_plugin_id_that_can_be_guessed_does_not_open_seals() {
+        let id = Uuid::new_v5(&Uuid::nil(), b"chat");
+        let opens = |accounts: &[u8], sealed: &str| {
+            plugin_with(id, accounts).open(sealed, b"anna").is_some()
+        };
+        assert!(!opens(&[1, 9], &sealed_by(id)));
+        assert!(opens(&[2], &sealed_by(id)));
+        assert!(opens(&[1, 2], &sealed_with_id(id)));
     }
 
     #[test]
@@ -453,10 +499,12 @@ mod tests {
             (&[1, 9], Ok(9)),
             (&[1], Err(404)),
         ] {
-            let found = conversations(accounts).account_of(&sealed_id(), b"anna", accounts);
+            let offered: Vec<AccountHash> = accounts.iter().copied().map(hash).collect();
+            let sealed = sealed_by(Uuid::nil());
+            let found = conversations(accounts).account_of(&sealed, b"anna", &offered);
             assert_eq!(
                 found.map_err(|reply| reply.status),
-                expected,
+                expected.map(hash),
                 "{accounts:?}"
             );
         }
@@ -465,7 +513,7 @@ mod tests {
     #[test]
     fn sealing_can_be_undone_for_any_event() {
         let conversations = conversations(&[1, 2]);
-        let mut sealer = StateSealer::new(Arc::clone(&conversations), 2, Vec::new());
+        let mut sealer = StateSealer::new(Arc::clone(&conversations), hash(2), Vec::new());
         let parsed = |json: &[u8]| serde_json::from_slice::<Value>(json).ok();
         assert!(sealer.seal_event(EVENT.as_bytes()).is_some());
 

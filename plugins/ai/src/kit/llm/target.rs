@@ -13,11 +13,10 @@ use troop_plugin::{Env, Exchange, Reply};
 use troop_runtime::aws::signature;
 use troop_runtime::services::http::HttpClient;
 use uuid::Uuid;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::budgets::{RequestBudgets, UncountedWork};
 use super::config::LlmLoggingConfig;
-use super::conversation::AccountHash;
+use super::conversation::{AccountHash, account_hash};
 use super::convert::ApiFormat;
 use super::endpoint::{ModelEndpoint, ModelOperation};
 use super::errors;
@@ -141,6 +140,11 @@ impl ModelTarget {
 
     /// Equal for targets that share their stored conversations, on all nodes.
     pub fn account(&self) -> AccountHash {
+        account_hash(&self.account_secret())
+    }
+
+    /// The server and the credentials for it.
+    pub fn account_secret(&self) -> String {
         let auth = &self.model.auth;
         let credentials = [
             &auth.header_value,
@@ -149,8 +153,7 @@ impl ModelTarget {
             &auth.gcp_service_account_json,
         ];
         let credentials = credentials.map(|value| value.as_deref().unwrap_or_default());
-        let identity = format!("{}\n{}", self.host_header(), credentials.join("\n"));
-        xxh3_64(identity.as_bytes()) as AccountHash
+        format!("{}\n{}", self.host_header(), credentials.join("\n"))
     }
 
     pub fn host_header(&self) -> String {

@@ -248,8 +248,11 @@ impl<'a> Visit<'a> {
         }
 
         let is_verified = self.x.authenticated.credential.is_some();
+        request.request.headers.copy_from(&self.x.request.headers);
+        request.received_headers = self.x.received_headers;
+        credentials::remove_foreign(source, &mut request);
+
         let headers = &mut request.request.headers;
-        headers.copy_from(&self.x.request.headers);
         headers.retain(|name, _| match source.forwards_headers {
             true => !is_mcp_header(name),
             false => {

@@ -1,6 +1,6 @@
 //! Keeps a client's credentials from the sources that they aren't for.
 //!
-//! There are three kinds:
+//! There are four kinds:
 //!
 //! - Those that the listener's route has accepted are for no source.
 //! - Anything else that the client has sent in `Authorization` or `Cookie` is for a source that
@@ -8,10 +8,12 @@
 //!   own route.
 //! - The *listener's token* is an `Authorization` header that a plugin on the listener's route has
 //!   passed on, exchanged or added. It is for the sources with that option. If no source has it,
-//!   the token is for the services that its audience names, or else for all sources.
+//!   the token is for the services that its audience names, or else for the only source.
+//! - Any other header that authentication on a source's route reads is for that source.
 //!
-//! All stay in an inner request until the source's `ai-mcp-proxy` runs. So authentication on the
-//! source's route can still read them, and `request-transformer` can add others in their place.
+//! The first three stay in an inner request until the source's `ai-mcp-proxy` runs. So
+//! authentication on the source's route can still read them, and `request-transformer` can add
+//! others in their place.
 
 use std::sync::Arc;
 
@@ -74,6 +76,19 @@ pub fn is_requested(source: &Policy, name: &[u8]) -> bool {
 
 pub fn asks_for_credentials(source: &Policy) -> bool {
     source.config.server.forward_client_credentials == Some(true)
+}
+
+/// Whether the rules for tokens and cookies apply to this header.
+pub fn has_own_rules(name: &str) -> bool {
+    name.eq_ignore_ascii_case(AUTHORIZATION) || name.eq_ignore_ascii_case(COOKIE)
+}
+
+/// Removes what the client has sent for other sources from an inner request to `source`.
+pub fn remove_foreign(source: &Source, request: &mut Exchange) {
+    let (headers, received) = (&mut request.request.headers, request.received_headers);
+    for foreign in &source.foreign_credentials {
+        headers.retain_older(received, |name| !same_variable(name, foreign.as_bytes()));
+    }
 }
 
 /// Whether an OAuth resource server has verified the token. It then decides what becomes of

@@ -47,6 +47,8 @@ pub struct Source {
     /// Whether it gets an `Authorization` header that a plugin on the listener's route has passed
     /// on, exchanged or added.
     pub gets_listeners_token: bool,
+    /// The headers in which only other sources expect a credential.
+    pub foreign_credentials: Vec<String>,
     /// `None` for an MCP server.
     pub rest_tools: Option<Arc<ServerList>>,
 }
@@ -101,6 +103,7 @@ impl Source {
             forwards_headers: of_source.forward_client_headers
                 && of_listener.forward_client_headers,
             gets_listeners_token: of_source.forward_client_credentials != Some(false),
+            foreign_credentials: Vec::new(),
             rest_tools: is_rest.then(|| Arc::new(list_of_rest_tools(policy))),
         }
     }

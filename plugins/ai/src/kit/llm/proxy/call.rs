@@ -118,7 +118,7 @@ impl CallPlan {
     }
 
     pub fn sealer(&self) -> Option<StateSealer> {
-        let (owner, conversations) = (self.owner.clone()?, self.proxy.conversations.clone()?);
+        let (owner, conversations) = (self.owner.clone()?, Arc::clone(&self.proxy.conversations));
         let account = self.proxy.target(self.target).account();
         Some(StateSealer::new(conversations, account, owner))
     }

@@ -75,8 +75,9 @@ pub struct ModelProxy {
     pub targets: Vec<ProxyTarget>,
     pub balancer: Option<ModelBalancer>,
     pub acl: ModelAcl,
-    /// Only with a balancer, as a single target needs no help to keep its conversations.
-    pub conversations: Option<Arc<Conversations>>,
+    pub conversations: Arc<Conversations>,
+    /// Whether responses are sealed for an identified client, also if their account is certain.
+    pub seals_conversations: bool,
 }
 
 pub struct ProxyTarget {
@@ -118,7 +119,7 @@ impl ModelProxy {
             return Err(self.list_models(x, lookup));
         }
         if preserves {
-            conversation::restore_path(x);
+            self.conversations.restore_path(x);
         }
 
         let mut read = match preserves {
@@ -266,11 +267,10 @@ impl ModelProxy {
         read: &mut ReadRequest,
         targets: &mut Vec<usize>,
     ) -> Result<Option<Vec<u8>>, Reply> {
-        let has_state = read.request.endpoint.format == ApiFormat::Responses;
-        let Some(conversations) = self.conversations.as_ref().filter(|_| has_state) else {
+        if read.request.endpoint.format != ApiFormat::Responses {
             return Ok(None);
-        };
-        let owner = conversation::owner(x);
+        }
+        let (conversations, owner) = (&self.conversations, conversation::owner(x));
         let offered: Vec<AccountHash> = targets
             .iter()
             .map(|at| self.target(*at).account())
@@ -291,7 +291,8 @@ impl ModelProxy {
         let body = read.request.body.take();
         read.request.body = body.map(|body| conversations.restore(body, &owner));
         let has_several = offered.iter().any(|account| *account != offered[0]);
-        let seals = conversations.always_seals || (has_several && !is_hashed);
+        let is_private = self.seals_conversations && !owner.is_empty();
+        let seals = is_private || (has_several && !is_hashed);
         Ok(seals.then_some(owner))
     }
 
