@@ -12,7 +12,7 @@ from release import ROOT, Failure, run
 
 # The commits of earlier releases, by the variable that can name a folder with their chart instead.
 # Only LATEST_CHART moves with each release, as scenarios rely on what the other two charts lack.
-RELEASES = {"OLD_CHART": "008ec616", "PREVIOUS_CHART": "741415d9", "LATEST_CHART": "8cc40bf3"}
+RELEASES = {"OLD_CHART": "008ec616", "PREVIOUS_CHART": "741415d9", "LATEST_CHART": "bd3dc140"}
 
 
 class CannotRun(Exception):

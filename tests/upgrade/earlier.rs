@@ -11,7 +11,8 @@ use support::{
 
 use super::format_1::edit_rows;
 use super::{
-    FIRST, PATIENT, RELEASES, SETTINGS, decompressed, fixtures, patiently, restored, stop, unpack,
+    AGED, FIRST, PATIENT, RELEASES, SETTINGS, decompressed, fixtures, patiently, restored, stop,
+    unpack,
 };
 
 /// A request, and how the earlier version responded.
@@ -25,7 +26,7 @@ struct RecordedRequest {
 }
 
 fn versions() -> impl Iterator<Item = &'static str> {
-    [FIRST].into_iter().chain(RELEASES.iter().copied())
+    [FIRST, AGED].into_iter().chain(RELEASES.iter().copied())
 }
 
 /// Without `password`, so that users can only come from the store.
@@ -133,7 +134,7 @@ fn cluster_nodes_open() {
 #[test]
 #[ignore = "needs postgres"]
 fn postgres_databases_open_with_and_without_a_copy() {
-    for version in RELEASES {
+    for version in versions().filter(|version| *version != FIRST) {
         for has_copy in [true, false] {
             let (server, folder) = (restored(&fixtures(version)), Folder::create());
             let (database, prefix) = (server.settings(), folder.path("prefix"));

@@ -24,7 +24,9 @@ use support::{Folder, Node, PostgresServer, output, root};
 /// The first version whose data must open. It has no users, history, encryption or PostgreSQL.
 const FIRST: &str = "a88247f";
 /// The later versions with fixtures. A rollback to the last one must work.
-const RELEASES: &[&str] = &["008ec616", "741415d9", "3338ef70", "8cc40bf3"];
+const RELEASES: &[&str] = &["008ec616", "741415d9", "3338ef70", "8cc40bf3", "bd3dc140"];
+/// The stores of 008ec616, as bd3dc140 has left them after opening them.
+const AGED: &str = "bd3dc140/aged";
 
 /// What the fixtures were recorded with.
 static SETTINGS: LazyLock<BTreeMap<&str, &str>> =

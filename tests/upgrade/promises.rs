@@ -1,5 +1,5 @@
-//! Records this version like the releases, and compares: it has all their names, and writes what
-//! the last one can read.
+//! Records this version like the releases, and compares: it has all names of the last release, and
+//! writes what that can read.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -37,9 +37,6 @@ fn assert_same(released: &Layout, current: &Layout) {
         let kind = line.split(['.', ':']).next().unwrap_or_default();
         released.0.contains(&format!("{kind}: object")) && !line.starts_with("change.rows.")
     });
-    // 0.3.0 ignores these fields of a follower's note, as it does any that it doesn't know.
-    let ignored = ["follower.origin: string", "follower.signature: number"];
-    new.retain(|line| !ignored.contains(&line.as_str()));
     assert!(
         gone.is_empty() && new.is_empty(),
         "the last release can't read this; see docs/internals/formats.md\n\
@@ -80,11 +77,13 @@ fn a_cluster_node_has_all_released_names_and_writes_the_released_store() {
     let current = record(&["--cluster", "--source", "."]);
     let present = decompressed(current.as_ref(), "interface.txt");
     let present = BTreeSet::from_iter(present.lines());
-    for version in RELEASES {
-        let promised = decompressed(&fixtures(version), "interface.txt");
-        let gone = Vec::from_iter(promised.lines().filter(|name| !present.contains(name)));
-        assert!(gone.is_empty(), "gone since {version}: {gone:#?}");
-    }
+    let promised = decompressed(&last_release(), "interface.txt");
+    let gone: Vec<_> = promised
+        .lines()
+        .filter(|name| !present.contains(name))
+        .collect();
+    assert!(gone.is_empty(), "gone since the last release: {gone:#?}");
+
     assert_same_store(&current, "cluster", "");
 }
 

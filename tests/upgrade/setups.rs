@@ -1,4 +1,4 @@
-//! Ordinary set-ups do what they did with each release, unless a list in `setups/` has the
+//! Ordinary set-ups do what they did with the last release, unless a list in `setups/` has the
 //! difference and its reason. `record/setups.py` runs and compares them.
 
 use std::process::Command;

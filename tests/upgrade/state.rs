@@ -94,3 +94,22 @@ fn copies_and_tokens_of_followers_hold() {
         run(command.arg(fixtures(version)).current_dir(root()));
     }
 }
+
+/// These are from bd3dc140. The assertions are in `record/operations.py`.
+#[test]
+#[ignore = "needs faketime, python"]
+fn team_roles_quota_resets_rollbacks_and_costs_hold() {
+    for version in &RELEASES[4..] {
+        for store in ["embedded", "cluster"] {
+            let mut command = Command::new("python3");
+            command.args([
+                "-B",
+                "tests/upgrade/record/operations.py",
+                "check",
+                program(),
+            ]);
+            command.arg(fixtures(version).join("state")).arg(store);
+            run(command.current_dir(root()));
+        }
+    }
+}

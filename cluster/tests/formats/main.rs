@@ -192,23 +192,8 @@ fn join_tokens_only_change_with_their_prefix() {
 }
 
 #[test]
-fn the_traffic_of_008ec616_is_decoded_whole() {
-    assert_decoded_whole(include_str!("traffic-008ec616.txt"));
-}
-
-#[test]
-fn the_traffic_of_741415d9_is_decoded_whole() {
-    assert_decoded_whole(include_str!("traffic-741415d9.txt"));
-}
-
-#[test]
-fn the_traffic_of_3338ef70_is_decoded_whole() {
-    assert_decoded_whole(include_str!("traffic-3338ef70.txt"));
-}
-
-#[test]
-fn the_traffic_of_8cc40bf3_is_decoded_whole() {
-    assert_decoded_whole(include_str!("traffic-8cc40bf3.txt"));
+fn the_traffic_of_the_last_release_is_decoded_whole() {
+    assert_decoded_whole(include_str!("traffic-bd3dc140.txt"));
 }
 
 /// A recording has frames from the connections between three nodes with `cluster_insecure = on`,

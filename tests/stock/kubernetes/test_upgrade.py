@@ -15,7 +15,7 @@ from gateways import GatewayTeam
 from harness import REPOSITORY, Gateway, Lab
 from team import SERVICE_PORT, get, wait_for_status
 
-RELEASES = ["3338ef70", "8cc40bf3"]
+RELEASES = ["3338ef70", "8cc40bf3", "bd3dc140"]
 COLLECTIONS = ["consumers", "key-auths", "listeners", "plugins", "routes", "services", "upstreams"]
 
 

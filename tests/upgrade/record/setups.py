@@ -40,17 +40,16 @@ def record(options: argparse.Namespace) -> list[str]:
 
 def check(options: argparse.Namespace) -> list[str]:
     setups = read_setups()
-    recordings: list[dict[str, Json]] = [json.loads(gzip.decompress(file.read_bytes())) for file in FIXTURES.glob(f"*/{RECORDING}")]
-    recorded = {name for recording in recordings for name in recording}
-    if unmatched := recorded ^ setups.keys():
+    # Only the last release has a recording.
+    [file] = FIXTURES.glob(f"*/{RECORDING}")
+    recording: dict[str, Json] = json.loads(gzip.decompress(file.read_bytes()))
+    if unmatched := recording.keys() ^ setups.keys():
         return [f"These set-ups have no recording, or are gone: {', '.join(sorted(unmatched))}"]
 
     current, refusals = observe(options.program, options.chart, setups)
-    found: set[str] = set()
-    for recording in recordings:
-        # Nobody relies on a set-up that their release has refused.
-        working = {name: result for name, result in recording.items() if differences.has_started(result)}
-        found.update(differences.between(working, current))
+    # Nobody relies on a set-up that the release has refused.
+    working = {name: result for name, result in recording.items() if differences.has_started(result)}
+    found = set(differences.between(working, current))
 
     corrections = differences.DifferenceList(SETUPS / "corrections.txt")
     regressions = differences.DifferenceList(SETUPS / "regressions.txt")
