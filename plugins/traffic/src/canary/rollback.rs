@@ -94,6 +94,7 @@ impl CanaryRelease {
             handover: Handover::of(services),
         });
         releases.add(&release);
+        releases.inherit_rollback(&release);
         release
     }
 
@@ -192,7 +193,7 @@ impl Drop for CanaryRelease {
 }
 
 /// A release that was rolled back, for the node's next process.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 struct SavedRollback {
     plugin: Uuid,
     /// See [`fingerprint`].
@@ -207,6 +208,7 @@ impl Transferable for CanaryReleases {
     type Saved = Vec<SavedRollback>;
 
     fn save(&self) -> Self::Saved {
+        let inherited = self.inherited.lock().clone();
         let releases = self.all().into_iter();
         releases
             .filter(|release| release.rolled_back_at.load(Ordering::Relaxed) != u64::MAX)
@@ -215,19 +217,14 @@ impl Transferable for CanaryReleases {
                 config: fingerprint(&release.config),
                 results: release.results.lock().parts.totals(),
             })
+            .chain(inherited)
             .collect()
     }
 
     fn restore(self: Arc<Self>, saved: Self::Saved) {
+        *self.inherited.lock() = saved;
         for release in self.all() {
-            let release_id = (release.plugin, fingerprint(&release.config));
-            let mut rollbacks = saved.iter();
-            if let Some(rollback) = rollbacks.find(|it| (it.plugin, it.config) == release_id) {
-                let (requests, failures) = rollback.results;
-                release.results.lock().parts.add(requests, failures);
-                release.rolled_back_at.store(0, Ordering::Relaxed);
-                tracing::warn!(plugin = %release.plugin, "canary stays rolled back");
-            }
+            self.inherit_rollback(&release);
         }
     }
 }
@@ -266,7 +263,12 @@ fn fingerprint(config: &Config) -> u64 {
 
 /// The releases on this node that can be rolled back.
 #[derive(Default)]
-struct CanaryReleases(Mutex<Vec<Weak<CanaryRelease>>>);
+struct CanaryReleases {
+    releases: Mutex<Vec<Weak<CanaryRelease>>>,
+    /// The previous process's rollbacks of plugins that don't exist yet. A member of a cluster and
+    /// a follower only get their configuration after they have started.
+    inherited: Mutex<Vec<SavedRollback>>,
+}
 
 impl CanaryReleases {
     fn of(services: &Services) -> Arc<Self> {
@@ -274,13 +276,27 @@ impl CanaryReleases {
     }
 
     fn add(&self, release: &Arc<CanaryRelease>) {
-        let mut releases = self.0.lock();
+        let mut releases = self.releases.lock();
         releases.retain(|release| release.strong_count() > 0);
         releases.push(Arc::downgrade(release));
     }
 
     fn all(&self) -> Vec<Arc<CanaryRelease>> {
-        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+        let releases = self.releases.lock();
+        releases.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Rolls a release back if the previous process had done so, with the same configuration.
+    fn inherit_rollback(&self, release: &CanaryRelease) {
+        let mut inherited = self.inherited.lock();
+        let of_plugin = inherited.extract_if(.., |rollback| rollback.plugin == release.plugin);
+
+        for rollback in of_plugin.filter(|saved| saved.config == fingerprint(&release.config)) {
+            let (requests, failures) = rollback.results;
+            release.results.lock().parts.add(requests, failures);
+            release.rolled_back_at.store(0, Ordering::Relaxed);
+            tracing::warn!(plugin = %release.plugin, "canary stays rolled back");
+        }
     }
 
     /// Whether each plugin is rolled back. Its previous configuration can still be in use, so the
@@ -338,8 +354,7 @@ pub async fn delete(request: EndpointRequest) -> EndpointResult {
     Ok(EndpointResponse::empty(204))
 }
 
-/// Restores the rollbacks of the node's previous process, and adds a metric about releases. The
-/// plugins of the first configuration already exist.
+/// Restores the rollbacks of the node's previous process, and adds a metric about releases.
 pub fn start(services: &Services) {
     let releases = CanaryReleases::of(services);
     Handover::of(services).register(Arc::clone(&releases));
