@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
-  # A scheduled run adds the long trials, and gives no test a second attempt.
+  # A scheduled run adds the long trials.
   schedule:
     - cron: "17 3 * * *"
 
@@ -13,11 +13,26 @@ permissions:
   contents: read
 
 jobs:
+  # Lists the arguments of the jobs: the parts of `./test all`, and in a scheduled run those of `./test long`.
+  parts:
+    runs-on: ubuntu-24.04
+    outputs:
+      arguments: ${{ steps.list.outputs.arguments }}
+    steps:
+      - uses: actions/checkout@v5
+      - id: list
+        run: |
+          {
+            printf 'only %s\n' rust lints stock browser
+            [ "$GITHUB_EVENT_NAME" != schedule ] || sed -n 's/^\([^# ]\+\) .*/long \1/p' tests/runner/long-parts.txt
+          } | jq --raw-input . | jq --slurp --raw-output '"arguments=\(.)"' >> "$GITHUB_OUTPUT"
+
   test:
+    needs: parts
     strategy:
       fail-fast: false
       matrix:
-        arguments: ${{ fromJSON(github.event_name == 'schedule' && '["long", "only rust", "only stock", "only browser"]' || '["only rust", "only stock", "only browser"]') }}
+        arguments: ${{ fromJSON(needs.parts.outputs.arguments) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
@@ -35,8 +50,6 @@ jobs:
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run ${{ matrix.arguments }}
-        env:
-          TEST_RETRIES: ${{ github.event_name == 'schedule' && '0' || '1' }}
 
   # The other jobs run ./test with an optimized build. This one runs it as a contributor does.
   quick:

@@ -11,11 +11,11 @@ cd "$(dirname "$self")/../.."
 # These may come from `./test with bash` in another clone. With `with`, they can name other programs.
 [ "$1" = with ] || unset TROOP CHROMIUM
 case $1 in
-    all | rest | only | long) export TEST_PROFILE=optimized ;;
+    # CARGO_INCREMENTAL would override the profile whose instruction counts are recorded.
+    all | rest | only | long) export TEST_PROFILE=optimized; unset CARGO_INCREMENTAL ;;
     quick) unset TEST_PROFILE ;;
 esac
 . tests/tools/environment.sh
-. tests/runner/build.sh
 
 # Many tests wait for servers.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) * 4))}
@@ -85,16 +85,28 @@ quick() {
 
     step "install tools" tests/tools/install.sh runner
     is_left_out format rustfmt || step format cargo fmt --check --package "$package"
-    step "build and lint" "$suites" build_tests "${units[@]}"
+    is_left_out "lints of Rust" clippy || step "lints of Rust" "$suites" lint "${units[@]}" --tests
     step "unit tests" "$suites" rust unit --install --filter="$filter" "${units[@]}"
     step "integration tests" "$suites" rust integration --install --filter="$filter" "${integration[@]/#/--test=}"
     require_a_test
 }
 
-# long [FILTER]
+long_parts() { grep --only-matching '^[^# ]*' tests/runner/long-parts.txt; }
+
+# long [PART | FILTER]
 long() {
+    local part parts filter=${1-}
+    mapfile -t parts < <(long_parts)
+    if [[ " ${parts[*]} " == *" $filter "* ]]; then
+        parts=("$filter") filter=
+    fi
+
+    # This variable would override the profile that runs one trial at a time.
+    unset NEXTEST_TEST_THREADS
     step "install tools" tests/tools/install.sh runner
-    step "long trials" "$suites" rust long --long --install --filter="${1-}" "${all_targets[@]}"
+    for part in "${parts[@]}"; do
+        check "long trials: $part" "$suites" rust "long-$part" --long="$part" --install --filter="$filter" "${all_targets[@]}"
+    done
     require_a_test
 }
 
@@ -112,14 +124,19 @@ check_scripts() {
 
 install_and_lint() {
     step "install tools" tests/tools/install.sh
-    in_part stock check_scripts
+    in_part lints check_scripts
 }
 
-build_tests() { check "build and lint the tests" in_idle_time "$suites" build_tests "${all_targets[@]}"; }
+build_tests() { check "build the tests" in_idle_time "$suites" build_tests "${all_targets[@]}"; }
 
-# Not in idle time: the timers of a starved worker would count. The record is for what rustc.sh builds, which needs clippy.
+lint_rust() {
+    check_with clippy "lints of Rust" in_idle_time "$suites" lint "${all_targets[@]}" --tests
+    check "documentation of Rust" in_idle_time "$suites" document
+}
+
+# Not in idle time: the timers of a starved worker would count.
 count_instructions() {
-    check_with "valgrind nginx clippy" "instructions of a request" "$target/$TEST_PROFILE/loadtest" instructions --check --troop "$TROOP"
+    check_with "valgrind nginx" "instructions of a request" "$target/$TEST_PROFILE/loadtest" instructions --check --troop "$TROOP"
 }
 
 check_files() {
@@ -144,8 +161,11 @@ rest() {
     in_part browser start count_instructions
     in_part browser check_with "node chromium" "console in a browser" "$suites" browser
     in_part browser await count_instructions
-    in_part stock check "stock clients and servers" "$suites" stock
     in_part rust await build_tests
+
+    in_part lints start lint_rust
+    in_part stock check "stock clients and servers" "$suites" stock
+    in_part lints await lint_rust
 
     in_part browser start check_files
     in_part rust check "the other Rust tests" "$suites" rust rust --rest "${all_targets[@]}"
@@ -167,7 +187,7 @@ only() {
 chosen_part=
 case $#:$1 in
     1:all | 1:rest | 2:only | [23]:quick | [12]:long)
-        [[ $1 != only || $2 =~ ^(rust|stock|browser)$ ]] || fail "no part $2: name rust, stock or browser"
+        [[ $1 != only || $2 =~ ^(rust|lints|stock|browser)$ ]] || fail "no part $2: name rust, lints, stock or browser"
         # The programs from conda-forge come as one installation of 4 GB, which is too much for a quick check.
         [ "$1" != quick ] || export ONLY_SMALL_TOOLS=yes
         unset UPDATE_GOLDEN
@@ -186,5 +206,5 @@ case $#:$1 in
         tests/tools/install.sh >&2
         exec "${@:2}"
         ;;
-    *) fail "usage: ./test [all | long [FILTER] | quick CRATE [FILTER] | rest | only PART | with COMMAND... | install]" ;;
+    *) fail "usage: ./test [all | long [PART | FILTER] | quick CRATE [FILTER] | rest | only PART | with COMMAND... | install]" ;;
 esac

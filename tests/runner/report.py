@@ -2,8 +2,8 @@
 
 Usage: report.py FOLDER SECONDS
 
-The folder has the file `steps` of steps.sh, and a JUnit file for each suite. SUITE.retry.xml holds a
-second attempt. Each line of `left-out` has a remedy, a tab, and what couldn't run without it.
+The folder has the file `steps` of steps.sh, and a JUnit file for each suite. Each line of `left-out`
+has a remedy, a tab, and what couldn't run without it.
 """
 
 import os
@@ -34,7 +34,6 @@ CHARACTER_REFERENCE: re.Pattern[str] = re.compile("&#(?:x([0-9a-fA-F]+)|([0-9]+)
 
 class Outcome(Enum):
     PASSED = "passed"
-    RETRIED = "ONLY PASSED ON RETRY"
     SKIPPED = "SKIPPED"
     FAILED = "FAILED"
 
@@ -77,7 +76,6 @@ def replace_forbidden_reference(reference: re.Match[str]) -> str:
 
 
 def read_junit(file: Path) -> list[Result]:
-    suite = file.stem.removesuffix(".retry")
     text = FORBIDDEN_CHARACTER.sub("?", file.read_text(encoding="utf-8", errors="replace"))
     text = CHARACTER_REFERENCE.sub(replace_forbidden_reference, text)
     # Node.js doesn't escape the end of a CDATA section either. None of the runners writes such sections.
@@ -86,39 +84,19 @@ def read_junit(file: Path) -> list[Result]:
     tests = []
     for test in ElementTree.fromstring(text).iter("testcase"):
         tags = {child.tag for child in test}
-        if tags & {"failure", "error"}:
+        # If a runner was told to repeat tests, one that only passes then has failed.
+        if tags & {"failure", "error", "flakyFailure", "flakyError"}:
             outcome = Outcome.FAILED
         elif "skipped" in tags:
             outcome = Outcome.SKIPPED
-        elif tags & {"flakyFailure", "flakyError"}:
-            outcome = Outcome.RETRIED
         else:
             outcome = Outcome.PASSED
-        tests.append(Result(f"{suite}: {test.get('classname')} {test.get('name')}", outcome, float(test.get("time", 0))))
+        tests.append(Result(f"{file.stem}: {test.get('classname')} {test.get('name')}", outcome, float(test.get("time", 0))))
     return tests
 
 
-def read_suite(file: Path) -> list[Result]:
-    """Returns the tests of a suite. A test that has failed counts with the result of its second attempt."""
-    tests = read_junit(file)
-    retry = file.with_suffix(".retry.xml")
-    if not retry.exists():
-        return tests
-
-    # A failed set-up has another name than the tests that it has kept from running, so names may be missing.
-    # Those only count as passed if the second attempt as a whole has passed.
-    second = {test.name: test for test in read_or_fail(read_junit, retry)}
-    has_passed = bool(second) and all(test.outcome is not Outcome.FAILED for test in second.values())
-    for test in tests:
-        again = second.pop(test.name, None)
-        if test.outcome is Outcome.FAILED and (again or has_passed):
-            test.outcome = Outcome.RETRIED if again is None or again.outcome is Outcome.PASSED else again.outcome
-    return tests + list(second.values())
-
-
 def read_tests(folder: Path) -> list[Result]:
-    suites = [file for file in sorted(folder.glob("*.xml")) if not file.name.endswith(".retry.xml")]
-    return [test for file in suites for test in read_or_fail(read_suite, file)]
+    return [test for file in sorted(folder.glob("*.xml")) for test in read_or_fail(read_junit, file)]
 
 
 def print_left_out(results: list[Result]) -> None:
@@ -166,7 +144,7 @@ def main() -> int:
         print(f"!! CI must not skip this: {name}")
 
     failed = sum(result.outcome is Outcome.FAILED for result in results) + len(required)
-    passed = sum(result.outcome in (Outcome.PASSED, Outcome.RETRIED) for result in results)
+    passed = sum(result.outcome is Outcome.PASSED for result in results)
     print(f"{passed} passed, {failed} failed, {len(skipped) - len(required)} skipped")
     return 1 if failed else 0
 

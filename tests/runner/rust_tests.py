@@ -1,35 +1,26 @@
 """Runs the Rust tests whose needs this machine can meet, and records the others for report.py.
 
 A test names its needs in its mark, as in `#[ignore = "needs postgres, curl"]`, or is marked as `slow`.
-The tests of a module named `long` only run with --long. Nextest runs the tests if it is installed.
-Otherwise this script does so in the same way: each test in a process of its own, with a second
-attempt if it fails, unless TEST_RETRIES is 0.
+The tests of a module named `long` only run with --long. Nextest runs each test once, in a process
+of its own.
 """
 
 import argparse
-import contextlib
 import functools
 import json
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
-import time
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from xml.etree import ElementTree
 
 HIDE_TOOLS: Path = Path(__file__).resolve().with_name("hide-tools.sh")
 LINK_BASIC_PROGRAMS: Path = HIDE_TOOLS.with_name("basic-programs.sh")
 TOOL_SCRIPTS: Path = Path(__file__).resolve().parents[1] / "tools"
-
-MAY_RETRY: bool = os.environ.get("TEST_RETRIES") != "0"
-TIMEOUT_SECONDS: int = 12 * 60
-LONG_TIMEOUT_SECONDS: int = 60 * 60
+LONG_PARTS: Path = HIDE_TOOLS.with_name("long-parts.txt")
 
 
 class MarkError(Exception):
@@ -39,10 +30,8 @@ class MarkError(Exception):
 @dataclass(frozen=True)
 class Test:
     name: str
-    # The name of Cargo's target, its program, and the folder of its package.
+    # The name of Cargo's target.
     target: str
-    program: str
-    folder: Path
     # The reason in `#[ignore]`, or None if the test isn't ignored.
     mark: str | None
     # Whether a plain `cargo test` builds the target. It doesn't if the manifest says `test = false`.
@@ -53,6 +42,11 @@ class Test:
 
     def is_long(self) -> bool:
         return "long" in self.name.split("::")[:-1]
+
+    def long_part(self) -> str:
+        """The part of `./test long` that has this trial."""
+        parts = (line.split() for line in LONG_PARTS.read_text().splitlines() if not line.startswith("#"))
+        return next(part for part, regex in parts if re.search(regex, self.name))
 
     def is_quick(self) -> bool:
         """Whether ./test runs it."""
@@ -95,8 +89,8 @@ def find_tests(selection: list[str]) -> list[Test]:
     for line in output("cargo", "test", "--no-run", "--quiet", "--message-format=json-render-diagnostics", *selection).splitlines():
         built = json.loads(line)
         if built.get("executable") and built["profile"]["test"]:
-            target, program, folder = built["target"]["name"], built["executable"], Path(built["manifest_path"]).parent
-            tests += [Test(name, target, program, folder, mark, built["target"]["test"]) for name, mark in read_marks(program).items()]
+            marks = read_marks(built["executable"])
+            tests += [Test(name, built["target"]["name"], mark, built["target"]["test"]) for name, mark in marks.items()]
     return tests
 
 
@@ -109,7 +103,7 @@ def remedy_for(needs: tuple[str, ...]) -> str:
     return done.stdout.strip()
 
 
-def run_with_nextest(arguments: list[str], tests: list[Test], found: list[Test], junit: Path) -> bool:
+def run(arguments: list[str], profile: str, tests: list[Test], found: list[Test], junit: Path) -> bool:
     host = output("rustc", "--print", "host-tuple").upper().replace("-", "_")
     env = os.environ | {f"CARGO_TARGET_{host}_RUNNER": str(HIDE_TOOLS)}
 
@@ -118,64 +112,14 @@ def run_with_nextest(arguments: list[str], tests: list[Test], found: list[Test],
     excluded = {test for test in found if test.name in names} - set(tests)
     others = " | ".join(f"(binary(={test.target}) & test(={test.name}))" for test in excluded) or "none()"
 
-    written = Path("target/nextest/default/junit.xml")
+    written = Path("target/nextest", profile, "junit.xml")
     written.unlink(missing_ok=True)
-    command = ["cargo", "nextest", "run", "--cargo-quiet", "--run-ignored=all", "--filterset", f"not ({others})", *arguments]
-    if not MAY_RETRY:
-        command.append("--retries=0")
-    status = subprocess.call([*command, "--", "--exact", *sorted(names)], env=env)
+    command = ["cargo", "nextest", "run", "--cargo-quiet", "--profile", profile, "--run-ignored=all", "--filterset", f"not ({others})"]
+    status = subprocess.call([*command, *arguments, "--", "--exact", *sorted(names)], env=env)
 
     if written.exists():
         shutil.copy(written, junit)
     return status == 0
-
-
-def attempt(test: Test) -> bool:
-    """Runs a test once, and ends what it has left running. Shows the output of failures and of long trials."""
-    command = [str(HIDE_TOOLS), test.program, "--exact", test.name, "--nocapture"]
-    if test.mark is not None:
-        command.append("--ignored")
-    env = os.environ | standard_library() | {"CARGO_MANIFEST_DIR": str(test.folder)}
-
-    with tempfile.TemporaryFile() as log:
-        process = subprocess.Popen(command, cwd=test.folder, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
-        try:
-            verdict = "passed" if process.wait(LONG_TIMEOUT_SECONDS if test.is_long() else TIMEOUT_SECONDS) == 0 else "FAILED"
-        except subprocess.TimeoutExpired:
-            verdict = "TIMED OUT"
-
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
-        has_passed = process.wait() == 0
-
-        if test.is_long() or not has_passed:
-            log.seek(0)
-            print(f"--- {verdict}: {test}\n{log.read().decode(errors='replace')}", flush=True)
-    return has_passed
-
-
-def run_test(test: Test) -> ElementTree.Element:
-    """Runs a test, and returns its element of a JUnit file."""
-    started = time.monotonic()
-    case = ElementTree.Element("testcase", classname=test.target, name=test.name)
-
-    # A long trial looks for rare faults, which a second attempt would hide.
-    if not attempt(test):
-        passed_on_retry = MAY_RETRY and not test.is_long() and attempt(test)
-        ElementTree.SubElement(case, "flakyFailure" if passed_on_retry else "failure")
-
-    case.set("time", f"{time.monotonic() - started:.3f}")
-    return case
-
-
-def run_without_nextest(tests: list[Test], at_once: int, junit: Path) -> bool:
-    print(f"Running {len(tests)} tests, {at_once} at a time", flush=True)
-    suite = ElementTree.Element("testsuite")
-    with ThreadPoolExecutor(at_once) as pool:
-        suite.extend(list(pool.map(run_test, tests)))
-
-    ElementTree.ElementTree(suite).write(junit)
-    return suite.find("testcase/failure") is None
 
 
 def choose(tests: list[Test], long: bool, left_out: Path) -> tuple[list[Test], list[str]]:
@@ -203,14 +147,16 @@ def main() -> int:
     parser.add_argument("junit", type=Path, help="the file to write, in the folder that report.py reads")
     parser.add_argument("--filter", default="", help="a part of the names of the tests")
     parser.add_argument("--install", action="store_true", help="first install what these tests need")
-    parser.add_argument("--long", action="store_true", help="run the long trials, one at a time")
+    parser.add_argument("--long", metavar="PART", help="run the long trials of this part, one at a time")
     parser.add_argument("--rest", action="store_true", help="omit the tests that ./test runs")
     parser.add_argument("--profile", default="dev", help="the profile with which Cargo builds")
     options, selection = parser.parse_known_args()
 
     found = find_tests(["--profile", options.profile, *selection])
     wanted = [test for test in found if options.filter in test.name]
-    tests, errors = choose(wanted, options.long, options.junit.with_name("left-out"))
+    if options.long:
+        wanted = [test for test in wanted if test.is_long() and test.long_part() == options.long]
+    tests, errors = choose(wanted, bool(options.long), options.junit.with_name("left-out"))
     if options.rest:
         tests = [test for test in tests if not test.is_quick()]
     needs = sorted({need for test in tests for need in test.needs()})
@@ -227,12 +173,12 @@ def main() -> int:
         subprocess.check_call([LINK_BASIC_PROGRAMS, basic_programs])
         os.environ["BASIC_PROGRAMS"] = basic_programs
 
-        if options.long:
-            has_passed = run_without_nextest(tests, 1, options.junit)
-        elif tests and Path(os.environ["TOOLS"], "conda/bin/cargo-nextest").exists():
-            has_passed = run_with_nextest(["--cargo-profile", options.profile, *selection], tests, found, options.junit)
+        if tests:
+            profile = "long" if options.long else "default"
+            has_passed = run(["--cargo-profile", options.profile, *selection], profile, tests, found, options.junit)
         else:
-            has_passed = run_without_nextest(tests, 2 * len(os.sched_getaffinity(0)), options.junit)
+            has_passed = True
+            options.junit.write_text("<testsuite/>")
 
     for error in errors:
         print(f"!! WRONG MARK: {error}")

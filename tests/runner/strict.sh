@@ -8,7 +8,8 @@ runner=$PWD/tests/runner
 PATH=$PATH:${CARGO_HOME:-${HOME-}/.cargo}/bin
 
 export TEST_PROFILE=optimized
-. tests/runner/build.sh
+# This would override the profile whose instruction counts are recorded.
+unset CARGO_INCREMENTAL
 
 BASIC_PROGRAMS=$(mktemp -d)
 trap 'rm -rf "$BASIC_PROGRAMS"' EXIT

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Builds and runs the suites of tests for `./test all`. Each writes a JUnit file into $RESULTS, for report.py.
-# Unless TEST_RETRIES is 0, a test that fails gets one more attempt, and the report names it.
 # Exits with 77 if the suite can't run here.
 #   tests/runner/suites.sh FUNCTION [ARGUMENT...]
 set -euo pipefail
@@ -26,29 +25,30 @@ build_program() {
     without_warnings build --workspace --bins
 }
 
-# build_tests SELECTION...: builds these tests through rustc.sh, which lints them.
-build_tests() {
-    local program
-    without_warnings test --no-run "$@"
-    ! is_left_out "lints of Rust" clippy || return 0
+# build_tests SELECTION...
+build_tests() { without_warnings test --no-run "$@"; }
 
-    cargo test --no-run --quiet --message-format json "${profile[@]}" "$@" | jq -r 'select(.profile.test).executable' | while read -r program; do
-        [[ -e $program.linted && ! $program -nt $program.linted ]] || rm "$program"
-    done
-    without_warnings test --no-run "$@"
-}
+# lint SELECTION...
+lint() { without_warnings clippy "$@"; }
+
+# Reading the comments also checks their links.
+document() { without_warnings doc --workspace --lib --no-deps --document-private-items; }
 
 # rust NAME OPTION...: the options are those of rust_tests.py.
 rust() {
+    if ! type cargo-nextest > /dev/null 2>&1; then
+        echo "These tests need nextest: run ./test install with micromamba, or cargo install --locked cargo-nextest" >&2
+        exit 1
+    fi
+
     # Nextest reads the manifests of all dependencies, and can't download them with the authorities of the tests.
     cargo fetch --locked --quiet --target host-tuple
     python3 tests/runner/rust_tests.py "$RESULTS/$1.xml" "${profile[@]}" "${@:2}"
 }
 
-# twice_at_most SUITE FUNCTION ARGUMENT
-# Calls the function with the argument and the name of a JUnit file. If it fails, all of it runs again, because
-# a test that only passes without its neighbours has not passed.
-twice_at_most() {
+# run_suite SUITE FUNCTION ARGUMENT
+# Calls the function with the argument and the name of a JUnit file, and only shows the output of a failure.
+run_suite() {
     local output
     # If the runner writes no results, the report names this empty file.
     touch "$RESULTS/$1.xml"
@@ -57,13 +57,12 @@ twice_at_most() {
         echo "$1 passed"
     else
         echo "$output"
-        # Without results of the first attempt, the report couldn't name what has failed.
-        [[ ${TEST_RETRIES-} != 0 && -s $RESULTS/$1.xml ]] && "${@:2}" "$RESULTS/$1.retry.xml"
+        return 1
     fi
 }
 
 run_stock_area() { tests/stock/run.sh "$1" --junit-xml "$2"; }
-stock_area() { is_left_out "tests/stock/$1" "$(stock_needs "$1")" || twice_at_most "stock-$1" run_stock_area "$1"; }
+stock_area() { is_left_out "tests/stock/$1" "$(stock_needs "$1")" || run_suite "stock-$1" run_stock_area "$1"; }
 
 # The largest areas start first, so that none of them runs alone at the end.
 stock() {
@@ -77,7 +76,7 @@ run_in_browser() {
         --test-reporter junit --test-reporter-destination "$2" "tests/$1")
 }
 
-browser_file() { twice_at_most "console-${1%.test.js}" run_in_browser "$1"; }
+browser_file() { run_suite "console-${1%.test.js}" run_in_browser "$1"; }
 
 # Here too, the largest start first. Each lane has its own ports.
 browser() {

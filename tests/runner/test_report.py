@@ -49,26 +49,15 @@ class Report(unittest.TestCase):
         self.expect(report({"steps": skipped}, ci="true"), 0, "0 passed, 0 failed, 2 skipped")
         self.expect(report({"steps": "1 1 1 0 Docker engine\n"}, ci="true"), 1)
 
-    def test_a_test_that_passes_on_retry_is_named(self):
-        files = {"rust.xml": junit(a="flakyFailure"), "stock.xml": junit(a="", b="failure"), "stock.retry.xml": junit(b="")}
-        lines = ["!! ONLY PASSED ON RETRY: rust: c a", "!! ONLY PASSED ON RETRY: stock: c b", "4 passed, 0 failed, 0 skipped"]
-        self.expect(report(files), 0, *lines)
-
-    def test_a_retry_that_fails_or_is_skipped_is_no_pass(self):
-        self.expect(report({"stock.xml": junit(a="failure"), "stock.retry.xml": junit(a="failure")}), 1)
-        self.expect(report({"stock.xml": junit(a="failure"), "stock.retry.xml": junit(a="skipped")}, ci="true"), 1)
+    def test_a_pass_on_a_retry_fails_the_run(self):
+        self.expect(report({"rust.xml": junit(a="flakyFailure")}), 1, "!! FAILED: rust: c a")
 
     def test_what_is_left_out_is_listed_under_its_remedy(self) -> None:
         files = {"left-out": "be root\trust: owners\n" * 20 + "be root\tpackages\n"}
         self.expect(report(files), 0, "!! LEFT OUT. To run these, be root:", "     packages", "     and 6 more")
 
     def test_an_unreadable_file_is_a_named_failure(self) -> None:
-        readable = {"stock.xml": junit(a="failure"), "stock.retry.xml": junit(a="")}
-        for name, text in ("steps", "0 1"), ("left-out", "be ro"), ("stock.xml", ""), ("stock.retry.xml", "<testsuite><test"):
-            status, output = report(readable | {name: text})
+        for name, text in ("steps", "0 1"), ("left-out", "be ro"), ("stock.xml", ""), ("stock.xml", "<testsuite><test"):
+            status, output = report({"stock.xml": junit(a="")} | {name: text})
             self.assertEqual(status, 1)
             self.assertIn(f"!! FAILED: {name} can't be read", output)
-
-    def test_a_retry_without_results_is_no_pass(self) -> None:
-        for retry in "", junit():
-            self.expect(report({"stock.xml": junit(a="failure"), "stock.retry.xml": retry}), 1, "!! FAILED: stock: c a")

@@ -41,9 +41,13 @@ fn run_git() { std::process::Command::new("git").arg("--version").output().unwra
 #[test] #[ignore] fn wrong_reason() {}
 mod long {
     #[test] #[ignore = "takes minutes, needs git"] fn trial() { super::run_git(); }
+    #[test] #[ignore = "takes minutes"] fn trial_on_actix_web() { panic!("this is in another part"); }
     #[test] fn wrong_without_a_mark() {}
 }
 """
+
+# These are the project's settings, without those for its own tests.
+NEXTEST_SETTINGS: str = (HERE.parents[1] / ".config/nextest.toml").read_text().partition("[[")[0]
 
 
 class Runners(unittest.TestCase):
@@ -58,7 +62,7 @@ class Runners(unittest.TestCase):
 
     def expect(self, command: list[str | Path], status: int, *parts: str, **variables: str) -> None:
         """Runs a command in the folder, and checks its exit status and parts of its output."""
-        env = os.environ | {"CI": "", "TEST_RETRIES": "", "RUSTC_WRAPPER": "", "CARGO_TARGET_DIR": str(self.folder / "target")} | variables
+        env = os.environ | {"CI": "", "CARGO_TARGET_DIR": str(self.folder / "target")} | variables
         done = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, errors="replace", check=False)
 
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
@@ -75,38 +79,26 @@ class Runners(unittest.TestCase):
 
     def rust_command(self, *options: str) -> list[str | Path]:
         self.write("Cargo.toml", '[workspace]\n[package]\nname = "a-b"\nedition = "2024"\n')
-        self.write(".config/nextest.toml", '[profile.default]\nretries = 1\nfail-fast = false\njunit.path = "junit.xml"\n')
+        self.write(".config/nextest.toml", NEXTEST_SETTINGS)
         self.write("src/lib.rs", RUST_TESTS)
         return [sys.executable, HERE / "rust_tests.py", self.junit, "--lib", *options]
 
-    def check_rust(self, tools: str) -> None:
+    def test_rust(self) -> None:
         # The needs are judged by the empty folder `target` of this test, in which Helm is missing.
         wrong = [f"!! WRONG MARK: a_b {name}" for name in ("wrong_need", "wrong_reason", "long::wrong_without_a_mark")]
-        self.expect(self.rust_command(), 1, *wrong, TOOLS=tools, ONLY_SMALL_TOOLS="yes")
+        self.expect(self.rust_command(), 1, *wrong, ONLY_SMALL_TOOLS="yes")
 
         report = subprocess.run([sys.executable, HERE / "report.py", self.folder, "1"], capture_output=True, text=True, check=False)
-        for outcome, name in ("FAILED", "fails"), ("FAILED", "exits"), ("FAILED", "lacks_its_mark"), ("ONLY PASSED ON RETRY", "fails_once"):
-            self.assertRegex(report.stdout, f"!! {outcome}: suite: a.b {name}\n")
-        self.expect_report(1, "rust: a_b uses_helm", "3 passed, 3 failed, 1 skipped")
-
-    def test_nextest(self) -> None:
-        self.check_rust(os.environ["TOOLS"])
-        self.assertTrue((self.folder / "target/nextest").exists())
-
-    def test_rust_without_nextest(self) -> None:
-        self.check_rust(str(self.folder))
-        self.assertFalse((self.folder / "target/nextest").exists())
+        for name in "fails", "exits", "lacks_its_mark", "fails_once":
+            self.assertRegex(report.stdout, f"!! FAILED: suite: a.b {name}\n")
+        self.expect_report(1, "rust: a_b uses_helm", "2 passed, 4 failed, 1 skipped")
 
     def test_the_rest_omits_what_cargo_test_runs(self) -> None:
-        self.expect(self.rust_command("--rest"), 1, TOOLS=str(self.folder), ONLY_SMALL_TOOLS="yes")
+        self.expect(self.rust_command("--rest"), 1, ONLY_SMALL_TOOLS="yes")
         self.assertEqual(set(re.findall('<testcase[^>]* name="([^"]*)"', self.junit.read_text())), {"has_its_mark", "is_slow"})
 
-    def test_without_retries(self) -> None:
-        self.expect(self.rust_command("--filter=fails_once"), 1, TEST_RETRIES="0")
-        self.expect_report(1, "0 passed, 1 failed, 0 skipped")
-
-    def test_long_trials(self) -> None:
-        self.expect(self.rust_command("--long", "--filter=trial"), 0, "--- passed: a_b long::trial")
+    def test_a_long_part_only_runs_its_own_trials(self) -> None:
+        self.expect(self.rust_command("--long=others", "--filter=trial"), 0)
         self.expect_report(0, "1 passed, 0 failed, 0 skipped")
 
     def test_pytest(self) -> None:
