@@ -22,9 +22,6 @@ from urllib.parse import unquote, urlsplit
 PROJECT = Path(__file__).resolve().parents[2]
 HOME = Path("README.md")
 CONTENTS = Path("docs/README.md")
-# The table of contents omits this page. mdBook only builds chapters, so it becomes a folded one
-# below the page that links to it.
-UNLISTED = Path("docs/how-to/upgrade-from-0.1.md")
 
 CODE_BLOCK = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\(([^)\s]+)\)")
@@ -111,7 +108,7 @@ def collect_files(chapters: dict[Path, Chapter]) -> set[Path]:
                 continue
 
             parent = chapters.get(linked.with_name("README.md")) or chapters.get(page)
-            must_be_listed = linked.is_relative_to("docs") and linked != UNLISTED
+            must_be_listed = linked.is_relative_to("docs")
             if not parent or must_be_listed and parent.page != linked.with_name("README.md"):
                 sys.exit(f"{linked}: add this page to a list in {CONTENTS}")
             chapters[linked] = Chapter(title_of(linked), linked)

@@ -122,10 +122,6 @@ fn links_in_documents_work() {
 /// The manual's table of contents. Each item of its lists links to a page.
 const CONTENTS: &str = "docs/README.md";
 
-/// The only page that the table of contents omits, because few readers have such an old version.
-/// Like every document, it must still be reachable by links.
-const UNLISTED: &str = "docs/how-to/upgrade-from-0.1.md";
-
 fn pages_missing_from_contents(files: &Files) -> Vec<String> {
     let documents = documents(files);
     let items = prose(files.text(CONTENTS)).filter(|line| line.starts_with("- ["));
@@ -145,7 +141,7 @@ fn pages_missing_from_contents(files: &Files) -> Vec<String> {
 
     let mut problems = Vec::new();
     for (path, _) in files.within(&["docs/"], ".md") {
-        if path != CONTENTS && path != UNLISTED && !listed.contains(Path::new(path)) {
+        if path != CONTENTS && !listed.contains(Path::new(path)) {
             problems.push(format!("{path}: add this page to a list in {CONTENTS}"));
         }
     }
