@@ -135,8 +135,8 @@ test("a certificate isn't valid for another name, or longer than its chain", asy
   await close(page);
 });
 
-test("a dead target isn't healthy if checks ignore failed connections", async () => {
-  const healthchecks = { passive: { unhealthy: { http_failures: 3 } } };
+test("a dead target isn't healthy if checks count no failures", async () => {
+  const healthchecks = { active: { healthy: { interval: 3600 } } };
   await node.add("/upstreams", { name: "pool", healthchecks });
   await node.add("/upstreams/pool/targets", { target: "127.0.0.1:1" });
   await node.add("/services", { name: "dead", host: "pool" });
@@ -148,7 +148,7 @@ test("a dead target isn't healthy if checks ignore failed connections", async ()
   await page.getByText("1 of 1 target in use").waitFor();
   await page.goto(`${node.console}/upstreams/pool`);
   await page.getByRole("img", { name: "most requests have failed" }).waitFor();
-  await page.getByText("Set passive.unhealthy.tcp_failures above 0").waitFor();
+  await page.getByText("Set active.unhealthy.tcp_failures above 0").waitFor();
   await page.goto(`${node.console}/explain?url=http://a.test/dead`);
   await page.getByRole("img", { name: "may fail" }).waitFor();
   await close(page);

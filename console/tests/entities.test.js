@@ -122,8 +122,10 @@ test("the page and form of an upstream say what its health checks lack", async (
       { active: { healthy: interval, unhealthy: { ...interval, ...failures } } },
       /never recover.*Set active.healthy.successes above/,
     ],
-    [{ active: { healthy: interval, unhealthy: { http_failures: 1 } } }, /connections don't count/],
-    [{ passive: { unhealthy: failures } }, /never recover.*unhealthy.interval and/],
+    [
+      { active: { healthy: interval, unhealthy: { http_failures: 1 } } },
+      /never recover.*unhealthy.interval and/,
+    ],
     [{ active: { healthy: interval } }, /never mark .*tcp_failures/],
     [{ active: { unhealthy: failures } }, /never mark .*active.healthy.interval/],
   ];

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
-use support::{Folder, Node, Upstream, certificates, free_ports, troop, wait_for};
+use support::{Node, Request, Response, Upstream, certificates, free_ports, wait_for};
 
 fn add_pool(node: &Node, mut upstream: Value, targets: &[SocketAddr]) {
     upstream["name"] = "pool".into();
@@ -12,6 +12,13 @@ fn add_pool(node: &Node, mut upstream: Value, targets: &[SocketAddr]) {
         node.admin
             .add("/upstreams/pool/targets", json!({"target": target}));
     }
+}
+
+fn add_route_to_pool(node: &Node) {
+    node.admin
+        .add("/services", json!({"name": "s", "host": "pool"}));
+    node.admin
+        .add("/services/s/routes", json!({"paths": ["/"]}));
 }
 
 fn health(node: &Node) -> Value {
@@ -161,21 +168,48 @@ fn refused_requests_raise_an_alert_although_their_retries_succeed() {
 }
 
 #[test]
-fn lint_finds_checks_that_ignore_refused_connections() {
-    let folder = Folder::create();
-    for (interval, tcp_failures, is_found) in [(5, 0, true), (5, 2, false), (0, 0, false)] {
-        let active = json!({"healthy": {"interval": interval},
-            "unhealthy": {"tcp_failures": tcp_failures}});
-        let document = json!({"_format_version": "3.0",
-            "upstreams": [{"name": "pool", "healthchecks": {"active": active}}]});
-        let file = folder.write("kong.json", document.to_string());
-        let lint = troop(&["config", "lint", &file], &[]);
-        assert_eq!(
-            lint.stdout.contains("[no-tcp-failures]"),
-            is_found,
-            "{lint:?}"
-        );
+fn refused_connections_count_whenever_other_failures_do() {
+    for kind in ["active", "passive"] {
+        for counted in ["timeouts", "http_failures"] {
+            let node = Node::start(&[]);
+            let mut checks = json!({kind: {"unhealthy": {counted: 2}}});
+            if kind == "active" {
+                checks[kind]["healthy"] = json!({"interval": 0.1});
+            }
+            add_pool(&node, json!({"healthchecks": checks}), &free_ports::<1>());
+            add_route_to_pool(&node);
+
+            wait_for("the dead target is unhealthy", || {
+                node.proxy.get("/");
+                health(&node) == "UNHEALTHY"
+            });
+        }
     }
+}
+
+/// The check's own path gets 404, as it does from most APIs.
+#[test]
+fn a_target_with_only_passive_checks_recovers_unless_an_operator_has_marked_it() {
+    let respond = |request: &Request| Response {
+        status: if request.path == "/fail" { 500 } else { 404 },
+        ..Response::ok("")
+    };
+    let (failed, marked) = (Upstream::respond(respond), Upstream::respond(respond));
+    let node = Node::start(&[("passive_recovery_interval", "0.1")]);
+    let checks = json!({"healthchecks": {"passive": {"unhealthy": {"http_failures": 1}}}});
+    add_pool(&node, checks, &[failed.address, marked.address]);
+    add_route_to_pool(&node);
+
+    let path = format!("/upstreams/pool/targets/{}/unhealthy", marked.address);
+    assert_eq!(node.admin.put(&path, json!({})).status, 204);
+    assert_eq!(node.proxy.get("/fail").status, 500);
+    wait_for("the target recovers", || node.proxy.get("/a").status == 404);
+    wait_for("the other one has passed a check too", || {
+        marked.requests().len() > 1
+    });
+
+    assert!((0..4).all(|_| node.proxy.get("/a").status == 404));
+    assert!(marked.requests().iter().all(|sent| sent.path == "/"));
 }
 
 #[test]

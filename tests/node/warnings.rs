@@ -171,7 +171,7 @@ fn warnings_about_access_follow_renamed_services_and_moved_plugins() {
 
 #[test]
 fn health_checks_that_cannot_work_get_a_warning_in_the_response() {
-    let node = Node::start(&[]);
+    let node = Node::start(&[("passive_recovery_interval", "0")]);
     let failures = json!({"unhealthy": {"tcp_failures": 2}});
     let probes = json!({"healthy": {"interval": 5}});
     let complete = json!({"healthy": {"interval": 5, "successes": 1},

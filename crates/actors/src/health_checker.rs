@@ -3,9 +3,8 @@
 //! Healthy targets are checked every `healthy.interval`, others every `unhealthy.interval`, at most
 //! `concurrency` at once. If a round is not finished when the next one is due, that one is skipped.
 //!
-//! As in Kong, an upstream with only passive checks never recovers its targets. If the setting
-//! `passive_recovery_interval` is not 0, unhealthy targets are checked at this interval, with the
-//! options in `active`, and become healthy after one success.
+//! If an upstream only has passive checks, the targets that those have marked as unhealthy are
+//! checked every `passive_recovery_interval`, with the options in `active`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -60,9 +59,7 @@ impl CheckSchedule {
         transport: CheckTransport,
     ) -> Option<Self> {
         let active = &checks.active;
-        let passive = &checks.passive.unhealthy;
-        let passive_removes =
-            passive.http_failures > 0 || passive.tcp_failures > 0 || passive.timeouts > 0;
+        let passive_removes = checks.passive_tcp_failures() > 0;
         // regular checks already recover targets
         let active_recovers = active.unhealthy.interval > 0.0 && active.healthy.successes > 0;
         let recovery =

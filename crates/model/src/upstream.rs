@@ -191,21 +191,34 @@ pub struct Healthchecks {
 impl Healthchecks {
     /// Whether there are active or passive checks.
     pub fn is_enabled(&self) -> bool {
-        let (active, passive) = (&self.active, &self.passive.unhealthy);
-        active.healthy.interval > 0.0
-            || active.unhealthy.interval > 0.0
-            || [
-                passive.http_failures,
-                passive.tcp_failures,
-                passive.timeouts,
-            ] != [0; 3]
+        self.active.healthy.interval > 0.0
+            || self.active.unhealthy.interval > 0.0
+            || self.passive_tcp_failures() > 0
     }
 
     /// Whether a target that refuses connections becomes unhealthy.
     pub fn counts_tcp_failures(&self) -> bool {
-        self.passive.unhealthy.tcp_failures > 0
-            || self.active.healthy.interval > 0.0 && self.active.unhealthy.tcp_failures > 0
+        self.passive_tcp_failures() > 0
+            || self.active.healthy.interval > 0.0 && self.active_tcp_failures() > 0
     }
+
+    /// How many failed connections of probes mark a target unhealthy. 0 if no failures count.
+    pub fn active_tcp_failures(&self) -> u32 {
+        let limits = &self.active.unhealthy;
+        first_limit([limits.tcp_failures, limits.timeouts, limits.http_failures])
+    }
+
+    /// How many failed connections of requests mark a target unhealthy. 0 if no failures count.
+    pub fn passive_tcp_failures(&self) -> u32 {
+        let limits = &self.passive.unhealthy;
+        first_limit([limits.tcp_failures, limits.timeouts, limits.http_failures])
+    }
+}
+
+/// The first limit that is set. A target that refuses connections neither times out nor responds,
+/// so it would stay healthy forever if only those failures counted.
+fn first_limit(limits: [u32; 3]) -> u32 {
+    limits.into_iter().find(|limit| *limit > 0).unwrap_or(0)
 }
 
 /// Probes.
@@ -263,7 +276,8 @@ pub struct ActiveUnhealthy {
     /// The statuses with which a probe fails.
     #[field(optional, default = [429, 404, 500, 501, 502, 503, 504, 505], elements(status))]
     pub http_statuses: Vec<u16>,
-    /// Failed connections that mark a target unhealthy; 0 turns this off.
+    /// Failed connections that mark a target unhealthy. With 0, the number in `timeouts` or else in
+    /// `http_failures` applies.
     #[field(optional, default = 0, between(0, 255))]
     pub tcp_failures: u32,
     /// Timeouts that mark a target unhealthy; 0 turns this off.
@@ -292,7 +306,8 @@ pub struct PassiveUnhealthy {
     /// Timeouts that mark a target unhealthy; 0 turns this off.
     #[field(optional, default = 0, between(0, 255))]
     pub timeouts: u32,
-    /// Failed connections that mark a target unhealthy; 0 turns this off.
+    /// Failed connections that mark a target unhealthy. With 0, the number in `timeouts` or else in
+    /// `http_failures` applies.
     #[field(optional, default = 0, between(0, 255))]
     pub tcp_failures: u32,
     /// The statuses that count as failures.

@@ -735,9 +735,9 @@ settings! {
 
     // Balancing.
     /// Seconds between checks of targets that passive health checks marked as unhealthy, so that
-    /// they recover automatically. Not needed for upstreams with active health checks. 0 turns this
+    /// they recover automatically. Not used for upstreams whose active checks do that. 0 turns this
     /// off, as in Kong.
-    passive_recovery_interval: f64 = "0";
+    passive_recovery_interval: f64 = "10";
 
     // Tracing.
     /// Operations in the traces of the `opentelemetry` plugin: `all`, or a list of `router`,

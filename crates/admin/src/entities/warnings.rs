@@ -210,15 +210,9 @@ fn of_limit(plugin: &PluginRow) -> Option<EntityWarning> {
 /// node gives targets another chance after passive checks have marked them.
 fn of_health_checks(checks: &Healthchecks, recovers: bool) -> Vec<EntityWarning> {
     let (healthy, unhealthy) = (&checks.active.healthy, &checks.active.unhealthy);
-    let passive = &checks.passive.unhealthy;
-    let passive_marks = [
-        passive.tcp_failures,
-        passive.timeouts,
-        passive.http_failures,
-    ] != [0; 3];
-    let counts_connections = unhealthy.tcp_failures > 0 || unhealthy.timeouts > 0;
-    let counts = counts_connections || unhealthy.http_failures > 0 && checks.active.r#type != "tcp";
-    let is_begun = unhealthy.interval > 0.0 || counts_connections || unhealthy.http_failures > 0;
+    let passive_marks = checks.passive_tcp_failures() > 0;
+    let counts = checks.active_tcp_failures() > 0;
+    let is_begun = unhealthy.interval > 0.0 || counts;
     // next to passive checks, probes may be meant only for recovery
     let should_mark = healthy.interval > 0.0 || is_begun && !passive_marks;
     let to_mark = unset([
@@ -238,10 +232,6 @@ fn of_health_checks(checks: &Healthchecks, recovers: bool) -> Vec<EntityWarning>
     if should_mark && !to_mark.is_empty() {
         let problem = "Active checks never mark a target unhealthy";
         warn("never-unhealthy", problem, &to_mark);
-    } else if (should_mark || passive_marks) && !checks.counts_tcp_failures() {
-        let kind = if should_mark { "active" } else { "passive" };
-        let field = format!("{kind}.unhealthy.tcp_failures");
-        warn("no-tcp-failures", "Failed connections don't count", &field);
     }
     let needs_probes = if passive_marks {
         !recovers

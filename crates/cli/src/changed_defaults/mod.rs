@@ -1,4 +1,4 @@
-//! Names the entities that Troop treats more strictly than Kong and Troop 0.4 do.
+//! Names the entities that Troop treats differently than Kong and Troop 0.4 do.
 //!
 //! `troop check` and `troop migrate-from-kong` print them, so that an operator can take the step
 //! of the changelog before any request is affected. They aren't mistakes, and so they don't count
@@ -6,6 +6,7 @@
 
 mod admin_api;
 mod credentials;
+mod health_checks;
 mod requests;
 mod restrictions;
 mod sharing;
@@ -75,6 +76,7 @@ pub fn find(settings: &Settings, snapshot: &Snapshot) -> Vec<Notice> {
         requests::DEFAULTS,
         sharing::DEFAULTS,
         admin_api::DEFAULTS,
+        health_checks::DEFAULTS,
     ];
 
     let notices = groups.into_iter().flatten().map(|default| {

@@ -239,11 +239,8 @@ impl AddressStats {
     }
 
     /// Overrides the health. Returns the previous one.
-    pub fn set(&self, healthy: bool) -> HealthCounters {
-        HealthCounters::unpack(
-            self.health
-                .swap(HealthCounters::of(healthy).pack(), Ordering::AcqRel),
-        )
+    pub fn set(&self, health: HealthCounters) -> HealthCounters {
+        HealthCounters::unpack(self.health.swap(health.pack(), Ordering::AcqRel))
     }
 
     /// Continues with the health that the node's previous process has found.

@@ -80,6 +80,8 @@ pub struct HealthCounters {
     pub http_failures: u8,
     pub tcp_failures: u8,
     pub timeouts: u8,
+    /// Whether an operator has set this state, so that a recovery check must not change it.
+    pub is_manual: bool,
 }
 
 impl HealthState {
@@ -111,14 +113,22 @@ impl HealthCounters {
             self.http_failures,
             self.tcp_failures,
             self.timeouts,
-            0,
+            self.is_manual.into(),
             0,
             0,
         ])
     }
 
     pub fn unpack(word: u64) -> Self {
-        let [state, successes, http_failures, tcp_failures, timeouts, ..] = word.to_le_bytes();
+        let [
+            state,
+            successes,
+            http_failures,
+            tcp_failures,
+            timeouts,
+            is_manual,
+            ..,
+        ] = word.to_le_bytes();
         let state = match state {
             0 => HealthState::Healthy,
             1 => HealthState::MostlyHealthy,
@@ -131,6 +141,7 @@ impl HealthCounters {
             http_failures,
             tcp_failures,
             timeouts,
+            is_manual: is_manual != 0,
         }
     }
 
@@ -224,6 +235,12 @@ impl HealthThresholds {
             .is_some_and(|(counter, _)| counter == HealthCounter::Successes)
     }
 
+    /// Whether a result is a failure, even if its kind is not counted.
+    pub fn is_failure(&self, outcome: HealthReport) -> bool {
+        self.counter(outcome)
+            .is_some_and(|(counter, _)| counter != HealthCounter::Successes)
+    }
+
     /// Whether no failures are counted.
     fn idle(&self) -> bool {
         self.http_failures == 0 && self.tcp_failures == 0 && self.timeouts == 0
@@ -261,7 +278,7 @@ impl From<&Healthchecks> for HealthChecks {
         let active = HealthThresholds {
             successes: limit(checks.active.healthy.successes),
             http_failures: limit(checks.active.unhealthy.http_failures),
-            tcp_failures: limit(checks.active.unhealthy.tcp_failures),
+            tcp_failures: limit(checks.active_tcp_failures()),
             timeouts: limit(checks.active.unhealthy.timeouts),
             healthy_statuses: sorted(&checks.active.healthy.http_statuses),
             unhealthy_statuses: sorted(&checks.active.unhealthy.http_statuses),
@@ -270,7 +287,7 @@ impl From<&Healthchecks> for HealthChecks {
         let passive = HealthThresholds {
             successes: limit(checks.passive.healthy.successes),
             http_failures: limit(checks.passive.unhealthy.http_failures),
-            tcp_failures: limit(checks.passive.unhealthy.tcp_failures),
+            tcp_failures: limit(checks.passive_tcp_failures()),
             timeouts: limit(checks.passive.unhealthy.timeouts),
             healthy_statuses: sorted(&checks.passive.healthy.http_statuses),
             unhealthy_statuses: sorted(&checks.passive.unhealthy.http_statuses),
@@ -428,6 +445,7 @@ mod tests {
                 http_failures: 255,
                 tcp_failures: 3,
                 timeouts: 77,
+                is_manual: true,
             };
             assert_eq!(HealthCounters::unpack(health.pack()), health);
         }

@@ -213,15 +213,18 @@ impl Balancer {
         self.apply_health(address, before, after, Some(outcome));
     }
 
-    /// Records the result of a recovery check. A single success makes the address healthy.
+    /// Records the result of a recovery check. Nobody has chosen a path for it, so any response
+    /// that passive checks don't count as a failure makes the address healthy, such as a 404.
     pub fn record_recovery_check(&self, address: &Arc<Address>, outcome: HealthReport) {
-        let HealthChecks {
-            active, passive, ..
-        } = &self.policy.checks;
-        if (active.is_success(outcome) || passive.is_success(outcome)) && !address.available() {
-            let before = address.stats.set(true);
-            self.apply_health(address, before, HealthCounters::of(true), Some(outcome));
+        let health = address.stats.health();
+        if health.available() || health.is_manual || self.policy.checks.passive.is_failure(outcome)
+        {
+            return;
         }
+
+        let healthy = HealthCounters::of(true);
+        let before = address.stats.set(healthy);
+        self.apply_health(address, before, healthy, Some(outcome));
     }
 
     /// Sets the health of a target's addresses: all of them, or the one with this address and port.
@@ -232,12 +235,17 @@ impl Balancer {
             .targets
             .iter()
             .filter(|ring_target| &*ring_target.target.name == target);
+        let health = HealthCounters {
+            is_manual: !healthy,
+            ..HealthCounters::of(healthy)
+        };
+
         let mut found = false;
         for each in ring_targets.flat_map(|ring_target| &ring_target.addresses) {
             if address.is_none_or(|(ip, port)| *each.ip == *ip && each.port == port) {
                 found = true;
-                let before = each.stats.set(healthy);
-                self.apply_health(each, before, HealthCounters::of(healthy), None);
+                let before = each.stats.set(health);
+                self.apply_health(each, before, health, None);
             }
         }
         found

@@ -102,7 +102,7 @@ impl AddressHistory {
     /// Deletes all statistics, for upstreams without health checks.
     pub fn clear(&self) {
         for known in self.stats.lock().values() {
-            known.stats.set(true);
+            known.stats.set(HealthCounters::of(true));
         }
         self.changed();
     }
