@@ -78,6 +78,15 @@ impl MediaType {
         self.matches_type(other) && self.parameters == other.parameters
     }
 
+    /// Like [`MediaType::matches`], but either type may add `charset=utf-8`. Clients disagree about
+    /// whether to name that usual charset.
+    pub fn matches_in_utf8(&self, other: &Self) -> bool {
+        let is_significant =
+            |(name, value): &&(String, String)| name != "charset" || value != "utf-8";
+        let [own, others] = [self, other].map(|each| each.parameters.iter().filter(is_significant));
+        self.matches_type(other) && own.eq(others)
+    }
+
     /// Like [`MediaType::matches`], but ignores parameters.
     pub fn matches_type(&self, other: &Self) -> bool {
         (self.essence == "*" || self.essence == other.essence)

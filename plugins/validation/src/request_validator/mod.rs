@@ -63,8 +63,8 @@
 //!
 //! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
-//! By default, `Content-Type: application/json; charset=utf-8` is not the same type as
-//! `application/json`. List both, or set `content_type_parameter_validation` to `false`.
+//! The parameters of `Content-Type` must be those in `allowed_content_types`, except that
+//! `charset=utf-8` can be added or omitted.
 //!
 //! # Parameters
 //! `parameter_schema` describes parameters as in OpenAPI. Their schemas are always JSON Schema
@@ -199,7 +199,7 @@ pub struct Config {
     /// Tells clients why a request is invalid.
     #[field(default = false)]
     verbose_response: bool,
-    /// Requires the parameters of `Content-Type`, such as `charset`, to be the same as in
+    /// Requires the parameters of `Content-Type`, other than `charset=utf-8`, to be the same as in
     /// `allowed_content_types`.
     #[field(default = true)]
     content_type_parameter_validation: bool,
@@ -331,7 +331,7 @@ impl RequestValidator {
         };
         let mut allowed = self.content_types.iter();
         let is_allowed = allowed.any(|allowed| match self.strict_content_types {
-            true => allowed.matches(&found),
+            true => allowed.matches_in_utf8(&found),
             false => allowed.matches_type(&found),
         });
         (is_allowed && !(found.is_json() && found.has_other_charset())).then_some(found)

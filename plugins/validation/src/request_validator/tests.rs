@@ -83,6 +83,16 @@ fn only_allowed_content_types_pass() {
             "{}",
             rejected(WRONG_TYPE),
         ),
+        (
+            &[("Content-Type", "application/json; charset=UTF-8")],
+            r#"{"query":"x"}"#,
+            (200, String::new()),
+        ),
+        (
+            &[("Content-Type", "application/json; charset=utf-8")],
+            "{}",
+            rejected(WRONG_BODY),
+        ),
         (&[], "{}", rejected(WRONG_BODY)),
         (&[], r#"{"query":"x"}"#, (200, String::new())),
     ] {
