@@ -14,7 +14,8 @@
 //! ```
 //!
 //! Add regular expressions to `allow` and `deny` to change what is blocked. `allow` takes
-//! precedence over `deny`, and both over the built-in list:
+//! precedence over `deny`, and both over the built-in list. `allow` lifts that list in any case
+//! of letters, so `googlebot` admits `Googlebot`.
 //!
 //! | Type | Examples |
 //! |---|---|
@@ -90,14 +91,16 @@ static KNOWN: LazyLock<RegexSet> = LazyLock::new(|| {
 
 pub struct BotDetection {
     allow: Vec<Pattern>,
+    /// The same regexes, for any case of letters.
+    allow_known: Vec<Pattern>,
     deny: Vec<Pattern>,
     seen: WorkerCache<bool>,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
-    /// Regular expressions for `User-Agent` values to allow. Case-sensitive, unless they start with
-    /// `(?i)`.
+    /// Regular expressions for `User-Agent` values to allow. To override `deny`, the case of
+    /// letters must match too, unless they start with `(?i)`.
     #[field(optional, default = [], elements(|e| e.check("is_regex", pattern::check)),
         cost(pattern::check_cost), separated_before(is_pattern))]
     allow: Vec<String>,
@@ -134,8 +137,10 @@ impl Plugin for BotDetection {
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {
+        let any_case = config.allow.iter().map(|text| format!("(?i){text}"));
         Ok(Self {
             allow: patterns(&config.allow),
+            allow_known: patterns(&any_case.collect::<Vec<_>>()),
             deny: patterns(&config.deny),
             seen: WorkerCache::new(&SEEN),
         })
@@ -168,15 +173,16 @@ impl BotDetection {
     }
 
     fn check_patterns(&self, agent: &str) -> bool {
-        if self
-            .allow
-            .iter()
-            .any(|pattern| pattern.matches(agent, false))
-        {
+        let is_in = |list: &[Pattern], if_undecided| {
+            list.iter()
+                .any(|pattern| pattern.matches(agent, if_undecided))
+        };
+        if is_in(&self.allow, false) {
             return false;
         }
-        self.deny.iter().any(|pattern| pattern.matches(agent, true))
-            || KNOWN.is_match(agent.as_bytes())
+
+        is_in(&self.deny, true)
+            || KNOWN.is_match(agent.as_bytes()) && !is_in(&self.allow_known, false)
     }
 }
 
@@ -202,6 +208,16 @@ mod tests {
             "what is remembered is what was found"
         );
         first
+    }
+
+    #[test]
+    fn allow_lifts_the_built_in_list_in_any_case_but_not_deny() {
+        let google = "Mozilla/5.0 (compatible; Googlebot/2.1; +http://www.google.com/bot.html)";
+        assert_eq!(status(json!({"allow": ["googlebot"]}), &[google]), 200);
+        assert_eq!(status(json!({"allow": ["bingbot"]}), &[google]), 403);
+
+        let denied = json!({"allow": ["googlebot"], "deny": ["Googlebot"]});
+        assert_eq!(status(denied, &[google]), 403);
     }
 
     #[test]
