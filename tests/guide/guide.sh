@@ -237,6 +237,7 @@ curl -X POST http://localhost:8001/services/mcp-server-langgraph/plugins \
 message -i -H 'Origin: https://yourdomain.com' > response
 contains "the site is allowed" "Access-Control-Allow-Origin: https://yourdomain.com" "$(cat response)"
 contains "it sees the header" "Access-Control-Expose-Headers: X-Auth-Token" "$(cat response)"
+expect "a preflight" 200 "$(status -X OPTIONS -H 'Origin: https://yourdomain.com' -H 'Access-Control-Request-Method: POST' http://localhost:8000/message)"
 curl http://localhost:8001/plugins > response
 contains "a list with commas" '"methods":["GET","POST","PUT","DELETE"]' "$(cat response)"
 remove_plugins
@@ -350,6 +351,7 @@ curl -X POST http://localhost:8001/services/mcp-server-langgraph/plugins \
   --data config.body_schema='{"type":"object","properties":{"query":{"type":"string","minLength":1,"maxLength":10000}},"required":["query"]}'
 json=(-H 'Content-Type: application/json' http://localhost:8000/message)
 expect "a valid body" 200 "$(status "${json[@]}" -d '{"query":"Hello"}')"
+expect "a charset" 200 "$(status -H 'Content-Type: application/json; charset=utf-8' http://localhost:8000/message -d '{"query":"Hello"}')"
 expect "an invalid body" 400 "$(status "${json[@]}" -d '{"query":""}')"
 remove_plugins
 
@@ -407,7 +409,7 @@ curl -X POST http://localhost:8001/plugins \
   --data config.allow[]=bingbot \
   --data config.deny[]=malicious-bot
 expect "a malicious bot" 403 "$(status -A 'malicious-bot/1' http://localhost:8000/message -d '{}')"
-expect "a search engine" 200 "$(status -A 'googlebot/2' http://localhost:8000/message -d '{}')"
+expect "a search engine" 200 "$(status -A 'Mozilla/5.0 (compatible; Googlebot/2.1; +http://www.google.com/bot.html)' http://localhost:8000/message -d '{}')"
 
 ## Limit request body size
 curl -X POST http://localhost:8001/services/mcp-server-langgraph/plugins \

@@ -1,4 +1,4 @@
-//! `cors` and `cors-filter` on the same route.
+//! `cors` and `cors-filter`: which requests reach them, and both on the same route.
 
 use serde_json::json;
 use support::{Node, Upstream};
@@ -35,4 +35,32 @@ fn lint_names_the_routes_on_which_cors_overrides_cors_filter() {
         findings(),
         ["warning: route 'r' has several plugins for CORS: cors-filter and cors [competing-cors]"]
     );
+}
+
+#[test]
+fn a_preflight_without_a_route_goes_to_the_route_that_it_announces() {
+    for plugin in ["cors", "cors-filter"] {
+        let upstream = Upstream::start("hello");
+        let node = Node::with_route_to(&upstream, &[]);
+        node.admin
+            .patch("/routes/r", json!({"methods": ["POST"]}))
+            .expect(200);
+        let options = |headers: &[(&str, &str)]| node.proxy.send("OPTIONS", "/", headers, "");
+        let origin = ("Origin", "https://a.test");
+        let preflight = |method| options(&[origin, ("Access-Control-Request-Method", method)]);
+        assert_eq!(preflight("POST").status, 404, "without a plugin");
+
+        let cors = json!({"name": plugin, "config": {"origins": [origin.1]}});
+        node.admin.add("/routes/r/plugins", cors);
+        let allowed = preflight("POST");
+        assert_eq!(allowed.status, 200, "{plugin}");
+        assert_eq!(
+            allowed.header("Access-Control-Allow-Origin"),
+            Some(origin.1)
+        );
+
+        assert_eq!(preflight("DELETE").status, 404, "{plugin}");
+        assert_eq!(options(&[origin]).status, 404, "{plugin}");
+        assert!(upstream.requests().is_empty(), "{plugin}");
+    }
 }

@@ -3,10 +3,8 @@
 
 mod budgets;
 mod certificates;
-mod clients;
 mod files;
 mod generated;
-mod health_checks;
 mod lua;
 mod plugins;
 mod routes;
@@ -113,7 +111,6 @@ pub fn lint(
     linter.run(Linter::literal_placeholders);
     linter.run(Linter::open_routes);
     linter.run(Linter::upstreams_without_targets);
-    linter.run(Linter::uncounted_tcp_failures);
     linter.run(Linter::unsupported_protocols);
     linter.run(Linter::stream_routes);
     linter.run(Linter::unusable_plugins);
@@ -123,7 +120,6 @@ pub fn lint(
         linter.run(Linter::routes_without_service);
         linter.run(Linter::weights_without_partner);
         linter.run(Linter::unrouted_urls);
-        linter.run(Linter::unrouted_preflights);
     }
     if coverage.has_all_entities {
         linter.run(Linter::missing_entities);

@@ -692,22 +692,3 @@ fn only_the_route_for_unchecked_preflights_is_open() {
     }));
     assert_eq!(found, ["open-route route 'options'"]);
 }
-
-#[test]
-fn a_route_with_cors_needs_a_route_for_preflight_requests() {
-    for (methods, other_path, expected) in [
-        (json!(["GET"]), "/other", true),
-        (json!(["GET"]), "/", false),
-        (json!(["GET", "OPTIONS"]), "/other", false),
-        (Value::Null, "/other", false),
-    ] {
-        let routes = json!([
-            {"name": "r", "paths": ["/orders"], "methods": methods},
-            {"paths": [other_path], "methods": ["OPTIONS"]},
-        ]);
-        let service = json!({"host": "s.test", "routes": routes, "plugins": [{"name": "cors"}]});
-        let found = findings(json!({"services": [service]}));
-        let is_found = found.contains(&"unrouted-preflight route 'r'".to_owned());
-        assert_eq!(is_found, expected, "{methods} {other_path}");
-    }
-}

@@ -43,7 +43,7 @@ use troop_model::listen::PortRange;
 use troop_model::pem::PemCertificate;
 use troop_plugin::exchange::Captures;
 use troop_plugin::unusable::PluginProblems;
-use troop_plugin::{ConfigView, Exchange, Instance, SecretError};
+use troop_plugin::{ConfigView, Exchange, Instance, Phases, SecretError};
 use troop_routing::router::{PathHandling, Router, RouterFlavor, RouterInput, with_slash_after};
 use uuid::Uuid;
 
@@ -171,8 +171,33 @@ pub struct FoundRoute<'a> {
 impl Snapshot {
     /// Finds the route for a request.
     pub fn find_route(&self, x: &Exchange) -> Option<FoundRoute<'_>> {
-        let query = RouterInput::of(x);
-        let found = self.router_of(x.client.local_port, &query)?.find(&query)?;
+        self.route_for(x, &RouterInput::of(x))
+            .or_else(|| self.route_for_preflight(x))
+    }
+
+    /// A browser's preflight request has the method `OPTIONS`, which few routes list. It gets the
+    /// route of the request that it announces, if a plugin there responds to preflights.
+    #[cold]
+    fn route_for_preflight(&self, x: &Exchange) -> Option<FoundRoute<'_>> {
+        if !x.request.is_preflight() {
+            return None;
+        }
+
+        let announced = RouterInput {
+            method: x.request.headers.get_str("access-control-request-method")?,
+            ..RouterInput::of(x)
+        };
+        self.route_for(x, &announced).filter(|found| {
+            let plugins = found.entry.plan.unscoped(Phases::ACCESS);
+            plugins
+                .iter()
+                .any(|plugin| plugin.descriptor.serves_preflights)
+        })
+    }
+
+    #[inline]
+    fn route_for(&self, x: &Exchange, query: &RouterInput<'_>) -> Option<FoundRoute<'_>> {
+        let found = self.router_of(x.client.local_port, query)?.find(query)?;
         let index = self.shared_routes.select(found.route_index, x);
         let entry = self.routes.get(self.weighted_routes.select(index, x))?;
         Some(FoundRoute {

@@ -22,8 +22,8 @@
 //! - A host name, such as `app.example.com`
 //! - A regular expression, such as `https://.*\.example\.com`. It must match the whole origin.
 //!
-//! If a route has `methods`, include `OPTIONS`. Otherwise, preflight requests don't match the
-//! route, and get 404.
+//! A preflight request that matches no route goes to the route of the method that it announces, so
+//! `methods` needn't include `OPTIONS`.
 //!
 //! # Scope
 //! Global, service or route.
