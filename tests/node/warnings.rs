@@ -80,15 +80,32 @@ fn a_sync_warns_about_a_new_reference_to_nothing() {
 }
 
 #[test]
-fn lint_fails_for_a_forgotten_dash_and_for_a_shell_variable() {
+fn lint_fails_for_a_repeated_key_and_for_a_shell_variable() {
     let folder = Folder::create();
     for (text, rule) in [
-        ("consumers:\n- username: a\n  username: b", "duplicate-key"),
+        ("consumers:\n- username: a\n  username: a", "duplicate-key"),
         ("consumers: [{username: $USER_NAME}]", "shell-variable"),
     ] {
         let file = folder.write("kong.yml", format!("_format_version: '3.0'\n{text}"));
         let done = troop(&["config", "lint", &file, "--fail-on", "warning"], &[]);
         assert!(!done.success && done.stdout.contains(rule), "{done:?}");
+    }
+}
+
+#[test]
+fn the_name_of_a_variable_is_no_secret() {
+    let folder = Folder::create();
+    for (key, is_valid) in [("${API_KEY}", false), ("$API_KEY", false), ("$PASSW0RD", true)] {
+        let consumer = json!({"username": "a", "keyauth_credentials": [{"key": key}]});
+        let document = json!({"_format_version": "3.0", "consumers": [consumer]});
+        let file = folder.write("kong.json", document.to_string());
+
+        let prefix = folder.path("prefix");
+        let settings = [("database", "off"), ("declarative_config", &*file), ("prefix", &*prefix)];
+        for done in [troop(&["config", "parse", &file], &[]), troop(&["check"], &settings)] {
+            assert_eq!(done.success, is_valid, "{done:?}");
+            assert_eq!(done.stderr.contains("only the name of the variable"), !is_valid);
+        }
     }
 }
 

@@ -78,6 +78,8 @@ pub fn parse_at_start(
         let mut tree = Tree::read(load::document_of(value)?);
         let mut warnings = Vec::new();
         for item in &mut tree.items {
+            let variables = shell_variables::secret_errors(item.entity, &item.input, context);
+            item.problems.extend(variables.0);
             warnings.extend(secrets::disable_placeholders(
                 item.entity,
                 &mut item.input,
@@ -146,19 +148,7 @@ fn read(
             "it has more than {values} values"
         )));
     }
-    let (value, mut warnings, json) = match json_value::parse(text) {
-        Ok(value) => (value, Vec::new(), true),
-        Err(_) => match parse_yaml(text, most, values) {
-            Ok(mut loaded) => {
-                // only a warning, as Kong accepts such files
-                let unread = loaded.unread.iter();
-                let unread = unread.map(|at| format!("line {}: {}", at.found, at.problem));
-                loaded.warnings.extend(unread);
-                (loaded.value, loaded.warnings, false)
-            }
-            Err(error) => return Err(DeclarativeError::not_yaml(&error)),
-        },
-    };
+    let (value, mut warnings, json) = parse_whole(text, most, values)?;
     if let Some(what) = limits::exceeded(&value).filter(|_| sent) {
         return Err(DeclarativeError::too_large(&what));
     }
@@ -170,6 +160,26 @@ fn read(
         .map_err(|error| error.with_lines(&source_lines::SourceLine::of(text, json)))?;
     document.warnings.splice(0..0, warnings);
     Ok(document)
+}
+
+/// Returns the value of a text, its warnings, and whether it is JSON. Fails if a part of the text
+/// would be lost, as that part may be the plugin that guards a route.
+fn parse_whole(
+    text: &str,
+    mappings: usize,
+    values: usize,
+) -> Result<(Value, Vec<String>, bool), DeclarativeError> {
+    // JSON is also YAML, so JSON with a repeated name gets the same rules as YAML.
+    if let Ok(json_value::ParsedJson::<true>(value)) = serde_json::from_str(text) {
+        return Ok((value, Vec::new(), true));
+    }
+
+    let loaded = parse_yaml(text, mappings, values);
+    let loaded = loaded.map_err(|error| DeclarativeError::not_yaml(&error))?;
+    match loaded.overwritten.or(loaded.unread) {
+        Some(loss) => Err(DeclarativeError::not_yaml(&loss)),
+        None => Ok((loaded.value, loaded.warnings, false)),
+    }
 }
 
 fn parse_yaml(text: &str, mappings: usize, values: usize) -> Result<LoadedYaml, YamlError> {
@@ -187,32 +197,16 @@ fn reject_variables(document: &Value) -> Result<(), DeclarativeError> {
     }
 }
 
-/// The value of JSON or YAML text, with warnings for its author. Rejects a second YAML document.
+/// The value of JSON or YAML text, with warnings for its author.
 pub fn read_value(text: &str) -> Result<(Value, Vec<String>), DeclarativeError> {
-    if let Ok(value) = json_value::parse(text) {
-        return Ok((value, Vec::new()));
-    }
-    let loaded = parse_yaml(text, usize::MAX, usize::MAX);
-    let loaded = loaded.map_err(|error| DeclarativeError::not_yaml(&error))?;
-    match loaded.unread {
-        Some(unread) => Err(DeclarativeError::not_yaml(&unread)),
-        None => Ok((loaded.value, loaded.warnings)),
-    }
+    let (value, warnings, _) = parse_whole(text, usize::MAX, usize::MAX)?;
+    Ok((value, warnings))
 }
 
 /// Adds lines and names to messages about rows of a document that is valid by itself. A row is
 /// given by its entity and its place among the rows of that entity, from 0.
 pub fn located(text: &str, messages: Vec<(&str, usize, String)>) -> Vec<String> {
-    let (value, json) = match json_value::parse(text) {
-        Ok(value) => (value, true),
-        Err(_) => (
-            parse_yaml(text, usize::MAX, usize::MAX)
-                .map(|loaded| loaded.value)
-                .unwrap_or_default(),
-            false,
-        ),
-    };
-    let Value::Object(document) = value else {
+    let Ok((Value::Object(document), _, json)) = parse_whole(text, usize::MAX, usize::MAX) else {
         return Vec::new();
     };
     let (items, source_lines) = (

@@ -32,10 +32,12 @@ pub fn load(document: Value, context: &ValidationContext) -> Result<Document, De
     load_tree(tree, context)
 }
 
-/// Adds an error for each hidden secret. Call it while the entities are as they were written.
+/// Adds an error for each secret that is hidden or only a variable's name. Call it
+/// while the entities are as they were written.
 pub(super) fn reject_placeholders(tree: &mut Tree, context: &ValidationContext) {
     for item in &mut tree.items {
-        let errors = secrets::placeholder_errors(item.entity, &item.input, None, context);
+        let mut errors = secrets::placeholder_errors(item.entity, &item.input, None, context);
+        errors.merge(crate::shell_variables::secret_errors(item.entity, &item.input, context));
         item.problems.extend(errors.0);
     }
 }

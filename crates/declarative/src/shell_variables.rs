@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use regex::Regex;
-use schema::Value;
+use schema::{EntitySchema, Object, ValidationContext, Value, Violations};
+
+use crate::secrets;
 
 const MAX_WARNINGS: usize = 20;
 
@@ -14,6 +16,53 @@ static SHELL_VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
         r"\$\{([A-Z][A-Z0-9_]{1,64})[}:]|(?:^|[ :])\$([A-Z][A-Z0-9]{0,32}_[A-Z0-9_]{1,64})$";
     Regex::new(pattern).expect("a valid pattern")
 });
+
+/// An error for each secret of an entity that is only the name of a variable. Every reader of the
+/// file could use that name as a key or password.
+pub(crate) fn secret_errors(
+    entity: &EntitySchema,
+    input: &Object,
+    context: &ValidationContext,
+) -> Violations {
+    let mut errors = Violations::default();
+    if input.values().all(|value| names(value).is_empty()) {
+        return errors;
+    }
+
+    let hidden = secrets::hidden(entity, input, context);
+    for (name, value) in input {
+        let hidden = hidden.get(name).unwrap_or(value);
+        find_secret_names(name, value, hidden, &mut errors);
+    }
+    errors
+}
+
+/// Adds an error wherever `value` is a variable's name, and `hidden` doesn't show it.
+fn find_secret_names(path: &str, value: &Value, hidden: &Value, errors: &mut Violations) {
+    match value {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                find_secret_names(&format!("{path}.{name}"), value, &hidden[name], errors);
+            }
+        }
+        Value::Array(items) => {
+            for (index, item) in items.iter().enumerate() {
+                find_secret_names(path, item, &hidden[index], errors);
+            }
+        }
+        Value::String(text) if value != hidden => {
+            let name = text.trim_matches(['$', '{', '}']);
+            if names(value).contains(name) {
+                let problem = format!(
+                    "is only the name of the variable {name}, which Troop doesn't replace; run \
+                     envsubst on the file, or write the secret itself"
+                );
+                errors.set(path, problem.into());
+            }
+        }
+        _ => {}
+    }
+}
 
 pub fn warnings(document: &Value) -> Vec<String> {
     let names = names(document).into_iter().take(MAX_WARNINGS);

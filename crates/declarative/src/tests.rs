@@ -499,14 +499,43 @@ fn entities_without_a_name_keep_their_ids() {
 }
 
 #[test]
-fn a_second_yaml_document_is_not_ignored_silently() {
-    let text = "_format_version: '3.0'\n---\nservices: []\n";
-    let expected = "line 3: a second YAML document";
-    let error = super::read_value(text).expect_err("two documents");
-    assert!(error.listing().contains(expected), "{}", error.listing());
-    let document = super::parse(text, &schema::ValidationContext::bare());
-    let document = document.unwrap_or_else(|error| panic!("{}", error.listing()));
-    assert!(document.warnings.concat().contains(expected));
+fn a_file_is_refused_if_a_part_of_it_would_be_lost() {
+    let context = schema::ValidationContext::bare();
+    for (text, expected) in [
+        ("_format_version: '3.0'\n---\nservices: []\n", "line 3: a second YAML document"),
+        (
+            "_format_version: '3.0'\nplugins:\n- name: key-auth\n  name: cors\n",
+            "line 4: 'name' is set twice",
+        ),
+        (
+            "{\"_format_version\": \"3.0\",\n\"plugins\": [{\"name\": \"a\", \"name\": \"b\"}]}",
+            "line 2: 'name' is set twice",
+        ),
+    ] {
+        let errors = [
+            super::read_value(text).err(),
+            super::parse(text, &context).err(),
+            super::parse_at_start(text, &context).err(),
+        ];
+        for error in errors {
+            let listing = error.expect(text).listing();
+            assert!(listing.contains(expected), "{listing}");
+        }
+    }
+}
+
+#[test]
+fn repeated_keys_that_lose_nothing_are_accepted() {
+    let yaml = "_format_version: '3.0'\nconsumers:\n_format_version: '3.0'\n\
+        consumers: [{username: a}]\nconsumers: [{username: b}]\n---\n";
+    let json = r#"{"_format_version": "3.0",
+        "consumers": [{"username": "a"}], "consumers": [{"username": "b"}]}"#;
+
+    for text in [yaml, json] {
+        let document = super::parse(text, &schema::ValidationContext::bare());
+        let document = document.unwrap_or_else(|error| panic!("{}", error.listing()));
+        assert_eq!(document.rows.len(), 2, "{text}");
+    }
 }
 
 #[test]

@@ -16,18 +16,18 @@ pub fn lint_file(name: &str, content: &Value, duplicates: Vec<String>) -> Vec<Fi
         fix: fix.to_owned(),
     };
     let duplicates = duplicates.into_iter().map(|problem| {
-        let reason = "without its dash, an item of a list overwrites the one before";
+        let reason = "other tools only read one of the values";
         finding(
             "duplicate-key",
             problem,
             reason,
-            "add the dash, or write the key only once",
+            "write the key only once",
         )
     });
     let variables = shell_variables::warnings(content)
         .into_iter()
         .map(|problem| {
-            let reason = "the text itself is used, also as a key or password";
+            let reason = "the text itself is used";
             let fix = "run envsubst first; with config sync, use ${{ env \"DECK_NAME\" }}";
             finding("shell-variable", problem, reason, fix)
         });

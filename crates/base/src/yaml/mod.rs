@@ -25,7 +25,7 @@ const MAX_COPIED: usize = 32 << 20;
 /// How many keys that are set twice are listed.
 const MAX_WARNINGS: usize = 100;
 const SECOND_DOCUMENT: &str =
-    "a second YAML document starts here and is not read; merge it into the first one";
+    "a second YAML document starts here; merge it into the first one";
 const TOO_DEEP: &str = "the document is nested too deeply";
 const UNKNOWN_ANCHOR: &str = "invalid reference";
 
@@ -35,6 +35,8 @@ pub struct LoadedYaml {
     pub warnings: Vec<String>,
     /// Where another document starts, which was not read. Empty ones don't count.
     pub unread: Option<YamlError>,
+    /// Where a key is first set again, so that its earlier value is lost.
+    pub overwritten: Option<YamlError>,
 }
 
 /// Why YAML is invalid: `line:column: problem`. The position is that of the last valid
@@ -120,6 +122,7 @@ pub fn parse_within(
             mappings: before.mappings,
             values: before.values,
             warnings: Vec::new(),
+            overwritten: None,
         };
         let loaded = reader.document();
 
@@ -175,6 +178,7 @@ struct Reader<'a> {
     /// Remaining number of allowed values.
     values: usize,
     warnings: Vec<String>,
+    overwritten: Option<YamlError>,
 }
 
 impl<'a> Reader<'a> {
@@ -194,6 +198,7 @@ impl<'a> Reader<'a> {
             value,
             unread: self.next_document()?,
             warnings: std::mem::take(&mut self.warnings),
+            overwritten: self.overwritten.take(),
         })
     }
 
@@ -350,6 +355,16 @@ impl<'a> Reader<'a> {
                     first.extend(second);
                 }
                 (Some(slot), value) => {
+                    if self.overwritten.is_none() && !slot.is_null() && *slot != value {
+                        let problem = format!(
+                            "'{key}' is set twice; remove one, or add a dash if an item of a list \
+                             starts here"
+                        );
+                        self.overwritten = Some(YamlError {
+                            found: line,
+                            ..self.error(problem)
+                        });
+                    }
                     self.warn(format!(
                         "line {line}: '{key}' is set twice; the last value is used"
                     ));
