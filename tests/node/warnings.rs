@@ -95,16 +95,30 @@ fn lint_fails_for_a_repeated_key_and_for_a_shell_variable() {
 #[test]
 fn the_name_of_a_variable_is_no_secret() {
     let folder = Folder::create();
-    for (key, is_valid) in [("${API_KEY}", false), ("$API_KEY", false), ("$PASSW0RD", true)] {
+    for (key, is_valid) in [
+        ("${API_KEY}", false),
+        ("$API_KEY", false),
+        ("$PASSW0RD", true),
+    ] {
         let consumer = json!({"username": "a", "keyauth_credentials": [{"key": key}]});
         let document = json!({"_format_version": "3.0", "consumers": [consumer]});
         let file = folder.write("kong.json", document.to_string());
 
         let prefix = folder.path("prefix");
-        let settings = [("database", "off"), ("declarative_config", &*file), ("prefix", &*prefix)];
-        for done in [troop(&["config", "parse", &file], &[]), troop(&["check"], &settings)] {
+        let settings = [
+            ("database", "off"),
+            ("declarative_config", &*file),
+            ("prefix", &*prefix),
+        ];
+        for done in [
+            troop(&["config", "parse", &file], &[]),
+            troop(&["check"], &settings),
+        ] {
             assert_eq!(done.success, is_valid, "{done:?}");
-            assert_eq!(done.stderr.contains("only the name of the variable"), !is_valid);
+            assert_eq!(
+                done.stderr.contains("only the name of the variable"),
+                !is_valid
+            );
         }
     }
 }

@@ -37,7 +37,11 @@ pub fn load(document: Value, context: &ValidationContext) -> Result<Document, De
 pub(super) fn reject_placeholders(tree: &mut Tree, context: &ValidationContext) {
     for item in &mut tree.items {
         let mut errors = secrets::placeholder_errors(item.entity, &item.input, None, context);
-        errors.merge(crate::shell_variables::secret_errors(item.entity, &item.input, context));
+        errors.merge(crate::shell_variables::secret_errors(
+            item.entity,
+            &item.input,
+            context,
+        ));
         item.problems.extend(errors.0);
     }
 }

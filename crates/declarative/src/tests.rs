@@ -502,7 +502,10 @@ fn entities_without_a_name_keep_their_ids() {
 fn a_file_is_refused_if_a_part_of_it_would_be_lost() {
     let context = schema::ValidationContext::bare();
     for (text, expected) in [
-        ("_format_version: '3.0'\n---\nservices: []\n", "line 3: a second YAML document"),
+        (
+            "_format_version: '3.0'\n---\nservices: []\n",
+            "line 3: a second YAML document",
+        ),
         (
             "_format_version: '3.0'\nplugins:\n- name: key-auth\n  name: cors\n",
             "line 4: 'name' is set twice",

@@ -17,12 +17,7 @@ pub fn lint_file(name: &str, content: &Value, duplicates: Vec<String>) -> Vec<Fi
     };
     let duplicates = duplicates.into_iter().map(|problem| {
         let reason = "other tools only read one of the values";
-        finding(
-            "duplicate-key",
-            problem,
-            reason,
-            "write the key only once",
-        )
+        finding("duplicate-key", problem, reason, "write the key only once")
     });
     let variables = shell_variables::warnings(content)
         .into_iter()

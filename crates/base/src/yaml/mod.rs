@@ -24,8 +24,7 @@ const MAX_DEPTH: usize = 100;
 const MAX_COPIED: usize = 32 << 20;
 /// How many keys that are set twice are listed.
 const MAX_WARNINGS: usize = 100;
-const SECOND_DOCUMENT: &str =
-    "a second YAML document starts here; merge it into the first one";
+const SECOND_DOCUMENT: &str = "a second YAML document starts here; merge it into the first one";
 const TOO_DEEP: &str = "the document is nested too deeply";
 const UNKNOWN_ANCHOR: &str = "invalid reference";
 

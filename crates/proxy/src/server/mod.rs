@@ -40,7 +40,8 @@ pub struct ClientLimits {
     pub body_timeout: Duration,
     /// Timeout between two writes of a response.
     pub send_timeout: Duration,
-    /// How long to discard data before closing a connection if the client is still sending.
+    /// How long to wait for more data to discard before closing a connection whose client is still
+    /// sending.
     pub lingering_timeout: Duration,
     /// How long an idle connection stays open during shutdown, or after an HTTP/2 client was told
     /// to close it, for a request that is already on its way.

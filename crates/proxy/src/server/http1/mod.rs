@@ -36,8 +36,8 @@ use response_head::{ResponseContext, ResponseFraming};
 const HIGH_WATER: usize = 64 * 1024;
 /// Maximum number of empty lines before a request line (RFC 9112, section 2.2).
 const MAX_EMPTY_LINES: u8 = 4;
-/// Maximum number of bytes to discard before closing a connection.
-const MAX_LINGERING: usize = 4 * 1024 * 1024;
+/// How many lingering timeouts a client gets in all to finish an upload that was rejected.
+const LINGERING_ROUNDS: u32 = 6;
 
 /// The result of reading headers.
 enum ReadResult {
@@ -500,7 +500,6 @@ impl<H: RequestHandler> Http1Server<'_, H> {
     /// the connection and the client might not receive the response.
     async fn close(&self) {
         let limits = &self.shared().limits;
-        let mut left = MAX_LINGERING;
         poll_fn(|cx| {
             let io = &mut *self.io.borrow_mut();
             match Pin::new(&mut io.stream).poll_shutdown(cx) {
@@ -526,27 +525,36 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             }
             !self.may_send_more && io.is_read() && io.input.is_empty()
         };
+
+        // Many clients only read the response once they have sent their whole body.
+        let mut first_discarded = None;
         poll_fn(|cx| {
             let io = &mut *self.io.borrow_mut();
-            loop {
-                io.input.clear();
-                match io.poll_fill(cx) {
-                    Poll::Ready(Ok(n)) if n > 0 && n <= left => left -= n,
-                    Poll::Ready(_) => return Poll::Ready(()),
-                    // nothing was received, and nothing more is expected
-                    Poll::Pending if is_finished && left == MAX_LINGERING => {
+            io.input.clear();
+            match io.poll_fill(cx) {
+                Poll::Ready(Ok(1..)) => {
+                    let since = first_discarded.get_or_insert_with(std::time::Instant::now);
+                    if since.elapsed() > limits.lingering_timeout * LINGERING_ROUNDS {
                         return Poll::Ready(());
                     }
-                    Poll::Pending
-                        if io
-                            .monitor
-                            .is_expired(Direction::Read, limits.lingering_timeout) =>
-                    {
-                        return Poll::Ready(());
-                    }
-                    Poll::Pending => return Poll::Pending,
+
+                    // Other connections get their turn before the next read.
+                    io.monitor.moved(Direction::Read);
+                    cx.waker().wake_by_ref();
                 }
+                Poll::Ready(_) => return Poll::Ready(()),
+                // Nothing was received, and nothing more is expected.
+                Poll::Pending if is_finished && first_discarded.is_none() => return Poll::Ready(()),
+                Poll::Pending => {}
             }
+
+            if io
+                .monitor
+                .is_expired(Direction::Read, limits.lingering_timeout)
+            {
+                return Poll::Ready(());
+            }
+            Poll::Pending
         })
         .await;
     }
