@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use actix_rt::ArbiterHandle;
+use futures_util::StreamExt;
 use hickory_resolver::config::{NameServerConfig, ResolverConfig, ResolverOpts};
 use hickory_resolver::proto::rr::rdata::SRV;
 use hickory_resolver::proto::rr::{Name, RData, RecordType as WireType};
@@ -105,8 +106,8 @@ impl Default for DnsOptions {
 
 /// Maximum number of concurrent lookups. Additional ones are rejected.
 const MAX_LOOKUPS: usize = 1024;
-/// Maximum number of SRV records per response whose targets are resolved.
-const MAX_SRV: usize = 64;
+/// How many targets of the SRV records of one name are looked up at once.
+const CONCURRENT_TARGETS: usize = 64;
 /// How long a lookup waits for better records before it asks for those that it has found before.
 const BETTER_RECORDS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum TTL of SRV records if the lookup of a target has failed, in seconds.
@@ -567,12 +568,13 @@ impl DnsClient {
     ) -> Vec<(SRV, Result<(Box<[IpAddr]>, u32), DnsError>)> {
         let first = services.iter().map(|srv| srv.priority).min();
         services.retain(|srv| Some(srv.priority) == first);
-        services.truncate(MAX_SRV);
+
         let lookup = services.into_iter().map(|srv| async move {
             let addresses = self.service(&srv).await;
             (srv, addresses)
         });
-        futures_util::future::join_all(lookup).await
+        let lookups = futures_util::stream::iter(lookup).buffered(CONCURRENT_TARGETS);
+        lookups.collect().await
     }
 
     async fn service(&self, srv: &SRV) -> Result<(Box<[IpAddr]>, u32), DnsError> {

@@ -184,6 +184,18 @@ def test_failing_srv_queries_do_not_switch_to_the_a_record(site: Site, upstream:
     site.stays("right", "SRV")
 
 
+def test_all_of_many_srv_records_are_used(site: Site) -> None:
+    site.publish(*(site.srv(port) for port in range(20001, 20201)), ttl=60)
+    site.route({})
+
+    def addresses() -> int:
+        [target] = site.gateway.admin("GET", f"/upstreams/{site.id}/health")["data"]
+        return len(target["data"]["addresses"])
+
+    wait_for("the name is resolved", lambda: addresses() > 1)
+    assert addresses() == 200
+
+
 def test_a_records_are_used_only_until_srv_queries_work(site: Site) -> None:
     site.instance("a", 2)
     site.publish(site.a(2), ttl=1, refuses=True)
