@@ -213,7 +213,7 @@ fn responses_that_end_with_the_connection_are_not_taken_for_empty() {
         connection.write_all(b"HTTP/1.1 200 OK\r\n\r\nhello")?;
         Err(ErrorKind::Other.into())
     });
-    assert_eq!(azure_node(&azure).proxy.get("/fn").status, 500);
+    assert_eq!(azure_node(&azure).proxy.get("/fn").text(), "hello");
 }
 
 #[test]

@@ -218,7 +218,7 @@ fn ssl_verify_rejects_servers_that_are_not_trusted() {
         node.add_plugin(name, config);
         node.proxy.get("/");
         wait_for("the certificate is rejected", || {
-            node.log().contains("invalid peer certificate")
+            node.log().contains("not signed by a trusted authority")
         });
     }
 }

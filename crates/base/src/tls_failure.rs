@@ -1,6 +1,6 @@
 //! Explains why a TLS connection to a server failed, and which setting to check.
 
-use std::fmt::Write;
+use std::fmt::{self, Write};
 use std::io;
 
 use rustls::{
@@ -9,7 +9,7 @@ use rustls::{
 
 /// The names of the relevant settings, which depend on where the connection was configured.
 pub struct TlsSettingNames {
-    /// Enables or disables verification.
+    /// Enables or disables verification. It is empty if there is no such setting, or several.
     pub verify: &'static str,
     /// The trusted authorities.
     pub authorities: &'static str,
@@ -40,6 +40,35 @@ pub const REDIS: TlsSettingNames = TlsSettingNames {
     server: "'ssl' and 'port' in the plugin's 'redis'",
 };
 
+/// For the servers that plugins and vaults call.
+const PLUGIN: TlsSettingNames = TlsSettingNames {
+    verify: "",
+    authorities: "'lua_ssl_trusted_certificate'",
+    client: "the plugin's client certificate, if it has that option",
+    server: "the server's scheme and port",
+};
+
+/// A TLS error whose text is its [`sentence`].
+#[derive(Debug)]
+pub struct Explained {
+    text: String,
+    pub cause: io::Error,
+}
+
+impl fmt::Display for Explained {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for Explained {}
+
+/// Explains the failed handshake of a plugin or a vault. The error keeps its kind.
+pub fn for_plugin(cause: io::Error) -> io::Error {
+    let text = sentence(&cause, &PLUGIN);
+    io::Error::new(cause.kind(), Explained { text, cause })
+}
+
 /// An explanation for the log.
 pub fn sentence(error: &io::Error, deciding: &TlsSettingNames) -> String {
     let Some(error) = error
@@ -65,7 +94,9 @@ pub fn sentence(error: &io::Error, deciding: &TlsSettingNames) -> String {
     match error {
         Error::InvalidCertificate(why) => {
             let mut text = certificate(why, authorities);
-            let _ = write!(text, " ({verify} turns verification on and off)");
+            if !verify.is_empty() {
+                let _ = write!(text, " ({verify} turns verification on and off)");
+            }
             text
         }
         Error::AlertReceived(Alert::CertificateRequired | Alert::NoCertificate) => {

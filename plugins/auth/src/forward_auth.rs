@@ -184,7 +184,7 @@ impl Plugin for ForwardAuth {
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         Ok(Self {
             config,
-            http: env.services.http.clone(),
+            http: env.services.http.for_status(),
             cookies: RequestState::new(env.id),
         })
     }

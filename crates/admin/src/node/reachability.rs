@@ -19,6 +19,7 @@ use troop_admin_core::minute_limit::MinuteLimit;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{Endpoint, EndpointTable, handler};
+use troop_base::tls_failure::Explained;
 use troop_http::host::split_port;
 use troop_model::{Service, Upstream};
 use troop_routing::balancer::DnsError;
@@ -182,7 +183,11 @@ impl CheckedServer {
 }
 
 fn cause<E: Error + 'static>(error: &io::Error) -> Option<&E> {
-    error.get_ref()?.downcast_ref()
+    let inner = error.get_ref()?;
+    match inner.downcast_ref::<Explained>() {
+        Some(explained) => cause(&explained.cause),
+        None => inner.downcast_ref(),
+    }
 }
 
 fn outcome(is_reachable: bool, problem: Option<String>, took: Option<Duration>) -> AdminResponse {

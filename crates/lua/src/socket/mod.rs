@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use rustls::client::Resumption;
-use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio_rustls::TlsConnector;
+use troop_base::tls_failure;
 use troop_runtime::services::call_scope;
-use troop_runtime::services::network::Network;
+use troop_runtime::services::network::{Network, server_name};
 
 /// Maximum number of open sockets of a request or a timer.
 const MAX_SOCKETS: usize = 256;
@@ -172,9 +172,8 @@ impl OpenSocket {
             // other connections must not resume this client's session
             own.resumption = Resumption::disabled();
         }
-        let server = name.trim_matches(['[', ']']).to_owned();
-        let server = ServerName::try_from(server).map_err(io::Error::other)?;
-        let stream = TlsConnector::from(config).connect(server, stream).await?;
+        let handshake = TlsConnector::from(config).connect(server_name(&name)?, stream);
+        let stream = handshake.await.map_err(tls_failure::for_plugin)?;
         Ok(Self {
             transport: Transport::Stream(Box::new(stream)),
             tls: Some((name, verify)),

@@ -1,45 +1,43 @@
 //! An HTTP client for plugins, for example for a log server or an identity provider.
 
-use std::cell::RefCell;
+mod connection;
+mod encode;
+mod fixed_address;
+mod pool;
+#[cfg(test)]
+mod tests;
+
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use actix_http::error::{ParseError, PayloadError};
-use actix_service::Service;
-use actix_tls::connect::{
-    ConnectError, ConnectInfo, Connection, Connector as TcpConnector, Resolve, Resolver,
-};
-use awc::error::SendRequestError;
-use awc::http::header::{CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
-use awc::http::{Method, Uri, Version};
-use awc::{Client, ClientResponse, Connector};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use futures_util::{Stream, StreamExt};
-use rustls::ClientConfig;
 use tokio::net::TcpStream;
-use troop_http::buffers::{BODY_MEMORY, MemoryScope, Reservation};
-use troop_http::{BodyError, Headers};
+use troop_base::tls_failure;
+use troop_http::Headers;
 
+use self::connection::{HeadError, IdleConnection};
+pub use self::fixed_address::client_for_address;
+use self::pool::Origin;
 use crate::services::connection_login::is_login;
-use crate::services::network::{Network, NetworkOptions};
+use crate::services::network::{Network, TlsServer};
 use crate::services::tunnel::{self, HttpProxy};
 use crate::services::{call_scope, own_ports};
 
 /// For requests that have none. GitHub and common firewall rules reject those.
 pub const USER_AGENT: &str = concat!("troop/", env!("CARGO_PKG_VERSION"));
-/// How long idle connections are kept.
-const KEEP_ALIVE: Duration = Duration::from_secs(60);
-/// How long connections are used, so that changes in DNS take effect.
-const LIFETIME: Duration = Duration::from_secs(300);
 
-/// Sends requests. Each thread keeps its connections open for the next request.
+/// Sends requests over HTTP/1.1, and skips up to 100 interim responses before each final one.
+///
+/// Each thread keeps a connection open for the next request if its response has been read to the
+/// end, and nothing has followed it.
 #[derive(Clone, Default)]
 pub struct HttpClient {
     network: Network,
     proxy: Option<Arc<HttpProxy>>,
+    /// See [`HttpClient::for_status`].
+    is_for_status: bool,
 }
 
 /// A request with its limits.
@@ -103,43 +101,49 @@ pub enum HttpClientError {
     /// The body is too large or incomplete. The response has only its status and headers.
     #[error("cannot read the response: {1}")]
     Body(Box<HttpResponse>, String),
-    /// The same, for a body that ends with the connection.
+    /// The same, for a body that ends with the connection, after [`HttpClient::for_status`].
     #[error("the response has neither a Content-Length nor chunked encoding")]
     NoLength(Box<HttpResponse>),
 }
 
-/// One thread's clients for a network and a proxy.
-struct ThreadClients {
-    network: Weak<NetworkOptions>,
-    proxy: Option<Weak<HttpProxy>>,
-    /// Without and with verification.
-    clients: [Client; 2],
-}
-
-thread_local! {
-    static CLIENTS: RefCell<Vec<ThreadClients>> = const { RefCell::new(Vec::new()) };
+/// A request that is ready to be sent.
+struct EncodedRequest {
+    request: HttpRequest,
+    origin: Origin,
+    head: Vec<u8>,
+    /// Whether it shares connections with other requests.
+    is_pooled: bool,
 }
 
 impl HttpClient {
     pub fn new(network: Network) -> Self {
         Self {
             network,
-            proxy: None,
+            ..Self::default()
         }
     }
 
     /// A client that reaches all servers through tunnels of this proxy.
     pub fn through(&self, proxy: HttpProxy) -> Self {
         Self {
-            network: self.network.clone(),
             proxy: Some(Arc::new(proxy)),
+            ..self.clone()
+        }
+    }
+
+    /// A client for callers that can do without a body. If an HTTP/1.1 response has no length, it
+    /// returns [`HttpClientError::NoLength`] and doesn't wait for the end of the connection.
+    pub fn for_status(&self) -> Self {
+        Self {
+            is_for_status: true,
+            ..self.clone()
         }
     }
 
     /// Sends a request and reads the whole response. Must be called on an actix thread.
     pub async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpClientError> {
-        let again = (request.method == "GET").then(|| request.clone());
-        self.send_or_repeat(request, again).await
+        let may_repeat = request.method == "GET";
+        self.send_or_repeat(request, may_repeat).await
     }
 
     /// The same for a request that does no harm if it arrives twice, whatever its method.
@@ -147,271 +151,136 @@ impl HttpClient {
         &self,
         request: HttpRequest,
     ) -> Result<HttpResponse, HttpClientError> {
-        self.send_or_repeat(request.clone(), Some(request)).await
+        self.send_or_repeat(request, true).await
     }
 
     /// Boxed, or each crate that sends a request would compile it again.
     fn send_or_repeat(
         &self,
         request: HttpRequest,
-        again: Option<HttpRequest>,
+        may_repeat: bool,
     ) -> LocalBoxFuture<'_, Result<HttpResponse, HttpClientError>> {
         Box::pin(async move {
-            let _permit = call_scope::permit()
-                .await
-                .map_err(|error| HttpClientError::Failed(error.to_string()))?;
-
+            let _permit = call_scope::permit().await.map_err(failed)?;
+            let network = self.network.options().map_err(failed)?;
             let timeout = request.timeout;
-            let mut headers = request.headers.iter();
-            let client = match headers.any(|(name, value)| is_login(name, value)) {
-                true => self.new_client(request.verify)?,
-                false => self.client(request.verify)?,
-            };
+            let request = self.encode(request)?;
+
             let attempts = async {
-                match (exchange(&client, request).await, again) {
-                    // the server may have closed this idle connection, and others in the pool too
-                    (Err(HttpClientError::Closed(_)), Some(again)) => {
-                        exchange(&self.new_client(again.verify)?, again).await
+                let take_idle = || pool::take(network, &request.origin);
+                let idle = request.is_pooled.then(take_idle).flatten();
+                match self.exchange(&request, idle).await {
+                    // The server may have closed this idle connection, and the others too.
+                    Err(HttpClientError::Closed(_)) if may_repeat => {
+                        self.exchange(&request, None).await
                     }
-                    (outcome, _) => outcome,
+                    outcome => outcome,
                 }
             };
-            match tokio::time::timeout(timeout, attempts).await {
-                Ok(response) => response,
-                Err(_) => Err(HttpClientError::Timeout(timeout)),
-            }
+            let outcome = tokio::time::timeout(timeout, attempts).await;
+            outcome.unwrap_or(Err(HttpClientError::Timeout(timeout)))
         })
     }
 
-    /// A client without open connections.
-    fn new_client(&self, verify: bool) -> Result<Client, HttpClientError> {
-        let options = self.network.options();
-        let options = options.map_err(|error| HttpClientError::Failed(error.to_string()))?;
-        let tls = [&options.unverified, &options.verified][usize::from(verify)];
-        Ok(self.connect(options, tls))
-    }
-
-    /// The client of this thread.
-    fn client(&self, verify: bool) -> Result<Client, HttpClientError> {
-        let options = self
-            .network
-            .options()
-            .map_err(|error| HttpClientError::Failed(error.to_string()))?;
-        CLIENTS.with_borrow_mut(|all| {
-            all.retain(ThreadClients::is_used);
-            let known = all
-                .iter()
-                .position(|clients| clients.are_for(options, self));
-            let at = known.unwrap_or_else(|| {
-                let both = [&options.unverified, &options.verified];
-                all.push(ThreadClients {
-                    network: Arc::downgrade(options),
-                    proxy: self.proxy.as_ref().map(Arc::downgrade),
-                    clients: both.map(|tls| self.connect(options, tls)),
-                });
-                all.len() - 1
-            });
-            Ok(all[at].clients[usize::from(verify)].clone())
-        })
-    }
-
-    fn connect(&self, network: &Arc<NetworkOptions>, tls: &Arc<ClientConfig>) -> Client {
-        let connector = Connector::new()
-            .connector(TcpDialer {
-                network: Arc::downgrade(network),
-                proxy: self.proxy.as_ref().map(Arc::downgrade),
-            })
-            .rustls_0_23(Arc::clone(tls))
-            // A limit here would be for all servers together, so `call_scope` provides one instead.
-            .limit(0)
-            // `send` has its own timeout, for the whole exchange
-            .timeout(Duration::MAX)
-            .handshake_timeout(Duration::MAX)
-            .conn_keep_alive(KEEP_ALIVE)
-            .conn_lifetime(LIFETIME);
-        Client::builder()
-            .connector(connector)
-            .disable_timeout()
-            .disable_redirects()
-            .finish()
-    }
-}
-
-impl ThreadClients {
-    fn is_used(&self) -> bool {
-        let proxy = self.proxy.as_ref();
-        self.network.strong_count() > 0 && proxy.is_none_or(|proxy| proxy.strong_count() > 0)
-    }
-
-    fn are_for(&self, network: &Arc<NetworkOptions>, client: &HttpClient) -> bool {
-        std::ptr::eq(self.network.as_ptr(), Arc::as_ptr(network))
-            && self.proxy.as_ref().map(Weak::as_ptr) == client.proxy.as_ref().map(Arc::as_ptr)
-    }
-}
-
-/// Opens the connections of an `awc` client, which adds TLS. It must not keep the network and the
-/// proxy alive, because [`ThreadClients`] are dropped with them.
-#[derive(Clone)]
-struct TcpDialer {
-    network: Weak<NetworkOptions>,
-    proxy: Option<Weak<HttpProxy>>,
-}
-
-impl TcpDialer {
-    /// A connection to a server, or a tunnel to it.
-    async fn dial(self, host: &str, port: u16) -> io::Result<TcpStream> {
-        let network = Network::from(self.network.upgrade().ok_or(ErrorKind::NotConnected)?);
-        let Some(proxy) = self.proxy else {
-            // The URL may come from another server, such as an identity provider.
-            let stream = network.tcp(host, port).await?;
-            let address = stream.peer_addr()?;
-            return match own_ports::is_own(address) {
-                true => Err(own_ports::refusal(address)),
-                false => Ok(stream),
-            };
+    fn encode(&self, request: HttpRequest) -> Result<EncodedRequest, HttpClientError> {
+        let url = encode::url(&request.url)?;
+        let uses_tls = url.scheme_str() == Some("https");
+        let origin = Origin {
+            host: url.host().unwrap_or_default().to_owned(),
+            port: url.port_u16().unwrap_or(if uses_tls { 443 } else { 80 }),
+            uses_tls,
+            verify: request.verify,
+            proxy: self.proxy.clone(),
         };
-        let proxy = proxy.upgrade().ok_or(ErrorKind::NotConnected)?;
-        let mut stream = network.tcp(&proxy.host, proxy.port).await?;
-        let authorization = proxy.authorization.as_deref();
-        tunnel::open(&mut stream, &format!("{host}:{port}"), authorization).await?;
+
+        let mut headers = request.headers.iter();
+        let logs_in = headers.any(|(name, value)| is_login(name, value));
+        Ok(EncodedRequest {
+            origin,
+            head: encode::head(&request, &url)?,
+            is_pooled: request.keep_alive && !logs_in,
+            request,
+        })
+    }
+
+    /// Sends the request on the idle connection, or else on a new one.
+    async fn exchange(
+        &self,
+        encoded: &EncodedRequest,
+        idle: Option<IdleConnection>,
+    ) -> Result<HttpResponse, HttpClientError> {
+        let (request, origin) = (&encoded.request, &encoded.origin);
+        let connection = match idle {
+            Some(connection) => connection,
+            None => self
+                .connect(origin)
+                .await
+                .map_err(|error| HttpClientError::Failed(format!("cannot connect: {error}")))?,
+        };
+
+        let is_head = request.method == "HEAD";
+        let pending = connection.send(&encoded.head, &request.body, is_head);
+        let pending = pending.await.map_err(without_response)?;
+        let response = pending.without_body();
+        if self.is_for_status && pending.may_never_end() {
+            return Err(HttpClientError::NoLength(Box::new(response)));
+        }
+
+        let (body, idle) = match pending.read_body(request.max_response).await {
+            Ok(outcome) => outcome,
+            Err(error) => return Err(HttpClientError::Body(Box::new(response), error.to_string())),
+        };
+        if let Some(connection) = idle.filter(|_| encoded.is_pooled) {
+            pool::put(self.network.options().map_err(failed)?, origin, connection);
+        }
+        Ok(HttpResponse { body, ..response })
+    }
+
+    async fn connect(&self, origin: &Origin) -> io::Result<IdleConnection> {
+        let stream = self.dial(&origin.host, origin.port).await?;
+        stream.set_nodelay(true)?;
+        if !origin.uses_tls {
+            return Ok(IdleConnection::new(Box::new(stream)));
+        }
+
+        let server = TlsServer {
+            name: origin.host.clone(),
+            verify: origin.verify,
+        };
+        let stream = self.network.start_tls(stream, &server).await?;
+        Ok(IdleConnection::new(Box::new(stream)))
+    }
+
+    /// A connection to a server, or a tunnel to it.
+    async fn dial(&self, host: &str, port: u16) -> io::Result<TcpStream> {
+        if let Some(proxy) = &self.proxy {
+            let mut stream = self.network.tcp(&proxy.host, proxy.port).await?;
+            let authorization = proxy.authorization.as_deref();
+            tunnel::open(&mut stream, &format!("{host}:{port}"), authorization).await?;
+            return Ok(stream);
+        }
+
+        // The URL may come from another server, such as an identity provider.
+        let stream = self.network.tcp(host, port).await?;
+        let address = stream.peer_addr()?;
+        if own_ports::is_own(address) {
+            return Err(own_ports::refusal(address));
+        }
         Ok(stream)
     }
 }
 
-impl Service<ConnectInfo<Uri>> for TcpDialer {
-    type Response = Connection<Uri, TcpStream>;
-    type Error = ConnectError;
-    type Future = LocalBoxFuture<'static, Result<Self::Response, ConnectError>>;
-
-    actix_service::always_ready!();
-
-    fn call(&self, server: ConnectInfo<Uri>) -> Self::Future {
-        let dialer = self.clone();
-        Box::pin(async move {
-            let stream = dialer.dial(server.hostname(), server.port()).await;
-            let stream = stream.map_err(ConnectError::Io)?;
-            Ok(Connection::new(server.request().clone(), stream))
-        })
-    }
+fn failed(error: impl ToString) -> HttpClientError {
+    HttpClientError::Failed(error.to_string())
 }
 
-/// A client for health checks: it connects to `address`, whatever name a URL has. It is created
-/// here because each crate that creates one gets its own copy of `awc` and `h2`.
-pub fn client_for_address(
-    address: SocketAddr,
-    tls: Arc<ClientConfig>,
-    timeout: Duration,
-) -> Client {
-    let resolver = Resolver::custom(FixedResolver(address));
-    let connector = Connector::new()
-        .connector(TcpConnector::new(resolver).service())
-        .rustls_0_23(tls)
-        .timeout(timeout)
-        .handshake_timeout(timeout);
-    Client::builder()
-        .connector(connector)
-        .timeout(timeout)
-        .disable_redirects()
-        .no_default_headers()
-        .finish()
-}
-
-/// Resolves all names to this address.
-struct FixedResolver(SocketAddr);
-
-impl Resolve for FixedResolver {
-    fn lookup<'a>(
-        &'a self,
-        _: &'a str,
-        _: u16,
-    ) -> LocalBoxFuture<'a, Result<Vec<SocketAddr>, Box<dyn std::error::Error>>> {
-        Box::pin(std::future::ready(Ok(vec![self.0])))
-    }
-}
-
-async fn exchange(client: &Client, request: HttpRequest) -> Result<HttpResponse, HttpClientError> {
-    let method = Method::from_bytes(request.method.as_bytes())
-        .map_err(|error| HttpClientError::Failed(error.to_string()))?;
-    let is_head = method == Method::HEAD;
-    let mut sending = client.request(method, &request.url);
-    if !request.keep_alive {
-        sending = sending.force_close();
-    }
-    for (name, value) in &request.headers {
-        let value = HeaderValue::from_bytes(value.as_bytes())
-            .map_err(|_| HttpClientError::Failed(format!("invalid value of header {name}")))?;
-        sending = sending.append_header((name.as_str(), value));
-    }
-    let mut response = sending
-        .insert_header_if_none(("user-agent", USER_AGENT))
-        .send_body(request.body)
-        .await
-        .map_err(|error| match error {
-            SendRequestError::Connect(awc::error::ConnectError::Disconnected)
-            | SendRequestError::Send(_)
-            | SendRequestError::Response(ParseError::Io(_)) => {
-                HttpClientError::Closed(error.to_string())
-            }
-            _ => HttpClientError::Failed(error.to_string()),
-        })?;
-    let mut headers = Headers::new();
-    for (name, value) in response.headers() {
-        headers.append(name.as_str(), value.as_bytes());
-    }
-    let head = HttpResponse {
-        status: response.status().as_u16(),
-        headers,
-        body: Bytes::new(),
-    };
-    if !is_head && lacks_length(&response) {
-        return Err(HttpClientError::NoLength(Box::new(head)));
-    }
-
-    let length = head.headers.get_str("content-length");
-    let body = match length.and_then(|text| text.parse::<usize>().ok()) {
-        Some(length) if length > request.max_response => Err(PayloadError::Overflow.into()),
-        _ => read_body(&mut response, request.max_response).await,
-    };
-    match body {
-        Ok(body) => Ok(HttpResponse { body, ..head }),
-        Err(error) => Err(HttpClientError::Body(Box::new(head), error.to_string())),
-    }
-}
-
-/// Reads a body into the memory for bodies. Only a plugin that works for a request can be refused:
-/// the node's own tasks, such as fetching secrets, must go on when memory is short.
-async fn read_body(
-    chunks: &mut (impl Stream<Item = Result<Bytes, PayloadError>> + Unpin),
-    limit: usize,
-) -> Result<Bytes, Box<dyn std::error::Error>> {
-    let mut body = BytesMut::new();
-    let mut memory = Reservation::new(&BODY_MEMORY);
-    while let Some(chunk) = chunks.next().await {
-        let chunk = chunk?;
-        let size = body.len() + chunk.len();
-        if size > limit {
-            return Err(PayloadError::Overflow.into());
+fn without_response(error: HeadError) -> HttpClientError {
+    match error {
+        // In TLS 1.3, a server rejects a client's certificate after the handshake.
+        HeadError::Io(error) if error.kind() == ErrorKind::InvalidData => {
+            failed(tls_failure::for_plugin(error))
         }
-
-        if !MemoryScope::is_entered() {
-            memory.resize(size);
-        } else if !memory.grow_or_wait(size, limit).await {
-            return Err(BodyError::NoMemory.into());
-        }
-        body.extend_from_slice(&chunk);
+        HeadError::Closed | HeadError::Io(_) => HttpClientError::Closed(error.to_string()),
+        HeadError::Invalid(_) | HeadError::TooManyInterimResponses => failed(error),
     }
-    memory.shrink_to(body.capacity());
-    Ok(memory.hold(body.freeze()))
-}
-
-/// Whether the body ends with the connection. With HTTP/1.1, `awc` takes it for empty.
-fn lacks_length<S>(response: &ClientResponse<S>) -> bool {
-    let headers = response.headers();
-    let is_chunked = headers
-        .get(TRANSFER_ENCODING)
-        .is_some_and(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked"));
-    response.version() == Version::HTTP_11
-        && !matches!(response.status().as_u16(), 204 | 304)
-        && !is_chunked
-        && !headers.contains_key(CONTENT_LENGTH)
 }

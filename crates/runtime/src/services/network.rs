@@ -9,10 +9,11 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use troop_base::tls_failure;
 use troop_routing::balancer::Resolver;
 
 use super::own_ports;
@@ -92,14 +93,26 @@ impl Network {
         let Some(server) = tls else {
             return Ok(Connection::Plain(stream));
         };
-        let name = ServerName::try_from(server.name.clone()).map_err(io::Error::other)?;
-        let config = match server.verify {
-            true => &self.options()?.verified,
-            false => &self.options()?.unverified,
-        };
-        let connector = TlsConnector::from(Arc::clone(config));
-        let stream = connector.connect(name, stream).await?;
+        let stream = self.start_tls(stream, server).await?;
         Ok(Connection::Tls(Box::new(stream)))
+    }
+
+    /// Makes the TLS handshake. Its error says what is wrong, and which setting to check.
+    pub async fn start_tls<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+        server: &TlsServer,
+    ) -> io::Result<TlsStream<S>> {
+        let options = self.options()?;
+        let config = if server.verify {
+            &options.verified
+        } else {
+            &options.unverified
+        };
+
+        let connector = TlsConnector::from(Arc::clone(config));
+        let handshake = connector.connect(server_name(&server.name)?, stream);
+        handshake.await.map_err(tls_failure::for_plugin)
     }
 
     /// A UDP socket that sends to this server.
@@ -113,6 +126,11 @@ impl Network {
         socket.connect(address).await?;
         Ok(socket)
     }
+}
+
+/// The name to send and verify for a host, which can be an IPv6 address in brackets.
+pub fn server_name(host: &str) -> io::Result<ServerName<'static>> {
+    ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)
 }
 
 /// Connects to the first address of a host that accepts. If one doesn't, asks DNS whether the

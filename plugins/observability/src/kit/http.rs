@@ -73,7 +73,7 @@ impl BatchSender {
             None => Arc::new(Mutex::new(request)),
         };
         *latest = Arc::downgrade(&request);
-        let http = env.services.http.clone();
+        let http = env.services.http.for_status();
         Self { http, request }
     }
 

@@ -218,6 +218,13 @@ function http:read_response(params)
   end
   response.has_body = method ~= "HEAD" and status >= 200 and status ~= 204 and status ~= 304
     and not (method == "CONNECT" and status < 300)
+  -- a body that the server sends against the rules would pass for the next response
+  local length = response.headers["Content-Length"]
+  local is_chunked = response.headers["Transfer-Encoding"] ~= nil
+  if status == 204 and method ~= "HEAD" and (is_chunked or (length or "0") ~= "0")
+      or method == "HEAD" and status ~= 204 and status ~= 304 and not (length or is_chunked) then
+    self.keepalive = false
+  end
   response.body_reader, problem = messages.body_reader(sockets[self], response, function(fields)
     self.pending, trailers = self.pending - 1, fields
   end)

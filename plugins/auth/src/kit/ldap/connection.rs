@@ -5,10 +5,9 @@
 
 use std::io;
 
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use troop_runtime::services::network::{Network, TlsServer};
 
 /// Maximum size of the response to a request, in bytes.
 const MAX_RESPONSE: usize = 1 << 20;
@@ -93,16 +92,12 @@ impl LdapConnection {
     }
 
     /// Continues with TLS.
-    pub async fn encrypt(
-        self,
-        tls: &TlsConnector,
-        server: ServerName<'static>,
-    ) -> io::Result<Self> {
+    pub async fn encrypt(self, network: &Network, server: &TlsServer) -> io::Result<Self> {
         // anyone can have added to what was not encrypted
         if !self.0.buffer().is_empty() {
             return Err(unexpected());
         }
-        let stream = tls.connect(server, self.0.into_inner()).await?;
+        let stream = network.start_tls(self.0.into_inner(), server).await?;
         Ok(Self(BufReader::new(Box::new(stream))))
     }
 

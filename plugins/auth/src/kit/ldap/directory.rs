@@ -1,15 +1,12 @@
 //! Connections to an LDAP server (RFC 4511).
 
 use std::io;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustls::pki_types::ServerName;
-use tokio_rustls::TlsConnector;
 use troop_kit::auth::username::comparable;
 use troop_runtime::services::call_scope;
-use troop_runtime::services::network::Network;
+use troop_runtime::services::network::{Network, TlsServer};
 
 use super::connection::{LdapConnection, LdapEntry, LdapResult, LdapSearch};
 
@@ -370,15 +367,12 @@ impl Directory {
                 }
             }
         }
-        let tls = self.network.options()?;
-        let tls = match self.options.verify {
-            true => &tls.verified,
-            false => &tls.unverified,
+
+        let server = TlsServer {
+            name: host.to_owned(),
+            verify: self.options.verify,
         };
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let server = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let tls = TlsConnector::from(Arc::clone(tls));
-        Ok(connection.encrypt(&tls, server).await?)
+        Ok(connection.encrypt(&self.network, &server).await?)
     }
 
     fn keep(&self, connection: LdapConnection) {
