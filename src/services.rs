@@ -45,8 +45,8 @@ pub mod files {
 /// An HTTP client for plugins, for example for a log server or an identity provider.
 pub mod http {
     pub use troop_runtime::services::http::{
-        HttpClient, HttpClientError, HttpRequest, HttpResponse, USER_AGENT, client_for_address,
-        set_headers,
+        HttpClient, HttpClientError, HttpRequest, HttpResponse, ServiceTls, USER_AGENT,
+        client_for_address, set_headers,
     };
 }
 

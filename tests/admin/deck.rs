@@ -18,8 +18,8 @@ const MORE_HERE: &[&str] = &[
 /// compares the responses with those of Kong 3.10.
 #[test]
 fn deck_gets_the_responses_of_kong() {
-    let calls: Vec<Value> = serde_json::from_str(include_str!("../golden/deck-calls.json"))
-        .expect("the golden file is JSON");
+    let text = support::with_verification(include_str!("../golden/deck-calls.json"));
+    let calls: Vec<Value> = serde_json::from_str(&text).expect("the golden file is JSON");
     let node = InMemoryNode::start();
     for (path, prefix) in [("/services", "/services?"), ("/routes", "/routes?")] {
         let at_first = calls

@@ -41,8 +41,8 @@ const NOT_HERE: &[(&str, &str)] = &[
 ];
 
 fn examples(kind: &str) -> Vec<Value> {
-    let text = include_str!("../golden/validation-examples.json");
-    let all: Value = serde_json::from_str(text).expect("the golden file is JSON");
+    let text = support::with_verification(include_str!("../golden/validation-examples.json"));
+    let all: Value = serde_json::from_str(&text).expect("the golden file is JSON");
     all[kind].as_array().expect("a list").clone()
 }
 

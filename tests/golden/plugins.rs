@@ -87,7 +87,6 @@ const OTHER_DEFAULTS: &[&str] = &[
     "mtls-auth: ssl_verify = true",
     // This field is a map. Kong's schema shows its empty default as a list.
     "oauth2-introspection: custom_introspection_headers = {}",
-    "openid-connect: ssl_verify = true",
 ];
 
 const PHASES: [(&str, Phases); 7] = [
@@ -132,11 +131,13 @@ struct EnterpriseFacts {
 
 /// The plugins that Troop and Kong's open-source edition have.
 fn both() -> Vec<(&'static Descriptor, Facts)> {
-    with_facts(include_str!("plugins.json"))
+    with_facts(&support::with_verification(include_str!("plugins.json")))
 }
 
 fn enterprise() -> Vec<(&'static Descriptor, EnterpriseFacts)> {
-    with_facts(include_str!("enterprise-plugins.json"))
+    with_facts(&support::with_verification(include_str!(
+        "enterprise-plugins.json"
+    )))
 }
 
 fn with_facts<F: DeserializeOwned>(text: &str) -> Vec<(&'static Descriptor, F)> {

@@ -102,8 +102,8 @@ fn envelope(violations: Violations) -> Object {
 
 #[test]
 fn examples_are_validated_like_in_kong() {
-    let examples: Examples =
-        serde_json::from_str(include_str!("validation-examples.json")).unwrap();
+    let text = support::with_verification(include_str!("validation-examples.json"));
+    let examples: Examples = serde_json::from_str(&text).unwrap();
     let mut absent: BTreeSet<&str> = BTreeSet::new();
     let mut wrong = Vec::new();
     let mut right = 0;

@@ -137,7 +137,7 @@ fn status(node: &Node, name: &str, upstream: &OpensslServer, terms: serde_json::
 
 #[test]
 #[ignore = "needs openssl"]
-fn without_tls_verify_upstreams_can_have_any_certificate() {
+fn unverified_upstreams_can_have_any_certificate() {
     let node = Node::start(&[]);
     let tls12 = ["-tls1_2", "-cipher", "DEFAULT@SECLEVEL=0"];
     let cases = [
@@ -171,18 +171,13 @@ fn without_tls_verify_upstreams_can_have_any_certificate() {
     for (name, pair, options) in &cases {
         let upstream = OpensslServer::start(pair, options);
         assert_eq!(
-            status(&node, name, &upstream, json!({})),
+            status(&node, name, &upstream, json!({"tls_verify": false})),
             200,
             "{name}: {}",
             node.log()
         );
         assert_eq!(
-            status(
-                &node,
-                &format!("{name}-verified"),
-                &upstream,
-                json!({"tls_verify": true})
-            ),
+            status(&node, &format!("{name}-verified"), &upstream, json!({})),
             502,
             "{name}"
         );
@@ -200,7 +195,10 @@ fn the_log_explains_why_tls_to_an_upstream_fails() {
         502
     );
     let strict = OpensslServer::start(&pair, &["-Verify", "1"]);
-    assert_eq!(status(&node, "strict", &strict, json!({})), 502);
+    assert_eq!(
+        status(&node, "strict", &strict, json!({"tls_verify": false})),
+        502
+    );
     for (service, sentence) in [
         ("unknown", "'tls_verify' of the service"),
         ("strict", "set 'client_certificate' of the service"),

@@ -94,6 +94,7 @@ fn checks_also_trust_the_system_if_requests_verify_nothing() {
         .display()
         .to_string();
     let settings = [
+        ("nginx_proxy_proxy_ssl_verify", "off"),
         ("lua_ssl_trusted_certificate", other.as_str()),
         ("client_ssl", "on"),
         ("client_ssl_cert", &server.files[1]),

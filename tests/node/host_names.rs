@@ -40,9 +40,9 @@ fn services_and_targets_can_have_underscores() {
         format!("https://orders_api:{}", secure.port),
         "http://my_pool".to_owned(),
     ] {
-        node.admin
-            .patch("/services/s", json!({"url": url}))
-            .expect(200);
+        let verify = url.starts_with("https").then_some(false);
+        let service = json!({"url": url, "tls_verify": verify});
+        node.admin.patch("/services/s", service).expect(200);
         assert_eq!(node.proxy.get("/").text(), "hello", "{url}");
     }
 }

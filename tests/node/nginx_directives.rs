@@ -221,7 +221,8 @@ fn upstreams_get_the_certificate_of_proxy_ssl_certificate() {
     ];
     for (settings, status) in [(&directives[..], 200), (&[], 502)] {
         let node = Node::start(settings);
-        let service = json!({"name": "private", "url": format!("https://{address}")});
+        let service = json!({"name": "private", "url": format!("https://{address}"),
+            "tls_verify": false});
         node.admin.add("/services", service);
         node.admin
             .add("/services/private/routes", json!({"paths": ["/"]}));

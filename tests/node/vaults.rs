@@ -294,7 +294,7 @@ fn requests_and_health_checks_use_the_last_valid_client_certificate() {
     node.admin.add("/upstreams", entity);
     let target = json!({"target": server.address.to_string()});
     node.admin.add("/upstreams/pool/targets", target);
-    let service = json!({"name": "s", "url": "https://pool"});
+    let service = json!({"name": "s", "url": "https://pool", "tls_verify": false});
     node.admin.add("/services", service);
     let route = json!({"paths": ["/"]});
     node.admin.add("/services/s/routes", route);

@@ -189,7 +189,7 @@ fn services_with_tls_can_be_behind_a_proxy() {
 }
 
 #[test]
-fn certificates_of_services_are_verified_on_request() {
+fn certificates_of_services_are_verified_by_default() {
     let (service, upstream) = (Upstream::start("ready"), Upstream::start("hello"));
     // another gateway, with a certificate that nobody has signed
     let with_tls = Node::with_route_to(&service, &[]);
@@ -199,7 +199,7 @@ fn certificates_of_services_are_verified_on_request() {
         "request-callout",
         json!({"callouts": [
             {"name": "any", "request": {"url": url, "http_opts": {"ssl_verify": false}}},
-            {"name": "verified", "request": {"url": url, "http_opts": {"ssl_verify": true},
+            {"name": "verified", "request": {"url": url,
                 "error": {"error_response_code": 502}}},
         ]}),
     );

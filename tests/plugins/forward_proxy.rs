@@ -109,6 +109,7 @@ fn a_proxy_opens_tunnels_for_tls() {
         json!({"name": "tls", "paths": ["/tls"]}),
     );
     let mut config = config(&proxy);
+    config["https_verify"] = false.into();
     let plugin = json!({"name": "forward-proxy", "config": config.clone()});
     let plugin = node.admin.add("/services/tls/plugins", plugin);
     let path = format!("/plugins/{}", plugin["id"].as_str().expect("an ID"));

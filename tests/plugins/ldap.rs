@@ -112,7 +112,7 @@ fn only_new_passwords_need_the_server() {
     node.admin.add("/consumers", json!({"username": "nobody"}));
     let config = json!({
         "ldap_host": "127.0.0.1", "ldap_port": server.encrypted.port(), "ldaps": true,
-        "base_dn": "dc=test", "attribute": "uid", "header_type": "basic",
+        "base_dn": "dc=test", "attribute": "uid", "header_type": "basic", "verify_ldap_host": false,
         // The first login must succeed within this too, including its TLS handshake.
         "timeout": 2000, "cache_ttl": 600, "anonymous": "nobody",
     });
@@ -149,7 +149,7 @@ fn connections_are_encrypted_and_certificates_verified() {
         ("untrusted", &other, server.plain, &start_tls, [500, 500]),
     ] {
         let mut config = json!({
-            "ldap_host": "127.0.0.1", "ldap_port": address.port(), "verify_ldap_host": true,
+            "ldap_host": "127.0.0.1", "ldap_port": address.port(),
             "base_dn": "dc=test", "attribute": "uid", "header_type": "basic",
         });
         for (name, value) in encryption.as_object().expect("an object") {
@@ -172,7 +172,7 @@ fn all_spellings_of_a_name_share_a_rate_limit() {
     let node = Node::with_route_to(&upstream, &[]);
     let config = json!({
         "ldap_host": "127.0.0.1", "ldap_port": server.encrypted.port(), "ldaps": true,
-        "base_dn": "dc=test", "attribute": "uid", "header_type": "basic",
+        "base_dn": "dc=test", "attribute": "uid", "header_type": "basic", "verify_ldap_host": false,
     });
     node.add_plugin("ldap-auth", config);
     let limit = json!({"year": 1, "limit_by": "credential", "policy": "local"});

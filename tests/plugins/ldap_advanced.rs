@@ -62,6 +62,7 @@ fn config(server: &OpenLdap, more: Value) -> Value {
         "ldap_host": "127.0.0.1", "ldap_port": server.encrypted.port(), "ldaps": true,
         "bind_dn": "uid=admin,dc=test", "ldap_password": "right", "base_dn": "dc=test",
         "attribute": "uid", "group_base_dn": "ou=groups,dc=test", "group_name_attribute": "cn",
+        "verify_ldap_host": false,
     });
     for (name, value) in more.as_object().expect("an object") {
         config[name] = value.clone();

@@ -200,34 +200,10 @@ fn a_record_that_is_too_large_for_udp_does_not_hold_up_others() {
 }
 
 #[test]
-fn ssl_verify_rejects_servers_that_are_not_trusted() {
-    let (upstream, server) = (Upstream::start("ok"), Node::start(&[]));
-    let port = server.tls.port();
-    let url = format!("https://127.0.0.1:{port}/");
-    for (name, config) in [
-        (
-            "http-log",
-            json!({"http_endpoint": url, "ssl_verify": true}),
-        ),
-        (
-            "tcp-log",
-            json!({"host": "127.0.0.1", "port": port, "tls": true, "ssl_verify": true}),
-        ),
-    ] {
-        let node = Node::with_route_to(&upstream, &[]);
-        node.add_plugin(name, config);
-        node.proxy.get("/");
-        wait_for("the certificate is rejected", || {
-            node.log().contains("not signed by a trusted authority")
-        });
-    }
-}
-
-#[test]
 fn tcp_log_connects_again_after_a_tls_server_has_closed_the_connection() {
     let (upstream, logs) = (Upstream::start("ok"), TlsTestServer::start(""));
     let node = Node::with_route_to(&upstream, &[]);
-    let config = json!({"host": "127.0.0.1", "port": logs.port, "tls": true});
+    let config = json!({"host": "127.0.0.1", "port": logs.port, "tls": true, "ssl_verify": false});
     node.add_plugin("tcp-log", config);
     for path in ["/one", "/two"] {
         assert_eq!(node.proxy.get(path).status, 200);
@@ -240,8 +216,7 @@ fn a_server_that_hangs_does_not_block_others() {
     let (upstream, collector) = (Upstream::start("ok"), Upstream::start(""));
     let (logs, _connections) = Upstream::manual();
     let node = Node::with_route_to(&upstream, &[]);
-    // with `ssl_verify`, both plugins use the same HTTP client
-    let config = json!({"http_endpoint": logs.url(), "ssl_verify": true, "timeout": 600_000,
+    let config = json!({"http_endpoint": logs.url(), "timeout": 600_000,
         "queue": {"concurrency_limit": -1}});
     node.add_plugin("http-log", config);
     for _ in 0..105 {

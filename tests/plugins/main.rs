@@ -45,6 +45,7 @@ mod proxy_cache;
 mod proxy_cache_misses;
 mod quota_resets;
 mod redis;
+mod servers;
 mod session;
 mod sharing;
 mod statsd;

@@ -242,7 +242,11 @@ fn tcp_log_can_use_tls_with_another_server_name() {
     let mut server = Process(server);
     let config = tcp_log(
         address,
-        &[("tls", json!(true)), ("tls_sni", json!("logs.test"))],
+        &[
+            ("tls", json!(true)),
+            ("tls_sni", json!("logs.test")),
+            ("ssl_verify", json!(false)),
+        ],
     );
     node.add_plugin("tcp-log", config);
     assert_eq!(node.proxy.get("/one").status, 200);

@@ -203,7 +203,7 @@ fn tls_to_redis_is_verified_with_the_trusted_certificates() {
         .expect("an authority")
         .display()
         .to_string();
-    let redis = json!({"host": "127.0.0.1", "port": server.port, "ssl": true, "ssl_verify": true,
+    let redis = json!({"host": "127.0.0.1", "port": server.port, "ssl": true,
         "server_name": "redis.test"});
     let trusting = Node::with_route_to(&upstream, &[("lua_ssl_trusted_certificate", &authority)]);
     let plugin = limited(

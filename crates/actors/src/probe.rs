@@ -148,7 +148,11 @@ impl Probe {
         if let Some(tls) = self.tls.clone() {
             let name = ServerName::try_from(self.server_name(host).to_owned());
             let name = name.map_err(std::io::Error::other)?;
-            origin.tls = Some(TlsOrigin { tls, name });
+            origin.tls = Some(TlsOrigin {
+                tls,
+                name,
+                other_name: None,
+            });
         }
 
         match request.send(origin, self.timeout).await? {

@@ -21,7 +21,8 @@ pub struct TlsSettingNames {
 
 pub const SERVICE: TlsSettingNames = TlsSettingNames {
     verify: "'tls_verify' of the service",
-    authorities: "'ca_certificates' of the service or 'lua_ssl_trusted_certificate'",
+    authorities: "'ca_certificates' of the service or 'lua_ssl_trusted_certificate' (to \
+        'upstream_ca_cert' if that is set)",
     client: "'client_certificate' of the service",
     server: "'protocol' and 'port' of the service",
 };
@@ -131,6 +132,7 @@ pub fn sentence(error: &io::Error, deciding: &TlsSettingNames) -> String {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             format!("the server does not support TLS on this port: check {server}")
         }
+        Error::General(reason) => reason.clone(),
         error => error.to_string(),
     }
 }

@@ -83,7 +83,7 @@ pub struct RedisOptions {
     #[field(default = false)]
     ssl: Option<bool>,
     /// Verifies the certificate with the CAs in `lua_ssl_trusted_certificate`.
-    #[field(default = false)]
+    #[field(default = true)]
     ssl_verify: Option<bool>,
     /// Server name for TLS, for all servers. Unset: the host of each server.
     server_name: Option<Sni>,
@@ -246,7 +246,7 @@ impl RedisOptions {
             login: login(&self.username, &self.password),
             database: self.database.unwrap_or(0),
             tls: self.ssl.unwrap_or(false).then(|| RedisTls {
-                verify: self.ssl_verify.unwrap_or(false),
+                verify: self.ssl_verify.unwrap_or(true),
                 name: self.server_name.as_deref().map(str::to_owned),
             }),
         }

@@ -61,7 +61,8 @@ pub struct Service {
     /// The certificate that Troop presents to the service, for mutual TLS.
     #[field(parent("certificates"))]
     pub client_certificate: Option<ForeignKey>,
-    /// Whether to verify the service's certificate. Unset: as in `nginx_proxy_proxy_ssl_verify`.
+    /// Whether to verify the service's certificate. Unset: yes with `ca_certificates`, or else as
+    /// in `nginx_proxy_proxy_ssl_verify`, which verifies by default.
     pub tls_verify: Option<bool>,
     /// The maximum depth of the service's certificate chain.
     #[field(default = (), between(0, 64))]

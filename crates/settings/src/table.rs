@@ -277,10 +277,12 @@ settings! {
     /// CAs for verifying the upstreams of services without `ca_certificates`:
     /// a path or PEM text. Unset: those of `lua_ssl_trusted_certificate`.
     upstream_ca_cert: Option<String> = "";
-    /// Maximum length of an upstream's certificate chain, for services without `tls_verify_depth`.
-    lua_ssl_verify_depth: u32 = "1";
-    /// Verifies the certificates of upstreams, for services without `tls_verify`.
-    nginx_proxy_proxy_ssl_verify: bool = "off";
+    /// Maximum length of a server's certificate chain, for plugins and for services without
+    /// `tls_verify_depth`.
+    lua_ssl_verify_depth: u32 = "5";
+    /// Whether to verify the certificates of services that have neither `tls_verify` nor
+    /// `ca_certificates`. Unset: on, except for the pods of Kubernetes Services.
+    nginx_proxy_proxy_ssl_verify: Option<bool> = "";
 
     // Header fields.
     /// Headers that Troop adds to responses, or `off`. `server_tokens` means `Server` and

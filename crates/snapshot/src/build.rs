@@ -378,7 +378,7 @@ impl SnapshotBuilder {
         if !same_terms || !same_upstreams {
             for row in catalog.rows("services") {
                 let stays = self.services.get(&row.id).is_some_and(|entry| {
-                    let same_terms = same_terms || entry.tls_for(&entry.service.protocol).is_none();
+                    let same_terms = same_terms || entry.own_tls().is_none();
                     same_terms
                         && entry
                             .destination

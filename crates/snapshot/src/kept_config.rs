@@ -13,6 +13,7 @@ use troop_catalog::{Catalog, Row};
 use troop_model::pem::PemCertificate;
 use troop_plugin::{ConfigView, Exchange, SecretError};
 use troop_routing::router::{Router, RouterInput};
+use troop_runtime::services::http::ServiceTls;
 use uuid::Uuid;
 
 use crate::route_table::RouteTable;
@@ -140,6 +141,10 @@ impl ConfigView for KeptConfig {
 
     fn certificate(&self, id: Uuid) -> Option<Arc<PemCertificate>> {
         self.whole().certificate(id)
+    }
+
+    fn service_tls(&self, id: Uuid) -> Option<ServiceTls> {
+        self.whole().service_tls(id)
     }
 
     fn matching_route(&self, request: &RouterInput<'_>) -> Option<usize> {

@@ -27,6 +27,7 @@ pub mod target;
 pub mod teams;
 pub mod upstream_names;
 pub mod upstream_tls;
+pub mod verification;
 pub mod weighted_routes;
 
 #[cfg(test)]
@@ -45,6 +46,7 @@ use troop_plugin::exchange::Captures;
 use troop_plugin::unusable::PluginProblems;
 use troop_plugin::{ConfigView, Exchange, Instance, Phases, SecretError};
 use troop_routing::router::{PathHandling, Router, RouterFlavor, RouterInput, with_slash_after};
+use troop_runtime::services::http::ServiceTls;
 use uuid::Uuid;
 
 pub use build::{Destinations, SnapshotBuilder};
@@ -376,6 +378,14 @@ impl ConfigView for Snapshot {
 
     fn certificate(&self, id: Uuid) -> Option<Arc<PemCertificate>> {
         self.certificates.pem(id).cloned()
+    }
+
+    fn service_tls(&self, id: Uuid) -> Option<ServiceTls> {
+        let tls = self.services.get(&id)?.own_tls()?;
+        Some(ServiceTls {
+            config: tls.config(),
+            server_name: tls.server_name().map(|name| name.to_str().into_owned()),
+        })
     }
 
     fn matching_route(&self, request: &RouterInput<'_>) -> Option<usize> {

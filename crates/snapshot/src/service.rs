@@ -19,6 +19,7 @@ use troop_runtime::services::accounts::ServiceUsage;
 use crate::target::{AddressPreview, Destination, SelectedAddress};
 use crate::upstream_names::UpstreamNames;
 use crate::upstream_tls::{TlsConfigCache, UpstreamTls, UpstreamTlsOptions};
+use crate::verification::Verification;
 use crate::{Certificates, RequestRewrite, tag_mistakes};
 
 /// A service, ready for requests.
@@ -36,6 +37,7 @@ pub struct ServiceEntry {
     /// The Host header, unless the target has its own.
     host_header: Box<str>,
     tls: Option<Arc<UpstreamTls>>,
+    verification: Verification,
     /// Whether it gets no traffic, because of a mistake in a tag for TLS.
     pub(crate) is_closed: bool,
     account: Arc<ServiceUsage>,
@@ -76,7 +78,7 @@ pub struct Timeouts {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServiceDefaults {
     /// `nginx_proxy_proxy_ssl_verify`
-    pub tls_verify: bool,
+    pub tls_verify: Option<bool>,
     /// `lua_ssl_verify_depth`
     pub tls_verify_depth: usize,
     /// `lua_ssl_trusted_certificate`; if empty, the system's authorities.
@@ -133,6 +135,7 @@ impl ServiceEntry {
             url: ServiceUrl::of(&service),
             host_header: host_with_port(&service.host, service.port, &service.protocol).into(),
             tls,
+            verification: Verification::of(&service, defaults.tls_verify),
             is_closed: tag_mistakes::is_service_closed(&service, catalog),
             account,
             service,
@@ -188,20 +191,62 @@ impl ServiceEntry {
         &self.account
     }
 
-    /// The TLS options, if the scheme requires TLS.
+    /// The TLS options, if the service's own protocol has TLS.
+    pub fn own_tls(&self) -> Option<&Arc<UpstreamTls>> {
+        self.tls.as_ref()
+    }
+
+    /// The TLS options of a request, if its scheme has TLS. `of_plugins` verifies certificates with
+    /// the CAs for the servers that plugins call.
     #[inline]
-    pub fn tls_for(&self, scheme: &str) -> Option<Arc<UpstreamTls>> {
-        matches!(scheme, "https" | "grpcs" | "tls")
-            .then(|| self.tls.clone().unwrap_or_else(UpstreamTls::unverified))
+    pub fn tls_for(&self, x: &Exchange, of_plugins: &Arc<UpstreamTls>) -> Option<Arc<UpstreamTls>> {
+        matches!(x.upstream.scheme.as_str(), "https" | "grpcs" | "tls")
+            .then(|| self.choose_tls(x, of_plugins))
+    }
+
+    fn choose_tls(&self, x: &Exchange, of_plugins: &Arc<UpstreamTls>) -> Arc<UpstreamTls> {
+        let options = x.upstream.options.as_ref();
+        let is_provider = options.is_some_and(|options| options.is_provider);
+        let plugin_verifies = if is_provider && self.service.tls_verify.is_none() {
+            Some(true)
+        } else {
+            x.upstream.proxy().map(|proxy| proxy.verify)
+        };
+
+        // A plugin can turn verification on, but only off if nothing has asked for it.
+        match (&self.tls, self.verification, plugin_verifies) {
+            (Some(own), Verification::Requested, _) => Arc::clone(own),
+            (Some(own), _, Some(true)) => Arc::clone(own).verified_by(of_plugins),
+            (Some(own), Verification::ByDefault, Some(false)) => {
+                Arc::clone(own).verified_by(&UpstreamTls::unverified())
+            }
+            (Some(own), ..) => Arc::clone(own),
+
+            // A plugin has changed the scheme of a service without TLS.
+            (None, Verification::Requested, _)
+            | (None, Verification::ByDefault, None)
+            | (None, _, Some(true)) => Arc::clone(of_plugins),
+            (None, ..) => UpstreamTls::unverified(),
+        }
     }
 
     /// The Host header of an attempt: set by the route or a plugin, or else by the target, or else
     /// the service's host.
     pub fn host<'a>(&'a self, x: &'a Exchange, picked: &'a SelectedAddress) -> Cow<'a, str> {
-        let upstream = &x.upstream;
-        if let Some(host) = upstream.host_header.as_deref() {
-            return host.into();
+        match x.upstream.host_header.as_deref() {
+            Some(host) => host.into(),
+            None => self.configured_host(x, picked),
         }
+    }
+
+    /// The Host header that an attempt has if neither the route nor a plugin sets one.
+    #[inline]
+    pub fn configured_host<'a>(
+        &'a self,
+        x: &'a Exchange,
+        picked: &'a SelectedAddress,
+    ) -> Cow<'a, str> {
+        let upstream = &x.upstream;
         if let Some(host) =
             picked.host_header(matches!(upstream.scheme.as_str(), "https" | "grpcs"))
         {
@@ -291,9 +336,10 @@ pub(super) fn tls_options(
             .and_then(|(cert, key)| key_pair(cert, key)),
     };
     UpstreamTlsOptions {
-        verify: service
-            .and_then(|service| service.tls_verify)
-            .unwrap_or(defaults.tls_verify),
+        verify: match service {
+            Some(service) => Verification::of(service, defaults.tls_verify) != Verification::Off,
+            None => defaults.tls_verify != Some(false),
+        },
         depth: service
             .and_then(|service| usize::try_from(service.tls_verify_depth?).ok())
             .unwrap_or(defaults.tls_verify_depth),

@@ -19,6 +19,9 @@ use webpki::KeyUsage;
 
 use crate::upstream_names::UpstreamNames;
 
+const CHAIN_TOO_LONG: &str = "certificate chain too long: raise 'tls_verify_depth' of the service \
+    or 'lua_ssl_verify_depth'";
+
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 /// The TLS configuration for an upstream. Built when the configuration changes and shared by all
@@ -30,6 +33,8 @@ pub struct UpstreamTls {
     server_name: Option<ServerName<'static>>,
     /// Whether tags decide which certificates are accepted, so that no plugin may replace that.
     requires_names: bool,
+    /// The verifier of `config`, if it looks for the name that was sent.
+    name_verifier: Option<Arc<dyn ServerCertVerifier>>,
 }
 
 impl PartialEq for UpstreamTls {
@@ -122,8 +127,8 @@ impl UpstreamTls {
         Self::named(options, UpstreamNames::default())
     }
 
-    /// The options for a plugin that demands verification with the authorities of `verifying`. The
-    /// service's client certificate and the names in its tags still apply.
+    /// The options for a plugin that has certificates checked as `verifying` does. The service's
+    /// client certificate and the names in its tags still apply.
     pub fn verified_by(self: Arc<Self>, verifying: &Arc<Self>) -> Arc<Self> {
         if self.requires_names {
             return self;
@@ -149,6 +154,7 @@ impl UpstreamTls {
             config,
             server_name: self.server_name.clone(),
             requires_names: false,
+            name_verifier: None,
         })
     }
 
@@ -186,9 +192,11 @@ impl UpstreamTls {
                 })
             }
         } else {
-            // This is Kong's default: encryption without authentication.
             server_verifier(SignatureCheck::Skipped, |_, _| Ok(()))
         };
+        let checks_sent_name = must_verify && !requires_names && server_name.is_none();
+        let name_verifier = checks_sent_name.then(|| Arc::clone(&verifier));
+
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .dangerous()
@@ -206,6 +214,7 @@ impl UpstreamTls {
             config: Arc::new(config),
             server_name,
             requires_names,
+            name_verifier,
         })
     }
 
@@ -236,6 +245,7 @@ impl UpstreamTls {
             config,
             server_name: None,
             requires_names: false,
+            name_verifier: None,
         })
     }
 
@@ -264,6 +274,7 @@ impl UpstreamTls {
                 id: 0,
                 server_name: None,
                 requires_names: true,
+                name_verifier: None,
                 config: Arc::new(config),
             })
         });
@@ -287,6 +298,33 @@ impl UpstreamTls {
 
     pub fn connector(&self) -> TlsConnector {
         TlsConnector::from(Arc::clone(&self.config))
+    }
+
+    /// Whether the certificate must be valid for the name that a connection sends.
+    pub fn checks_sent_name(&self) -> bool {
+        self.name_verifier.is_some()
+    }
+
+    /// A connector that also accepts a certificate for `other`, which is the server's configured
+    /// name if the one to send is that of the client's request.
+    pub fn connector_accepting(&self, other: Option<&ServerName<'static>>) -> TlsConnector {
+        let (Some(verifier), Some(other)) = (self.name_verifier.clone(), other.cloned()) else {
+            return self.connector();
+        };
+
+        let either = server_verifier(SignatureCheck::Standard, move |chain, sent| {
+            let verify = |name: &ServerName<'_>| {
+                let (own, intermediates) = (chain.certificate, chain.intermediates);
+                verifier.verify_server_cert(own, intermediates, name, &[], chain.now)
+            };
+            verify(sent).or_else(|_| verify(&other)).map(drop)
+        });
+        let mut config = ClientConfig::clone(&self.config);
+        config.dangerous().set_certificate_verifier(either);
+
+        // A resumed session isn't verified again, so other connections must not get this one.
+        config.resumption = Resumption::disabled();
+        TlsConnector::from(Arc::new(config))
     }
 }
 
@@ -330,7 +368,7 @@ impl CertificateVerifier {
             now,
         } = chain;
         if intermediates.len() > self.max.saturating_add(1) {
-            return Err(rustls::Error::General("certificate chain too long".into()));
+            return Err(rustls::Error::General(CHAIN_TOO_LONG.into()));
         }
         if self
             .authorities

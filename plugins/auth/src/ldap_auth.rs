@@ -27,8 +27,7 @@
 //! send it in `Authorization` or `Proxy-Authorization`: the word in `header_type`, then username
 //! and password in Base64, as for HTTP Basic authentication.
 //!
-//! Without `ldaps` or `start_tls`, passwords are sent to the server without encryption. Set
-//! `verify_ldap_host` to make sure that it is the right server.
+//! Without `ldaps` or `start_tls`, passwords are sent to the server without encryption.
 //!
 //! LDAP users have no consumer. The upstream gets the username in `X-Credential-Identifier`,
 //! spelled as the client sent it, as in Kong. Directories accept `ANNA` for `anna`, so one user can
@@ -87,7 +86,7 @@ pub struct Config {
     #[field(default = false)]
     start_tls: bool,
     /// Verifies the server's certificate with the CAs in `lua_ssl_trusted_certificate`.
-    #[field(default = false)]
+    #[field(default = true)]
     verify_ldap_host: bool,
     /// Entry that contains the users' entries.
     base_dn: String,

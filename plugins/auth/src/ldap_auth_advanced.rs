@@ -127,7 +127,7 @@ pub struct Config {
     #[field(default = false)]
     start_tls: bool,
     /// Verifies the server's certificate with the CAs in `lua_ssl_trusted_certificate`.
-    #[field(default = false)]
+    #[field(default = true)]
     verify_ldap_host: bool,
     /// Entry that contains the users' entries.
     base_dn: String,

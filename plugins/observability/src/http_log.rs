@@ -99,7 +99,7 @@ pub struct Config {
     /// Keeps the connection open for the next request, for up to a minute. 0 closes it.
     #[field(default = 60_000)]
     keepalive: Option<f64>,
-    /// Verifies the server's certificate with `lua_ssl_trusted_certificate`. Unset: `false`.
+    /// Verifies the server's certificate with `lua_ssl_trusted_certificate`. Unset: `true`.
     #[field(extension)]
     ssl_verify: Option<bool>,
     /// Without effect. Use `queue.max_retry_time`.
@@ -208,7 +208,7 @@ impl Config {
             body: Bytes::new(),
             timeout: Duration::from_millis(millis as u64),
             keep_alive: self.keepalive.is_none_or(|millis| millis > 0.0),
-            verify: self.ssl_verify == Some(true),
+            verify: self.ssl_verify != Some(false),
             max_response: MAX_RESPONSE,
         }
     }

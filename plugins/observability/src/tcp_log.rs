@@ -63,7 +63,7 @@ pub struct Config {
     /// Server name for TLS. Unset: `host`.
     tls_sni: Option<String>,
     /// With `tls`, verifies the server's certificate with `lua_ssl_trusted_certificate`. Unset:
-    /// `false`.
+    /// `true`.
     #[field(extension)]
     ssl_verify: Option<bool>,
     /// Additional log fields, as a map from names to Lua code that returns the value.
@@ -86,7 +86,7 @@ impl Plugin for TcpLog {
         let protocol = LogProtocol::Tcp {
             tls: config.tls.then(|| TlsServer {
                 name: name.to_owned(),
-                verify: config.ssl_verify == Some(true),
+                verify: config.ssl_verify != Some(false),
             }),
             keep_alive: milliseconds(config.keepalive.unwrap_or(60_000.0)),
         };

@@ -24,9 +24,8 @@
 //!
 //! The proxy resolves the service's host name. It can't be the name of an upstream.
 //!
-//! By default, a service's certificate is only verified if its `tls_verify` is on. `https_verify`
-//! verifies it for all services, with the CAs in `lua_ssl_trusted_certificate`. The client
-//! certificate of a service is not sent then: set the service's `tls_verify` instead.
+//! A service with `tls_verify: true` or `ca_certificates` is verified as without a proxy. For other
+//! services, `https_verify` decides, and the CAs are those in `lua_ssl_trusted_certificate`.
 //!
 //! # Scope
 //! Global, service, route or consumer.
@@ -91,7 +90,7 @@ pub struct Config {
     #[field(referenceable, encrypted)]
     auth_password: Option<String>,
     /// Verifies the certificates of services.
-    #[field(default = false)]
+    #[field(default = true)]
     https_verify: bool,
 }
 

@@ -19,7 +19,6 @@
 //!     appname: example
 //!     functionname: hello
 //!     apikey: "{vault://env/azure-key}"
-//!     https_verify: true
 //! ```
 //!
 //! # Scope
@@ -70,7 +69,7 @@ pub struct Config {
     #[field(optional, default = true)]
     https: bool,
     /// Verifies the certificate of Azure.
-    #[field(optional, default = false)]
+    #[field(optional, default = true)]
     https_verify: bool,
     /// Key of the function, for `x-functions-key`.
     #[field(referenceable, encrypted)]

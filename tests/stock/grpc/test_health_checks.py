@@ -74,7 +74,7 @@ def test_checks_have_the_client_certificate_of_the_service(lab: Lab, checker: Ga
     port = serve(lab, health, grpc.ssl_server_credentials([(key, cert)], cert, require_client_auth=True))
     own = checker.admin("POST", "/certificates", {"cert": cert.decode(), "key": key.decode()})
     checks = {"active": {**ACTIVE, "type": "grpcs", "https_verify_certificate": False}}
-    follows(Pool(lab, checker, port, checks, protocol="grpcs", client_certificate={"id": own["id"]}), health, "")
+    follows(Pool(lab, checker, port, checks, protocol="grpcs", tls_verify=False, client_certificate={"id": own["id"]}), health, "")
 
 
 def test_an_unknown_service_is_unhealthy_and_the_log_says_why(lab: Lab, checker: Gateway) -> None:

@@ -140,7 +140,7 @@ def test_a_user_logs_in_with_oauth2_proxy(team: Team) -> None:
     assert get(gateway, Host=HOST, Cookie="_oauth2_proxy=wrong").status == 302
 
 
-def test_only_the_plugin_verifies_certificates_by_default(team: Team) -> None:
+def test_a_login_server_is_verified_and_a_pod_is_not(team: Team) -> None:
     port = start_oauth2_proxy(team, uses_tls=True)
     url = f"https://{POD}:{port}/oauth2/auth"
     add_ingress(team, "login", "/oauth2", {"backend-protocol": "HTTPS"}, port)
@@ -150,7 +150,7 @@ def test_only_the_plugin_verifies_certificates_by_default(team: Team) -> None:
     gateway = start_gateway(team)
 
     wait_for_status(gateway, 200, "/oauth2/sign_in", Host=HOST)
-    assert [get(gateway, Host=HOST).status, get(gateway).status] == [401, 500]
+    assert [get(gateway, Host=HOST).status, get(gateway).status] == [500, 500]
 
     team.apply("KongPlugin", "login", plugin="forward-auth", config={"url": url, "ssl_verify": False})
     wait_for_status(gateway, 401)

@@ -27,7 +27,7 @@ class HowTo:
             "http://localhost:8000": self.gateway.url,
             "http://localhost:11434": self.ollama.url,
             "https://api.anthropic.com": self.anthropic.url,
-            "https://localhost": "https://127.0.0.1:1",
+            "url=http://localhost": "url=http://127.0.0.1:1",
         }.items():
             block = block.replace(shown, own)
         assert all(host == "127.0.0.1" for host in re.findall(r"://([\w.-]+)", block)), "the page has a new address"

@@ -28,6 +28,9 @@ def curl(*arguments: str, body: bytes = b"") -> bytes:
 
 
 def service(name: str, url: str, route: dict[str, object] | None = None, **fields: object) -> dict[str, object]:
+    """A service with a route. The servers of these tests have self-signed certificates, which nginx doesn't verify either."""
+    if url.startswith("https:"):
+        fields = {"tls_verify": False, **fields}
     return {"name": name, "url": url, "routes": [{"paths": [f"/{name}/"], **(route or {})}], **fields}
 
 

@@ -52,7 +52,7 @@ def with_pool(lab: Lab, server: MockServer) -> tuple[Gateway, str]:
     gateway = lab.gateway()
     gateway.admin("POST", "/upstreams", {"name": "pool", "healthchecks": {"passive": {"unhealthy": {"tcp_failures": 1}}}})
     target = gateway.admin("POST", "/upstreams/pool/targets", {"target": f"127.0.0.1:{server.port}"})
-    gateway.admin("POST", "/services", {"name": "orders", "url": "https://pool"})
+    gateway.admin("POST", "/services", {"name": "orders", "url": "https://pool", "tls_verify": False})
     for name in "one", "other":
         gateway.admin("POST", "/services/orders/routes", {"name": name, "paths": [f"/{name}"]})
     return gateway, f"/upstreams/pool/targets/{target['id']}"
@@ -180,7 +180,7 @@ def test_a_mistake_closes_nothing_if_a_valid_tag_takes_its_place(lab: Lab) -> No
     trusted = gateway.admin("POST", "/ca_certificates", {"cert": certificate})["id"]
 
     for tags in [SAN, MISSPELT], ["troop:tls_name=orders.test"]:
-        gateway.admin("PATCH", "/services/orders", {"tags": tags, "ca_certificates": [trusted]})
+        gateway.admin("PATCH", "/services/orders", {"tags": tags, "ca_certificates": [trusted], "tls_verify": None})
         gateway.admin("PATCH", "/routes/one", {"tags": tags})
         assert gateway.request("GET", "/one").status == 200, tags
 

@@ -124,7 +124,8 @@ def test_the_server_name_for_a_tls_service(streams: StreamGateway, preserves: bo
     context.load_cert_chain(CERTIFICATES / "upstream.crt", CERTIFICATES / "upstream.key")
     context.sni_callback = lambda _socket, name, _context: names.append(name)
     port = streams.serve(lambda server: context.wrap_socket(server, server_side=True).sendall(names[0].encode()))
-    ip = streams.publish(1, "tls", {"preserve_host": preserves}, protocol="tls", host=streams.pool([port], host_header="pool.test"))
+    pool = streams.pool([port], host_header="pool.test")
+    ip = streams.publish(1, "tls", {"preserve_host": preserves}, protocol="tls", tls_verify=False, host=pool)
     assert read_all(streams.connect_tls(ip, "client.test")) == expected
 
 

@@ -47,7 +47,7 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
       "A target is a host and a port, such as 10.0.0.1:8080. Omit http:// and the path.",
     /^[\w.-]+$/.test(String(target ?? "")) && "Without a port, the target gets port 8000.",
   ],
-  services: ({ protocol, host, port, ca_certificates, tls_verify, ...timeouts }) => [
+  services: ({ protocol, host, port, ...timeouts }) => [
     isOwnProxy({ host, port }) &&
       `${host}:${port} is Troop's own proxy, so requests come back to Troop and may loop. ` +
         `In a container, ${host} is the container itself.`,
@@ -63,12 +63,6 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
     ["https 80", "http 443"].includes(`${protocol} ${port}`) &&
       `The port is ${port}, but ${protocol} usually needs ${protocol === "http" ? 80 : 443}. ` +
         "If the host is an upstream, check the ports of its targets instead.",
-    items(ca_certificates).length > 0 &&
-      !(
-        tls_verify ??
-        [true, "on"].includes(node.info?.configuration.nginx_proxy_proxy_ssl_verify ?? false)
-      ) &&
-      "CA certificates don't turn on verification by themselves. Set tls_verify to true.",
   ],
   upstreams: ({ algorithm, hash_on }) => [
     (hash_on ?? "none") === "none"

@@ -169,7 +169,8 @@ impl CheckedServer {
         })
     }
 
-    /// Opens a connection, including any TLS handshake, and closes it again.
+    /// Opens a connection, including any TLS handshake, and closes it again. Nothing is sent on
+    /// it, so any certificate will do.
     async fn connect(&self, network: &Network, has_tls: bool) -> io::Result<()> {
         let tls = has_tls.then(|| TlsServer {
             name: self.name.trim_matches(['[', ']']).to_owned(),

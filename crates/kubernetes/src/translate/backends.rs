@@ -190,6 +190,7 @@ impl<'a> Pass<'a> {
             faults.push(Fault::invalid(annotations::field_for("protocol"), message));
         }
         require_none(faults)?;
+        verify_external_name(&mut fields, spec);
 
         let id = row_id(&service.id, &format!("service/{number}{variant}"));
         let added = self.rows.add(&service.id, "services", id, fields);
@@ -383,6 +384,15 @@ impl<'a> Pass<'a> {
         let fault = Fault::depends_on(annotations::field(UPSTREAM_POLICY), &policy.id, &faults);
         self.report(policy, faults);
         fault
+    }
+}
+
+/// Makes a service verify an external name, unless an annotation says otherwise. Unlike the address
+/// of a pod, it is a name that a certificate can have.
+pub fn verify_external_name(fields: &mut Value, spec: &ServiceSpec) {
+    let uses_tls = matches!(fields["protocol"].as_str(), Some("https" | "grpcs" | "tls"));
+    if spec.r#type == EXTERNAL_NAME && uses_tls && fields["tls_verify"].is_null() {
+        fields["tls_verify"] = true.into();
     }
 }
 

@@ -51,6 +51,9 @@ pub struct UpstreamOptions {
     pub buffers_response: bool,
     /// The proxy that forwards the request.
     pub proxy: Option<Arc<UpstreamProxy>>,
+    /// Whether the request goes to a plugin's provider instead of the service. Only the service's
+    /// own `tls_verify` can then turn the verification of the certificate off.
+    pub is_provider: bool,
     /// Replaces `X-Forwarded-*` headers. Those without a value aren't sent.
     pub forwarded: Headers,
 }
@@ -59,7 +62,7 @@ pub struct UpstreamOptions {
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct UpstreamProxy {
     pub server: HttpProxy,
-    /// Whether to verify the upstream's certificate, even if the service doesn't require it.
+    /// Whether to verify the upstream's certificate, unless the service or the node asks for that.
     pub verify: bool,
     pub forwarded: ForwardedHeaders,
 }

@@ -13,6 +13,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rustls::pki_types::ServerName;
 use troop_http::{Body, BodyError};
 use troop_plugin::exchange::UpstreamProxy;
 use troop_runtime::services::accounts::{Resource, ServiceUsage, UnsentRequest};
@@ -70,10 +71,7 @@ impl PoolKey {
     pub fn of(origin: &Origin) -> Self {
         Self {
             address: origin.address,
-            tls: origin
-                .tls
-                .as_ref()
-                .map(|t| (t.tls.id(), t.name.to_str().into())),
+            tls: origin.tls.as_ref().map(TlsOrigin::pool_key),
             proxy: origin.proxy.clone(),
         }
     }
@@ -94,7 +92,19 @@ pub struct ProxyHop {
 pub struct TlsOrigin {
     pub tls: Arc<UpstreamTls>,
     /// The name to verify. It is also sent as SNI unless it is an IP address.
-    pub name: rustls::pki_types::ServerName<'static>,
+    pub name: ServerName<'static>,
+    /// The certificate can be for this name instead.
+    pub other_name: Option<ServerName<'static>>,
+}
+
+impl TlsOrigin {
+    fn pool_key(&self) -> (u64, Box<str>) {
+        let names = match &self.other_name {
+            Some(other) => format!("{} {}", self.name.to_str(), other.to_str()).into(),
+            None => self.name.to_str().into(),
+        };
+        (self.tls.id(), names)
+    }
 }
 
 /// Why an attempt failed.
@@ -383,9 +393,13 @@ async fn connect(
         }
         match &origin.tls {
             None => Ok(Stream::Tcp(tcp)),
-            Some(TlsOrigin { tls, name }) => {
+            Some(TlsOrigin {
+                tls,
+                name,
+                other_name,
+            }) => {
                 let tls = tls
-                    .connector()
+                    .connector_accepting(other_name.as_ref())
                     .with_alpn(protocols.iter().map(|id| id.as_bytes().to_vec()).collect())
                     .connect(name.clone(), tcp)
                     .await

@@ -65,15 +65,9 @@ impl ProxyEngine {
     ) -> Result<(), UpstreamError> {
         let (service, upgrade) = (outgoing.service, outgoing.upgrade);
         let is_http2 = outgoing.protocol != UpstreamProtocol::Http1;
-        let tls = match self.tls(x, service) {
+        let tls = match service.tls_for(x, &self.options.verified_tls) {
             None => None,
-            Some(tls) => Some(TlsOrigin {
-                name: match tls.server_name() {
-                    Some(name) => name.clone(),
-                    None => server_name(&service.host(x, selected), selected)?,
-                },
-                tls,
-            }),
+            Some(tls) => Some(tls_origin(tls, x, service, selected)?),
         };
         let options = SendOptions {
             origin: Origin {
@@ -246,19 +240,6 @@ impl ProxyEngine {
             proxy: options.origin.proxy.as_deref(),
         }
     }
-
-    /// The TLS options, if the upstream uses TLS.
-    #[inline]
-    fn tls(&self, x: &Exchange, service: &ServiceEntry) -> Option<Arc<UpstreamTls>> {
-        let tls = service.tls_for(&x.upstream.scheme)?;
-        let must_verify = x.upstream.proxy().is_some_and(|proxy| proxy.verify)
-            && service.service.tls_verify != Some(true);
-        Some(if must_verify {
-            tls.verified_by(&self.options.verified_tls)
-        } else {
-            tls
-        })
-    }
 }
 
 /// A connection for a request that has found no idle one, or `needs_new`.
@@ -309,6 +290,31 @@ pub(super) fn timeouts(x: &Exchange, service: &ServiceEntry) -> Timeouts {
             read,
         },
     }
+}
+
+/// Finds the names to send and to verify.
+fn tls_origin(
+    tls: Arc<UpstreamTls>,
+    x: &Exchange,
+    service: &ServiceEntry,
+    selected: &SelectedAddress,
+) -> Result<TlsOrigin, UpstreamError> {
+    let name = match tls.server_name() {
+        Some(name) => name.clone(),
+        None => server_name(&service.host(x, selected), selected)?,
+    };
+
+    // With `preserve_host`, the right server may only have a certificate for its configured name.
+    let mut other_name = None;
+    if x.upstream.host_header.is_some() && tls.checks_sent_name() {
+        let configured = server_name(&service.configured_host(x, selected), selected);
+        other_name = configured.ok().filter(|configured| *configured != name);
+    }
+    Ok(TlsOrigin {
+        tls,
+        name,
+        other_name,
+    })
 }
 
 fn server_name(

@@ -170,15 +170,15 @@ async fn open(
     // from now on, it isn't closed to make room for other clients
     monitor.enter(ConnectionPhase::Writing);
     monitor.moved(Direction::Read);
-    let tls = service.tls_for(&service.service.protocol);
-    let tls = tls.as_deref().filter(|_| !passes_through);
+    let tls = service.own_tls().filter(|_| !passes_through);
     let header = worker
         .options
         .sends_proxy_header
         .then(|| proxy_header(&session.x.client));
     loop {
         let address = session.next_attempt(&service).await?;
-        let tls = tls.map(|tls| (tls, upstream_name(&session, &service, route.preserve_host)));
+        let name = |preserves| upstream_name(&session, &service, preserves);
+        let tls = tls.map(|tls| (&**tls, name(route.preserve_host), name(false)));
         let connecting = timeout(
             service.timeouts.connect,
             connect(address, header.as_deref(), tls),
@@ -293,10 +293,11 @@ fn upstream_name(session: &StreamSession, service: &ServiceEntry, preserves: boo
     name.trim_matches(['[', ']']).to_owned()
 }
 
+/// `tls` has the name to send, and the configured one. The certificate can be for either.
 async fn connect(
     address: SocketAddr,
     header: Option<&str>,
-    tls: Option<(&UpstreamTls, String)>,
+    tls: Option<(&UpstreamTls, String, String)>,
 ) -> Result<Stream, UpstreamError> {
     let mut tcp = own_ports::connect(address)
         .await
@@ -307,15 +308,20 @@ async fn connect(
             .await
             .map_err(UpstreamError::Connect)?;
     }
-    let Some((tls, name)) = tls else {
+    let Some((tls, name, configured)) = tls else {
         return Ok(Stream::Tcp(tcp));
     };
+
     let name = tls
         .server_name()
         .cloned()
         .map_or_else(|| ServerName::try_from(name), Ok);
     let name = name.map_err(|error| UpstreamError::Tls(io::Error::other(error)))?;
-    let stream = tls.connector().connect(name, tcp).await;
+    let other_name = ServerName::try_from(configured).ok();
+    let other_name = other_name.filter(|configured| *configured != name);
+
+    let connector = tls.connector_accepting(other_name.as_ref());
+    let stream = connector.connect(name, tcp).await;
     Ok(Stream::Tls(Box::new(
         stream.map_err(UpstreamError::Tls)?.into(),
     )))

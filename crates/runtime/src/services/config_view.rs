@@ -8,6 +8,8 @@ use troop_model::pem::PemCertificate;
 use troop_model::{Consumer, ConsumerGroup, ConsumerGroupConsumer, RouterInput};
 use uuid::Uuid;
 
+use super::http::ServiceTls;
+
 /// The configuration at some point in time. Implemented by the snapshot and the catalog, which
 /// never change. After its access phase, a long request only keeps its own route, service and
 /// consumer as they were. It may then see later versions of other entities.
@@ -69,6 +71,11 @@ pub trait ConfigView: Send + Sync {
 
     /// The last valid chain and key of a certificate, with references to vaults resolved.
     fn certificate(&self, _id: Uuid) -> Option<Arc<PemCertificate>> {
+        None
+    }
+
+    /// How requests to this service use TLS, if they do.
+    fn service_tls(&self, _id: Uuid) -> Option<ServiceTls> {
         None
     }
 

@@ -13,7 +13,9 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use rustls::ClientConfig;
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 use troop_base::tls_failure;
 use troop_http::Headers;
 
@@ -21,7 +23,7 @@ use self::connection::{HeadError, IdleConnection};
 pub use self::fixed_address::client_for_address;
 use self::pool::Origin;
 use crate::services::connection_login::is_login;
-use crate::services::network::{Network, TlsServer};
+use crate::services::network::{Network, TlsServer, server_name};
 use crate::services::tunnel::{self, HttpProxy};
 use crate::services::{call_scope, own_ports};
 
@@ -38,6 +40,15 @@ pub struct HttpClient {
     proxy: Option<Arc<HttpProxy>>,
     /// See [`HttpClient::for_status`].
     is_for_status: bool,
+    service_tls: Option<ServiceTls>,
+}
+
+/// The TLS options of a service: whether it is verified, its CAs, and its client certificate.
+#[derive(Clone)]
+pub struct ServiceTls {
+    pub config: Arc<ClientConfig>,
+    /// The name to send and verify, instead of the host in a request's URL.
+    pub server_name: Option<String>,
 }
 
 /// A request with its limits.
@@ -140,6 +151,15 @@ impl HttpClient {
         }
     }
 
+    /// A client that uses a service's TLS options instead of [`HttpRequest::verify`]. It opens a
+    /// connection for each request.
+    pub fn for_service(&self, tls: ServiceTls) -> Self {
+        Self {
+            service_tls: Some(tls),
+            ..self.clone()
+        }
+    }
+
     /// Sends a request and reads the whole response. Must be called on an actix thread.
     pub async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpClientError> {
         let may_repeat = request.method == "GET";
@@ -198,7 +218,7 @@ impl HttpClient {
         Ok(EncodedRequest {
             origin,
             head: encode::head(&request, &url)?,
-            is_pooled: request.keep_alive && !logs_in,
+            is_pooled: request.keep_alive && !logs_in && self.service_tls.is_none(),
             request,
         })
     }
@@ -240,6 +260,15 @@ impl HttpClient {
         let stream = self.dial(&origin.host, origin.port).await?;
         stream.set_nodelay(true)?;
         if !origin.uses_tls {
+            return Ok(IdleConnection::new(Box::new(stream)));
+        }
+
+        if let Some(tls) = &self.service_tls {
+            let name = server_name(tls.server_name.as_ref().unwrap_or(&origin.host))?;
+            let handshake = TlsConnector::from(Arc::clone(&tls.config)).connect(name, stream);
+            let stream = handshake.await.map_err(|error| {
+                io::Error::other(tls_failure::sentence(&error, &tls_failure::SERVICE))
+            })?;
             return Ok(IdleConnection::new(Box::new(stream)));
         }
 

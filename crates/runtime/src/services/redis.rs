@@ -44,7 +44,7 @@ pub struct RedisConfig {
     #[field(default = false)]
     pub ssl: Option<bool>,
     /// Verifies the certificate with the CAs in `lua_ssl_trusted_certificate`.
-    #[field(default = false)]
+    #[field(default = true)]
     pub ssl_verify: Option<bool>,
     /// Server name for TLS. Unset: `host`.
     pub server_name: Option<Sni>,
@@ -217,7 +217,7 @@ impl RedisConfig {
         let host = self.host.as_deref();
         let host = host.ok_or_else(|| Violations::field("redis", "no host configured"))?;
         let tls = self.ssl.unwrap_or(false).then(|| RedisTls {
-            verify: self.ssl_verify.unwrap_or(false),
+            verify: self.ssl_verify.unwrap_or(true),
             name: self.server_name.as_deref().map(str::to_owned),
         });
         Ok(RedisServers::Single(RedisAddress {

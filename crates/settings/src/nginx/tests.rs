@@ -115,7 +115,7 @@ fn a_directive_gives_its_value_to_the_setting_that_does_the_same() {
         ("set_real_ip_from", "10.0.0.0/8", "trusted_ips"),
         ("lua_shared_dict", "b 1m", "nginx_http_lua_shared_dict"),
         ("ssl_protocols", "TLSv1.3", "ssl_protocols"),
-        ("proxy_ssl_verify_depth", "3", "lua_ssl_verify_depth"),
+        ("proxy_ssl_verify_depth", "7", "lua_ssl_verify_depth"),
         ("ssl_verify_depth", "2", "proxy_verify_depth"),
         ("keepalive_timeout", "5s", "nginx_http_keepalive_timeout"),
     ] {

@@ -33,9 +33,12 @@
 //!       logging: {log_statistics: true}
 //! ```
 //!
-//! The route needs a service. Its URL isn't used, but its timeouts are, and `tls_verify`: turn it
-//! on, so that your API key is only sent to the provider. Answers can take longer than the default
-//! `read_timeout` of 60 seconds. For several models, use [ai-proxy-advanced](ai-proxy-advanced.md).
+//! The route needs a service. Its URL isn't used, but its timeouts are. Answers can take longer
+//! than the default `read_timeout` of 60 seconds. For several models, use
+//! [ai-proxy-advanced](ai-proxy-advanced.md).
+//!
+//! Troop verifies the provider's certificate with the CAs in `lua_ssl_trusted_certificate`. To use
+//! `ca_certificates` or `tls_verify: false` instead, give the service an `https` URL.
 //!
 //! # APIs
 //! | `route_type` | Clients call | Providers |

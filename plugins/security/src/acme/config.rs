@@ -158,7 +158,7 @@ pub struct AcmeRedisConfig {
     #[field(default = false)]
     ssl: Option<bool>,
     /// Verifies the certificate with the CAs in `lua_ssl_trusted_certificate`.
-    #[field(default = false)]
+    #[field(default = true)]
     ssl_verify: Option<bool>,
     /// Server name for TLS. Unset: `host`.
     server_name: Option<Sni>,

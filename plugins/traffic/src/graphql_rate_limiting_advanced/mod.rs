@@ -63,10 +63,8 @@
 //! With `pass_all_downstream_headers`, Troop sends the client's headers too.
 //!
 //! If the service's host is an upstream, Troop asks its first target whose weight isn't 0, even if
-//! it is unhealthy, and sends the upstream's `host_header`. Of the service's TLS settings, only
-//! `tls_verify` applies, with the authorities in `lua_ssl_trusted_certificate`. Troop sends no
-//! client certificate and ignores `nginx_proxy_proxy_ssl_verify`. After a failure, it keeps the
-//! last schema and retries after 30 seconds.
+//! it is unhealthy, and sends the upstream's `host_header`. The service's TLS options apply. After
+//! a failure, Troop keeps the last schema and retries after 30 seconds.
 //!
 //! If the service doesn't allow introspection, a decoration of `Person.friends` applies to the
 //! field `friends` of all types. So queries can cost more than they should. Default values are

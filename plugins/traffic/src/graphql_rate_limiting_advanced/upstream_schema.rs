@@ -11,10 +11,11 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::OnceCell;
 use troop_http::HopByHop;
+use troop_http::host::split_port;
 use troop_model::{Service, Target, Upstream};
 use troop_plugin::{Exchange, Services};
 use troop_runtime::services::counters::Moment;
-use troop_runtime::services::http::HttpRequest;
+use troop_runtime::services::http::{HttpRequest, ServiceTls};
 
 use super::types::{GraphqlTypes, INTROSPECTION};
 
@@ -45,7 +46,7 @@ pub struct SchemaRequest {
     /// The URL, with the address of a target if the host is an upstream.
     address: String,
     headers: Vec<(String, String)>,
-    verify: bool,
+    tls: Option<ServiceTls>,
 }
 
 impl SchemaRequest {
@@ -61,7 +62,11 @@ impl SchemaRequest {
         let upstream = upstream.as_deref();
         let target = upstream.and_then(|upstream| target(x, upstream));
         let mut headers = vec![("Content-Type".to_owned(), "application/json".to_owned())];
+        let mut tls = x.configuration.service_tls(service.id);
         if let Some(name) = upstream.and_then(|upstream| upstream.host_header.as_deref()) {
+            if let Some(tls) = &mut tls {
+                tls.server_name.get_or_insert(split_port(name).0.to_owned());
+            }
             headers.push(("Host".to_owned(), name.to_owned()));
         }
         if passes_headers {
@@ -78,7 +83,7 @@ impl SchemaRequest {
             address: format!("{scheme}://{}{path}", target.as_ref().unwrap_or(&host)),
             url: format!("{scheme}://{host}{path}"),
             headers,
-            verify: service.tls_verify.unwrap_or(false),
+            tls,
         }
     }
 }
@@ -167,14 +172,18 @@ impl CachedSchema {
 }
 
 async fn introspect(services: &Services, request: &SchemaRequest) -> Result<GraphqlTypes, String> {
-    let response = services.http.send(HttpRequest {
+    let client = match &request.tls {
+        Some(tls) => services.http.for_service(tls.clone()),
+        None => services.http.clone(),
+    };
+    let response = client.send(HttpRequest {
         method: "POST".to_owned(),
         url: request.address.clone(),
         headers: request.headers.clone(),
         body: json!({"query": INTROSPECTION}).to_string().into(),
         timeout: TIMEOUT,
         keep_alive: false,
-        verify: request.verify,
+        verify: true,
         max_response: MAX_RESPONSE,
     });
     let response = response.await.map_err(|error| error.to_string())?;

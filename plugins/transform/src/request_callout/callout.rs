@@ -448,7 +448,7 @@ impl CalloutRequest {
             body,
             timeout: timeout(&params["timeouts"]),
             keep_alive: true,
-            verify: params["ssl_verify"] == true,
+            verify: params["ssl_verify"] != false,
             max_response: MAX_RESPONSE,
         })
     }

@@ -66,7 +66,7 @@ pub struct CalloutRequestConfig {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct CalloutHttpConfig {
     /// Verifies the service's certificate.
-    #[field(optional, default = false)]
+    #[field(optional, default = true)]
     pub ssl_verify: bool,
     /// Not supported. The name for TLS is always the host in `url`.
     #[field(check("server name", |_| Err("not supported; the name for TLS is the host in \

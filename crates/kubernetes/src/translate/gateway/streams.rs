@@ -17,7 +17,7 @@ use super::attached::{
 use super::hostnames;
 use crate::objects::gateway::{BackendRef, StreamRule};
 use crate::problem::{Checked, Fault, require_none};
-use crate::translate::backends::apply_tls_policy;
+use crate::translate::backends::{apply_tls_policy, verify_external_name};
 use crate::translate::claims::Evidence;
 use crate::translate::plugin_config::PluginConfig;
 use crate::translate::present_routes::PresentRoute;
@@ -293,6 +293,7 @@ impl<'a> Pass<'a> {
             };
         }
 
+        verify_external_name(&mut fields, backend.spec);
         fields["host"] = self
             .add_upstream(service, backend.spec, &backend.port)?
             .into();

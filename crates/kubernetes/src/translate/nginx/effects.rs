@@ -554,9 +554,8 @@ pub fn login_server(nginx: NginxAnnotations, effects: &mut NginxEffects) -> Plug
         "url": url,
         "signin_redirect": signin.map(|signin| with_return_address(signin, parameter)),
         "upstream_headers": nginx.list("auth-response-headers"),
-        // nginx has this timeout, and verifies no certificate.
+        // nginx has this timeout.
         "timeout": 60_000,
-        "ssl_verify": false,
     })))
 }
 

@@ -91,6 +91,21 @@ fn the_target_port_of_an_external_name_cannot_be_a_protected_one() {
 }
 
 #[test]
+fn an_external_name_is_verified_unless_an_annotation_says_otherwise() {
+    let in_cluster = || service("a").with("protocol", "https");
+    let spec = json!({"type": "ExternalName", "externalName": "api.example.com"});
+    let external = || in_cluster().set("spec", spec.clone());
+
+    for (service, expected) in [
+        (in_cluster(), Value::Null),
+        (external(), true.into()),
+        (external().with("tls-verify", "false"), false.into()),
+    ] {
+        assert_eq!(serving(service).row("services")["tls_verify"], expected);
+    }
+}
+
+#[test]
 fn annotations_set_the_fields_of_services() {
     let cluster = serving(
         service("a")

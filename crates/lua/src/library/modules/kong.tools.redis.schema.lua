@@ -11,7 +11,7 @@ local fields = {
   { password = { type = "string", referenceable = true, encrypted = true, len_min = 0 } },
   { database = { type = "integer", default = 0 } },
   { ssl = { type = "boolean", default = false } },
-  { ssl_verify = { type = "boolean", default = false } },
+  { ssl_verify = { type = "boolean", default = true } },
   { server_name = typedefs.sni {} },
 }
 

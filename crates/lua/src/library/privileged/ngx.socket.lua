@@ -98,6 +98,8 @@ function tcp:sslhandshake(_, name, verify)
     return nil, "unread data in buffer"
   end
   name = type(name) == "string" and name or self.host or ""
+  -- unlike OpenResty, verifies by default
+  verify = verify ~= false
   local timeout = self.connect_timeout
   return or_error(true, perform(self, sockets.handshake, timeout, name, verify, self.client))
 end

@@ -164,6 +164,7 @@ impl ModelAttempts {
         server.scheme.clone_into(&mut upstream.scheme);
         upstream.host.clone_from(&server.host);
         upstream.port = server.port;
+        upstream.options.get_or_insert_default().is_provider = true;
         upstream.set_host_header(&target.host_header());
         upstream.target = request.target.into();
         if server.target.is_some() {
