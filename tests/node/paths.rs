@@ -112,6 +112,44 @@ fn encoded_slashes_in_names_are_forwarded_unchanged() {
     assert_eq!(forwarded(&upstream), paths);
 }
 
+#[test]
+fn encoded_characters_do_not_bypass_the_plugins_of_a_route() {
+    let upstream = Upstream::start("ok");
+    for (setting, expected) in [("reject_traversal", 400), ("allow", 200)] {
+        let node = node(&upstream, &[("ambiguous_paths", setting)]);
+        let paths = ["/public/admin", "/public/users/@me", "/public/jobs:delete"];
+        add_route(&node, json!({"name": "inner", "paths": paths}));
+        protect(&node, "inner");
+
+        for path in [
+            "/public%2Fadmin/users",
+            "/public%2fadmin",
+            "/public%252Fadmin",
+            "/public/%2Fadmin",
+            "/public%5Cadmin",
+            "/public\\admin",
+            "/public/users%2F@me",
+            "/public/users/%40me",
+            "/public/jobs%3Adelete",
+        ] {
+            assert_eq!(status(&node, path), expected, "{setting}: {path}");
+        }
+        assert_eq!(status(&node, "/public/admin/a%2Fb"), 401);
+    }
+}
+
+#[test]
+fn encoded_slashes_pass_if_the_decoded_path_has_no_other_guards() {
+    let upstream = Upstream::start("ok");
+    let node = node(&upstream, &[]);
+    let paths = ["~/projects/[^/]+/files$", "/admin%2Fdocs", "/public/open"];
+    add_route(&node, json!({"paths": paths}));
+
+    for path in ["/projects/a%2Fb/files", "/admin%2Fdocs/a", "/public%2Fopen"] {
+        assert_eq!(status(&node, path), 200, "{path}");
+    }
+}
+
 /// Java servers interpret `/public;x/admin` as `/public/admin`.
 #[test]
 fn path_parameters_do_not_bypass_the_plugins_of_a_route() {

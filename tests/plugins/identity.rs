@@ -52,15 +52,41 @@ impl IdentityGateway {
 }
 
 #[test]
-fn without_authentication_identity_headers_are_forwarded() {
+fn without_authentication_only_trusted_proxies_can_send_identity_headers() {
+    for (trusted, expected) in [("192.0.2.1", 0), ("127.0.0.1", FORGED.len())] {
+        let setup = IdentityGateway::start(&[("trusted_ips", trusted)]);
+        for header in FORGED {
+            let request = setup.forwarded("GET", &[*header]);
+            assert_eq!(
+                request.header(header.0).is_some(),
+                expected > 0,
+                "{header:?}"
+            );
+        }
+
+        let headers = setup.forwarded("GET", FORGED).headers;
+        let forged = headers.iter().filter(|(_, value)| value == "forged");
+        assert_eq!(forged.count(), expected);
+    }
+}
+
+#[test]
+fn plugins_do_not_see_the_identity_that_a_client_claims() {
     let setup = IdentityGateway::start(&[]);
+    let copy = "X-User:$(headers['x-consumer-username'] or 'nobody')";
+    let config = json!({"add": {"headers": [copy]}});
+    setup.node.add_plugin("request-transformer", config);
     let request = setup.forwarded("GET", FORGED);
-    let forged = request
-        .headers
-        .iter()
-        .filter(|(_, value)| value == "forged");
-    // Another gateway in front may have added them.
-    assert_eq!(forged.count(), FORGED.len());
+    assert_eq!(request.header("X-User"), Some("nobody"));
+}
+
+#[test]
+fn a_key_can_be_in_a_header_that_starts_like_an_identity_header() {
+    let setup = IdentityGateway::start(&[]);
+    let config = json!({"key_names": ["X-Consumer-Key"]});
+    setup.node.add_plugin("key-auth", config);
+    let request = setup.forwarded("GET", &[("X-Consumer-Key", "secret")]);
+    assert_eq!(request.header("X-Consumer-Username"), Some("bob"));
 }
 
 #[test]

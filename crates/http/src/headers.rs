@@ -206,6 +206,14 @@ impl Headers {
         self.get(name).is_some()
     }
 
+    /// Whether a name of at least `min_length` bytes meets a condition. Shorter ones aren't read.
+    #[inline]
+    pub fn has_long_name(&self, min_length: usize, condition: impl Fn(&[u8]) -> bool) -> bool {
+        self.fields
+            .iter()
+            .any(|f| f.name as usize >= min_length && condition(f.name(&self.bytes)))
+    }
+
     /// Whether a field with this name was set after [`Headers::size`] returned `size`.
     pub fn was_set_since(&self, name: &str, size: usize) -> bool {
         self.candidates(name)

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use crate::percent::{self, push_encoded};
 
-pub use ambiguity::{Ambiguity, without_parameters};
+pub use ambiguity::{Ambiguity, decoded_readings, without_parameters};
 
 /// The path for matching: decodes unreserved characters, merges slashes and removes dot segments.
 /// The path of a route must be written like this. A path that is already normalized is borrowed.

@@ -146,6 +146,13 @@ pub fn same_variable(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && same_but_for_punctuation(a, b)
 }
 
+/// Whether a service may take the start of this header name for the prefix. See [`same_variable`].
+#[inline]
+pub fn has_prefix(name: &[u8], prefix: &[u8]) -> bool {
+    name.get(..prefix.len())
+        .is_some_and(|start| same_variable(start, prefix))
+}
+
 /// For names of the same length.
 fn same_but_for_punctuation(a: &[u8], b: &[u8]) -> bool {
     let is_alike = |(a, b): (&u8, &u8)| {

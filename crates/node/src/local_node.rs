@@ -149,6 +149,7 @@ impl LocalNode {
 impl RunningNode for LocalNode {
     fn remove_hop_by_hop(&self, headers: &mut Headers) {
         request_headers::remove_named(headers);
+        request_headers::remove_claimed_identity(headers);
     }
 
     fn upstream_head(&self, x: &Exchange, host: &str, with_request_id: bool) -> Vec<u8> {

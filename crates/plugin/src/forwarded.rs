@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::IpAddr;
 
 use troop_http::Headers;
-use troop_http::syntax::same_variable;
+use troop_http::syntax::{has_prefix, same_variable};
 
 use crate::Exchange;
 
@@ -55,6 +55,42 @@ pub fn is_forwarded(name: &[u8]) -> bool {
         _ => return false,
     };
     name[0] | 0x20 == b'x' && names.iter().any(|own| same_variable(name, own))
+}
+
+/// Prefixes of identity headers, the shortest first. Services trust these headers, whichever plugin
+/// sets them.
+pub const IDENTITY_PREFIXES: [&[u8]; 4] = [
+    b"x-consumer-",
+    b"x-credential-",
+    b"x-authenticated-",
+    b"x-anonymous-consumer",
+];
+
+/// Whether a service may take this header for an identity header of the gateway.
+#[inline]
+pub fn is_identity(name: &[u8]) -> bool {
+    // Most headers are excluded here.
+    if !matches!(name, [b'x' | b'X', _, b'a' | b'A' | b'c' | b'C', ..]) {
+        return false;
+    }
+    IDENTITY_PREFIXES
+        .iter()
+        .any(|prefix| has_prefix(name, prefix))
+}
+
+/// Whether this is an identity header that only trusted proxies may send. A name such as
+/// `X-Consumer-Key` is that of a credential, which plugins have yet to check.
+#[inline]
+pub fn claims_identity(name: &[u8]) -> bool {
+    is_identity(name) && !ends_like_credential(name)
+}
+
+#[cold]
+fn ends_like_credential(name: &[u8]) -> bool {
+    let name = name.to_ascii_lowercase();
+    ["key", "password", "secret", "signature", "token"]
+        .iter()
+        .any(|end| name.ends_with(end.as_bytes()))
 }
 
 /// Whether the client uses TLS, according to trusted proxies. `None` if they don't say. If there

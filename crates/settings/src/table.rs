@@ -306,10 +306,11 @@ settings! {
 
     // Paths.
     /// What to do with paths that an upstream could interpret differently. `reject_traversal`
-    /// returns 400 in three cases. The path contains `..` or `.` segments after decoding, as in
+    /// returns 400 in four cases. The path contains `..` or `.` segments after decoding, as in
     /// `/public/..%2fadmin`. Or it would match another route without its parameters, as in
-    /// `/public;x/admin`. Or it has no slash: a route for `/api` with `strip_path` would send
-    /// `/apiadmin` to the upstream as `/admin`, and so bypass the plugins of a route for
+    /// `/public;x/admin`. Or decoding it leads to a route with other plugins, as `/api%2Fadmin`
+    /// leads to one for `/api/admin`. Or it has no slash: a route for `/api` with `strip_path`
+    /// would send `/apiadmin` to the upstream as `/admin`, and so bypass the plugins of a route for
     /// `/api/admin`. `reject_separators` also rejects all other paths with an encoded slash, a
     /// backslash or a semicolon. `allow` accepts all paths, as Kong does.
     ambiguous_paths: AmbiguousPaths = "reject_traversal" [live];

@@ -38,7 +38,7 @@ use std::sync::{Arc, OnceLock};
 
 use troop_base::flat_map::FlatMap;
 use troop_catalog::Catalog;
-use troop_http::path::without_parameters;
+use troop_http::path::{Ambiguity, decoded_readings, without_parameters};
 use troop_model::Route;
 use troop_model::listen::PortRange;
 use troop_model::pem::PemCertificate;
@@ -229,9 +229,30 @@ impl Snapshot {
         is_reserved.then(|| self.listeners.find(port, &RouterInput::of(x)))
     }
 
+    /// Whether an upstream may read the path as that of another route than `entry`, whose plugins
+    /// the request would then get around.
+    pub fn bypasses_by_other_reading(&self, x: &mut Exchange, entry: &Arc<RouteEntry>) -> bool {
+        Ambiguity::of(&x.path).parameters && !self.matches_without_parameters(x, entry)
+            || self.bypasses_by_encoding(x, entry)
+    }
+
+    /// Whether the decoded path has a route with plugins that `entry` is missing, and that can
+    /// reject requests. Many upstreams serve `/a/b` for `/a%2Fb`, and `/a:b` for `/a%3Ab`.
+    fn bypasses_by_encoding(&self, x: &mut Exchange, entry: &RouteEntry) -> bool {
+        // An encoding in the route's own path, as in `/@scope%2Fname`, is what the operator means.
+        let own_paths = entry.route.paths.iter().flatten();
+        let own_paths = own_paths.filter(|path| x.path.starts_with(path.as_str()));
+        let kept = own_paths.map(String::len).max().unwrap_or(0);
+
+        decoded_readings(&x.path, kept).into_iter().any(|path| {
+            self.route_for_path(x, path)
+                .is_some_and(|other| !entry.plan.includes_guards(&other.plan))
+        })
+    }
+
     /// Whether the path matches the same route without path parameters, which Java servers ignore.
     /// Otherwise, `/a;x/b` would get around the plugins of `/a/b`.
-    pub fn matches_without_parameters(&self, x: &mut Exchange, entry: &Arc<RouteEntry>) -> bool {
+    fn matches_without_parameters(&self, x: &mut Exchange, entry: &Arc<RouteEntry>) -> bool {
         let path = without_parameters(&x.path);
         self.route_for_path(x, path)
             .is_some_and(|other| Arc::ptr_eq(other, entry))

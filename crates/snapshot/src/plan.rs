@@ -287,8 +287,17 @@ fn remove(table: &mut Option<ClientInstances>, id: Uuid, instance: Uuid) {
 impl PluginPlan {
     /// Whether it runs all plugin instances of the other plan.
     pub fn includes(&self, other: &Self) -> bool {
-        let has = |other: &PlannedPlugin| self.plugins.iter().any(|own| own.levels == other.levels);
-        other.plugins.iter().all(has)
+        other.plugins.iter().all(|plugin| self.has(plugin))
+    }
+
+    /// Like [`PluginPlan::includes`], but only for the plugins that can reject a request.
+    pub fn includes_guards(&self, other: &Self) -> bool {
+        let mut plugins = other.plugins.iter();
+        plugins.all(|plugin| !crate::instance::can_reject(plugin.name) || self.has(plugin))
+    }
+
+    fn has(&self, plugin: &PlannedPlugin) -> bool {
+        self.plugins.iter().any(|own| own.levels == plugin.levels)
     }
 
     /// The plugins with this phase that run for everyone.

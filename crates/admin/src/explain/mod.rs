@@ -34,7 +34,7 @@ use troop_http::{Body, Headers};
 use troop_kit::auth::WrongCredential;
 use troop_model::{Consumer, Route};
 use troop_plugin::exchange::{Credential, EntityRef, RequestId};
-use troop_plugin::forwarded::{is_forwarded, uses_tls};
+use troop_plugin::forwarded::{claims_identity, is_forwarded, uses_tls};
 use troop_plugin::{ConfigView, Descriptor, Exchange};
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use troop_runtime::services::counters::Moment;
@@ -223,7 +223,10 @@ fn explanation(
         Some(handshake) => tls::assumed(snapshot, handshake),
         None => Vec::new(),
     };
-    if sent.iter().any(|(name, _)| is_forwarded(name)) {
+    if sent
+        .iter()
+        .any(|(name, _)| is_forwarded(name) || claims_identity(name))
+    {
         assumptions.push("The client isn't one of the trusted_ips.".to_owned());
     }
     let mut missing_credentials = Vec::new();
@@ -389,7 +392,7 @@ fn early_response(
     let ambiguity = Ambiguity::of(&x.path);
     let evades_route = ambiguous_paths != AmbiguousPaths::Allow
         && entry.is_some_and(|entry| {
-            ambiguity.parameters && !snapshot.matches_without_parameters(x, entry)
+            snapshot.bypasses_by_other_reading(x, entry)
                 || entry.service.is_some() && snapshot.bypasses_by_missing_slash(x, entry, prefix)
         });
     let response = if evades_route || !ambiguous_paths.allows(ambiguity) {

@@ -3,7 +3,11 @@
 //! For the gateway, `/public/..%2Fadmin` is one segment below `/public`. An upstream that decodes
 //! `%2F` before it resolves dot segments would serve `/admin`, which may require authentication.
 
+use super::normalize;
 use crate::percent;
+
+/// How often a path may be decoded on its way: by another proxy, the server and the application.
+const MAX_DECODINGS: usize = 3;
 
 /// Why a path is ambiguous, after decoding everything that a server might decode, even if it was
 /// encoded several times.
@@ -70,6 +74,30 @@ pub fn without_parameters(path: &str) -> String {
     out
 }
 
+/// The paths that an upstream may serve for this one, if it decodes reserved characters such as
+/// `%2F`, or takes a backslash for a slash. The first `kept` bytes stay as they are.
+pub fn decoded_readings(path: &str, kept: usize) -> Vec<String> {
+    let (start, rest) = path.split_at(kept);
+    let mut readings = Vec::new();
+    if !rest.contains(['%', '\\']) {
+        return readings;
+    }
+
+    let mut rest = rest.to_owned();
+    for _ in 0..MAX_DECODINGS {
+        rest = String::from_utf8_lossy(&percent::decode(rest.as_bytes())).into_owned();
+        for rest in [rest.clone(), rest.replace('\\', "/")] {
+            for rest in [without_parameters(&rest), rest] {
+                let reading = normalize(&format!("{start}{rest}")).into_owned();
+                if reading != path && !readings.contains(&reading) {
+                    readings.push(reading);
+                }
+            }
+        }
+    }
+    readings
+}
+
 /// Whether `text` begins with `;`, even if it is encoded several times.
 fn starts_with_semicolon(text: &[u8]) -> bool {
     let Some(mut escape) = text.strip_prefix(b"%") else {
@@ -134,7 +162,15 @@ impl PathSegment {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ambiguity, without_parameters};
+    use super::{Ambiguity, decoded_readings, without_parameters};
+
+    #[test]
+    fn each_decoding_gives_another_reading() {
+        assert_eq!(decoded_readings("/a%252Fb", 0), ["/a%2Fb", "/a/b"]);
+        assert_eq!(decoded_readings("/a%2F%2Fb;c", 0), ["/a/b", "/a/b;c"]);
+        assert_eq!(decoded_readings("/a%2Fb\\c", 6), ["/a%2Fb/c"]);
+        assert_eq!(decoded_readings("/a/b", 0), [""; 0]);
+    }
 
     #[test]
     fn paths_that_lead_elsewhere() {

@@ -24,10 +24,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use troop_http::headers::clean;
-use troop_http::syntax::same_variable;
+use troop_http::syntax::{has_prefix, same_variable};
 use troop_http::{Method, hex};
 use troop_model::Consumer;
 use troop_plugin::exchange::{AcceptedCredential, Credential, CredentialLocation};
+pub use troop_plugin::forwarded::is_identity;
 use troop_plugin::{Exchange, PhaseResult, Reply, Services};
 use troop_runtime::services::counters::{CounterKey, Moment, Period, Salt};
 use uuid::Uuid;
@@ -356,14 +357,6 @@ fn set_consumer(x: &mut Exchange, consumer: Option<Arc<Consumer>>) {
     x.authenticated.consumer = consumer;
 }
 
-/// Prefixes of identity headers. Services trust these headers, whichever plugin sets them.
-const IDENTITY: [&[u8]; 4] = [
-    b"x-consumer-",
-    b"x-credential-",
-    b"x-authenticated-",
-    b"x-anonymous-consumer",
-];
-
 /// Removes the identity headers that the client has sent. If an earlier plugin has verified a
 /// credential, it has already done so, and only its consumer and credential ID headers are removed.
 fn clear_identity(x: &mut Exchange) {
@@ -374,23 +367,6 @@ fn clear_identity(x: &mut Exchange) {
     }
     headers.retain(|name, _| !has_prefix(name, b"x-consumer-"));
     headers.remove("x-credential-identifier");
-}
-
-/// Whether a service may take the start of this name for the prefix.
-#[inline]
-fn has_prefix(name: &[u8], prefix: &[u8]) -> bool {
-    name.get(..prefix.len())
-        .is_some_and(|start| same_variable(start, prefix))
-}
-
-/// Whether a service may take this header for an identity header of the gateway.
-#[inline]
-pub fn is_identity(name: &[u8]) -> bool {
-    // most headers are excluded here
-    if !matches!(name, [b'x' | b'X', _, b'a' | b'A' | b'c' | b'C', ..]) {
-        return false;
-    }
-    IDENTITY.iter().any(|prefix| has_prefix(name, prefix))
 }
 
 /// A challenge for `WWW-Authenticate`, with an optional realm.

@@ -137,7 +137,7 @@ impl ProxyEngine {
             let found = found.filter(|found| Arc::ptr_eq(found.entry, entry));
             let found = found.ok_or(InnerError::OtherRoute)?;
             if !self.allows(ambiguity)
-                || ambiguity.parameters && !snapshot.matches_without_parameters(x, entry)
+                || snapshot.bypasses_by_other_reading(x, entry)
                 || snapshot.bypasses_by_missing_slash(x, entry, found.prefix)
             {
                 return Err(InnerError::AmbiguousPath);

@@ -223,17 +223,18 @@ impl ProxyEngine {
         if self.is_closed() {
             return Err(Reply::error(503, NOT_IN_SYNC).into());
         }
-        let mut has_parameters = false;
+        let mut may_be_misread = false;
         if let Cow::Owned(path) = path {
-            let ambiguity = Ambiguity::of(&path);
-            if !self.allows(ambiguity) {
+            if !self.allows(Ambiguity::of(&path)) {
                 snapshot.global_plan().add_remaining_plugins(x, 0);
                 return Err(ambiguous_path());
             }
-            has_parameters =
-                ambiguity.parameters && self.options.ambiguous_paths != AmbiguousPaths::Allow;
+            may_be_misread = self.options.ambiguous_paths != AmbiguousPaths::Allow;
         }
         request_headers::remove_named(&mut x.request.headers);
+        if !x.client.trusted {
+            request_headers::remove_claimed_identity(&mut x.request.headers);
+        }
         for instance in snapshot.rewriters() {
             access::rewrite(x, instance).await?;
         }
@@ -242,7 +243,7 @@ impl ProxyEngine {
             return Err(no_route(x, snapshot));
         };
         let entry = found.entry;
-        if has_parameters && !snapshot.matches_without_parameters(x, entry) {
+        if may_be_misread && snapshot.bypasses_by_other_reading(x, entry) {
             snapshot.global_plan().add_remaining_plugins(x, 0);
             return Err(ambiguous_path());
         }

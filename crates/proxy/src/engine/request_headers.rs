@@ -5,7 +5,9 @@ use troop_http::syntax::{same, same_variable};
 use troop_http::{Body, Framing, Headers, HopByHop, Request};
 use troop_plugin::Exchange;
 use troop_plugin::exchange::ForwardedHeaders;
-use troop_plugin::forwarded::{FieldWriter, field, is_forwarded, write_forwarded};
+use troop_plugin::forwarded::{
+    FieldWriter, IDENTITY_PREFIXES, claims_identity, field, is_forwarded, write_forwarded,
+};
 
 use crate::client::ProxyHop;
 use crate::http2::hpack::RequestFields;
@@ -238,6 +240,15 @@ fn remove_listed(headers: &mut Headers) {
     names.sort_unstable();
     names.dedup();
     headers.retain(|name, _| names.binary_search(&name.to_ascii_lowercase()).is_err());
+}
+
+/// Removes the headers with which a client says who it is, such as `X-Consumer-Username`. Upstreams
+/// can't tell whether the route of a request has authentication, so this is done for all routes.
+#[inline]
+pub fn remove_claimed_identity(headers: &mut Headers) {
+    if headers.has_long_name(IDENTITY_PREFIXES[0].len(), claims_identity) {
+        headers.retain(|name, _| !claims_identity(name));
+    }
 }
 
 #[cfg(test)]
