@@ -97,6 +97,11 @@ export function generatedKeyIn(text: string): string | undefined {
   return text.split(SEPARATORS).find((word) => maybeSecret(word) && looksRandom(word));
 }
 
+/** Whether a text may become a key as more is typed. Keys soon change between letters and digits. */
+export function mayStartKey(text: string): boolean {
+  return !!labeledKey(text) || /\d[a-z]+\d|[a-z]\d+[a-z]/i.test(text);
+}
+
 export interface Pasted {
   /** The consumer whose key it is. */
   owner?: SearchHit;

@@ -18,6 +18,8 @@ export const place = $state({
 let hasEdits: (() => boolean) | null = null;
 /** The address of the page that is shown. */
 let shown = "";
+/** The search text of the page, if it is kept out of addresses. */
+let privateSearch = "";
 /** The timer that saves the scroll position, and the frame that restores it. */
 let [saving, restoring] = [0, 0];
 
@@ -58,7 +60,8 @@ function decoded(segment: string): string {
   }
 }
 
-function read(): void {
+function read(search = ""): void {
+  privateSearch = search;
   shown = location.href;
   place.path = location.pathname;
   // `groups` is short for `consumer_groups`
@@ -66,6 +69,7 @@ function read(): void {
   place.segments = path.split("/").filter(Boolean).map(decoded);
   // value by value, so that a filter doesn't reload what depends on the time range
   const query = Object.fromEntries(new URLSearchParams(location.search));
+  if (search) query.q = search;
   for (const name of Object.keys(place.query)) if (!(name in query)) delete place.query[name];
   Object.assign(place.query, query);
 }
@@ -78,6 +82,7 @@ export function to(...segments: string[]): string {
 /** The same view with other values in its query; empty ones are removed. */
 export function withQuery(changes: Record<string, string>, path = place.path): string {
   const query = new URLSearchParams({ ...place.query, ...changes });
+  if (query.get("q") === privateSearch && !("q" in changes)) query.delete("q");
   for (const [name, value] of [...query]) if (!value) query.delete(name);
   return `${path}${query.size ? `?${query}` : ""}`;
 }
@@ -149,6 +154,12 @@ function keepPosition(): void {
 export function replace(address: string): void {
   history.replaceState(history.state, "", address);
   read();
+}
+
+/** Searches for a text without putting it into the address, and so into the browser's history. */
+export function searchPrivately(text: string): void {
+  history.replaceState(history.state, "", withQuery({ q: "" }));
+  read(text);
 }
 
 /** Links within the console don't load the page again. */

@@ -185,10 +185,12 @@ test("a typed key leads to its owner, and stays out of the address", async () =>
 
   const page = await openAs("admin", "/consumers");
   const addresses = [];
-  page.on("framenavigated", (frame) => addresses.push(frame.url()));
+  const pages = [];
+  page.on("framenavigated", (frame) => pages.push(frame.url()));
   page.on("request", (request) => addresses.push(request.url()));
   await page.locator("[data-filter]").pressSequentially(key);
   await page.getByRole("heading", { name: "bert" }).waitFor();
+  assert.ok(!pages.join().includes(key.slice(0, 3)));
   assert.ok(!addresses.join().includes(key.slice(0, 16)));
   await close(page);
 });

@@ -1,6 +1,13 @@
 <script lang="ts">
-  import { generatedKeyIn, identify, isUrl, mayContainKey, shareable } from "../../credentials";
-  import { go, place, replace, to, withQuery } from "../../router.svelte";
+  import {
+    generatedKeyIn,
+    identify,
+    isUrl,
+    mayContainKey,
+    mayStartKey,
+    shareable,
+  } from "../../credentials";
+  import { go, place, replace, searchPrivately, to, withQuery } from "../../router.svelte";
   import { afterPause } from "../../typing";
   import Icon from "../common/Icon.svelte";
 
@@ -50,7 +57,11 @@
   function type() {
     const text = input.value;
     cancelLookup();
-    if (isUrl(text) || expects === "fingerprint" || !generatedKeyIn(text)) return search();
+    if (isUrl(text) || expects === "fingerprint") return search();
+    if (!generatedKeyIn(text)) {
+      withheld = "";
+      return mayStartKey(text) ? searchPrivately(text) : search();
+    }
     // A text that has been accepted as a name can be edited.
     if (generatedKeyIn(place.query.q ?? "")) return search();
 
