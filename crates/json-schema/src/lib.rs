@@ -7,6 +7,7 @@ pub mod offers;
 #[cfg(test)]
 mod official_tests;
 pub mod openapi;
+mod other_case;
 mod pattern;
 mod sample;
 mod short_booleans;
@@ -19,6 +20,7 @@ use serde_json::Value;
 
 pub use budget::ValidationBudget;
 use metered::MeteredJson;
+use other_case::PropertyNames;
 
 /// Maximum length of a name in bytes, and number of backtracking steps for it, if the schema has
 /// `patternProperties`. These patterns can't be stopped in the middle of a name.
@@ -65,6 +67,7 @@ pub struct JsonSchema {
     validator: Option<Validator<MeteredJson>>,
     drop_stack: usize,
     has_pattern_properties: bool,
+    names: PropertyNames,
 }
 
 impl Drop for JsonSchema {
@@ -114,6 +117,7 @@ pub fn compile(draft: Draft, schema: &Value) -> Result<JsonSchema, String> {
         validator: Some(validator),
         drop_stack,
         has_pattern_properties: has_name(schema, |name| name == "patternProperties"),
+        names: PropertyNames::of(schema),
     })
 }
 
@@ -179,6 +183,20 @@ pub fn validate(
         Ok(Ok(())) | Err(_) => NO_MATCH.to_owned(),
     };
     Err(JsonSchemaError::Invalid(reason))
+}
+
+/// Like [`validate`], for a value that a client sends to a service. Services in Go and .NET read
+/// `Role` as `role`, so the value must also be valid if its names are read like that.
+pub fn validate_request(
+    schema: &JsonSchema,
+    value: &Value,
+    budget: &mut ValidationBudget,
+) -> Result<(), JsonSchemaError> {
+    validate(schema, value, budget)?;
+    match schema.names.respelled(value)? {
+        Some(respelled) => validate(schema, &respelled, budget),
+        None => Ok(()),
+    }
 }
 
 /// Whether an object at any level has such a name.

@@ -21,12 +21,16 @@ pub fn is_alike(found: &str, known: &str) -> bool {
         return found.eq_ignore_ascii_case(known);
     }
 
+    folded(found).eq(folded(known))
+}
+
+/// The letters of a key in a form that is the same for all keys that are [alike](is_alike).
+pub fn folded(key: &str) -> impl Iterator<Item = char> {
     // The lower case of the dotted capital I keeps the dot, except in Turkish.
-    let letters = found.chars().map(|c| if c == 'İ' { 'i' } else { c });
-    let folded = letters
+    let letters = key.chars().map(|c| if c == 'İ' { 'i' } else { c });
+    letters
         .flat_map(char::to_lowercase)
-        .flat_map(char::to_uppercase);
-    folded.eq(known.chars().map(|c| c.to_ascii_uppercase()))
+        .flat_map(char::to_uppercase)
 }
 
 /// Whether an object has one of these ASCII keys in another case. See [`is_alike`].

@@ -23,12 +23,12 @@ mod tree;
 
 pub use canonical::canonical;
 pub use fields::{JsonFields, field, fields};
-pub use keys::{JsonPlace, has_other_case, is_alike};
+pub use keys::{JsonPlace, folded, has_other_case, is_alike};
 pub use memory::{
     MemoryError, ParsingMemory, nested_tree_size, parsing_limit, set_parsing_limit, tree_size,
 };
 pub use outline::JsonOutline;
-pub use paths::{JsonTree, PathStep, TreeFields};
+pub use paths::{JsonTree, PathMatching, PathStep, TreeFields};
 pub use reader::{JsonError, elements, quoted, unquoted};
 pub use scanner::{EditedChunk, JsonScanner, ScanFailure, ScannedPlace, ValueEditor};
 pub use tree::{Parsed, TreeError, parse, parse_as, uncounted, uncounted_object};

@@ -7,6 +7,7 @@ use std::fmt;
 use serde::de::Error;
 
 use super::fields::{JsonFields, write_object};
+use super::keys::is_alike;
 use super::reader::{JsonReader, elements};
 
 /// The fields of an object in order. A name can occur more than once.
@@ -29,6 +30,15 @@ pub enum PathStep {
     Element(usize),
     /// All elements of an array.
     Elements,
+}
+
+/// What the name of a field in a path leads to, besides the field of an object with this name.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PathMatching {
+    /// The fields whose names only differ from it in case.
+    pub any_case: bool,
+    /// In an array, the field of each object.
+    pub in_arrays: bool,
 }
 
 impl<'a> JsonTree<'a> {
@@ -70,26 +80,46 @@ impl<'a> JsonTree<'a> {
         path: &[PathStep],
         change: &mut dyn FnMut(&mut Self, &PathStep) -> bool,
     ) -> bool {
-        let (step, rest) = match path {
-            [] => return false,
-            [last] => return change(self.open(), last),
-            [step, rest @ ..] => (step, rest),
+        self.change_matching(path, PathMatching::default(), change)
+    }
+
+    /// Like [`JsonTree::change_at`], with other rules for the names in the path.
+    pub fn change_matching(
+        &mut self,
+        path: &[PathStep],
+        matching: PathMatching,
+        change: &mut dyn FnMut(&mut Self, &PathStep) -> bool,
+    ) -> bool {
+        let [step, rest @ ..] = path else {
+            return false;
         };
+
         let mut changed = false;
         match (self.open(), step) {
+            (Self::Array(list), PathStep::Field(_)) if matching.in_arrays => {
+                for value in list {
+                    // Arrays in arrays are left out, so that the path limits the recursion.
+                    if matches!(value.open(), Self::Object(_)) {
+                        changed |= value.change_matching(path, matching, change);
+                    }
+                }
+            }
+            (parent, last) if rest.is_empty() => changed = change(parent, last),
             (Self::Object(fields), PathStep::Field(name)) => {
-                for (_, value) in fields.iter_mut().filter(|(found, _)| found == name) {
-                    changed |= value.change_at(rest, change);
+                for (found, value) in fields {
+                    if **found == **name || matching.any_case && is_alike(found, name) {
+                        changed |= value.change_matching(rest, matching, change);
+                    }
                 }
             }
             (Self::Array(list), PathStep::Element(at)) => {
                 if let Some(value) = list.get_mut(*at) {
-                    changed = value.change_at(rest, change);
+                    changed = value.change_matching(rest, matching, change);
                 }
             }
             (Self::Array(list), PathStep::Elements) => {
                 for value in list {
-                    changed |= value.change_at(rest, change);
+                    changed |= value.change_matching(rest, matching, change);
                 }
             }
             _ => {}

@@ -345,20 +345,23 @@ pub fn is_encoded(headers: &Headers) -> bool {
 /// there is no memory for an optional read; it can still be proxied then.
 pub async fn bytes(x: &mut Exchange, limit: usize, need: Need) -> Result<Option<Bytes>, Reply> {
     let client = Some(x.client.network());
-    match x.request.body.buffer(limit, need, client).await {
-        Ok(()) => {}
-        Err(BodyError::Timeout) => return Err(Reply::status(408)),
-        Err(BodyError::TooLarge(_)) => return Err(Reply::status(413)),
-        Err(BodyError::NoMemory) => {
-            return Err(Reply::error(503, "Too many requests with large bodies"));
-        }
-        Err(_) => return Err(Reply::status(400)),
-    }
+    let buffered = x.request.body.buffer(limit, need, client).await;
+    buffered.map_err(|error| unreadable(&error))?;
     Ok(match &x.request.body {
         Body::Empty => Some(Bytes::new()),
         Body::Bytes(bytes) if bytes.len() <= limit => Some(bytes.clone()),
         Body::Bytes(_) | Body::Stream(_) => None,
     })
+}
+
+/// The response to a request whose body can't be read.
+pub(crate) fn unreadable(error: &BodyError) -> Reply {
+    match error {
+        BodyError::Timeout => Reply::status(408),
+        BodyError::TooLarge(_) => Reply::status(413),
+        BodyError::NoMemory => Reply::error(503, "Too many requests with large bodies"),
+        _ => Reply::status(400),
+    }
 }
 
 /// Like [`bytes()`], but rejects a body that is larger than `limit`.

@@ -20,6 +20,7 @@ pub mod seal;
 pub mod stored_session;
 pub mod tracing;
 pub mod transform;
+pub mod undeclared_json;
 pub mod worker_cache;
 
 pub use schema::json_value;

@@ -5,9 +5,11 @@
 //! Nil and false are rendered as nothing. If an expression fails, for example by indexing nil, the
 //! request fails.
 
-use std::sync::Arc;
+use std::borrow::Cow;
+use std::sync::{Arc, LazyLock};
 
 use mlua::LuaString;
+use regex::Regex;
 use schema::{Value, Violations};
 use troop_plugin::{Env, Exchange};
 
@@ -64,7 +66,7 @@ impl Template {
                     pieces.push(TemplatePart::Expression);
                     chunks.push(LuaChunk {
                         name: "template".to_owned(),
-                        code: format!("return {expression}"),
+                        code: format!("return {}", with_hyphenated_headers(expression)),
                     });
                 }
             }
@@ -155,6 +157,28 @@ pub fn in_path(value: String) -> Result<String, RenderError> {
     Ok(value.replace('?', "%3F").replace('#', "%23"))
 }
 
+/// Whether a template reads a header as in `headers.x_user`, which only finds `X-User`.
+pub fn reads_header_by_underscores(source: &str) -> bool {
+    Template::expressions(source).any(|code| with_hyphenated_headers(code) != code)
+}
+
+/// Turns `headers.x_user` into `headers["x-user"]`. Otherwise, it would also find a client's
+/// `X_User`, which a proxy that controls `X-User` lets pass.
+fn with_hyphenated_headers(expression: &str) -> Cow<'_, str> {
+    // Strings and the fields of other tables are matched too, so that they are skipped as a whole.
+    static TOKENS: LazyLock<Regex> = LazyLock::new(|| {
+        let pattern = r#""(?:\\.|[^"])*"|'(?:\\.|[^'])*'|\.\.|\.\w+|headers\.(\w*_\w*)|\w+"#;
+        Regex::new(pattern).expect("a valid regex")
+    });
+
+    TOKENS.replace_all(expression, |token: &regex::Captures<'_>| {
+        match token.get(1) {
+            Some(name) => format!("headers[\"{}\"]", name.as_str().replace('_', "-")),
+            None => token[0].to_owned(),
+        }
+    })
+}
+
 /// Splits a template into text (`Ok`) and expressions (`Err`).
 fn split(source: &str) -> Vec<Result<&str, &str>> {
     let (mut parts, mut rest) = (Vec::new(), source);
@@ -234,6 +258,7 @@ mod tests {
             "<in|in|>",
         );
         renders("$(headers['x-two'])", "1, 2");
+        renders("$('headers.x_in'..headers.x_in:upper())", "headers.x_inIN");
         renders("$(headers['x-two'][2])$(#headers['x-two'])", "22");
         renders(
             "$(query_params.q)$(query_params.flag)$(query_params.none)\

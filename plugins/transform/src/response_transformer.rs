@@ -26,7 +26,9 @@
 //! | `add` | `name:value` | Adds it if it doesn't exist |
 //! | `append` | `name:value` | Always adds another value |
 //!
-//! Bodies can be modified if they are JSON objects of up to 8 MB. They are buffered until complete,
+//! In a body that is an array, fields are removed and replaced in each object.
+//!
+//! Bodies can be modified if they are JSON of up to 8 MB. They are buffered until complete,
 //! then sent without `Content-Length`. Values are strings unless you set `json_types`. Bodies that
 //! are compressed with gzip are decompressed and compressed again. Clients always get complete
 //! bodies, even if they ask for a part (`Range`).

@@ -7,7 +7,7 @@ use schema::{Object, RecordSchema, Value, Violations, check};
 use troop_plugin::lint::Mistake;
 
 use super::{FieldChange, FieldValue, split_pair};
-use troop_json::{JsonTree, PathStep, TreeFields};
+use troop_json::{JsonTree, PathMatching, PathStep, TreeFields, is_alike};
 
 /// A field in a configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -149,13 +149,82 @@ pub enum FalseField {
 
 /// Changes a field. Returns whether anything has changed. If a name occurs more than once, the
 /// field counts as present if any of its values does, because other parsers may use any of them.
+/// In an array, a field is removed from each object, or replaced in it.
 pub fn apply<N: AsRef<JsonPath>>(
     tree: &mut JsonTree<'_>,
     change: &FieldChange<N, FieldValue<'_>>,
     false_field: FalseField,
 ) -> bool {
-    let path = change.name().as_ref();
-    tree.change_at(&path.steps, &mut |parent, step| match (parent, step) {
+    let matching = PathMatching {
+        any_case: false,
+        in_arrays: matches!(change, FieldChange::Remove(_) | FieldChange::Replace(..)),
+    };
+    let steps = &change.name().as_ref().steps;
+    tree.change_matching(steps, matching, &mut |parent, step| {
+        change_child(parent, step, change, false_field)
+    })
+}
+
+/// Like [`apply`], for all changes of a request. Services in Go and .NET read `Admin` as `admin`,
+/// so a [guard](FieldChange::is_guard) also applies to its name in another case, unless another
+/// guard has exactly that name.
+pub fn apply_to_request<N: AsRef<JsonPath>>(
+    tree: &mut JsonTree<'_>,
+    changes: &[FieldChange<N, FieldValue<'_>>],
+    false_field: FalseField,
+) -> bool {
+    let mut changed = false;
+    for change in changes {
+        if !change.is_guard() {
+            changed |= apply(tree, change, false_field);
+            continue;
+        }
+
+        let matching = PathMatching {
+            any_case: true,
+            in_arrays: true,
+        };
+        let steps = &change.name().as_ref().steps;
+        changed |= tree.change_matching(steps, matching, &mut |parent, step| {
+            let mut is_respelled = false;
+            if let (JsonTree::Object(fields), PathStep::Field(name)) = (&mut *parent, step) {
+                for (found, _) in fields {
+                    if is_alike(found, name) && !is_named_beside(found, steps, changes) {
+                        *found = Cow::Owned(name.clone());
+                        is_respelled = true;
+                    }
+                }
+            }
+            change_child(parent, step, change, false_field) || is_respelled
+        });
+    }
+    changed
+}
+
+/// Whether a guard has exactly this name, also as the new one, in the object where `path` ends.
+fn is_named_beside<N: AsRef<JsonPath>>(
+    found: &str,
+    path: &[PathStep],
+    changes: &[FieldChange<N, FieldValue<'_>>],
+) -> bool {
+    let mut guards = changes.iter().filter(|change| change.is_guard());
+    guards.any(|guard| {
+        let Some((PathStep::Field(name), parents)) = guard.name().as_ref().steps.split_last()
+        else {
+            return false;
+        };
+        let is_new_name = matches!(guard, FieldChange::Rename(_, new) if *new.text == *found);
+        (name == found || is_new_name) && parents == &path[..path.len() - 1]
+    })
+}
+
+fn change_child<N>(
+    parent: &mut JsonTree<'_>,
+    step: &PathStep,
+    change: &FieldChange<N, FieldValue<'_>>,
+    false_field: FalseField,
+) -> bool {
+    match (parent, step) {
         (JsonTree::Object(fields), PathStep::Field(name)) => {
             change_field(fields, name, change, false_field)
         }
@@ -164,7 +233,7 @@ pub fn apply<N: AsRef<JsonPath>>(
         }
         (JsonTree::Array(list), PathStep::Elements) => change_elements(list, 0..list.len(), change),
         _ => false,
-    })
+    }
 }
 
 impl AsRef<Self> for JsonPath {

@@ -39,6 +39,11 @@ impl<N, V> FieldChange<N, V> {
         }
     }
 
+    /// Whether the original must not be forwarded as it is, if it has this name.
+    pub fn is_guard(&self) -> bool {
+        matches!(self, Self::Remove(_) | Self::Rename(..) | Self::Replace(..))
+    }
+
     /// The same change with another value, such as the text of a template.
     pub fn with_value<'a, W, E>(
         &'a self,

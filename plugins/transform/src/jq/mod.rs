@@ -24,8 +24,11 @@
 //! decompressed first. With `response_jq_program`, clients always get complete bodies, even if
 //! they ask for a part (`Range`).
 //!
-//! Requests with another type or without one are proxied unchanged, as in Kong, and your service
-//! may read them as forms or JSON. If clients must not avoid `request_jq_program`, also add
+//! `application/json` also stands for types such as `application/vnd.api+json`. Many services read
+//! JSON whatever its type is. So a request with JSON of another type, such as `text/plain`, is
+//! rejected if the program would change it.
+//!
+//! Forms are proxied unchanged. If your service also accepts its fields in a form, add
 //! `request-validator` with a `body_schema`: it only lets `allowed_content_types` pass.
 //!
 //! # Programs
@@ -55,6 +58,7 @@
 //! | 400 | The request's body is not valid JSON |
 //! | 413 | The request's body is larger than 1 MiB by default |
 //! | 415 | The request's body is compressed, but not with gzip, or in a charset such as UTF-7 |
+//! | 415 | The program would change JSON that was sent as another type |
 //! | 500 | A program has failed |
 //! | 502 | The service's response is not valid JSON, or larger than 1 MiB |
 //! | 503 | Too many programs are running |
@@ -82,6 +86,7 @@ use troop_http::{Body, Headers};
 use troop_kit::form;
 use troop_kit::gzip::{self, BodyCoding};
 use troop_kit::media_type::{self, MediaType};
+use troop_kit::undeclared_json;
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
@@ -107,6 +112,8 @@ struct BodyProgram {
     program: Arc<JqProgram>,
     options: JqOptions,
     media_types: Vec<MediaType>,
+    /// Whether one of them is `application/json`, which stands for all JSON.
+    is_for_all_json: bool,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -166,10 +173,13 @@ impl Plugin for Jq {
         if self.response.is_some() {
             gzip::ask_for_readable(&mut x.request.headers);
         }
-        let program = self.request.as_ref();
-        let Some(program) = program.filter(|program| program.is_for(&x.request.headers)) else {
+        let Some(program) = &self.request else {
             return Ok(());
         };
+        if !program.is_for(&x.request.headers) {
+            return program.check_undeclared(x).await;
+        }
+
         let body = form::parsable_body(x).await?;
         if body.is_empty() {
             return Ok(());
@@ -239,12 +249,15 @@ impl BodyProgram {
     ) -> Result<Option<Self>, String> {
         let Some(code) = code else { return Ok(None) };
         let media_types = media_types.iter().flatten();
+        let media_types: Vec<_> = media_types
+            .filter_map(|text| MediaType::parse(text))
+            .collect();
+        let json = MediaType::parse("application/json").expect("a valid type");
         Ok(Some(Self {
             program: Arc::new(JqProgram::compile(&code)?),
             options,
-            media_types: media_types
-                .filter_map(|text| MediaType::parse(text))
-                .collect(),
+            is_for_all_json: media_types.iter().any(|own| own.matches_type(&json)),
+            media_types,
         }))
     }
 
@@ -253,6 +266,24 @@ impl BodyProgram {
     fn is_for(&self, headers: &Headers) -> bool {
         let mut media_types = self.media_types.iter();
         media_types.any(|media_type| media_type.may_describe(headers))
+            || self.is_for_all_json && media_type::is_json(headers)
+    }
+
+    /// Fails if the program would change JSON that was sent as another type. Such a body may be a
+    /// file, so it is never changed.
+    async fn check_undeclared(&self, x: &mut Exchange) -> PhaseResult {
+        if !self.is_for_all_json {
+            return Ok(());
+        }
+        let Some(body) = undeclared_json::read(x).await? else {
+            return Ok(());
+        };
+
+        let output = self.run(x, body.clone(), BodyCoding::Plain).await?;
+        match (troop_json::parse(&body), output.map(troop_json::parse)) {
+            (Ok(input), Ok(Ok(output))) if *input == *output => Ok(()),
+            _ => Err(undeclared_json::rejection()),
+        }
     }
 
     async fn run(

@@ -54,9 +54,8 @@
 //! [other spellings](request-transformer.md#other-spellings) of it aren't forwarded. The same
 //! applies to the parameters in the URL of a callout.
 //!
-//! Names in JSON must match exactly: setting `user` in `body.custom` doesn't remove the client's
-//! `User`. If your service ignores case, as those in Go and .NET usually do, set `body.forward` to
-//! `false` and list the fields that it needs in `body.custom`.
+//! Likewise, setting `user` in `body.custom` removes the client's `User`, which services in Go and
+//! .NET would read as the same field.
 //!
 //! # Order
 //! Callouts run one after the other, as they are configured. `depends_on` moves a callout behind

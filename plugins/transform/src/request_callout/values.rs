@@ -3,6 +3,7 @@
 use schema::Violations;
 use serde_json::{Map, Value};
 use troop_http::{Body, Need, query};
+use troop_json::is_alike;
 use troop_kit::form::{self, FormBody, FormKind};
 use troop_kit::transform::arguments::may_mean;
 use troop_lua::LuaOwner;
@@ -78,6 +79,12 @@ pub fn failed(x: &Exchange, plugin: &'static str, error: &str) -> Reply {
 
 /// Sets fields of an object. The values are strings.
 pub fn set_fields(object: &mut Map<String, Value>, fields: RenderedFields) {
+    // Services in Go and .NET would read a client's `User` as `user`.
+    object.retain(|found, _| {
+        let names = || fields.iter().map(|(name, _)| name);
+        names().any(|name| name == found) || !names().any(|name| is_alike(found, name))
+    });
+
     for (name, value) in fields {
         match value {
             Some(value) => object.insert(name, value.into()),

@@ -26,9 +26,9 @@
 //!
 //! # Nested JSON
 //! With `dots_in_keys: false`, names of JSON fields are paths. `[*]` matches all elements of an
-//! array, `[1]` for the first one. Objects that don't exist aren't created. A body that is an array
-//! is only changed by paths such as `[*].phone`, and by `allow.json`: its names apply to each
-//! object in an array, and elements that aren't allowed are removed.
+//! array, `[1]` for the first one. Objects that don't exist aren't created. In an array, the
+//! names in `remove.json`, `replace.json` and `allow.json` apply to each object, and `allow.json`
+//! removes the other elements. To add to each object, use a path such as `[*].version`.
 //!
 //! ```yaml
 //! plugins:

@@ -76,8 +76,8 @@
 //!
 //! Properties with `readOnly` are accepted in requests, so your service must ignore them.
 //!
-//! Names in JSON must match exactly: the schema of `role` doesn't apply to `Role`. If your service
-//! ignores case, as those in Go and .NET usually do, set `additionalProperties` to `false`.
+//! Services in Go and .NET read `Role` as `role`, so the schema of `role` applies to both, and an
+//! object can't have both. If they are different fields for your service, name both in the schema.
 //!
 //! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
@@ -457,7 +457,11 @@ impl OasValidation {
                     let value = value.map_err(|error| {
                         JsonSchemaError::Invalid(format!("not valid JSON: {error}"))
                     })?;
-                    json_schema::validate(&schema, &value, &mut budget.with_body(body.len()))
+                    json_schema::validate_request(
+                        &schema,
+                        &value,
+                        &mut budget.with_body(body.len()),
+                    )
                 });
                 result.await?
             }

@@ -58,8 +58,8 @@
 //! A body without a `Content-Type` is proxied as `application/json`, because some services would
 //! read it as a form.
 //!
-//! Names in JSON must match exactly: the schema of `role` doesn't apply to `Role`. If your service
-//! ignores case, as those in Go and .NET usually do, set `additionalProperties` to `false`.
+//! Services in Go and .NET read `Role` as `role`, so the schema of `role` applies to both, and an
+//! object can't have both. If they are different fields for your service, name both in the schema.
 //!
 //! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
@@ -388,12 +388,11 @@ impl BodySchema {
         };
         match self {
             Self::Kong(schema) => schema.validate(&body).map_err(RejectedBody::Invalid),
-            Self::Json(schema) => {
-                json_schema::validate(schema, &body, &mut budget).map_err(|error| match error {
+            Self::Json(schema) => json_schema::validate_request(schema, &body, &mut budget)
+                .map_err(|error| match error {
                     JsonSchemaError::Invalid(reason) => RejectedBody::Invalid(reason.into()),
                     JsonSchemaError::TooComplex => RejectedBody::TooComplex,
-                })
-            }
+                }),
         }
     }
 }

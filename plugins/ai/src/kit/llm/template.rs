@@ -77,13 +77,13 @@ fn value_of(x: &Exchange, placeholder: &str) -> Option<String> {
     let (source, name) = placeholder.split_once('.')?;
     match source {
         "headers" => {
-            // As in Kong, `x_model` also stands for `X-Model`.
+            // `x_model` stands for `X-Model`, which a client's `X_Model` must not override.
             let dashed = name.replace('_', "-");
             let headers = &x.request.headers;
-            let name = if headers.contains(name) {
-                name
-            } else {
+            let name = if headers.contains(&dashed) {
                 dashed.as_str()
+            } else {
+                name
             };
             let value = headers.get_str(name)?;
             (headers.get_all(name).count() == 1).then(|| value.to_owned())

@@ -143,7 +143,8 @@ impl Parameter {
         let found = match &self.value {
             Some(value) => match self.read(value, all, x, captures) {
                 Ok(Some(json)) => {
-                    return json_schema::validate(&value.schema, &json, budget).map_err(Into::into);
+                    return json_schema::validate_request(&value.schema, &json, budget)
+                        .map_err(Into::into);
                 }
                 Ok(None) => false,
                 Err(error) => return Err(ParameterError::Invalid(error.to_owned())),
