@@ -45,6 +45,7 @@ mod reverted_tokens;
 mod rows_and_schemas;
 mod running;
 mod search;
+mod secret_markers;
 mod slow_clients;
 mod teams;
 mod timeouts;

@@ -171,7 +171,7 @@ fn a_variable_in_a_list_does_not_hide_the_changes_of_other_elements() {
     let (pipeline, variables) = (Pipeline::start(), [("S", "X-A:zq")]);
     pipeline.sync(&with_headers("'<S>', 'X-B:old'"), &variables);
     let text = pipeline.sync(&with_headers("'<S>', 'X-B:new'"), &variables);
-    assert_has(&text, &[r#"- "X-B:old""#, r#"+ "X-B:new""#]);
+    assert_has(&text, &[r#"- "X-B:******""#, r#"+ "X-B:new""#]);
     assert_lacks(&text, &["zq"]);
 }
 
@@ -199,6 +199,15 @@ fn a_value_stays_hidden_when_the_file_no_longer_has_its_variable() {
     pipeline.sync(&with_headers("'X-A:<S>', 'X-B:b'"), &variables);
     let text = pipeline.sync(&with_headers("'X-B:b'"), &variables);
     assert_has(&text, &[r#"- "X-A:${DECK_S}""#]);
+}
+
+#[test]
+fn an_added_value_stays_hidden_when_its_variable_is_no_longer_set() {
+    let pipeline = Pipeline::start();
+    pipeline.sync(&with_headers("'X-A:<S>', 'X-B:b'"), &[("S", "zq")]);
+    let text = pipeline.sync(&with_headers("'X-B:b'"), &[]);
+    assert_has(&text, &[r#"- "X-A:******""#]);
+    assert_lacks(&text, &["zq", "X-B"]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod background;
 mod bad_day;
 mod bursts;
 mod certificates;
+mod changed_request_defaults;
 mod cli;
 #[path = "../conformance/mod.rs"]
 mod conformance;

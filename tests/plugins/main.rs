@@ -22,6 +22,7 @@ mod forward_auth;
 mod forward_proxy;
 mod functions;
 mod graphql;
+mod guarded_fields;
 mod htpasswd;
 mod identity;
 mod in_files;

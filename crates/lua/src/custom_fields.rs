@@ -26,6 +26,7 @@ pub struct CustomFieldsByLua(BTreeMap<String, String>);
 impl FieldType for CustomFieldsByLua {
     fn field() -> Field {
         <BTreeMap<String, String>>::field()
+            .lua_code()
             .reaches_all_services()
             .keys(|key| key.len_min(1))
             .values(|source| source.len_min(1).check("lua", check))

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use schema::{Field, Object, Value};
 use troop_http::Method;
+use troop_json::JsonTree;
 use troop_kit::form::{self, Form, FormBody, FormKind};
 use troop_kit::transform::arguments::{Arguments, apply_to_multipart};
 use troop_kit::transform::json::{self, FalseField, JsonPath};
@@ -13,7 +14,9 @@ use troop_kit::transform::{
     ChangeLists, FieldChange, FieldValue, JsonType, check_literal, header_and_value, headers,
     split_pair,
 };
+use troop_kit::undeclared_json;
 use troop_plugin::lint::Templates;
+use troop_plugin::log_secrets::LogSecrets;
 use troop_plugin::{AccessPreview, Env, Exchange, PhaseResult, Reply};
 
 use super::current::LuaOwner;
@@ -124,6 +127,14 @@ impl RequestChanges {
         };
         let query = self.render(&self.query, x)?;
 
+        let mut undeclared = None;
+        if self.protects_fields && matches!(kind, None | Some(FormKind::Urlencoded)) {
+            undeclared = Box::pin(undeclared_json::read(x)).await?;
+        }
+        if let Some(undeclared) = &undeclared {
+            self.check_undeclared(x, undeclared)?;
+        }
+
         let changes_body = !body.is_empty() || kind.is_some() && self.allowed.is_some();
         // a request that needed no credentials must not become one that does
         let method = self.method.as_ref().filter(|_| !x.authenticated.exempt);
@@ -145,10 +156,16 @@ impl RequestChanges {
             all.extend(Arguments::parse(&text));
             arguments = Some(all);
         }
+        self.hide_renamed_credentials(x, &headers);
+        self.hide_renamed_credentials(x, &query);
         change_headers(x, &headers);
         if let (true, Some(form)) = (changes_body, form)
             && let Some(new) = self.changed_body(&form, &body)?
         {
+            // Removing a field of a form could turn the rest into JSON with other fields.
+            if undeclared.is_some_and(|checked| !new.starts_with(&checked)) {
+                return Err(undeclared_json::rejection());
+            }
             form::replace(x, new.into());
         }
         if !query.is_empty() {
@@ -164,6 +181,32 @@ impl RequestChanges {
             form::require_readable_query(x)?;
         }
         Ok(())
+    }
+
+    /// Fails if JSON that was sent as another type has a field that clients must not set. It may
+    /// be a file, so it is never changed.
+    fn check_undeclared(&self, x: &mut Exchange, body: &[u8]) -> PhaseResult {
+        let mut guards = self.render(&self.body, x)?;
+        guards.retain(FieldChange::is_guard);
+
+        let text = std::str::from_utf8(body).ok();
+        let tree = text.and_then(|text| JsonTree::parse(text).ok());
+        let mut tree = tree.ok_or_else(undeclared_json::rejection)?;
+        if json::apply_to_request(&mut tree, &guards, self.false_field) {
+            return Err(undeclared_json::rejection());
+        }
+        Ok(())
+    }
+
+    /// A credential stays out of logs under its new name.
+    fn hide_renamed_credentials(&self, x: &mut Exchange, changes: &RenderedChanges<'_, String>) {
+        for change in changes {
+            if let FieldChange::Rename(old, new) = change
+                && self.owner.services.redactor.is_secret(old)
+            {
+                x.shared::<LogSecrets>().add_name(&new.text);
+            }
+        }
     }
 
     fn render<'a, N>(
@@ -197,10 +240,7 @@ impl RequestChanges {
     ) -> Result<Option<Vec<u8>>, Reply> {
         if body.kind == FormKind::Json {
             let mut tree = body.json()?;
-            let mut changed = false;
-            for change in changes {
-                changed |= json::apply(&mut tree, change, self.false_field);
-            }
+            let mut changed = json::apply_to_request(&mut tree, changes, self.false_field);
             if let Some(allowed) = &self.allowed {
                 let allowed: Vec<_> = allowed.iter().map(|path| &*path.steps).collect();
                 json::retain(&mut tree, &allowed);

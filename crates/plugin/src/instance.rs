@@ -24,6 +24,7 @@ use crate::inspection::{LintRoutes, RouteInspection};
 use crate::limits::RequestLimits;
 use crate::lint::{Mistake, Templates};
 use crate::listing::Listing;
+use crate::log_secrets::LogSecrets;
 use crate::panics::{guard, guard_now, guard_sync};
 use crate::timed::PluginRuns;
 use crate::unusable::UnusablePlugin;
@@ -245,6 +246,7 @@ impl Descriptor {
             phases: self.phases,
             is_timed: false,
             access_may_wait: true,
+            secrets: None,
             hooks: Arc::new(UnusablePlugin {
                 name: name.into(),
                 id,
@@ -294,6 +296,7 @@ impl Descriptor {
             phases: hooks.phases().unwrap_or(self.phases),
             is_timed: false,
             access_may_wait: hooks.access_may_wait(),
+            secrets: None,
             hooks,
         })
     }
@@ -337,10 +340,17 @@ pub struct Instance {
     pub phases: Phases,
     is_timed: bool,
     access_may_wait: bool,
+    pub(crate) secrets: Option<Arc<LogSecrets>>,
     hooks: Arc<dyn Hooks>,
 }
 
 impl Instance {
+    /// The same plugin, whose secrets are hidden in the logs of each request that it applies to.
+    pub fn with_secrets(self, secrets: LogSecrets) -> Self {
+        let secrets = (!secrets.is_empty()).then(|| Arc::new(secrets));
+        Self { secrets, ..self }
+    }
+
     /// The same plugin, which also records when its phases run (see [`PluginRuns`]).
     pub fn timed(&self) -> Self {
         Self {

@@ -25,6 +25,7 @@ pub mod limits;
 pub mod lint;
 pub mod listing;
 pub mod log_format;
+pub mod log_secrets;
 pub mod model_usage;
 pub mod panics;
 pub mod properties;

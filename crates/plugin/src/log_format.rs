@@ -9,6 +9,7 @@ use bytes::Bytes;
 use troop_http::directives::statements;
 use troop_runtime::services::redact::{CREDENTIAL_MARKS, REDACTED, Redactor, hide_cookies};
 
+use crate::log_secrets::RequestSecrets;
 use crate::variables::{Variable, VariableSource};
 
 /// The formats that need no definition.
@@ -134,12 +135,16 @@ impl LogFormat {
 
     /// The line of a request or a session, without a line break.
     pub fn line(&self, source: &VariableSource<'_>, redactor: &Redactor) -> Bytes {
+        let secrets = RequestSecrets::of(source.x);
         let mut line = Vec::with_capacity(256);
         for part in &self.parts {
             let start = line.len();
             match part {
                 Part::Text(text) => line.extend_from_slice(text.as_bytes()),
                 Part::Variable(variable) if variable.write(source, &mut line).is_some() => {
+                    if let Some(secrets) = &secrets {
+                        hide_plugin_secrets(variable, secrets, &mut line, start);
+                    }
                     let is_secret = is_secret(variable, source, redactor);
                     if is_secret || !is_plain(&line[start..]) {
                         let value = line.split_off(start);
@@ -156,6 +161,25 @@ impl LogFormat {
         }
         line.into()
     }
+}
+
+/// Hides the secrets of the request's plugins in the value that `line` has from `start` on.
+#[cold]
+fn hide_plugin_secrets(
+    variable: &Variable,
+    secrets: &RequestSecrets<'_>,
+    line: &mut Vec<u8>,
+    start: usize,
+) {
+    let value = line.split_off(start);
+    let hidden = match variable {
+        Variable::RequestHeader(name)
+        | Variable::ResponseHeader(name)
+        | Variable::UpstreamHeader(name)
+        | Variable::Argument(name) => secrets.hidden_value(name.as_bytes(), &value),
+        _ => secrets.hidden_value(b"", &value),
+    };
+    line.extend_from_slice(hidden.as_ref().map_or(&value[..], String::as_bytes));
 }
 
 /// A value without its credentials.

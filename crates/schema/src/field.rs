@@ -32,6 +32,8 @@ pub struct Field {
     pub encrypted: bool,
     /// May contain a secret, although Kong doesn't encrypt it. Hidden like those that it does.
     pub sensitive: bool,
+    /// What the field has, if it isn't a secret itself but is a usual place for one.
+    pub private: Option<PrivateContent>,
     /// A plugin's secret that signs or encrypts. Short ones are valid, but `lint` warns about them.
     pub weak_if_short: bool,
     /// Accepted for compatibility with Kong, but ignored. Values other than the default are logged.
@@ -57,6 +59,16 @@ pub struct Field {
     /// For records: what a text stands for that is given instead of one.
     pub text_shorthand: Option<fn(&str) -> Value>,
     pub form: FormOptions,
+}
+
+/// A usual place for secrets that no name gives away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PrivateContent {
+    /// Headers, parameters or fields that a plugin adds for the upstream: texts of the form
+    /// `name:value`, a map, or records with a `name` and a `value`. Only the names are shown.
+    AddedValues,
+    /// Lua code.
+    Code,
 }
 
 /// The type of a field's value.
@@ -150,6 +162,7 @@ impl Field {
             referenceable: false,
             encrypted: false,
             sensitive: false,
+            private: None,
             weak_if_short: false,
             without_effect: false,
             reach: ReachRule::Never,
@@ -286,6 +299,18 @@ impl Field {
 
     pub fn sensitive(mut self) -> Self {
         self.sensitive = true;
+        self
+    }
+
+    /// See [`PrivateContent::AddedValues`].
+    pub fn adds_values(mut self) -> Self {
+        self.private = Some(PrivateContent::AddedValues);
+        self
+    }
+
+    /// See [`PrivateContent::Code`].
+    pub fn lua_code(mut self) -> Self {
+        self.private = Some(PrivateContent::Code);
         self
     }
 

@@ -9,6 +9,7 @@ use troop_catalog::secret::check_code;
 use troop_catalog::vault::{Vaults, process_variable};
 use troop_catalog::{Catalog, Row};
 use troop_model::PluginRow;
+use troop_plugin::log_secrets::LogSecrets;
 use troop_plugin::registry::plugin;
 use troop_plugin::unusable::{PluginProblem, UNKNOWN};
 use troop_plugin::{Descriptor, Env, Instance, Services};
@@ -208,5 +209,10 @@ fn instance(
         consumer_group,
         services: Arc::clone(services),
     };
-    descriptor.instance(config, &env)
+
+    let secrets = LogSecrets::of_plugin((descriptor.config)(), &row.config, &config);
+    match descriptor.instance(config, &env) {
+        Ok(instance) => Ok(instance.with_secrets(secrets)),
+        Err(violations) => Err(secrets.hide_in_errors(violations)),
+    }
 }

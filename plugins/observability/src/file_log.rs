@@ -25,6 +25,8 @@
 //! Credentials are replaced with `REDACTED`: the values of cookies, and headers and query arguments
 //! with common names such as `Authorization`, `apikey`, `access_token` and `password`, or with a
 //! name that you configure in an enabled authentication plugin. Credentials in paths are logged.
+//! The values that plugins add for the upstream and those from vaults are
+//! [replaced too](../reference/security.md#secrets).
 //!
 //! New files have mode 0640, so that only Troop's user and group can read them. An existing file
 //! keeps its mode.

@@ -76,7 +76,7 @@ pub struct ExitTransformer {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
     /// Lua code that returns a function.
-    #[field(multiline, elements(code), reaches_all_services)]
+    #[field(multiline, lua_code, elements(code), reaches_all_services)]
     functions: Vec<String>,
     /// Whether to change responses to requests that match no route.
     #[field(default = false)]

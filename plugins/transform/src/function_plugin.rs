@@ -43,10 +43,13 @@ macro_rules! function_plugin {
         }
 
         fn code(field: Field) -> Field {
-            field.reaches_all_services().check("lua", |code| {
-                troop_lua::check(code.as_str().unwrap_or_default())
-                    .map_err(|error| format!("error parsing {}: {error}", $name))
-            })
+            field
+                .lua_code()
+                .reaches_all_services()
+                .check("lua", |code| {
+                    troop_lua::check(code.as_str().unwrap_or_default())
+                        .map_err(|error| format!("error parsing {}: {error}", $name))
+                })
         }
 
         impl Plugin for $plugin {

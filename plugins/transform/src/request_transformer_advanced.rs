@@ -61,16 +61,17 @@
 //! remove. Bodies of other types are proxied unchanged, or rejected with `allow.body`: many
 //! services read JSON whatever its `Content-Type` is.
 //!
-//! `remove.body` skips JSON that is an array at the top level: use `allow.body` for it.
+//! In an array, fields are removed, renamed and replaced in each object.
 //! `allow.body` lets JSON pass that is only a string or a number.
 //!
 //! With `remove.body`, `rename.body` or `replace.body`, bodies without a `Content-Type` and those
 //! of other multipart types, such as `multipart/mixed`, are rejected: some services read them as
-//! forms.
+//! forms. JSON that is sent as another type, such as `text/plain`, is rejected if it has one of
+//! these fields, or if it can't be checked.
 //!
 //! In queries and forms, [other spellings](request-transformer.md#other-spellings) of names that
-//! you remove, rename or replace are removed, such as `user[role]` for `user.role`. Names in JSON
-//! must match exactly: if your service reads `Admin` as `admin`, use `allow.body`.
+//! you remove, rename or replace are removed, such as `user[role]` for `user.role`. In JSON, these
+//! changes also apply to the name in another case, such as `Admin` for `admin`.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -162,13 +163,16 @@ struct RequestRenames {
 #[derive(Clone, Debug, Deserialize, Record)]
 struct RequestReplacements {
     /// Body fields, as `name:value`.
-    #[field(optional, default = [], elements(|e| name_and_template(e).referenceable()))]
+    #[field(optional, default = [], adds_values,
+        elements(|e| name_and_template(e).referenceable()))]
     body: Vec<String>,
     /// Headers, as `name:value`.
-    #[field(optional, default = [], elements(|e| header_and_template(e).referenceable()))]
+    #[field(optional, default = [], adds_values,
+        elements(|e| header_and_template(e).referenceable()))]
     headers: Vec<String>,
     /// Query arguments, as `name:value`.
-    #[field(optional, default = [], elements(|e| name_and_template(e).referenceable()))]
+    #[field(optional, default = [], adds_values,
+        elements(|e| name_and_template(e).referenceable()))]
     querystring: Vec<String>,
     /// Types of the values in `body`, in the same order.
     #[field(optional, default = [], elements(|e| e.one_of(JsonType::NAMES)))]
@@ -182,13 +186,16 @@ struct RequestReplacements {
 #[derive(Clone, Debug, Deserialize, Record)]
 struct RequestValues {
     /// Body fields, as `name:value`.
-    #[field(optional, default = [], elements(|e| name_and_template(e).referenceable()))]
+    #[field(optional, default = [], adds_values,
+        elements(|e| name_and_template(e).referenceable()))]
     body: Vec<String>,
     /// Headers, as `name:value`.
-    #[field(optional, default = [], elements(|e| header_and_template(e).referenceable()))]
+    #[field(optional, default = [], adds_values,
+        elements(|e| header_and_template(e).referenceable()))]
     headers: Vec<String>,
     /// Query arguments, as `name:value`.
-    #[field(optional, default = [], elements(|e| name_and_template(e).referenceable()))]
+    #[field(optional, default = [], adds_values,
+        elements(|e| name_and_template(e).referenceable()))]
     querystring: Vec<String>,
     /// Types of the values in `body`, in the same order.
     #[field(optional, default = [], elements(|e| e.one_of(JsonType::NAMES)))]

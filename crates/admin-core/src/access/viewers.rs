@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use actix_web::http::Method;
+use schema::field::PrivateContent;
 use schema::{EntitySchema, Field, FieldKind, Object, RecordSchema, Value};
 use tokio::sync::Mutex;
 use troop_catalog::{Catalog, Edit, Row};
@@ -105,6 +106,7 @@ fn has_secret_fields(record: &RecordSchema) -> bool {
 fn is_or_has_secret(field: &Field) -> bool {
     field.encrypted
         || field.sensitive
+        || field.private == Some(PrivateContent::AddedValues)
         || match &field.kind {
             FieldKind::Record(record) => has_secret_fields(record),
             FieldKind::Array(of) | FieldKind::Set(of) | FieldKind::Map { values: of, .. } => {
@@ -126,7 +128,7 @@ impl AdminUser {
     }
 
     /// Whether a plugin may run on a request that the user has made up. Its response would tell
-    /// whether a key or password in that request is right.
+    /// whether a key or password in that request is right, and its changes would show what it adds.
     pub fn may_try(&self, plugin: &Descriptor) -> bool {
         let mut records = plugin.entities.iter().map(|entity| entity().record);
         self.sees_secrets()

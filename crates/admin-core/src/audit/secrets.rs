@@ -29,6 +29,29 @@ static NAMES: LazyLock<HashSet<&'static str>> = LazyLock::new(|| {
     names
 });
 
+/// The paths of the options of plugins that have private content, such as `.config.add.body`. Their
+/// names alone are too common.
+static PRIVATE_PATHS: LazyLock<HashSet<String>> = LazyLock::new(|| {
+    let mut paths = HashSet::new();
+    for field in PLUGINS.iter().flat_map(|plugin| &(plugin.config)().fields) {
+        add_private_paths(format!(".config.{}", field.name), field, &mut paths);
+    }
+    paths
+});
+
+fn add_private_paths(path: String, field: &Field, paths: &mut HashSet<String>) {
+    match &field.kind {
+        _ if field.private.is_some() => drop(paths.insert(path)),
+        FieldKind::Record(record) => {
+            for field in &record.fields {
+                add_private_paths(format!("{path}.{}", field.name), field, paths);
+            }
+        }
+        FieldKind::Array(of) | FieldKind::Set(of) => add_private_paths(path, of, paths),
+        _ => {}
+    }
+}
+
 fn add_record(record: &RecordSchema, names: &mut HashSet<&'static str>) {
     for field in &record.fields {
         add_field(field.name, field, names);
@@ -62,20 +85,35 @@ fn add_field(name: &'static str, field: &Field, names: &mut HashSet<&'static str
 
 /// Hides the values of secret fields at all levels.
 pub fn hide(value: &mut Value, redactor: &Redactor) {
+    hide_at("", value, redactor);
+}
+
+/// `path` has the names that lead to the value, each after a dot.
+fn hide_at(path: &str, value: &mut Value, redactor: &Redactor) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
-                // in forms, names are paths such as `config.client_secret[1]`
-                if name.split(['.', '[', ']']).any(|part| NAMES.contains(part)) {
+                // In forms, names are paths such as `config.client_secret[1]`.
+                let parts = name.split(['.', '[', ']']);
+                let (mut path, mut is_secret) = (path.to_owned(), false);
+                for part in parts.filter(|part| !part.bytes().all(|b| b.is_ascii_digit())) {
+                    if part == "config" {
+                        path.clear();
+                    }
+                    path.extend([".", part]);
+                    is_secret |= NAMES.contains(part) || PRIVATE_PATHS.contains(&path);
+                }
+
+                if is_secret {
                     secret_fields::hide_any(true, value, redactor);
                 } else {
-                    hide(value, redactor);
+                    hide_at(&path, value, redactor);
                 }
             }
         }
         Value::Array(list) => {
             for value in list {
-                hide(value, redactor);
+                hide_at(path, value, redactor);
             }
         }
         _ => {}

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use schema::complete::EffectiveSchema;
+use schema::field::PrivateContent;
 use schema::{EntitySchema, FieldKind, Object, RecordSchema, Subschema, Value, validate};
 use troop_catalog::row::NAMES;
 use troop_catalog::{Catalog, Edit, Row, Schemas};
@@ -21,6 +22,12 @@ use crate::output::without_variables;
 
 /// The kind and the ID of a row.
 type RowId = (&'static str, Uuid);
+
+/// What a diff shows of a file, which its reader has anyway.
+const SHOWN_OF_FILES: &[PrivateContent] = &[PrivateContent::AddedValues, PrivateContent::Code];
+/// What it shows of a node, where a value may have come from a variable that is gone. Changes of
+/// code can't be reviewed without the lines that they remove.
+const SHOWN_OF_NODES: &[PrivateContent] = &[PrivateContent::Code];
 
 /// What a sync does with an entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,7 +156,7 @@ impl<'a> Describer<'a> {
             body.insert("ttl".to_owned(), ttl.into());
         }
         self.comparison.variables.hide(row, &mut body);
-        hide_secrets(row.schema, config, &mut body);
+        hide_secrets(SHOWN_OF_FILES, row.schema, config, &mut body);
 
         let mut found = Vec::new();
         for (name, value) in body {
@@ -179,9 +186,16 @@ impl<'a> Describer<'a> {
             }
         }
         self.comparison.variables.hide(after, &mut new);
-        for (row, body) in [(before, &mut old), (after, &mut new)] {
+        let shown_of_old = match self.comparison.earlier_variables {
+            Some(_) => SHOWN_OF_FILES,
+            None => SHOWN_OF_NODES,
+        };
+        for (row, body, shown) in [
+            (before, &mut old, shown_of_old),
+            (after, &mut new, SHOWN_OF_FILES),
+        ] {
             let config = self.subschema(row).and_then(|subschema| subschema.config);
-            hide_secrets(row.schema, config, body);
+            hide_secrets(shown, row.schema, config, body);
         }
 
         let (subschema, context) = (self.subschema(after), self.comparison.schemas.context());
@@ -294,10 +308,15 @@ fn hide_variables_anywhere(value: &mut Value) {
     }
 }
 
-/// Hides the same secrets as the history.
-fn hide_secrets(entity: &EntitySchema, config: Option<&RecordSchema>, body: &mut Object) {
+/// Hides the same secrets as the history, except for the private content that is `shown`.
+fn hide_secrets(
+    shown: &[PrivateContent],
+    entity: &EntitySchema,
+    config: Option<&RecordSchema>,
+    body: &mut Object,
+) {
     let original = body.clone();
-    secrets::hide(entity, config, body);
+    secrets::hide_except(shown, entity, config, body);
     for (name, hidden) in body {
         hide_only_lines(&original[name.as_str()], hidden);
     }

@@ -1,8 +1,7 @@
-//! Hides the keys that transformers add to requests, such as `X-Gateway-Key:...`.
+//! Hides keys of the form `name:value`, such as `X-Gateway-Key:...`, where no schema marks them.
 //!
-//! No schema marks these as secret, and they can't be references to a vault. Logs only recognize
-//! the usual names of credentials, as they check each header of each request. A configuration is
-//! shown far less often, so it is enough here that one word of the name suggests a secret.
+//! Logs only recognize the usual names of credentials, as they check each header of each request. A
+//! configuration is shown far less often, so it is enough here that one word suggests a secret.
 
 use schema::Value;
 use troop_runtime::services::redact::REDACTED;

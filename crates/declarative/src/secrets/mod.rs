@@ -3,6 +3,7 @@
 
 pub mod added_keys;
 
+use schema::field::PrivateContent;
 use schema::{EntitySchema, Object, RecordSchema, ValidationContext, Value, Violations, validate};
 use troop_catalog::Row;
 use troop_runtime::services::redact::REDACTED;
@@ -18,6 +19,16 @@ const PLACEHOLDER_ERROR: &str = "has the placeholder of a hidden secret, as in a
 /// Replaces the secrets of an entity with placeholders. `config` is the schema of the options of a
 /// plugin or vault.
 pub fn hide(entity: &EntitySchema, config: Option<&RecordSchema>, body: &mut Object) {
+    hide_except(&[], entity, config, body);
+}
+
+/// Like [`hide`], for a reader who may see some kinds of private content.
+pub fn hide_except(
+    shown: &[PrivateContent],
+    entity: &EntitySchema,
+    config: Option<&RecordSchema>,
+    body: &mut Object,
+) {
     // Permissions and paths depend on tags and references. These must stay even if they look like
     // secrets, as the `credential` of a token does.
     let references = entity.record.foreign_keys().map(|(field, _)| field.name);
@@ -26,7 +37,7 @@ pub fn hide(entity: &EntitySchema, config: Option<&RecordSchema>, body: &mut Obj
         .filter_map(|name| Some((name, body.get(name)?.clone())))
         .collect();
 
-    secret_fields::hide(entity.record, config, body);
+    secret_fields::hide_except(shown, entity.record, config, body);
     if let Some(options) = body.get_mut("config") {
         added_keys::hide(options);
     }
@@ -106,6 +117,8 @@ pub fn placeholder_errors(
     if name.is_some_and(|name| name.starts_with("response-transformer")) {
         paths.retain(|path| !path.starts_with("config.replace."));
     }
+    // Likewise, they mask a field of a request, such as a card number, for the upstream.
+    paths.retain(|path| path != "config.replace.body");
     for path in paths {
         errors.set(&path, PLACEHOLDER_ERROR.into());
     }

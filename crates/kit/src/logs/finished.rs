@@ -11,6 +11,7 @@ use troop_model::{Consumer, Route, Service};
 use troop_plugin::exchange::{
     Attempt, ClientInfo, Delivery, EntityRef, MessageSizes, RequestId, ResponseSource, Timing,
 };
+use troop_plugin::log_secrets::RequestSecrets;
 use troop_plugin::panics::guard_sync;
 use troop_plugin::{ConfigView, Env, Exchange};
 use troop_runtime::services::encoder::Encoder;
@@ -18,7 +19,8 @@ use troop_runtime::services::encoder::Encoder;
 use crate::logs::fields::AddedFields;
 use crate::tracing::LoggedTraceIds;
 
-/// A copy of the parts of an [`Exchange`] that are logged. Credentials are not redacted yet.
+/// A copy of the parts of an [`Exchange`] that are logged. The secrets of its plugins are redacted,
+/// but the client's credentials are not yet.
 pub struct FinishedRequest {
     pub id: RequestId,
     pub method: Method,
@@ -72,7 +74,14 @@ impl FinishedRequest {
         Self::with_headers(x, x.request.headers.clone(), x.response.headers.clone())
     }
 
-    fn with_headers(x: &Exchange, headers: Headers, response_headers: Headers) -> Self {
+    fn with_headers(x: &Exchange, mut headers: Headers, mut response_headers: Headers) -> Self {
+        let mut upstream_target = String::from(&*x.upstream.target);
+        if let Some(secrets) = RequestSecrets::of(x) {
+            secrets.hide_in_headers(&mut headers);
+            secrets.hide_in_headers(&mut response_headers);
+            upstream_target = secrets.hide(&upstream_target).into_owned();
+        }
+
         let credential = x.authenticated.credential.as_ref();
         Self {
             id: x.request_id,
@@ -86,7 +95,7 @@ impl FinishedRequest {
             service: x.service.clone(),
             upstream_host: x.upstream.host.clone(),
             upstream_port: x.upstream.port,
-            upstream_target: String::from(&*x.upstream.target),
+            upstream_target,
             consumer: x.authenticated.consumer.clone(),
             credential: credential.map(|credential| credential.id.clone()),
             is_certificate_valid: x.authenticated.certificate,

@@ -13,6 +13,7 @@ use troop_kit::limits;
 use troop_model::{Consumer, Route, Service, Upstream};
 use troop_plugin::Exchange;
 use troop_plugin::exchange::Credential;
+use troop_plugin::log_secrets::LogSecrets;
 use troop_runtime::services::config_view::SecretError;
 use uuid::Uuid;
 
@@ -157,7 +158,13 @@ fn find_entity(
 /// The value of a reference to a vault, or nil and the reason if there is none. Fails without an
 /// answer from the vault, as code that compares a missing header with nil would accept the request.
 fn secret(_: &Lua, reference: String) -> mlua::Result<(Option<String>, Option<String>)> {
-    let found = with(|current| Ok(current.x.configuration.secret(&reference)))?;
+    let found = with(|current| {
+        let found = current.x.configuration.secret(&reference);
+        if let Ok(value) = &found {
+            current.x.shared::<LogSecrets>().add_value(value);
+        }
+        Ok(found)
+    })?;
     match found {
         Ok(value) => Ok((Some(value), None)),
         Err(SecretError::Absent(reason)) => Ok((None, Some(reason))),

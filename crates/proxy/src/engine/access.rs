@@ -7,6 +7,7 @@ use std::sync::Arc;
 use troop_http::buffers::MemoryScope;
 use troop_plugin::exchange::EntityRef;
 use troop_plugin::inner::{LaterPlugins, Responder, passed_plugins};
+use troop_plugin::log_secrets::LogSecrets;
 use troop_plugin::{Exchange, Instance, Phases, Purpose, Reply, panics};
 use troop_routing::router::ambiguous_paths::AmbiguousPaths;
 use troop_runtime::services::call_scope::CallScope;
@@ -75,6 +76,7 @@ impl ProxyEngine {
             Entrant::Client => stopwatch = self.sampler.start(entry),
             Entrant::Inner(parent) => {
                 inherit_client(parent, x, entry);
+                LogSecrets::inherit(parent, x);
                 if let Err(reply) = entry.check_team(x) {
                     return Err(*before_plugins(x, entry, reply.into()));
                 }

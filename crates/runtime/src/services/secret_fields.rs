@@ -1,5 +1,7 @@
 //! Hides secrets in entities that are shown to people, such as in explanations and diffs.
 
+use schema::field::PrivateContent;
+use schema::rules::is_reference;
 use schema::{Field, FieldKind, Object, RecordSchema, Value};
 
 use crate::services::redact::Redactor;
@@ -7,9 +9,40 @@ use crate::services::redact::Redactor;
 /// Replaces a secret, as in `GET /`.
 pub const HIDDEN: &str = "******";
 
-/// Hides the secrets of a row. `config` is the record of its plugin or vault. References to vaults
-/// aren't secret.
+/// Standard headers that describe a request. Their values are no secrets, whoever sets them.
+const DESCRIPTIVE_HEADERS: [&str; 16] = [
+    "accept",
+    "accept-encoding",
+    "accept-language",
+    "cache-control",
+    "content-encoding",
+    "content-type",
+    "host",
+    "origin",
+    "user-agent",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-path",
+    "x-forwarded-port",
+    "x-forwarded-prefix",
+    "x-forwarded-proto",
+    "x-real-ip",
+];
+
+/// Hides the secrets of a row, and all of its [`PrivateContent`]. `config` is the record of its
+/// plugin or vault. References to vaults aren't secret.
 pub fn hide(record: &RecordSchema, config: Option<&RecordSchema>, row: &mut Object) {
+    hide_except(&[], record, config, row);
+}
+
+/// Like [`hide`], for a reader who may see some kinds of private content. Secrets in it are still
+/// hidden if their names give them away.
+pub fn hide_except(
+    shown: &[PrivateContent],
+    record: &RecordSchema,
+    config: Option<&RecordSchema>,
+    row: &mut Object,
+) {
     let redactor = Redactor::default();
     for (name, value) in row {
         // fields of unknown plugins, and deprecated names
@@ -24,29 +57,110 @@ pub fn hide(record: &RecordSchema, config: Option<&RecordSchema>, row: &mut Obje
         };
         match (&field.kind, config, value) {
             (FieldKind::Subschema, Some(config), Value::Object(fields)) => {
-                hide(config, None, fields);
+                hide_except(shown, config, None, fields);
             }
-            (_, _, value) => hide_value(field, is_secret, value, &redactor),
+            (_, _, value) => hide_value(shown, field, is_secret, value, &redactor),
         }
     }
 }
 
-fn hide_value(field: &Field, is_secret: bool, value: &mut Value, redactor: &Redactor) {
-    let is_secret = is_secret || field.encrypted || field.sensitive;
+fn hide_value(
+    shown: &[PrivateContent],
+    field: &Field,
+    is_secret: bool,
+    value: &mut Value,
+    redactor: &Redactor,
+) {
+    let private = field.private.filter(|content| !shown.contains(content));
+    if private == Some(PrivateContent::AddedValues) {
+        visit_added_values(field, value, &mut |_, text, start| {
+            if !is_reference(text) {
+                text.replace_range(start.., HIDDEN);
+            }
+        });
+    }
+
+    let is_code = private == Some(PrivateContent::Code);
+    let is_secret = is_secret || is_code || field.encrypted || field.sensitive;
     match (&field.kind, value) {
-        (FieldKind::Record(record), Value::Object(fields)) => hide(record, None, fields),
+        (FieldKind::Record(record), Value::Object(fields)) => {
+            hide_except(shown, record, None, fields);
+        }
         (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(list)) => {
             for item in list {
-                hide_value(of, is_secret, item, redactor);
+                hide_value(shown, of, is_secret, item, redactor);
             }
         }
         (FieldKind::Map { values, .. }, Value::Object(fields)) => {
             for (name, value) in fields {
                 let is_secret = is_secret || redactor.is_secret(name);
-                hide_value(values, is_secret, value, redactor);
+                hide_value(shown, values, is_secret, value, redactor);
             }
         }
         (_, value) => hide_any(is_secret, value, redactor),
+    }
+}
+
+/// Visits the values in a field with [`PrivateContent::AddedValues`] that may be secret. `visit`
+/// gets the name, the text that has the value, and the position at which the value starts in it.
+pub fn visit_added_values(
+    field: &Field,
+    value: &mut Value,
+    visit: &mut dyn FnMut(&str, &mut String, usize),
+) {
+    match (&field.kind, value) {
+        (FieldKind::Array(of) | FieldKind::Set(of), Value::Array(list)) => {
+            for item in list {
+                visit_added_values(of, item, visit);
+            }
+        }
+        (FieldKind::Map { .. }, Value::Object(values)) => {
+            for (name, value) in values {
+                visit_named(name, value, 0, visit);
+            }
+        }
+        (FieldKind::Record(record), Value::Object(fields)) => {
+            let name = fields
+                .get("name")
+                .and_then(Value::as_str)
+                .map(str::to_owned);
+            if let (Some(name), Some(value)) = (name, fields.get_mut("value")) {
+                return visit_named(&name, value, 0, visit);
+            }
+            for field in &record.fields {
+                if let Some(value) = fields.get_mut(field.name) {
+                    visit_added_values(field, value, visit);
+                }
+            }
+        }
+        (_, pair) => {
+            let name = pair.as_str().and_then(|text| text.split_once(':'));
+            if let Some(name) = name.map(|(name, _)| name.to_owned()) {
+                visit_named(&name, pair, name.len() + 1, visit);
+            }
+        }
+    }
+}
+
+fn visit_named(
+    name: &str,
+    value: &mut Value,
+    start: usize,
+    visit: &mut dyn FnMut(&str, &mut String, usize),
+) {
+    let mut descriptive = DESCRIPTIVE_HEADERS.iter();
+    if descriptive.any(|header| header.eq_ignore_ascii_case(name)) {
+        return;
+    }
+
+    match value {
+        Value::String(text) if start < text.len() => visit(name, text, start),
+        Value::Array(list) => {
+            for item in list {
+                visit_named(name, item, start, visit);
+            }
+        }
+        _ => {}
     }
 }
 
@@ -108,6 +222,10 @@ mod tests {
         keys: Vec<String>,
         url: String,
         add: Vec<String>,
+        #[field(adds_values)]
+        for_upstream: Vec<String>,
+        #[field(lua_code)]
+        functions: Vec<String>,
         headers: std::collections::BTreeMap<String, String>,
     }
 
@@ -117,7 +235,8 @@ mod tests {
             "account": "s3cret", "password": "{vault://env/password}", "keys": ["a"],
             "url": "http://anna:s3cret@a.test/", "redis_password": "s3cret",
             "headers": {"Authorization": "s3cret", "X-A": "b"},
-            "add": ["X-Api-Key:s3cret", "X-A:b"],
+            "add": ["X-Api-Key:s3cret", "X-A:b"], "functions": ["return 's3cret'"],
+            "for_upstream": ["X-A:s3cret", "Host:a.test", "{vault://env/pair}"],
         });
         hide(
             Config::record(),
@@ -129,6 +248,10 @@ mod tests {
         assert_eq!(
             config["headers"],
             json!({"Authorization": HIDDEN, "X-A": "b"})
+        );
+        assert_eq!(
+            config["for_upstream"],
+            json!(["X-A:******", "Host:a.test", "{vault://env/pair}"])
         );
         assert_eq!(config["keys"], json!(["a"]));
         assert_eq!(config["add"], json!(["X-Api-Key:******", "X-A:b"]));

@@ -130,9 +130,10 @@ pub struct ToolConfig {
     #[field(extension, len_max(1000))]
     pub excluded_paths: Option<Vec<String>>,
     /// Headers of each request.
-    #[field(keys(|_| HeaderName::field()), sensitive)]
+    #[field(keys(|_| HeaderName::field()), sensitive, adds_values)]
     pub headers: Option<BTreeMap<String, Vec<String>>>,
     /// Query parameters of each request.
+    #[field(adds_values)]
     pub query: Option<BTreeMap<String, Vec<String>>>,
     /// The operation's `parameters`, as in OpenAPI.
     pub parameters: Option<Value>,

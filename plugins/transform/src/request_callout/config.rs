@@ -59,7 +59,7 @@ pub struct CalloutRequestConfig {
     pub body: CalloutBodyConfig,
     pub error: CalloutErrorConfig,
     /// Lua code that runs before the request.
-    #[field(multiline, check("lua", check_lua), reaches_all_services)]
+    #[field(multiline, lua_code, check("lua", check_lua), reaches_all_services)]
     pub by_lua: Option<String>,
 }
 
@@ -168,7 +168,7 @@ pub struct CalloutResponseConfig {
     pub headers: StoredHeadersConfig,
     pub body: StoredBodyConfig,
     /// Lua code that runs after a response was received, but not for cached responses.
-    #[field(multiline, check("lua", check_lua), reaches_all_services)]
+    #[field(multiline, lua_code, check("lua", check_lua), reaches_all_services)]
     pub by_lua: Option<String>,
 }
 
@@ -221,7 +221,7 @@ struct CalloutMemoryConfig {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct UpstreamConfig {
     /// Lua code that runs after all callouts. It can respond instead of the upstream.
-    #[field(multiline, check("lua", check_lua), reaches_all_services)]
+    #[field(multiline, lua_code, check("lua", check_lua), reaches_all_services)]
     pub by_lua: Option<String>,
     pub query: UpstreamFieldsConfig,
     #[field(check("headers", check_header_names))]
@@ -236,6 +236,7 @@ pub struct UpstreamFieldsConfig {
     #[field(optional, default = true)]
     pub forward: bool,
     /// Names and values to set. Values can be templates. Empty ones remove a name.
+    #[field(adds_values)]
     pub custom: Option<CustomFields>,
 }
 

@@ -37,29 +37,6 @@ fn callouts_run_after_those_that_they_depend_on() {
 }
 
 #[test]
-fn headers_with_tokens_are_hidden_in_logs() {
-    use troop_plugin::testing::{env, plugin_with};
-    let custom = json!({"x-a": "$(callouts.a.response.body.access_token)", "x-b": "token",
-        "x-c": "$(callouts.auth.response.body.id).key",
-        "x-d": "$(callouts.a.response.body.id) $(callouts.a.response.body['key']) b",
-        "x-e": "$(callouts.a.response.body.token.value)",
-        "x-f": "$(callouts.auth.response.body)",
-        "x-g": "$(callouts.a.response.body.access_token:sub(8))",
-        "x-h": "$(callouts['auth'].response.body:sub(8))",
-        "x-i": "$(callouts.a.response.body or callouts['auth'].response.status)"});
-    let callouts = ["a", "auth"].map(|name| json!({"name": name, "request": {"url": "http://a"}}));
-    let config = json!({"callouts": callouts, "upstream": {"headers": {"custom": custom}}});
-    let env = env();
-    let _: RequestCallout = plugin_with(config, &env);
-    for name in ["x-a", "x-d", "x-e", "x-f", "x-g", "x-h"] {
-        assert!(env.services.redactor.is_secret(name), "{name}");
-    }
-    for name in ["x-b", "x-c", "x-i"] {
-        assert!(!env.services.redactor.is_secret(name), "{name}");
-    }
-}
-
-#[test]
 fn the_request_for_the_upstream_is_changed() {
     let plugin = upstream(json!({
         "headers": {"custom": {"X-User": "$(headers.x_id)", "X-Old": "$(nil)"}},
@@ -72,7 +49,12 @@ fn the_request_for_the_upstream_is_changed() {
         ("X_User", "forged"),
         ("X-Old", "1"),
     ];
-    let mut x = exchange_with_body("POST", "/a?debug=1&b=2", &headers, r#"{"page":3,"q":1.50}"#);
+    let mut x = exchange_with_body(
+        "POST",
+        "/a?debug=1&b=2",
+        &headers,
+        r#"{"page":3,"From":2,"q":1.50}"#,
+    );
     run(plugin.access(&mut x)).expect("it is proxied");
     assert_eq!(x.upstream.target, "/a?b=2&page=3");
     assert_eq!(x.request.headers.get_str("x-user"), Some("anna"));

@@ -9,7 +9,6 @@ use troop_kit::transform::headers::{self, is_framing};
 use troop_lua::LuaOwner;
 use troop_lua::phases::{LuaPhase, PhaseCode, PhaseSources};
 use troop_plugin::{Env, Exchange, PhaseResult, Reply};
-use troop_runtime::services::redact::Redactor;
 
 use super::config::UpstreamConfig;
 use super::values::{RenderedFields, TemplateFields, client_fields, may_override, set_fields};
@@ -31,11 +30,6 @@ impl UpstreamChanges {
         plugin: &'static str,
         env: &Env,
     ) -> Result<Self, Violations> {
-        let redactor = &env.services.redactor;
-        let custom = config.query.custom.iter().chain(&config.headers.custom);
-        let fields = custom.flat_map(|fields| &fields.0);
-        let secret = fields.filter(|(_, template)| reads_secret(template, redactor));
-        redactor.add(secret.map(|(name, _)| name.as_str()));
         Ok(Self {
             forwards_query: config.query.forward,
             query: TemplateFields::new(config.query.custom, env)?,
@@ -98,35 +92,6 @@ impl UpstreamChanges {
         set_fields(&mut object, fields);
         Ok(Some(Value::Object(object).to_string().into()))
     }
-}
-
-/// Whether an expression contains the name of a credential, as in
-/// `$(callouts.login.response.body.access_token)`.
-fn reads_secret(template: &str, redactor: &Redactor) -> bool {
-    template.split("$(").skip(1).any(|rest| {
-        let mut depth = 1;
-        let mut parts = rest.split(|c: char| {
-            depth += i32::from(c == '(') - i32::from(c == ')');
-            depth == 0
-        });
-        // `..` joins strings
-        let expression = parts.next().unwrap_or_default().replace("..", " ");
-        expression
-            .split(|c: char| !c.is_alphanumeric() && !"_-.[]'\"".contains(c))
-            .any(|path| is_secret_path(path, redactor))
-    })
-}
-
-/// Whether a part of a path such as `a.b['c']` is the name of a credential. The name of a callout
-/// only counts for its whole body.
-fn is_secret_path(path: &str, redactor: &Redactor) -> bool {
-    let parts = path.split(['.', '[', ']', '\'', '"']);
-    let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
-    let is_body = parts.last() == Some(&"body");
-    parts.iter().enumerate().any(|(at, part)| {
-        let is_callout = parts[..at].ends_with(&["callouts"]);
-        (is_body || !is_callout) && redactor.is_secret(part)
-    })
 }
 
 fn set_headers(x: &mut Exchange, fields: RenderedFields) {

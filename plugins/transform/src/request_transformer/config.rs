@@ -50,13 +50,13 @@ pub struct Rename {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Replace {
     /// Body fields, as `name:value`.
-    #[field(default = [], elements(name_and_template))]
+    #[field(default = [], adds_values, elements(name_and_template))]
     pub body: Vec<String>,
     /// Headers, as `name:value`.
-    #[field(default = [], elements(header_and_template))]
+    #[field(default = [], adds_values, elements(header_and_template))]
     pub headers: Vec<String>,
     /// Query arguments, as `name:value`.
-    #[field(default = [], elements(name_and_template))]
+    #[field(default = [], adds_values, elements(name_and_template))]
     pub querystring: Vec<String>,
     /// New path.
     #[field(check("path", check_path))]
@@ -67,12 +67,12 @@ pub struct Replace {
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Values {
     /// Body fields, as `name:value`.
-    #[field(default = [], elements(name_and_template))]
+    #[field(default = [], adds_values, elements(name_and_template))]
     pub body: Vec<String>,
     /// Headers, as `name:value`.
-    #[field(default = [], elements(header_and_template))]
+    #[field(default = [], adds_values, elements(header_and_template))]
     pub headers: Vec<String>,
     /// Query arguments, as `name:value`.
-    #[field(default = [], elements(name_and_template))]
+    #[field(default = [], adds_values, elements(name_and_template))]
     pub querystring: Vec<String>,
 }

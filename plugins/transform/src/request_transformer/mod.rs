@@ -39,12 +39,13 @@
 //!
 //! Bodies are modified if their `Content-Type` is that of a form or JSON, including types such as
 //! `application/vnd.api+json`. If such a body is too large, malformed or compressed, the request is
-//! rejected: otherwise, clients could send fields that you remove. Other bodies, and JSON that
-//! isn't an object, are proxied unchanged.
+//! rejected: otherwise, clients could send fields that you remove. In an array of JSON,
+//! fields are removed, renamed and replaced in each object. Other bodies are proxied unchanged.
 //!
 //! With `remove.body`, `rename.body` or `replace.body`, bodies without a `Content-Type` and those
 //! of other multipart types, such as `multipart/mixed`, are rejected: some services read them as
-//! forms.
+//! forms. JSON that is sent as another type, such as `text/plain`, is rejected if it has one of
+//! these fields, or if it can't be checked.
 //!
 //! Of the headers that control the connection, only `Host` can be changed, and only with `replace`.
 //!
@@ -56,9 +57,13 @@
 //! Likewise, many services read the header `X_User` as `X-User`. If you change a header with `-` in
 //! its name, its other spellings are removed.
 //!
-//! Names in JSON must match exactly, as in Kong: removing `admin` doesn't remove `Admin`. If your
-//! service ignores case, as those in Go and .NET usually do, list the fields that clients may send
-//! in `allow.body` of `request-transformer-advanced`.
+//! Services in Go and .NET read `Admin` in JSON as `admin`. If you remove, rename or replace a
+//! field, the same is done with its name in another case. To keep `Admin` as a field of its own,
+//! rename it to itself: `Admin:Admin`.
+//!
+//! # Secrets
+//! The values that you add or replace are [hidden](../reference/security.md#secrets) in logs, in
+//! the history and from viewers.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -106,7 +106,7 @@ pub struct AllowedResponseFields {
 pub struct ResponseFunctions {
     /// Lua code that returns a function.
     #[field(multiline, optional, default = [], elements(|e| e.check("lua", check_code)),
-        reaches_all_services)]
+        lua_code, reaches_all_services)]
     pub functions: Vec<String>,
     /// Status codes for which this applies. Empty: all.
     #[field(optional, default = [], elements(status))]

@@ -103,6 +103,7 @@ fn statuses_need_headers() -> Check {
 #[record(check(statuses_need_headers()))]
 struct RouteFilter {
     /// Changes the headers of the request.
+    #[field(adds_values)]
     request_headers: Option<HeaderFilter>,
     /// Changes the headers of the response, also of the gateway's own.
     response_headers: Option<HeaderFilter>,
