@@ -46,11 +46,17 @@ fn check_names_only_the_affected_entities() {
         node.admin.add(&format!("/routes/{name}/plugins"), plugin);
     }
 
+    let inner = json!({"name": "inner", "paths": ["/host/admin"]});
+    node.admin.add("/routes", inner);
+    let key = json!({"name": "key-auth"});
+    node.admin.add("/routes/inner/plugins", key);
+
     let checked = node.run(&["check", "--json"]);
     let report: Value = serde_json::from_str(&checked.stdout).expect("JSON");
     let notices = report["changed_defaults"].as_array().expect("a list");
     for (name, routes) in [
         ("claimed-identity", &["claim"][..]),
+        ("encoded-paths", &["inner"]),
         ("guarded-json-fields", &["body"]),
         ("hidden-response-fields", &["response"]),
         ("headers-in-templates", &["copy"]),

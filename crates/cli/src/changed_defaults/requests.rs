@@ -1,5 +1,6 @@
 //! Changed defaults about what upstreams, logs and viewers get to see.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use schema::field::PrivateContent;
@@ -9,6 +10,8 @@ use troop_model::{PluginRow, Route};
 use troop_plugin::forwarded::claims_identity;
 use troop_plugin::log_secrets::LogSecrets;
 use troop_plugin::registry;
+use troop_routing::router::ambiguous_paths::AmbiguousPaths;
+use troop_snapshot::RouteEntry;
 
 use super::{ChangedDefault, Gateway};
 
@@ -20,6 +23,13 @@ const LOGS: [&str; 6] = [
 ];
 
 pub(super) const DEFAULTS: &[ChangedDefault] = &[
+    ChangedDefault {
+        name: "encoded-paths",
+        behavior: "A path such as /api%2Fadmin gets 400 if /api/admin has other plugins than /api.",
+        step: "If clients send such paths, and the upstream doesn't decode them, set \
+            ambiguous_paths = allow.",
+        affected: guarded_below_other_routes,
+    },
     ChangedDefault {
         name: "claimed-identity",
         behavior: "A client's X-Consumer-*, X-Credential-* and X-Authenticated-* headers are \
@@ -66,6 +76,41 @@ pub(super) const DEFAULTS: &[ChangedDefault] = &[
 fn enabled_plugins(gateway: &Gateway<'_>, condition: impl Fn(&PluginRow) -> bool) -> Vec<String> {
     let is_affected = |plugin: Arc<PluginRow>| plugin.enabled && condition(&plugin);
     gateway.entities_where("plugins", |row| row.typed().is_some_and(is_affected))
+}
+
+/// The routes whose paths, with an encoded slash, would match a route without their plugins.
+fn guarded_below_other_routes(gateway: &Gateway<'_>) -> Vec<String> {
+    if gateway.settings.ambiguous_paths != AmbiguousPaths::RejectTraversal {
+        return Vec::new();
+    }
+
+    let snapshot = gateway.snapshot;
+    let rows = snapshot.catalog.rows("routes");
+    let mut by_path = HashMap::<&str, Vec<&RouteEntry>>::new();
+    for entry in rows.filter_map(|row| snapshot.route(row.id)) {
+        for path in entry.route.paths.iter().flatten() {
+            by_path.entry(path).or_default().push(entry);
+        }
+    }
+
+    let is_below_other = |entry: &RouteEntry, path: &str| {
+        let last_slash = path.rfind('/').unwrap_or(0);
+        let outer = (1..=last_slash).filter_map(|end| by_path.get(path.get(..end)?));
+        outer.flatten().any(|outer| {
+            let hosts = [*outer, entry].map(|each| each.route.hosts.as_ref());
+            let may_share_host = match hosts {
+                [Some(outer), Some(inner)] => outer.iter().any(|host| inner.contains(host)),
+                _ => true,
+            };
+            may_share_host && !outer.plan.includes_guards(&entry.plan)
+        })
+    };
+    gateway.entities_where("routes", |row| {
+        snapshot.route(row.id).is_some_and(|entry| {
+            let mut paths = entry.route.paths.iter().flatten();
+            paths.any(|path| is_below_other(entry, path.trim_start_matches('~')))
+        })
+    })
 }
 
 /// The routes and plugins that choose or identify clients by such a header.
