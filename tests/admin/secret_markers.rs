@@ -388,6 +388,55 @@ fn no_log_trace_or_metric_has_a_secret() {
 }
 
 #[test]
+fn the_names_of_a_team_are_only_hidden_in_the_logs_of_its_routes() {
+    let (node, folder) = (Node::start(&[]), Folder::create());
+    node.add_plugin("file-log", json!({"path": folder.path("records.log")}));
+    for team in ["shop", "billing"] {
+        node.admin.add("/rbac/roles", json!({"name": team}));
+        let tag = json!({"entity_type": "team_tag", "entity_id": team, "actions": ["*"]});
+        node.admin.add(&format!("/rbac/roles/{team}/entities"), tag);
+    }
+    for (name, tags, header) in [
+        ("cart", &["shop"][..], "X-Order"),
+        ("catalog", &["shop"], "apikey"),
+        ("invoices", &["billing"], "apikey"),
+        ("platform", &[], "X-Staff"),
+    ] {
+        let route = json!({"name": name, "paths": [format!("/{name}")], "tags": tags});
+        node.admin.add("/routes", route);
+        let plugin = json!({"name": "key-auth", "config": {"key_names": [header]}});
+        node.admin.add(&format!("/routes/{name}/plugins"), plugin);
+    }
+
+    let logged = |path: &str| {
+        let headers = [("X-Order", "17"), ("X-Staff", MARKER)];
+        let response = node.proxy.send("GET", path, &headers, "");
+        let id = response.header("X-Kong-Request-Id").expect("an ID");
+        let mut record = None;
+        wait_for("the request is logged", || {
+            let text = std::fs::read_to_string(folder.path("records.log")).unwrap_or_default();
+            let line = text.lines().find(|line| line.contains(id));
+            record = line.and_then(|line| serde_json::from_str::<Value>(line).ok());
+            record.is_some()
+        });
+        let record = record.expect("a record");
+        assert_unmarked(path, &record.to_string());
+        record["request"]["headers"]["x-order"].clone()
+    };
+    for path in ["/cart", "/catalog", "/no-route"] {
+        assert_eq!(logged(path), "REDACTED", "{path}");
+    }
+    for path in ["/invoices", "/platform"] {
+        assert_eq!(logged(path), "17", "{path}");
+    }
+
+    // The name follows its route to another team.
+    let tags = json!({"tags": ["billing"]});
+    node.admin.patch("/routes/cart", tags).expect(200);
+    assert_eq!(logged("/cart"), "REDACTED");
+}
+
+#[test]
 #[ignore = "slow"]
 fn no_viewer_change_or_diff_has_a_secret() {
     let (mut planted, samples) = (Planted::start(), samples());

@@ -356,6 +356,14 @@ pub struct Env {
     pub services: Arc<Services>,
 }
 
+impl Env {
+    /// Hides the headers and parameters with these names in logs, as they have credentials.
+    pub fn hide_in_logs<'a>(&self, names: impl IntoIterator<Item = &'a str>) {
+        let redactor = &self.services.redactor;
+        redactor.add_scoped(self.route.or(self.service), names.into_iter());
+    }
+}
+
 /// How an explanation finds out what a plugin does with a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessPreview {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use troop_http::directives::statements;
 use troop_runtime::services::redact::{CREDENTIAL_MARKS, REDACTED, Redactor, hide_cookies};
 
-use crate::log_secrets::RequestSecrets;
+use crate::log_secrets::{RequestSecrets, redactor_of_route};
 use crate::variables::{Variable, VariableSource};
 
 /// The formats that need no definition.
@@ -135,7 +135,11 @@ impl LogFormat {
 
     /// The line of a request or a session, without a line break.
     pub fn line(&self, source: &VariableSource<'_>, redactor: &Redactor) -> Bytes {
-        let secrets = RequestSecrets::of(source.x);
+        let x = source.x;
+        let of_route = redactor_of_route(redactor, x.route.as_ref(), x.service.as_ref());
+        let redactor = of_route.as_deref().unwrap_or(redactor);
+        let secrets = RequestSecrets::of(x);
+
         let mut line = Vec::with_capacity(256);
         for part in &self.parts {
             let start = line.len();

@@ -1,11 +1,12 @@
 //! Keeps what plugins put into a request out of its logs and traces.
 //!
-//! The [`Redactor`](troop_runtime::services::redact::Redactor) recognizes the credentials of
-//! clients by their names. The values here are secret because of where they came from: a vault, or
-//! an option with [`PrivateContent::AddedValues`]. They are found through the plugin's schema, and
-//! only affect the requests that the plugin applies to.
+//! The [`Redactor`] recognizes the credentials of clients by their names. The values here are
+//! secret because of where they came from: a vault, or an option with
+//! [`PrivateContent::AddedValues`]. They are found through the plugin's schema, and only affect the
+//! requests that the plugin applies to.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use schema::field::PrivateContent;
 use schema::rules::is_reference;
@@ -13,10 +14,12 @@ use schema::{RecordSchema, Value, Violations};
 use smallvec::SmallVec;
 use troop_http::syntax::same_variable;
 use troop_http::{Headers, query};
-use troop_runtime::services::redact::REDACTED;
+use troop_model::{Route, Service};
+use troop_runtime::services::redact::{REDACTED, Redactor};
 use troop_runtime::services::secret_fields::visit_added_values;
 
 use crate::Exchange;
+use crate::exchange::EntityRef;
 
 /// Shorter secrets are only hidden where they are a whole value. Inside of other text, they would
 /// mostly match by chance.
@@ -217,6 +220,23 @@ impl<'a> RequestSecrets<'a> {
         let values = self.0.iter().flat_map(|secrets| &secrets.values);
         values.map(String::as_str)
     }
+}
+
+/// The redactor for a request's logs, if it isn't `all`: one without the names of other teams.
+/// A request without a route may be meant for any team.
+#[inline]
+pub fn redactor_of_route(
+    all: &Redactor,
+    route: Option<&EntityRef<Route>>,
+    service: Option<&EntityRef<Service>>,
+) -> Option<Arc<Redactor>> {
+    if !all.has_names_of_teams() {
+        return None;
+    }
+
+    let of_service = service.and_then(|service| service.tags.as_ref());
+    let tags = route?.tags.iter().chain(of_service);
+    all.of_route(tags.flat_map(|tags| tags.iter()).map(|tag| tag.0.as_str()))
 }
 
 #[cfg(test)]

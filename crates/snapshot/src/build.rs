@@ -244,10 +244,14 @@ impl SnapshotBuilder {
         if let Some(what) = catalog.unsupported() {
             rewriters = Vec::from_iter(UNKNOWN.unusable(what, Uuid::nil()));
         }
+        let teams = Teams::of(&catalog);
+        let redactor = &self.plugin_services.redactor;
+        redactor.assign_to_teams(|id| teams.owners_of_scope(id, &catalog));
+
         self.last = Arc::clone(&catalog);
         self.building = false;
         Snapshot {
-            teams: Teams::of(&catalog),
+            teams,
             catalog,
             router: self.router.router(),
             listener_ports: self.listeners.reserved_ports(),

@@ -7,8 +7,9 @@ use ahash::AHashSet;
 use schema::EntityType;
 use schema::types::Tags;
 use troop_catalog::Catalog;
-use troop_model::{Consumer, PluginRow, RbacRoleEntity, TEAM_TAG};
+use troop_model::{Consumer, PluginRow, RbacRoleEntity, Route, Service, TEAM_TAG};
 use troop_plugin::{ConfigView, Exchange, PhaseResult, Purpose, Reply};
+use uuid::Uuid;
 
 use crate::authentication::group_rules;
 use crate::{RouteEntry, Snapshot};
@@ -35,6 +36,25 @@ impl Teams {
         let tags = tags.into_iter().flat_map(|tags| tags.iter());
         let tags = tags.map(|tag| tag.0.as_str());
         tags.filter(|tag| self.0.contains(*tag))
+    }
+
+    /// The teams that own the route or service with this ID. `None` if there is no such entity.
+    pub(crate) fn owners_of_scope(&self, id: Uuid, catalog: &Catalog) -> Option<Vec<String>> {
+        let route = catalog.get("routes", &id);
+        if self.0.is_empty() {
+            return route.or(catalog.get("services", &id)).map(|_| Vec::new());
+        }
+
+        let route = route.and_then(|row| row.typed::<Route>());
+        let service_id = route.as_ref().map_or(Some(id), |it| Some(it.service?.id));
+        let service = service_id.and_then(|id| catalog.get("services", &id)?.typed::<Service>());
+        if route.is_none() && service.is_none() {
+            return None;
+        }
+
+        let of_route = self.owners(route.as_ref().and_then(|route| route.tags.as_ref()));
+        let of_service = self.owners(service.as_ref().and_then(|service| service.tags.as_ref()));
+        Some(of_route.chain(of_service).map(str::to_owned).collect())
     }
 }
 

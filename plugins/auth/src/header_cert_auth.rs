@@ -153,7 +153,7 @@ impl Plugin for HeaderCertAuth {
         let options = config.certificates.into();
         let header = config.header.certificate_header_name;
         let name = header.to_string();
-        env.services.redactor.add(std::iter::once(name.as_str()));
+        env.hide_in_logs([name.as_str()]);
         let location = CredentialLocation::Header(name);
         Ok(Self {
             auth: CertificateAuth::new(options, Arc::new([location]), &env.services),

@@ -249,7 +249,7 @@ impl Plugin for Jwt {
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let challenge = auth::challenge("Bearer", config.realm.as_deref());
-        env.services.redactor.add(
+        env.hide_in_logs(
             config
                 .uri_param_names
                 .iter()

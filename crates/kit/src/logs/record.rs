@@ -20,6 +20,7 @@ use troop_http::{Headers, query};
 use troop_model::{WORKSPACE, WORKSPACE_ID};
 use troop_plugin::exchange::{Attempt, ResponseSource, Timing};
 use troop_plugin::local_unix_time;
+use troop_plugin::log_secrets::redactor_of_route;
 use troop_runtime::services::redact::Redactor;
 
 use crate::logs::finished::FinishedRequest;
@@ -36,6 +37,9 @@ impl FinishedRequest {
     /// The record as JSON, without a line break. Credentials are redacted.
     pub fn record(&self, redactor: &Redactor) -> Bytes {
         let record = self.record.get_or_init(|| {
+            let of_route = redactor_of_route(redactor, self.route.as_ref(), self.service.as_ref());
+            let redactor = of_route.as_deref().unwrap_or(redactor);
+
             let headers = self.headers.size() + self.response_headers.size();
             let mut json = RecordJson::with_capacity(USUAL_SIZE + headers);
             match self.client.is_stream() {

@@ -1,11 +1,16 @@
 //! Hides credentials in logs, based on the names of query parameters, headers and form fields.
 
+mod teams;
+
 use std::borrow::Cow;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use smallvec::SmallVec;
+use uuid::Uuid;
+
+use teams::TeamNames;
 
 /// Replaces credentials, as in Kong's log records.
 pub const REDACTED: &str = "REDACTED";
@@ -91,16 +96,32 @@ type NormalizedName = SmallVec<[u8; 64]>;
 pub struct Redactor {
     configured: ArcSwap<Vec<NormalizedName>>,
     revision: AtomicU64,
+    teams: TeamNames,
 }
 
 impl Redactor {
-    pub fn add<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) {
+    /// Adds names of credentials for all routes.
+    pub fn add<'a>(&self, names: impl Iterator<Item = &'a str>) {
+        self.add_scoped(None, names);
+    }
+
+    /// Adds the names of a plugin on the route or service with this ID. If that belongs to a team,
+    /// the logs of other routes keep their values: see [`Redactor::of_route`].
+    pub fn add_scoped<'a>(&self, scope: Option<Uuid>, names: impl Iterator<Item = &'a str>) {
+        let names = names.map(normal);
+        let names: Vec<_> = names
+            .filter(|name| !name.is_empty() && !is_common_name(name))
+            .collect();
+        if names.is_empty() {
+            return;
+        }
+
+        self.teams.add(scope, &names);
         self.configured.rcu(|known| {
             let mut all = known.to_vec();
-            for name in names.clone() {
-                let name = normal(name);
-                if !name.is_empty() && !is_common_name(&name) && !all.contains(&name) {
-                    all.push(name);
+            for name in &names {
+                if !all.contains(name) {
+                    all.push(name.clone());
                 }
             }
             all

@@ -118,9 +118,7 @@ pub fn key_headers(config: &schema::Value) -> Vec<&str> {
 impl ApiKeyAuth {
     pub fn new(config: ApiKeyConfig, env: &Env) -> Self {
         let challenge = auth::challenge("Key", config.realm.as_deref());
-        env.services
-            .redactor
-            .add(config.key_names.iter().map(|name| &**name));
+        env.hide_in_logs(config.key_names.iter().map(|name| &**name));
         let headers = config
             .key_names
             .iter()

@@ -167,7 +167,7 @@ impl Plugin for AiMcpOAuth2 {
                 Some(introspection) => TokenVerifier::Introspection(Box::new(introspection)),
                 None => TokenVerifier::Keys(TokenIssuers::new(&config, services)),
             },
-            token_exchange: TokenExchange::new(&config, services)?,
+            token_exchange: TokenExchange::new(&config, env)?,
             credential_locations: Arc::new([
                 CredentialLocation::Scheme("Authorization".to_owned(), "bearer".to_owned()),
                 CredentialLocation::Argument("access_token".to_owned()),

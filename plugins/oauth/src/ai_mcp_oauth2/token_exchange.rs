@@ -7,7 +7,7 @@ use schema::{Field, FieldType, Record, Violations};
 use serde::Deserialize;
 use troop_kit::durations::seconds;
 use troop_plugin::exchange::CredentialLocation;
-use troop_plugin::{Exchange, Reply, Services};
+use troop_plugin::{Env, Exchange, Reply};
 use troop_runtime::shared_results::{SharedResults, result_key};
 
 use super::config::Config;
@@ -195,17 +195,17 @@ pub struct TokenExchange {
 
 impl TokenExchange {
     /// `None` unless it is enabled.
-    pub fn new(config: &Config, services: &Services) -> Result<Option<Self>, Violations> {
+    pub fn new(config: &Config, env: &Env) -> Result<Option<Self>, Violations> {
         let options = config.callers.token_exchange.clone();
         let Some(options) = options.filter(|options| options.enabled) else {
             return Ok(None);
         };
         if let Some(HeaderName(name)) = &options.request.actor_token_header {
-            services.redactor.add(std::iter::once(name.as_str()));
+            env.hide_in_logs([name.as_str()]);
         }
         let client = options.client(config)?;
         Ok(Some(Self {
-            client: GatewayClient::new(client, config, services)?,
+            client: GatewayClient::new(client, config, &env.services)?,
             issued: SharedResults::new(REMEMBERED),
             options,
         }))

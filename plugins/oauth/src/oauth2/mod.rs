@@ -217,7 +217,7 @@ impl Plugin for OAuth2 {
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let header = config.auth_header_name.clone();
         let secret_names = ["provision_key", &header];
-        env.services.redactor.add(secret_names.into_iter());
+        env.hide_in_logs(secret_names);
         let header = if header.eq_ignore_ascii_case("authorization") {
             CredentialLocation::Scheme(header, "bearer".into())
         } else {

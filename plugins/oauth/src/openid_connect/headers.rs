@@ -3,9 +3,8 @@
 use std::borrow::Cow;
 
 use troop_http::Headers;
-use troop_plugin::Exchange;
 use troop_plugin::exchange::CredentialLocation;
-use troop_runtime::services::redact::Redactor;
+use troop_plugin::{Env, Exchange};
 
 use super::config::{HeaderOptions, pairs};
 use super::identity::OidcIdentity;
@@ -91,12 +90,13 @@ impl IdentityHeaders {
     }
 
     /// Marks the headers as secret, except for those with ordinary claims.
-    pub fn hide_in_logs(&self, redactor: &Redactor) {
+    pub fn hide_in_logs(&self, env: &Env) {
+        let redactor = &env.services.redactor;
         let secret = self.0.iter().filter(|header| match &header.content {
             HeaderContent::Claim(name) => name == "session_state" || redactor.is_secret(name),
             _ => true,
         });
-        redactor.add(secret.map(|header| header.name.as_str()));
+        env.hide_in_logs(secret.map(|header| header.name.as_str()));
     }
 
     pub fn is_empty(&self) -> bool {

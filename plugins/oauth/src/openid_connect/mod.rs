@@ -384,12 +384,11 @@ impl Plugin for OpenIdConnect {
             .chain(options.refresh_token_param_name.clone())
             .chain(options.bearer_token_cookie_name.clone())
             .collect();
-        let redactor = &env.services.redactor;
-        redactor.add(names.iter().map(String::as_str));
+        env.hide_in_logs(names.iter().map(String::as_str));
         let upstream_headers = IdentityHeaders::upstream(&config.headers);
         let downstream_headers = IdentityHeaders::downstream(&config.headers);
-        upstream_headers.hide_in_logs(redactor);
-        downstream_headers.hide_in_logs(redactor);
+        upstream_headers.hide_in_logs(env);
+        downstream_headers.hide_in_logs(env);
         let credential_locations = access::credential_locations(options, &methods);
         let cookies = sessions.iter().flat_map(OidcSessions::cookie_names);
         let locations_with_cookies = cookies

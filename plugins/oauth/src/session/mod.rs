@@ -253,7 +253,7 @@ impl Plugin for Session {
         }
 
         let names = [&*config.cookie_name, &*config.remember_cookie_name];
-        env.services.redactor.add(names.into_iter());
+        env.hide_in_logs(names);
         let storage = (config.storage == "kong").then(|| PendingSessions::of(&env.services));
         let cookies = config.cookies();
         let parts = cookies

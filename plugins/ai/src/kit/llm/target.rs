@@ -96,9 +96,7 @@ impl ModelTarget {
         env: &Env,
     ) -> Self {
         let names = [&model.auth.header_name, &model.auth.param_name];
-        env.services
-            .redactor
-            .add(names.into_iter().flatten().map(String::as_str));
+        env.hide_in_logs(names.into_iter().flatten().map(String::as_str));
         let native = match model.provider {
             "anthropic" => ApiFormat::Messages,
             _ => ApiFormat::Chat,
