@@ -4,7 +4,7 @@
 //!
 //! | authority | used by |
 //! |---|---|
-//! | `troop::actors::catalog::CatalogHandle` | a node with its own store or PostgreSQL |
+//! | `troop_actors::catalog::CatalogHandle` | a node with its own store or PostgreSQL |
 //! | [`replication::Replication`](crate::replication) | the nodes of a cluster |
 //! | [`Dbless`] | a node with `database = off`: only accepts complete configurations |
 
