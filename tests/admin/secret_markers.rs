@@ -9,8 +9,8 @@ use schema::field::PrivateContent;
 use schema::{Field, FieldKind, RecordSchema};
 use serde_json::{Value, json};
 use support::{Folder, Node, Response, Upstream, wait_for};
-use troop::plugins::PLUGINS;
 use troop_declarative::secrets;
+use troop_plugin::registry::PLUGINS;
 
 use crate::access::add_user;
 use crate::rows_and_schemas::samples;
@@ -175,7 +175,7 @@ fn assert_unmarked(what: &str, text: &str) {
 #[test]
 fn each_secret_option_is_hidden() {
     let (samples, url) = (samples(), "http://127.0.0.1:1");
-    let plugins = troop::entities::entity("plugins").expect("an entity");
+    let plugins = troop_plugin::entities::entity("plugins").expect("an entity");
 
     for place in Place::all() {
         if !place.is_secret && place.private.is_none() {

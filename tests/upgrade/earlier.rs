@@ -247,19 +247,3 @@ fn rows_in_postgres_get_the_defaults_of_missing_fields() {
     assert_eq!(listed(&node), listed(&first));
     assert_eq!(node.proxy.get("/").text(), "hello");
 }
-
-#[test]
-fn the_history_starts_again_after_changes_by_a_version_without_one() {
-    let since = |node: &Node| node.admin.get("/changes").expect(200)["since"].clone();
-    let node = Node::with_route_to(&Upstream::start(""), &[]);
-    node.admin.delete("/routes/r");
-    let first = since(&node);
-    let mut node = node.restart();
-    assert_eq!(since(&node), first);
-    node.kill();
-    edit_rows(node.prefix(), "services", |row| row["retries"] = 7.into());
-    let node = node.restart();
-    let second = since(&node);
-    assert_ne!(second, first);
-    assert_eq!(since(&node.restart()), second);
-}

@@ -41,9 +41,9 @@ impl CommandTable {
         self.peers.set_label(id, name);
     }
 
-    /// Asks the connected nodes, apart from those with the `skipped` IDs. Returns the responses that
-    /// arrive within `limit`, with the IDs of their nodes. A node that can't read the query sends
-    /// an empty response.
+    /// Asks the connected nodes, apart from those with the `skipped` IDs. Returns the responses
+    /// that arrive within `limit`, with the IDs of their nodes. A node that can't read the query
+    /// sends an empty response.
     pub async fn ask(
         self: &Arc<Self>,
         topic: &str,
