@@ -25,6 +25,13 @@ pub(super) const DEFAULTS: &[ChangedDefault] = &[
             provider, set tls_verify of an https service.",
         affected: plugins,
     },
+    ChangedDefault {
+        name: "upstream-authorities",
+        behavior: "Upstreams are only verified with the CAs of proxy_ssl_trusted_certificate, even \
+            if lua_ssl_trusted_certificate lists that file among others.",
+        step: "If these services rely on the other CAs of that list, add those to the file.",
+        affected: services_with_fewer_authorities,
+    },
 ];
 
 fn services(gateway: &Gateway<'_>) -> Vec<String> {
@@ -43,6 +50,20 @@ fn services(gateway: &Gateway<'_>) -> Vec<String> {
         } else {
             of_node.is_none()
         }
+    };
+    gateway.entities_where("services", |row| row.typed().is_some_and(is_affected))
+}
+
+fn services_with_fewer_authorities(gateway: &Gateway<'_>) -> Vec<String> {
+    let general = &gateway.settings.lua_ssl_trusted_certificate;
+    let for_upstreams = gateway.settings.upstream_ca_cert.as_ref();
+    if general.len() < 2 || for_upstreams.is_none_or(|file| !general.contains(file)) {
+        return Vec::new();
+    }
+
+    let is_affected = |service: Arc<Service>| {
+        let has_own = service.ca_certificates.iter().flatten().next().is_some();
+        service.uses_tls() && service.tls_verify != Some(false) && !has_own
     };
     gateway.entities_where("services", |row| row.typed().is_some_and(is_affected))
 }
