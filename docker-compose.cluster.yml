@@ -1,5 +1,6 @@
 # A cluster of three nodes with a load balancer, a test service and Prometheus. See docs/reference/cluster.md.
 #   BUILT_FROM_COMMIT=$(git rev-parse HEAD) docker compose -f docker-compose.cluster.yml up -d --build --wait
+#   docker compose -f docker-compose.cluster.yml exec troop cat /var/lib/troop/admin-token
 #   docker compose -f docker-compose.cluster.yml up -d --scale troop=5 --no-recreate
 #   docker compose -f docker-compose.cluster.yml --profile followers up -d --scale follower=10 --no-recreate
 #   docker compose -f docker-compose.cluster.yml --profile grafana --profile redis up -d
@@ -79,7 +80,7 @@ services:
     env_file: *workers
     restart: unless-stopped
     networks: [admin]
-    # The Admin API is only available from this machine, because it needs no token without users.
+    # The Admin API is only available from this machine, because it has no TLS.
     ports: ["8000:8000", "8443:8443", "127.0.0.1:8001:8001"]
     volumes: ["./deploy/compose/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
 

@@ -66,7 +66,9 @@ fn settings_named_in_deployment_files_exist() {
                 .trim_start_matches("KONG_")
                 .to_lowercase();
             assert!(
-                TABLE.iter().any(|setting| setting.name == name),
+                TABLE.iter().any(|setting| {
+                    setting.name == name || name.strip_suffix("_file") == Some(setting.name)
+                }),
                 "{}: there is no setting {name}",
                 path.display()
             );
@@ -568,10 +570,16 @@ fn start_container(volume: &Path, listen: SocketAddr, seeds: &str) -> (Process, 
     )
 }
 
+/// A response to the token that the script has generated. It is null while the node starts.
+fn get_with_token(node: &Client, volume: &Path, path: &str) -> Value {
+    let token = std::fs::read_to_string(volume.join("troop/admin-token")).unwrap_or_default();
+    let response = node.try_send("GET", path, &[("Kong-Admin-Token", &token)], "");
+    serde_json::from_slice(&response.unwrap_or_default().body).unwrap_or_default()
+}
+
 /// The names of the nodes that this one knows.
-fn names(node: &Client) -> BTreeSet<String> {
-    let status = node.try_get("/cluster/status").unwrap_or_default();
-    let nodes = serde_json::from_slice::<Value>(&status.body).unwrap_or_default()["nodes"].take();
+fn names(node: &Client, volume: &Path) -> BTreeSet<String> {
+    let nodes = get_with_token(node, volume, "/cluster/status")["nodes"].take();
     nodes
         .as_array()
         .into_iter()
@@ -581,8 +589,13 @@ fn names(node: &Client) -> BTreeSet<String> {
         .collect()
 }
 
-fn id(node: &Client) -> Value {
-    node.get("/").json()["node_id"].clone()
+fn id(node: &Client, volume: &Path) -> Value {
+    let mut id = Value::Null;
+    wait_for("the node tells its ID", || {
+        id = get_with_token(node, volume, "/")["node_id"].take();
+        !id.is_null()
+    });
+    id
 }
 
 #[test]
@@ -594,16 +607,22 @@ fn containers_share_a_secret_but_not_their_data() {
     let mut nodes = listens.map(|listen| start_container(volume.path(), listen, &seeds));
     let both = BTreeSet::from(["node-1".to_owned(), "node-2".to_owned()]);
     wait_for("the nodes see each other", || {
-        nodes.iter().all(|(_, node)| names(node) == both)
+        nodes
+            .iter()
+            .all(|(_, node)| names(node, volume.path()) == both)
     });
-    let before = nodes.each_ref().map(|(_, node)| id(node));
+    let before = nodes.each_ref().map(|(_, node)| id(node, volume.path()));
+    assert_eq!(nodes[0].1.get("/services").status, 401);
+
     // containers that are created again continue with the data of the previous ones
     nodes.iter_mut().for_each(|(process, _)| process.kill());
     let nodes = listens.map(|listen| start_container(volume.path(), listen, &seeds));
     wait_for("the nodes see each other again", || {
-        nodes.iter().all(|(_, node)| names(node) == both)
+        nodes
+            .iter()
+            .all(|(_, node)| names(node, volume.path()) == both)
     });
-    let after = nodes.each_ref().map(|(_, node)| id(node));
+    let after = nodes.each_ref().map(|(_, node)| id(node, volume.path()));
     assert!(after.iter().all(|id| before.contains(id)) && after[0] != after[1]);
 }
 

@@ -483,7 +483,8 @@ TROOP_LOG_LEVEL=info troop start
 - **Environment variables** take precedence over the file. Write the setting in capitals after
   `TROOP_` or, as in Kong, `KONG_`. If both are set, `TROOP_` takes precedence, with a warning if
   the values differ. To read a value from a file, such as a Docker secret, add `_FILE`:
-  `TROOP_CLUSTER_SECRET_FILE=/run/secrets/cluster`.
+  `TROOP_CLUSTER_SECRET_FILE=/run/secrets/cluster`. In the settings file, that is
+  `cluster_secret_file = /run/secrets/cluster`.
 
 Check a file with `troop check FILE`. To see the current values, run `troop start --vv` or
 `curl http://localhost:8001`.

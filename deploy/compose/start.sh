@@ -12,7 +12,8 @@ create_secret() {
     mv "$1.new" "$1"
 }
 create_secret secret
-export TROOP_CLUSTER_SECRET="$PWD/secret"
+create_secret admin-token
+export TROOP_CLUSTER_SECRET="$PWD/secret" TROOP_PASSWORD_FILE="$PWD/admin-token"
 
 # Followers only get a token, in a volume of its own. It doesn't let them join the cluster or pose as a member.
 if [ -n "${FOLLOWER_TOKEN_FILE-}" ]; then
@@ -32,7 +33,7 @@ export TROOP_PREFIX="$PWD/node-$number" TROOP_NODE_NAME="node-$number"
 # Other commands in the container find the node through this link.
 ln -sfn "$TROOP_PREFIX" "${TMPDIR:-/tmp}/node"
 
-# Without users, the Admin API needs no token. So it only listens in the network that publishes its port.
+# The Admin API only listens in the network that publishes its port.
 if [ -z "${TROOP_ADMIN_LISTEN-}" ]; then
     address=$(hostname -I | tr ' ' '\n' | grep "^$ADMIN_NETWORK")
     export TROOP_ADMIN_LISTEN="$address:8001"

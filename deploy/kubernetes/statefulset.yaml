@@ -99,7 +99,7 @@ spec:
             # The console contains the Admin API: if you turn that off or require client certificates, set this to "off".
             - name: TROOP_ADMIN_GUI_LISTEN
               value: 127.0.0.1:8002
-          # The Admin API is only available inside the pod, because it needs no token without users. Use kubectl port-forward.
+          # The Admin API is only available inside the pod. Use kubectl port-forward.
           ports:
             - {name: proxy, containerPort: 8000}
             - {name: proxy-tls, containerPort: 8443}

@@ -317,7 +317,7 @@ fn undo_reverts_only_the_last_command() {
         "{}",
         undone.stderr
     );
-    node.admin.get("/services/s").expect(200);
+    node.admin.get("/services/s").expect(401);
 }
 
 #[test]

@@ -21,7 +21,8 @@ finish() {
 }
 trap finish EXIT
 fail() { echo "$*" >&2; exit 1; }
-request() { curl --silent --show-error --fail-with-body --max-time 10 "$@"; }
+token=
+request() { curl --silent --show-error --fail-with-body --max-time 10 --header "Kong-Admin-Token: $token" "$@"; }
 has_three_nodes() { [ "$(request "$admin/cluster/status" | grep -o '"alive":[a-z]*' | xargs)" = "alive:true alive:true alive:true" ]; }
 
 BUILDKIT_PROGRESS=quiet ./release --image "$name" "$program"
@@ -87,6 +88,7 @@ END
 options=(--progress quiet --project-name "$name-cluster" --profile followers --file docker-compose.cluster.yml --file "$work/ports.yml")
 compose up --detach --wait --wait-timeout 120 troop load-balancer whoami
 admin=$(compose port load-balancer 8001) proxy=$(compose port load-balancer 8000)
+token=$(compose exec -T troop cat /var/lib/troop/admin-token < /dev/null)
 # Without waiting, as when the commands of docs/reference/cluster.md are pasted.
 request "$admin/services" -d name=demo -d url=http://whoami > /dev/null
 request "$admin/services/demo/routes" -d 'paths[]=/demo' > /dev/null

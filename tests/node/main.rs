@@ -67,6 +67,7 @@ mod users;
 mod vaults;
 mod version;
 mod warnings;
+mod without_users;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 

@@ -65,7 +65,7 @@ fn the_owner_of_a_node_manages_its_users() {
     );
 
     assert!(node.run(&["admin", "delete", "anna"]).success);
-    assert_eq!(node.admin.get("/services").status, 200);
+    assert_eq!(node.admin.get("/services").status, 401);
 }
 
 #[test]
@@ -83,10 +83,12 @@ fn an_open_admin_api_on_a_public_address_causes_warnings() {
         let warning = root["warning"].as_str().expect("a warning");
         assert!(warning.contains(advice), "{warning}");
         assert!(node.log().contains(warning), "{}", node.log());
-        let settings = [("admin_listen", "0.0.0.0:8001"), setting];
-        let said = troop(&["check", &file], &settings).stderr;
-        assert!(said.contains(advice), "{said}");
     }
+
+    let settings = [("admin_listen", "0.0.0.0:8001"), ("enforce_rbac", "off")];
+    let said = troop(&["check", &file], &settings).stderr;
+    assert!(said.contains("enforce_rbac = off"), "{said}");
+
     let local = Node::start(&[]).admin.get("/").expect(200);
     assert!(local["warning"].is_null(), "{local}");
 }
@@ -208,7 +210,7 @@ fn the_last_user_is_only_reverted_by_force() {
     );
     assert_eq!(node.admin.get("/services").status, 401);
     assert!(node.run(&["undo", "--force"]).success);
-    assert_eq!(node.admin.get("/services").status, 200);
+    assert!(node.run(&["admin", "list"]).stderr.contains("has no users"));
 }
 
 #[test]

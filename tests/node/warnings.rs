@@ -249,31 +249,23 @@ fn deleting_only_the_canary_between_two_routes_gets_a_warning() {
 }
 
 #[test]
-fn check_names_the_risks_of_a_member_until_its_settings_remove_them() {
+fn check_warns_about_a_cluster_without_a_name() {
     let folder = Folder::create();
-    let prefix = folder.path("prefix");
-    let (secret, follower_secret) = ("0123456789abcdef".repeat(4), "fedcba9876543210".repeat(4));
+    let (prefix, secret) = (folder.path("prefix"), "0123456789abcdef".repeat(4));
     let member = [
         ("prefix", prefix.as_str()),
         ("cluster", "on"),
         ("cluster_secret", secret.as_str()),
-        ("cluster_follower_secret", follower_secret.as_str()),
+        ("cluster_name", "shop"),
     ];
-    let risks = ["merge for good", "lose their disks", "follower's Admin API"];
 
-    let named_risks = |settings: &[(&str, &str)]| {
+    let warns = |settings: &[(&str, &str)]| {
         let checked = troop(&["check"], settings);
         assert!(checked.success, "{}", checked.stderr);
-        risks.map(|risk| checked.stderr.contains(risk))
+        checked.stderr.contains("merge for good")
     };
 
-    assert_eq!(named_risks(&member), [true; 3]);
-    assert_eq!(named_risks(&member[..1]), [false; 3]);
-    for protection in [
-        ("enforce_rbac", "on"),
-        ("password", "a-token-for-this-test"),
-    ] {
-        let settings = [&member[..], &[("cluster_name", "shop"), protection]].concat();
-        assert_eq!(named_risks(&settings), [false; 3]);
-    }
+    assert!(warns(&member[..3]));
+    assert!(!warns(&member[..1]));
+    assert!(!warns(&member));
 }

@@ -7,6 +7,9 @@ use actix_web::http::header::HeaderName;
 
 use crate::connections::AdminConnection;
 
+/// Marks a request that a follower has passed on to this member.
+pub struct FromFollower;
+
 pub fn connection(request: &HttpRequest) -> Option<&Rc<AdminConnection>> {
     request.conn_data()
 }
@@ -19,8 +22,13 @@ pub fn is_on_loopback(request: &HttpRequest) -> bool {
 
 /// Whether a client on this machine has sent the request.
 pub fn is_local_request(request: &HttpRequest) -> bool {
+    !is_forwarded(request) && has_local_peer(request)
+}
+
+/// Whether the other end of the connection is on this machine. It may be a proxy.
+pub fn has_local_peer(request: &HttpRequest) -> bool {
     let called = connection(request).map(|connection| connection.local);
-    !is_forwarded(request) && is_local(request.peer_addr(), called)
+    is_local(request.peer_addr(), called)
 }
 
 /// Whether a proxy on this machine has forwarded the request, such as the gateway itself.

@@ -37,6 +37,8 @@ pub struct AdminConnection {
     pub listener: SocketAddr,
     /// The server's address.
     pub local: SocketAddr,
+    /// Whether the client has sent a certificate, which the listener has verified.
+    pub has_certificate: Cell<bool>,
     opened: Instant,
     /// Since when the server waits for the client. Moved forward for each transferred byte.
     waiting_since: Cell<Instant>,
@@ -114,6 +116,7 @@ impl AdminConnections {
         let connection = Rc::new(AdminConnection {
             listener,
             local,
+            has_certificate: Cell::new(false),
             opened: Instant::now(),
             waiting_since: Cell::new(Instant::now()),
             busy: Cell::new(false),

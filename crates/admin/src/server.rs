@@ -327,7 +327,11 @@ async fn connection<S>(
                     handshake = timeout(port.timeout, tls.accept(tcp)) => handshake,
                 };
                 match handshake {
-                    Ok(Ok(tls)) => Box::new(tls),
+                    Ok(Ok(tls)) => {
+                        let has_certificate = tls.get_ref().1.peer_certificates().is_some();
+                        place.connection.has_certificate.set(has_certificate);
+                        Box::new(tls)
+                    }
                     Ok(Err(error)) => {
                         return tracing::debug!(%error, client = %peer, "TLS handshake failed");
                     }

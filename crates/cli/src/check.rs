@@ -86,26 +86,6 @@ fn member_warnings(settings: &Settings) -> Vec<String> {
         );
     }
 
-    // Without one of these settings, tokens are only required while users are stored.
-    let depends_on_users = settings.enforce_rbac.is_none()
-        && settings.password.is_none()
-        && settings.identity_provider().is_none();
-    if depends_on_users && settings.cluster {
-        warnings.push(
-            "enforce_rbac isn't set: if all members lose their disks, they also lose their users, \
-             and the Admin API is open; set enforce_rbac = on or password on every member",
-        );
-    }
-
-    let has_writers = !settings.cluster_follower_secret.is_empty();
-    if depends_on_users && settings.accepts_followers() && has_writers {
-        warnings.push(
-            "cluster_follower_secret: unless you have created users, everyone who can reach a \
-             follower's Admin API controls the gateway, whatever admin_listen is on this node; \
-             set enforce_rbac = on or password",
-        );
-    }
-
     warnings.into_iter().map(str::to_owned).collect()
 }
 

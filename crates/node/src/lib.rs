@@ -17,6 +17,7 @@ pub mod endpoints;
 mod expiry;
 mod first_user;
 mod followers;
+mod had_users;
 mod history_gaps;
 mod listeners;
 mod local_node;

@@ -49,22 +49,14 @@ impl Settings {
         warnings
     }
 
-    /// A warning if anyone might be able to control the gateway. Users who exist already are not
-    /// considered.
+    /// A warning if these settings let anyone control the gateway.
     pub fn admin_api_warning(&self) -> Option<String> {
-        let requires_token = match self.enforce_rbac {
-            Some(enforcement) => enforcement != RbacEnforcement::Off,
-            None => self.password.is_some() || self.identity_provider().is_some(),
-        };
+        let is_off = self.enforce_rbac == Some(RbacEnforcement::Off);
         let public = self.public_admin_addresses();
-        let address = public.first().filter(|_| !requires_token)?;
-        let condition = match self.enforce_rbac {
-            Some(_) => "Because of enforce_rbac = off",
-            None => "Unless you have created users with 'troop admin create'",
-        };
+        let address = public.first().filter(|_| is_off)?;
         Some(format!(
-            "admin_listen: {address} can be reached by other machines. {condition}, everyone who \
-             can reach it controls the gateway"
+            "admin_listen: {address} can be reached by other machines. Because of enforce_rbac = \
+             off, everyone who can reach it controls the gateway"
         ))
     }
 }

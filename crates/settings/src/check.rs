@@ -52,6 +52,7 @@ pub fn all(settings: &Settings, errors: &mut Vec<String>) {
     cluster(settings, errors);
     ingress::check(settings, errors);
     memory::check(settings, errors);
+    crate::environment::check_secret_files(settings, errors);
 }
 
 /// Finds conflicting addresses.

@@ -54,6 +54,25 @@ impl Settings {
     }
 }
 
+/// Finds names that ask for a secret from a file, but aren't written in a way that Troop applies.
+/// Starting without that secret could leave the node unprotected.
+pub(super) fn check_secret_files(settings: &Settings, errors: &mut Vec<String>) {
+    for name in &settings.explicit {
+        let bare = name.strip_prefix("kong_").or(name.strip_prefix("troop_"));
+        let Some(setting) = setting_in_file(bare.unwrap_or(name)) else {
+            continue;
+        };
+
+        if secret_settings().any(|secret| secret == setting) {
+            errors.push(format!(
+                "{name} can't be applied: write {setting}_file in the settings file, or set the \
+                 variable TROOP_{}_FILE",
+                setting.to_uppercase()
+            ));
+        }
+    }
+}
+
 /// All names of the secret settings.
 pub fn secret_settings() -> impl Iterator<Item = &'static str> {
     let of_vaults = VAULT_SETTINGS.iter().filter(|s| s.field.encrypted);
@@ -129,6 +148,48 @@ mod tests {
         let found = settings(&variables).expect("valid");
         assert_eq!(found.cluster_secret, [secret]);
         assert!(found.ssl_cert.is_empty());
+    }
+
+    /// The sources of a settings file with this text, in which `PATH` names a file with `content`.
+    fn with_files(text: &str, content: &str) -> (tempfile::TempDir, Sources) {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [file, value] = ["troop.conf", "value"].map(|name| folder.path().join(name));
+        std::fs::write(&value, content).expect("written");
+        std::fs::write(&file, text.replace("PATH", &value.to_string_lossy())).expect("written");
+
+        let sources = Sources {
+            file: Some(file),
+            ..Sources::default()
+        };
+        (folder, sources)
+    }
+
+    #[test]
+    fn a_settings_file_can_name_the_file_of_every_secret() {
+        for name in secret_settings() {
+            let (folder, sources) = with_files(&format!("{name}_file = PATH"), "the-secret\n");
+            let mut errors = Vec::new();
+            let values = sources.texts(&mut errors).values;
+
+            assert_eq!(errors, [""; 0], "{name}");
+            assert_eq!(values.into_values().collect::<Vec<_>>(), ["the-secret"]);
+            assert!(sources.files().contains(&folder.path().join("value")));
+        }
+    }
+
+    #[test]
+    fn a_password_file_that_is_not_applied_is_an_error() {
+        for (text, content, expected) in [
+            ("password_file = PATH.missing", "p", "could not read"),
+            ("password_file = PATH", "\n", "is empty"),
+            ("password_file = PATH\npassword =", "p", "are both set"),
+            ("password_file: PATH", "p", "there is no `=`"),
+            ("TROOP_PASSWORD_FILE=PATH", "p", "write password_file"),
+        ] {
+            let (_folder, sources) = with_files(text, content);
+            let error = Settings::load(&sources).expect_err(text).to_string();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
     }
 
     #[test]

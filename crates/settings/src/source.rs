@@ -158,15 +158,18 @@ impl Sources {
         found.into_inner()
     }
 
-    /// The settings file, and the files that variables name.
+    /// The settings file, and the files with values that it or variables name.
     pub(super) fn files(&self) -> Vec<PathBuf> {
-        let named = self.named_files().into_iter();
-        let named = named.map(|(.., path)| PathBuf::from(path));
-        self.chosen_file()
-            .cloned()
-            .into_iter()
-            .chain(named)
-            .collect()
+        let mut files: Vec<PathBuf> = self.chosen_file().cloned().into_iter().collect();
+
+        let text = files.first().and_then(|path| text_file::read(path).ok());
+        let lines = parse_file(&text.unwrap_or_default()).0.into_iter();
+        let with_path = lines.filter(|(name, _)| setting_in_file(name).is_some());
+        files.extend(with_path.map(|(_, path)| PathBuf::from(path)));
+
+        let of_variables = self.named_files().into_iter();
+        files.extend(of_variables.map(|(.., path)| PathBuf::from(path)));
+        files
     }
 
     /// The texts in the file alone, without references to variables that are not set.
@@ -229,9 +232,8 @@ impl Sources {
                 errors.push(format!("{other} and {variable} are both set: remove one"));
                 continue;
             }
-            match std::fs::read_to_string(path) {
-                Ok(text) => texts.put(&setting, text.trim().to_owned()),
-                Err(error) => errors.push(format!("{variable}: could not read {path}: {error}")),
+            if let Err(error) = texts.put_from_file(&setting, path) {
+                errors.push(format!("{variable}: {error}"));
             }
         }
     }
@@ -247,9 +249,7 @@ impl Sources {
             match text_file::read(path) {
                 Ok(text) => {
                     let (pairs, problems) = parse_file(&text);
-                    pairs
-                        .into_iter()
-                        .for_each(|(name, value)| texts.put(&name, value));
+                    texts.put_lines(pairs, errors);
                     texts.hides_prefix = problems
                         .iter()
                         .any(|problem| problem.setting == Some("prefix"));
@@ -369,6 +369,40 @@ impl RawSettings {
             value
         };
         self.values.insert(name.to_owned(), value);
+    }
+
+    /// Sets what the lines of a settings file say. As in the environment, `NAME_file` has the path
+    /// of a file with the value of `NAME`.
+    fn put_lines(&mut self, lines: Vec<(String, String)>, errors: &mut Vec<String>) {
+        let (paths, values): (Vec<_>, Vec<_>) = lines
+            .into_iter()
+            .partition(|(name, _)| setting_in_file(name).is_some());
+        for (name, value) in values {
+            self.put(&name, value);
+        }
+
+        let with_value = self.explicit.clone();
+        for (name, path) in paths.iter().filter(|(_, path)| !path.is_empty()) {
+            let setting = canonical(setting_in_file(name).unwrap_or(name));
+            if with_value.contains(setting) {
+                errors.push(format!("{setting} and {name} are both set: remove one"));
+            } else if let Err(error) = self.put_from_file(setting, path) {
+                errors.push(format!("{name}: {error}"));
+            }
+        }
+    }
+
+    /// Sets a setting to the content of a file.
+    fn put_from_file(&mut self, setting: &str, path: &str) -> Result<(), String> {
+        let text = std::fs::read_to_string(path)
+            .map_err(|error| format!("could not read {path}: {error}"))?;
+
+        // An empty password is none, so the Admin API would need no token.
+        if setting == "password" && text.trim().is_empty() {
+            return Err(format!("{path} is empty"));
+        }
+        self.put(setting, text.trim().to_owned());
+        Ok(())
     }
 
     /// Selects PostgreSQL if only its settings say so. It is Kong's default, so that settings for
@@ -496,6 +530,7 @@ fn meant_setting(content: &str) -> Option<&'static str> {
         .next();
     let first = normal_name(first?);
     let first = (first.strip_prefix("kong_").or(first.strip_prefix("troop_"))).unwrap_or(&first);
+    let first = setting_in_file(first).unwrap_or(first);
     let mut names = TABLE
         .iter()
         .flat_map(|setting| setting.aliases.iter().copied().chain([setting.name]))

@@ -158,14 +158,15 @@ settings! {
     /// `proxy_protocol`, `reuseport`, `backlog=N`, `ipv6only=on|off`, `so_keepalive=on|off`.
     proxy_listen: Listeners = "0.0.0.0:8000 reuseport backlog=16384, 0.0.0.0:8443 http2 ssl \
         reuseport backlog=16384" [live];
-    /// Addresses and ports of the Admin API, or `off`. Before you make it available to other
-    /// machines, create a user with `troop admin create`. Flags are the same as for `proxy_listen`,
-    /// but HTTP/2 isn't supported.
+    /// Addresses and ports of the Admin API, or `off`. Callers with a public address need the token
+    /// of a user, whom you create with `troop admin create`. Flags are the same as for
+    /// `proxy_listen`, but HTTP/2 isn't supported.
     admin_listen: Listeners = "127.0.0.1:8001 reuseport backlog=16384, 127.0.0.1:8444 ssl \
         reuseport backlog=16384";
     /// Host names at which the Admin API and the status API can be reached, such as
     /// `troop.internal`. Listeners on loopback addresses reject all names except these and
-    /// `localhost`. If you set this, other listeners do too.
+    /// `localhost`. If you set this, other listeners do too. Otherwise, an Admin API without users
+    /// also accepts names that can't be public, such as `kong` or `kong.internal`.
     admin_allowed_hosts: Vec<String> = "";
     /// URLs of another GUI that you use for the Admin API, such as Kong Manager. Browsers can only
     /// call the Admin API from these and from pages on this machine, except pages that the gateway
@@ -192,7 +193,9 @@ settings! {
     /// `secret` of at least 32 characters, which is the same on all nodes.
     admin_gui_session_conf: Option<String> = "" [secret];
     /// Whether requests to the Admin API need the token of a user. `both` means the same as `on`.
-    /// Unset: as soon as a user has a role, or always if people sign in with an identity provider.
+    /// `off` trusts everybody. Unset: from the time that a user first has a role, or always with
+    /// `password` or an identity provider. Until then, only the node's own machine needs no token,
+    /// and also private networks unless the node is a member of a cluster or a follower.
     enforce_rbac: Option<RbacEnforcement> = "";
     /// Header in which clients of the Admin API send their token.
     rbac_auth_header: String = "Kong-Admin-Token";

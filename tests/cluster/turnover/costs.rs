@@ -6,6 +6,7 @@ use serde_json::json;
 use support::JSON;
 
 use super::fleet::{Deployment, Fleet};
+use super::machine::TOKEN;
 use super::report;
 use crate::guarantees::topology::Topology;
 
@@ -43,7 +44,11 @@ pub fn measure() {
 fn create_consumer(fleet: &Fleet, number: usize) -> Duration {
     let (nodes, admin) = (fleet.machines.len(), fleet.machines[0].endpoints.admin);
     let body = json!({"username": format!("user-{nodes}-{number}")}).to_string();
-    let headers = [JSON[0], ("X-Cluster-Wait", "all")];
+    let headers = [
+        JSON[0],
+        ("X-Cluster-Wait", "all"),
+        ("Kong-Admin-Token", TOKEN),
+    ];
 
     let began = Instant::now();
     let response = admin.send("POST", "/consumers", &headers, body);

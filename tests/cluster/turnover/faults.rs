@@ -108,8 +108,7 @@ struct FaultTrial {
 
 impl FaultTrial {
     fn install(topology: Topology, deployment: Deployment, seed: u64) -> Self {
-        let mut fleet = Fleet::new(deployment, topology);
-        fleet.requires_token = true;
+        let fleet = Fleet::new(deployment, topology);
         let followers = if fleet.has_followers() { FOLLOWERS } else { 0 };
         let mut trial = Trial::install(fleet, followers, seed);
         trial.size = 3..=4;

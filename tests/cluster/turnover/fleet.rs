@@ -26,8 +26,6 @@ pub enum Deployment {
 pub struct Fleet {
     deployment: Deployment,
     pub topology: Topology,
-    /// Whether the Admin API gets a user, and then requires [`TOKEN`].
-    pub requires_token: bool,
     pub database: Option<PostgresServer>,
     pub network: Network,
     /// The machines of the members.
@@ -62,7 +60,6 @@ impl Fleet {
         Self {
             deployment,
             topology,
-            requires_token: false,
             database,
             network: Network::create(),
             machines: Vec::new(),
@@ -177,9 +174,7 @@ impl Fleet {
         if self.has_followers() && self.topology != Topology::Hybrid {
             settings.push(("cluster_follower_secret", FOLLOWER_SECRET.to_owned()));
         }
-        if self.requires_token {
-            settings.push(("password", TOKEN.to_owned()));
-        }
+        settings.push(("password", TOKEN.to_owned()));
         settings
     }
 

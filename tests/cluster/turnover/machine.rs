@@ -14,7 +14,7 @@ use support::{Client, JSON, Output, Process, Response, program, root};
 use super::network::namespace_of;
 use super::report::{LOGS, until};
 
-/// The token of the Admin API, in the trials in which it has a user.
+/// The token of the Admin API.
 pub const TOKEN: &str = "the-token-of-the-trial";
 
 /// How clients reach one start of a node. No later start has the same ports.

@@ -1,12 +1,14 @@
 //! Who may use the Admin API, and for what.
 //!
-//! Users send a token in the header `Kong-Admin-Token`. As long as nobody has a role, everyone may
-//! do everything, unless `enforce_rbac` says otherwise. The control socket needs no token: only the
-//! node's own user can open it. With `admin_gui_auth`, people can also come from an identity
-//! provider.
+//! Users send a token in the header `Kong-Admin-Token`. Until the first user has a role, [some
+//! callers](anonymous) may do everything, unless `enforce_rbac` says otherwise. The control socket
+//! needs no token: only the node's own user can open it. With `admin_gui_auth`, people can also
+//! come from an identity provider.
 
 pub mod admission;
+pub mod anonymous;
 pub mod denials;
+mod enforcement;
 mod people;
 pub mod permissions;
 mod reach;
@@ -22,6 +24,7 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime};
 
 use actix_web::http::Method;
@@ -39,8 +42,6 @@ use troop_model::{RbacUser, RbacUserRole, token_ident};
 use troop_plugin::entities;
 use troop_plugin::exchange::client_network;
 use troop_runtime::services::counters::{Counters, Moment};
-use troop_settings::Settings;
-use troop_settings::value::RbacEnforcement;
 use uuid::Uuid;
 
 use crate::access::people::Person;
@@ -52,6 +53,8 @@ use crate::minute_limit::MinuteLimit;
 use crate::request;
 use crate::response::AdminResponse;
 use crate::table::PathParams;
+
+pub use enforcement::AdminAccessOptions;
 
 /// Maximum number of wrong tokens per minute from one [`TokenOrigin`].
 const WRONG_TOKENS: MinuteLimit = MinuteLimit {
@@ -66,46 +69,6 @@ const VERIFIERS: usize = 2;
 const VERIFIER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer tokens can't exist, in bytes.
 const MAX_TOKEN: usize = 4096;
-
-/// When requests need a token, and which header has it.
-#[derive(Clone, Debug)]
-pub struct AdminAccessOptions {
-    /// `None`: as soon as a user has a role.
-    pub enforcement: Option<RbacEnforcement>,
-    /// `rbac_auth_header`
-    pub header: String,
-    /// Whether other machines can reach the Admin API without a client certificate.
-    pub is_public: bool,
-}
-
-impl Default for AdminAccessOptions {
-    fn default() -> Self {
-        Self {
-            enforcement: None,
-            header: "Kong-Admin-Token".to_owned(),
-            is_public: false,
-        }
-    }
-}
-
-impl AdminAccessOptions {
-    pub fn of(settings: &Settings) -> Self {
-        // The first user is created after the start, and people of a provider have no rows at all.
-        let expects_users = settings.password.is_some() || settings.identity_provider().is_some();
-        Self {
-            enforcement: settings
-                .enforce_rbac
-                .or(expects_users.then_some(RbacEnforcement::On)),
-            header: settings.rbac_auth_header.clone(),
-            is_public: !settings.public_admin_addresses().is_empty(),
-        }
-    }
-
-    /// Whether the settings require tokens. `None` if they leave that to the users.
-    pub fn requires_tokens(&self) -> Option<bool> {
-        self.enforcement.map(|set| set != RbacEnforcement::Off)
-    }
-}
 
 /// Where a token comes from. Wrong tokens are limited for each origin.
 #[derive(Clone, Copy)]
@@ -145,6 +108,8 @@ impl TokenOrigin {
 /// Identifies the users of the Admin API.
 pub struct AccessControl {
     pub options: AdminAccessOptions,
+    /// Whether a user has had a role at any time.
+    had_users: AtomicBool,
     /// By the SHA-256 hash of the token.
     known: Mutex<LruCache<[u8; 32], KnownUser>>,
     verifiers: Arc<Semaphore>,
@@ -214,6 +179,7 @@ impl AccessControl {
     pub fn new(options: AdminAccessOptions) -> Self {
         Self {
             options,
+            had_users: AtomicBool::new(false),
             known: Mutex::new(LruCache::new(REMEMBERED)),
             verifiers: Arc::new(Semaphore::new(VERIFIERS)),
             sign_in: None,
@@ -238,41 +204,6 @@ impl AccessControl {
     /// The identity provider, if there is one.
     pub fn sign_in(&self) -> Option<&SignIn> {
         self.sign_in.as_ref()
-    }
-
-    /// Whether requests need a token.
-    pub fn is_enforced(&self, catalog: &Catalog) -> bool {
-        let of_member = self.member.as_ref().and_then(|link| link.requires_tokens());
-        let stricter = self.options.requires_tokens().max(of_member);
-        stricter.unwrap_or_else(|| is_set_up(catalog))
-    }
-
-    /// Says so if everyone controls the gateway.
-    pub fn warning(&self, catalog: &Catalog) -> Option<&'static str> {
-        let text = if self.options.enforcement == Some(RbacEnforcement::Off) {
-            "everyone who can reach the Admin API controls the gateway, because of enforce_rbac = \
-             off; remove that setting to require tokens"
-        } else {
-            "everyone who can reach the Admin API controls the gateway; create a user with 'troop \
-             admin create'"
-        };
-        (self.options.is_public && !self.is_enforced(catalog)).then_some(text)
-    }
-
-    /// Says so if a change has added the first user, which locks out clients without a token.
-    pub fn first_user_warning(&self, before: &Catalog, after: &Catalog) -> Option<&'static str> {
-        (!self.is_enforced(before) && self.is_enforced(after)).then_some(
-            "the Admin API and the console now require a token; troop commands on the node still \
-             work without one",
-        )
-    }
-
-    /// Says so if a change has removed the last user.
-    pub fn removal_warning(&self, before: &Catalog, after: &Catalog) -> Option<&'static str> {
-        (self.is_enforced(before) && !self.is_enforced(after)).then_some(
-            "no user of the Admin API is left, so everyone who can reach it controls the gateway; \
-             create one with 'troop admin create'",
-        )
     }
 
     /// The one of Troop's own users who has this token.
@@ -676,7 +607,7 @@ impl ChangeGuard for AdminUser {
         }
         if is_set_up(before) && !is_set_up(&plan.next) {
             return Err(WriteError::forbidden(
-                "this would remove the last user with a role, and give everyone access to the \
+                "this would remove the last user with a role, and lock everyone out of the \
                  Admin API; use `troop admin delete` on the node instead",
             ));
         }

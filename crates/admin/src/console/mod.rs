@@ -19,6 +19,7 @@ use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, web};
 use troop_admin_core::access::TokenOrigin;
 use troop_admin_core::access::admission::require_current_users;
+use troop_admin_core::access::anonymous::require_trusted_caller;
 use troop_admin_core::client::is_local_request;
 use troop_admin_core::response::AdminResponse;
 use uuid::Uuid;
@@ -189,7 +190,7 @@ fn signed_in(headers: &HeaderMap, service: &AdminService) -> Option<(String, Uui
     }
 }
 
-/// Without users, everyone may use the Admin API. The console must not open it to more clients.
+/// Without users, the Admin API needs no token. The console must not open it to more clients.
 fn check_caller(request: &HttpRequest, service: &AdminService) -> Result<(), AdminResponse> {
     let options = &service.context.options;
     if options.access.is_enforced(&service.context.catalog.load()) {
@@ -197,6 +198,8 @@ fn check_caller(request: &HttpRequest, service: &AdminService) -> Result<(), Adm
         let checked = options.callers.check_host(request.headers(), loopback);
         return checked.map_err(|reason| AdminResponse::message(403, reason));
     }
+    require_trusted_caller(request, &service.context)?;
+
     // Linkerd forwards connections of other pods from the pod's own address
     let client = request.peer_addr().map(|client| client.ip().to_canonical());
     let is_local = is_local_request(request) && client.is_some_and(|client| client.is_loopback());

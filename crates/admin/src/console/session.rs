@@ -95,7 +95,7 @@ async fn status(request: &HttpRequest, service: &AdminService) -> AdminResult {
     let access = &service.context.options.access;
     let catalog = service.context.catalog.load_full();
     if !access.is_enforced(&catalog) {
-        let is_public = !service.context.options.callers.public_addresses.is_empty();
+        let is_public = access.warning(&catalog).is_some();
         return Ok(AdminResponse::ok(
             &json!({"needs_token": false, "user": null, "unprotected": is_public}),
         ));

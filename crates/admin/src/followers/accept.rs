@@ -20,6 +20,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use troop_admin_core::access::TokenOrigin;
+use troop_admin_core::client::FromFollower;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::response::AdminResponse;
 use troop_admin_core::table::EndpointTable;
@@ -292,6 +293,7 @@ fn build_request(call: &PassedCall) -> Option<Request> {
     head.headers
         .insert(header::CONTENT_LENGTH, call.body.len().into());
 
+    request.extensions_mut().insert(FromFollower);
     if let Some(user) = passed.session {
         request.extensions_mut().insert(TokenOrigin::Session(user));
     }

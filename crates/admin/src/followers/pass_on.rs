@@ -9,6 +9,7 @@ use actix_web::http::{Method, header};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
+use troop_admin_core::access::anonymous::require_trusted_caller;
 use troop_admin_core::access::{TokenOrigin, is_set_up};
 use troop_admin_core::client::{connection, header_text, is_local_request};
 use troop_admin_core::connections::AdminConnection;
@@ -80,12 +81,19 @@ pub fn link_for<'a>(
 
     // The follower's copy can be read when the member can't be. A command has no token for the
     // member, but whoever can run it can read the copy's file anyway.
-    let member_would_fail = match is_command {
-        true => link.is_read_only() || link.member().is_none_or(|it| checks_tokens(&it, context)),
-        false => !link.is_read_only() && !link.is_connected(),
+    let member_would_fail = if is_command {
+        link.is_read_only() || link.member().is_none_or(|it| !takes_commands(&it, context))
+    } else {
+        !link.is_read_only() && !link.is_connected()
     };
     let reads_copy = request.method().is_safe() && !is_below(&ONLY_ON_MEMBERS);
     (!(member_would_fail && reads_copy)).then_some(link)
+}
+
+/// Whether a member can be expected to accept this follower's calls without a token.
+fn takes_commands(member: &ConnectedMember, context: &AdminContext) -> bool {
+    let is_on_this_machine = member.address.ip().to_canonical().is_loopback();
+    member.requires_tokens == Some(false) || is_on_this_machine && !checks_tokens(member, context)
 }
 
 fn checks_tokens(member: &ConnectedMember, context: &AdminContext) -> bool {
@@ -136,6 +144,11 @@ pub async fn send(
         let message = "the member requires client certificates, but this follower checks none";
         let hint = "set nginx_admin_ssl_verify_client on the follower, or create a user";
         return Err(AdminResponse::message(403, message).hint(hint));
+    }
+
+    // The member doesn't see the client's host name or certificate.
+    if service.has_users && !checks_tokens(&member, context) {
+        require_trusted_caller(request, context)?;
     }
 
     let mut rest = OpenRequest {

@@ -158,8 +158,7 @@ fn cancel_out(mut changes: Vec<PastChange>) -> bool {
     true
 }
 
-/// Keeps a revert from giving more access to the Admin API, by removing the last user or a role
-/// that limits users.
+/// Keeps a revert from removing the last user of the Admin API, or a role that limits users.
 #[derive(Debug)]
 struct AccessGuard;
 
@@ -167,7 +166,7 @@ impl ChangeGuard for AccessGuard {
     fn check(&self, before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
         if is_set_up(before) && !is_set_up(&plan.next) {
             return Err(WriteError::forbidden(
-                "this would remove the last user with a role, which can give everyone access to \
+                "this would remove the last user with a role, which locks everyone out of \
                  the Admin API; to do it anyway, add --force (?force=1)",
             ));
         }

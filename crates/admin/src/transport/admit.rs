@@ -5,6 +5,7 @@ use std::sync::Arc;
 use actix_web::http::Method;
 use actix_web::{HttpMessage, HttpRequest};
 use troop_admin_core::access::admission::{Admission, require_current_users};
+use troop_admin_core::access::anonymous::require_trusted_caller;
 use troop_admin_core::access::{AdminUser, TokenOrigin};
 use troop_admin_core::client::{connection, is_forwarded};
 use troop_admin_core::response::AdminResponse;
@@ -109,9 +110,14 @@ pub async fn authenticate(
         require_current_users(request, context).await?;
     }
     let (access, catalog) = (&context.options.access, context.catalog.load_full());
-    if !service.has_users || !access.is_enforced(&catalog) {
+    if !service.has_users {
         return Ok((None, catalog));
     }
+    if !access.is_enforced(&catalog) {
+        require_trusted_caller(request, context)?;
+        return Ok((None, catalog));
+    }
+
     let client = token_origin(request, service);
     // set by the console
     let session = request.extensions().get::<TokenOrigin>().copied();

@@ -231,8 +231,7 @@ fn finish(
     } else {
         let context = &admitted.service.context;
         let (access, after) = (&context.options.access, context.catalog.load());
-        let removal = access.removal_warning(before, &after);
-        let warning = removal.or_else(|| access.first_user_warning(before, &after));
+        let warning = access.lockout_warning(before, &after);
         if let Some(warning) = warning.or_else(|| denials::warning(before, &after)) {
             tracing::warn!("{warning}");
             outcome = outcome.map(|response| response.header(WARNING_HEADER, warning));

@@ -44,7 +44,7 @@ use crate::start::authority::ChosenAuthority;
 use crate::start::storage::Storage;
 use crate::start::{Node, StartMode};
 use crate::upgrade::NodeProcess;
-use crate::{StartError, control, descriptors, expiry, listeners, log, options};
+use crate::{StartError, control, descriptors, expiry, had_users, listeners, log, options};
 
 /// The sockets for clients.
 pub struct BoundSockets {
@@ -372,6 +372,8 @@ impl StartingNode {
             let again = encrypt_again(Arc::clone(&storage.store), storage.postgres.clone(), keys);
             actix_rt::spawn(again);
         }
+        let changes = self.actors.configuration.changes();
+        had_users::start(context, storage.store.path(), changes).await;
         self.first_user.start(context, settings).await;
         if let Some(warning) = context.options.access.warning(&context.catalog.load()) {
             tracing::warn!("{warning}");
