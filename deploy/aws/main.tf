@@ -86,7 +86,7 @@ locals {
     local.proxy_settings,
     local.follower_credential,
     {
-      TROOP_ADMIN_LISTEN = "0.0.0.0:8001"
+      TROOP_ADMIN_LISTEN = "0.0.0.0:8444 ssl"
       TROOP_PASSWORD     = random_password.admin_token.result
     },
     var.database ? {

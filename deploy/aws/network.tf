@@ -14,7 +14,7 @@ locals {
     {
       http  = { load_balancer = "proxy", port = 80, node_port = 8000 }
       https = { load_balancer = "proxy", port = 443, node_port = 8443 }
-      admin = { load_balancer = "admin", port = 8001, node_port = 8001 }
+      api   = { load_balancer = "admin", port = 8444, node_port = 8444 }
     },
     # Followers connect to the other nodes through this listener.
     local.has_followers ? { link = { load_balancer = "admin", port = 8005, node_port = 8005 } } : {},
@@ -86,8 +86,8 @@ resource "aws_vpc_security_group_ingress_rule" "admins" {
   security_group_id = aws_security_group.load_balancer["admin"].id
   cidr_ipv4         = local.admin_networks[count.index]
   ip_protocol       = "tcp"
-  from_port         = local.listeners.admin.port
-  to_port           = local.listeners.admin.port
+  from_port         = local.listeners.api.port
+  to_port           = local.listeners.api.port
 }
 
 resource "aws_vpc_security_group_egress_rule" "load_balancer" {

@@ -5,7 +5,7 @@ output "load_balancer" {
 
 output "admin_api" {
   description = "The Admin API, for the networks in `admin_cidr_blocks`."
-  value       = "http://${aws_lb.this["admin"].dns_name}:8001"
+  value       = "https://${aws_lb.this["admin"].dns_name}:8444"
 }
 
 output "admin_token" {

@@ -77,3 +77,14 @@ run "followers_only_get_their_own_credential" {
     error_message = "Followers can read the settings of the nodes."
   }
 }
+
+run "the_admin_token_only_travels_over_tls" {
+  assert {
+    condition     = output.admin_api == "https://balancer.example:8444" && local.settings.TROOP_ADMIN_LISTEN == "0.0.0.0:8444 ssl"
+    error_message = "The Admin API has no TLS."
+  }
+  assert {
+    condition     = aws_lb_target_group.this["api"].port == 8444 && aws_vpc_security_group_ingress_rule.admins[0].to_port == 8444
+    error_message = "The load balancer doesn't lead to the port with TLS."
+  }
+}
