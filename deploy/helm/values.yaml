@@ -17,6 +17,7 @@ env:
   # Pods reject nodes of a cluster with another name. Unset: NAMESPACE/RELEASE.
   # cluster_name:
   # The token of the user `kong_admin`. If it is set, the Admin API requires a token.
+  # Unset: generated if other pods can reach the Admin API.
   # password:
 
 # More variables, without KONG_ in their names.
@@ -51,7 +52,7 @@ proxy:
   enabled: true
   type: LoadBalancer
   # Only with Local does Troop get the addresses of clients, which allow lists and limits need.
-  # Unset: Cluster, but Local for a new load balancer with `env.ingress_nginx_annotations`.
+  # Unset: Local for a new load balancer. An existing one keeps its policy.
   # externalTrafficPolicy: Local
   annotations: {}
   labels:
@@ -86,7 +87,7 @@ udpProxy:
 
 # The Admin API.
 admin:
-  # Unset: only available with `kubectl port-forward`. `true` also lets other pods use it, so set `env.password`.
+  # Unset: only available with `kubectl port-forward`. `true` also lets other pods use it, with the token in `env.password`.
   # `false` creates no service.
   enabled:
   type: ClusterIP

@@ -1,6 +1,7 @@
 //! The Deployment of followers. `tests/kubernetes` scales it under traffic.
 
 use serde_json::{Value, json};
+use support::{Folder, program, shell};
 
 use super::replicas::notes;
 use super::{GUIDE, container, find, render, start, variable, with_values};
@@ -136,9 +137,16 @@ fn followers_serve_beside_the_controller_without_its_permissions() {
     let followers = find(&objects, "Deployment", FOLLOWERS);
     let pod = &followers["spec"]["template"]["spec"];
     assert_eq!(pod["automountServiceAccountToken"], false);
-    for word in ["KONG_INGRESS_", "serviceAccountToken"] {
+    for word in [
+        "KONG_INGRESS_CONTROLLER",
+        "KONG_INGRESS_CLASS",
+        "serviceAccountToken",
+    ] {
         assert!(!pod.to_string().contains(word), "{word}");
     }
+
+    let as_nginx = variable(container(followers), "KONG_INGRESS_NGINX_ANNOTATIONS");
+    assert_eq!(as_nginx, "on");
 
     // The services of Gateways select followers too, so these must open the same ports.
     let ports = variable(container(followers), "KONG_LISTENER_PORTS");
@@ -155,13 +163,11 @@ fn members_accept_the_generated_secret_of_followers_with_one_kind_of_rights() {
     for (is_read_only, [used, unused]) in [(false, names), (true, [names[1], names[0]])] {
         let objects = with_followers(&format!("followers.readOnly={is_read_only}"));
         let expected = json!({"secretKeyRef": {"name": FOLLOWERS, "key": used}});
-        for workload in [
-            find(&objects, "StatefulSet", "kong"),
-            find(&objects, "Deployment", FOLLOWERS),
-        ] {
-            let name = format!("KONG_{}", used.to_uppercase());
-            assert_eq!(variable(container(workload), &name), expected);
-        }
+        let name = format!("KONG_{}", used.to_uppercase());
+        let member = container(find(&objects, "StatefulSet", "kong"));
+        assert_eq!(variable(member, &name), expected);
+        let followers = find(&objects, "Deployment", FOLLOWERS);
+        assert_eq!(variable(token_container(followers), &name), expected);
 
         let text = json!(objects).to_string().to_lowercase();
         assert!(text.contains(&format!("generate_secret {FOLLOWERS} {used}")));
@@ -169,6 +175,51 @@ fn members_accept_the_generated_secret_of_followers_with_one_kind_of_rights() {
         let followers = find(&objects, "Deployment", FOLLOWERS).to_string();
         assert!(!followers.contains("KONG_CLUSTER_SECRET"));
     }
+}
+
+fn token_container(followers: &Value) -> &Value {
+    &followers["spec"]["template"]["spec"]["initContainers"][0]
+}
+
+#[test]
+#[ignore = "needs helm, python"]
+fn the_gateway_of_a_follower_only_gets_a_token() {
+    let secret = "0123456789abcdef".repeat(4);
+    for (values, name, start) in [
+        ("", "KONG_CLUSTER_FOLLOWER_SECRET", "troop-follower-token-"),
+        (
+            "env.cluster_follower_secret=own",
+            "KONG_CLUSTER_FOLLOWER_SECRET",
+            "troop-follower-token-",
+        ),
+        (
+            "followers.readOnly=true",
+            "KONG_CLUSTER_READ_ONLY_SECRET",
+            "troop-read-only-token-",
+        ),
+    ] {
+        let objects = with_followers(values);
+        let followers = find(&objects, "Deployment", FOLLOWERS);
+        assert_eq!(
+            variable(container(followers), name),
+            "/follower-token/token"
+        );
+        assert!(!container(followers).to_string().contains("secretKeyRef"));
+
+        let folder = Folder::create();
+        let script = token_container(followers)["command"][2].as_str();
+        let script = script.expect("a script").replacen("troop", program(), 1);
+        let script = script.replace("/follower-token/token", &folder.path("token"));
+        let done = shell(&format!(
+            "KONG_PREFIX={} {name}={secret} {script}",
+            folder.path("prefix")
+        ));
+        assert!(done.success, "{done:?}");
+        assert!(folder.read("token").starts_with(start));
+    }
+
+    let objects = with_followers("followers.env.cluster_follower_secret=a-token");
+    assert!(token_container(find(&objects, "Deployment", FOLLOWERS)).is_null());
 }
 
 #[test]

@@ -75,6 +75,8 @@ fn start(container: &Value, probe: &str, status: &str) -> String {
     // without an entity, it would not be ready
     let document = "{_format_version: '3.0', services: [{name: a, host: a.example}]}";
     std::fs::write(volumes.path().join("dbless/kong.yml"), document).expect("written");
+    // This stands for what the init container of a follower writes.
+    std::fs::write(volumes.path().join("token"), "0123456789abcdef".repeat(2)).expect("written");
 
     let user = container["securityContext"]["runAsUser"].to_string();
     assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], true);
@@ -97,6 +99,7 @@ fn start(container: &Value, probe: &str, status: &str) -> String {
             .replace("$(POD_NAME)", "kong-0")
             .replace("$(POD_IP)", "127.0.0.1")
             .replace("/kong_prefix/", "/mnt/prefix/")
+            .replace("/follower-token/", "/mnt/")
             .replace("/kong_dbless/", "/mnt/dbless/");
         command.arg(format!("{name}={value}"));
     }
@@ -242,6 +245,34 @@ fn the_admin_api_is_only_public_if_that_is_enabled() {
     let deployment = container(find(&objects, "Deployment", "kong-kong"));
     let listen = variable(deployment, "KONG_ADMIN_LISTEN");
     assert_eq!(listen, "0.0.0.0:8444 ssl, [::]:8444 ssl");
+}
+
+#[test]
+#[ignore = "needs helm, python"]
+fn an_admin_api_that_other_pods_can_reach_gets_a_token() {
+    let (public, certificates) = ("admin.enabled=true", "admin.tls.client.secretName=ca");
+    for (values, is_generated) in [
+        (&[][..], false),
+        (&[public], true),
+        (&[public, "env.database=off"], true),
+        (&[public, "envFrom[0].secretRef.name=own"], true),
+        (&[public, certificates, "admin.http.enabled=true"], true),
+        (&["env.admin_listen=0.0.0.0:8001"], true),
+        (&["customEnv.troop_admin_listen=0.0.0.0:8001"], true),
+        (&[public, certificates], false),
+        (&[public, "env.password=own"], false),
+        (&[public, "customEnv.kong_password_file=/own"], false),
+        (&[public, "env.enforce_rbac=off"], false),
+        (&["env.admin_listen=off"], false),
+    ] {
+        let objects = with_values(values).expect("good values");
+        let gateway = container(find(&objects, "Deployment", "kong-kong"));
+        let is_used = gateway["envFrom"][0]["secretRef"]["name"] == "kong-kong-admin";
+        let is_created = json!(objects)
+            .to_string()
+            .contains("generate_secret kong-kong-admin KONG_PASSWORD");
+        assert_eq!([is_used, is_created], [is_generated; 2], "{values:?}");
+    }
 }
 
 #[test]

@@ -244,37 +244,28 @@ fn two_or_more_pods_are_evicted_one_at_a_time_by_default() {
 
 #[test]
 #[ignore = "needs helm, python"]
-fn the_notes_warn_if_the_controller_gets_no_addresses_of_clients() {
+fn the_notes_warn_if_troop_gets_no_addresses_of_clients() {
     for (values, warns) in [
-        ("proxy.type=LoadBalancer", true),
-        ("proxy.externalTrafficPolicy=Local", false),
-        ("env.trusted_ips=10.0.0.0/8", false),
-        ("env.ingress_nginx_annotations=on", false),
+        ("proxy.type=LoadBalancer", false),
+        ("proxy.externalTrafficPolicy=Cluster", true),
+        ("proxy.type=NodePort", true),
+        ("proxy.type=NodePort,env.trusted_ips=10.0.0.0/8", false),
     ] {
-        let text = notes(&format!("ingressController.enabled=true,{values}"));
+        let text = notes(values);
         assert_eq!(text.contains("externalTrafficPolicy"), warns, "{values}");
     }
 }
 
 #[test]
 #[ignore = "needs helm, python"]
-fn a_load_balancer_for_the_annotations_of_ingress_nginx_keeps_the_addresses_of_clients() {
-    let on = "env.ingress_nginx_annotations=on";
+fn a_new_load_balancer_keeps_the_addresses_of_clients() {
     for (values, expected) in [
-        ([on, ""], json!("Local")),
-        (
-            ["customEnv.troop_ingress_nginx_annotations=true", ""],
-            json!("Local"),
-        ),
-        (
-            [on, "proxy.externalTrafficPolicy=Cluster"],
-            json!("Cluster"),
-        ),
-        ([on, "proxy.type=ClusterIP"], Value::Null),
-        (["env.ingress_nginx_annotations=off", ""], Value::Null),
-        (["", ""], Value::Null),
+        ("", json!("Local")),
+        ("ingressController.enabled=true", json!("Local")),
+        ("proxy.externalTrafficPolicy=Cluster", json!("Cluster")),
+        ("proxy.type=ClusterIP", Value::Null),
     ] {
-        let objects = with_values(&["ingressController.enabled=true", values[0], values[1]]);
+        let objects = with_values(&[values]);
         let objects = objects.expect("good values");
         let spec = &find(&objects, "Service", "kong-kong-proxy")["spec"];
         assert_eq!(spec["externalTrafficPolicy"], expected, "{values:?}");

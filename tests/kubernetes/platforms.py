@@ -10,7 +10,7 @@ def ipv6(release: Release) -> None:
         raise CannotRun("it needs pods with only IPv6 addresses")
 
     # The chart is rendered, so that its Job has to reach Kubernetes too. The values only open listeners to other pods.
-    apply(release, "--set=admin.enabled=true,admin.http.enabled=true,manager.enabled=true")
+    apply(release, "--set=admin.enabled=true,admin.http.enabled=true,manager.enabled=true,env.enforce_rbac=off")
     release.wait_for_rollout(3)
     release.prepare()
 
@@ -20,7 +20,7 @@ def ipv6(release: Release) -> None:
         found = release.shell("client", f"{STATUSES} 'http://[{addresses[0]}]:{target}'")
         check(f"response of {target}", found.strip(), "200")
 
-    # Any response of the console will do, as it turns other machines away while there are no users.
+    # Any response of the console will do.
     release.shell("client", f"curl -sS -m 10 -o /dev/null 'http://[{addresses[0]}]:8002/'")
 
     with release.no_failed_requests():

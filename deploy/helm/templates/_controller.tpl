@@ -48,6 +48,9 @@ addsDefinitions: {{ or (ne (toString $values.installCRDs) "false") (and .Release
 {{- end -}}
 {{- $spec := omit $values "labels" "annotations" -}}
 {{- $_ := set $spec "type" ($values.type | default "LoadBalancer") -}}
+{{- if and (eq $spec.type "LoadBalancer") (not $spec.externalTrafficPolicy) -}}
+{{- $_ := set $spec "externalTrafficPolicy" (include "kong.controller.gatewayTrafficPolicy" .) -}}
+{{- end -}}
 {{- $_ := set $spec "selector" (include "kong.selector" . | fromYaml) -}}
 {{- dict "metadata" $metadata "spec" $spec | toJson -}}
 {{- end -}}
@@ -58,17 +61,31 @@ addsDefinitions: {{ or (ne (toString $values.installCRDs) "false") (and .Release
 {{- end -}}
 
 {{/*
-The externalTrafficPolicy of the proxy's service, or nothing for Kubernetes' default. With that default, the private allow lists of
-ingress-nginx's annotations would admit everybody. An existing load balancer keeps its policy, as a change affects its health checks.
+The externalTrafficPolicy of the proxy's service, or nothing for Kubernetes' default. With that default, allow lists of private networks
+would admit everybody. An existing load balancer keeps its policy, as a change affects its health checks.
 */}}
 {{- define "kong.proxy.trafficPolicy" -}}
 {{- $policy := .Values.proxy.externalTrafficPolicy | default "" -}}
-{{- if and (not $policy) .Values.proxy.enabled (eq .Values.proxy.type "LoadBalancer") (include "kong.hasController" .) -}}
-{{- range include "kong.env" (list . true) | fromYamlArray -}}
-{{- if and (regexMatch "^(KONG|TROOP)_INGRESS_NGINX_ANNOTATIONS$" .name) (not (has .value (list "" "off" "false"))) -}}
-{{- $present := lookup "v1" "Service" (include "kong.namespace" $) (include "kong.proxy.name" $) -}}
-{{- $policy = eq (dig "spec" "externalTrafficPolicy" "Local" $present) "Local" | ternary "Local" "" -}}
+{{- if and (not $policy) .Values.proxy.enabled (eq .Values.proxy.type "LoadBalancer") -}}
+{{- $present := lookup "v1" "Service" (include "kong.namespace" .) (include "kong.proxy.name" .) -}}
+{{- $policy = include "kong.keepsClientAddresses" $present | empty | ternary "" "Local" -}}
 {{- end -}}
+{{- $policy -}}
+{{- end -}}
+
+{{/* Not empty if a service gets the policy Local: it has that one already, is no load balancer yet, or doesn't exist. */}}
+{{- define "kong.keepsClientAddresses" -}}
+{{- if or (ne (dig "spec" "type" "" .) "LoadBalancer") (eq (dig "spec" "externalTrafficPolicy" "" .) "Local") }}true{{ end -}}
+{{- end -}}
+
+{{/* The same for the load balancers of this release's Gateways, which share their policy. */}}
+{{- define "kong.controller.gatewayTrafficPolicy" -}}
+{{- $policy := "Local" -}}
+{{- range (lookup "v1" "Service" (include "kong.namespace" .) "").items -}}
+{{- $isOfGateway := dig "metadata" "labels" "gateway.networking.k8s.io/gateway-name" "" . -}}
+{{- $isOurs := eq (dig "spec" "selector" "app.kubernetes.io/instance" "" .) $.Release.Name -}}
+{{- if and $isOfGateway $isOurs (not (include "kong.keepsClientAddresses" .)) -}}
+{{- $policy = "Cluster" -}}
 {{- end -}}
 {{- end -}}
 {{- $policy -}}

@@ -101,6 +101,9 @@
 {{- $text := include (kindIs "slice" $value | ternary "kong.setting" "kong.text") $value -}}
 {{- $_ := set $env (upper $name) (include "kong.reference" $value | fromYaml | default $text) -}}
 {{- end -}}
+{{- if $.SharedSecret -}}
+{{- $_ := set $env (include "kong.followers.secretVariable" $) "/follower-token/token" -}}
+{{- end -}}
 {{- /* Other seeds than the chart's may not lead to all nodes. */}}
 {{- $seeds := toString ($env.TROOP_CLUSTER_SEEDS | default $env.KONG_CLUSTER_SEEDS) -}}
 {{- if and (eq $seeds (include "kong.seeds" $)) (not (hasKey $env "KONG_CLUSTER_SEEDS_COMPLETE")) -}}

@@ -14,6 +14,10 @@
 {{- if .Values.followers.readOnly }}cluster_read_only_secret{{ else }}cluster_follower_secret{{ end -}}
 {{- end -}}
 
+{{- define "kong.followers.secretVariable" -}}
+KONG_{{ include "kong.followers.secretSetting" . | upper }}
+{{- end -}}
+
 {{/* Not empty if the chart generates that secret. It is then in the Secret FULLNAME-followers, under the name of the setting. */}}
 {{- define "kong.followers.generatesSecret" -}}
 {{- if and (include "kong.hasFollowers" .) (not (get .Values.env (include "kong.followers.secretSetting" .))) }}true{{ end -}}
@@ -43,6 +47,7 @@ app.kubernetes.io/component: follower
 {{/*
 Turns a copy of the chart's context into that of the followers, with which the templates of all pods render theirs. It has
 `IsFollower`, and other values: those under `followers`, no Admin API, and none of the settings and secrets that only members need.
+Unless followers have a credential of their own, `SharedSecret` is the `value` or `valueFrom` of the secret that members accept.
 */}}
 {{- define "kong.followers.adaptContext" -}}
 {{- $followers := .Values.followers -}}
@@ -50,7 +55,7 @@ Turns a copy of the chart's context into that of the followers, with which the t
 {{- $app := printf "%s-follower" (include "kong.memberApp" . | trunc 54) -}}
 
 {{- $ofMembers := "^(database|role|password|cluster|(cluster|pg|admin|nginx_admin|audit_log|change_history|ingress|declarative)_.*|audit_log)$" -}}
-{{- $shared := list "cluster_max_isolation" (include "kong.followers.secretSetting" .) -}}
+{{- $shared := list "cluster_max_isolation" "ingress_nginx_annotations" (include "kong.followers.secretSetting" .) -}}
 {{- $omitted := list -}}
 {{- range $section, $prefix := dict "env" "^" "customEnv" "^(kong|troop)_" -}}
 {{- $variables := get $values $section | default dict -}}
@@ -94,6 +99,34 @@ Turns a copy of the chart's context into that of the followers, with which the t
 
 {{- $_ := set . "Values" $values -}}
 {{- $_ := set . "IsFollower" true -}}
+
+{{- if not (hasKey ($followers.env | default dict) (include "kong.followers.secretSetting" .)) -}}
+{{- range include "kong.env" (list . false) | fromYamlArray -}}
+{{- if eq .name (include "kong.followers.secretVariable" $) -}}
+{{- $_ := set $ "SharedSecret" (omit . "name") -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+The init container that derives a follower's token. Only it gets the secret, with which the gateway could pose as a member. Helm can't
+derive the token itself, as that has a public key in it.
+*/}}
+{{- define "kong.followers.tokenContainer" -}}
+- name: token
+  image: {{ include "kong.image" . }}
+  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  command: [sh, -c, "troop cluster token{{ if .Values.followers.readOnly }} --read-only{{ end }} > /follower-token/token"]
+  env:
+    - {name: KONG_PREFIX, value: {{ quote .Values.env.prefix }}}
+    - name: {{ include "kong.followers.secretVariable" . }}
+      {{- toYaml .SharedSecret | nindent 6 }}
+  resources:
+    {{- toYaml (.Values.initContainerResources | default .Values.resources) | nindent 4 }}
+  {{- include "kong.containerSecurity" . | nindent 2 }}
+  volumeMounts:
+    {{- include "kong.mounts" . | nindent 4 }}
 {{- end -}}
 
 {{/*
@@ -145,7 +178,7 @@ members have. Other Secrets stay, as plugins may need them.
 
 {{/* The names of the Secrets that followers still inherit, between commas. */}}
 {{- define "kong.followers.inheritedSecrets" -}}
-{{- $context := dict "Values" .Values "Release" .Release "Chart" .Chart "Template" .Template -}}
+{{- $context := dict "Values" .Values "Release" .Release "Chart" .Chart "Capabilities" .Capabilities "Template" .Template -}}
 {{- $_ := include "kong.followers.adaptContext" $context -}}
 {{- $names := list -}}
 {{- range $list := list "envFrom" "secretVolumes" "extraSecrets" -}}

@@ -170,7 +170,7 @@ labels:
 {{- with $values.admin -}}
 {{- $listens := or .addresses $values.env.admin_listen (regexMatch "\\b(KONG|TROOP)_ADMIN_LISTEN\\b" $variables) -}}
 {{- if and (kindIs "invalid" .enabled) (not $listens) (or (.ingress).enabled (has .type (list "LoadBalancer" "NodePort"))) -}}
-{{- $problems = append $problems "admin.ingress.enabled and admin.type=LoadBalancer or NodePort require admin.enabled=true; also set env.password" -}}
+{{- $problems = append $problems "admin.ingress.enabled and admin.type=LoadBalancer or NodePort require admin.enabled=true" -}}
 {{- end -}}
 {{- end -}}
 {{- if and (ne $database "off") (not (kindIs "invalid" $values.persistence.replicaCount)) (lt (int $values.persistence.replicaCount) 1) -}}

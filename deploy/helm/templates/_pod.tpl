@@ -82,10 +82,13 @@ spec:
   topologySpreadConstraints:
     {{- toYaml . | nindent 4 }}
   {{- end }}
-  {{- if or $deployment.initContainers (eq $database "postgres") }}
+  {{- if or $deployment.initContainers (eq $database "postgres") $.SharedSecret }}
   initContainers:
     {{- with $deployment.initContainers }}
     {{- toYaml . | nindent 4 }}
+    {{- end }}
+    {{- if $.SharedSecret }}
+    {{- include "kong.followers.tokenContainer" $ | nindent 4 }}
     {{- end }}
     {{- if eq $database "postgres" }}
     - name: migrations
@@ -177,7 +180,12 @@ image: {{ include "kong.image" $ }}
 imagePullPolicy: {{ $values.image.pullPolicy }}
 env:
   {{- include "kong.env" . | nindent 2 }}
-{{- with $values.envFrom }}
+{{- $sources := $values.envFrom | default list }}
+{{- if include "kong.generatesPassword" $ }}
+{{- /* It comes first, so that a password in the user's own sources replaces it. */}}
+{{- $sources = prepend $sources (dict "secretRef" (dict "name" (printf "%s-admin" (include "kong.fullname" $)))) }}
+{{- end }}
+{{- with $sources }}
 envFrom:
   {{- toYaml . | nindent 2 }}
 {{- end }}

@@ -18,6 +18,34 @@ see whether there is one already. The Secret must then not be rendered, and the 
 {{- end -}}
 {{- end -}}
 
+{{/*
+Not empty if the chart generates the token of the first user, in the Secret FULLNAME-admin. It does if other pods can reach the Admin API
+without a client certificate, and no setting says who may use it.
+*/}}
+{{- define "kong.generatesPassword" -}}
+{{- $admin := include "kong.admin" . | fromYaml -}}
+{{- $settings := dict "admin_listen" (include "kong.listen" (list $admin (list "0.0.0.0"))) -}}
+{{- if or $admin.tls.client.caBundle $admin.tls.client.secretName -}}
+{{- $_ := set $settings "nginx_admin_ssl_verify_client" "on" -}}
+{{- end -}}
+{{- range $section, $prefix := dict "env" "^" "customEnv" "^(kong|troop)_" -}}
+{{- range $name, $value := index $.Values $section -}}
+{{- if and (regexMatch $prefix (lower $name)) (not (kindIs "invalid" $value)) -}}
+{{- $_ := set $settings (regexReplaceAll $prefix (lower $name) "") (toString $value) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- $isDecided := or $settings.password $settings.password_file $settings.admin_gui_auth_conf (has $settings.enforce_rbac (list "off" "false")) -}}
+{{- $verifies := has $settings.nginx_admin_ssl_verify_client (list "on" "true") -}}
+{{- $isOpen := false -}}
+{{- range $listener := splitList "," $settings.admin_listen -}}
+{{- $isLocal := regexMatch "^\\s*(127\\.|\\[::1\\]|off\\s*$|false$|$)" $listener -}}
+{{- $isOpen = or $isOpen (not (or $isLocal (and $verifies (contains " ssl" $listener)))) -}}
+{{- end -}}
+{{- if and $isOpen (not $isDecided) (not .IsFollower) (ne (toString $settings.role) "data_plane") }}true{{ end -}}
+{{- end -}}
+
 {{/* The Secrets that the Job in prepare.yaml creates, as YAML: the name of each, with its key. */}}
 {{- define "kong.secretsOfJob" -}}
 {{- $secrets := dict -}}
@@ -26,6 +54,9 @@ see whether there is one already. The Secret must then not be rendered, and the 
 {{- end -}}
 {{- if include "kong.followers.generatesSecret" . -}}
 {{- $_ := set $secrets (printf "%s-followers" (include "kong.fullname" .)) (include "kong.followers.secretSetting" .) -}}
+{{- end -}}
+{{- if include "kong.generatesPassword" . -}}
+{{- $_ := set $secrets (printf "%s-admin" (include "kong.fullname" .)) "KONG_PASSWORD" -}}
 {{- end -}}
 {{- $auth := .Values.postgresql.auth -}}
 {{- if and .Values.postgresql.enabled (not (or $auth.existingSecret $auth.password .Values.env.pg_password)) -}}

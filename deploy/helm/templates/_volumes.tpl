@@ -40,6 +40,10 @@
   emptyDir:
     sizeLimit: {{ $values.deployment.prefixDir.sizeLimit }}
 {{- end }}
+{{- if $.SharedSecret }}
+- name: follower-token
+  emptyDir: {medium: Memory, sizeLimit: 1Mi}
+{{- end }}
 {{- if include "kong.runsController" $ }}
 # What automountServiceAccountToken would give to sidecars too.
 - name: controller-account
@@ -84,6 +88,9 @@
 {{- define "kong.mounts" -}}
 - {name: tmp, mountPath: /tmp}
 - {name: data, mountPath: {{ .Values.env.prefix }}}
+{{- if .SharedSecret }}
+- {name: follower-token, mountPath: /follower-token}
+{{- end }}
 {{- with .Values.dblessConfig }}
 {{- if or .configMap .secret .config }}
 - {name: dbless, mountPath: /kong_dbless, readOnly: true}

@@ -21,6 +21,20 @@ data:
   {{ $name }}: {{ $value | b64enc }}
   {{- end }}
 {{- end }}
+{{- if include "kong.generatesPassword" . }}
+{{- with include "kong.generatedSecret" (list . (printf "%s-admin" $fullname) "KONG_PASSWORD") }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "kong.metadata" (list $ "-admin" dict) | nindent 2 }}
+  annotations:
+    # The user outlasts the release on its volumes or in its database, and so must its token.
+    helm.sh/resource-policy: keep
+data:
+  KONG_PASSWORD: {{ b64enc . }}
+{{- end }}
+{{- end }}
 {{- with .Values.dblessConfig.config }}
 ---
 apiVersion: v1

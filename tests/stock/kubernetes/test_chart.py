@@ -66,10 +66,9 @@ def test_an_earlier_release_is_upgraded_without_permissions_for_budgets(team: Te
     assert budgets(team) == []
 
 
-@pytest.mark.parametrize(("before", "after"), [("off", "Cluster"), ("on", "Local")])
+@pytest.mark.parametrize(("before", "after"), [("Cluster", "Cluster"), ("null", "Local")])
 def test_an_existing_load_balancer_keeps_its_traffic_policy(team: Team, before: str, after: str) -> None:
-    values = "ingressController.enabled=true,ingressController.createIngressClass=false,ingressController.rbac.create=false"
-    deploy(team, f"{values},env.ingress_nginx_annotations={before}")
-    notes = deploy(team, f"{values},env.ingress_nginx_annotations=on")
+    deploy(team, f"proxy.externalTrafficPolicy={before}")
+    notes = deploy(team, "proxy.externalTrafficPolicy=null")
     assert team.read("Service", "scaled-kong-proxy")["spec"]["externalTrafficPolicy"] == after
     assert ("externalTrafficPolicy" in notes) == (after == "Cluster")
