@@ -23,6 +23,7 @@ mod content_length;
 mod descriptors;
 mod diff;
 mod durability;
+mod forwarded_for;
 mod grpc;
 mod handover;
 mod handover_state;

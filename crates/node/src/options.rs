@@ -69,6 +69,7 @@ pub fn engine(settings: &Settings, services: &Services) -> Result<ProxyOptions, 
                 RealIpSource::Header(settings.real_ip_header.clone())
             },
             recursive: settings.real_ip_recursive,
+            drops_untrusted_chain: settings.ingress_nginx_annotations,
         },
         allow_debug_header: settings.allow_debug_header,
         ambiguous_paths: settings.ambiguous_paths,

@@ -674,7 +674,8 @@ settings! {
     /// Troop's own ports. `*` means all.
     ingress_trusted_namespaces: Vec<String> = "";
     /// Whether Ingresses are read as ingress-nginx reads them: with its annotations, and with a
-    /// redirect to HTTPS for hosts that have TLS.
+    /// redirect to HTTPS for hosts that have TLS. A node with this setting also replaces the
+    /// `X-Forwarded-For` of clients that aren't in `trusted_ips`, so give it to followers too.
     ingress_nginx_annotations: bool = "off";
     /// A TLS Secret of a watched namespace, as `NAMESPACE/NAME`. Clients get its certificate if
     /// they ask for a host that has none. A renewal applies immediately.

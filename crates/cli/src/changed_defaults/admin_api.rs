@@ -20,7 +20,22 @@ pub(super) const DEFAULTS: &[ChangedDefault] = &[
         step: "Set password on the members and send it as the token, or set enforce_rbac = off.",
         affected: ways_into_cluster,
     },
+    ChangedDefault {
+        name: "replaced-forwarded-for",
+        behavior: "With ingress_nginx_annotations, a client's own X-Forwarded-For is dropped.",
+        step: "If a proxy in front of Troop sets that header, add it to trusted_ips.",
+        affected: untrusting_ingress_settings,
+    },
 ];
+
+fn untrusting_ingress_settings(gateway: &Gateway<'_>) -> Vec<String> {
+    let settings = gateway.settings;
+    if settings.ingress_nginx_annotations && settings.trusted_ips.nets.is_empty() {
+        vec!["setting ingress_nginx_annotations".to_owned()]
+    } else {
+        Vec::new()
+    }
+}
 
 fn ways_into_single_node(gateway: &Gateway<'_>) -> Vec<String> {
     match options_without_users(gateway) {

@@ -6,7 +6,9 @@
 mod annotated_plugins;
 mod client_addresses;
 mod default_backends;
+mod guarded_rules;
 mod nginx_routes;
+mod path_starts;
 mod refusals;
 
 use std::cell::OnceCell;
@@ -48,6 +50,7 @@ pub struct RouteState<'a> {
     nginx_hosts: AHashMap<&'a str, NginxHost<'a>>,
     /// The lowest number of retries that the Ingresses of each Service ask for.
     nginx_retries: AHashMap<ObjectRef, u32>,
+    guarded: guarded_rules::GuardedRules<'a>,
     plugin_uses: OnceCell<annotated_plugins::PluginUses<'a>>,
 }
 
@@ -123,7 +126,26 @@ impl DraftPath<'_> {
     }
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    /// What one of the Ingress's paths asks for.
+    fn claim<'c>(
+        &'c self,
+        host: &'a str,
+        route_path: &'c str,
+        precedence: Precedence,
+    ) -> PathClaim<'a, 'c> {
+        PathClaim {
+            ingress: &self.object.id,
+            host,
+            aliases: &self.aliases,
+            route_path,
+            regex_priority: self.regex_priority(precedence),
+            is_ranked: matches!(precedence, Precedence::Ranked(_)),
+            other_conditions: &self.other_conditions,
+            is_fallback: false,
+        }
+    }
+
     fn nginx_for(&self, draft: &Draft) -> Option<&NginxEffects> {
         self.nginx
             .as_ref()
@@ -196,7 +218,7 @@ impl<'a> Pass<'a> {
         let ingresses = self.of_our_class(Kind::Ingress);
         self.survey_hosts(&ingresses);
 
-        let mut default_backends = Vec::new();
+        let mut sources = Vec::with_capacity(ingresses.len());
         for object in ingresses {
             let faults = self.begin(object);
             let Body::Ingress(spec) = &object.body else {
@@ -205,11 +227,17 @@ impl<'a> Pass<'a> {
             };
 
             let source = self.read_ingress(object, spec, faults);
+            self.survey_guard(&source, spec);
+            sources.push((source, spec));
+        }
+
+        let mut default_backends = Vec::new();
+        for (source, spec) in sources {
             for draft in self.drafts(&source, spec) {
                 self.add_draft(&source, &draft);
             }
             if let Some(backend) = &spec.default_backend
-                && !NginxAnnotations(object).is_canary()
+                && !NginxAnnotations(source.object).is_canary()
             {
                 default_backends.push((source, spec, backend));
             }
@@ -386,17 +414,17 @@ impl<'a> Pass<'a> {
             }
         }
 
+        if precedence != Precedence::Challenge {
+            self.leave_guarded_requests(source, host, precedence, path);
+        }
+
         let (mut holder, mut lost) = (None, Vec::new());
         path.route_paths.retain(|route_path| {
-            let claimed = self.claim_route_path(&PathClaim {
-                ingress: &ingress.id,
-                host,
-                aliases: &source.aliases,
-                route_path,
-                regex_priority: source.regex_priority(precedence),
-                other_conditions: &source.other_conditions,
-                is_fallback: false,
-            });
+            let claim = source.claim(host, route_path, precedence);
+            let claimed = self.claim_route_path(&claim);
+            if claimed.is_ok() {
+                self.routes.guarded.note(&claim);
+            }
             holder = claimed.err().or(holder);
             lost.extend(claimed.is_err().then(|| route_path.clone()));
             claimed.is_ok()
@@ -420,6 +448,42 @@ impl<'a> Pass<'a> {
             }
         }
         !path.route_paths.is_empty()
+    }
+
+    /// Removes the route paths that would take requests from a guard of another namespace.
+    fn leave_guarded_requests(
+        &mut self,
+        source: &Source<'a>,
+        host: &'a str,
+        precedence: Precedence,
+        path: &mut DraftPath<'a>,
+    ) {
+        let mut guard = None;
+        let lost = path.route_paths.extract_if(.., |route_path| {
+            let claim = source.claim(host, route_path, precedence);
+            let overtaken = self.overtaken_guard(&claim, &source.fields.conditions);
+            guard = guard.or(overtaken);
+            overtaken.is_some()
+        });
+        let lost = DraftPath {
+            route_paths: lost.collect(),
+            origin: path.origin,
+        };
+        let Some(guard) = guard else {
+            return;
+        };
+
+        let message = format!(
+            "would take requests from {guard}, which has a guard; to allow that, add this \
+             namespace to ingress_trusted_namespaces"
+        );
+        let fault = Fault::new(path.field("path"), Reason::Conflict, message);
+        self.report(source.object, [fault]);
+
+        // The path's other requests must not be left to a broader rule without its own guard.
+        if annotations::may_guard(source.object) {
+            self.approximate(source, host, precedence, &lost);
+        }
     }
 
     fn add_draft(&mut self, source: &Source<'a>, draft: &Draft<'a>) {
@@ -491,7 +555,7 @@ impl<'a> Pass<'a> {
         }
 
         self.attach_to_traffic(ingress, &source.plugins, ("route", id))?;
-        self.warn_about_client_addresses(source, draft);
+        self.check_client_addresses(source, draft)?;
         self.add_rewrite(source, id)?;
         self.add_nginx_plugins(source, draft, id)
     }

@@ -17,6 +17,8 @@ pub struct PathClaim<'a, 'c> {
     /// The path as the route has it.
     pub route_path: &'c str,
     pub regex_priority: i64,
+    /// Whether that priority is the path's rank among those of a host of ingress-nginx.
+    pub is_ranked: bool,
     /// The aliases and the conditions in annotations, as text. Empty if there are none.
     pub other_conditions: &'c Rc<str>,
     /// Whether the route only wants what no rule has claimed, as that of a default backend does.
@@ -25,21 +27,21 @@ pub struct PathClaim<'a, 'c> {
 }
 
 /// A host and a route's path, without the differences that leave the same requests matching.
-#[derive(Hash)]
-struct HostAndPath<'c> {
+#[derive(Hash, PartialEq)]
+pub struct HostAndPath<'c> {
     host: String,
     path: Cow<'c, str>,
 }
 
 impl<'c> HostAndPath<'c> {
-    fn new(host: &str, path: &'c str) -> Self {
+    pub fn new(host: &str, path: &'c str) -> Self {
         Self {
             host: bare_host(host).to_ascii_lowercase(),
             path: bare_path(path),
         }
     }
 
-    fn evidence_in(&self, route: &PresentRoute) -> Evidence {
+    pub fn evidence_in(&self, route: &PresentRoute) -> Evidence {
         let has_host = match route.hosts.as_deref().unwrap_or_default() {
             [] => self.host.is_empty(),
             hosts => hosts
@@ -69,7 +71,7 @@ fn bare_path(path: &str) -> Cow<'_, str> {
     }
 }
 
-fn bare_host(host: &str) -> &str {
+pub fn bare_host(host: &str) -> &str {
     let name = host.split(':').next().unwrap_or_default();
     name.trim_end_matches('.')
 }

@@ -8,7 +8,7 @@ use std::hash::Hash;
 use std::rc::Rc;
 
 use ahash::AHashMap;
-use schema::json;
+use schema::{Value, json};
 use troop_model::PluginRow;
 use troop_plugin::listing::Listing;
 use troop_plugin::registry;
@@ -91,6 +91,14 @@ impl<'a> Pass<'a> {
             }
             None => Err(Fault::not_found(field(), &local)),
         }
+    }
+
+    /// The configuration of a plugin that has been read, with the values from its Secrets. It is
+    /// null for one that is invalid.
+    pub(super) fn config_in_effect(&self, plugin: &Object) -> Value {
+        let known = self.plugins.configs.get(&plugin.id);
+        let fields = known.and_then(|known| known.as_ref().ok()?.fields.as_ref());
+        fields.map_or(Value::Null, |fields| fields["config"].clone())
     }
 
     /// Reads a plugin once, and reports its faults.

@@ -7,12 +7,16 @@ use troop_catalog::{Catalog, Row};
 use crate::owner::owner_tag;
 use crate::{OWNER_TAG, ObjectRef, owner_of};
 
-/// The conditions of a route. Those of Ingresses have hosts and paths, and those of Gateways have
-/// the other fields.
+/// The conditions of a route. Those of Ingresses have the public fields, and those of Gateways have
+/// the others.
 #[derive(Default, Deserialize)]
 pub struct PresentRoute {
     pub hosts: Option<Vec<String>>,
     pub paths: Option<Vec<String>>,
+    pub methods: Option<Vec<String>>,
+    pub snis: Option<Vec<String>>,
+    pub headers: Option<schema::Object>,
+    pub regex_priority: Option<i64>,
     listeners: Option<Vec<String>>,
     expression: Option<String>,
     priority: Option<u64>,

@@ -434,6 +434,9 @@ impl RequestHandler for ProxyEngine {
             connection.proxied.map(|(from, _)| from),
             &x.request.headers,
         );
+        if self.options.real_ip.drops_untrusted_chain && !x.client.trusted {
+            x.request.headers.remove("x-forwarded-for");
+        }
     }
 
     async fn respond(&self, x: &mut Exchange, connection: &ClientConnection) {

@@ -13,6 +13,8 @@ pub struct RealIp {
     pub trusted: Vec<IpNet>,
     pub source: RealIpSource,
     pub recursive: bool,
+    /// Whether the `X-Forwarded-For` of other clients is dropped, as ingress-nginx does.
+    pub drops_untrusted_chain: bool,
 }
 
 /// Where trusted proxies send the client's address.
@@ -88,6 +90,7 @@ mod tests {
             ],
             source: RealIpSource::Header("X-Forwarded-For".into()),
             recursive,
+            drops_untrusted_chain: false,
         };
         let peer = "127.0.0.1:9".parse().unwrap();
         let mut client = ClientInfo {

@@ -9,6 +9,7 @@ use troop_model::PluginRow;
 use uuid::Uuid;
 
 use super::Source;
+use super::client_addresses::IP_RESTRICTION;
 use crate::objects::Body;
 use crate::problem::{Checked, Fault};
 use crate::translate::plugins::duplicate_or;
@@ -29,10 +30,12 @@ pub struct PluginUses<'a> {
     /// Their names in each namespace. The empty namespace has those that can apply to any route.
     by_namespace: AHashMap<&'a str, AHashSet<String>>,
     global: AHashSet<String>,
+    /// The configuration of the `ip-restriction` for all requests.
+    pub global_ip_restriction: Option<Value>,
 }
 
 impl<'a> Pass<'a> {
-    fn plugin_uses(&self) -> &PluginUses<'a> {
+    pub(super) fn plugin_uses(&self) -> &PluginUses<'a> {
         self.routes.plugin_uses.get_or_init(|| {
             let (objects, mut uses) = (self.objects, PluginUses::default());
             let mut note = |namespace: &'a str, name: &str, is_global: bool| {
@@ -63,7 +66,11 @@ impl<'a> Pass<'a> {
                 .filter(|row| owner_of(row).is_none());
             for row in global.chain(of_admin_api) {
                 if let Some(plugin) = row.typed::<PluginRow>() {
-                    note("", &plugin.name, plugin.enabled && row.parents().is_empty());
+                    let is_global = plugin.enabled && row.parents().is_empty();
+                    note("", &plugin.name, is_global);
+                    if is_global && plugin.name == IP_RESTRICTION {
+                        uses.global_ip_restriction = row.object().get("config").cloned();
+                    }
                 }
             }
             uses

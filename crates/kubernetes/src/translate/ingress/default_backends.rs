@@ -61,15 +61,15 @@ impl<'a> Pass<'a> {
         host: &'a str,
         backend: &'a IngressBackend,
     ) -> Result<(), &'a ObjectRef> {
-        self.claim_route_path(&PathClaim {
-            ingress: &source.object.id,
-            host,
-            aliases: &source.aliases,
-            route_path: "/",
+        let claim = PathClaim {
             regex_priority: 0,
-            other_conditions: &source.other_conditions,
             is_fallback: true,
-        })?;
+            ..source.claim(host, "/", Precedence::Default)
+        };
+        if let Some(guard) = self.overtaken_guard(&claim, &source.fields.conditions) {
+            return Err(guard);
+        }
+        self.claim_route_path(&claim)?;
 
         let path = DraftPath {
             origin: None,

@@ -159,7 +159,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Adds a refusing route, unless another Ingress has the same conditions. Returns false if the
-    /// route is invalid.
+    /// route is invalid, or would take requests from a guard of another namespace.
     fn close_with(
         &mut self,
         refused: &Approximation<'a>,
@@ -169,15 +169,20 @@ impl<'a> Pass<'a> {
     ) -> bool {
         let (ingress, host) = (refused.ingress, refused.host);
         let other_conditions = super::describe_conditions(&[], &conditions);
-        let claimed = self.claim_route_path(&PathClaim {
+        let claim = PathClaim {
             ingress: &ingress.id,
             host,
             aliases: &[],
             route_path: path,
             regex_priority,
+            is_ranked: false,
             other_conditions: &other_conditions,
             is_fallback: true,
-        });
+        };
+        if self.overtaken_guard(&claim, &conditions).is_some() {
+            return false;
+        }
+        let claimed = self.claim_route_path(&claim);
         if claimed.is_err_and(|holder| *holder != ingress.id) {
             return true;
         }

@@ -17,10 +17,9 @@ const HOW_TO_FOLLOW: &str =
     "is only followed with the setting ingress_nginx_annotations, or with --nginx-annotations";
 
 /// The protections that ingress-nginx has by default, and what replaces each of them.
-pub const LOST_DEFAULTS: [&str; 3] = [
+pub const LOST_DEFAULTS: [&str; 2] = [
     "Bodies aren't limited to 1 MiB by default; use proxy-body-size or request-size-limiting",
     "Responses get no Strict-Transport-Security; use a global response-transformer",
-    "A client's X-Forwarded-For reaches the backend; let backends trust X-Real-IP instead",
 ];
 
 /// The annotations of an Ingress that are meant for ingress-nginx, by their names without the

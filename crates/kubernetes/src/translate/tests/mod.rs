@@ -4,6 +4,7 @@ mod backends;
 mod consumers;
 mod frozen;
 mod gateway;
+mod guarded_rules;
 mod holders;
 mod http_rules;
 mod isolation;

@@ -326,23 +326,42 @@ fn a_guard_covers_its_path_with_encoded_slashes() {
     }
 }
 
-#[test]
-fn what_depends_on_hidden_addresses_of_clients_gets_a_warning() {
-    let allow = json!({"allow": ["10.0.0.0/8"]});
+/// The ways in which an allow list with this entry can apply to the Ingress `web`.
+fn allow_lists(entry: &str) -> [Vec<Manifest>; 4] {
+    let allow = json!({"allow": ["192.0.2.0/24", entry]});
     let list = plugin("list", "ip-restriction", allow.clone());
     let global = cluster_plugin("all", "ip-restriction", allow).label("global", "true");
-    for manifests in [
-        vec![web().nginx("whitelist-source-range", "10.0.0.0/8")],
-        vec![web().nginx("limit-rps", "1")],
+    [
+        vec![web().nginx("whitelist-source-range", entry)],
         vec![list.clone(), web().with("plugins", "list")],
         vec![list, web(), service("a").with("plugins", "list")],
         vec![global, web()],
-    ] {
+    ]
+}
+
+#[test]
+fn an_allow_list_of_private_networks_is_refused_while_the_addresses_of_clients_are_hidden() {
+    for manifests in allow_lists("10.0.0.0/8") {
         let mut cluster = following(manifests);
         cluster.assert_no_problems();
 
         cluster.translator.hides_client_addresses = true;
-        cluster.translate();
+        assert!(!cluster.translate().is_accepted("Ingress shop/web"));
+        let message = cluster.assert_problem("Ingress shop/web", "", Reason::Unsupported);
+        assert!(message.contains("externalTrafficPolicy"));
+    }
+}
+
+#[test]
+fn what_else_depends_on_hidden_addresses_of_clients_gets_a_warning() {
+    let lists = ["203.0.113.0/24", "10.0.0.7/32", "0.0.0.0/0"].map(allow_lists);
+    let limit = vec![web().nginx("limit-rps", "1")];
+    for manifests in lists.into_iter().flatten().chain([limit]) {
+        let mut cluster = following(manifests);
+        cluster.assert_no_problems();
+
+        cluster.translator.hides_client_addresses = true;
+        assert!(cluster.translate().is_accepted("Ingress shop/web"));
         let message = cluster.assert_problem("Ingress shop/web", "", Reason::Ignored);
         assert!(message.contains("externalTrafficPolicy"));
     }
