@@ -1,5 +1,6 @@
 """What Helm does and says during an upgrade, for which the chart has to look up the objects of the release."""
 
+import json
 import subprocess
 
 import pytest
@@ -72,3 +73,27 @@ def test_an_existing_load_balancer_keeps_its_traffic_policy(team: Team, before: 
     notes = deploy(team, "proxy.externalTrafficPolicy=null")
     assert team.read("Service", "scaled-kong-proxy")["spec"]["externalTrafficPolicy"] == after
     assert ("externalTrafficPolicy" in notes) == (after == "Cluster")
+
+
+def test_the_load_balancers_of_gateways_keep_their_traffic_policy(team: Team) -> None:
+    def policy_after_deploying() -> str:
+        deploy(team, "ingressController.enabled=true,ingressController.createIngressClass=false,ingressController.rbac.create=false")
+        variables = team.read("StatefulSet", "scaled")["spec"]["template"]["spec"]["containers"][0]["env"]
+        template = next(variable["value"] for variable in variables if variable["name"] == "KONG_INGRESS_GATEWAY_SERVICE")
+        return str(json.loads(template)["spec"]["externalTrafficPolicy"])
+
+    assert policy_after_deploying() == "Local"
+
+    metadata = {"name": "edge", "labels": {"gateway.networking.k8s.io/gateway-name": "edge"}}
+    spec = {"type": "LoadBalancer", "selector": {"app.kubernetes.io/instance": "scaled"}, "ports": [{"port": 80}]}
+    team.api.call("POST", f"/api/v1/namespaces/{team.namespace}/services", {"metadata": metadata, "spec": spec})
+    assert policy_after_deploying() == "Cluster"
+
+
+def test_the_generated_token_outlasts_upgrades(team: Team) -> None:
+    notes = deploy(team, "admin.enabled=true")
+    token = team.read("Secret", "scaled-kong-admin")["data"]["KONG_PASSWORD"]
+    assert "get secret scaled-kong-admin" in notes
+
+    deploy(team, "admin.enabled=true,env.log_level=info")
+    assert team.read("Secret", "scaled-kong-admin")["data"] == {"KONG_PASSWORD": token}
