@@ -142,6 +142,6 @@ fn explanations_know_that_another_team_rejects_the_consumer() {
     for (path, is_rejected) in [("/shop", false), ("/billing", true)] {
         let explained = node.run(&["explain", path, "--consumer", "app", "-a", &address]);
         let text = explained.stdout + &explained.stderr;
-        assert_eq!(text.contains("is 403"), is_rejected, "{text}");
+        assert_eq!(text.contains("with 403"), is_rejected, "{text}");
     }
 }
