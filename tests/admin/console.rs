@@ -613,12 +613,12 @@ fn the_last_anonymous_consumer_decides_whether_a_route_is_public() {
     let function = json!({"function_name": "f", "aws_region": "eu-west-1"});
     let function = json!({"name": "aws-lambda", "config": function});
     let tried = admin.post("/routes/b/plugins?dry_run=1", function.clone());
-    assert_eq!(tried.expect(200)["made_public"], json!(["b"]));
+    assert_eq!(tried.expect(200)["made_public"], Value::Null);
     admin.add("/routes/b/plugins", function);
-    // it responds before request-termination runs
+    // The termination still keeps the anonymous consumer from the function.
     assert_eq!(
         details(admin, "/routes/b?details=1")["access"]["public"],
-        true
+        false
     );
     let preflight = access("c", json!({"run_on_preflight": false}), "guest");
     assert_eq!(preflight["summary"], "API key, except for OPTIONS");

@@ -683,6 +683,19 @@ fn claims_decide_about_the_consumer_and_its_groups() {
 }
 
 #[test]
+fn a_provider_can_put_a_consumer_into_a_denied_group() {
+    let login = json!({"issuer": "https://i.test", "auth_methods": ["bearer"],
+        "audience_required": ["api"], "consumer_claim": ["sub"],
+        "authenticated_groups_claim": ["groups"]});
+    let acl = json!({"deny": ["banned"]});
+
+    let (explained, access) = for_anna(&[("openid-connect", login), ("acl", acl)]);
+    assert_eq!(access, "conditional");
+    let assumptions = explained["assumptions"].to_string();
+    assert!(assumptions.contains("acl"), "{assumptions}");
+}
+
+#[test]
 fn acl_is_not_tried_with_groups_from_lua() {
     let upstream = Upstream::start("ok");
     let node = Node::with_route_to(&upstream, &[]);

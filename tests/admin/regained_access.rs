@@ -207,11 +207,6 @@ fn deleting_a_blocked_group_lifts_the_block_of_its_members() {
     let admin = &node.admin;
     admin.add("/routes", json!({"paths": ["/"]}));
     admin.add("/plugins", json!({"name": "key-auth"}));
-    // without `include_consumer_groups`, this doesn't ban the group
-    admin.add(
-        "/plugins",
-        json!({"name": "acl", "config": {"deny": ["g"]}}),
-    );
     admin.add("/consumers", json!({"username": "eve"}));
     admin.add("/consumer_groups", json!({"name": "g"}));
     admin.add("/consumer_groups/g/consumers", json!({"consumer": "eve"}));
@@ -226,10 +221,25 @@ fn deleting_a_blocked_group_lifts_the_block_of_its_members() {
 }
 
 #[test]
+fn leaving_a_denied_consumer_group_lifts_the_acl() {
+    let node = Node::start(&[]);
+    let admin = &node.admin;
+    admin.add("/routes", json!({"paths": ["/"]}));
+    node.add_plugin("key-auth", json!({}));
+    node.add_plugin("acl", json!({"deny": ["g"]}));
+    admin.add("/consumers", json!({"username": "eve"}));
+    admin.add("/consumer_groups", json!({"name": "g"}));
+    admin.add("/consumer_groups/g/consumers", json!({"consumer": "eve"}));
+
+    let tried = admin.delete("/consumer_groups/g/consumers/eve?dry_run=1");
+    assert_eq!(tried.expect(200)["lifted_restrictions"], json!(["acl"]));
+}
+
+#[test]
 fn acl_admits_more_depending_on_whether_consumer_groups_count() {
     let node = Node::start(&[]);
     for (list, included, expected) in [
-        ("deny", false, json!(["acl"])),
+        ("deny", false, json!(null)),
         ("deny", true, json!(null)),
         ("allow", true, json!(["acl"])),
         ("allow", false, json!(null)),

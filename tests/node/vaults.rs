@@ -187,6 +187,25 @@ fn lua_code_does_not_let_requests_through_without_its_secret() {
 }
 
 #[test]
+fn lua_code_fails_without_its_variable_unless_it_asks_for_an_optional_one() {
+    let upstream = Upstream::start("");
+    let reference = "'{vault://env/unset-gateway-key}'";
+    let required = format!(
+        "if kong.request.get_header('x-key') ~= kong.vault.get({reference}) then \
+            return kong.response.exit(401) end"
+    );
+    let optional =
+        format!("if not pcall(kong.vault.get, {reference}) then kong.response.exit(204) end");
+
+    for (code, status) in [(required, 500), (optional, 204)] {
+        let node = Node::with_route_to(&upstream, &[]);
+        node.add_plugin("pre-function", json!({"access": [code]}));
+        assert_eq!(node.proxy.get("/").status, status, "{code}");
+    }
+    assert_eq!(upstream.count(), 0);
+}
+
+#[test]
 fn settings_refer_to_a_vault_that_settings_configure() {
     let secret = json!({"new": "n".repeat(32), "old": "o".repeat(32), "level": "info"});
     let content = VaultContent::new(Mutex::new(secret));

@@ -46,6 +46,8 @@ mod proxy_cache;
 mod proxy_cache_misses;
 mod quota_resets;
 mod redis;
+mod rejections;
+mod restrictions;
 mod servers;
 mod session;
 mod sharing;

@@ -259,12 +259,12 @@ fn other_plugins_apply_to_hits_too() {
         );
     }
     assert_eq!(ids.len(), 3, "each response has its own ID");
-    // request-termination runs after proxy-cache.
-    node.add_plugin("request-termination", json!({"status_code": 418}));
+    // A termination that doesn't reject runs after proxy-cache.
+    node.add_plugin("request-termination", json!({"status_code": 202}));
     assert_eq!(cache_status(&node.proxy.get("/")), "Hit");
     let (other, post) = (node.proxy.get("/other"), node.proxy.post("/", json!(null)));
     for response in [other, post] {
-        assert_eq!((response.status, cache_status(&response)), (418, "Bypass"));
+        assert_eq!((response.status, cache_status(&response)), (202, "Bypass"));
     }
     assert_eq!(upstream.count(), 1);
 }

@@ -139,7 +139,6 @@ pub fn lint(
     linter.run(Linter::unknown_variables);
     linter.run(Linter::unclosed_templates);
     linter.run(Linter::unavailable_functions);
-    linter.run(Linter::unchecked_secrets);
     if let Some(allowed) = lua_modules {
         linter.run(|linter| linter.forbidden_modules(allowed));
     }
@@ -150,7 +149,6 @@ pub fn lint(
     linter.run(Linter::unnoticed_hangs);
     linter.run(Linter::uncounted_functions);
     linter.run(Linter::competing_cors_plugins);
-    linter.run(Linter::late_rejections);
     linter.run(Linter::loose_budgets);
     linter.run(Linter::vault_references);
     linter.run(Linter::weak_secrets);

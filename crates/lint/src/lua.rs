@@ -21,22 +21,6 @@ impl Linter<'_> {
         }
     }
 
-    pub(super) fn unchecked_secrets(&mut self) {
-        for (row, plugin) in self.enabled_plugins() {
-            if !find_in_plugin(&plugin, scan::unchecked_secrets).is_empty() {
-                self.add(
-                    (FindingLevel::Warning, "unchecked-secret"),
-                    row,
-                    [
-                        "compares a secret that may be nil",
-                        "if the secret is missing, a request without the header matches it",
-                        "reject the request if kong.vault.get returns nil",
-                    ],
-                );
-            }
-        }
-    }
-
     pub(super) fn unavailable_functions(&mut self) {
         for (row, plugin) in self.enabled_plugins() {
             let names = find_in_plugin(&plugin, unavailable_names).into_iter();

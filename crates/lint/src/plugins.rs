@@ -6,7 +6,7 @@ use std::time::Duration;
 use troop_model::{PluginRow, Route};
 use troop_plugin::identity::GroupRules;
 use troop_plugin::listing::Listing;
-use troop_plugin::{ConsumerAdmission, Descriptor, Phases, registry};
+use troop_plugin::{Descriptor, Phases, registry};
 use troop_snapshot::authentication::{group_rules, identification};
 use troop_snapshot::references::references;
 use troop_snapshot::streams::PluginTraffic;
@@ -63,36 +63,6 @@ impl Linter<'_> {
                     "calls a function, whose failures aren't counted",
                     "no circuit opens and no release is rolled back",
                     "use the function's URL as the service, or alert on the route's failures",
-                ],
-            );
-        }
-    }
-
-    /// Routes on which a plugin that rejects every request runs after one that responds itself.
-    pub(super) fn late_rejections(&mut self) {
-        let snapshot = self.snapshot;
-        let routes = self.routes_where(|_, effective| {
-            let running = || effective.descriptors();
-            running().any(|(row, plugin)| {
-                let is_too_late = running()
-                    .any(|(_, other)| other.replaces_upstream && other.priority > plugin.priority);
-                let admission = plugin.admission.zip(row.config.as_object());
-                plugin.serves_requests
-                    && is_too_late
-                    && admission.is_some_and(|(check, config)| {
-                        matches!(check(config, snapshot, None), ConsumerAdmission::Denied)
-                    })
-            })
-        });
-
-        for row in routes {
-            self.add(
-                (FindingLevel::Warning, "late-termination"),
-                row,
-                [
-                    "redirects or calls a function before request-termination can reject a request",
-                    "requests that should be rejected are served",
-                    "disable the plugin that responds, or reject the clients with acl",
                 ],
             );
         }
@@ -198,7 +168,7 @@ impl Linter<'_> {
         }
     }
 
-    /// `acl` with groups that can only come from an authentication plugin, but are ignored.
+    /// `acl` that allows groups which can only come from an authentication plugin, but are ignored.
     pub(super) fn ignored_groups(&mut self) {
         let catalog = &self.snapshot.catalog;
         let rows = catalog.rows("acls");
@@ -211,11 +181,7 @@ impl Linter<'_> {
                     || rules.includes_consumer_groups
                         && catalog.find("consumer_groups", "name", group).is_some()
             };
-            // A single denied group that never matches lets its members in.
-            let is_effective = match rules.denied.is_empty() {
-                true => rules.allowed.iter().any(is_known),
-                false => rules.denied.iter().all(is_known),
-            };
+            let is_effective = rules.allowed.is_empty() || rules.allowed.iter().any(is_known);
             !rules.prefers_provided_groups && !is_effective
         };
         let routes = self.routes_where(|_, plugins| {
@@ -231,8 +197,8 @@ impl Linter<'_> {
                 (FindingLevel::Warning, "acl-ignores-groups"),
                 row,
                 [
-                    "has acl with groups that no consumer has",
-                    "for consumers, acl ignores the groups of the authentication plugin",
+                    "has acl that only allows groups which no consumer has",
+                    "for consumers, allow ignores the groups of the authentication plugin",
                     "if these are its groups, set config.always_use_authenticated_groups in acl, \
                         which then ignores those of consumers",
                 ],

@@ -223,40 +223,6 @@ fn services_whose_failures_count_need_a_read_timeout() {
 }
 
 #[test]
-fn a_termination_must_not_come_after_a_redirect() {
-    let redirect = json!({"name": "redirect", "config": {"location": "https://a.test"}});
-    let termination = json!({"name": "request-termination"});
-    for (plugins, expected) in [
-        (json!([redirect, termination]), true),
-        (json!([termination]), false),
-    ] {
-        let found = linted(json!({"routes": [{"paths": ["/a"], "plugins": plugins}]}));
-        let is_found = found.iter().any(|each| each.rule == "late-termination");
-        assert_eq!(is_found, expected, "{plugins}");
-    }
-}
-
-#[test]
-fn a_secret_must_be_checked_before_it_is_compared_with_a_header() {
-    let (secret, header) = (
-        "kong.vault.get('{vault://env/key}')",
-        "kong.request.get_header('K')",
-    );
-    for (condition, expected) in [
-        (format!("{header} ~= {secret}"), true),
-        (format!("{secret} == {header}"), true),
-        (format!("{secret} == nil or {header} ~= {secret}"), false),
-        (format!("{secret} == 'on'"), false),
-    ] {
-        let code = format!("if {condition} then return kong.response.exit(401) end");
-        let plugin = json!({"name": "pre-function", "config": {"access": [code]}});
-        let found = linted(json!({"plugins": [plugin]}));
-        let is_found = found.iter().any(|each| each.rule == "unchecked-secret");
-        assert_eq!(is_found, expected, "{condition}");
-    }
-}
-
-#[test]
 fn acls_need_authentication() {
     let acl = json!({"name": "acl", "config": {"allow": ["staff"]}});
     let service = json!({"name": "s", "host": "s.test", "plugins": [acl], "routes": [
@@ -294,13 +260,13 @@ fn acls_need_a_consumer_or_groups() {
 fn groups_that_acl_ignores_are_found() {
     let login = json!({"name": "openid-connect", "config": {"issuer": "https://i.test",
         "auth_methods": ["bearer"], "consumer_claim": ["a"], "authenticated_groups_claim": ["b"]}});
-    for (groups, always, expected) in [
-        (&["a"][..], false, true),
-        (&["a"], true, false),
-        (&["b"], false, false),
-        (&["a", "b"], false, true),
+    for (list, groups, always, expected) in [
+        ("allow", &["a"][..], false, true),
+        ("allow", &["a"], true, false),
+        ("allow", &["a", "b"], false, false),
+        ("deny", &["a"], false, false),
     ] {
-        let config = json!({"deny": groups, "always_use_authenticated_groups": always});
+        let config = json!({list: groups, "always_use_authenticated_groups": always});
         let found = linted(json!({
             "routes": [{"paths": ["/"], "plugins": [{"name": "acl", "config": config}, login]}],
             "consumers": [{"username": "anna", "acls": [{"group": "b"}]}],

@@ -26,13 +26,6 @@ static IMPORT: LazyLock<Regex> = LazyLock::new(|| {
 });
 static FIELD_CALL: LazyLock<Regex> =
     LazyLock::new(|| outside_of_strings(r"\b((?:\w+\.)*\w+) \. (\w+) \("));
-/// A call of `kong.vault.get` whose result is directly compared with a header or another call.
-static SECRET_COMPARISON: LazyLock<Regex> = LazyLock::new(|| {
-    let (secret, call) = (r"kong\.vault\.get \s* \([^()]*\)", r"[\w.]+ \s* \([^()]*\)");
-    outside_of_strings(&format!(
-        r"({secret} \s* [=~]= \s* {call} | {call} \s* [=~]= \s* {secret})"
-    ))
-});
 static PDK_FIELDS: LazyLock<HashMap<String, Vec<String>>> =
     LazyLock::new(|| LuaWorker::pdk_fields().unwrap_or_default());
 
@@ -42,15 +35,6 @@ pub fn required_modules(code: &str) -> Vec<Match<'_>> {
     // others are only the start of a name
     names.retain(|name| !code[name.end() + 1..].trim_start().starts_with(".."));
     names
-}
-
-/// The comparisons of a secret with the result of a call, in code that never mentions `nil`. If
-/// both are missing, they are equal.
-pub fn unchecked_secrets(code: &str) -> Vec<Match<'_>> {
-    if code.contains("nil") {
-        return Vec::new();
-    }
-    captured(&SECRET_COMPARISON, code)
 }
 
 /// The fields of modules that the code imports or calls, each with the name of its module.

@@ -31,10 +31,12 @@ impl Identification {
 #[derive(Clone, Debug, Default)]
 pub struct GroupRules<'a> {
     pub allowed: Vec<&'a str>,
+    /// These names stand for groups of every kind.
     pub denied: Vec<&'a str>,
-    /// Whether the names also stand for consumer groups.
+    /// Whether the allowed names also stand for consumer groups.
     pub includes_consumer_groups: bool,
-    /// Whether groups from an authentication plugin replace those of a consumer.
+    /// Whether groups from an authentication plugin replace those of a consumer, for
+    /// `allowed`.
     pub prefers_provided_groups: bool,
 }
 

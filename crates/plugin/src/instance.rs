@@ -244,6 +244,7 @@ impl Descriptor {
             descriptor: self,
             id,
             phases: self.phases,
+            rejects_early: true,
             is_timed: false,
             access_may_wait: true,
             secrets: None,
@@ -289,11 +290,13 @@ impl Descriptor {
 
     /// Creates an instance from a validated configuration.
     pub fn instance(&'static self, config: Value, env: &Env) -> Result<Instance, Violations> {
+        let rejects_early = self.properties.rejects_early(&config);
         let hooks = (self.build)(config, env)?;
         Ok(Instance {
             descriptor: self,
             id: env.id,
             phases: hooks.phases().unwrap_or(self.phases),
+            rejects_early,
             is_timed: false,
             access_may_wait: hooks.access_may_wait(),
             secrets: None,
@@ -338,6 +341,8 @@ pub struct Instance {
     pub id: uuid::Uuid,
     /// See [`Plugin::phases`].
     pub phases: Phases,
+    /// Whether it runs in its plugin's early turn: see [`PluginProperties::rejecting_early`].
+    pub rejects_early: bool,
     is_timed: bool,
     access_may_wait: bool,
     pub(crate) secrets: Option<Arc<LogSecrets>>,

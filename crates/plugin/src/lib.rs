@@ -75,7 +75,8 @@ pub type PhaseResult = Result<(), Reply>;
 pub trait Plugin: Sized + Send + Sync + 'static {
     /// Name in the Admin API, such as `key-auth`.
     const NAME: &'static str;
-    /// Plugins with a higher priority run first.
+    /// Plugins with a higher priority run first, except that rejections come before plugins that
+    /// may respond: see [`PluginProperties::passive`].
     const PRIORITY: i32;
     const PHASES: Phases;
     /// The plugin's group in lists, and what it is for.

@@ -12,6 +12,8 @@ use crate::quotas::QuotaReader;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PluginProperties {
     is_copyable: bool,
+    is_passive: bool,
+    rejects_early: Option<fn(&Value) -> bool>,
     pub(crate) credential: Option<ConsumerCredential>,
     credential_headers: Option<fn(&Value) -> Vec<&str>>,
     own_users_option: Option<&'static str>,
@@ -43,6 +45,8 @@ impl PluginProperties {
     pub const fn new() -> Self {
         Self {
             is_copyable: false,
+            is_passive: false,
+            rejects_early: None,
             credential: None,
             credential_headers: None,
             own_users_option: None,
@@ -68,6 +72,22 @@ impl PluginProperties {
     /// requests, which don't see the copy at all.
     pub const fn copyable(mut self) -> Self {
         self.is_copyable = true;
+        self
+    }
+
+    /// The access phase only checks or changes the request. It doesn't serve the request, and calls
+    /// no other server. Without this, a plugin with a priority below 890 runs after authentication
+    /// and [early rejections](Self::rejecting_early), whatever their priorities are.
+    pub const fn passive(mut self) -> Self {
+        self.is_passive = true;
+        self
+    }
+
+    /// The valid configurations for which `rejects` is true keep clients out. They get an additional
+    /// turn before the first plugin that isn't [passive](Self::passive). So the plugin must have no
+    /// other phase than `access`, and that must be safe to run twice.
+    pub const fn rejecting_early(mut self, rejects: fn(&Value) -> bool) -> Self {
+        self.rejects_early = Some(rejects);
         self
     }
 
@@ -169,6 +189,21 @@ impl PluginProperties {
     /// See [`Self::copyable`].
     pub fn is_copyable(&self) -> bool {
         self.is_copyable
+    }
+
+    /// See [`Self::passive`].
+    pub fn is_passive(&self) -> bool {
+        self.is_passive
+    }
+
+    /// Whether any configuration can have an early turn: see [`Self::rejecting_early`].
+    pub fn may_reject_early(&self) -> bool {
+        self.rejects_early.is_some()
+    }
+
+    /// Whether a valid configuration has an early turn: see [`Self::rejecting_early`].
+    pub fn rejects_early(&self, config: &Value) -> bool {
+        self.rejects_early.is_some_and(|rejects| rejects(config))
     }
 
     /// See [`Self::with_credential`].

@@ -78,6 +78,20 @@ impl Snapshot {
                 }))
     }
 
+    /// Whether a plugin of a route may deny a known consumer for a group that another plugin
+    /// provides. It can then only be said in advance whom it rejects, and not whom it admits.
+    pub fn denies_external_groups(&self, entry: &RouteEntry, plugin: &Descriptor) -> bool {
+        if plugin.group_rules.is_none() {
+            return false;
+        }
+
+        let configuration: &dyn ConfigView = self;
+        let running = entry.plan.running(None, &[]).into_iter();
+        let mut rows = running.filter_map(|each| configuration.get::<PluginRow>(each.id));
+        let denies = rows.any(|row| group_rules(&row).is_some_and(|own| !own.denied.is_empty()));
+        denies && self.checks_external_groups(entry, plugin, false)
+    }
+
     /// Whether Lua code or a session can set the consumer or groups before a plugin runs.
     fn may_identify_before(&self, entry: &RouteEntry, plugin: &Descriptor) -> bool {
         let planned = entry.plan.plugins.iter();

@@ -17,6 +17,7 @@ pub mod offline;
 pub mod plan;
 mod plan_parts;
 pub mod references;
+mod rejections_first;
 mod route_table;
 pub mod service;
 pub mod shared_route;

@@ -7,9 +7,10 @@ use troop_base::flat_map::{FlatMap, Keyed};
 use troop_plugin::{Descriptor, Exchange, Instance, Phases};
 use uuid::Uuid;
 
+use crate::rejections_first;
 use crate::streams::PluginTraffic;
 
-/// The plugins of a route and its service, by descending priority.
+/// The plugins of a route and its service, in the order in which they run.
 #[derive(Default)]
 pub struct PluginPlan {
     pub plugins: Vec<PlannedPlugin>,
@@ -23,6 +24,10 @@ pub struct PluginPlan {
 pub struct PlannedPlugin {
     pub name: &'static str,
     pub phases: Phases,
+    pub(crate) descriptor: &'static Descriptor,
+    /// Whether this is an additional turn, in which only configurations that reject run. The plan
+    /// then has the plugin again, at the place of its priority.
+    pub is_early_turn: bool,
     /// Most specific first.
     levels: Vec<ScopeLevel>,
 }
@@ -341,13 +346,33 @@ impl PluginPlan {
         Self::of(planned.collect(), is_stream)
     }
 
-    pub(crate) fn of(plugins: Vec<PlannedPlugin>, is_stream: bool) -> Self {
+    pub(crate) fn of(mut plugins: Vec<PlannedPlugin>, is_stream: bool) -> Self {
+        rejections_first::reorder(&mut plugins);
+
         let needs_response = |slot: &PlannedPlugin| slot.phases.has(Phases::RESPONSE);
         Self {
             buffers_responses: !is_stream && plugins.iter().any(needs_response),
             times_plugins: false,
             plugins,
         }
+    }
+
+    /// The configurations that run for a client, each at its first turn.
+    pub fn running(&self, consumer: Option<Uuid>, groups: &[Uuid]) -> Vec<&Instance> {
+        let mut running: Vec<&Instance> = Vec::new();
+        for slot in &self.plugins {
+            let picked = slot.pick(consumer, groups);
+            let is_new = |new: &&Instance| running.iter().all(|known| known.id != new.id);
+            if let Some(instance) = picked.filter(is_new) {
+                running.push(instance);
+            }
+        }
+        running
+    }
+
+    /// The plugins at the places of their priorities, without early turns.
+    pub fn usual_turns(&self) -> impl Iterator<Item = &PlannedPlugin> {
+        self.plugins.iter().filter(|slot| !slot.is_early_turn)
     }
 
     /// Prepares a plugin of this plan for a request.
@@ -393,8 +418,19 @@ impl PlannedPlugin {
         (!levels.is_empty()).then_some(Self {
             name: descriptor.name,
             phases: descriptor.phases,
+            descriptor,
+            is_early_turn: false,
             levels,
         })
+    }
+
+    /// An additional turn for the configurations that reject.
+    pub(crate) fn early_turn(&self) -> Self {
+        Self {
+            is_early_turn: true,
+            levels: self.levels.clone(),
+            ..*self
+        }
     }
 
     /// All configurations that run for some consumers, the most specific ones first.
@@ -428,11 +464,12 @@ impl PlannedPlugin {
 
     /// The configuration that runs for this consumer.
     pub fn pick(&self, consumer: Option<Uuid>, groups: &[Uuid]) -> Option<&Instance> {
-        self.levels.iter().find_map(|level| match level {
+        let picked = self.levels.iter().find_map(|level| match level {
             ScopeLevel::Anyone(instance) => Some(instance),
             ScopeLevel::Consumers(table) => Some(&table.get(&consumer?)?.instance),
             ScopeLevel::Groups(table) => Some(&groups.iter().find_map(|g| table.get(g))?.instance),
-        })
+        });
+        picked.filter(|instance| !self.is_early_turn || instance.rejects_early)
     }
 }
 

@@ -119,7 +119,7 @@ impl Plugin for AiPromptDecorator {
     const KEYWORDS: &'static str = "llm openai anthropic";
     const PRIORITY: i32 = 772;
     const PHASES: Phases = Phases::ACCESS;
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

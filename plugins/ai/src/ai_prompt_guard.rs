@@ -136,7 +136,7 @@ impl Plugin for AiPromptGuard {
         ],
         ..EnterpriseOptions::NONE
     };
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

@@ -102,7 +102,7 @@ impl Plugin for AiPromptTemplate {
     const KEYWORDS: &'static str = "llm openai anthropic";
     const PRIORITY: i32 = 773;
     const PHASES: Phases = Phases::ACCESS;
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

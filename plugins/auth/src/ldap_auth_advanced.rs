@@ -44,7 +44,7 @@
 //! A user's groups are in its attribute `memberOf`, or another one in `group_member_attribute`.
 //! Only groups directly below `group_base_dn` count. Their names are sent to the upstream in
 //! `X-Authenticated-Groups`, and the `acl` plugin can use them. If the user has a consumer, as is
-//! the default, `acl` ignores them, also in `deny`, unless you set its option
+//! the default, the `allow` list of `acl` ignores them, unless you set its option
 //! `always_use_authenticated_groups`.
 //!
 //! `groups_required` lists groups of which one is enough. An element with several names, such as

@@ -56,6 +56,7 @@ use troop_kit::form::check_body;
 use troop_model::PluginRow;
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{ALL_PROTOCOLS, Env, Exchange, PhaseResult, Phases, Plugin, Reply};
 
 use crate::kit::json::{self, JsonOutput};
@@ -105,6 +106,7 @@ impl Plugin for GrpcWeb {
         .or(Phases::RESPONSE)
         .or(Phases::HEADER_FILTER);
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
+    const PROPERTIES: PluginProperties = PluginProperties::new().passive();
     type Config = Config;
 
     fn lint(plugin: &PluginRow) -> Vec<Mistake> {

@@ -32,11 +32,12 @@
 //! The upstream gets the consumer's groups in `X-Consumer-Groups`.
 //!
 //! Some authentication plugins, such as `openid-connect`, provide groups from another system. If
-//! the client has no consumer, `acl` checks those groups, and sends them in
-//! `X-Authenticated-Groups`. For a client with a consumer, `acl` checks its own groups, as in
-//! Kong. To check the provided ones instead, set `always_use_authenticated_groups`. Without it,
-//! `troop config lint` warns about a denied group that no consumer has, and the log warns when a
-//! client passes although it was provided a denied group.
+//! the client has no consumer, `allow` checks those groups, and the upstream gets them in
+//! `X-Authenticated-Groups`. For a client with a consumer, `allow` checks its own groups, as in
+//! Kong. To check the provided ones instead, set `always_use_authenticated_groups`.
+//!
+//! `deny` always checks all of a client's groups: its ACL groups, its consumer groups, and those
+//! that were provided.
 //!
 //! # Scope
 //! Global, service or route.
@@ -48,7 +49,6 @@
 //! | 403 | The consumer isn't in an allowed group, or is in a denied one |
 
 use std::collections::HashSet;
-use std::sync::Once;
 
 use schema::{Check, EntitySchema, EntityType, Object, Record, RecordType, Value, Violations};
 use serde::Deserialize;
@@ -65,6 +65,10 @@ use troop_plugin::{
 };
 use uuid::Uuid;
 
+/// The headers that tell the upstream the groups of a consumer, and those from another system.
+const OWN_GROUPS: &str = "X-Consumer-Groups";
+const PROVIDED_GROUPS: &str = "X-Authenticated-Groups";
+
 pub struct Acl {
     groups: HashSet<String, ahash::RandomState>,
     /// Whether these are allowed groups instead of denied ones.
@@ -72,7 +76,6 @@ pub struct Acl {
     hide_groups_header: bool,
     always_use_authenticated_groups: bool,
     include_consumer_groups: bool,
-    ignored_group_warning: Once,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -80,16 +83,17 @@ pub struct Config {
     /// Groups with access.
     #[field(comma_separated)]
     allow: Option<Vec<String>>,
-    /// Groups without access.
+    /// Groups without access: ACL groups, consumer groups, or those of an authentication plugin.
     #[field(comma_separated)]
     deny: Option<Vec<String>>,
     /// Doesn't send the groups to the upstream.
     #[field(default = false)]
     hide_groups_header: bool,
-    /// Prefers the groups that an authentication plugin provides over the consumer's own groups.
+    /// For `allow` and the upstream, prefers the groups that an authentication plugin provides over
+    /// the consumer's own groups.
     #[field(default = false)]
     always_use_authenticated_groups: bool,
-    /// Also uses the names of the consumer's consumer groups.
+    /// For `allow` and the upstream, also uses the names of the consumer's consumer groups.
     #[field(optional, extension, default = false)]
     #[serde(default)]
     include_consumer_groups: bool,
@@ -130,11 +134,8 @@ impl Plugin for Acl {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let (header, groups) = self.groups_of(x)?;
-        if !self.admits(&groups) || self.denies_group_in_token(x) {
+        if !self.admits(&groups) || self.denies_other_group(x, header) {
             return Err(self.rejection());
-        }
-        if !self.allow {
-            self.warn_about_ignored_group(x);
         }
 
         if self.hide_groups_header {
@@ -170,9 +171,11 @@ fn admission(
         return ConsumerAdmission::Denied;
     };
     let memberships = configuration.groups_of(consumer);
-    match acl.admits(&acl.own_groups(configuration, consumer, &memberships)) {
-        true => ConsumerAdmission::Allowed,
-        false => ConsumerAdmission::Denied,
+    let groups = acl.own_groups(configuration, consumer, &memberships);
+    if acl.admits(&groups) && !acl.denies_consumer_group(configuration, &memberships) {
+        ConsumerAdmission::Allowed
+    } else {
+        ConsumerAdmission::Denied
     }
 }
 
@@ -188,23 +191,7 @@ impl Acl {
             hide_groups_header: config.hide_groups_header,
             always_use_authenticated_groups: config.always_use_authenticated_groups,
             include_consumer_groups: config.include_consumer_groups,
-            ignored_group_warning: Once::new(),
         }
-    }
-
-    /// Call it for a client that is admitted. Kong lets it pass too, which operators rarely expect.
-    fn warn_about_ignored_group(&self, x: &Exchange) {
-        let mut provided = x.authenticated.external_groups.iter().flatten();
-        let Some(group) = provided.find(|group| self.groups.contains(*group)) else {
-            return;
-        };
-        self.ignored_group_warning.call_once(|| {
-            tracing::warn!(
-                group = group.as_str(),
-                "acl has admitted a consumer that its authentication plugin reports in a denied \
-                 group; set always_use_authenticated_groups to check such groups"
-            );
-        });
     }
 
     fn admits(&self, groups: &[String]) -> bool {
@@ -227,9 +214,32 @@ impl Acl {
         Reply::error(403, "You cannot consume this service").because(reason)
     }
 
-    /// A denied name in `consumer_groups_claim` denies even if no consumer group has that name.
-    fn denies_group_in_token(&self, x: &Exchange) -> bool {
-        !self.allow && self.include_consumer_groups && !self.admits(TokenGroups::of(x).names())
+    /// Whether `deny` names a group of the client that isn't sent in this header. A name in a
+    /// token counts even if no consumer group has it.
+    fn denies_other_group(&self, x: &Exchange, header: &str) -> bool {
+        if self.allow {
+            return false;
+        }
+
+        let (client, configuration) = (&x.authenticated, &*x.configuration);
+        let provided = client.external_groups.as_deref().unwrap_or_default();
+        let unchecked = client.consumer.as_ref().filter(|_| header != OWN_GROUPS);
+        !self.admits(provided)
+            || !self.admits(TokenGroups::of(x).names())
+            || self.denies_consumer_group(configuration, &client.groups)
+            || unchecked.is_some_and(|own| !self.admits(&AclGroup::names(configuration, own.id)))
+    }
+
+    /// Whether `deny` names one of these consumer groups.
+    fn denies_consumer_group(
+        &self,
+        configuration: &(dyn ConfigView + 'static),
+        ids: &[Uuid],
+    ) -> bool {
+        let mut groups = ids
+            .iter()
+            .filter_map(|id| configuration.get::<ConsumerGroup>(*id));
+        !self.allow && groups.any(|group| self.groups.contains(&*group.name))
     }
 
     /// The client's groups, and the header for the upstream.
@@ -242,7 +252,7 @@ impl Acl {
                 groups.get_or_insert_default().push(name);
             }
             return match groups {
-                Some(groups) => Ok(("X-Authenticated-Groups", groups)),
+                Some(groups) => Ok((PROVIDED_GROUPS, groups)),
                 None if anonymous => Err(Reply::error(401, "Unauthorized")),
                 None => Err(Reply::error(403, "You cannot consume this service")
                     .because("the client has neither a consumer nor groups")),
@@ -251,10 +261,10 @@ impl Acl {
         if let Some(groups) = &x.authenticated.external_groups
             && (anonymous || self.always_use_authenticated_groups)
         {
-            return Ok(("X-Authenticated-Groups", groups.clone()));
+            return Ok((PROVIDED_GROUPS, groups.clone()));
         }
         let groups = self.own_groups(&*x.configuration, consumer.id, &x.authenticated.groups);
-        Ok(("X-Consumer-Groups", groups))
+        Ok((OWN_GROUPS, groups))
     }
 
     /// The names of a consumer's groups. `memberships` are the IDs of its consumer groups.
@@ -395,6 +405,28 @@ mod tests {
         );
         x.authenticated.consumer = None;
         assert_eq!(outcome(json!({"deny": ["lead"]}), &mut x), Err(403));
+    }
+
+    #[test]
+    fn a_denial_covers_groups_of_every_kind_with_any_options() {
+        for (denied, expected) in [
+            ("gold", Err(403)),
+            ("staff", Err(403)),
+            ("provided", Err(403)),
+            ("claimed", Err(403)),
+            ("other", Ok(())),
+        ] {
+            for options in [[false, false], [false, true], [true, false], [true, true]] {
+                let mut x = request(&["gold"]);
+                x.authenticated.external_groups = Some(vec!["provided".to_owned()]);
+                TokenGroups::new(vec!["claimed".to_owned()]).set(&mut x);
+                let config = json!({"deny": [denied], "include_consumer_groups": options[0],
+                    "always_use_authenticated_groups": options[1]});
+
+                let result = outcome(config, &mut x).map(drop);
+                assert_eq!(result, expected, "{denied} {options:?}");
+            }
+        }
     }
 
     #[test]

@@ -22,6 +22,9 @@
 //! - A host name, such as `app.example.com`
 //! - A regular expression, such as `https://.*\.example\.com`. It must match the whole origin.
 //!
+//! `credentials` only applies to the origins that you list, and not to `*`. Otherwise, any website
+//! could read responses with the cookies of its visitors.
+//!
 //! A preflight request that matches no route goes to the route of the method that it announces, so
 //! `methods` needn't include `OPTIONS`.
 //!
@@ -78,7 +81,8 @@ pub struct Config {
     methods: Vec<String>,
     /// Seconds for which browsers can cache preflight responses (`Access-Control-Max-Age`).
     max_age: Option<f64>,
-    /// Lets browsers send cookies and other credentials (`Access-Control-Allow-Credentials`).
+    /// Lets browsers send cookies and other credentials (`Access-Control-Allow-Credentials`) from
+    /// the listed origins. `*` doesn't count.
     #[field(default = false)]
     credentials: bool,
     /// Lets public websites access private networks (`Access-Control-Allow-Private-Network`).
@@ -114,9 +118,15 @@ impl Plugin for Cors {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+        let mut origins = config.origins.unwrap_or_default();
+        if config.credentials {
+            // The first match counts, and a listed origin must not lose its credentials to `*`.
+            origins.sort_by_key(|origin| origin == "*");
+        }
+
         Ok(Self {
             state: RequestState::new(env.id),
-            origins: Origins::new(config.origins.unwrap_or_default()),
+            origins: Origins::new(origins),
             headers: CorsHeaders {
                 credentials: config.credentials,
                 private_network: config.private_network,
@@ -171,7 +181,7 @@ impl Plugin for Cors {
 impl Cors {
     fn allow_origin(&self, request: &Headers, response: &mut Headers) {
         let allowed = self.origins.allowed(request.get("origin"));
-        self.headers.allow_origin(allowed, request, response);
+        self.headers.allow_origin(allowed, response);
         if self.origins.depends_on_origin() {
             vary_by_origin(response);
         }
@@ -377,16 +387,26 @@ mod tests {
             simple(json!({"origins": ["*"]}), None, &[]),
             ["allow-origin: *"]
         );
-        let credentials = json!({"origins": ["*"], "credentials": true});
-        assert_eq!(
-            simple(credentials.clone(), Some("null"), &[]),
-            [
-                "allow-credentials: true",
-                "allow-origin: null",
-                "vary: Origin"
-            ]
-        );
-        assert_eq!(simple(credentials, None, &[]), ["allow-origin: *"]);
+    }
+
+    #[test]
+    fn only_listed_origins_get_credentials() {
+        let listed = [
+            "allow-credentials: true",
+            "allow-origin: https://a.test",
+            "vary: Origin",
+        ];
+        for (origins, expected) in [
+            (json!(null), &["allow-origin: *"][..]),
+            (json!(["*"]), &["allow-origin: *"]),
+            (json!(["*", "b.test"]), &["allow-origin: *", "vary: Origin"]),
+            (json!(["*", "a.test"]), &listed),
+            (json!([".*"]), &listed),
+        ] {
+            let config = json!({"origins": origins, "credentials": true});
+            let headers = simple(config, Some("https://a.test"), &[]);
+            assert_eq!(headers, expected, "{origins}");
+        }
     }
 
     #[test]

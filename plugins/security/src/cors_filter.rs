@@ -181,8 +181,7 @@ impl Plugin for CorsFilter {
 
         let allowed = OriginMatch::Origin(origin.into());
         self.headers.expose_headers(response);
-        self.headers
-            .allow_origin(allowed, &request.headers, response);
+        self.headers.allow_origin(allowed, response);
         if request.is_preflight() {
             self.headers.complete_preflight(&request.headers, response);
         }

@@ -21,6 +21,9 @@
 //!     tolerance_second: 60
 //! ```
 //!
+//! The signature is checked before plugins respond or call other servers, as `request-callout` and
+//! `redirect` do.
+//!
 //! Within `tolerance_second`, a recorded request can be sent again. Services should ignore a
 //! `webhook-id` that they already know.
 //!

@@ -217,7 +217,7 @@ impl Plugin for Canary {
     const MESSAGES: Option<&'static str> = Some("canary_resumptions");
     const MAY_REROUTE: bool = true;
     // A copy goes to the same version, but its result doesn't count toward a rollback.
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn grows_since_creation(config: &Value) -> bool {

@@ -71,7 +71,7 @@ impl Plugin for RequestDeadline {
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;
     const SCOPES: Scopes = Scopes::ONLY_ROUTE;
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn checks() -> Vec<Check> {

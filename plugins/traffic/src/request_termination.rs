@@ -18,9 +18,10 @@
 //! With `trigger`, it only responds to requests with that header or query argument. With `echo`,
 //! the response describes the request, the route and the service.
 //!
-//! The plugin runs after `aws-lambda`, `azure-functions` and `redirect`, as in Kong, so it can't
-//! stop their requests: `troop config lint` reports such routes. Use `acl` to keep an anonymous
-//! consumer from them. Clients also get cached responses until those expire.
+//! With a `status_code` of 400 or more, the plugin runs before those that respond or call other
+//! servers, such as `redirect`, `aws-lambda`, `request-callout` and the caches. It still runs after
+//! authentication, restrictions and rate limits. With a lower status, it stands in for the
+//! upstream, and runs at its own priority.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -80,7 +81,9 @@ impl Plugin for RequestTermination {
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;
     const ADMISSION: Option<AdmissionCheck> = Some(|config, _, _| admission(config));
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .rejecting_early(|config| is_error(&config["status_code"]));
     type Config = Config;
 
     fn checks() -> Vec<Check> {
@@ -177,10 +180,8 @@ impl RequestTermination {
 }
 
 fn admission(config: &Map<String, Value>) -> ConsumerAdmission {
-    let status = config.get("status_code").and_then(Value::as_u64);
-    let is_error = !matches!(status, Some(200..400));
     match (
-        is_error,
+        config.get("status_code").is_none_or(is_error),
         config.get("trigger").is_some_and(Value::is_string),
     ) {
         (true, false) => ConsumerAdmission::Denied,
@@ -188,6 +189,10 @@ fn admission(config: &Map<String, Value>) -> ConsumerAdmission {
         (false, false) => ConsumerAdmission::Intercepted,
         (false, true) => ConsumerAdmission::Allowed,
     }
+}
+
+fn is_error(status: &Value) -> bool {
+    !matches!(status.as_u64(), Some(200..400))
 }
 
 fn triggered(x: &Exchange, trigger: &str) -> bool {

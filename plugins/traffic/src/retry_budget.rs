@@ -62,7 +62,7 @@ impl Plugin for RetryBudgetPlugin {
     const PHASES: Phases = Phases::ACCESS;
     const ACCESS_IS_PURE: bool = true;
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -79,7 +79,7 @@ impl Plugin for RouteByHeader {
         consumer_group: false,
         ..Scopes::ALL
     };
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

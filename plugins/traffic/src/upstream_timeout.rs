@@ -57,7 +57,7 @@ impl Plugin for UpstreamTimeout {
         consumer_group: false,
         ..Scopes::ALL
     };
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

@@ -216,7 +216,7 @@ impl Plugin for RequestTransformerAdvanced {
     const KEYWORDS: &'static str = "rewrite headers body";
     const PRIORITY: i32 = 802;
     const PHASES: Phases = Phases::ACCESS;
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn lint(row: &PluginRow) -> Vec<Mistake> {

@@ -115,7 +115,7 @@ impl Plugin for ResponseTransformer {
     const PHASES: Phases = Phases::ACCESS
         .or(Phases::HEADER_FILTER)
         .or(Phases::BODY_FILTER);
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {

@@ -158,7 +158,7 @@ impl Plugin for RouteTransformerAdvanced {
         ..Scopes::ALL
     };
     const MAY_REROUTE: bool = true;
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn templates(config: &Value) -> Templates<'_> {

@@ -324,7 +324,7 @@ fn rejected_clients_get_a_message_or_another_page() {
 }
 
 #[test]
-fn the_log_warns_about_groups_that_are_split_or_that_acl_ignores() {
+fn acl_denies_a_consumer_for_a_group_of_the_provider() {
     let (provider, upstream) = (IdentityProvider::start(), Upstream::start("ok"));
     let options = json!({"consumer_claim": ["name"], "authenticated_groups_claim": ["groups"],
         "cache_tokens": false});
@@ -332,13 +332,9 @@ fn the_log_warns_about_groups_that_are_split_or_that_acl_ignores() {
     node.admin.add("/consumers", json!({"username": "anna"}));
     node.add_plugin("acl", json!({"deny": ["interns"]}));
 
-    for (groups, warning) in [
-        (json!("Printer Admins"), "each of its words counts"),
-        (json!(["interns"]), "reports in a denied group"),
-    ] {
-        assert!(!node.log().contains(warning));
+    for (groups, expected) in [(json!(["staff"]), 200), (json!(["interns"]), 403)] {
         provider.state().claims = json!({"name": "anna", "groups": groups});
-        assert_eq!(node.proxy.send("GET", "/", &[ANNA], "").status, 200);
-        wait_for(warning, || node.log().contains(warning));
+        let response = node.proxy.send("GET", "/", &[ANNA], "");
+        assert_eq!(response.status, expected, "{groups}");
     }
 }

@@ -104,7 +104,7 @@ KEYS = {"name": "key-auth"}
         ({"tools": [{"name": "notes_a", "digest": "a" * 64}]}, [], "tools[].digest"),
         ({"tools": [{"name": "notes_a", "digest": "a" * 64}], "pinning": "warn"}, [], None),
         ({"tools": [{"name": "notes_a", "acl": {"allow": None}}]}, [], "neither allow nor deny"),
-        ({"tools": [{"name": "notes_a", "acl": {"deny": ["anna"]}}], "default_acl": [ANNA]}, [], "without allow"),
+        ({"tools": [{"name": "notes_a", "acl": {"deny": ["anna"]}}], "default_acl": [ANNA]}, [], None),
         ({"tools": [{"name": "notes_a", "acl": {"deny": ["anna"]}}]}, [], None),
         ({"server": {"tag": "al"}}, [], "no source with the tag 'al'"),
         ({}, [KEYS | {"route": "notes"}], "its source 'notes' has"),

@@ -71,7 +71,9 @@
 
   async function isEmpty(group: string, config: Row): Promise<boolean> {
     const found = await get<Page>(apiPath`/acls?size=1&where=${`group=${group}`}`);
-    if (found.data.length || !config.include_consumer_groups) return !found.data.length;
+    const isDenied = Array.isArray(config.deny) && config.deny.includes(group);
+    if (found.data.length) return false;
+    if (!isDenied && !config.include_consumer_groups) return true;
     return !(await get<Page>(apiPath`/consumer_groups?size=1&where=${`name=${group}`}`)).data
       .length;
   }

@@ -57,12 +57,11 @@ fn string_field(row: &Row, field: &str) -> Option<String> {
 
 fn acl_consumer_groups(plugin: &Row) -> Vec<String> {
     let plugin = plugin.typed::<PluginRow>();
-    match plugin.as_deref().and_then(group_rules) {
-        Some(rules) if rules.includes_consumer_groups => {
-            rules.into_names().map(str::to_owned).collect()
-        }
-        _ => Vec::new(),
+    let mut rules = plugin.as_deref().and_then(group_rules).unwrap_or_default();
+    if !rules.includes_consumer_groups {
+        rules.allowed.clear();
     }
+    rules.into_names().map(str::to_owned).collect()
 }
 
 /// Includes references in the middle of a text, as in Lua code.

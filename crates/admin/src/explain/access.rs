@@ -102,6 +102,9 @@ fn of_route(
     }
     for (plugin, own) in entry.plan.admissions(seen, &snapshot.catalog) {
         let lacks_groups = snapshot.checks_external_groups(entry, plugin, seen.is_some());
+        if snapshot.denies_external_groups(entry, plugin) {
+            restrict(plugin.name, ConsumerAdmission::Conditional);
+        }
         match may_run(plugin, user) && !lacks_groups {
             true => restrict(plugin.name, own),
             false => restrict(plugin.name, ConsumerAdmission::Conditional),

@@ -155,9 +155,9 @@ fn find_entity(
     }
 }
 
-/// The value of a reference to a vault, or nil and the reason if there is none. Fails without an
-/// answer from the vault, as code that compares a missing header with nil would accept the request.
-fn secret(_: &Lua, reference: String) -> mlua::Result<(Option<String>, Option<String>)> {
+/// The value of a reference to a vault. Fails if there is none, as code that compares a missing
+/// header with nil would accept the request.
+fn secret(_: &Lua, reference: String) -> mlua::Result<String> {
     let found = with(|current| {
         let found = current.x.configuration.secret(&reference);
         if let Ok(value) = &found {
@@ -166,9 +166,10 @@ fn secret(_: &Lua, reference: String) -> mlua::Result<(Option<String>, Option<St
         Ok(found)
     })?;
     match found {
-        Ok(value) => Ok((Some(value), None)),
-        Err(SecretError::Absent(reason)) => Ok((None, Some(reason))),
-        Err(SecretError::Unavailable(reason)) => Err(mlua::Error::runtime(reason)),
+        Ok(value) => Ok(value),
+        Err(SecretError::Absent(reason) | SecretError::Unavailable(reason)) => {
+            Err(mlua::Error::runtime(reason))
+        }
     }
 }
 

@@ -284,13 +284,13 @@ impl<'a> ClientComparison<'a> {
     /// The names of a route's restrictions that one of the clients loses, or gets another one for.
     fn lifted(&mut self, old_plan: &PluginPlan, new_plan: &PluginPlan) -> Vec<&'static str> {
         let mut lifted = Vec::new();
-        for was in &old_plan.plugins {
+        for was in old_plan.usual_turns() {
             if self.clients.is_empty()
                 || !plugin(was.name).is_some_and(|kind| kind.restricts_access())
             {
                 continue;
             }
-            let is = new_plan.plugins.iter().find(|is| is.name == was.name);
+            let is = new_plan.usual_turns().find(|is| is.name == was.name);
             if self.is_lifted(was, is) {
                 lifted.push(was.name);
             }

@@ -24,7 +24,7 @@ pub const BAN_ENTITIES: [&str; 3] = ["plugins", "acls", "consumer_group_consumer
 /// The plugins of a configuration that decide who can call routes.
 pub(super) struct AccessModel<'a> {
     pub catalog: &'a Catalog,
-    /// In the order in which they run.
+    /// By descending priority.
     plugins: Vec<(&'static Descriptor, InstancesByScope)>,
     pub rows: HashMap<Uuid, (Arc<PluginRow>, &'static Descriptor)>,
     groups: BannedGroups,
@@ -51,13 +51,11 @@ impl<'a> AccessModel<'a> {
                 let (_, all) = by_name
                     .entry(descriptor.name)
                     .or_insert_with(|| (descriptor, InstancesByScope::default()));
-                add_placeholder(
-                    all,
-                    descriptor,
-                    row.id,
-                    scope_of(&row),
-                    PluginTraffic::of(&row),
-                );
+                let mut placeholder = descriptor.unusable(descriptor.name, row.id);
+                if let Some(placeholder) = &mut placeholder {
+                    placeholder.rejects_early = descriptor.properties.rejects_early(&row.config);
+                }
+                add_placeholder(all, placeholder, scope_of(&row), PluginTraffic::of(&row));
                 groups.add(&row, descriptor);
                 rows.insert(row.id, (row, descriptor));
             }
@@ -78,8 +76,9 @@ impl<'a> AccessModel<'a> {
             true => PluginPlan::new(plugins, Some(route.id), service_of(route)),
             false => PluginPlan::for_streams(plugins, Some(route.id), service_of(route)),
         };
-        let planned = plan.plugins.iter();
-        let running = planned.filter_map(|planned| self.rows.get(&planned.pick(None, &[])?.id));
+        let picked = plan.running(None, &[]).into_iter();
+        let running: Vec<_> = picked.filter_map(|each| self.rows.get(&each.id)).collect();
+        let running = running.iter().copied();
         let rows = running.clone().map(|(row, plugin)| (&**row, *plugin));
         let authenticating = rows
             .clone()
@@ -119,7 +118,7 @@ impl<'a> AccessModel<'a> {
             "consumer_group_consumers" => {
                 let id = row.typed::<ConsumerGroupConsumer>()?.consumer_group.id;
                 let name = catalog.get("consumer_groups", &id)?.name()?;
-                let denied_by = groups.denied_consumer_groups.get(&name);
+                let denied_by = groups.denied.get(&name);
                 (denied_by, groups.restricted.contains(&id), name)
             }
             _ => return None,
@@ -144,10 +143,8 @@ pub(super) struct Ban {
 /// The groups whose members are kept out of some route.
 #[derive(Default)]
 struct BannedGroups {
-    /// The names of denied ACL groups, each with that of the plugin.
+    /// The names of denied groups of either kind, each with that of the plugin.
     denied: HashMap<String, &'static str>,
-    /// The same for consumer groups.
-    denied_consumer_groups: HashMap<String, &'static str>,
     /// The consumer groups with a restricting plugin.
     restricted: HashSet<Uuid>,
 }
@@ -162,10 +159,6 @@ impl BannedGroups {
         let rules = group_rules(row).unwrap_or_default();
         for group in rules.denied {
             self.denied.insert(group.to_owned(), plugin.name);
-            if rules.includes_consumer_groups {
-                self.denied_consumer_groups
-                    .insert(group.to_owned(), plugin.name);
-            }
         }
     }
 }
@@ -243,7 +236,7 @@ impl RouteGuards {
 
 /// Whether an allow list gains an entry or is removed, a deny list loses an entry, or a plugin that
 /// stopped all requests gets a `trigger`. Also true if `include_consumer_groups` is turned on for
-/// an allow list, or off for a deny list.
+/// an allow list.
 pub fn may_admit_more(old: &Value, new: &Value) -> bool {
     let lists = |field: &str| {
         [old, new].map(|config| {
@@ -254,10 +247,10 @@ pub fn may_admit_more(old: &Value, new: &Value) -> bool {
     let mut allowed = ["allow", "allow_patterns"].into_iter().map(lists);
     let mut denied = ["deny", "deny_patterns"].into_iter().map(lists);
     let [had_groups, has_groups] = [old, new].map(|acl| acl["include_consumer_groups"] == true);
-    let [_, group_names] = lists(if has_groups { "allow" } else { "deny" });
+    let [_, group_names] = lists("allow");
     allowed.any(|[was, is]| !was.is_empty() && (is.is_empty() || !is.is_subset(&was)))
         || denied.any(|[was, is]| !was.is_subset(&is))
-        || had_groups != has_groups && !group_names.is_empty()
+        || has_groups && !had_groups && !group_names.is_empty()
         || old["trigger"].is_null() && new["trigger"].is_string()
 }
 

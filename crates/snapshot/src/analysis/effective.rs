@@ -85,7 +85,11 @@ impl Snapshot {
             let picked = planned.pick(client.consumer, client.groups);
             let picked = picked.map(|instance| instance.id);
             let running = picked.and_then(|id| configuration.get::<PluginRow>(id));
-            // unknown plugins are planned twice
+            if planned.is_early_turn && picked.is_none() {
+                continue;
+            }
+
+            // Unknown plugins and those with an early turn are planned twice.
             let is_known = plugins
                 .iter()
                 .any(|known| known.running.as_ref().map(|row| row.id) == picked);
@@ -384,10 +388,7 @@ impl PluginPlan {
         let configuration: &dyn ConfigView = catalog;
         let groups = consumer.map(|id| configuration.groups_of(id));
         let groups = groups.unwrap_or_default();
-        let picked = self
-            .plugins
-            .iter()
-            .filter_map(|planned| planned.pick(consumer, &groups));
+        let picked = self.running(consumer, &groups).into_iter();
         let running = picked.take_while(|instance| !instance.descriptor.replaces_upstream);
         let admissions = running.filter_map(|instance| {
             let check = instance.descriptor.admission?;

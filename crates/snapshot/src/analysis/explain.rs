@@ -182,6 +182,10 @@ impl Snapshot {
                 }
                 None if responds => last_responder = Some(plugin.name),
                 None => trial.untried.push(plugin.name),
+                Some(Ok(())) if may_have_groups && self.denies_external_groups(entry, plugin) => {
+                    trial.untried.push(plugin.name);
+                    trial.headers.push((plugin.name, x.request.headers.clone()));
+                }
                 Some(Ok(())) => trial.headers.push((plugin.name, x.request.headers.clone())),
                 Some(Err(reply)) => {
                     let is_for_all = planned

@@ -1,7 +1,7 @@
 //! Which requests a plugin would run on if it was saved.
 
 use troop_model::PluginRow;
-use troop_plugin::Descriptor;
+use troop_plugin::{Descriptor, Instance};
 use uuid::Uuid;
 
 use crate::plan::{InstancesByScope, ScopedInstance};
@@ -36,7 +36,8 @@ impl PluginReach {
             .map(|row| (row.id, scope_of(&row)));
         let mut all = InstancesByScope::default();
         for (id, scope) in others.chain([(id, scope)]) {
-            add_placeholder(&mut all, descriptor, id, scope, PluginTraffic::REQUESTS);
+            let placeholder = descriptor.unusable(descriptor.name, id);
+            add_placeholder(&mut all, placeholder, scope, PluginTraffic::REQUESTS);
         }
         Self { descriptor, all }
     }
@@ -60,12 +61,11 @@ impl PluginReach {
 /// Real instances would connect to Redis.
 pub(super) fn add_placeholder(
     all: &mut InstancesByScope,
-    descriptor: &'static Descriptor,
-    id: Uuid,
+    placeholder: Option<Instance>,
     [route, service, consumer, group]: PluginScope,
     traffic: PluginTraffic,
 ) {
-    if let Some(instance) = descriptor.unusable(descriptor.name, id) {
+    if let Some(instance) = placeholder {
         all.insert(&ScopedInstance {
             route,
             service,

@@ -102,7 +102,7 @@ pub struct ToolConfig {
     /// Replaces what the model reads about a server's tool.
     #[field(extension)]
     pub exposed_description: Option<String>,
-    /// Replaces `default_acl` for this tool.
+    /// With `allow`, it replaces `default_acl` for this tool. Without, both apply.
     pub acl: Option<AccessList>,
     /// SHA-256 of the approved definition, as 64 hexadecimal digits in lower case.
     #[field(len_eq(64), matches("^[0-9a-f]+$"))]

@@ -244,9 +244,9 @@ fn shown_tool(
     };
     let (mut acls, mut shown_limits) = (Vec::new(), Vec::new());
     for rules in &all {
-        let (plugin, is_default) = (json!({"id": rules.policy.id}), rules.own_acl().is_none());
+        let plugin = json!({"id": rules.policy.id});
         acls.extend(rules.acls().into_iter().map(|acl| {
-            let (allow, deny) = (&acl.allow, &acl.deny);
+            let (allow, deny, is_default) = (&acl.allow, &acl.deny, rules.is_default(acl));
             json!({"plugin": plugin, "allow": allow, "deny": deny, "is_default": is_default})
         }));
         for limit in limits::applying(&rules.policy.limits, "tools/call", rules.name, caller) {

@@ -5,7 +5,6 @@ use troop_model::{PluginRow, is_derived_id};
 use troop_plugin::lint::Mistake;
 
 use super::config::{AccessList, AclAttribute, Config, DEFAULT_TIMEOUT, Pinning, ProxyMode};
-use crate::kit::list::Primitive;
 use crate::kit::message::is_known_method;
 
 pub fn mistakes(row: &PluginRow) -> Vec<Mistake> {
@@ -44,28 +43,18 @@ pub fn mistakes(row: &PluginRow) -> Vec<Mistake> {
     mistakes
 }
 
-/// Tools whose ACL lets in more callers than it seems to. Kong accepts these, so they must load.
+/// Tools whose ACL is empty. Kong accepts these, so they must load.
 fn open_tools(config: &Config) -> impl Iterator<Item = Mistake> {
-    let mut defaults = config.default_acl.iter().flatten();
-    let has_default_allow =
-        defaults.any(|acl| acl.scope == Primitive::Tools && acl.allow.is_some());
-
-    config.tools.iter().flatten().filter_map(move |tool| {
-        let (acl, name) = (tool.acl.as_ref()?, tool.tool_name());
-        if *acl == AccessList::default() {
-            return Some(Mistake {
-                rule: "mcp-open-tool",
-                problem: format!("has an acl with neither allow nor deny for the tool '{name}'"),
-                reason: "such an acl restricts nobody",
-                fix: "name the callers, write 'allow: []' for nobody, or remove the acl".to_owned(),
-            });
-        }
-        (has_default_allow && acl.allow.is_none()).then(|| Mistake {
-            rule: "mcp-open-tool",
-            problem: format!("has an acl without allow for the tool '{name}'"),
-            reason: "it replaces default_acl, so all callers that it doesn't deny can use the tool",
-            fix: "repeat the allow list of default_acl in the tool's acl".to_owned(),
-        })
+    let tools = config.tools.iter().flatten();
+    let open = tools.filter(|tool| tool.acl == Some(AccessList::default()));
+    open.map(|tool| Mistake {
+        rule: "mcp-open-tool",
+        problem: format!(
+            "has an acl with neither allow nor deny for the tool '{}'",
+            tool.tool_name()
+        ),
+        reason: "such an acl restricts nobody",
+        fix: "name the callers, write 'allow: []' for nobody, or remove the acl".to_owned(),
     })
 }
 

@@ -76,8 +76,8 @@
 //! lacks one gets the error `insufficient_scope`. A `subscriptions/listen` can name 1,000
 //! resources, or 100 on a listener.
 //!
-//! A tool's `acl` replaces `default_acl`, so with only `deny` it lets in all other callers. That of
-//! a prompt or resource only replaces the default if it has `allow`. Otherwise both apply.
+//! The `acl` of a tool, prompt or resource replaces `default_acl` if it has `allow`. Otherwise both
+//! apply.
 //!
 //! A `deny` list also denies callers that it can't be compared with: those with neither a consumer
 //! nor a group, or whose token lacks the claim. If a `deny` list names a group, the members of that

@@ -257,20 +257,23 @@ impl<'a> Rules<'a> {
         self.policy.default_acls[self.primitive as usize].as_ref()
     }
 
-    /// As in Kong, a tool's ACL always replaces the default. That of a prompt or resource only does
-    /// if it has `allow`, so that denying one caller never lets others in.
+    /// An ACL only replaces the default if it has `allow`, so that denying one caller never lets
+    /// others in.
     pub fn acls(&self) -> Acls<'a> {
-        match self.primitive {
-            Primitive::Resources => {
-                resources::acls(&self.policy.resources, self.default_acl(), self.name)
-            }
-            Primitive::Prompts if self.own_acl().is_some_and(|acl| acl.allow.is_none()) => self
-                .own_acl()
-                .into_iter()
-                .chain(self.default_acl())
-                .collect(),
-            _ => self.own_acl().or(self.default_acl()).into_iter().collect(),
+        if self.primitive == Primitive::Resources {
+            return resources::acls(&self.policy.resources, self.default_acl(), self.name);
         }
+
+        let own = self.own_acl();
+        let adds_to_default = own.is_none_or(|acl| acl.allow.is_none());
+        let default = self.default_acl().filter(|_| adds_to_default);
+        own.into_iter().chain(default).collect()
+    }
+
+    /// Whether one of [`Self::acls`] is from `default_acl`.
+    pub fn is_default(&self, acl: &AccessList) -> bool {
+        self.default_acl()
+            .is_some_and(|default| std::ptr::eq(default, acl))
     }
 
     pub fn allows(&self, caller: &Caller) -> bool {
@@ -364,10 +367,7 @@ impl Admission<'_> {
     fn check_acl<'r>(&mut self, rules: &Rules<'r>, acl: &'r AccessList) -> RpcResult<()> {
         let AclVerdict { is_allowed, entry } = rules.judge(acl, self.caller);
         let action = if is_allowed { "allow" } else { "deny" };
-        let is_default = rules
-            .default_acl()
-            .is_some_and(|default| std::ptr::eq(default, acl));
-        self.record_with_scope(rules, !is_default, "acl", action, entry);
+        self.record_with_scope(rules, !rules.is_default(acl), "acl", action, entry);
         if is_allowed {
             return Ok(());
         }

@@ -119,8 +119,8 @@
 //! ID tokens are accepted as bearer tokens, for Google and GitHub Actions. To reject them, set
 //! `scopes_required`, or require an audience other than the client's ID.
 //!
-//! For a client with a consumer, [acl](acl.md) only checks the provider's groups with its option
-//! `always_use_authenticated_groups`.
+//! For a client with a consumer, the `allow` list of [acl](acl.md) only checks the provider's
+//! groups with its option `always_use_authenticated_groups`.
 //!
 //! The plugin looks for a claim in the introspection response, the access token, the ID token and
 //! the user info, in this order. If none has `scope`, it uses the scope that the token endpoint has

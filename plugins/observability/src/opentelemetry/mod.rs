@@ -282,7 +282,7 @@ impl Plugin for OpenTelemetry {
         features: &[("config", &["access_logs", "access_logs_endpoint"])],
         ..EnterpriseOptions::NONE
     };
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn times_plugins(services: &Services) -> bool {

@@ -7,8 +7,6 @@ use std::borrow::Cow;
 
 use troop_http::Headers;
 
-use crate::kit::vary::vary_by_origin;
-
 const ALLOW_ORIGIN: &str = "Access-Control-Allow-Origin";
 
 /// What responses allow the pages of other origins to do.
@@ -40,20 +38,16 @@ pub enum OriginMatch<'a> {
 
 impl CorsHeaders {
     /// Says which origin may read the response, and whether it may send credentials.
-    pub fn allow_origin(&self, origin: OriginMatch<'_>, request: &Headers, response: &mut Headers) {
+    pub fn allow_origin(&self, origin: OriginMatch<'_>, response: &mut Headers) {
         match origin {
             OriginMatch::Origin(origin) => response.set(ALLOW_ORIGIN, origin.as_bytes()),
             OriginMatch::None => {
                 response.remove("access-control-allow-origin");
             }
             OriginMatch::Any => {
-                // Browsers don't accept `*` together with credentials, so the origin is repeated.
-                let Some(origin) = request.get("origin").filter(|_| self.credentials) else {
-                    response.set(ALLOW_ORIGIN, "*");
-                    return;
-                };
-                response.set(ALLOW_ORIGIN, origin);
-                vary_by_origin(response);
+                // With credentials, any website could read responses as the user who visits it.
+                response.set(ALLOW_ORIGIN, "*");
+                return;
             }
         }
 

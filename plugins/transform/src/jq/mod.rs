@@ -88,6 +88,7 @@ use troop_kit::gzip::{self, BodyCoding};
 use troop_kit::media_type::{self, MediaType};
 use troop_kit::undeclared_json;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
 use program::{JqOptions, JqProgram, ProgramError};
@@ -152,6 +153,7 @@ impl Plugin for Jq {
         consumer_group: false,
         ..Scopes::ALL
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().passive();
     type Config = Config;
 
     fn new(config: Config, _: &Env) -> Result<Self, Violations> {

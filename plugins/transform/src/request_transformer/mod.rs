@@ -101,7 +101,7 @@ impl Plugin for RequestTransformer {
     const PRIORITY: i32 = 801;
     const PHASES: Phases = Phases::ACCESS;
     const ALLOWED_PROTOCOLS: &'static [&'static str] = ALL_PROTOCOLS;
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn templates(config: &Value) -> Templates<'_> {

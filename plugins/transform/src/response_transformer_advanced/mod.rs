@@ -122,7 +122,7 @@ impl Plugin for ResponseTransformerAdvanced {
     const PHASES: Phases = Phases::ACCESS
         .or(Phases::HEADER_FILTER)
         .or(Phases::BODY_FILTER);
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable();
+    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
     type Config = Config;
 
     fn lint(row: &PluginRow) -> Vec<Mistake> {

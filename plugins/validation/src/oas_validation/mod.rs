@@ -133,6 +133,7 @@ use troop_kit::media_type::MediaType;
 use troop_kit::{form, json_value};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
 use troop_plugin::reply::ReplyBody;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
@@ -255,6 +256,7 @@ impl Plugin for OasValidation {
         )],
         ..EnterpriseOptions::NONE
     };
+    const PROPERTIES: PluginProperties = PluginProperties::new().passive();
     type Config = Config;
 
     fn new(mut config: Config, _: &Env) -> Result<Self, Violations> {
