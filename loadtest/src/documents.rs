@@ -167,6 +167,9 @@ fn config(plugin: &str, setup: &GatewaySetup, sinks: &Sinks) -> Value {
             "issuer": format!("http://{}", sinks.http),
             "issuers_allowed": [RSA_ISSUER],
             "auth_methods": ["bearer"],
+            // The token has no audience, and can't be signed again.
+            "audience_claim": ["sub"],
+            "audience_required": ["loadtest"],
         }),
         "canary" => json!({"percentage": 50, "upstream_host": sinks.http.ip().to_string(),
             "upstream_port": sinks.http.port()}),

@@ -34,6 +34,7 @@ mod limit_preview;
 mod located_errors;
 mod moves;
 mod node_endpoints;
+mod open_splits;
 mod openapi;
 mod partial_reverts;
 mod placeholders;

@@ -14,6 +14,7 @@ mod bad_day;
 mod bursts;
 mod certificates;
 mod changed_request_defaults;
+mod changed_restrictions;
 mod cli;
 #[path = "../conformance/mod.rs"]
 mod conformance;

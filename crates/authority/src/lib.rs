@@ -23,10 +23,11 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 pub use cluster::WriteReceipt;
 use cluster::engine::Acks;
-use schema::ValidationContext;
+use schema::{ValidationContext, Violations};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use troop_catalog::{Catalog, Change, Edit, Plan, Row, RowKey, Schemas, WriteError, Written, row};
+use troop_snapshot::analysis::open_splits;
 use uuid::Uuid;
 
 /// Target of log messages about changes. They are never suppressed.
@@ -93,6 +94,10 @@ pub struct ChangeOrigin {
     /// Whether the change is rejected if it affects [entities with an owner](owners).
     #[serde(skip)]
     pub respects_owners: bool,
+    /// Whether the change is rejected if it sends requests of a route that needs a credential to
+    /// one that doesn't.
+    #[serde(skip)]
+    pub refuses_open_splits: bool,
 }
 
 /// Decides whether a user may make a change. Every [`Authority`] asks it when a change is planned,
@@ -155,6 +160,7 @@ impl ChangeOrigin {
             is_default: false,
             guard: None,
             respects_owners: false,
+            refuses_open_splits: false,
         }
     }
 
@@ -165,6 +171,16 @@ impl ChangeOrigin {
         }
         if self.respects_owners {
             owners::check(before, &plan)?;
+        }
+        if self.refuses_open_splits
+            && let Some(routes) = open_splits::find(before, &plan)
+        {
+            let [guarded, open] =
+                routes.map(|row| row.name().unwrap_or_else(|| row.id.to_string()));
+            return Err(WriteError::schema_violation(Violations::entity(format!(
+                "route '{open}' has no authentication, and would get requests of route \
+                 '{guarded}', which needs a credential; protect it first, or add ?force=1"
+            ))));
         }
         Ok(plan)
     }

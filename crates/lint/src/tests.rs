@@ -277,6 +277,21 @@ fn groups_that_acl_ignores_are_found() {
 }
 
 #[test]
+fn a_login_that_can_accept_no_token_is_found() {
+    for (option, value, expected) in [
+        ("consumer_claim", json!(["sub"]), true),
+        ("consumer_claim", json!(["azp"]), false),
+        ("audience_required", json!(["api"]), false),
+        ("accept_any_audience", json!(true), false),
+    ] {
+        let config = json!({"issuer": "https://i.test", "auth_methods": ["bearer"], option: value});
+        let found = linted(json!({"plugins": [{"name": "openid-connect", "config": config}]}));
+        let warns = found.iter().any(|found| found.rule == "no-audience");
+        assert_eq!(warns, expected, "{config}");
+    }
+}
+
+#[test]
 fn required_groups_with_a_space_are_found() {
     for (group, expected) in [("Domain Admins", true), ("admins", false)] {
         let config = json!({"issuer": "https://i.test", "auth_methods": ["bearer"],

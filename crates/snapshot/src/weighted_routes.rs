@@ -96,8 +96,7 @@ impl WeightedRoutesBuilder {
     }
 
     fn membership(route: &Route) -> Option<(SplitKey, u64)> {
-        let weight = WEIGHT.values(route.tags.as_ref()).next()?;
-        Some((SplitKey::of(route)?, weight_in_thousandths(weight)))
+        Some((SplitKey::of(route)?, weight_of(route)?))
     }
 
     pub fn build(&mut self) -> Arc<WeightedRoutes> {
@@ -121,6 +120,12 @@ impl WeightedRoutesBuilder {
         }
         Arc::clone(self.built.insert(Arc::new(WeightedRoutes(by_route))))
     }
+}
+
+/// The weight of a route in thousandths, if it has one.
+pub(crate) fn weight_of(route: &Route) -> Option<u64> {
+    let weight = WEIGHT.values(route.tags.as_ref()).next();
+    weight.map(weight_in_thousandths)
 }
 
 /// Whether a route takes part in a split.

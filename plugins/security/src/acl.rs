@@ -224,8 +224,10 @@ impl Acl {
         let (client, configuration) = (&x.authenticated, &*x.configuration);
         let provided = client.external_groups.as_deref().unwrap_or_default();
         let unchecked = client.consumer.as_ref().filter(|_| header != OWN_GROUPS);
+        let of_token = TokenGroups::of(x);
         !self.admits(provided)
-            || !self.admits(TokenGroups::of(x).names())
+            || !self.admits(of_token.names())
+            || !self.admits(of_token.words())
             || self.denies_consumer_group(configuration, &client.groups)
             || unchecked.is_some_and(|own| !self.admits(&AclGroup::names(configuration, own.id)))
     }

@@ -46,7 +46,8 @@
 //! ```
 //!
 //! If no other route has the same conditions, the plugin has no effect. If several equal routes
-//! have the plugin, only the oldest of them gets its share.
+//! have the plugin, only the oldest of them gets its share. If one route needs a credential and
+//! the other has no authentication, the Admin API only accepts the plugin with `?force=1`.
 //!
 //! - **To abort the release**, set `enabled: false` on the plugin. The stable route then gets all
 //!   requests. To clean up, delete the new route together with its plugin.

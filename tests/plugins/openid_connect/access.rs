@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
-use support::{Upstream, wait_for};
+use support::Upstream;
 
 use super::provider::{ANNA, IdentityProvider};
 use super::{Browser, configure, gateway, location, status};
@@ -49,7 +49,6 @@ fn which_claims_are_accepted() {
             200,
         ),
         (json!({}), json!({"cnf": {"jkt": "key"}}), 401),
-        (json!({}), json!({"cnf": {"x5t#S256": "certificate"}}), 200),
         (json!({"groups_required": ["x"]}), json!({"g": ["x"]}), 403),
         (
             json!({"groups_required": ["x"], "groups_claim": ["g"]}),

@@ -5,6 +5,7 @@ mod admin_sign_in;
 mod certified;
 mod mtls;
 mod provider;
+mod recipients;
 mod requests;
 mod sessions;
 
@@ -35,6 +36,7 @@ fn configure(node: &Node, provider: &IdentityProvider, more: Value) {
         "client_id": [CLIENT.0],
         "client_secret": [CLIENT.1],
         "rediscovery_lifetime": 1,
+        "accept_any_audience": true,
     });
     let more = more.as_object().expect("an object").clone();
     config.as_object_mut().expect("an object").extend(more);

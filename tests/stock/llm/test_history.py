@@ -50,7 +50,7 @@ def test_users_without_a_consumer_are_told_apart(gateway: Gateway, new_route: Ne
     def introspect(request: Received) -> Reply:
         """The token is the user's name. Other requests get the discovery document."""
         token = parse_qs(request.body.decode()).get("token")
-        return Reply({"active": True, "sub": token[0]} if token else {"issuer": issuer.url})
+        return Reply({"active": True, "sub": token[0], "aud": "troop"} if token else {"issuer": issuer.url})
 
     issuer = MockServer(lab, introspect)
     login = {"issuer": issuer.url, "introspection_endpoint": issuer.url, "auth_methods": ["introspection"]}

@@ -136,7 +136,7 @@ def test_a_stream_ends_when_its_token_is_revoked(
     client = {"issuer": provider.url, "client_id": ["gateway"], "client_secret": ["secret"]}
     options = {
         "ai-mcp-oauth2": {**resource(entrance, provider), **introspection(provider), "cache_introspection": False},
-        "openid-connect": {**client, "auth_methods": ["introspection"], "cache_introspection": False},
+        "openid-connect": {**client, "auth_methods": ["introspection"], "cache_introspection": False, "accept_any_audience": True},
         "oauth2-introspection": {
             "introspection_url": f"{provider.url}/token/introspection",
             "authorization_value": "Basic Z2F0ZXdheTpzZWNyZXQ=",

@@ -10,6 +10,7 @@ from wire import LEGACY, MODERN, ScriptedServer, WireClient, answer, tool
 
 LINK = "report://7"
 NOT_FOUND = b'{"jsonrpc":"2.0","id":1,"error":{"code":-32002,"message":"no such thing"}}'
+ANY_URI = {"timeout": 60_000, "read_unlisted_resources": True}
 APP = tool("show", _meta={"ui": {"resourceUri": "ui://notes/app.html"}})
 
 
@@ -19,7 +20,7 @@ def serve_link(server: ScriptedServer) -> None:
 
 @pytest.mark.parametrize("era", [LEGACY, MODERN])
 def test_a_link_is_read_from_the_server_that_has_it(route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, era: str) -> None:
-    listener = route().listener({"timeout": 60_000})
+    listener = route().listener(ANY_URI)
     for server in (scripted, second):
         route([server.port]).behind(listener)
         server.results["resources/list"] = lambda _: {"resources": []}
@@ -42,7 +43,7 @@ def test_a_link_is_read_from_the_server_that_has_it(route: NewRoute, scripted: S
 
 @pytest.mark.parametrize("hint", ["lists the scheme", "has the app"])
 def test_the_likely_server_is_asked_first(route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, hint: str) -> None:
-    listener = route().listener({"timeout": 60_000})
+    listener = route().listener(ANY_URI)
     for server in (scripted, second):
         route([server.port]).behind(listener)
         serve_link(server)
@@ -66,13 +67,43 @@ def test_the_likely_server_is_asked_first(route: NewRoute, scripted: ScriptedSer
     ids=["listener's rule", "source's rule", "source's default", "no tool", "source's plugin"],
 )
 def test_a_link_gives_no_rights(route: NewRoute, scripted: ScriptedServer, guard) -> None:
-    listener = route().listener().plugin("key-auth")
+    listener = route().listener(ANY_URI).plugin("key-auth")
     guard(listener, route([scripted.port]).behind(listener))
     serve_link(scripted)
     admin, staff = (WireClient(listener.url, apikey=key).initialize() for key in ("admins-1", "staff-1"))
     assert admin.result("resources/read", uri=LINK)["contents"]
     assert "error" in answer(staff.send("resources/read", uri=LINK))
     assert len(scripted.calls("resources/read")) == 1
+
+
+@pytest.mark.parametrize("era", [LEGACY, MODERN])
+def test_an_unlisted_resource_is_only_for_the_caller_who_got_its_link(
+    route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, era: str
+) -> None:
+    listener = route().listener({"timeout": 60_000}).plugin("key-auth")
+    route([second.port]).behind(listener)
+    notes = route([scripted.port]).behind(listener).name
+    for server in (scripted, second):
+        serve_link(server)
+    scripted.results["tools/call"] = lambda _: {"content": [{"type": "resource_link", "name": "a", "uri": LINK}]}
+    admin, staff = (WireClient(listener.url, era, apikey=key).initialize() for key in ("admins-1", "staff-1"))
+    assert "error" in answer(admin.send("resources/read", uri=LINK))
+
+    assert answer(admin.call(f"{notes}_search"))["result"]["content"][0]["uri"] == LINK
+    assert admin.result("resources/read", uri=LINK)["contents"]
+    assert "error" in answer(staff.send("resources/read", uri=LINK))
+    assert (len(scripted.calls("resources/read")), second.calls("resources/read")) == (1, [])
+
+
+def test_the_page_of_an_app_is_for_the_callers_of_its_tool(route: NewRoute, scripted: ScriptedServer) -> None:
+    scripted.tools.append(tool("show", _meta={"ui": {"resourceUri": LINK}}))
+    serve_link(scripted)
+    listener = route().listener().plugin("key-auth")
+    route([scripted.port]).behind(listener, tools=[only_for("show", "admins-1")])
+
+    admin, staff = (WireClient(listener.url, apikey=key).initialize() for key in ("admins-1", "staff-1"))
+    assert admin.result("resources/read", uri=LINK)["contents"]
+    assert "error" in answer(staff.send("resources/read", uri=LINK))
 
 
 def test_an_app_calls_its_tools_without_the_prefix(route: NewRoute, scripted: ScriptedServer, second: ScriptedServer) -> None:
@@ -133,7 +164,7 @@ def test_a_template_opens_no_unlisted_resource_of_another_server(route: NewRoute
 
 @pytest.mark.parametrize("contents", [[], "no {such} report", {}])
 def test_a_result_without_contents_is_not_the_resource(route: NewRoute, scripted: ScriptedServer, contents: object) -> None:
-    listener = route().listener()
+    listener = route().listener(ANY_URI)
     route([scripted.port]).behind(listener)
     scripted.results["resources/list"] = lambda _: {"resources": []}
     scripted.results["resources/templates/list"] = lambda _: {"resourceTemplates": []}

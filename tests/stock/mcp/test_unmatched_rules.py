@@ -132,39 +132,6 @@ def test_lint_names_what_would_silently_not_work(tmp_path: Path, options: dict, 
     assert [expected in line for line in others] == [True] if expected else others == [], others
 
 
-NO_RESOURCES = {"default_acl": [{"scope": "resources", "allow": []}]}
-
-
-@pytest.mark.parametrize(
-    ("listener", "source", "is_named"),
-    [
-        ({}, {}, True),
-        ({"default_acl": [{"scope": "tools", "allow": []}, {"scope": "resources"}]}, {}, True),
-        ({"resources": [{"uri": "report://1", "acl": {"allow": []}}]}, {}, True),
-        ({}, {"server": {"read_unlisted_resources": False}}, True),
-        (NO_RESOURCES, {}, False),
-        ({}, NO_RESOURCES, False),
-        ({"server": {"tag": "all", "read_unlisted_resources": True}}, {}, False),
-        ({}, {"mode": "conversion-only", "tools": [{"name": "a", "description": "A tool", "path": "/a"}]}, False),
-    ],
-)
-def test_lint_names_a_listener_that_reads_any_resource(tmp_path: Path, listener: dict, source: dict, is_named: bool) -> None:
-    config = {
-        "_format_version": "3.0",
-        "services": [{"name": "notes", "url": "http://127.0.0.1/mcp", "routes": [{"name": "notes", "paths": ["/notes"]}]}],
-        "routes": [{"name": "all", "paths": ["/mcp"]}],
-        "plugins": [
-            {"name": "ai-mcp-proxy", "route": "notes", "tags": ["all"], "config": {"mode": "upstream-server"} | source},
-            {"name": "ai-mcp-proxy", "route": "all", "config": {"mode": "listener", "server": {"tag": "all"}} | listener},
-        ],
-    }
-    findings = "\n".join(lint(config, tmp_path))
-
-    assert "[mcp-session-secret]" in findings, "the file was linted"
-    assert ("[mcp-unlisted-resources]" in findings) == is_named, findings
-    assert ("[mcp-unused-option]" in findings) == ("server" in source), findings
-
-
 ENTRA = "https://login.microsoftonline.com/tenant/v2.0"
 BY_CLAIM = {"acl_attribute_type": "oauth_access_token", "default_acl": [{"scope": "tools", "allow": ["readers"]}]}
 

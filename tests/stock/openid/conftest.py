@@ -21,7 +21,7 @@ def issuer(shared_lab: Lab) -> Issuer:
 @pytest.fixture
 def protect(gateway: Gateway, issuer: Issuer) -> Protect:
     required = {
-        "openid-connect": {"issuer": issuer.url, "auth_methods": ["bearer"], "display_errors": True},
+        "openid-connect": {"issuer": issuer.url, "auth_methods": ["bearer"], "accept_any_audience": True, "display_errors": True},
         "ai-mcp-oauth2": {"resource": RESOURCE, "authorization_servers": [issuer.url]},
     }
 

@@ -133,8 +133,8 @@ pub(super) fn stored_row(record: &Record, lost: &[&str]) -> Result<Row, String> 
 }
 
 /// Replaces a plugin's record whose body cannot be read: rejects the requests that its references
-/// determine. Without references it is ignored, as a single record must not make all nodes reject
-/// all requests.
+/// determine. Without references it may have guarded every route, so the node rejects all requests
+/// and isn't ready.
 pub fn unreadable(record: &Record) -> Option<Row> {
     let (schema, id) = named(&record.key).filter(|(schema, _)| schema.name == "plugins")?;
     let scope = schema.record.foreign_keys().filter_map(|(field, to)| {
@@ -142,7 +142,7 @@ pub fn unreadable(record: &Record) -> Option<Row> {
         Some((field.name.to_owned(), json!({"id": &*parent.id})))
     });
     let mut object: Object = scope.collect();
-    if object.is_empty() || !record.is_alive() {
+    if !record.is_alive() {
         return None;
     }
     object.extend([
@@ -176,6 +176,8 @@ pub(super) mod tests {
     use cluster::clock::Stamp;
     use cluster::id::NodeId;
     use cluster::record::RecordVersion;
+    use troop_catalog::Catalog;
+    use troop_snapshot::instance::BuiltPlugin;
 
     use super::*;
 
@@ -256,10 +258,15 @@ pub(super) mod tests {
             (&instead["route"], instead.get("service")),
             (&json!({"id": Uuid::from_u128(1).to_string()}), None)
         );
-        assert!(
-            unreadable(&damaged_record("plugins", Vec::new())).is_none()
-                && unreadable(&damaged_record("routes", route)).is_none()
-        );
+        assert!(unreadable(&damaged_record("routes", route)).is_none());
+    }
+
+    #[test]
+    fn a_global_plugin_that_cannot_be_read_rejects_all_requests() {
+        let instead = unreadable(&damaged_record("plugins", Vec::new())).expect("a row");
+        let built = BuiltPlugin::of(&instead, &Catalog::default(), &Arc::default());
+        assert!(built.scoped.is_some());
+        assert!(built.problem.expect("a problem").rejects_all());
     }
 
     #[test]

@@ -79,11 +79,27 @@ impl VerifiedLogin {
 /// All names in the claim `consumer_groups_claim` of a token, including those that no consumer
 /// group has. A rule that denies such a name must still keep the caller out.
 #[derive(Clone, Debug, Default)]
-pub struct TokenGroups(Option<Arc<[String]>>);
+pub struct TokenGroups {
+    names: Option<Arc<[String]>>,
+    words: Option<Arc<[String]>>,
+}
 
 impl TokenGroups {
     pub fn new(names: Vec<String>) -> Self {
-        Self((!names.is_empty()).then(|| names.into()))
+        Self {
+            names: (!names.is_empty()).then(|| names.into()),
+            words: None,
+        }
+    }
+
+    /// Adds the words of a claim that is a text. It counts as one group, but the provider may have
+    /// meant a list. So its words admit nobody, and a rule that denies one of them applies.
+    pub fn with_words(mut self, mut words: Vec<String>) -> Self {
+        if !words.is_empty() {
+            words.extend_from_slice(self.words());
+            self.words = Some(words.into());
+        }
+        self
     }
 
     /// The groups of a request. It has none unless a plugin has set them.
@@ -93,13 +109,18 @@ impl TokenGroups {
 
     /// Makes these the groups of a request.
     pub fn set(self, x: &mut Exchange) {
-        if self.0.is_some() {
+        if self.names.is_some() || self.words.is_some() {
             *x.shared() = self;
         }
     }
 
     pub fn names(&self) -> &[String] {
-        self.0.as_deref().unwrap_or_default()
+        self.names.as_deref().unwrap_or_default()
+    }
+
+    /// See [`Self::with_words`].
+    pub fn words(&self) -> &[String] {
+        self.words.as_deref().unwrap_or_default()
     }
 }
 

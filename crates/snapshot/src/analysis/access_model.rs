@@ -181,6 +181,16 @@ impl RouteGuards {
         !self.access.is_public || !self.restrictions.is_empty()
     }
 
+    /// Whether a plugin authenticates clients, and those without a credential are rejected.
+    pub fn needs_credential(&self) -> bool {
+        !self.access.is_public && !self.preflight_checks.is_empty()
+    }
+
+    /// Whether everybody gets through, and not because a plugin has an anonymous consumer.
+    pub fn is_open(&self) -> bool {
+        self.access.is_public && self.preflight_checks.is_empty() && !self.stops_all
+    }
+
     /// The names of the restrictions that the others lack, or replace with a different one.
     pub fn missing_in(&self, others: &Self) -> impl Iterator<Item = &'static str> {
         let missing = self.restrictions.iter().filter(|(own, _)| {

@@ -4,6 +4,7 @@ pub mod access_change;
 pub mod access_model;
 pub mod effective;
 pub mod explain;
+pub mod open_splits;
 mod plugin_routes;
 pub mod plugin_scope;
 pub mod protection;

@@ -249,7 +249,8 @@ pub struct ServerConfig {
     #[field(optional, default = false)]
     pub preserve_upstream_tool_names: bool,
     /// Whether a `listener` asks its servers for resources that match none of their lists or
-    /// templates, as links from tools and the pages of MCP Apps may need. Unset: it does.
+    /// templates. Unset: only for the pages of MCP Apps, and for links that the same node has
+    /// given to the caller.
     #[field(extension)]
     pub read_unlisted_resources: Option<bool>,
     /// The versions of the protocol that clients can use. Unset: all.

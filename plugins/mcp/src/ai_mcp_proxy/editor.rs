@@ -7,6 +7,7 @@ use troop_kit::mcp_call::McpFailure;
 
 use super::decision::Rights;
 use super::handles::Handles;
+use super::listener::given_links::GivenLinks;
 use super::listener::relay::Relay;
 use super::policy::Policy;
 use super::rights::Caller;
@@ -40,6 +41,8 @@ pub struct ResponseEditor {
     pub relay: Option<Relay>,
     /// The plugin of the server's route, if it or the client's route has ACLs for resources.
     pub resource_source: Option<Arc<Policy>>,
+    /// Set if the caller may only read the unlisted resources that it was given a link to.
+    pub links: Option<GivenLinks>,
     /// The entries in the response, while it may be the only page of the list that was asked for.
     pub whole_list: Option<(ListKind, Vec<ListEntry>)>,
     pub outcome: CallOutcome,
@@ -54,6 +57,7 @@ impl ResponseEditor {
             handles: None,
             relay: None,
             resource_source: None,
+            links: None,
             whole_list: None,
             outcome: CallOutcome::default(),
         }
@@ -74,6 +78,13 @@ impl ResponseEditor {
         let block = fields(block);
         let mut resources = block.values("resource").filter(|value| *value != "null");
         !resources.all(may_read)
+    }
+
+    /// Takes the URI of a link as JSON.
+    fn note_link(&self, uri: &str) {
+        if let Some((links, uri)) = self.links.as_ref().zip(unquoted(uri)) {
+            links.add(&uri);
+        }
     }
 
     /// Any stream can have a list: a resumed one, or that of another request with the same ID.
@@ -134,6 +145,7 @@ impl ValueEditor<Spot> for ResponseEditor {
             Spot::Id | Spot::RequestId | Spot::Method | Spot::ResultType => self.relay.is_some(),
             Spot::Meta => self.relay.as_ref().is_some_and(Relay::completes_results),
             Spot::PromptContent => self.resource_source.is_some(),
+            Spot::LinkedUri => self.links.is_some(),
             _ => false,
         }
     }
@@ -155,6 +167,8 @@ impl ValueEditor<Spot> for ResponseEditor {
                 tracing::debug!("removed a resource from an MCP prompt: an ACL denies the caller");
                 return Ok(Some(DENIED_RESOURCE.to_owned()));
             }
+            Spot::PromptContent => self.note_link(&field(raw, "uri")),
+            Spot::LinkedUri => self.note_link(raw),
             Spot::Method if raw.ends_with("/list_changed\"") => {
                 self.watch.changes.fetch_add(1, Ordering::Relaxed);
             }

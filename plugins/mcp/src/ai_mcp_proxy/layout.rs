@@ -1,5 +1,5 @@
-//! Finds listeners whose sources are missing, identify callers in their place, or can be asked for
-//! any resource, and routes that a whole tenant can use.
+//! Finds listeners whose sources are missing or identify callers in their place, and routes that a
+//! whole tenant can use.
 
 use std::sync::Arc;
 
@@ -55,8 +55,6 @@ pub fn mistakes(
             let tag = listener.config.server.tag.as_deref().unwrap_or_default();
             mistakes.push((listener.id, without_sources(tag)));
         }
-        mistakes
-            .extend(open_unlisted_resources(listener, &sources).map(|found| (listener.id, found)));
 
         if has_login(&route.0) {
             continue;
@@ -110,27 +108,6 @@ fn without_sources(tag: &str) -> Mistake {
         reason: "its clients get empty lists",
         fix: "correct config.server.tag, or give that tag to the plugins of its sources".to_owned(),
     }
-}
-
-/// A listener that passes on any URI, although its operator hasn't chosen that.
-fn open_unlisted_resources(listener: &Policy, sources: &[Arc<Source>]) -> Option<Mistake> {
-    let is_chosen = listener.config.server.read_unlisted_resources.is_some();
-    if is_chosen || listener.guards_unnamed_resources() {
-        return None;
-    }
-
-    let mut servers = sources.iter().filter(|source| source.rest_tools.is_none());
-    let name = &servers
-        .find(|server| !server.policy.guards_unnamed_resources())?
-        .name;
-    Some(Mistake {
-        rule: "mcp-unlisted-resources",
-        problem: format!("has no default_acl for resources, nor has its source '{name}'"),
-        reason: "callers who can use one of a server's tools can also read its unlisted resources",
-        fix: "add such a default_acl, or set config.server.read_unlisted_resources: to false, or \
-              to true if this is intended"
-            .to_owned(),
-    })
 }
 
 fn login_behind_listener(source: &str) -> Mistake {

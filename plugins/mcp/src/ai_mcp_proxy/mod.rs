@@ -164,12 +164,14 @@
 //! legacy server gets `notifications/cancelled`. A client that has a session and the ID of an event
 //! can resume the call instead, so its leaving cancels nothing.
 //!
-//! For a resource that no list has, such as that of a `resource_link`, the listener asks servers in
-//! turn, so several may see its URI. It only asks those whose ACLs allow the URI and that have a
-//! tool for the caller, first those that list the URI's scheme. Such a resource can have 8 MiB.
-//! It does the same if a URI only matches a template, and that server begins its response by saying
-//! that it has no such resource. The listener can't tell whether a tool has really linked to a URI.
-//! With `server.read_unlisted_resources: false`, it only reads what a list or a template covers.
+//! A caller can read a resource that no list or template has if it is the page of an app that it
+//! may use, or if a server has given it a `resource_link`. Each node remembers the last 100,000
+//! links that it has passed on, until it restarts. Such a resource can have 8 MiB.
+//!
+//! If callers reach several nodes and need links, set `server.read_unlisted_resources: true`. The
+//! listener then asks for any URI, in turn, all servers whose ACLs allow it and that have a tool
+//! for the caller. It does the same if a URI only matches a template, and that server says that it
+//! has no such resource. With `false`, it only reads what a list or a template covers.
 //!
 //! While a server fails, its names don't pass to another server that has them too: requests for
 //! them fail. For that, the node must have seen the name or template in the server's list, or the

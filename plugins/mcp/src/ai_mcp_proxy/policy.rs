@@ -170,12 +170,6 @@ impl Policy {
         !self.resources.is_empty() || self.default_acls[Primitive::Resources as usize].is_some()
     }
 
-    /// Whether an ACL restricts the resources that no rule names.
-    pub fn guards_unnamed_resources(&self) -> bool {
-        let default = self.default_acls[Primitive::Resources as usize].as_ref();
-        default.is_some_and(|acl| *acl != AccessList::default())
-    }
-
     /// Whether the default ACL for tools only allows certain users, when it is used on or behind
     /// this endpoint. Scopes don't count, because any user can approve them.
     pub fn limits_tools_to_users(&self, endpoint: &Self) -> bool {

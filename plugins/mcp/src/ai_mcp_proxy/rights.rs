@@ -161,7 +161,11 @@ impl AclNames {
         };
 
         // A denied group keeps its members out, whatever else the entries name.
-        let denied = find(&acl.deny, true);
+        let denied = find(&acl.deny, true).or_else(|| {
+            let mut entries = acl.deny.iter().flatten();
+            let entry = entries.find(|entry| caller.token_groups.words().contains(entry))?;
+            Some((entry.as_str(), "consumer_group"))
+        });
         let allowed = find(&acl.allow, self.with_groups);
         AclVerdict {
             is_allowed: denied.is_none() && (allowed.is_some() || acl.allow.is_none()),

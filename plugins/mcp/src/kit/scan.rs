@@ -28,6 +28,11 @@ pub enum Spot {
     Tasks,
     TaskId,
     TaskIds,
+    /// The blocks in the result of a tool.
+    ToolContent,
+    ToolBlock,
+    /// The URI of a block that is a link to a resource.
+    LinkedUri,
     PromptMessages,
     PromptMessage,
     /// A block of text, an image or a resource in a prompt's message.
@@ -41,7 +46,7 @@ const fn list(kind: ListKind) -> (&'static str, Spot) {
 
 const IN_RESULT: &[(&str, Spot)] = &[
     // the most common keys end the search early
-    ("content", Spot::Other),
+    ("content", Spot::ToolContent),
     ("structuredContent", Spot::Other),
     ("isError", Spot::IsError),
     ("resultType", Spot::ResultType),
@@ -84,6 +89,7 @@ impl JsonPlace for Spot {
             Self::Meta => &[(RELATED_TASK_KEY, Self::Task)],
             Self::Task => &[("taskId", Self::TaskId)],
             Self::Notifications => &[("taskIds", Self::TaskIds)],
+            Self::ToolBlock | Self::PromptContent => &[("uri", Self::LinkedUri)],
             Self::PromptMessage => &[("content", Self::PromptContent)],
             _ => &[],
         }
@@ -100,6 +106,7 @@ impl ScannedPlace for Spot {
             Self::Batch => Some(Self::Message),
             Self::Tasks => Some(Self::Task),
             Self::TaskIds => Some(Self::TaskId),
+            Self::ToolContent => Some(Self::ToolBlock),
             Self::PromptMessages => Some(Self::PromptMessage),
             // The specification has one block here, but a lenient client could read a list.
             Self::PromptContent => Some(Self::PromptContent),

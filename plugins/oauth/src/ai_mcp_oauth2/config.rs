@@ -73,6 +73,9 @@ pub struct VerificationOptions {
     /// same authorization server can then use them here.
     #[field(optional, default = false)]
     pub insecure_relaxed_audience_validation: bool,
+    /// Accepts tokens that are bound to a client certificate without it, for when TLS ends earlier.
+    #[field(extension)]
+    pub ignore_certificate_binding: Option<bool>,
     /// How much clocks can differ when the times in tokens are verified, in seconds.
     #[field(optional, default = 0, between(0, 3600))]
     pub jwt_claims_leeway: u32,

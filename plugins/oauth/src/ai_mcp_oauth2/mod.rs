@@ -39,6 +39,7 @@
 //!   metadata of such a server names.
 //! - `aud` contains `resource`, with or without a slash at its end.
 //! - The current time is between `nbf` and `exp`.
+//! - If it is bound to a client certificate (`cnf.x5t#S256`), the client has connected with that.
 //!
 //! A signed token must have `exp` and `iss`. An introspection response may leave them out.
 //!
@@ -91,6 +92,7 @@ use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes, Services};
 
+use crate::kit::access_token::check_certificate;
 use crate::kit::provider::OidcFailure;
 use crate::kit::provider::claims::header_value;
 use crate::kit::provider::resource::{self, ProtectedResource, is_same_url};
@@ -274,6 +276,10 @@ impl AiMcpOAuth2 {
 
         // The client has this token from the provider itself.
         let verified = self.verify(x, token).await?;
+        if self.config.tokens.ignore_certificate_binding != Some(true) {
+            check_certificate(&verified.claims, x).map_err(OidcFailure::unauthorized)?;
+        }
+
         let proxy = self.authorization_proxy.as_ref();
         if !proxy.is_some_and(|proxy| proxy.admits_application(&verified)) {
             self.check_audience(&verified.claims, &self.config.resource.resource.0)?;

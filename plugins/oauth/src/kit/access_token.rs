@@ -1,7 +1,10 @@
 //! Checks the claims of OAuth 2.0 access tokens, from the token itself or from introspection. `Err`
 //! is why a token can't be used.
 
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde_json::{Map, Value};
+use troop_plugin::Exchange;
 
 /// The claims `exp` and `nbf`, if a token has them. `Some(None)` if one is not a number.
 #[derive(Clone, Copy, Debug)]
@@ -53,4 +56,23 @@ pub fn check_bearer(claims: &Map<String, Value>) -> Result<(), &'static str> {
         }
         _ => Ok(()),
     }
+}
+
+/// Rejects a token that is bound to a certificate, unless the client has connected with that one
+/// (RFC 8705, section 3). The handshake has proved that it has the private key.
+pub fn check_certificate(claims: &Map<String, Value>, x: &Exchange) -> Result<(), &'static str> {
+    let bound = claims.get("cnf").map(|key| &key["x5t#S256"]);
+    let Some(bound) = bound.filter(|bound| !bound.is_null()) else {
+        return Ok(());
+    };
+
+    let tls = x.client.tls.as_ref();
+    let Some(certificate) = tls.and_then(|tls| tls.client_chain.first()) else {
+        return Err("the token needs a client certificate");
+    };
+    let thumbprint = BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, certificate));
+    if bound.as_str().map(|text| text.trim_end_matches('=')) != Some(thumbprint.as_str()) {
+        return Err("the token is bound to another client certificate");
+    }
+    Ok(())
 }

@@ -32,6 +32,7 @@
 //!
 //! Even if the server says that a token is active, it is rejected after its `exp`, before its
 //! `nbf`, if it is bound to a DPoP key (`cnf.jkt`), or if its `token_type` is `refresh_token`.
+//! A token that is bound to a client certificate (`cnf.x5t#S256`) needs that certificate.
 //!
 //! The server's response is remembered for `ttl` seconds, but not after the token has expired. A
 //! token that is revoked can be used until then.
@@ -130,6 +131,9 @@ pub struct Config {
     /// `X-Request-Http-Method`.
     #[field(default = false)]
     introspect_request: bool,
+    /// Accepts tokens that are bound to a client certificate without it, for when TLS ends earlier.
+    #[field(extension)]
+    ignore_certificate_binding: Option<bool>,
     /// Removes the token before the request is proxied.
     #[field(optional, default = false)]
     hide_credentials: bool,
@@ -266,6 +270,8 @@ impl OAuth2Introspection {
             let now = x.timing.unix_time().as_secs_f64();
             access_token::TokenTimes::of(claims).check(now, 0.0).is_ok()
                 && access_token::check_bearer(claims).is_ok()
+                && (self.config.ignore_certificate_binding == Some(true)
+                    || access_token::check_certificate(claims, x).is_ok())
         };
         match result.await {
             Ok(Some(claims)) if is_usable(&claims) => Ok(claims),

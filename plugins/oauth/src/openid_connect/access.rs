@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use schema::json;
 use troop_http::cookie;
 use troop_http::query::{self, QueryValue};
-use troop_kit::auth::grant::{AccessGrant, bearer_challenge};
+use troop_kit::auth::grant::{AccessGrant, TokenGroups, bearer_challenge};
 use troop_kit::auth::{self, AuthFailure, AuthenticatedClient};
 use troop_plugin::exchange::CredentialLocation;
 use troop_plugin::unverified::credential;
@@ -214,6 +214,7 @@ impl OpenIdConnect {
         let (mut identity, method) = match found {
             Some(FoundCredential::AccessToken(token)) => {
                 let identity = self.verify_access_token(x, token).await?;
+                self.check_recipient(x, &identity)?;
                 let method = identity.method;
                 (identity, method)
             }
@@ -393,6 +394,8 @@ impl OpenIdConnect {
         groups.add_to(x);
         if let Some(path) = &options.authenticated_groups_claim {
             auth::set_external_groups(x, claims::groups(&grant, path));
+            let words = claims::words_of_group(&grant, path);
+            TokenGroups::of(x).with_words(words).set(x);
         }
         *x.shared::<AccessGrant>() = grant;
         self.upstream_headers.clear(x);

@@ -163,14 +163,14 @@ mod tests {
     }
 
     #[test]
-    fn a_text_with_spaces_is_also_one_group() {
+    fn a_text_with_spaces_is_one_group() {
         let mut identity = OidcIdentity::new(AuthMethod::Bearer, 0, OidcTokens::default());
         let claims = json!({"group": "a b", "scope": "a b", "list": ["a", "b"]});
         identity.user_info = claims.as_object().cloned().map(Arc::new);
         let groups = |name: &str| groups(&identity.grant(0.0), &[name.to_owned()]).join(",");
         assert_eq!(
             ["group", "scope", "list"].map(groups),
-            ["a,b,a b", "a,b", "a,b"]
+            ["a b", "a,b", "a,b"]
         );
     }
 }

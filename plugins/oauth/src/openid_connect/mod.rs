@@ -101,20 +101,25 @@
 //! long. So does an expired one if neither it nor the response says when it expires.
 //!
 //! Tokens whose `token_type` is `refresh_token` are not accepted as access tokens.
-//! Tokens that are bound to a DPoP key (`cnf.jkt`) are rejected. Those that are bound to a client
-//! certificate (`cnf.x5t#S256`) are accepted without it, as in Kong with
-//! `proof_of_possession_mtls = off`.
+//! Tokens that are bound to a DPoP key (`cnf.jkt`) are rejected. One that is bound to a client
+//! certificate (`cnf.x5t#S256`) needs that certificate, so add [mtls-auth](mtls-auth.md) or
+//! [tls-handshake-modifier](tls-handshake-modifier.md), which ask clients for it. If TLS ends
+//! before Troop, set `ignore_certificate_binding`.
 //!
 //! # Access
-//! Providers issue tokens for many services. Set `audience_required` or `scopes_required` so that
-//! only those for yours are accepted. With `consumer_claim`, clients need a consumer. With
-//! `authenticated_groups_claim`, the plugin [acl](acl.md) can use groups of the provider.
-//! Clients that are rejected get neither a session nor tokens.
+//! Providers issue tokens for many services. Say which are for yours with `audience_required` or
+//! `scopes_required`. Without both, a token that a client sends must name one of `client_id` in
+//! its audience, or in `azp`, `client_id`, `appid` or `cid`. That isn't needed if each application
+//! must have a consumer, because `consumer_claim` is one of these four claims.
+//!
+//! With `consumer_claim`, clients need a consumer. With `authenticated_groups_claim`, the plugin
+//! [acl](acl.md) can use groups of the provider. Clients that are rejected get neither a session nor
+//! tokens.
 //!
 //! As in Kong, a space separates names in `groups_required` and `roles_required`, so check names
-//! that contain one with `acl`. A claim that is a string is also a list of words. If your provider
-//! sends a single group as a string, make it send a list, or `"Printer Admins"` also counts as
-//! `Admins`. `troop config lint` warns about the first case, and the log about the second.
+//! that contain one with `acl`. `troop config lint` reports such names. If the claim with the
+//! groups or roles is a string, it is one name: `"Printer Admins"` isn't `Admins`. Only `deny`
+//! lists also check its words.
 //!
 //! ID tokens are accepted as bearer tokens, for Google and GitHub Actions. To reject them, set
 //! `scopes_required`, or require an audience other than the client's ID.
@@ -202,6 +207,7 @@ mod login;
 mod logout;
 mod long_urls;
 mod messages;
+mod recipient;
 mod requests;
 mod sessions;
 #[cfg(test)]
@@ -348,7 +354,8 @@ impl Plugin for OpenIdConnect {
             })
         };
         let options = ["groups_required", "roles_required"].into_iter();
-        options.filter_map(mistake).collect()
+        let mistakes = options.filter_map(mistake);
+        mistakes.chain(recipient::missing_audience(row)).collect()
     }
 
     fn new(mut config: Config, env: &Env) -> Result<Self, Violations> {

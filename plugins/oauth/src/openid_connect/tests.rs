@@ -50,7 +50,7 @@ fn token(more: Value) -> String {
 
 /// The plugin with a provider that it has discovered.
 fn oidc(more: Value) -> OpenIdConnect {
-    let mut config = json!({"issuer": ISSUER});
+    let mut config = json!({"issuer": ISSUER, "accept_any_audience": true});
     let more = more.as_object().expect("an object").clone();
     config.as_object_mut().expect("an object").extend(more);
     let plugin: OpenIdConnect = plugin(config);

@@ -20,7 +20,7 @@ use super::{OpenIdConnect, unix_time};
 use crate::kit::access_token::TokenTimes;
 use crate::kit::key_set::SignedToken;
 use crate::kit::oauth2_token::{AcceptedOAuth2Token, OAuth2Token};
-use crate::kit::provider::claims::{is_split_text, warn_about_split_text};
+use crate::kit::provider::claims::name_with_spaces;
 use crate::kit::provider::discovery::ProviderData;
 use crate::kit::provider::issued::OidcTokens;
 use crate::kit::provider::signatures::{
@@ -385,11 +385,14 @@ impl OpenIdConnect {
         ] {
             let Some(required) = required else { continue };
             let claim = of.claim(path);
-            if matches!(name, "groups" | "roles") && is_split_text(claim, path) {
-                warn_about_split_text(path);
-            }
             let audiences = claim.filter(|_| path[..] == ["aud"]).map(audience_list);
-            if !has_required(audiences.as_ref().or(claim), required) {
+            let is_met = match name_with_spaces(claim, path) {
+                Some(own) if matches!(name, "groups" | "roles") => {
+                    required.iter().any(|alternative| alternative == own)
+                }
+                _ => has_required(audiences.as_ref().or(claim), required),
+            };
+            if !is_met {
                 return Err(OidcFailure::Forbidden(format!("missing {name}")));
             }
         }

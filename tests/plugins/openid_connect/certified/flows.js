@@ -116,6 +116,8 @@ describe("openid-connect", { concurrency: true }, () => {
 
     it(`introspects opaque tokens with ${method}`, async () => {
       const config = { ...client(method), auth_methods: ["introspection"] };
+      // The token was issued to another of the clients.
+      config.accept_any_audience = true;
       const [url, token] = [await protect(`opaque-${method}`, config), await issue({})];
       assert.equal(forwarded(await get(url, `Bearer ${token}`)).token, token);
       await call("/token/revocation", { token });

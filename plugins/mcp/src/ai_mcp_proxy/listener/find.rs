@@ -140,7 +140,7 @@ impl<'a> Visit<'a> {
         uri: &str,
     ) -> Option<usize> {
         // A loose match is enough to choose a server, but not to decide what may be read.
-        let is_strict = self.policy.config.server.read_unlisted_resources == Some(false);
+        let is_strict = self.policy.config.server.read_unlisted_resources != Some(true);
         templates
             .filter(|template| !is_strict || is_within_template(template, uri))
             .filter_map(|template| template_match(template, uri))

@@ -12,6 +12,7 @@ use troop_plugin::{Exchange, PhaseResult, Reply};
 use super::answer::ListenerAnswer;
 use super::client::{ServerFailure, ServerFault, ServerResult, Visit, in_time};
 use super::find::{Found, MissingList};
+use super::given_links::GivenLinks;
 use super::links::LinkUse;
 use super::relay::{Relay, mirror_arguments, translated, wrapped_id};
 use super::session::ServerLink;
@@ -566,6 +567,9 @@ impl Visit<'_> {
         handles.note_responder(inner);
         let mut editor = ResponseEditor::new(self.policy, Arc::clone(&source.watch));
         (editor.relay, editor.handles) = (Some(relay), Some(handles));
+        if self.policy.config.server.read_unlisted_resources.is_none() {
+            editor.links = Some(GivenLinks::of(self.policy, source.key, self.x));
+        }
         if self.policy.guards_resources() || source.policy.guards_resources() {
             editor.resource_source = Some(Arc::clone(&source.policy));
             editor.caller = Caller::of(self.x);

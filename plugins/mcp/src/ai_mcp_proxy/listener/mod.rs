@@ -20,6 +20,7 @@ mod detached;
 mod find;
 mod forward;
 mod gather;
+pub mod given_links;
 mod handshake;
 pub mod lateness;
 mod legacy;

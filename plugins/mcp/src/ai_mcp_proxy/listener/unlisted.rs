@@ -2,9 +2,9 @@
 //!
 //! - An MCP App is a web page from a server. It calls that server's tools by their own names, as it
 //!   can't know the listener's prefix.
-//! - A tool can return a `resource_link` to a resource that its server doesn't list. The client may
-//!   read it through any node, so no node knows which server it is from. It may even match a
-//!   template of another server.
+//! - A tool can return a `resource_link` to a resource that its server doesn't list. It may even
+//!   match a template of another server. With `read_unlisted_resources`, the client may read it
+//!   through any node, so no node knows which server it is from.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use super::answer::ListenerAnswer;
 use super::client::{ServerFault, ServerResult, Visit, in_time, outcome_of, read_result};
 use super::find::Found;
 use super::forward::{Forwarded, InnerSubject};
+use super::given_links::GivenLinks;
 use super::links::LinkUse;
 use super::lists::Freshness;
 use super::peek::first_message;
@@ -165,26 +166,33 @@ impl<'a> Visit<'a> {
         last_failure.map_or(Ok(None), Err)
     }
 
-    /// The servers that have a tool for this caller. The likely ones come first, so that the others
-    /// rarely see the URI: one whose tool names it as its app, then those that list its scheme.
+    /// The servers that have given this caller a link to the URI, or have a tool for the caller
+    /// with that URI as its app. With `read_unlisted_resources`, any tool for the caller is enough.
+    /// The likely servers then come first, so that the others rarely see the URI.
     async fn possible_origins(&self, uri: &str, caller: &Caller) -> Vec<&'a Arc<Source>> {
         let tool_lists = self.all_lists(ListKind::Tools, Freshness::ForNames).await;
+        let reads_any = self.policy.config.server.read_unlisted_resources == Some(true);
         let scheme = uri.split(':').next();
 
         let mut origins = Vec::new();
         for (source, list) in self.sources.iter().zip(&tool_lists) {
-            let tools = list.iter().flat_map(|list| list.entries.values());
-            let has_tool_for_caller = tools.clone().any(|(tool, seen)| {
-                let listed = self.listed(source, Primitive::Tools, tool, seen.as_deref(), caller);
-                listed.is_some()
-            });
-            if source.rest_tools.is_some() || self.is_late(source) || !has_tool_for_caller {
+            if source.rest_tools.is_some() || self.is_late(source) {
                 continue;
             }
 
-            let names_uri = tools
-                .clone()
-                .any(|(tool, _)| app_pages(tool).iter().any(|page| page == uri));
+            let tools = list.iter().flat_map(|list| list.entries.values());
+            let mut callers_tools = tools.filter(|(tool, seen)| {
+                let listed = self.listed(source, Primitive::Tools, tool, seen.as_deref(), caller);
+                listed.is_some()
+            });
+            let names_uri = GivenLinks::of(self.policy, source.key, self.x).contains(uri)
+                || (callers_tools.clone())
+                    .any(|(tool, _)| app_pages(tool).iter().any(|page| page == uri));
+            let may_have_it = names_uri || reads_any && callers_tools.next().is_some();
+            if !may_have_it {
+                continue;
+            }
+
             let lists_scheme = [ListKind::Resources, ListKind::Templates]
                 .into_iter()
                 .filter_map(|kind| self.last_list(source, kind))

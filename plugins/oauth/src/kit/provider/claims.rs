@@ -1,6 +1,6 @@
 //! Turns the claims of a verified token into a consumer, groups and headers.
 
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use schema::{Field, FieldType, Object, Value};
@@ -110,7 +110,7 @@ impl ConsumerMapping<'_> {
         }
         Ok(ClaimedGroups {
             stored,
-            names: TokenGroups::new(names),
+            names: TokenGroups::new(names).with_words(words_of_group(grant, path)),
         })
     }
 }
@@ -135,33 +135,27 @@ impl ClaimedGroups {
     }
 }
 
-/// The groups in a claim. A text with spaces can be a list or one name, so it counts as both.
+/// The groups in a claim.
 pub fn groups(grant: &AccessGrant, path: &[String]) -> Vec<String> {
     let claim = grant.claim(path);
-    let mut groups = claim.map(values).unwrap_or_default();
-    if is_split_text(claim, path) {
-        warn_about_split_text(path);
-        groups.extend(claim.and_then(text));
+    match name_with_spaces(claim, path) {
+        Some(name) => vec![name.to_owned()],
+        None => claim.map(values).unwrap_or_default(),
     }
-    groups
 }
 
-/// Whether a claim is a text with several words, and may be one name.
-pub fn is_split_text(claim: Option<&Value>, path: &[String]) -> bool {
-    let words = claim.and_then(Value::as_str).unwrap_or_default();
-    words.split_whitespace().nth(1).is_some() && path != ["scope"] && path != ["scp"]
+/// The words in a claim that counts as one group: see [`TokenGroups::with_words`].
+pub fn words_of_group(grant: &AccessGrant, path: &[String]) -> Vec<String> {
+    let name = name_with_spaces(grant.claim(path), path).unwrap_or_default();
+    name.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Says once that a part of a group's name may give access.
-pub fn warn_about_split_text(path: &[String]) {
-    static WARNING: Once = Once::new();
-    WARNING.call_once(|| {
-        tracing::warn!(
-            claim = path.join("."),
-            "a claim with groups or roles is a string, so each of its words counts as a name; if \
-             names contain spaces, make the provider send a list"
-        );
-    });
+/// The text of a claim with groups or roles, if it has several words. It is one name, because only
+/// scopes are separated by spaces.
+pub fn name_with_spaces<'c>(claim: Option<&'c Value>, path: &[String]) -> Option<&'c str> {
+    let name = claim?.as_str()?;
+    let has_words = name.split_whitespace().nth(1).is_some();
+    (has_words && path != ["scope"] && path != ["scp"]).then_some(name)
 }
 
 /// A claim as the value of a header.

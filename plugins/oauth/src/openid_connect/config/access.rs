@@ -18,9 +18,15 @@ pub struct AccessOptions {
     /// Path of the claim with the scopes.
     #[field(optional, default = ["scope"], comma_separated)]
     pub scopes_claim: ClaimPath,
-    /// Audiences that tokens need. Set this if the provider also issues tokens for other services.
+    /// Audiences that tokens need. Without this and `scopes_required`, they must name `client_id`.
     #[field(comma_separated)]
     pub audience_required: Option<Vec<String>>,
+    /// Without `audience_required`, accepts tokens that the provider has issued for any service.
+    #[field(extension)]
+    pub accept_any_audience: Option<bool>,
+    /// Accepts tokens that are bound to a client certificate without it, for when TLS ends earlier.
+    #[field(extension)]
+    pub ignore_certificate_binding: Option<bool>,
     /// Path of the claim with the audiences.
     #[field(optional, default = ["aud"], comma_separated)]
     pub audience_claim: ClaimPath,

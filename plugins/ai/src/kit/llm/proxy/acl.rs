@@ -88,14 +88,20 @@ impl ModelAcl {
             request: Some(x),
         };
 
-        let applies = |rule: &&AclRule| {
+        let applies = |rule: &AclRule, is_denial: bool| {
             rule.iter().all(|condition| {
-                condition.client_value(&client).is_some() || names_external_group(condition, x)
+                condition.client_value(&client).is_some()
+                    || names_external_group(condition, x, is_denial)
             })
         };
         ClientAcl {
-            allow: (self.allow.as_ref()).map(|rules| rules.iter().filter(applies).collect()),
-            deny: self.deny.iter().filter(applies).collect(),
+            allow: (self.allow.as_ref())
+                .map(|rules| rules.iter().filter(|rule| applies(rule, false)).collect()),
+            deny: self
+                .deny
+                .iter()
+                .filter(|rule| applies(rule, true))
+                .collect(),
         }
     }
 }
@@ -131,13 +137,14 @@ fn rules(configs: Vec<AclRuleConfig>) -> Result<Vec<AclRule>, String> {
 
 /// Whether a condition has a group of the client's token, session or directory entry. Such a group
 /// needn't be stored as a consumer group.
-fn names_external_group(condition: &RequestCondition, x: &Exchange) -> bool {
+fn names_external_group(condition: &RequestCondition, x: &Exchange, is_denial: bool) -> bool {
     if condition.subject != MatchSubject::Group || condition.key.as_deref() == Some("id") {
         return false;
     }
 
     let of_token = TokenGroups::of(x);
     let external = x.authenticated.external_groups.iter().flatten();
-    let mut groups = external.chain(of_token.names());
+    let words = of_token.words().iter().filter(|_| is_denial);
+    let mut groups = external.chain(of_token.names()).chain(words);
     groups.any(|name| condition.accept(name).is_some())
 }
