@@ -91,6 +91,11 @@ fn only_the_plugins_that_may_need_a_step_are_named() {
             mcp("listener", Value::Null, allows.clone()),
             mcp("listener", json!(true), allows),
         ),
+        (
+            "cors-filter-first",
+            json!([{"name": "cors"}, {"name": "cors-filter"}]),
+            json!([{"name": "cors-filter"}]),
+        ),
         ("cors-credentials", cors("*"), cors("https://a.test")),
         (
             "missing-secrets",

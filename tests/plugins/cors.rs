@@ -4,7 +4,7 @@ use serde_json::json;
 use support::{Node, Upstream};
 
 #[test]
-fn lint_names_the_routes_on_which_cors_overrides_cors_filter() {
+fn cors_does_not_allow_an_origin_that_cors_filter_excludes() {
     let node = Node::with_route_to(&Upstream::start("hello"), &[]);
     node.admin.add(
         "/services/s/routes",
@@ -12,29 +12,17 @@ fn lint_names_the_routes_on_which_cors_overrides_cors_filter() {
     );
     let filter = json!({"name": "cors-filter", "config": {"origins": ["https://a.test"]}});
     node.admin.add("/routes/r/plugins", filter);
-
-    let allows_other_origins = || {
-        let response = node
-            .proxy
-            .send("GET", "/", &[("Origin", "https://b.test")], "");
-        response.header("Access-Control-Allow-Origin").is_some()
-    };
-    let findings = || {
-        let output = node.run(&["config", "lint"]).stdout;
-        let lines = output
-            .lines()
-            .filter(|line| line.ends_with("[competing-cors]"));
-        Vec::from_iter(lines.map(str::to_owned))
-    };
-    assert!(!allows_other_origins());
-    assert_eq!(findings(), [""; 0]);
-
     node.add_plugin("cors", json!({}));
-    assert!(allows_other_origins());
-    assert_eq!(
-        findings(),
-        ["warning: route 'r' has several plugins for CORS: cors-filter and cors [competing-cors]"]
-    );
+
+    for (path, origin, expected) in [
+        ("/", "https://a.test", Some("https://a.test")),
+        ("/", "https://b.test", None),
+        ("/other", "https://b.test", Some("*")),
+    ] {
+        let response = node.proxy.send("GET", path, &[("Origin", origin)], "");
+        let allowed = response.header("Access-Control-Allow-Origin");
+        assert_eq!(allowed, expected, "{path} {origin}");
+    }
 }
 
 #[test]

@@ -148,7 +148,6 @@ pub fn lint(
     linter.run(Linter::releases_without_second_version);
     linter.run(Linter::unnoticed_hangs);
     linter.run(Linter::uncounted_functions);
-    linter.run(Linter::competing_cors_plugins);
     linter.run(Linter::loose_budgets);
     linter.run(Linter::vault_references);
     linter.run(Linter::weak_secrets);

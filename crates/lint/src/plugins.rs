@@ -68,35 +68,6 @@ impl Linter<'_> {
         }
     }
 
-    /// Routes on which several plugins decide about cross-origin requests, each by its own rules.
-    pub(super) fn competing_cors_plugins(&mut self) {
-        let mut found = Vec::new();
-        for group in &self.groups {
-            let running = group.plugins.descriptors().map(|(_, plugin)| plugin);
-            let deciding = running.filter(|plugin| plugin.serves_preflights);
-            let names = Vec::from_iter(deciding.map(|plugin| plugin.name));
-            if names.len() > 1 {
-                let problem = format!("has several plugins for CORS: {}", names.join(" and "));
-                let routes = group.routes.iter();
-                found.extend(routes.map(|entry| (entry.route.id, problem.clone())));
-            }
-        }
-
-        let snapshot = self.snapshot;
-        let reason = "the last one overwrites the headers of the others, \
-            so it can allow an origin that they exclude";
-        let fix = "keep one of them, and move the others to the routes that need them";
-        for (route, problem) in found {
-            if let Some(row) = snapshot.catalog.get("routes", &route) {
-                self.add(
-                    (FindingLevel::Warning, "competing-cors"),
-                    row,
-                    [&problem, reason, fix],
-                );
-            }
-        }
-    }
-
     /// Releases that have neither an upstream nor a second route to share requests with.
     pub(super) fn releases_without_second_version(&mut self) {
         for (row, plugin) in self.enabled_plugins() {

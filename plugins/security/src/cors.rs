@@ -48,7 +48,7 @@ use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, RequestState, Scopes};
 
-use crate::kit::cors_headers::{AllowedNames, CorsHeaders, OriginMatch};
+use crate::kit::cors_headers::{AllowedNames, CorsHeaders, FilteredResponse, OriginMatch};
 use crate::kit::vary::vary_by_origin;
 
 const METHODS: &[&str] = &[
@@ -166,7 +166,7 @@ impl Plugin for Cors {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        if self.state.get(x).is_some() {
+        if self.state.get(x).is_some() || x.find_shared::<FilteredResponse>().is_some() {
             return;
         }
         let requested = &x.request.headers;

@@ -23,9 +23,7 @@
 //! no CORS headers, not even those of the upstream. For `*` in `methods` and `headers`, the
 //! response repeats what the browser has asked for, so that it also works with `credentials`.
 //!
-//! If `cors` applies to the same route, this plugin answers the preflight requests, and `cors` then
-//! sets its own headers on all responses. It can thus allow an origin that this plugin excludes.
-//! `troop config lint` reports such routes.
+//! If `cors` applies to the same route, only this plugin writes the headers.
 //!
 //! # Scope
 //! Route.
@@ -43,7 +41,7 @@ use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Reply, Scopes};
 
-use crate::kit::cors_headers::{AllowedNames, CorsHeaders, OriginMatch};
+use crate::kit::cors_headers::{AllowedNames, CorsHeaders, FilteredResponse, OriginMatch};
 use crate::kit::vary::vary_by_origin;
 
 const ANY: &str = "*";
@@ -166,6 +164,8 @@ impl Plugin for CorsFilter {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
+        x.shared::<FilteredResponse>();
+
         let (request, response) = (&x.request, &mut x.response.headers);
         response.retain(|name, _| !is_cors_header(name));
         vary_by_origin(response);

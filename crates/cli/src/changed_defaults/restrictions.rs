@@ -69,6 +69,12 @@ pub(super) const DEFAULTS: &[ChangedDefault] = &[
         affected: |gateway| gateway.plugins_where(&["cors"], has_credentials_for_all),
     },
     ChangedDefault {
+        name: "cors-filter-first",
+        behavior: "On a route with cors-filter, cors writes no headers.",
+        step: "List all origins of the route in its cors-filter.",
+        affected: routes_with_two_cors_plugins,
+    },
+    ChangedDefault {
         name: "missing-secrets",
         behavior: "kong.vault.get fails the request if the secret is missing.",
         step: "Read optional secrets with pcall.",
@@ -167,4 +173,13 @@ fn has_credentials_for_all(plugin: &PluginRow) -> bool {
     let origins = &plugin.config["origins"];
     plugin.config["credentials"] == true
         && (!has_elements(origins) || elements(origins).any(|origin| origin == "*"))
+}
+
+fn routes_with_two_cors_plugins(gateway: &Gateway<'_>) -> Vec<String> {
+    let routes = gateway.snapshot.served_routes().filter(|entry| {
+        let has = |name: &str| entry.plan.plugins.iter().any(|slot| slot.name == name);
+        has("cors") && has("cors-filter")
+    });
+    let ids: HashSet<_> = routes.map(|entry| entry.route.id).collect();
+    gateway.entities_where("routes", |row| ids.contains(&row.id))
 }

@@ -20,6 +20,10 @@ pub struct CorsHeaders {
     pub max_age: Option<String>,
 }
 
+/// Marks a response whose headers `cors-filter` has written, so that `cors` can't allow more.
+#[derive(Default)]
+pub struct FilteredResponse;
+
 /// The methods or headers that a configuration allows.
 pub enum AllowedNames {
     None,
