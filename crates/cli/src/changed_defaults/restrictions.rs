@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use troop_model::PluginRow;
-use troop_snapshot::authentication::provides_groups;
+use troop_snapshot::authentication::identification;
 
 use super::{ChangedDefault, Gateway};
 
@@ -145,7 +145,8 @@ fn early_terminations(gateway: &Gateway<'_>) -> Vec<String> {
 fn wider_deny_lists(gateway: &Gateway<'_>) -> Vec<String> {
     let catalog = &gateway.snapshot.catalog;
     let mut plugins = catalog.rows("plugins").filter_map(|row| row.typed());
-    let has_provided_groups = plugins.any(|plugin: Arc<PluginRow>| provides_groups(&plugin));
+    let has_provided_groups =
+        plugins.any(|plugin: Arc<PluginRow>| identification(&plugin).provides_groups);
 
     gateway.plugins_where(&["acl"], |plugin| {
         let config = &plugin.config;

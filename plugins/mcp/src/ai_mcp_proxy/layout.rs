@@ -13,7 +13,6 @@ use super::config::ProxyMode;
 use super::discovery::{policy_of, sources_of};
 use super::listener::sources::Source;
 use super::other_plugins::{PluginScope, login_of};
-use super::policy::Policy;
 
 /// The issuers of Entra ID's tokens, in versions 2 and 1.
 const ENTRA_ISSUERS: [&str; 2] = [
