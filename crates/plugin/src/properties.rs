@@ -83,8 +83,8 @@ impl PluginProperties {
         self
     }
 
-    /// The valid configurations for which `rejects` is true keep clients out. They get an additional
-    /// turn before the first plugin that isn't [passive](Self::passive). So the plugin must have no
+    /// The valid configurations for which `rejects` is true keep clients out. They get another turn
+    /// before the first plugin that isn't [passive](Self::passive). So the plugin must have no
     /// other phase than `access`, and that must be safe to run twice.
     pub const fn rejecting_early(mut self, rejects: fn(&Value) -> bool) -> Self {
         self.rejects_early = Some(rejects);

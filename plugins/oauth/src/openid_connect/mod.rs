@@ -113,8 +113,8 @@
 //! must have a consumer, because `consumer_claim` is one of these four claims.
 //!
 //! With `consumer_claim`, clients need a consumer. With `authenticated_groups_claim`, the plugin
-//! [acl](acl.md) can use groups of the provider. Clients that are rejected get neither a session nor
-//! tokens.
+//! [acl](acl.md) can use groups of the provider. Clients that are rejected get neither a session
+//! nor tokens.
 //!
 //! As in Kong, a space separates names in `groups_required` and `roles_required`, so check names
 //! that contain one with `acl`. `troop config lint` reports such names. If the claim with the
