@@ -240,7 +240,6 @@ test("new entities have pages, and the key that is shown is applied", async (t) 
   await follow(page, "bob");
   await follow(page, "Open page");
   await page.getByRole("button", { name: "Rotate" }).click();
-  await page.getByText("starts again whenever a node loads the file").waitFor();
   await page.getByRole("button", { name: "Add new key" }).click();
   await page.getByRole("button", { name: "Done" }).click();
   await page.getByRole("button", { name: "Review" }).click();

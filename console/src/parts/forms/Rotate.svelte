@@ -98,12 +98,6 @@
       {/if}
       {#if error}<p class="note bad" role="alert">{error}</p>{/if}
     {/if}
-    {#if writes.divert}
-      <p class="note warn">
-        The old key's time starts again whenever a node loads the file. Delete the key once its
-        client has the new one.
-      </p>
-    {/if}
     <div class="row">
       <!-- a disabled button would lose the focus -->
       <button class="btn solid" aria-disabled={isBusy}>{isAdded ? "Done" : "Add new key"}</button>
