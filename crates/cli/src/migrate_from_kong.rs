@@ -200,8 +200,12 @@ fn must_not_undo_revocations(
     name: Program,
 ) -> anyhow::Result<()> {
     let store = Catalog::of(present.iter().cloned());
-    let is_stored = |row: &Arc<Row>| store.get(row.schema.name, &row.id).is_some();
-    if !copied.iter().any(is_stored) {
+    // Some other entities belong to no workspace, so they also come with the copy of another one.
+    let was_copied = |row: &Arc<Row>| {
+        matches!(row.schema.name, "consumers" | "routes" | "services")
+            && store.get(row.schema.name, &row.id).is_some()
+    };
+    if !copied.iter().any(was_copied) {
         return Ok(());
     }
 
