@@ -229,8 +229,11 @@ fn each_table_is_copied_or_reported() {
         certificates: 1, consumers: 2, hmacauth_credentials: 1, jwt_secrets: 1, key_sets: 1, \
         keyauth_credentials: 2, keys: 2, oauth2_authorization_codes: 1, oauth2_credentials: 2, \
         oauth2_tokens: 3, plugins: 11, routes: 13, services: 4, sessions: 1, snis: 2, targets: 2, \
-        upstreams: 2, vaults: 1, the configuration is valid; nothing was copied";
-    assert_eq!(shown.stdout.trim_end().replace('\n', ", "), counts);
+        upstreams: 2, vaults: 1";
+    let (listed, rest) = shown.stdout.split_once("\nIf you come").expect("notices");
+    assert_eq!(listed.replace('\n', ", "), counts);
+    assert!(rest.contains("[token-times]"), "{rest}");
+    assert!(rest.ends_with("the configuration is valid; nothing was copied\n"));
     let left_out = shown.stderr.lines();
     let left_out = left_out.filter_map(|line| line.strip_prefix("left out: "));
     let expected = [
@@ -416,6 +419,8 @@ fn a_second_copy_is_refused_if_a_credential_may_have_been_revoked_on_either_side
     ] {
         let kong = UsedByKong::create();
         let address = kong.server.address("kong");
+        let bootstrap = ["migrations", "bootstrap", "-p", &kong.folder.path("prefix")];
+        assert!(troop(&bootstrap, &[]).success);
         let first = kong.copy(&[&address], &[EXPRESSIONS]);
         assert!(first.success, "{first:?}");
 
