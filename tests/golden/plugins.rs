@@ -77,6 +77,7 @@ const OTHER_DEFAULTS: &[&str] = &[
     "ai-proxy-advanced: balancer.fail_timeout = 10000",
     "ai-proxy-advanced: balancer.max_fails = 0",
     "ai-proxy-advanced: max_request_body_size = 8388608",
+    "ai-proxy-advanced: seal_conversations = true",
     "ai-rate-limiting-advanced: policies.limits.tokens_count_strategy = \"total_tokens\"",
     "ai-rate-limiting-advanced: policies.match.partition_by = false",
     "ai-rate-limiting-advanced: policies.window_type = \"sliding\"",

@@ -29,8 +29,9 @@ fn assert_same(released: &Layout, current: &Layout) {
     let gone = Vec::from_iter(released.0.difference(&current.0));
     let mut new = Vec::from_iter(current.0.difference(&released.0));
 
-    // The last release knows this field, but has no default for it.
+    // The last release knows these fields, but has no default for them.
     new.retain(|line| !line.ends_with(".allow_other_models: boolean"));
+    new.retain(|line| !line.ends_with(".seal_conversations: boolean"));
 
     // using a new plugin or kind of entity is a choice
     new.retain(|line| {
