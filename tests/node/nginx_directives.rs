@@ -191,7 +191,7 @@ fn only_upstreams_are_verified_with_proxy_ssl_trusted_certificate() {
         let seen = ["/upstream", "/plugin"].map(|path| node.proxy.get(path).status == 200);
         assert_eq!(seen, are_served, "{settings:?}");
 
-        let checked = node.run(&["check", "--json"]);
+        let checked = node.run_with(&["check", "--json"], &settings);
         let is_named = checked.stdout.contains("upstream-authorities");
         assert_eq!(is_named, *for_plugins == both, "{checked:?}");
     }
