@@ -41,8 +41,14 @@ class Selection {
   set(rows: Selected[], isSelected: boolean): void {
     const next = new Map(this.rows);
     for (const each of rows) {
-      if (isSelected) next.set(each.row.id, each);
-      else next.delete(each.row.id);
+      if (isSelected) {
+        next.set(each.row.id, each);
+        continue;
+      }
+
+      // A service stands for all of its routes, so it can't stay selected without one of them.
+      next.delete(each.row.id);
+      if (each.path === "routes" && each.row.service) next.delete(each.row.service.id);
     }
     this.rows = next;
   }

@@ -276,6 +276,31 @@ test("less usual entities are found and described", async (t) => {
   await close(page);
 });
 
+test("a route that was unticked is neither exported nor deleted", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  for (const name of ["shop", "blog"]) {
+    await own.add("/services", { name, host: `${name}.test` });
+    for (const route of [`${name}-read`, `${name}-write`]) {
+      await own.add(`/services/${name}/routes`, { name: route, paths: [`/${route}`] });
+    }
+  }
+
+  const page = await open(browser, own, "/services");
+  await page.getByRole("checkbox", { name: "Select shop-read" }).waitFor();
+  await page.getByRole("checkbox", { name: "Select all" }).check();
+  await page.getByRole("checkbox", { name: "Select shop-read" }).uncheck();
+  await page.getByText("1 service and 3 routes selected").waitFor();
+  assert.doesNotMatch(await downloaded(page, "Export YAML"), /shop-read/);
+
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await page.getByRole("button", { name: "Delete 4 entities" }).click();
+  await page.getByText("Deleted 1 service and 3 routes").waitFor();
+  const names = async (path) => (await own.get(path)).data.map(({ name }) => name);
+  assert.deepEqual([await names("/services"), await names("/routes")], [["shop"], ["shop-read"]]);
+  await close(page);
+});
+
 test("disabling a selection doesn't name its routes", async () => {
   await node.add("/services", { name: "archive", url: "http://archive.test" });
   await node.add("/services/archive/routes", { name: "scans", paths: ["/scans"] });
