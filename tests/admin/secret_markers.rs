@@ -18,7 +18,7 @@ use crate::rows_and_schemas::samples;
 const MARKER: &str = "s3cret-marker";
 
 /// These plugins have built-in addresses of other servers, so they get no requests here.
-const CALL_PROVIDERS: [&str; 8] = [
+const CALL_PROVIDERS: [&str; 9] = [
     "acme",
     "ai-proxy",
     "ai-proxy-advanced",
@@ -27,6 +27,7 @@ const CALL_PROVIDERS: [&str; 8] = [
     "aws-lambda",
     "azure-functions",
     "loggly",
+    "syslog",
 ];
 
 /// A text in a plugin's configuration.
@@ -105,6 +106,10 @@ impl Place {
         let sample = rows.find(|row| row["name"] == self.plugin && row["config"].is_object());
         let mut config = sample.expect("a sample")["config"].clone();
         point_at(&mut config, url);
+        if self.plugin == "route-filters" {
+            // A filter has only one kind of change, and the sample's is another.
+            config = json!({});
+        }
 
         let mut value = &mut config;
         for name in &self.path {
@@ -234,14 +239,16 @@ impl Planted {
 
         let service = json!({"name": "shop", "url": upstream.url()});
         node.admin.add("/services", service);
-        Self {
+        let planted = Self {
             node,
             folder,
             upstream,
             collector: Upstream::start(""),
             other_server,
             labels: Vec::new(),
-        }
+        };
+        planted.add_next_route();
+        planted
     }
 
     fn add_recorders(&self) {
@@ -266,13 +273,16 @@ impl Planted {
         }
     }
 
+    fn add_next_route(&self) {
+        let number = self.labels.len();
+        let route = json!({"name": format!("r{number}"), "paths": [format!("/{number}/")]});
+        self.node.admin.add("/services/shop/routes", route);
+    }
+
     /// Some options are only valid together with others. These are left out, and their errors must
     /// not have the marker either.
     fn plant(&mut self, label: String, name: &str, config: &Value, enabled: bool) {
         let number = self.labels.len();
-        let route = json!({"paths": [format!("/{number}/")]});
-        let path = format!("/services/shop/routes/r{number}");
-        self.node.admin.put(&path, route).expect(200);
 
         let plugin = json!({"name": name, "config": config, "enabled": enabled});
         let added = self
@@ -281,6 +291,7 @@ impl Planted {
             .post(&format!("/routes/r{number}/plugins"), plugin);
         if added.status == 201 {
             self.labels.push(label);
+            self.add_next_route();
         } else if !config.to_string().contains(MARKER) {
             assert_unmarked(&label, &added.text());
         }
@@ -393,7 +404,7 @@ fn the_names_of_a_team_are_only_hidden_in_the_logs_of_its_routes() {
     node.add_plugin("file-log", json!({"path": folder.path("records.log")}));
     for team in ["shop", "billing"] {
         node.admin.add("/rbac/roles", json!({"name": team}));
-        let tag = json!({"entity_type": "team_tag", "entity_id": team, "actions": ["*"]});
+        let tag = json!({"entity_type": "team_tag", "entity_id": team, "actions": "*"});
         node.admin.add(&format!("/rbac/roles/{team}/entities"), tag);
     }
     for (name, tags, header) in [

@@ -33,6 +33,8 @@ pub struct LogSecrets {
     names: Vec<String>,
     /// The texts that are secret wherever they are, the longest first.
     values: Vec<String>,
+    /// In a request, the secrets of its plugins: see [`LogSecrets::prepare_log_phase`].
+    of_plugins: Vec<Arc<LogSecrets>>,
 }
 
 impl LogSecrets {
@@ -103,6 +105,16 @@ impl LogSecrets {
         self.names.is_empty() && self.values.is_empty()
     }
 
+    /// Keeps the secrets of a request's plugins, as [`Exchange::plugins`] is empty while they log.
+    #[inline]
+    pub fn prepare_log_phase(x: &mut Exchange) {
+        let of_plugins = x.plugins.iter().filter_map(|it| it.secrets.clone());
+        let of_plugins: Vec<_> = of_plugins.collect();
+        if !of_plugins.is_empty() {
+            x.shared::<Self>().of_plugins = of_plugins;
+        }
+    }
+
     /// Gives an inner request the secrets of its parent, whose headers it may have.
     pub fn inherit(parent: &Exchange, x: &mut Exchange) {
         for secrets in RequestSecrets::of(parent).into_iter().flat_map(|all| all.0) {
@@ -135,7 +147,9 @@ impl<'a> RequestSecrets<'a> {
         }
 
         let configured = x.plugins.iter().filter_map(|it| it.secrets.as_deref());
-        Some(Self(configured.chain(added).collect()))
+        let kept = added.into_iter().flat_map(|added| &added.of_plugins);
+        let kept = kept.map(|secrets| &**secrets);
+        Some(Self(configured.chain(kept).chain(added).collect()))
     }
 
     pub fn hide_in_headers(&self, headers: &mut Headers) {

@@ -254,7 +254,7 @@ mod tests {
         let config = json!({"http_endpoint": "https://ann:secret@logs:9200/x?token=secret"});
         let plugin: HttpLog = plugin_with(config, &env());
         let name = plugin.outbox.queue().name().to_owned();
-        assert_eq!(name, "http-log https://logs:9200/x");
+        assert_eq!(name, "http-log https://logs:9200");
     }
 
     #[test]

@@ -52,6 +52,7 @@ use troop_http::message::path_of;
 use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, Headers, LineText, Response, date};
 use troop_plugin::exchange::{GatewayError, RequestId, ResponseSource};
+use troop_plugin::log_secrets::LogSecrets;
 use troop_plugin::reply::{ReplyBody, ServiceResponse, default_message};
 use troop_plugin::variables::VariableSource;
 use troop_plugin::{ConfigView, Descriptor, Exchange, Instance, Phases, Purpose, Reply};
@@ -651,6 +652,10 @@ fn for_each_plugin(
     if !x.plugins.iter().any(|i| i.phases.has(phase)) {
         return;
     }
+    if phase.has(Phases::LOG) {
+        LogSecrets::prepare_log_phase(x);
+    }
+
     let chosen = std::mem::take(&mut x.plugins);
     for instance in chosen.iter().filter(|i| i.phases.has(phase)) {
         hook(instance, x);

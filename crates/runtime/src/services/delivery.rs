@@ -233,7 +233,7 @@ impl Deliveries {
     {
         let queue_options = QueueOptions {
             plugin,
-            name: format!("{plugin} {server}"),
+            name: format!("{plugin} {}", without_path(server)),
             entries: options.max_entries,
             bytes: options.max_bytes.unwrap_or(DEFAULT_MAX_BYTES),
         };
@@ -540,6 +540,16 @@ where
             None => tracing::warn!(queue, error, "cannot deliver records; retrying"),
         }
     }
+}
+
+/// A server without the path of its URL. Names of queues are in logs and metrics, and many
+/// collectors have a token in the path.
+fn without_path(server: &str) -> &str {
+    let Some((scheme, rest)) = server.split_once("://") else {
+        return server;
+    };
+    let authority = rest.find(['/', '?']).unwrap_or(rest.len());
+    &server[..scheme.len() + "://".len() + authority]
 }
 
 #[cfg(test)]
