@@ -123,10 +123,7 @@ pub fn engine(settings: &Settings, services: &Services) -> Result<ProxyOptions, 
         recent_requests: Arc::clone(&services.recent_requests),
         usage: Arc::clone(&services.usage),
         traffic: Arc::clone(&services.traffic),
-        verified_tls: match services.network.options() {
-            Ok(network) => UpstreamTls::shared(Arc::clone(&network.verified)),
-            Err(_) => UpstreamTls::unusable(),
-        },
+        verified_tls: tls_of_plugins(&self::services(settings)?),
     })
 }
 
@@ -237,11 +234,15 @@ pub fn dns(settings: &Settings) -> DnsOptions {
     }
 }
 
+/// Verifies certificates with the CAs in `lua_ssl_trusted_certificate`.
+fn tls_of_plugins(defaults: &ServiceDefaults) -> Arc<UpstreamTls> {
+    UpstreamTls::trusting(defaults.authorities.clone(), defaults.tls_verify_depth)
+}
+
 pub fn network(resolver: Resolver, defaults: &ServiceDefaults) -> Network {
-    let authorities = defaults.authorities.clone();
     Network::new(NetworkOptions {
         resolver,
-        verified: UpstreamTls::trusting(authorities, defaults.tls_verify_depth).config(),
+        verified: tls_of_plugins(defaults).config(),
         unverified: UpstreamTls::unverified().config(),
     })
 }

@@ -148,13 +148,14 @@ impl UpstreamTls {
             config.resumption = Resumption::disabled();
         }
 
+        let name_verifier = verifying.name_verifier.clone();
         Arc::new(Self {
             // IDs are counted up from 1, so only this pair of options has such a high one.
             id: (verifying.id + 1) << 32 | self.id,
             config,
             server_name: self.server_name.clone(),
             requires_names: false,
-            name_verifier: None,
+            name_verifier: name_verifier.filter(|_| self.server_name.is_none()),
         })
     }
 
@@ -236,17 +237,6 @@ impl UpstreamTls {
             },
             Arc::new,
         )
-    }
-
-    /// A configuration that other clients use too.
-    pub fn shared(config: Arc<ClientConfig>) -> Arc<Self> {
-        Arc::new(Self {
-            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
-            config,
-            server_name: None,
-            requires_names: false,
-            name_verifier: None,
-        })
     }
 
     /// Encryption without authentication.

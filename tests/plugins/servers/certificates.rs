@@ -289,13 +289,12 @@ fn streams_mirrors_and_all_protocols_verify_their_service() {
         wait_for_explanation(&node, scheme);
     }
 
-    let node = Node::with_route_to(&Upstream::start("hello"), &[("log_level", "debug")]);
+    let node = Node::with_route_to(&Upstream::start("hello"), &[]);
     let copies = json!({"name": "copies", "url": server.place.url("")});
     node.admin.add("/services", copies);
-    node.add_plugin(
-        "request-mirror",
-        json!({"mirrors": [{"service": "copies"}]}),
-    );
+    let config = json!({"mirrors": [{"service": "copies"}]});
+    let plugin = json!({"name": "request-mirror", "config": config});
+    node.admin.add("/routes/r/plugins", plugin);
     assert_eq!(node.proxy.get("/").status, 200);
     wait_for_explanation(&node, "a mirror");
 
