@@ -264,17 +264,15 @@ fn requests_are_transformed() {
         );
 
         let text = [("Content-Type", "text/plain")];
-        let mut x = exchange_with_body("POST", "/", &text, r#"{"a":"b"}"#);
+        let mut x = exchange_with_body("POST", "/", &text, "a: b");
         assert!(jq.access(&mut x).await.is_ok());
-        assert_eq!(
-            x.request.body.collect(100).await.expect("a body"),
-            r#"{"a":"b"}"#
-        );
+        assert_eq!(x.request.body.collect(100).await.expect("a body"), "a: b");
         assert!(jq.access(&mut exchange("POST", "/", &[JSON])).await.is_ok());
 
         for (headers, body, status) in [
             (&[JSON][..], "{", 400),
             (&[text[0], JSON], "{", 415),
+            (&[text[0]], r#"{"a":"b"}"#, 415),
             (&[("Content-Type", "application/json;")], "{", 400),
             (&[("Content-Type", "application/json; charset")], "{", 415),
             (
