@@ -63,7 +63,7 @@ fn a_function_responds_instead_of_the_service() {
     let node = Node::with_route_to(&Upstream::start("ok"), &[]);
     let function = json!({"function_name": "f", "aws_region": "eu-west-1"});
     node.add_plugin("aws-lambda", function);
-    node.add_plugin("request-termination", json!({}));
+    node.add_plugin("request-termination", json!({"status_code": 200}));
     let request = json!({"url": "http://localhost/"});
     let explained = node.admin.post("/explain", request).expect(200);
     let summary = explained["summary"].as_str().unwrap();

@@ -104,7 +104,7 @@ def test_a_template_does_not_capture_the_link_of_another_server(
     route: NewRoute, scripted: ScriptedServer, second: ScriptedServer, era: str, form: str
 ) -> None:
     counted = {"method": "resources/read", "limit": 4, "window_size": 30 * 86400}
-    listener = route().listener(SAME_NAMES, rate_limiting={"limits": [counted]})
+    listener = route().listener(SAME_NAMES | {"read_unlisted_resources": True}, rate_limiting={"limits": [counted]})
     for server, templates in [(scripted, ["users://{id}"]), (second, [])]:
         route([server.port]).behind(listener)
         offer(server, [], templates)

@@ -29,7 +29,8 @@ def front(request: pytest.FixtureRequest, route: NewRoute) -> Front:
         if request.param == "passthrough":
             notes = route(ports).mcp(**rules).plugin("key-auth")
             return notes, notes
-        listener = route().listener({"timeout": 60_000, **SAME_NAMES}).plugin("key-auth")
+        # Rules must also hold on a listener that passes on any URI.
+        listener = route().listener({"timeout": 60_000, "read_unlisted_resources": True, **SAME_NAMES}).plugin("key-auth")
         notes = route(ports).behind(listener)
         owner = listener if request.param == "listener" else notes
         owner.change(**rules)
