@@ -144,7 +144,7 @@ impl ValueEditor<Spot> for ResponseEditor {
             Spot::RequestState | Spot::TaskId => self.handles.is_some(),
             Spot::Id | Spot::RequestId | Spot::Method | Spot::ResultType => self.relay.is_some(),
             Spot::Meta => self.relay.as_ref().is_some_and(Relay::completes_results),
-            Spot::PromptContent => self.resource_source.is_some(),
+            Spot::PromptContent => self.resource_source.is_some() || self.links.is_some(),
             Spot::LinkedUri => self.links.is_some(),
             _ => false,
         }

@@ -89,7 +89,7 @@ impl JsonPlace for Spot {
             Self::Meta => &[(RELATED_TASK_KEY, Self::Task)],
             Self::Task => &[("taskId", Self::TaskId)],
             Self::Notifications => &[("taskIds", Self::TaskIds)],
-            Self::ToolBlock | Self::PromptContent => &[("uri", Self::LinkedUri)],
+            Self::ToolBlock => &[("uri", Self::LinkedUri)],
             Self::PromptMessage => &[("content", Self::PromptContent)],
             _ => &[],
         }
