@@ -72,7 +72,7 @@ fn followers_get_the_settings_of_members_but_not_their_secrets() {
     ] {
         assert_eq!(variable(follower, name), expected, "{name}");
     }
-    for word in ["PASSWORD", "KONG_PG_", "private", "initContainers"] {
+    for word in ["PASSWORD", "KONG_PG_", "private", "migrations"] {
         assert!(!deployment.to_string().contains(word), "{word}");
     }
 

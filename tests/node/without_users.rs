@@ -267,7 +267,7 @@ fn check_names_the_ways_in_that_need_a_user() {
         let checked = troop(&["check", "--json"], &[&public[..], settings].concat());
         ["private-admin-api", "cluster-admin-api"].map(|name| affected(&checked, name))
     };
-    let ways_in = json!(["admin_listen 0.0.0.0:8001", "service admin"]);
+    let ways_in = json!(["admin_listen 0.0.0.0:8001", "service 'admin'"]);
     let followers = json!(["setting cluster_follower_secret"]);
     let nothing = [json!([]), json!([])];
 

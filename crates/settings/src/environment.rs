@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn a_settings_file_can_name_the_file_of_every_secret() {
-        for name in secret_settings() {
+        // A few have a setting of their own with that suffix, whose file their vault reads.
+        for name in secret_settings().filter(|name| !is_known(&format!("{name}_file"))) {
             let (folder, sources) = with_files(&format!("{name}_file = PATH"), "the-secret\n");
             let mut errors = Vec::new();
             let values = sources.texts(&mut errors).values;
