@@ -70,10 +70,12 @@ const OTHER_PRIORITIES: &[(&str, i32)] = &[
 /// doesn't have.
 const OTHER_DEFAULTS: &[&str] = &[
     "ai-mcp-oauth2: authorization_proxy.metadata_documents.enabled = true",
+    "ai-mcp-oauth2: authorization_proxy.refresh_token_grace = 60",
     // Usernames are compared first, as in `openid-connect`.
     "ai-mcp-oauth2: consumer_by = [\"username\",\"custom_id\"]",
     "ai-mcp-proxy: max_request_body_size = 1048576",
     "ai-mcp-proxy: server.preserve_upstream_tool_names = false",
+    "ai-proxy-advanced: allow_other_models = false",
     "ai-proxy-advanced: balancer.fail_timeout = 10000",
     "ai-proxy-advanced: balancer.max_fails = 0",
     "ai-proxy-advanced: max_request_body_size = 8388608",

@@ -116,7 +116,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
             "ChangeOrigin",
             "OriginNotes",
         ],
-        f"store.{versions.store}": ["Position", "ChangeHeader", "ChangeOrigin"],
+        f"store.{versions.store}": ["Position", "ChangeHeader", "ChangeOrigin", "RunningTtls"],
         f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "KnownCounts", "ProviderData", "LoggedCommands", "SavedModelUsage"],
         f"followers.{versions.followers}": [
             *("FollowerGreeting", "MemberGreeting", "CopyNote"),

@@ -11,7 +11,6 @@ use troop_authority::{Authority, ChangeOrigin, WriteConcern, validate_limited};
 pub use troop_catalog::Schemas;
 use troop_catalog::history::ChangeHistory;
 use troop_catalog::{Catalog, Change, Row, WriteError};
-use troop_declarative::running_ttls;
 use troop_plugin::{Descriptor, Services};
 use troop_routing::balancer::upstream_health::UpstreamHealth;
 use troop_settings::Settings;
@@ -26,6 +25,7 @@ use crate::changes::groups::ChangeGroups;
 use crate::log_levels::LogLevels;
 use crate::peers::Peers;
 use crate::running_node::RunningNode;
+use crate::running_ttls;
 
 /// The compatible Kong version. Clients such as decK depend on it.
 pub const KONG_VERSION: &str = "3.10.0";

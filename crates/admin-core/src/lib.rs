@@ -28,6 +28,7 @@ pub mod rate_limits;
 pub mod request;
 pub mod response;
 pub mod running_node;
+pub mod running_ttls;
 pub mod table;
 pub mod workspaces;
 

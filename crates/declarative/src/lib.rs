@@ -17,7 +17,6 @@ mod load;
 pub mod match_existing;
 pub mod missing_plugins;
 pub mod problem;
-pub mod running_ttls;
 pub mod secrets;
 mod service_url;
 pub mod shell_variables;

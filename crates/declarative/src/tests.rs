@@ -475,8 +475,8 @@ fn enterprise_fields_with_an_effect_are_errors() {
         [key-auth]}}\nconsumers:\n- {username: a, type: 2}\n";
     assert_eq!(
         listing(text),
-        "line 4: plugin 'cors': ordering: not supported: plugins always run in the order of their \
-         priorities\nline 6: consumer 'a': type: not supported: this is a user of the developer \
+        "line 4: plugin 'cors': ordering: not supported: the order of plugins can't be \
+         changed\nline 6: consumer 'a': type: not supported: this is a user of the developer \
          portal or of Kong Manager, whose credentials would be valid for all routes; remove the \
          consumer"
     );

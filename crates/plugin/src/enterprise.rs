@@ -39,7 +39,7 @@ const FIELDS: &[EnterpriseField] = &[
     EnterpriseField {
         entity: Some("plugins"),
         name: "ordering",
-        error: Some("not supported: plugins always run in the order of their priorities"),
+        error: Some("not supported: the order of plugins can't be changed"),
     },
     EnterpriseField {
         entity: Some("plugins"),

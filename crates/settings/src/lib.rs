@@ -487,6 +487,8 @@ impl Settings {
             }
         }
         shown.insert("prefix".into(), self.prefix.display().to_string().into());
+        let verifies = self.nginx_proxy_proxy_ssl_verify != Some(false);
+        shown.insert("nginx_proxy_proxy_ssl_verify".into(), verifies.into());
         for (name, listeners) in [
             ("proxy_listeners", &self.proxy_listen),
             ("admin_listeners", &self.admin_listen),

@@ -644,8 +644,8 @@ fn fields_of_kong_enterprise_are_removed_or_rejected() {
     let error = test_catalog.patch("plugins", RowKey::Id(id), ordering);
     assert_eq!(
         error.unwrap_err().message,
-        "2 schema violations (nonsense: unknown field; ordering: not supported: plugins always run \
-         in the order of their priorities)"
+        "2 schema violations (nonsense: unknown field; ordering: not supported: the order of \
+         plugins can't be changed)"
     );
 }
 

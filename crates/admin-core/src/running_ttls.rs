@@ -11,8 +11,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{self, SHA256};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use troop_catalog::Row;
 use troop_catalog::expired::{has_expiring_keys, key_of};
 use troop_catalog::row::DeclaredExpiry;
@@ -30,7 +30,7 @@ struct RunningTtl {
     end: u64,
 }
 
-/// The `ttl` of each key, by its [`digest`].
+/// The `ttl` of each key, by its [`digest()`].
 type RunningTtls = BTreeMap<String, RunningTtl>;
 
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +95,7 @@ pub fn resume(path: &Path, rows: &mut Vec<Arc<Row>>) -> Result<(), TtlFileError>
 fn digest(row: &Row) -> Option<String> {
     let (_, consumer) = row.parents().into_iter().next()?;
     let name = format!("{} {consumer} {}", row.schema.name, key_of(row)?);
-    Some(hex(&Sha256::digest(name)))
+    Some(hex(digest::digest(&SHA256, name.as_bytes()).as_ref()))
 }
 
 /// Limits the keys that aren't declared. They are kept because an earlier document can return, as
