@@ -128,6 +128,19 @@ fn bodies_of_other_types_without_a_guarded_field_pass_unchanged() {
 }
 
 #[test]
+fn each_document_of_a_stream_is_checked() {
+    for plugin in ["request-transformer", "request-transformer-advanced"] {
+        let gateway = Guarded::by(plugin, &json!({"remove": {"body": ["admin"]}}));
+        let send = |body| gateway.forwarded("application/x-ndjson", body);
+
+        let harmless = "{\"index\":{}}\n{\"message\":\"hi\"}\n";
+        assert_eq!(send(harmless).as_deref(), Ok(harmless), "{plugin}");
+        assert_eq!(send("{\"index\":{}}\n{\"admin\":true}\n"), Err(415));
+        assert_eq!(send("{\"index\":{}}\n{admin:true}\n"), Err(415));
+    }
+}
+
+#[test]
 fn names_that_only_differ_in_case_can_be_told_apart() {
     let changes = json!({"remove": {"body": ["ID"]}, "rename": {"body": ["id:id", "url:URL"]}});
     let gateway = Guarded::by("request-transformer", &changes);

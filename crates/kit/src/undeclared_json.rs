@@ -6,6 +6,7 @@
 use std::future::poll_fn;
 
 use bytes::{Bytes, BytesMut};
+use serde_json::value::RawValue;
 use troop_http::Body;
 use troop_plugin::{Exchange, Reply};
 
@@ -36,6 +37,13 @@ pub async fn read(x: &mut Exchange) -> Result<Option<Bytes>, Reply> {
     }
     form::require_clear_type(&x.request.headers).map_err(|text| Reply::error(415, text))?;
     form::parsable_body(x).await.map(Some)
+}
+
+/// The documents of such a body, which has several if it is a stream such as NDJSON. `None` if a
+/// part of it isn't JSON.
+pub fn documents(body: &[u8]) -> Option<Vec<&str>> {
+    let stream = serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>();
+    stream.map(|found| Some(found.ok()?.get())).collect()
 }
 
 /// The response to such a body if it can't pass as it is.

@@ -189,11 +189,12 @@ impl RequestChanges {
         let mut guards = self.render(&self.body, x)?;
         guards.retain(FieldChange::is_guard);
 
-        let text = std::str::from_utf8(body).ok();
-        let tree = text.and_then(|text| JsonTree::parse(text).ok());
-        let mut tree = tree.ok_or_else(undeclared_json::rejection)?;
-        if json::apply_to_request(&mut tree, &guards, self.false_field) {
-            return Err(undeclared_json::rejection());
+        let documents = undeclared_json::documents(body);
+        for text in documents.ok_or_else(undeclared_json::rejection)? {
+            let mut tree = JsonTree::parse(text).map_err(|_| undeclared_json::rejection())?;
+            if json::apply_to_request(&mut tree, &guards, self.false_field) {
+                return Err(undeclared_json::rejection());
+            }
         }
         Ok(())
     }
