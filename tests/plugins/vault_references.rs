@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use serde_json::{Value, json};
-use support::{Node, Upstream, oauth2};
+use support::{Folder, Node, Upstream, oauth2, wait_for};
 use troop_bundled as _;
 use troop_catalog::{Edit, Row, StoredChange};
 use troop_store::{EmbeddedStore, Store};
@@ -179,4 +179,19 @@ fn a_stored_reference_in_an_outgoing_header_closes_no_route() {
     let config = json!({"headers": {"Authorization": format!("Bearer {REFERENCE}")}});
     let config = config.as_object().expect("an object");
     assert!(schema::references::check_secrets((tracing.config)(), config).is_ok());
+}
+
+#[test]
+fn an_error_of_lua_code_does_not_log_a_value_from_a_vault() {
+    let (folder, variables) = (Folder::create(), [("APP_SECRET", "s3cret-of-the-vault")]);
+    let node = Node::start_in(folder.as_ref().to_owned(), &[], &variables);
+    node.admin.add("/routes", json!({"paths": ["/"]}));
+    let code = r#"error("bad " .. kong.vault.get("{vault://env/app-secret}"))"#;
+    node.add_plugin("pre-function", json!({"access": [code]}));
+
+    assert_eq!(node.proxy.get("/").status, 500);
+    wait_for("the error is logged", || {
+        node.log().contains("bad REDACTED")
+    });
+    assert!(!node.log().contains("s3cret-of-the-vault"));
 }

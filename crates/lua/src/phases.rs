@@ -11,6 +11,7 @@ use troop_kit::form;
 use troop_kit::replace_response::{fail, replace_response};
 use troop_plugin::exchange::ClientTls;
 use troop_plugin::exchange::hooks::{FilterObservers, FiltersCacheHits, HoldsBackBody};
+use troop_plugin::log_secrets::RequestSecrets;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Reply};
 
 pub use super::current::LuaPhase;
@@ -302,6 +303,10 @@ impl PhaseCode {
 
     fn report(&self, x: &mut Exchange, phase: LuaPhase, error: &str) {
         x.shared::<LuaRequest>().failed = true;
+
+        // The code may have put a value from a vault into its error.
+        let hidden = RequestSecrets::of(x).map(|secrets| secrets.hide(error));
+        let error = hidden.as_deref().unwrap_or(error);
         tracing::error!(
             plugin = self.owner.plugin,
             phase = phase.name(),
