@@ -233,6 +233,8 @@ fn clients_get_the_providers_ids_without_authentication_or_on_request() {
     let provider = provider();
     for (name, mut config) in model_proxies(&provider) {
         let open = environment(&provider, &json!({"name": name, "config": config}));
+
+        // Both `ai-proxy` and `ai-proxy-advanced` have this option.
         config["seal_conversations"] = false.into();
         let shared = with_consumers(environment(
             &provider,
