@@ -147,7 +147,7 @@ fn has_alert(node: &Node) -> bool {
 #[test]
 fn refused_checks_raise_an_alert_whatever_the_thresholds_are() {
     let (node, [down]) = (Node::start(&[]), free_ports());
-    let active = json!({"healthy": {"interval": 0.1}, "unhealthy": {"http_failures": 3}});
+    let active = json!({"healthy": {"interval": 0.1}});
     add_pool(&node, json!({"healthchecks": {"active": active}}), &[down]);
     wait_for("the alert opens", || has_alert(&node));
     assert_eq!(health(&node), "HEALTHY");

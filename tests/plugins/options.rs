@@ -89,7 +89,7 @@ fn request_validator() {
         let config = json!({"version": "draft4", "body_schema": "{}",
             "content_type_parameter_validation": is_strict});
         let (node, _) = node_with("request-validator", config);
-        let headers = [("Content-Type", "application/json; charset=utf-8")];
+        let headers = [("Content-Type", "application/json; version=2")];
         assert_eq!(post(&node, &headers, "{}"), status);
     }
 }
