@@ -90,6 +90,30 @@ fn cached_responses_are_kept_apart_by_the_headers_that_plugins_set() {
 }
 
 #[test]
+fn cached_responses_are_kept_apart_if_a_later_plugin_sets_a_header() {
+    let upstream = Upstream::respond(|request| plain(request.header("X-Clearance").unwrap_or("")));
+    let code = "kong.service.request.set_header('X-Clearance', kong.request.get_header('Badge'))";
+
+    for cache in CACHES {
+        let node = Node::with_route_to(&upstream, &[]);
+        node.add_plugin("post-function", json!({"access": [code]}));
+        node.add_plugin(cache, json!({"strategy": "memory"}));
+
+        for (badge, status) in [
+            ("secret", "Bypass"),
+            ("secret", "Miss"),
+            ("public", "Miss"),
+            ("secret", "Hit"),
+            ("public", "Hit"),
+        ] {
+            let response = node.proxy.send("GET", "/", &[("Badge", badge)], "");
+            assert_eq!(response.text(), badge, "{cache}");
+            assert_eq!(response.header("X-Cache-Status"), Some(status), "{cache}");
+        }
+    }
+}
+
+#[test]
 fn headers_that_only_identify_a_request_prevent_no_hits() {
     let upstream = Upstream::respond(|_| plain("hello"));
     let node = Node::with_route_to(&upstream, &[]);

@@ -5,6 +5,7 @@
 //! end. Incomplete responses are not stored, also if the client closes the connection early.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -101,7 +102,14 @@ pub struct ResponseCaching {
     pub(super) storage: CacheStorage,
     pub(super) access_result: RequestState<AccessResult>,
     copy: RequestState<ResponseCopy>,
+    /// Whether a later plugin has set a request header. It may derive that from any of the client's
+    /// headers, and doesn't run for hits, so all of them are in the keys from then on.
+    keys_have_all_headers: AtomicBool,
+    keyed_size: RequestState<KeyedSize>,
 }
+
+/// The size of a request's headers when it got a key that doesn't have all of them.
+struct KeyedSize(usize);
 
 /// The result of the access phase for later phases. Not set for cache hits.
 pub(super) enum AccessResult {
@@ -177,6 +185,8 @@ impl ResponseCaching {
             storage,
             access_result: RequestState::new(env.id),
             copy: RequestState::new(env.id),
+            keys_have_all_headers: AtomicBool::new(false),
+            keyed_size: RequestState::new(env.id),
         }
     }
 
@@ -222,13 +232,19 @@ impl ResponseCaching {
             };
             body = whole;
         }
-        let first = self.policy.key.key(x, &body);
+        let has_all = self.keys_have_all_headers.load(Ordering::Relaxed);
+        let since = if has_all { 0 } else { x.received_headers };
+        let first = self.policy.key.key_with_headers_since(since, x, &body);
         let now = Moment::from(x.timing.started_at);
         let Ok(lookup) = self.find(x, first, now).await else {
             return self.access_without_cache(x);
         };
         if let Some(hit) = self.hit(x, &lookup, now, &request_directives, false) {
             return Err(hit);
+        }
+
+        if !has_all {
+            self.keyed_size.set(x, KeyedSize(x.request.headers.size()));
         }
 
         // boxed to keep the future small for hits
@@ -339,7 +355,8 @@ impl ResponseCaching {
             role.release(LockReleased::Failed);
             return;
         }
-        let Some((ttl, names)) = self.freshness(x) else {
+        let has_whole_key = self.has_whole_key(x);
+        let Some((ttl, names)) = self.freshness(x).filter(|_| has_whole_key) else {
             let key = lookup.slot.key();
             add_cache_headers(&mut x.response, shown, CacheStatus::Bypass, Some(&key));
             let outcome = self.after_uncacheable(x, &lookup, &role);
@@ -384,6 +401,18 @@ impl ResponseCaching {
                 ttl,
             },
         );
+    }
+
+    /// Whether the request's key covers what the upstream has got. If not, later keys will.
+    fn has_whole_key(&self, x: &mut Exchange) -> bool {
+        let keyed = self.keyed_size.take(x);
+        if keyed.is_none_or(|size| !self.policy.key.has_header_since(size.0, x)) {
+            return true;
+        }
+
+        tracing::debug!(plugin = %self.plugin, "cache keys now have all headers");
+        self.keys_have_all_headers.store(true, Ordering::Relaxed);
+        false
     }
 
     /// Brings the original headers in line with those that the cache has judged the response by.

@@ -41,7 +41,17 @@ type KeyText = SmallVec<[u8; 512]>;
 impl KeyOptions {
     /// The key of a request with this body and its current consumer.
     pub fn key(&self, x: &Exchange, body: &[u8]) -> CacheKey {
-        let mut text = self.text(x, !body.is_empty());
+        self.key_with_headers_since(x.received_headers, x, body)
+    }
+
+    /// The key with all headers that were set after the request's headers had this size.
+    pub(crate) fn key_with_headers_since(
+        &self,
+        size: usize,
+        x: &Exchange,
+        body: &[u8],
+    ) -> CacheKey {
+        let mut text = self.text(x, size, !body.is_empty());
         if !body.is_empty() {
             text.extend_from_slice(digest(&SHA256, body).as_ref());
         }
@@ -53,7 +63,18 @@ impl KeyOptions {
         )
     }
 
-    fn text(&self, x: &Exchange, has_body: bool) -> KeyText {
+    /// Whether a header that belongs in a key was set after the request's headers had this size.
+    pub(crate) fn has_header_since(&self, size: usize, x: &Exchange) -> bool {
+        let mut headers = x.request.headers.iter_since(size);
+        headers.any(|(name, value, is_new)| {
+            is_new
+                && !same(name, b"content-length")
+                && !identifies_request(x, name, value)
+                && !self.ignores_header(name)
+        })
+    }
+
+    fn text(&self, x: &Exchange, headers_since: usize, has_body: bool) -> KeyText {
         let mut out = KeyText::new();
         for id in [
             x.authenticated
@@ -107,7 +128,7 @@ impl KeyOptions {
         // Django decodes the query with this charset
         let has_charset =
             !x.query().is_empty() && !all_charsets(&x.request.headers, |name| name == "utf-8");
-        self.put_headers(x, has_body || has_charset, &mut out);
+        self.put_headers(x, headers_since, has_body || has_charset, &mut out);
         out
     }
 
@@ -143,14 +164,14 @@ impl KeyOptions {
         }
     }
 
-    fn put_headers(&self, x: &Exchange, has_content: bool, out: &mut KeyText) {
+    fn put_headers(&self, x: &Exchange, since: usize, has_content: bool, out: &mut KeyText) {
         let mut counted: SmallVec<[(&[u8], &[u8]); 8]> = SmallVec::new();
-        for (name, value, is_from_plugin) in x.request.headers.iter_since(x.received_headers) {
+        for (name, value, is_new) in x.request.headers.iter_since(since) {
             // the meaning of a body depends on its Content-Type
             let of_body =
                 has_content && name.get(..8).is_some_and(|start| same(start, b"content-"));
             // A plugin may have derived its header from a credential that is gone by now.
-            let may_describe_client = is_from_plugin && !identifies_request(x, name, value);
+            let may_describe_client = is_new && !identifies_request(x, name, value);
             if (of_body || may_describe_client || identifying_headers::identifies_client(name))
                 && !self.ignores_header(name)
             {
@@ -212,7 +233,7 @@ mod tests {
     use super::*;
 
     fn text(recipe: &KeyOptions, x: &Exchange) -> String {
-        String::from_utf8_lossy(&recipe.text(x, false)).into_owned()
+        String::from_utf8_lossy(&recipe.text(x, x.received_headers, false)).into_owned()
     }
 
     fn arguments(vary: &[&str], query: &str) -> String {

@@ -19,9 +19,10 @@ const CACHES: [&str; 3] = [
 ];
 
 /// The plugins that can give a request a header with a new value each time.
-const SETTING_HEADERS: [&str; 6] = [
+const SETTING_HEADERS: [&str; 7] = [
     "forward-auth",
     "opa",
+    "post-function",
     "pre-function",
     "request-callout",
     "request-transformer",

@@ -41,8 +41,9 @@
 //! doesn't, add them to `vary_headers`. If one of the headers above has no effect on responses and
 //! prevents hits, add it to `ignore_headers`.
 //!
-//! Headers are compared as the upstream gets them, except for changes by `post-function`, which
-//! runs later.
+//! Headers are compared as earlier plugins have left them. Once a later plugin, such as
+//! `post-function`, has set a header, all headers are compared. Add that one to `ignore_headers` if
+//! it is the same for all clients.
 //!
 //! # What isn't cached
 //! - Responses with `Set-Cookie`, or with `Cache-Control: private` or `no-store`. To cache them,
