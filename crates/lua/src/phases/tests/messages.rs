@@ -311,7 +311,7 @@ fn headers_with_underscores_are_found_but_cannot_replace_others() {
         ("x_forwarded_user", "none"),
     ] {
         let mut x = exchange("GET", "/", &headers);
-        let template = Template::new(&format!("$(headers.{name} or 'none')"));
+        let template = Template::new(&format!("$(headers['{name}'] or 'none')"));
         let found = template.render(&mut x, &LuaOwner::new("test", &env()));
         assert_eq!(found.as_deref(), Ok(expected));
         let source = format!("kong.response.exit(200, ngx.var.http_{name} or 'none')");
