@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use support::{Client, Connection, Folder, Node, PATIENCE, free_ports, root, wait_for};
+use troop_bundled as _;
 use troop_settings::Settings;
 
 const RECORD: &str = "loadtest/bytes.json";
