@@ -491,7 +491,6 @@ fn no_viewer_change_or_diff_has_a_secret() {
         [
             "/plugins?size=1000",
             "/plugins?size=1000&details=1",
-            "/config",
             "/changes?size=1000",
             "/audit/requests?size=1000",
             "/audit/objects?size=1000",

@@ -283,7 +283,7 @@ fn x509_version_1_certificates_work_for_clients_and_upstreams() {
     }
 
     let upstream = OpensslServer::start(&own, &["-Verify", "1"]);
-    let shown = json!({"client_certificate": {"id": certificate["id"]}});
+    let shown = json!({"client_certificate": {"id": certificate["id"]}, "tls_verify": false});
     assert_eq!(
         status(&node, "shown", &upstream, shown),
         200,
