@@ -78,7 +78,7 @@ impl Pass<'_> {
 }
 
 /// Whether the allow list of an `ip-restriction` has a network that the nodes may be in. A single
-/// address, or the network of all addresses, means the same whoever the client is.
+/// address, loopback, or the network of all addresses means the same whoever the client is.
 fn allows_nodes(config: &Value) -> bool {
     let entries = config["allow"].as_array().into_iter().flatten();
     entries.filter_map(Value::as_str).any(|entry| {
@@ -88,7 +88,7 @@ fn allows_nodes(config: &Value) -> bool {
         match (address.parse::<IpAddr>(), length.parse::<u8>()) {
             (Ok(address), Ok(length)) => {
                 let is_single = length == if address.is_ipv4() { 32 } else { 128 };
-                length > 0 && !is_single && is_private(address)
+                length > 0 && !is_single && is_private(address) && !address.is_loopback()
             }
             _ => false,
         }
