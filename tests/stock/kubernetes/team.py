@@ -191,7 +191,9 @@ class Team:
         wait_for(f"{ingress} has its address", lambda: self.addresses(ingress) == [{"ip": PROXY_ADDRESS}], 30)
 
     def events(self, name: str) -> list[Manifest]:
-        return self.api.call("GET", f"{path_of('Event', self.namespace)}?fieldSelector=involvedObject.name={name}")["items"]
+        events = self.api.call("GET", f"{path_of('Event', self.namespace)}?fieldSelector=involvedObject.name={name}")["items"]
+        # The API server has Events of its own, as when it repairs the address of a new Service.
+        return [event for event in events if event.get("source", {}).get("component") == "troop"]
 
     def wait_for_event(self, name: str) -> Manifest:
         return wait_for(f"an Event about {name}", lambda: self.events(name), 30)[0]

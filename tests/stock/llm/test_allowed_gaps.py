@@ -51,7 +51,8 @@ def status_of(kind: str, route: Route, consumer: Headers) -> int:
             assert batch.id == "job"
         elif kind == "background":
             response = route.openai.responses.create(model="m", input="Hello", background=True, max_output_tokens=500, extra_headers=consumer)
-            assert response.id == "job"
+            # Only `preserve` passes the provider's ID on. The other route seals it for the consumer.
+            assert response.id == "job" or response.id.startswith("troop-")
         else:
             client = route.openai.with_options(websocket_base_url=route.url.replace("http", "ws", 1) + "/v1")
             with client.realtime.connect(model="m", extra_headers=consumer, websocket_connection_options={"proxy": None}) as connection:
