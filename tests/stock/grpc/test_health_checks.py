@@ -17,7 +17,7 @@ ACTIVE = {"healthy": {"interval": 0.2, "successes": 1}, "unhealthy": {"interval"
 
 @pytest.fixture(scope="module")
 def checker(shared_lab: Lab) -> Gateway:
-    return shared_lab.gateway(passive_recovery_interval=1)
+    return shared_lab.gateway()
 
 
 class Pool:
@@ -43,11 +43,11 @@ class Pool:
         self.becomes("HEALTHY")
 
 
-def serve(lab: Lab, health: HealthServicer | None, credentials: grpc.ServerCredentials | None = None) -> int:
+def serve(lab: Lab, health: HealthServicer | None, credentials: grpc.ServerCredentials | None = None, port: int = 0) -> int:
     server = grpc.server(ThreadPoolExecutor(1))
     if health:
         add_HealthServicer_to_server(health, server)
-    port = server.add_secure_port(f"127.0.0.1:{free_port()}", credentials or grpc.insecure_server_credentials())
+    port = server.add_secure_port(f"127.0.0.1:{port or free_port()}", credentials or grpc.insecure_server_credentials())
     server.start()
     lab.callback(server.stop, None)
     return port
@@ -97,9 +97,26 @@ def test_checks_of_streams_only_connect(lab: Lab, checker: Gateway, kind: str) -
 
 
 @pytest.mark.parametrize("protocol", ["grpc", "tcp", "udp"])
-def test_recovery_after_passive_checks_needs_no_http(lab: Lab, checker: Gateway, protocol: str) -> None:
-    port = free_port() if protocol == "udp" else serve(lab, HealthServicer())
-    Pool(lab, checker, port, {"passive": {"unhealthy": {"tcp_failures": 1}}}, protocol=protocol).recovers()
+def test_recovery_after_passive_checks_needs_no_http(lab: Lab, protocol: str) -> None:
+    entry, port = free_port(), free_port()
+    gateway = lab.gateway(passive_recovery_interval=1, stream_listen=f"127.0.0.1:{entry}" + " udp" * (protocol == "udp"))
+    pool = Pool(lab, gateway, port, {"passive": {"unhealthy": {"tcp_failures": 1}}}, name="down", protocol=protocol)
+    route = {"paths": ["/"]} if protocol == "grpc" else {"protocols": [protocol], "destinations": [{"port": entry}]}
+    gateway.admin("POST", "/services/down/routes", route)
+
+    def fails() -> bool:
+        if protocol == "grpc":
+            gateway.request("POST", "/")
+        else:
+            with socket.socket(type=socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM) as client:
+                client.connect(("127.0.0.1", entry))
+                client.send(b"hello")
+        return pool.health() == "UNHEALTHY"
+
+    wait_for("the target has failed", fails)
+    if protocol != "udp":
+        serve(lab, HealthServicer(), port=port)
+    pool.becomes("HEALTHY")
 
 
 def test_checks_use_http2_if_requests_do(lab: Lab, checker: Gateway) -> None:

@@ -70,7 +70,8 @@ class Listener:
             {"name": name, "url": url, "read_timeout": 120_000, "routes": [{"name": name, "paths": [f"/{name}"], "plugins": [source]}]}
             for name, url in urls.items()
         ]
-        route = self.route(issuer, {"mode": "listener", "server": {"tag": "company", "timeout": 120_000}})
+        session = {"client": {"secrets": [secrets.token_hex(32)]}}
+        route = self.route(issuer, {"mode": "listener", "server": {"tag": "company", "timeout": 120_000, "session": session}})
         return {"_format_version": "3.0", "services": services, "routes": [route]}
 
     def route(self, issuer: str, mcp: dict[str, object]) -> dict[str, object]:

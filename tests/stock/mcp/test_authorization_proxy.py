@@ -54,7 +54,7 @@ def recorder() -> Iterator[ScriptedServer]:
 def service(address: str, issuer: str, name: str, port: int, rights: dict = BY_SCOPE, proxy: dict | None = None, **login: object) -> dict:
     login = {"client_id": "gateway", "client_secret": "secret", "authorization_proxy": {"secrets": [SECRET], **(proxy or {})}} | login
     login |= {"resource": f"{address}/{name}", "authorization_servers": [issuer], "scopes_supported": ["notes.read"]}
-    mcp = {"mode": "passthrough-listener", **rights}
+    mcp = {"mode": "passthrough-listener", "server": {"session": {"client": {"secrets": [NEXT_SECRET]}}}, **rights}
     plugins = [{"name": "ai-mcp-oauth2", "config": login}, {"name": "ai-mcp-proxy", "config": mcp}]
     return {"name": name, "url": f"http://127.0.0.1:{port}/mcp", "routes": [{"name": name, "paths": [f"/{name}"]}], "plugins": plugins}
 

@@ -202,7 +202,8 @@ def test_a_follower_without_a_member_says_that_starting_again_helps(lab: Lab, no
 def without_database(lab: Lab, **servers: SessionServer) -> list[str]:
     """The URLs of a listener on two nodes."""
     source = {"name": "ai-mcp-proxy", "tags": ["all"], "config": {"mode": "upstream-server"}}
-    listener = {"name": "ai-mcp-proxy", "config": {"mode": "listener", "server": {"tag": "all", **PATIENT}}}
+    session = {"client": {"secrets": ["s" * 32]}}
+    listener = {"name": "ai-mcp-proxy", "config": {"mode": "listener", "server": {"tag": "all", "session": session, **PATIENT}}}
     services = [
         {"name": name, "url": f"{server.url}/mcp", "routes": [{"name": name, "paths": [f"/{name}"], "plugins": [source]}]}
         for name, server in servers.items()
