@@ -22,7 +22,7 @@ test("an upstream only falls below its threshold after a question, and says so",
   for (const port of [8, 9])
     await node.add("/upstreams/pool/targets", { target: `127.0.0.1:${port}` });
   const page = await open(browser, node, "/upstreams/pool");
-  await page.getByRole("button", { name: "In use 127.0.0.1:9" }).click();
+  await page.getByRole("button", { name: "Healthy 127.0.0.1:9" }).click();
   await page.getByRole("button", { name: "Mark unhealthy" }).click();
   const question = page.locator("dialog", { hasText: "pool needs more than 60%" });
   await question.getByRole("button", { name: "Mark unhealthy" }).click();

@@ -291,7 +291,12 @@ test("a route that was unticked is neither exported nor deleted", async (t) => {
   await page.getByRole("checkbox", { name: "Select all" }).check();
   await page.getByRole("checkbox", { name: "Select shop-read" }).uncheck();
   await page.getByText("1 service and 3 routes selected").waitFor();
-  assert.doesNotMatch(await downloaded(page, "Export YAML"), /shop-read/);
+  const [download] = await Promise.all([
+    page.waitForEvent("download"),
+    page.getByRole("group", { name: "Selected rows" }).getByText("Export YAML").click(),
+  ]);
+  const file = readFileSync(await download.path(), "utf8");
+  assert.ok(file.includes("shop-write") && !file.includes("shop-read"), file);
 
   await page.getByRole("button", { name: "Delete", exact: true }).click();
   await page.getByRole("button", { name: "Delete 4 entities" }).click();
