@@ -35,7 +35,7 @@ function followHowTo() {
     .join("")
     .replaceAll("localhost:8001", node.admin)
     .replaceAll(/http:\/\/localhost:11434|https:\/\/api\.anthropic\.com/g, own)
-    .replace("https://localhost", "https://127.0.0.1:1");
+    .replace("url=http://localhost", "url=http://127.0.0.1:1");
   assert.doesNotMatch(script, /:\/\/(?!127\.0\.0\.1:)/, "the page has a new address");
 
   const curl = 'curl() { command curl --silent --fail-with-body --noproxy "*" "$@"; }\n';
