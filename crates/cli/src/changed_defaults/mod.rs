@@ -27,7 +27,7 @@ const MAX_NAMED: usize = 20;
 
 /// A default that differs from Kong's, or from that of an earlier version.
 struct ChangedDefault {
-    /// A name for scripts, such as `verified-upstreams`.
+    /// A name for scripts, such as `verified-services`.
     name: &'static str,
     /// A sentence that says what Troop does.
     behavior: &'static str,
