@@ -153,13 +153,17 @@ def test_concurrent_calls_end_up_in_one_new_session(route: NewRoute, notes: Sess
     client = WireClient(listener.url).initialize()
     assert client.succeeds(search)
 
-    notes.sessions.clear()
-    with ThreadPoolExecutor(4) as pool:
-        results = list(pool.map(lambda _: client.result("tools/call", name=search), range(4)))
-    assert any(map(reports_loss, results))
-    assert client.succeeds(search)
-    assert len(notes.sessions) == 1
-    assert {each.headers["Mcp-Session-Id"] for each in notes.calls()[1:]} == notes.sessions
+    # The first replacement creates a row, and the later ones update it.
+    for _ in range(5):
+        earlier_calls = len(notes.calls())
+        notes.sessions.clear()
+        with ThreadPoolExecutor(4) as pool:
+            results = list(pool.map(lambda _: client.result("tools/call", name=search), range(4)))
+
+        assert any(map(reports_loss, results))
+        assert client.succeeds(search)
+        assert len(notes.sessions) == 1
+        assert {each.headers["Mcp-Session-Id"] for each in notes.calls()[earlier_calls:]} == notes.sessions
 
 
 def test_a_node_that_cannot_store_sessions_keeps_those_of_its_own_clients(lab: Lab, notes: SessionServer, wiki: SessionServer) -> None:

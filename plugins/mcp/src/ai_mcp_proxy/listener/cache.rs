@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use lru::LruCache;
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex as AsyncMutex, OnceCell};
 use troop_http::Headers;
 use troop_http::syntax::same;
 use troop_plugin::{Exchange, Services};
@@ -86,6 +86,8 @@ pub struct ListenerCache {
     pub told: Mutex<Recent<(u64, u64), ()>>,
     /// The new sessions that this node can't store, by the same.
     pub replacements: Mutex<Recent<(u64, u64), LocalReplacement>>,
+    /// Held by the request that is storing such a session, by the same.
+    replacement_locks: Mutex<Recent<(u64, u64), Arc<AsyncMutex<()>>>>,
     /// When a server was last late, by its source's revision and the caller.
     pub late: Mutex<Recent<(u64, u64), Instant>>,
     /// When a listener last told a client that none of its servers needs a session, by the ID of
@@ -107,6 +109,7 @@ impl ListenerCache {
             ended: Mutex::new(recent()),
             told: Mutex::new(recent()),
             replacements: Mutex::new(recent()),
+            replacement_locks: Mutex::new(recent()),
             late: Mutex::new(recent()),
             offered_modern: Mutex::new(recent()),
             tokens: SharedResults::new(MAX_TOKENS),
@@ -141,6 +144,12 @@ impl ListenerCache {
 
     pub fn link(&self, key: LinkKey) -> PendingLink {
         Arc::clone(self.links.lock().get_or_insert(key, PendingLink::default))
+    }
+
+    /// The lock for replacing the session with this number at the source with this key.
+    pub fn replacement_lock(&self, source: u64, session: u64) -> Arc<AsyncMutex<()>> {
+        let mut locks = self.replacement_locks.lock();
+        Arc::clone(locks.get_or_insert((source, session), Arc::default))
     }
 
     /// Keeps a link that another request has already renewed.

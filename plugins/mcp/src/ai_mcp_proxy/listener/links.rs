@@ -198,7 +198,12 @@ impl Visit<'_> {
             is_loss_unreported,
         };
 
-        // A write also fails if another request has just created the row.
+        // Without the lock, two requests could both find no successor, and the second would
+        // overwrite the session that the first is already using.
+        let lock = self.cache.replacement_lock(source.key, self.session.number);
+        let guard = lock.lock().await;
+
+        // A write also fails if another node has just created the row.
         if successor().is_none()
             && let Err(error) = self.store_replacement(source, &offered).await
             && successor().is_none()
@@ -207,6 +212,8 @@ impl Visit<'_> {
         }
 
         let current = successor();
+        drop(guard);
+
         let is_adopted =
             current.as_ref().map(|link| link.generation) == Some(offered.link.generation);
         tracing::debug!(
