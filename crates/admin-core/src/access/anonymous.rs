@@ -97,30 +97,36 @@ fn distance(request: &HttpRequest) -> Distance {
     }
 
     let peer = request.peer_addr().filter(|_| !has_local_peer(request));
-    let mut addresses = forwarded_addresses(request.headers()).chain(peer.map(|peer| peer.ip()));
-    if addresses.all(is_private) {
+    let mut clients = forwarded_addresses(request.headers());
+    if peer.is_none_or(|peer| is_private(peer.ip())) && clients.all(|it| it.is_some_and(is_private))
+    {
         Distance::PrivateNetwork
     } else {
         Distance::Internet
     }
 }
 
-/// The addresses in `X-Forwarded-For`, `X-Real-IP` and the `for` parameters of `Forwarded`.
-fn forwarded_addresses(headers: &HeaderMap) -> impl Iterator<Item = IpAddr> {
+/// The addresses in `X-Forwarded-For`, `X-Real-IP` and the `for` parameters of `Forwarded`. A client
+/// that the proxy has hidden, as with `for=unknown`, is `None`.
+fn forwarded_addresses(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
     let items = move |name: &'static str| {
         let values = headers.get_all(name).map(|value| value.as_bytes());
         let items = values.flat_map(|value| value.split(|byte| b",;".contains(byte)));
-        items.filter_map(|item| std::str::from_utf8(item.trim_ascii()).ok())
+        items
+            .map(<[u8]>::trim_ascii)
+            .filter(|item| !item.is_empty())
     };
 
-    let parameters = items("forwarded").filter_map(|item| item.split_once('='));
-    let clients = parameters.filter(|(name, _)| name.eq_ignore_ascii_case("for"));
-    let clients = clients.map(|(_, client)| client.trim_matches('"'));
+    let clients = items("forwarded").filter_map(|item| {
+        let (name, client) = item.split_at_checked("for=".len())?;
+        name.eq_ignore_ascii_case(b"for=").then_some(client)
+    });
     let all = clients
         .chain(items("x-forwarded-for"))
         .chain(items("x-real-ip"));
 
-    all.filter_map(|text| {
+    all.map(|client| {
+        let text = std::str::from_utf8(client).ok()?.trim_matches('"');
         let with_port = text.parse().ok().map(|address: SocketAddr| address.ip());
         with_port.or_else(|| text.trim_matches(['[', ']']).parse().ok())
     })
@@ -222,6 +228,10 @@ mod tests {
                 PrivateNetwork,
             ),
             (public, ("X-Forwarded-For", "127.0.0.1"), Internet),
+            (local, ("Forwarded", "for=unknown"), Internet),
+            (local, ("Forwarded", "for=_hidden;proto=https"), Internet),
+            (local, ("X-Forwarded-For", "unknown, 10.0.0.1"), Internet),
+            (local, ("X-Forwarded-For", ", 10.0.0.1"), PrivateNetwork),
         ] {
             let request = TestRequest::default().peer_addr(peer.parse().expect("an address"));
             let request = request.insert_header(header).to_http_request();
