@@ -110,6 +110,17 @@ fn no_content_type_gets_a_field_past_a_guard() {
 }
 
 #[test]
+fn no_first_value_hides_that_a_body_is_json() {
+    for plugin in ["request-transformer", "request-transformer-advanced"] {
+        let gateway = Guarded::by(plugin, &json!({"remove": {"body": ["admin"]}}));
+        for start in ["[1,", "[-1.5e3,true,", "[NaN,", "[[],", "[{},", "[\"a\","] {
+            let body = format!("{start}{{\"admin\":true}}]");
+            assert_eq!(gateway.forwarded("text/plain", &body), Err(415), "{body}");
+        }
+    }
+}
+
+#[test]
 fn bodies_of_other_types_without_a_guarded_field_pass_unchanged() {
     let changes = json!({"remove": {"body": ["admin"]}, "add": {"body": ["source:troop"]}});
     let upload = "a line of a large file\n".repeat(100_000);

@@ -18,8 +18,8 @@ const MAX_START: usize = 1024;
 /// White space, the bytes of byte order marks, and the zeros of UTF-16 and UTF-32.
 const INVISIBLE: &[u8] = b" \t\r\n\0\xef\xbb\xbf\xfe\xff";
 
-/// How JSON with fields starts. A line of a log, such as `[INFO] ...`, doesn't.
-const STARTS: [&[u8]; 4] = [b"{\"", b"[{", b"[\"", b"[null"];
+/// The bytes between the values of JSON.
+const PUNCTUATION: &[u8] = b"[]{},";
 
 /// Reads the body of a request if it starts as JSON with fields, and leaves it in place. Fails if
 /// that can't be known, or if the body is too large.
@@ -83,15 +83,47 @@ fn judge(start: &[u8]) -> Option<bool> {
         }
 
         visible.push(byte);
-        let fits = |known: &&[u8]| known.starts_with(&visible) || visible.starts_with(known);
-        if byte < b' ' || !STARTS.iter().any(fits) {
+        if byte < b' ' {
             return Some(false);
         }
         if byte == b':' {
-            return Some(true);
+            return Some(may_start_json(&visible));
         }
     }
+
+    if !may_start_json(&visible) {
+        return Some(false);
+    }
     (start.len() == MAX_START).then_some(true)
+}
+
+/// Whether a text without white space is the start of JSON, as far as its first string or name. A
+/// line of a log, such as `[INFO] ...`, isn't. Lenient parsers take `NaN` and names without quotes.
+fn may_start_json(text: &[u8]) -> bool {
+    if !matches!(text.first(), None | Some(b'{' | b'[')) {
+        return false;
+    }
+
+    let end = text.iter().position(|byte| b"\"':".contains(byte));
+    let lead = &text[..end.unwrap_or(text.len())];
+    let mut words = lead.rsplit(|byte| PUNCTUATION.contains(byte));
+    let last_word = words.next().unwrap_or_default();
+    if !words.all(|word| word.is_empty() || is_scalar(word)) {
+        return false;
+    }
+
+    let before_last_word = lead[..lead.len() - last_word.len()].last();
+    let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || b"_.+-".contains(byte);
+    match end.map(|end| text[end]) {
+        None => last_word.iter().all(is_word),
+        Some(b':') => before_last_word == Some(&b'{') && last_word.iter().all(is_word),
+        Some(_) => last_word.is_empty() && matches!(before_last_word, Some(b'{' | b'[' | b',')),
+    }
+}
+
+fn is_scalar(word: &[u8]) -> bool {
+    let word = std::str::from_utf8(word).unwrap_or_default();
+    matches!(word, "true" | "false" | "null") || word.parse::<f64>().is_ok()
 }
 
 #[cfg(test)]
@@ -101,11 +133,18 @@ mod tests {
     #[test]
     fn the_start_of_a_body_shows_whether_it_is_json() {
         let padding = [b' '; MAX_START];
-        let cases: [(&[u8], _); 12] = [
+        let cases: [(&[u8], _); 19] = [
             (b"{\"a\": 1", Some(true)),
             (b"\xef\xbb\xbf [ {}, {\"a\":", Some(true)),
             (b"\xff\xfe{\0\"\0a\0\"\0:\0", Some(true)),
             (&padding, Some(true)),
+            (b"[1, [-2e3, true], NaN, {\"a\":", Some(true)),
+            (b"{}\n{\"a\":", Some(true)),
+            (b"{a: 1}", Some(true)),
+            (b"[1, tr", None),
+            (b"[10:00] started", Some(false)),
+            (b"[404] \"GET /\" at 10:00", Some(false)),
+            (b"{{title}}", Some(false)),
             (b"[INFO] {\"a\": 1}", Some(false)),
             (b"[2026-01-01 10:00]", Some(false)),
             (b"{\\rtf1", Some(false)),
