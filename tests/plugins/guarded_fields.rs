@@ -95,6 +95,31 @@ fn no_spelling_of_a_field_gets_past_a_guard() {
 }
 
 #[test]
+fn jq_only_rejects_a_spelling_that_would_get_past_its_program() {
+    for (program, body, expected) in [
+        ("del(.admin)", r#"{"Admin":true}"#, Err(400)),
+        (".admin = false", r#"{"admin":1,"ADMIN":true}"#, Err(400)),
+        ("del(.[].admin)", r#"[{"admİn":true}]"#, Err(400)),
+        (
+            "del(.id)",
+            r#"{"id":1,"user":{"ID":2}}"#,
+            Ok(r#"{"user":{"ID":2}}"#),
+        ),
+        ("{name}", r#"{"name":1,"NAME":2}"#, Ok(r#"{"name":1}"#)),
+        (
+            "del(.id, (.ID | empty))",
+            r#"{"id":1,"ID":2}"#,
+            Ok(r#"{"ID":2}"#),
+        ),
+    ] {
+        let gateway = Guarded::by("jq", &json!({"request_jq_program": program}));
+        let forwarded = gateway.forwarded("application/json", body);
+        let forwarded = forwarded.map(|text| text.trim().to_owned());
+        assert_eq!(forwarded, expected.map(str::to_owned), "{program}: {body}");
+    }
+}
+
+#[test]
 fn no_content_type_gets_a_field_past_a_guard() {
     let jq = ("jq", json!({"request_jq_program": "del(.admin)"}));
     let padded = format!("{}{{\"admin\":true}}", " ".repeat(100_000));
@@ -140,13 +165,19 @@ fn bodies_of_other_types_without_a_guarded_field_pass_unchanged() {
 
 #[test]
 fn each_document_of_a_stream_is_checked() {
-    for plugin in ["request-transformer", "request-transformer-advanced"] {
-        let gateway = Guarded::by(plugin, &json!({"remove": {"body": ["admin"]}}));
+    let changes = json!({"remove": {"body": ["admin"]}});
+    for (plugin, config) in [
+        ("request-transformer", changes.clone()),
+        ("request-transformer-advanced", changes),
+        ("jq", json!({"request_jq_program": "del(.admin)"})),
+    ] {
+        let gateway = Guarded::by(plugin, &config);
         let send = |body| gateway.forwarded("application/x-ndjson", body);
 
         let harmless = "{\"index\":{}}\n{\"message\":\"hi\"}\n";
         assert_eq!(send(harmless).as_deref(), Ok(harmless), "{plugin}");
         assert_eq!(send("{\"index\":{}}\n{\"admin\":true}\n"), Err(415));
+        assert_eq!(send("{}\n{\"Admin\":true}\n"), Err(415));
         assert_eq!(send("{\"index\":{}}\n{admin:true}\n"), Err(415));
     }
 }

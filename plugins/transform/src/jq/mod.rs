@@ -28,6 +28,10 @@
 //! JSON whatever its type is. So a request with JSON of another type, such as `text/plain`, is
 //! rejected if the program would change it.
 //!
+//! Services in Go and .NET read `Admin` as `admin`. So `del(.admin)` rejects a request with `Admin`,
+//! which it would have removed in the other spelling. If these are different fields, name both in
+//! the program, as in `del(.admin, (.Admin | empty))`.
+//!
 //! Forms are proxied unchanged. If your service also accepts its fields in a form, add
 //! `request-validator` with a `body_schema`: it only lets `allowed_content_types` pass.
 //!
@@ -56,6 +60,7 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 400 | The request's body is not valid JSON |
+//! | 400 | A field would only pass the program because of the case of its name |
 //! | 413 | The request's body is larger than 1 MiB by default |
 //! | 415 | The request's body is compressed, but not with gzip, or in a charset such as UTF-7 |
 //! | 415 | The program would change JSON that was sent as another type |
@@ -70,6 +75,7 @@ mod number;
 mod operations;
 mod program;
 mod recursion;
+mod spelling;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -191,7 +197,8 @@ impl Plugin for Jq {
             return Err(Reply::error(415, form::ENCODED));
         }
         form::require_clear_type(&x.request.headers).map_err(|text| Reply::error(415, text))?;
-        match program.run(x, body, coding).await? {
+        let running = program.run(x, body, coding, JqProgram::run_for_request);
+        match running.await?.map(Bytes::from) {
             Ok(output) => {
                 x.request.headers.remove("content-encoding");
                 form::replace(x, output);
@@ -200,6 +207,10 @@ impl Plugin for Jq {
             Err(ProgramError::InvalidInput) => {
                 Err(Reply::error(400, "Request body is not valid JSON"))
             }
+            Err(ProgramError::Misspelled) => Err(Reply::error(
+                400,
+                "Request body has a field whose name is in the wrong case",
+            )),
             Err(_) => Err(Reply::status(500)),
         }
     }
@@ -229,7 +240,8 @@ impl Plugin for Jq {
                 return Err(Reply::status(502));
             }
         };
-        match program.run(x, body, coding).await? {
+        let running = program.run(x, body, coding, JqProgram::run);
+        match running.await?.map(Bytes::from) {
             Ok(output) => {
                 let headers = &mut x.response.headers;
                 headers.remove("content-encoding");
@@ -281,19 +293,23 @@ impl BodyProgram {
             return Ok(());
         };
 
-        let output = self.run(x, body.clone(), BodyCoding::Plain).await?;
-        match (troop_json::parse(&body), output.map(troop_json::parse)) {
-            (Ok(input), Ok(Ok(output))) if *input == *output => Ok(()),
+        let running = self.run(x, body, BodyCoding::Plain, |program, body, _| {
+            program.keeps(body)
+        });
+        match running.await? {
+            Ok(true) => Ok(()),
             _ => Err(undeclared_json::rejection()),
         }
     }
 
-    async fn run(
+    /// Calls a method of the program on another thread, with the decoded body.
+    async fn run<T: Send + 'static>(
         &self,
         x: &Exchange,
         body: Bytes,
         coding: BodyCoding,
-    ) -> Result<Result<Bytes, ProgramError>, Reply> {
+        method: fn(&JqProgram, &[u8], JqOptions) -> Result<T, ProgramError>,
+    ) -> Result<Result<T, ProgramError>, Reply> {
         let permit = tokio::time::timeout(MAX_WAIT, RUNNING.acquire()).await;
         let Ok(Ok(permit)) = permit else {
             return Err(Reply::error(503, "Too many requests with large bodies"));
@@ -304,7 +320,7 @@ impl BodyProgram {
             let _permit = permit;
             let decoded = coding.decode(&body, MAX_DECOMPRESSED);
             let decoded = decoded.map_err(|_| ProgramError::InvalidInput)?;
-            program.run(&decoded, options)
+            method(&program, &decoded, options)
         });
         let result = running.await.unwrap_or_else(|_| {
             let error = "the program ended unexpectedly".to_owned();
@@ -318,7 +334,7 @@ impl BodyProgram {
                 "cannot transform a body"
             );
         }
-        Ok(result.map(Bytes::from))
+        Ok(result)
     }
 }
 

@@ -10,6 +10,7 @@ use schema::Record;
 use serde::Deserialize;
 
 use super::limits::{self, ExceededLimit, step};
+use super::spelling::KnownNames;
 use super::value::{JqValue, WrittenValue};
 use super::{library, recursion, syntax};
 
@@ -23,7 +24,10 @@ const MAX_OUTPUT: usize = 8 << 20;
 const MAX_MESSAGE: usize = 200;
 
 /// A compiled program.
-pub struct JqProgram(Filter<MeteredData>);
+pub struct JqProgram {
+    filter: Filter<MeteredData>,
+    names: KnownNames,
+}
 
 /// Options of `jq`.
 #[derive(Clone, Copy, Debug, Deserialize, Record)]
@@ -50,6 +54,8 @@ pub struct JqOptions {
 pub enum ProgramError {
     #[error("the body is not valid JSON")]
     InvalidInput,
+    #[error("a field only passes the program because of the case of its name")]
+    Misspelled,
     /// Doesn't contain values of the body, unless the program puts them there.
     #[error("{0}")]
     Failed(String),
@@ -89,28 +95,73 @@ impl JqProgram {
             let compiled = compiler.join();
             compiled.unwrap_or_else(|_| Err("the program cannot be compiled".to_owned()))
         })
-        .map(Self)
     }
 
     /// Runs the program with a JSON body as its input. May take a second.
     pub fn run(&self, body: &[u8], options: JqOptions) -> Result<Vec<u8>, ProgramError> {
+        limits::run(|| options.write_all(self.results(parse(body)?)))?
+    }
+
+    /// Like [`Self::run`], but fails if a service that ignores the case of names would get something
+    /// else than if the client had spelled them like the program.
+    pub fn run_for_request(
+        &self,
+        body: &[u8],
+        options: JqOptions,
+    ) -> Result<Vec<u8>, ProgramError> {
         limits::run(|| {
-            let input = serde_json::from_slice(body).map_err(|_| ProgramError::InvalidInput)?;
-            let context = Ctx::new(MeteredSteps(&self.0.lut), Vars::new([]));
-            let mut output = Vec::new();
-            for result in self.0.id.run::<MeteredData>((context, input)) {
-                let result = result.map_err(|exception| match exception.get_err() {
-                    Ok(error) => ProgramError::Failed(message(error.into_val())),
-                    Err(_) => ProgramError::Failed("stopped outside of its label".to_owned()),
-                })?;
-                options.write(&result, &mut output);
-                if output.len() > MAX_OUTPUT {
-                    return Err(ProgramError::LargeOutput);
-                }
+            let input = parse(body)?;
+            if !self.names.are_misspelled_in(&input) {
+                return options.write_all(self.results(input));
             }
-            Ok(output)
+
+            let mut expected = self.results(self.names.respell(&input));
+            options.write_all(self.results(input).map(|result| {
+                let (result, expected) = (result?, expected.next().and_then(Result::ok));
+                let expected = expected.map(|value| self.names.respell(&value));
+                if self.names.are_misspelled_in(&result)
+                    && expected != Some(self.names.respell(&result))
+                {
+                    return Err(ProgramError::Misspelled);
+                }
+                Ok(result)
+            }))
         })?
     }
+
+    /// Whether the program changes none of the documents in a body, however it spells their names.
+    pub fn keeps(&self, body: &[u8]) -> Result<bool, ProgramError> {
+        let is_kept = |document: &JqValue| {
+            let mut results = self.results(document.clone());
+            matches!(results.next(), Some(Ok(result)) if result == *document)
+                && results.next().is_none()
+        };
+
+        limits::run(|| {
+            for document in serde_json::Deserializer::from_slice(body).into_iter() {
+                let document = document.map_err(|_| ProgramError::InvalidInput)?;
+                if !is_kept(&document) || !is_kept(&self.names.respell(&document)) {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        })?
+    }
+
+    fn results(&self, input: JqValue) -> impl Iterator<Item = Result<JqValue, ProgramError>> {
+        let context = Ctx::new(MeteredSteps(&self.filter.lut), Vars::new([]));
+        let results = self.filter.id.run::<MeteredData>((context, input));
+        results.map(|result| {
+            result.map_err(|exception| match exception.get_err() {
+                Ok(error) => ProgramError::Failed(message(error.into_val())),
+                Err(_) => ProgramError::Failed("stopped outside of its label".to_owned()),
+            })
+        })
+    }
+}
+
+fn parse(body: &[u8]) -> Result<JqValue, ProgramError> {
+    serde_json::from_slice(body).map_err(|_| ProgramError::InvalidInput)
 }
 
 fn message(error: JqValue) -> String {
@@ -122,7 +173,7 @@ fn message(error: JqValue) -> String {
     text
 }
 
-fn compile(code: &str) -> Result<Filter<MeteredData>, String> {
+fn compile(code: &str) -> Result<JqProgram, String> {
     let arena = Arena::default();
     // only for its error messages
     let main = File { code, path: () };
@@ -134,8 +185,9 @@ fn compile(code: &str) -> Result<Filter<MeteredData>, String> {
             .collect::<String>()
     })?;
     let mut body = load::parse(code, |parser| parser.term()).ok_or("modules are not supported")?;
-    let mut errors = Vec::new();
+    let (mut errors, mut names) = (Vec::new(), KnownNames::default());
     syntax::visit(&mut body, &mut |term| {
+        names.add(term);
         errors.extend(syntax::unsupported_regex(term));
         syntax::delete_at_once(term);
         recursion::limit(term);
@@ -158,6 +210,7 @@ fn compile(code: &str) -> Result<Filter<MeteredData>, String> {
     Compiler::default()
         .with_funs(library::functions())
         .compile(modules)
+        .map(|filter| JqProgram { filter, names })
         .map_err(|errors| {
             let undefined = errors.iter().flat_map(|(_, undefined)| undefined).next();
             undefined.map_or_else(String::new, |(name, kind)| {
@@ -189,6 +242,20 @@ fn describe(error: &load::Error<&str>) -> String {
 }
 
 impl JqOptions {
+    fn write_all(
+        self,
+        results: impl Iterator<Item = Result<JqValue, ProgramError>>,
+    ) -> Result<Vec<u8>, ProgramError> {
+        let mut output = Vec::new();
+        for result in results {
+            self.write(&result?, &mut output);
+            if output.len() > MAX_OUTPUT {
+                return Err(ProgramError::LargeOutput);
+            }
+        }
+        Ok(output)
+    }
+
     fn write(self, value: &JqValue, output: &mut Vec<u8>) {
         let is_raw = self.raw_output || self.join_output;
         let text = match value.as_text().filter(|_| is_raw) {
