@@ -347,6 +347,12 @@ fn no_log_trace_or_metric_has_a_secret() {
         &json!({"access": [code]}),
         true,
     );
+    for call in ["set_header('X-Planted', '", "set_raw_query('planted="] {
+        let code = json!({"access": [format!("kong.service.request.{call}{MARKER}')")]});
+        planted.plant(call.into(), "pre-function", &code, true);
+    }
+    let uri = json!({"replace": {"uri": format!("/?planted={MARKER}")}});
+    planted.plant("replace.uri".into(), "request-transformer", &uri, true);
     let rename = json!({"rename": {"headers": ["Authorization:X-Original"]}});
     planted.plant("rename".into(), "request-transformer", &rename, true);
     planted.assert_planted(&[
@@ -355,6 +361,9 @@ fn no_log_trace_or_metric_has_a_secret() {
         "vault in oauth2-introspection authorization_value",
         "request-callout upstream.headers.custom.X-Planted",
         "request-transformer add.headers.0",
+        "request-callout upstream.query.custom.X-Planted",
+        "set_raw_query('planted=",
+        "replace.uri",
         "Lua",
         "rename",
     ]);
@@ -396,6 +405,26 @@ fn no_log_trace_or_metric_has_a_secret() {
         shown.join("\n"),
     ];
     assert_unmarked("what the node has recorded", &everything.join("\n"));
+}
+
+#[test]
+fn an_echo_only_has_what_the_client_may_know() {
+    let upstream = Upstream::start("");
+    let node = Node::with_route_to(&upstream, &[]);
+    let added = [format!("planted:{MARKER}")];
+    let add = json!({"headers": added, "querystring": added, "body": added});
+    node.add_plugin("request-transformer", json!({"add": add}));
+    node.add_plugin("request-termination", json!({"echo": true}));
+
+    let headers = [("Content-Type", "application/json"), ("X-Own", "2")];
+    let echoed = node
+        .proxy
+        .send("POST", "/?own=1", &headers, "{}")
+        .expect(503);
+    assert_unmarked("the echo", &echoed.to_string());
+    let query = json!({"own": "1", "planted": "REDACTED"});
+    assert_eq!(echoed["request"]["query"], query);
+    assert_eq!(echoed["request"]["headers"]["x-own"], "2");
 }
 
 #[test]

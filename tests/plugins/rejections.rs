@@ -170,7 +170,7 @@ fn a_termination_still_sees_what_transformers_have_changed() {
 
     let echo = add(&node, "request-termination", &json!({"echo": true}));
     let echoed = node.proxy.get("/").expect(503);
-    assert_eq!(echoed["request"]["headers"]["x-stop"], "1");
+    assert_eq!(echoed["request"]["headers"]["x-stop"], "REDACTED");
     node.admin.delete(&echo).expect(204);
 
     // The early turn comes before the callout, and so before the header is added.

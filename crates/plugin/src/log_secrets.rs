@@ -1,11 +1,11 @@
 //! Keeps what plugins put into a request out of its logs and traces.
 //!
 //! The [`Redactor`] recognizes the credentials of clients by their names. The values here are
-//! secret because of where they came from: a vault, or an option with
-//! [`PrivateContent::AddedValues`]. They are found through the plugin's schema, and only affect the
-//! requests that the plugin applies to.
+//! secret because of where they came from: a vault, or an option with [`PrivateContent`]. They are
+//! found through the plugin's schema, and only affect the requests that the plugin applies to.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use schema::field::PrivateContent;
@@ -16,7 +16,7 @@ use troop_http::syntax::same_variable;
 use troop_http::{Headers, query};
 use troop_model::{Route, Service};
 use troop_runtime::services::redact::{REDACTED, Redactor};
-use troop_runtime::services::secret_fields::visit_added_values;
+use troop_runtime::services::secret_fields::{is_descriptive_header, visit_added_values};
 
 use crate::Exchange;
 use crate::exchange::EntityRef;
@@ -33,6 +33,8 @@ pub struct LogSecrets {
     names: Vec<String>,
     /// The texts that are secret wherever they are, the longest first.
     values: Vec<String>,
+    /// Lua code. A header whose value is written in it may be a key.
+    code: String,
     /// In a request, the secrets of its plugins: see [`LogSecrets::prepare_log_phase`].
     of_plugins: Vec<Arc<LogSecrets>>,
 }
@@ -44,6 +46,9 @@ impl LogSecrets {
         secrets.add_resolved(stored, resolved);
 
         record.walk(resolved, "", &mut |field, _, value| {
+            if field.private == Some(PrivateContent::Code) {
+                secrets.add_code(value);
+            }
             if field.private != Some(PrivateContent::AddedValues) {
                 return;
             }
@@ -77,6 +82,29 @@ impl LogSecrets {
         }
     }
 
+    fn add_code(&mut self, code: &Value) {
+        match code {
+            Value::String(code) => self.code.push_str(code),
+            Value::Array(list) => list.iter().for_each(|code| self.add_code(code)),
+            Value::Object(fields) => fields.values().for_each(|code| self.add_code(code)),
+            _ => {}
+        }
+    }
+
+    /// Hides the parameters of a query that a plugin sets, unless the client has sent their values.
+    pub(crate) fn add_parameters(x: &mut Exchange, new_query: &str) {
+        let (_, sent) = x.request.target.split_once('?').unwrap_or_default();
+        let sent: HashSet<_> = query::arguments(sent).map(|it| it.value).collect();
+        let added: Vec<_> = query::arguments(new_query)
+            .filter(|it| it.value.is_some() && !sent.contains(&it.value))
+            .collect();
+        drop(sent);
+
+        for parameter in added {
+            x.shared::<Self>().add_name(&parameter.name);
+        }
+    }
+
     /// Hides the values of the headers and parameters with this name.
     pub fn add_name(&mut self, name: &str) {
         if !name.is_empty() && !self.names.iter().any(|known| known == name) {
@@ -102,7 +130,7 @@ impl LogSecrets {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.names.is_empty() && self.values.is_empty()
+        self.names.is_empty() && self.values.is_empty() && self.code.is_empty()
     }
 
     /// Keeps the secrets of a request's plugins, as [`Exchange::plugins`] is empty while they log.
@@ -121,6 +149,7 @@ impl LogSecrets {
             let own = x.shared::<Self>();
             secrets.names.iter().for_each(|name| own.add_name(name));
             secrets.values.iter().for_each(|value| own.add_value(value));
+            own.code.push_str(&secrets.code);
         }
     }
 
@@ -163,10 +192,11 @@ impl<'a> RequestSecrets<'a> {
 
     /// What to log for the value of a header or parameter. `None` if it has no secret.
     pub fn hidden_value(&self, name: &[u8], value: &[u8]) -> Option<String> {
-        if self.has_name(name) {
+        let value = String::from_utf8_lossy(value);
+        if self.has_name(name) || self.is_from_code(name, &value) {
             return Some(REDACTED.to_owned());
         }
-        match self.hide(&String::from_utf8_lossy(value)) {
+        match self.hide(&value) {
             Cow::Owned(hidden) => Some(hidden),
             Cow::Borrowed(_) => None,
         }
@@ -185,6 +215,16 @@ impl<'a> RequestSecrets<'a> {
             }
         }
         text
+    }
+
+    /// Whether a body of any format may have a secret value, or a field with a secret name.
+    pub fn may_be_in(&self, body: &str) -> bool {
+        let has_name = |name: &String| {
+            let mut words = name.split(|letter: char| !letter.is_alphabetic());
+            words.all(|word| body.contains(word))
+        };
+        let mut names = self.0.iter().flat_map(|secrets| &secrets.names);
+        names.any(has_name) || self.values().any(|value| body.contains(value))
     }
 
     /// Hides the values of the secret parameters in a URL or a query.
@@ -228,6 +268,13 @@ impl<'a> RequestSecrets<'a> {
     fn has_name(&self, name: &[u8]) -> bool {
         let mut names = self.0.iter().flat_map(|secrets| &secrets.names);
         names.any(|secret| same_variable(name, secret.as_bytes()))
+    }
+
+    fn is_from_code(&self, name: &[u8], value: &str) -> bool {
+        !name.is_empty()
+            && value.len() >= MIN_EMBEDDED
+            && self.0.iter().any(|secrets| secrets.code.contains(value))
+            && !is_descriptive_header(name)
     }
 
     fn values(&self) -> impl Iterator<Item = &str> {

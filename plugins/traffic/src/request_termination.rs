@@ -16,7 +16,8 @@
 //! ```
 //!
 //! With `trigger`, it only responds to requests with that header or query argument. With `echo`,
-//! the response describes the request, the route and the service.
+//! the response describes the request, the route and the service. Like a log, it has `REDACTED` for
+//! credentials and for the values that plugins have added for the upstream.
 //!
 //! With a `status_code` of 400 or more, the plugin runs before those that respond or call other
 //! servers, such as `redirect`, `aws-lambda`, `request-callout` and the caches. It still runs after
@@ -31,6 +32,8 @@
 //! |---|---|
 //! | `status_code` | Always, or if the request contains `trigger`. |
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use schema::types::HeaderName;
 use schema::{Check, Map, Record, Value, Violations, json};
@@ -41,16 +44,19 @@ use troop_http::query::{self, QueryValue};
 use troop_kit::form::{self, Form, FormBody};
 use troop_kit::json_value;
 use troop_plugin::listing::Listing;
+use troop_plugin::log_secrets::RequestSecrets;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::{
     AdmissionCheck, ConsumerAdmission, Env, Exchange, PhaseResult, Phases, Plugin, Reply,
 };
 use troop_runtime::services::NodeInfo;
+use troop_runtime::services::redact::{REDACTED, Redactor};
 
 pub struct RequestTermination {
     config: Config,
     status: u16,
     node: NodeInfo,
+    redactor: Arc<Redactor>,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -100,6 +106,7 @@ impl Plugin for RequestTermination {
             config,
             status,
             node: env.services.node.clone(),
+            redactor: Arc::clone(&env.services.redactor),
         })
     }
 
@@ -145,7 +152,29 @@ impl RequestTermination {
     }
 
     async fn echo(&self, x: &mut Exchange) -> Result<Value, Reply> {
-        let body = form::bytes(x, form::max_body(), Need::Required).await?;
+        let mut body = form::bytes(x, form::max_body(), Need::Required).await?;
+        let (node, redactor) = (&self.node, &self.redactor);
+
+        // The request is that for the upstream, so it may have the gateway's own credentials.
+        let mut headers = x.request.headers.clone();
+        let mut query = redactor.hide(x.query()).into_owned();
+        if let Some(secrets) = RequestSecrets::of(x) {
+            secrets.hide_in_headers(&mut headers);
+            query = secrets.hide(&query).into_owned();
+            if let Some(body) = body.as_mut().filter(|body| secrets.may_be_in(&text(body))) {
+                *body = Bytes::from_static(REDACTED.as_bytes());
+            }
+        }
+        let headers = headers.iter().map(|(name, value)| {
+            let name = text(name).to_ascii_lowercase();
+            let value = if redactor.is_secret(&name) {
+                REDACTED.to_owned()
+            } else {
+                text(value)
+            };
+            (name, value.into())
+        });
+
         let named: Map<_, _> = x
             .captures
             .named
@@ -158,15 +187,14 @@ impl RequestTermination {
         let service = service.and_then(|service| x.configuration.stored("services", service.id));
         Ok(json!({
             "message": self.message(),
-            "kong": {"node_id": self.node.id, "worker_pid": std::process::id(),
-                "hostname": self.node.hostname},
+            "kong": {"node_id": node.id, "worker_pid": std::process::id(),
+                "hostname": node.hostname},
             "request": {
                 "scheme": x.client.scheme,
                 "host": split_port(x.request.headers.get_str("host").unwrap_or_default()).0,
                 "port": x.client.port,
-                "headers": to_object(x.request.headers.iter().map(|(name,
-                    value)| (text(name).to_ascii_lowercase(), text(value).into()))),
-                "query": arguments(x.query()),
+                "headers": to_object(headers),
+                "query": arguments(&query),
                 "body": body.as_ref().and_then(|body| form_fields(x, body)),
                 "raw_body": body.as_deref().map(text),
                 "method": x.request.method.as_str(),

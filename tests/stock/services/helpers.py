@@ -4,12 +4,15 @@ import secrets
 
 from harness import Gateway
 
+# The option `echo` of request-termination would hide secrets.
+ECHO = "return kong.response.exit(200, { request = { headers = kong.request.get_headers() } })"
+
 
 def add_route(gateway: Gateway, plugin: str, config: dict[str, object]) -> str:
-    """Returns the path of a route with this plugin. Unless the plugin responds, the route echoes the request."""
+    """Returns the path of a route with this plugin. Unless the plugin responds, the route echoes the headers."""
     name = f"r{secrets.token_hex(4)}"
     gateway.admin("POST", "/routes", {"name": name, "paths": [f"/{name}"]})
-    gateway.admin("POST", f"/routes/{name}/plugins", {"name": "request-termination", "config": {"echo": True, "status_code": 200}})
+    gateway.admin("POST", f"/routes/{name}/plugins", {"name": "post-function", "config": {"access": [ECHO]}})
     gateway.admin("POST", f"/routes/{name}/plugins", {"name": plugin, "config": config})
     return f"/{name}"
 

@@ -19,6 +19,7 @@ use troop_runtime::services::accounts::ClientCharge;
 use troop_runtime::services::recent_requests::FailureKind;
 use uuid::Uuid;
 
+use crate::log_secrets::LogSecrets;
 use crate::reply::ReplyBody;
 use crate::{ConfigView, Instance};
 use hooks::ProxyHooks;
@@ -576,6 +577,10 @@ impl Exchange {
 
     /// Sets the path for the upstream, which must be encoded, and keeps the query.
     pub fn set_path(&mut self, path: &str) {
+        if let Some((_, added)) = path.split_once('?') {
+            LogSecrets::add_parameters(self, added);
+        }
+
         let target = match self.query() {
             "" => path.to_owned(),
             query => format!("{path}?{query}"),
@@ -583,8 +588,10 @@ impl Exchange {
         self.upstream.target = target.into();
     }
 
-    /// Sets the query for the upstream. An empty one removes the `?`.
+    /// Sets the query for the upstream. An empty one removes the `?`. Logs hide its new values.
     pub fn set_query(&mut self, query: &str) {
+        LogSecrets::add_parameters(self, query);
+
         if self.upstream.target.is_empty() {
             self.upstream.target = self.path_without_service().into();
         }

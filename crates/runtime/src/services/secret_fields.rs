@@ -142,14 +142,19 @@ pub fn visit_added_values(
     }
 }
 
+/// Whether a header describes the request in a standard way, so that its value is no secret.
+pub fn is_descriptive_header(name: &[u8]) -> bool {
+    let mut descriptive = DESCRIPTIVE_HEADERS.iter();
+    descriptive.any(|header| header.as_bytes().eq_ignore_ascii_case(name))
+}
+
 fn visit_named(
     name: &str,
     value: &mut Value,
     start: usize,
     visit: &mut dyn FnMut(&str, &mut String, usize),
 ) {
-    let mut descriptive = DESCRIPTIVE_HEADERS.iter();
-    if descriptive.any(|header| header.eq_ignore_ascii_case(name)) {
+    if is_descriptive_header(name.as_bytes()) {
         return;
     }
 
