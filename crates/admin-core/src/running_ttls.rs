@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -133,5 +133,6 @@ fn write(path: &Path, running: &RunningTtls) -> io::Result<()> {
 
     file.write_all(&serde_json::to_vec(running)?)?;
     file.sync_all()?;
-    fs::rename(&partial, path)
+    fs::rename(&partial, path)?;
+    File::open(path.with_file_name("."))?.sync_all()
 }
