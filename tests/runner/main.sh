@@ -134,6 +134,11 @@ lint_rust() {
     check "documentation of Rust" in_idle_time "$suites" document
 }
 
+build_tests_and_lint() {
+    in_part rust build_tests
+    in_part lints lint_rust
+}
+
 # Not in idle time: the timers of a starved worker would count.
 count_instructions() {
     check_with "valgrind nginx" "instructions of a request" "$target/$TEST_PROFILE/loadtest" instructions --check --troop "$TROOP"
@@ -157,15 +162,12 @@ rest() {
     step "build the program" "$suites" build_program
     await install_and_lint
 
-    in_part rust start build_tests
+    start build_tests_and_lint
     in_part browser start count_instructions
     in_part browser check_with "node chromium" "console in a browser" "$suites" browser
     in_part browser await count_instructions
-    in_part rust await build_tests
-
-    in_part lints start lint_rust
     in_part stock check "stock clients and servers" "$suites" stock
-    in_part lints await lint_rust
+    await build_tests_and_lint
 
     in_part browser start check_files
     in_part rust check "the other Rust tests" "$suites" rust rust --rest "${all_targets[@]}"
