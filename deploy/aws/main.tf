@@ -38,6 +38,22 @@ resource "aws_s3_object" "package" {
   source = var.package
 }
 
+# ----- Where the configuration is -----
+
+# Remembers the first value of `database`. Another one deletes the database or the backups, and the new nodes would start empty.
+resource "terraform_data" "storage" {
+  input = var.database
+
+  lifecycle {
+    ignore_changes = [input]
+
+    postcondition {
+      condition     = self.input == var.database
+      error_message = "Changing `database` loses the configuration. Export it, apply with -replace=module.NAME.terraform_data.storage, and import it."
+    }
+  }
+}
+
 # ----- Backups of a cluster's configuration -----
 
 resource "aws_s3_bucket" "backups" {
@@ -140,6 +156,7 @@ resource "aws_launch_template" "node" {
     secret=${aws_secretsmanager_secret.settings.arn}
     source=${var.database ? "database" : "cluster"}
     backups=${join("", aws_s3_bucket.backups[*].bucket)}
+    ${file("${path.module}/backups.sh")}
     ${file("${path.module}/node.sh")}
   END
   )
@@ -248,11 +265,16 @@ resource "aws_iam_role_policy" "node" {
   role = aws_iam_role.node.id
   policy = jsonencode({
     Version = "2012-10-17"
-    Statement = [for action, resource in merge({
+    Statement = concat([for action, resource in {
       "s3:GetObject"                        = "${aws_s3_bucket.packages.arn}/*"
       "secretsmanager:GetSecretValue"       = aws_secretsmanager_secret.settings.arn
       "ec2:DescribeInstances"               = "*"
       "autoscaling:CompleteLifecycleAction" = "arn:aws:autoscaling:*:*:autoScalingGroup:*:autoScalingGroupName/${var.name}"
-    }, { for bucket in aws_s3_bucket.backups : "s3:PutObject" => "${bucket.arn}/*" }) : { Effect = "Allow", Action = action, Resource = resource }]
+      } : { Effect = "Allow", Action = [action], Resource = [resource] }
+      ], [for bucket in aws_s3_bucket.backups : {
+        Effect   = "Allow"
+        Action   = ["s3:PutObject", "s3:GetObject", "s3:ListBucket"]
+        Resource = [bucket.arn, "${bucket.arn}/*"]
+    }])
   })
 }

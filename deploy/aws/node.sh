@@ -1,6 +1,6 @@
 # Sets up a new node. It is in the user data, after the variables region, group, package, secret and source. The last one says
 # where the node gets its configuration: from the `database`, from its `cluster`, or as a follower from the `members`.
-# In a cluster, the variable backups names a bucket.
+# In a cluster, the variable backups names a bucket, and backups.sh comes first.
 set -euo pipefail
 export AWS_DEFAULT_REGION=$region DEBIAN_FRONTEND=noninteractive
 
@@ -46,6 +46,18 @@ END
 ExecStartPre=-+/usr/bin/env -i PATH=/usr/bin timeout 20 /usr/local/sbin/troop-seeds
 EnvironmentFile=/etc/kong/seeds
 END
+
+    # If all former nodes are gone, the new ones must not serve an empty configuration. If this fails, the node doesn't start.
+    backup=$(backup_to_restore "$backups" "$group")
+    if [ -n "$backup" ]; then
+        echo "No running instance has a configuration; restoring $backup"
+        install -d -m 700 -o troop /run/troop-restore
+        aws s3 cp --only-show-errors "s3://$backups/$backup" /run/troop-restore/backup.yml
+        chown troop /run/troop-restore/backup.yml
+        systemd-run --wait --pipe --uid=troop -p StateDirectory=troop -p StateDirectoryMode=0700 -p UMask=0027 \
+            -p EnvironmentFile=/etc/kong/environment -E XDG_DATA_HOME=/var/lib /usr/bin/troop config db_import /run/troop-restore/backup.yml
+        rm -r /run/troop-restore
+    fi
 fi
 systemctl daemon-reload
 systemctl enable --now troop
@@ -81,4 +93,5 @@ WantedBy=timers.target
 END
     systemctl daemon-reload
     systemctl enable --now troop-backup.timer
+    systemctl start troop-backup.service
 fi

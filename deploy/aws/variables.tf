@@ -77,7 +77,7 @@ variable "instance_type" {
 }
 
 variable "database" {
-  description = "Whether the configuration is in PostgreSQL on RDS. Otherwise the nodes are a cluster. If you change this, the new nodes start without a configuration."
+  description = "Whether the configuration is in PostgreSQL on RDS. Otherwise the nodes are a cluster. Changing it later needs the steps in README.md."
   type        = bool
   default     = false
 }

@@ -45,6 +45,10 @@ run "a_cluster_writes_backups" {
     error_message = "The nodes may not write backups."
   }
   assert {
+    condition     = strcontains(aws_iam_role_policy.node.policy, "s3:ListBucket")
+    error_message = "The nodes can't find the newest backup."
+  }
+  assert {
     condition     = strcontains(base64decode(aws_launch_template.node.user_data), "backups=${output.backups}\n")
     error_message = "The nodes don't know the bucket."
   }
@@ -86,5 +90,28 @@ run "the_admin_token_only_travels_over_tls" {
   assert {
     condition     = aws_lb_target_group.this["api"].port == 8444 && aws_vpc_security_group_ingress_rule.admins[0].to_port == 8444
     error_message = "The load balancer doesn't lead to the port with TLS."
+  }
+}
+
+run "a_change_of_the_storage_is_rejected" {
+  command = plan
+  variables {
+    database = true
+  }
+  expect_failures = [terraform_data.storage]
+}
+
+run "the_storage_changes_on_request" {
+  command = plan
+  variables {
+    database = true
+  }
+  plan_options {
+    replace = [terraform_data.storage]
+  }
+
+  assert {
+    condition     = length(aws_db_instance.this) == 1
+    error_message = "There is no database."
   }
 }

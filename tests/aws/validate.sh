@@ -11,6 +11,7 @@ trap 'rm -rf "$work"' EXIT
 export HOME=$work CHECKPOINT_DISABLE=1
 
 bash -n node.sh
+../../tests/aws/backups.sh
 terraform fmt -check -diff
 
 cp ./* ../../tests/aws/*.tftest.hcl "$work"
