@@ -23,6 +23,7 @@ use crate::engine::{
     self, Acks, Commit, Draft, EngineResponse, NodeStatus, RecordStatus, Rejection, StoredState,
 };
 use crate::id::{NodeId, RecordKey};
+use crate::lineage::Lineage;
 use crate::membership::Member;
 use crate::mesh::guests::GuestEntrance;
 use crate::mesh::{self, Mesh, MeshError};
@@ -245,7 +246,10 @@ pub async fn start(
             .await
             .map_err(ClusterStartError::Load)?,
     );
-    let mesh = Mesh::start(config.mesh.clone(), stored.members(), events).await?;
+    let rules = config.engine.origin.as_ref();
+    let compares_origins = rules.is_some_and(|rules| !rules.allows_merge);
+    let lineage = compares_origins.then(|| Lineage::of(config.mesh.node, stored.records.iter()));
+    let mesh = Mesh::start(config.mesh.clone(), stored.members(), lineage, events).await?;
     let (calls, received_calls) = mpsc::channel(MAX_CALLS);
     let ready = driver::ReadinessSenders::default();
     let (changes, _) = broadcast::channel(MAX_BEHIND);
@@ -489,6 +493,20 @@ impl Handle {
     /// the Unix epoch. A member of that one which returns then brings no deleted records back.
     pub async fn replace_until(&self, millis: u64) -> Result<(), NodeStopped> {
         let call = Call::Engine(engine::Event::ReplaceUntil(millis), None);
+        self.calls.send(call).await.map_err(|_| NodeStopped)
+    }
+
+    /// Says that this cluster continues the configuration of the one that had this member, so that
+    /// the nodes of that cluster are accepted.
+    pub async fn succeed(&self, member: NodeId) -> Result<(), NodeStopped> {
+        let call = Call::Engine(engine::Event::Succeed(member), None);
+        self.calls.send(call).await.map_err(|_| NodeStopped)
+    }
+
+    /// Reports proof that the cluster has changes which this node can't get. The node closes,
+    /// unless it has been in step with the cluster since its start.
+    pub async fn report_outdated(&self) -> Result<(), NodeStopped> {
+        let call = Call::Engine(engine::Event::Outdated, None);
         self.calls.send(call).await.map_err(|_| NodeStopped)
     }
 

@@ -15,6 +15,11 @@ pub enum RefusalCause {
     Name,
     #[error("a cluster certificate has expired, or a clock is wrong")]
     Expired,
+    #[error(
+        "the nodes have configurations of different origins; correct cluster_seeds, start one of \
+            them with an empty data directory, or merge both with cluster_allow_merge = on"
+    )]
+    Origin,
 }
 
 /// A running node doesn't accept this one.

@@ -9,6 +9,7 @@ mod batch;
 mod claims;
 mod closing;
 mod lifecycle;
+mod origin;
 mod peers;
 mod quarantine;
 mod readiness;
@@ -27,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+pub use origin::{OriginRules, OwnEntities};
 pub use peers::CLOCK_STABLE_AFTER_ALONE;
 pub use record_status::RecordStatus;
 pub use types::*;
@@ -132,6 +134,9 @@ pub struct Engine {
     merging: bool,
     /// The peers for which this is the case, including those that have stopped since.
     merging_peers: BTreeSet<NodeId>,
+    own_entities: OwnEntities,
+    /// The digest of the records that were last searched for a configuration without an origin.
+    origin_checked_at: Option<Digest>,
     /// When this node was last allowed to take part again.
     readmitted_at: u64,
     /// When a peer's push was last dropped because the queue was full.
@@ -200,6 +205,8 @@ impl Engine {
             removed: false,
             merging: config.has_configuration,
             merging_peers: BTreeSet::new(),
+            own_entities: OwnEntities::default(),
+            origin_checked_at: None,
             readmitted_at: 0,
             overloaded_at: None,
             counters: EngineCounters::default(),
@@ -265,6 +272,9 @@ impl Engine {
             Event::Removed(removed) => self.set_removed(removed, now),
             Event::Merged => self.merging = false,
             Event::ReplaceUntil(millis) => self.replace_until(millis),
+            Event::Succeed(member) => self.write_origin(member, None, now),
+            Event::Outdated => self.close_if_unconfirmed(now),
+            Event::Duplicate => self.close_as_duplicate(now),
             Event::Stop => self.stop(),
         }
         self.pump(now);
@@ -424,6 +434,7 @@ impl Engine {
         NodeStatus {
             ready: self.is_up_to_date(),
             unready: self.unready(now),
+            own_entities: self.own_entities,
             alone: members.iter().any(|member| *member != self.config.node)
                 && self.live().next().is_none(),
             digest,

@@ -8,6 +8,7 @@ pub mod effective;
 pub mod engine;
 pub mod id;
 pub mod lease;
+pub mod lineage;
 pub mod membership;
 pub mod mesh;
 pub mod record;

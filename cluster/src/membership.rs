@@ -375,7 +375,7 @@ mod tests {
             security: mesh::Security::Plaintext,
         };
         let (events, _heard) = mpsc::channel(1);
-        let mesh = mesh::Mesh::start(config, [].into(), events)
+        let mesh = mesh::Mesh::start(config, [].into(), None, events)
             .await
             .expect("a mesh");
         let own = Member {

@@ -5,9 +5,11 @@
 
 pub mod ca;
 mod dial;
+mod duplicates;
 pub mod frame;
 pub mod guests;
 mod inbound;
+mod introduction;
 mod limit;
 mod names;
 mod outbound;
@@ -30,11 +32,14 @@ use troop_base::clock::local_unix_time;
 
 use crate::contact::{Refusal, SeedSurvey};
 use crate::id::NodeId;
+use crate::lineage::Lineage;
 use crate::wire::Message;
 use dial::{DialError, DialPurpose};
+use duplicates::Duplicates;
 use frame::{Frame, Greeting, Hello};
 use guests::GuestEntrance;
 pub use inbound::bind;
+use introduction::LineageCheck;
 use names::{Encounter, NameCheck};
 use peers::PeerLink;
 use refusals::Refusals;
@@ -54,6 +59,9 @@ const MAX_UNREAD_KIB: usize = 64 * 1024;
 
 /// Why a removed node is rejected.
 const REVOKED: &str = "the node's certificate is revoked: invite the node again";
+
+/// Why a node makes and accepts no connections.
+const DUPLICATE: &str = "an earlier node has this node's ID";
 
 /// Encryption and authentication of connections.
 #[derive(Clone, Debug)]
@@ -92,8 +100,8 @@ pub enum MeshError {
     #[error("the certificate belongs to node {certificate}, but this is node {node}")]
     OtherNode { certificate: NodeId, node: NodeId },
     #[error(
-        "the node at {0} has the same ID as this one; don't copy a node's data directory, \
-         node_id or cluster certificate"
+        "the node at {0} has the same ID as this one; start this one with an empty data \
+         directory, and don't copy a node_id or cluster certificate"
     )]
     DuplicateId(String),
 }
@@ -167,6 +175,9 @@ struct MeshState {
     /// The last certificate of this node that a peer rejected because it is revoked.
     rejected: Mutex<Option<CertifiedNode>>,
     names: Mutex<NameCheck>,
+    /// `None` if the node merges with any configuration.
+    lineage: Option<Mutex<LineageCheck>>,
+    duplicates: Duplicates,
     refusals: Mutex<Refusals>,
     guests: GuestEntrance,
 }
@@ -184,7 +195,7 @@ struct RejectionLog {
 pub struct Mesh {
     shared: Arc<MeshState>,
     address: SocketAddr,
-    _listening: JoinSet<()>,
+    listening: JoinSet<()>,
 }
 
 /// Sends messages to peers.
@@ -201,10 +212,12 @@ pub(crate) fn wall_millis() -> u64 {
 
 impl Mesh {
     /// Starts listening and looking for other nodes. Events are sent to `events`; if they are not
-    /// received, peers wait. `members` are those that the node has stored.
+    /// received, peers wait. `members` and `lineage` are those that the node has stored. Without a
+    /// lineage, it accepts nodes of any origin, and they accept it.
     pub async fn start(
         config: MeshConfig,
         members: BTreeSet<NodeId>,
+        lineage: Option<Lineage>,
         events: mpsc::Sender<MeshEvent>,
     ) -> Result<Self, MeshError> {
         match &config.security {
@@ -231,6 +244,8 @@ impl Mesh {
         }
         let shared = Arc::new(MeshState {
             names: Mutex::new(NameCheck::new(config.name.clone(), members)),
+            lineage: lineage.map(|own| Mutex::new(LineageCheck::new(own))),
+            duplicates: Duplicates::default(),
             refusals: Mutex::default(),
             guests: GuestEntrance::default(),
             config,
@@ -248,15 +263,18 @@ impl Mesh {
         let mut listening = JoinSet::new();
         listening.spawn(inbound::listen(shared.clone(), listener));
         listening.spawn(seeds::find_nodes(shared.clone()));
-        let mesh = Self {
+        let mut mesh = Self {
             shared,
             address,
-            _listening: listening,
+            listening,
         };
-        match seeds::find_duplicate(&mesh.shared).await {
-            Some(other) => Err(MeshError::DuplicateId(other)),
-            None => Ok(mesh),
+        if let Some(other) = duplicates::find_at_start(&mesh.shared).await {
+            return Err(MeshError::DuplicateId(other));
         }
+
+        let reports = duplicates::follow_reports(mesh.shared.clone());
+        mesh.listening.spawn(reports);
+        Ok(mesh)
     }
 
     /// The address of the listener.
@@ -296,11 +314,20 @@ impl Mesh {
         lock(&self.shared.names)
             .peer_names
             .retain(|node, _| keep(node));
+        if let Some(check) = &self.shared.lineage {
+            lock(check).adopted.take_if(|(node, _)| !keep(node));
+        }
     }
 
     /// Sets the members, which are accepted even if they don't have the cluster's name yet.
     pub fn set_members(&self, members: BTreeSet<NodeId>) {
         lock(&self.shared.names).members = members;
+    }
+
+    pub fn set_lineage(&self, lineage: Lineage) {
+        if let Some(check) = &self.shared.lineage {
+            lock(check).own = lineage;
+        }
     }
 
     /// The nodes that currently don't accept this one.
@@ -496,7 +523,7 @@ mod tests {
             security: Security::Plaintext,
         };
         (
-            Mesh::start(config, [].into(), events)
+            Mesh::start(config, [].into(), None, events)
                 .await
                 .expect("a mesh"),
             received,

@@ -61,7 +61,9 @@ fn what_a_node_had_before_it_joined_is_not_the_past_of_the_cluster() {
     let (folder, seed) = (cluster.folder(1), cluster.listens[0].to_string());
     join(&cluster.folder(0), &seed, &folder);
     let [listen] = free_ports();
-    let late = alone.restart_with(&settings(&folder, listen, &seed, "late"));
+    let mut merging = settings(&folder, listen, &seed, "late").to_vec();
+    merging.push(("cluster_allow_merge", "on".to_owned()));
+    let late = alone.restart_with(&merging);
     wait_for("the history is copied", || {
         late.log().contains("copied the history of another node") && late.admin.is_ok(&config)
     });

@@ -441,7 +441,9 @@ fn an_entity_that_cannot_be_merged_is_removed_from_the_joining_node() {
     let seed = cluster.listens[0].to_string();
     join(&cluster.folder(0), &seed, &folder);
     let [listen] = free_ports();
-    let late = alone.restart_with(&settings(&folder, listen, &seed, "late"));
+    let mut merging = settings(&folder, listen, &seed, "late").to_vec();
+    merging.push(("cluster_allow_merge", "on".to_owned()));
+    let late = alone.restart_with(&merging);
     wait_for("the configuration is merged", || {
         late.log().contains("configuration merged into the cluster")
     });

@@ -20,6 +20,7 @@ mod guarantees;
 mod history;
 mod hybrid;
 mod ipv6;
+mod joins;
 mod knowledge;
 mod limits;
 mod link;

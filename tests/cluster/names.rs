@@ -112,31 +112,3 @@ fn nodes_without_volumes_get_and_lose_the_name_at_each_step_of_a_rollout() {
         current = next;
     }
 }
-
-#[test]
-fn a_node_that_would_merge_its_configuration_into_a_cluster_is_warned() {
-    let replicas = Replicas::start(program(), 1);
-    let mut single = Node::start(&[]);
-    single
-        .admin
-        .add("/consumers", serde_json::json!({"username": "anna"}));
-    assert!(single.run(&["stop"]).success);
-    single.exit_code();
-
-    let ([listen], seed) = (free_ports(), replicas.addresses[0].to_string());
-    let listen = listen.to_string();
-    let joining = [
-        ("cluster", "on"),
-        ("cluster_secret", SECRET),
-        ("cluster_listen", &*listen),
-        ("cluster_seeds", &*seed),
-    ];
-    let prefix = [("prefix", single.prefix_text())];
-    let warnings = support::troop(&["check"], &[&joining[..], &prefix].concat()).stderr;
-    assert!(warnings.contains("will add its 1 entities"), "{warnings}");
-
-    let joined = single.restart_with(&joining.map(|(name, value)| (name, value.to_owned())));
-    wait_for("the node warns", || {
-        joined.log().contains("to an existing cluster")
-    });
-}

@@ -249,23 +249,22 @@ fn deleting_only_the_canary_between_two_routes_gets_a_warning() {
 }
 
 #[test]
-fn check_warns_about_a_cluster_without_a_name() {
+fn check_warns_about_a_node_that_merges_with_any_cluster() {
     let folder = Folder::create();
     let (prefix, secret) = (folder.path("prefix"), "0123456789abcdef".repeat(4));
     let member = [
         ("prefix", prefix.as_str()),
         ("cluster", "on"),
         ("cluster_secret", secret.as_str()),
-        ("cluster_name", "shop"),
+        ("cluster_allow_merge", "on"),
     ];
 
     let warns = |settings: &[(&str, &str)]| {
         let checked = troop(&["check"], settings);
         assert!(checked.success, "{}", checked.stderr);
-        checked.stderr.contains("merge for good")
+        checked.stderr.contains("merges for good")
     };
 
-    assert!(warns(&member[..3]));
-    assert!(!warns(&member[..1]));
-    assert!(!warns(&member));
+    assert!(warns(&member));
+    assert!(!warns(&member[..3]));
 }

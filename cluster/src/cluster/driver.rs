@@ -24,6 +24,7 @@ use crate::engine::{
 };
 use crate::id::{NodeId, RecordKey};
 use crate::lease::LeaseMessage;
+use crate::lineage::ORIGIN;
 use crate::membership::{self, GossipReceiver, GossipSender, Member, Membership};
 use crate::mesh::{self, Mesh, wall_millis};
 use crate::record::RecordVersion;
@@ -82,7 +83,7 @@ pub(super) struct Driver {
     /// Nodes considered live for rate limits.
     quota_nodes: BTreeSet<NodeId>,
     published: Option<NodeState>,
-    /// The commit that changes the members.
+    /// The commit that changes the members or the origins.
     member_commit: Option<u64>,
     started: bool,
     responses: HashMap<u64, oneshot::Sender<EngineResponse>>,
@@ -305,6 +306,7 @@ impl Driver {
     /// Updates the mesh after members have changed.
     fn update_members(&self) {
         self.mesh.set_members(self.engine.members());
+        self.mesh.set_lineage(self.engine.lineage());
         self.mesh.revoke(self.engine.forgotten());
         self.update_leases();
     }
@@ -354,7 +356,7 @@ impl Driver {
                     if changes
                         .put
                         .iter()
-                        .any(|record| matches!(&*record.key.kind, MEMBER | FORGOTTEN))
+                        .any(|record| matches!(&*record.key.kind, MEMBER | FORGOTTEN | ORIGIN))
                     {
                         self.member_commit = Some(commit);
                     }
@@ -556,6 +558,9 @@ impl Driver {
         let removed = self.mesh.is_revoked();
         if removed != self.engine.is_removed() {
             self.handle_event(Event::Removed(removed)).await;
+        }
+        if self.mesh.is_duplicate() {
+            self.handle_event(Event::Duplicate).await;
         }
         self.update_refusals().await;
         self.update_vacancies().await;

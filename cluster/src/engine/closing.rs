@@ -1,7 +1,8 @@
 //! Closes a node that has reason to believe that its cluster goes on without it. Such a node may
 //! lack a revocation, so it serves nothing until it has caught up. Being alone is no such reason,
 //! unless the operator has limited it. Each [`Closure`] is one rule: the node is rejected, it has
-//! been away, or it is isolated for too long. See docs/adr/cluster-membership.md.
+//! been away, it is isolated for too long, or it is the copy of another node. See
+//! docs/adr/cluster-membership.md.
 
 use super::*;
 use crate::contact::{RefusalCause, SeedFailure};
@@ -31,6 +32,11 @@ pub(super) struct Closing {
     /// Whether the node has closed while it was running. What gossip says about its peers may be
     /// from before that, so only a new session shows that it has caught up.
     pub needs_session: bool,
+    /// Whether a ready peer, a majority or the operator has confirmed the node's records since its
+    /// start. Until then, they may be those of an old snapshot.
+    pub is_confirmed: bool,
+    /// Whether an earlier node has this node's ID.
+    pub is_duplicate: bool,
 }
 
 impl Closing {
@@ -111,7 +117,22 @@ impl Engine {
             self.closing.isolated_at = now.mono.saturating_add(limit);
             self.closing.stored.majority_at_wall = now.wall;
             self.closing.resumed = false;
+            self.closing.is_confirmed = true;
         }
+    }
+
+    /// Closes a node that has started by itself, and turns out to be missing changes. One that was
+    /// in step with its cluster keeps serving, as in any partition.
+    pub(super) fn close_if_unconfirmed(&mut self, now: Now) {
+        if self.ready && !self.closing.is_confirmed {
+            self.set_absence(Some(Absence::Rejected));
+            self.close(now);
+        }
+    }
+
+    pub(super) fn close_as_duplicate(&mut self, now: Now) {
+        self.closing.is_duplicate = true;
+        self.close(now);
     }
 
     /// When the node must stop serving even if the engine doesn't get to run, by the monotonic
@@ -150,7 +171,9 @@ impl Engine {
 
     /// Why a node that isn't ready must not continue with its own records.
     pub(super) fn closed_because(&self, now: Now) -> Option<Closure> {
-        if let Some(cause) = self.refusal_at_start() {
+        if self.closing.is_duplicate {
+            Some(Closure::Duplicate)
+        } else if let Some(cause) = self.refusal_at_start() {
             Some(Closure::Rejected(cause))
         } else if self.may_be_behind(now) {
             Some(Closure::Behind)
@@ -173,6 +196,11 @@ impl Engine {
     /// Opens a node that is closed or waits for seeds, because the operator says so. It serves the
     /// records that it has.
     pub(super) fn resume(&mut self, ticket: u64, now: Now) {
+        if self.closing.is_duplicate {
+            let rejection = Rejection::Closed(Closure::Duplicate);
+            return self.respond(ticket, EngineResponse::Rejected(rejection));
+        }
+
         let waits_for_others = matches!(
             self.unready(now),
             Some(Unready::Closed(_) | Unready::SeedsMissing | Unready::Unreachable)

@@ -74,6 +74,7 @@ impl Engine {
         self.start_without_peers(now);
         self.begin_session(now);
         self.write_own_membership(now);
+        self.record_missing_origin(now);
         self.check_members(now);
         self.purge(now);
         self.retry_quarantined(now);

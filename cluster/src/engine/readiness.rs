@@ -153,6 +153,7 @@ impl Engine {
             () if self.lacks_undecoded => Some(Unready::Undecodable),
             () if self.ready => None,
             () if self.waits_for_undecodable() => Some(Unready::Undecodable),
+            () if self.own_entities == OwnEntities::Foreign => Some(Unready::ForeignEntities),
             () if self.waits_for_merge() => Some(Unready::Merging),
             () if !self.ever_ready
                 && !self.may_start_cluster()
@@ -204,6 +205,7 @@ impl Engine {
             // the cluster has a configuration, so nobody waits for this node's
             self.merging = false;
         }
+        self.closing.is_confirmed = true;
         self.become_ready(now);
     }
 
@@ -213,6 +215,9 @@ impl Engine {
         }
         // A ready peer may be cut off together with this node, and be about to close too.
         if self.is_outvoted() || self.is_isolated(now) {
+            return;
+        }
+        if self.closing.is_duplicate || !self.admit_own_entities() {
             return;
         }
 

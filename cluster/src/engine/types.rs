@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 
+use super::{OriginRules, OwnEntities};
 use crate::clock::Stamp;
 use crate::contact::{Refusal, RefusalCause, SeedSurvey, Vacancy};
 use crate::id::{NodeId, RecordKey};
@@ -35,6 +36,8 @@ pub struct EngineConfig {
     pub ephemeral: bool,
     /// Whether the node has a configuration of its own, which it will merge into the cluster's.
     pub has_configuration: bool,
+    /// `None` if the node records no origin, and merges with any configuration.
+    pub origin: Option<OriginRules>,
     pub gossip_interval: u64,
     /// Maximum time to wait for peers when a write has new unique values.
     pub claim_timeout: u64,
@@ -91,6 +94,7 @@ impl EngineConfig {
             seeds_complete: false,
             ephemeral: false,
             has_configuration: false,
+            origin: None,
             gossip_interval: 500,
             claim_timeout: 250,
             max_clock_offset: 500,
@@ -192,7 +196,7 @@ pub enum Absence {
     Stopped,
     /// It has left the cluster, or was removed from it.
     Left,
-    /// Other members have rejected it.
+    /// Other members have rejected it, or a follower has shown that it is missing changes.
     Rejected,
 }
 
@@ -399,6 +403,12 @@ pub enum Event {
     Merged,
     /// See [`Handle::replace_until`](crate::Handle::replace_until).
     ReplaceUntil(u64),
+    /// See [`Handle::succeed`](crate::Handle::succeed).
+    Succeed(NodeId),
+    /// See [`Handle::report_outdated`](crate::Handle::report_outdated).
+    Outdated,
+    /// An earlier node has this node's ID.
+    Duplicate,
     /// The node is about to stop normally.
     Stop,
 }
@@ -524,6 +534,11 @@ pub enum Unready {
     #[error("a node has not finished merging its configuration into the cluster")]
     Merging,
     #[error(
+        "the node has entities of its own, and the cluster already has a configuration; start the \
+            node with an empty data directory, or add its entities with cluster_allow_merge = on"
+    )]
+    ForeignEntities,
+    #[error(
         "the node has no configuration yet and can't reach any other node: check cluster_seeds and \
             the network"
     )]
@@ -555,12 +570,18 @@ pub enum Closure {
     #[error("other members reject this node: {0}")]
     Rejected(RefusalCause),
     #[error(
-        "the node left a running cluster or was rejected by it, and has not caught up since; if \
-            the other nodes are gone for good, run `troop cluster resume`"
+        "the node left a running cluster, was rejected by it or is missing changes that a follower \
+            has, and has not caught up since; if the other nodes are gone for good, run `troop \
+            cluster resume`"
     )]
     Behind,
     #[error("the node has had no contact with a majority within cluster_max_isolation")]
     Isolated,
+    #[error(
+        "an earlier node has the same ID; start this one with an empty data directory, and don't \
+            copy a node_id or cluster certificate"
+    )]
+    Duplicate,
 }
 
 /// Counters since the node's start.
@@ -608,6 +629,7 @@ pub struct NodeStatus {
     pub ready: bool,
     /// Why the node isn't ready.
     pub unready: Option<Unready>,
+    pub own_entities: OwnEntities,
     /// Whether there are other members, but none is reachable.
     pub alone: bool,
     pub digest: Digest,

@@ -167,6 +167,7 @@ impl Engine {
             return self.respond(ticket, EngineResponse::Rejected(Rejection::Busy));
         }
         self.counters.writes += 1;
+        self.record_origin_for(&drafts, now);
         self.prepare(ticket, drafts, origin, acks, now.mono + timeout, now);
     }
 

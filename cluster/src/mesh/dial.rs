@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::frame::{self, Frame, Greeting, Hello};
 use super::names::Encounter;
 use super::tls::{CertifiedNode, ClaimedNode, MeshStream, TlsError};
-use super::{CONNECT, MeshState, Security, lock, refusals};
+use super::{CONNECT, DUPLICATE, MeshState, Security, lock, refusals};
 use crate::contact::{Refusal, RefusalCause, Vacancy};
 use crate::id::NodeId;
 
@@ -70,6 +70,10 @@ impl MeshState {
         purpose: DialPurpose,
         claimed: Arc<OnceLock<ClaimedNode>>,
     ) -> Result<(Box<dyn MeshStream>, Hello), DialError> {
+        if self.is_duplicate() {
+            return Err(DialError::Rejected(DUPLICATE));
+        }
+
         let own = self.own();
         let (mut stream, certified) = self.open(address, claimed).await?;
         let encounter = match purpose {
@@ -96,10 +100,13 @@ impl MeshState {
 
         let greeting = Greeting::decode(&bytes)?.ok_or(DialError::Closed)?;
         self.check_cluster(&greeting, encounter)?;
-        match self.rejection_reason(&greeting.hello, certified) {
-            Some(reason) => Err(DialError::Rejected(reason)),
-            None => Ok((stream, greeting.hello)),
+        let hello = greeting.hello;
+        if let Some(reason) = self.rejection_reason(&hello, certified) {
+            return Err(DialError::Rejected(reason));
         }
+
+        self.introduce(&mut stream, &hello, encounter).await?;
+        Ok((stream, hello))
     }
 
     async fn open(
@@ -151,6 +158,8 @@ pub(super) enum DialPurpose {
 pub(super) enum DialError {
     #[error("the node belongs to another cluster; its cluster_name is {name:?}")]
     OtherCluster { node: NodeId, name: String },
+    #[error("{}", RefusalCause::Origin)]
+    OtherOrigin(NodeId),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -181,6 +190,7 @@ impl DialError {
     pub(super) fn refusal_cause(&self) -> Option<RefusalCause> {
         match self {
             Self::OtherCluster { .. } => Some(RefusalCause::Name),
+            Self::OtherOrigin(_) => Some(RefusalCause::Origin),
             _ => refusals::cause_of(refusals::tls_cause(self)?),
         }
     }
@@ -192,6 +202,7 @@ impl DialError {
             Self::OtherCluster { node, name } => {
                 (*node, xxhash_rust::xxh3::xxh3_64(name.as_bytes()))
             }
+            Self::OtherOrigin(node) => (*node, 0),
             _ => claimed.map(|claimed| (claimed.node, claimed.issuer))?,
         };
         Some((node, Refusal { cause, group }))

@@ -21,7 +21,9 @@ use super::names::Encounter;
 use super::peers::{MAX_INCOMING, learn_contacted, set_incoming};
 use super::refusals::{cause_of, tls_cause};
 use super::tls::{MeshStream, TlsError};
-use super::{HANDSHAKE, MeshEvent, MeshState, MessagePermit, REVOKED, Security, lock, wall_millis};
+use super::{
+    DUPLICATE, HANDSHAKE, MeshEvent, MeshState, MessagePermit, REVOKED, Security, lock, wall_millis,
+};
 use crate::MAX_MEMBERS;
 use crate::contact::RefusalCause;
 use crate::id::NodeId;
@@ -176,6 +178,10 @@ async fn accept_handshake(
     stream: TcpStream,
     from: SocketAddr,
 ) -> Result<Option<(Box<dyn MeshStream>, NodeId)>, String> {
+    if shared.is_duplicate() {
+        return Err(DUPLICATE.to_owned());
+    }
+
     stream
         .set_nodelay(true)
         .map_err(|error| error.to_string())?;
@@ -243,6 +249,9 @@ async fn accept_handshake(
     if let Some(reason) = shared.rejection_reason(&hello, certified) {
         return Err(reason.to_owned());
     }
+    let introduced = shared.introduce(&mut stream, &hello, encounter).await;
+    introduced.map_err(|error| source_of(&error))?;
+
     learn_contacted(shared, hello.node, &hello.advertise, None);
     if hello.probe {
         let _ = stream.shutdown().await;

@@ -224,7 +224,7 @@ fn count_sent(shared: &MeshState, frame: &[u8], pending_bytes: &AtomicUsize) {
         .fetch_add(frame.len() as u64, Ordering::Relaxed);
 }
 
-fn ping(shared: &MeshState) -> Frame {
+pub(super) fn ping(shared: &MeshState) -> Frame {
     Frame::Ping {
         sent: shared.started.elapsed().as_micros() as u64,
     }

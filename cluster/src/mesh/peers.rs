@@ -32,7 +32,7 @@ pub(super) struct PeerLink {
     /// When the peer was added, connected or disconnected.
     pub changed_at: Instant,
     /// The advertised address at which it last responded.
-    reached_at: Option<String>,
+    pub reached_at: Option<String>,
     /// What shows that it has left that address.
     vacancy: Option<Vacancy>,
     /// How long the last ping took.

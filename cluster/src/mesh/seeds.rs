@@ -23,32 +23,7 @@ const EVERY: Duration = Duration::from_secs(10);
 /// Nodes often start together, so errors are only logged after this time.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Maximum number of addresses per name.
-const MAX_ADDRESSES: usize = 64;
-/// Timeout for resolving a seed at startup, and again for probing it.
-const FIRST_PROBE: Duration = Duration::from_millis(500);
-
-/// The address of another node that has this one's ID, if it is one of the seeds.
-pub(super) async fn find_duplicate(shared: &Arc<MeshState>) -> Option<String> {
-    let seeds = shared.config.seeds.iter().cloned();
-    let lookups: JoinSet<_> = seeds
-        .map(|seed| timeout(FIRST_PROBE, tokio::net::lookup_host(seed)))
-        .collect();
-    let addresses = lookups.join_all().await.into_iter().flatten().flatten();
-    let mut probes = JoinSet::new();
-    for address in addresses.flatten().take(MAX_ADDRESSES) {
-        let shared = Arc::clone(shared);
-        probes.spawn(timeout(FIRST_PROBE, async move {
-            let (_, hello) = shared.dial(address, DialPurpose::Seed).await.ok()?;
-            let own = &shared.config;
-            (hello.node == own.node && hello.advertise != own.advertise).then_some(hello.advertise)
-        }));
-    }
-    probes
-        .join_all()
-        .await
-        .into_iter()
-        .find_map(|found| found.ok()?)
-}
+pub(super) const MAX_ADDRESSES: usize = 64;
 
 pub(super) async fn find_nodes(shared: Arc<MeshState>) {
     let mut known: HashMap<SocketAddr, NodeId> = HashMap::new();

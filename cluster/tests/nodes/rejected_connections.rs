@@ -200,7 +200,7 @@ async fn a_connection_to_an_unexpected_node_is_closed() {
     };
     let (events, _heard) = tokio::sync::mpsc::channel(1);
     assert!(matches!(
-        Mesh::start(config, [].into(), events).await,
+        Mesh::start(config, [].into(), None, events).await,
         Err(MeshError::OtherNode { .. })
     ));
 }
@@ -392,9 +392,9 @@ fn without_tls(listen: [u8; 4]) -> mesh::MeshConfig {
 async fn without_tls_only_loopback_addresses_are_allowed() {
     let (events, _heard) = tokio::sync::mpsc::channel(1);
     assert!(matches!(
-        Mesh::start(without_tls([0, 0, 0, 0]), [].into(), events.clone()).await,
+        Mesh::start(without_tls([0, 0, 0, 0]), [].into(), None, events.clone()).await,
         Err(MeshError::NotLoopback(_))
     ));
     let loopback = without_tls([127, 0, 0, 1]);
-    assert!(Mesh::start(loopback, [].into(), events).await.is_ok());
+    assert!(Mesh::start(loopback, [].into(), None, events).await.is_ok());
 }

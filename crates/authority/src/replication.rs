@@ -87,13 +87,15 @@ pub struct Replication {
 
 impl Replication {
     /// Joins the cluster. When this returns, the stored configuration is in effect. Requires a
-    /// runtime that runs as long as the node.
+    /// runtime that runs as long as the node. `allows_merge` lets the node merge its configuration
+    /// with one of another origin.
     pub async fn start(
         mut config: ClusterConfig,
         store: Arc<EmbeddedStore>,
         configuration: Arc<dyn LocalCatalog>,
         commands: Commands,
         crashed: bool,
+        allows_merge: bool,
     ) -> Result<Arc<Self>, ClusterStartError> {
         let commands = Arc::new(commands);
         let (applied, mut has_applied) = watch::channel(false);
@@ -114,6 +116,9 @@ impl Replication {
         config.engine.quarantine = quarantine::RULES;
         let has_configuration = !clustered && !rows.is_empty();
         config.engine.has_configuration = has_configuration;
+        let own_rows = has_configuration.then_some(&*rows);
+        let seeds = &config.mesh.seeds;
+        config.engine.origin = Some(migrate::origin_rules(own_rows, seeds, allows_merge));
         let name = config.engine.name.clone();
         let advertised = config.mesh.advertise.clone();
         let handle = cluster::start(config, Arc::new(storage)).await?;

@@ -75,14 +75,13 @@ pub fn run(location: &NodeLocation, is_json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The risks that a member has with the default settings. A start doesn't repeat them, because
-/// they are acceptable for many clusters.
+/// The risks that a member has with its settings. A start doesn't repeat them.
 fn member_warnings(settings: &Settings) -> Vec<String> {
     let mut warnings = Vec::new();
-    if settings.cluster && settings.cluster_name.is_none() {
+    if settings.cluster && settings.cluster_allow_merge {
         warnings.push(
-            "cluster_name isn't set: two clusters with the same secret or CA merge for good if a \
-             node of one gets an address of the other; give each cluster its own name",
+            "cluster_allow_merge is on: this node merges for good with any cluster that has its \
+             secret or CA; remove the setting once the node has joined",
         );
     }
 

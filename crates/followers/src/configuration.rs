@@ -103,6 +103,9 @@ pub trait ConfigurationSource: Send + Sync {
     /// time before it.
     fn must_keep(&self, copy: &kept::KeptCopy, is_lost: bool) -> bool;
 
+    /// Called when a follower has proved that it has changes which the member can't get.
+    async fn report_outdated(&self);
+
     /// Whether the member is about to stop, so that its followers should move to other members.
     fn is_draining(&self) -> bool;
 

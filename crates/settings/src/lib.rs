@@ -626,6 +626,7 @@ impl Settings {
                         "cluster_secret"
                             | "cluster_seeds"
                             | "cluster_seeds_complete"
+                            | "cluster_allow_merge"
                             | "cluster_name"
                             | "cluster_max_isolation"
                     ) =>

@@ -587,6 +587,10 @@ settings! {
     /// does. While all seeds respond, members that aren't among them are then removed within 15
     /// seconds, unless `cluster_forget_after` is 0.
     cluster_seeds_complete: bool = "off";
+    /// Lets the node merge its configuration with that of any cluster that it reaches. Otherwise, a
+    /// node with entities of its own doesn't join a cluster that has others. Set it for one start,
+    /// because the credentials and routes of each side then work on both.
+    cluster_allow_merge: bool = "off";
     /// A secret that all nodes share, instead of certificates: at least 32 random characters, or
     /// the path of a file that contains them. Anyone who has it can join the cluster. To replace
     /// it, set `NEW, OLD` on all nodes first.

@@ -12,7 +12,8 @@ use super::{
     KEY, READ_ONLY, WITH_KEY, WRITABLE, cluster, follower, member, member_at, publish_with_key,
     start_follower, wait_for_problem, wait_for_status,
 };
-use crate::{borrowed, proxies, publish, ready};
+use crate::link::LinkedCluster;
+use crate::{borrowed, proxies, publish, ready, status};
 
 const KEEPS_COPY: &str = "the follower keeps its own";
 
@@ -63,6 +64,51 @@ fn restore(mut member: Node, snapshot: &[u8]) -> Node {
     member.kill();
     std::fs::write(member.prefix().join("data/troop.redb"), snapshot).expect("a store");
     member.restart()
+}
+
+#[test]
+fn a_restored_member_that_only_reaches_a_follower_fails_closed() {
+    let upstream = Upstream::start("from upstream");
+    let mut cluster = cluster(2);
+    publish_with_key(&cluster.nodes[0], &upstream);
+    cluster.meet();
+    let follower = follower(&cluster.listens[..1], &[READ_ONLY]);
+    let (mut other, member) = (cluster.nodes.remove(1), cluster.nodes.remove(0));
+    let snapshot = snapshot(&member);
+
+    assert_eq!(other.admin.delete(KEY).status, 204);
+    wait_for_status(&follower, WITH_KEY, 401);
+    other.kill();
+    let member = restore(member, &snapshot);
+    wait_for("the member says why it is closed", || {
+        let status = member.status.get("/status/ready").text();
+        status.contains("missing changes that a follower has")
+    });
+    wait_for_status(&member, WITH_KEY, 503);
+    assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
+
+    let _other = other.restart();
+    wait_for_status(&member, WITH_KEY, 401);
+}
+
+#[test]
+fn a_member_that_is_cut_off_while_it_runs_keeps_serving_beside_a_newer_follower() {
+    let upstream = Upstream::start("from upstream");
+    let linked = LinkedCluster::start_with(3, &[READ_ONLY]);
+    let (nodes, listens) = (&linked.cluster.nodes, &linked.cluster.listens);
+    publish(&nodes[0], "before", &upstream);
+    linked.cluster.meet();
+    let follower = follower(&listens[..1], &[READ_ONLY]);
+
+    linked.isolate(2);
+    publish(&nodes[0], "later", &upstream);
+    wait_for_status(&follower, "/later", 200);
+    let follower = follower.restart_with(&[("cluster_follow", listens[2].to_string())]);
+    wait_for_problem(&follower, "the follower has changes that the member lacks");
+
+    // The status is a call to the cluster, which by then has handled the follower's report.
+    assert_eq!(status(&nodes[2])["accepts_writes"], true);
+    assert!(proxies(&nodes[2], "/before"));
 }
 
 #[test]

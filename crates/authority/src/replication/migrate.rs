@@ -1,14 +1,17 @@
-//! Merges the configuration that a node had before joining into the cluster.
+//! Merges the configuration that a node had before joining into the cluster. The node only gets
+//! that far if the cluster has none, or if the operator has allowed the merge.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster::engine::{Acks, Draft, Rejection};
+use cluster::engine::{Acks, Draft, OriginRules, OwnEntities, Rejection};
+use cluster::id::{NodeId, RecordKey};
+use cluster::lineage::founding;
 use cluster::record::RecordVersion;
 use cluster::{ClusterError, NodeStopped};
-use troop_catalog::Catalog;
-use troop_plugin::entities::ENTITIES;
+use troop_catalog::{Catalog, is_access_control};
+use troop_plugin::entities::{self, ENTITIES};
 use troop_store::EmbeddedStore;
 
 use super::{Replication, records};
@@ -47,6 +50,34 @@ impl MigrationBatch {
     }
 }
 
+/// The rules that keep a node with these rows of its own apart from other configurations.
+pub(super) fn origin_rules(
+    own_rows: Option<&Catalog>,
+    seeds: &[String],
+    allows_merge: bool,
+) -> OriginRules {
+    let rows = own_rows.into_iter().flat_map(|rows| {
+        ENTITIES
+            .iter()
+            .flat_map(move |entity| rows.rows(entity.name))
+    });
+    let keys = rows.map(|row| records::key(row.schema, row.id));
+    let own_entities: Vec<RecordKey> = keys.filter(is_configuration).collect();
+
+    OriginRules {
+        id: NodeId::random(),
+        founding: founding(seeds, &own_entities),
+        is_configuration,
+        own_entities,
+        allows_merge,
+    }
+}
+
+fn is_configuration(key: &RecordKey) -> bool {
+    entities::entity(&key.kind)
+        .is_some_and(|entity| entity.is_configuration() || is_access_control(entity))
+}
+
 impl Replication {
     /// When the cluster is ready, adds the node's configuration to it. Afterwards, only the cluster
     /// determines the configuration.
@@ -62,18 +93,15 @@ impl Replication {
             .flat_map(|entity| rows.rows(entity.name))
             .collect();
 
-        let status = self.handle.status().await;
-        let has_others = status.is_ok_and(|it| it.status.members.iter().any(|id| *id != it.node));
-        if has_others && !all.is_empty() {
-            tracing::warn!(
-                rows = all.len(),
-                "adding this node's own entities to an existing \
-                cluster, which can bring back deleted ones; `troop changes` lists them as a merge"
-            );
-        }
+        // If the cluster knows the configuration, it also needs no token or session of this node.
+        let Ok(overview) = self.handle.status().await else {
+            return;
+        };
+        let is_known = overview.status.own_entities == OwnEntities::Known;
+        let added = if is_known { &[][..] } else { &all[..] };
 
         let mut batch = MigrationBatch::default();
-        for row in &all {
+        for row in added {
             let draft = records::draft(row);
             if !batch.fits(&draft)
                 && self
@@ -100,7 +128,7 @@ impl Replication {
         let saved = tokio::task::spawn_blocking(move || store.become_clustered()).await;
         let saved = saved.map_err(|error| error.to_string());
         match saved.and_then(|saved| saved.map_err(|error| error.to_string())) {
-            Ok(()) => tracing::info!(rows = all.len(), "configuration merged into the cluster"),
+            Ok(()) => tracing::info!(rows = added.len(), "configuration merged into the cluster"),
             Err(error) => tracing::error!(
                 error,
                 "cannot save that the configuration was merged into the cluster; checking again at \

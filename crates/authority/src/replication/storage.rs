@@ -11,7 +11,7 @@ use cluster::record::Record;
 use cluster::replica::{Conflict, RecordChange};
 use tokio::sync::watch;
 use troop_catalog::{Catalog, Edit};
-use troop_store::{EmbeddedStore, StoreError};
+use troop_store::{EmbeddedStore, RecordHistory, StoreError};
 
 use super::commands::{Commands, is_command};
 use super::unsupported::UnsupportedRecords;
@@ -59,6 +59,26 @@ impl ClusterStorage {
             .map_err(|error| error.to_string())
     }
 
+    /// Whether the store still has the node's own rows, and the node hasn't joined with them.
+    fn is_on_trial(&self, meta: &Meta) -> bool {
+        !meta.ever_ready && self.own.load_full().is_some_and(|own| !own.is_empty())
+    }
+
+    /// Deletes what the node has fetched from a cluster that it didn't join.
+    async fn discard(&self, records: Vec<Record>) -> Result<(), String> {
+        self.blocking(move |store| {
+            let names = || records.iter().map(|record| name(&record.key));
+            store.commit_records::<SavedRecord>(
+                &[],
+                names(),
+                names().map(|name| (name, None)),
+                &Meta::default().encode(),
+                &RecordHistory::default(),
+            )
+        })
+        .await
+    }
+
     /// Executes commands. Called after the rows that arrived with them are in effect.
     async fn execute(&self, changes: Vec<RecordChange>) -> Vec<(RecordKey, String)> {
         let (commands, catalog) = (Arc::clone(&self.commands), self.configuration.catalog());
@@ -101,6 +121,11 @@ impl Storage for ClusterStorage {
         } else {
             Meta::decode(&meta).map_err(|error| error.to_string())?
         };
+        if self.is_on_trial(&meta) && !records.is_empty() {
+            self.discard(records).await?;
+            return Ok(StoredState::default());
+        }
+
         Ok(StoredState {
             records,
             meta,
@@ -110,8 +135,15 @@ impl Storage for ClusterStorage {
     }
 
     async fn commit(&self, changes: Commit) -> Result<(), String> {
+        // The history belongs to the node's own rows for as long as it may go back to them.
+        let is_on_trial = self.is_on_trial(&changes.meta);
         self.blocking(move |store| {
-            let history = history::of(&changes.updates);
+            let updates = if is_on_trial {
+                &[][..]
+            } else {
+                &changes.updates
+            };
+            let history = history::of(updates);
             let put: Vec<_> = changes.put.iter().map(SavedRecord).collect();
             let before: Vec<_> = changes
                 .before

@@ -275,8 +275,15 @@ impl ServerState {
         let ((state, known), audience) = (self.feed.current(), Audience::of(is_read_only));
         let digest = state.checksums(audience).digest();
         let has_waited = Duration::from_millis(follower.waiting_for) >= MAJORITY_PATIENCE;
+        let copy = KeptCopy::of(follower, audience, is_own, &known.keys);
         match coverage {
-            Coverage::Behind => return Err(Refusal::Behind),
+            Coverage::Behind => {
+                // Any follower can claim to be ahead, so only a member's signature counts.
+                if copy.is_signed && follower.digest != Some(digest) {
+                    source.report_outdated().await;
+                }
+                return Err(Refusal::Behind);
+            }
             Coverage::MissingInMajority if is_own && !has_waited => {
                 return Err(Refusal::MissingInMajority);
             }
@@ -286,7 +293,6 @@ impl ServerState {
             return Ok(());
         }
 
-        let copy = KeptCopy::of(follower, audience, is_own, &known.keys);
         if source.must_keep(&copy, coverage == Coverage::Lost) {
             return Err(Refusal::WouldLoseCopy(copy));
         }

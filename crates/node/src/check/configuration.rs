@@ -56,7 +56,7 @@ pub fn problems(
 
 /// The warning for a node that has a configuration of its own, and is about to join a cluster.
 fn merge_warning(settings: &Settings) -> Option<String> {
-    if !settings.cluster || settings.cluster_seeds.is_empty() {
+    if !settings.cluster || settings.cluster_seeds.is_empty() || settings.cluster_allow_merge {
         return None;
     }
 
@@ -65,8 +65,8 @@ fn merge_warning(settings: &Settings) -> Option<String> {
     let stored = EmbeddedStore::inspect(&store_directory(settings), true, &encryption).ok()?;
     (!stored.rows.is_empty() && stored.records.is_empty()).then(|| {
         format!(
-            "this node will add its {} entities to the cluster, including any that the cluster \
-             deleted long ago; to join without them, start with an empty data directory",
+            "this node has {} entities of its own, so it won't join a cluster that has another \
+             configuration, unless you set cluster_allow_merge = on",
             stored.rows.len()
         )
     })

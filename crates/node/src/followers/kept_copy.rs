@@ -186,6 +186,11 @@ impl FetchedCopy {
             let latest = Stamp::from_time(self.copy.kept.latest_write, NodeId(0));
             let replaced = cluster.handle().replace_until(latest.millis()).await;
             replaced.map_err(WriteError::unavailable)?;
+
+            // Such a member must be able to join, although this cluster has a new origin.
+            let former_member = NodeId(self.copy.kept.writer.as_u128());
+            let succeeded = cluster.handle().succeed(former_member).await;
+            succeeded.map_err(WriteError::unavailable)?;
         }
         Ok(())
     }

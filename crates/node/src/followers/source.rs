@@ -211,6 +211,13 @@ impl ConfigurationSource for MemberSource {
         self.origins.must_keep(copy, is_lost)
     }
 
+    async fn report_outdated(&self) {
+        if let Some(cluster) = &self.running.replication {
+            // This only fails if the node is stopping.
+            let _ = cluster.handle().report_outdated().await;
+        }
+    }
+
     fn is_draining(&self) -> bool {
         self.running.draining.load(Ordering::Relaxed)
     }

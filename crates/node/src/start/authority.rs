@@ -83,6 +83,7 @@ pub async fn choose(
                 Arc::new(configuration.clone()),
                 commands,
                 storage.crashed,
+                settings.cluster_allow_merge,
             )
             .await;
             let replication = replication.map_err(|error| StartError::Cluster(reasons(&error)))?;
