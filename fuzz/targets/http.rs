@@ -96,6 +96,7 @@ fn request_head(bytes: &[u8]) -> bool {
         via: "troop",
         body,
         proxy: None,
+        fixed_headers: &[],
     };
     request_headers::write_head(&x, &forward, &mut out);
 

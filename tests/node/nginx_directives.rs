@@ -42,6 +42,36 @@ fn included_directives_change_the_headers_of_responses() {
 }
 
 #[test]
+fn constant_headers_replace_those_of_clients_and_plugins() {
+    let upstream = Upstream::start("hello");
+    let directives = "X-Tier 'a; b'; proxy_set_header X-User ''; proxy_set_header Origin ''";
+    let settings = [("nginx_location_proxy_set_header", directives)];
+    let node = Node::with_route_to(&upstream, &settings);
+    let append = json!({"append": {"headers": ["X-Tier:plugin"]}});
+    node.add_plugin("request-transformer", append);
+    let origins = json!({"origins": ["https://a.test", "https://b.test"]});
+    node.add_plugin("cors", origins);
+
+    let sent = [
+        ("x-tier", "client"),
+        ("X-User", "admin"),
+        ("X_User", "admin"),
+        ("X-Other", "kept"),
+        ("Origin", "https://a.test"),
+    ];
+    let response = node.proxy.send("GET", "/", &sent, "");
+    let allowed = response.header("Access-Control-Allow-Origin");
+    assert_eq!(allowed, Some("https://a.test"));
+
+    let request = &upstream.requests()[0];
+    assert_eq!(request.header_values("X-Tier"), ["a; b"]);
+    assert_eq!(request.header("X-Other"), Some("kept"));
+    for name in ["X-User", "X_User", "Origin"] {
+        assert_eq!(request.header(name), None, "{name}");
+    }
+}
+
+#[test]
 fn the_file_of_prepare_can_be_passed_as_the_template() {
     let folder = Folder::create();
     folder.write("template", "http { client_max_body_size 1k; }");

@@ -96,6 +96,7 @@ pub fn engine(settings: &Settings, services: &Services) -> Result<ProxyOptions, 
             vary: settings.nginx_proxy_gzip_vary,
         }),
         fixed_headers: settings.nginx_proxy_add_header.added.clone(),
+        fixed_request_headers: settings.fixed_request_headers.clone(),
         grpc_calls: services.metrics.counter(
             "troop_grpc_calls_total",
             "gRPC calls by their status",

@@ -40,6 +40,8 @@ macro_rules! settings {
         #[derive(Clone)]
         pub struct Settings {
             $($(#[doc = $doc])+ pub $name: $ty,)+
+            /// The headers that nginx's `proxy_set_header` sets in requests to upstreams.
+            pub fixed_request_headers: Vec<troop_http::directives::FixedHeader>,
             /// Values as text, if they differ from the default.
             pub(super) texts: BTreeMap<String, String>,
             /// Names of the settings that were set, even if they are unknown.
@@ -64,7 +66,7 @@ macro_rules! settings {
             pub(super) fn read(texts: RawSettings, errors: &mut Vec<String>) -> Self {
                 $(let $name = parse::<$ty>(stringify!($name), $default, &texts.values, errors);)+
                 Self { $($name,)+ texts: texts.values, explicit: texts.explicit,
-                    sources: Sources::default() }
+                    fixed_request_headers: Vec::new(), sources: Sources::default() }
             }
         }
     };

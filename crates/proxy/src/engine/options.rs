@@ -43,6 +43,8 @@ pub struct ProxyOptions {
     /// `None` if responses aren't compressed.
     pub gzip: Option<GzipOptions>,
     pub fixed_headers: Vec<FixedHeader>,
+    /// Headers that replace those of the same name in requests to upstreams.
+    pub fixed_request_headers: Vec<FixedHeader>,
     /// Maximum size of a request body, in bytes; 0 for no limit.
     pub max_body_size: u64,
     /// The access log, if it is enabled.

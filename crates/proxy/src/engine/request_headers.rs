@@ -1,5 +1,6 @@
 //! The headers of the request to the upstream.
 
+use troop_http::directives::FixedHeader;
 use troop_http::hop_by_hop::{connection_options, named_by_connection};
 use troop_http::syntax::{same, same_variable};
 use troop_http::{Body, Framing, Headers, HopByHop, Request};
@@ -23,6 +24,8 @@ pub struct ForwardOptions<'a> {
     pub body: Framing,
     /// The proxy that forwards the request, if there is one.
     pub proxy: Option<&'a ProxyHop>,
+    /// The headers of `proxy_set_header`. One without a value is only removed.
+    pub fixed_headers: &'a [FixedHeader],
 }
 
 impl ForwardOptions<'_> {
@@ -82,9 +85,13 @@ pub fn write_head(x: &Exchange, forward: &ForwardOptions<'_>, out: &mut Vec<u8>)
 #[inline(always)]
 fn write_fields(x: &Exchange, forward: &ForwardOptions<'_>, out: &mut Vec<u8>) {
     let mut te_trailers = false;
-    x.request.headers.write(out, |name, value| {
-        is_passed_on(name, value, forward, &mut te_trailers)
-    });
+    if forward.fixed_headers.is_empty() {
+        x.request.headers.write(out, |name, value| {
+            is_passed_on(name, value, forward, &mut te_trailers)
+        });
+    } else {
+        te_trailers = write_with_fixed(x, forward, out);
+    }
     write_added(x, forward, te_trailers, out);
 }
 
@@ -92,13 +99,44 @@ fn write_fields(x: &Exchange, forward: &ForwardOptions<'_>, out: &mut Vec<u8>) {
 pub(super) fn encode_fields(x: &Exchange, forward: &ForwardOptions<'_>) -> RequestFields {
     let mut fields = RequestFields::default();
     let mut te_trailers = false;
-    for (name, value) in x.request.headers.iter() {
-        if is_passed_on(name, value, forward, &mut te_trailers) {
-            fields.field(name, value);
+    if forward.fixed_headers.is_empty() {
+        for (name, value) in x.request.headers.iter() {
+            if is_passed_on(name, value, forward, &mut te_trailers) {
+                fields.field(name, value);
+            }
         }
+    } else {
+        te_trailers = write_with_fixed(x, forward, &mut fields);
     }
     write_added(x, forward, te_trailers, &mut fields);
     fields
+}
+
+/// Writes the request's headers, with the fixed ones in place of those of the same name. The
+/// request isn't changed, so logs and response filters still see what the client has sent. Returns
+/// whether the client accepts trailers.
+#[cold]
+#[inline(never)]
+fn write_with_fixed(
+    x: &Exchange,
+    forward: &ForwardOptions<'_>,
+    out: &mut impl FieldWriter,
+) -> bool {
+    let mut te_trailers = false;
+    for (name, value) in x.request.headers.iter() {
+        let mut fixed = forward.fixed_headers.iter();
+        let is_replaced = fixed.any(|header| same_variable(name, header.name.as_bytes()));
+        if !is_replaced && is_passed_on(name, value, forward, &mut te_trailers) {
+            out.field(name, value);
+        }
+    }
+
+    for header in forward.fixed_headers {
+        if !header.value.is_empty() {
+            out.field(header.name.as_bytes(), header.value.as_bytes());
+        }
+    }
+    te_trailers
 }
 
 /// Whether the upstream gets this header of the request. Sets `te_trailers` if the header says that
@@ -174,6 +212,7 @@ pub fn preview_head(x: &Exchange, host: &str, via: &str, request_id: bool) -> Ve
         via,
         body: framing(&x.request),
         proxy: None,
+        fixed_headers: &[],
     };
     let mut head = Vec::new();
     write_head(x, &forward, &mut head);

@@ -238,6 +238,7 @@ impl ProxyEngine {
             via: &self.options.product,
             body: outgoing.framing,
             proxy: options.origin.proxy.as_deref(),
+            fixed_headers: &self.options.fixed_request_headers,
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::syntax::Directive;
-use super::{FoundDirective, NginxBlock, Origin, effects, headers};
+use super::{FoundDirective, NginxBlock, Origin, effects, headers, request_headers};
 use crate::{Setting, Settings, Sources, TABLE, check, settings_in_message};
 
 /// The settings that can hold several directives, and what separates these.
@@ -47,6 +47,10 @@ impl Settings {
         let directives = applicable
             .iter()
             .map(|found| (&found.directive, found.block));
+        settings.fixed_request_headers = directives
+            .clone()
+            .filter_map(|(directive, block)| request_headers::header(directive, block))
+            .collect();
         headers::apply(directives, &mut settings.nginx_proxy_add_header.added);
         settings
     }
@@ -190,7 +194,9 @@ fn depth_of_setting(setting: &Setting) -> Option<usize> {
 pub fn is_in_effect(settings: &Settings, directive: &Directive, block: NginxBlock) -> bool {
     let present = &settings.nginx_proxy_add_header.added;
     let setting = effects::replacing_setting(&directive.name, block);
+    let request_header = request_headers::header(directive, block);
     headers::is_applied(directive, block, present)
+        || request_header.is_some_and(|header| settings.fixed_request_headers.contains(&header))
         || setting.is_some_and(|setting| effects::has_value(settings, setting, directive))
 }
 

@@ -6,6 +6,7 @@ mod blocks;
 mod effects;
 mod files;
 mod headers;
+mod request_headers;
 pub mod syntax;
 pub mod template;
 
@@ -115,7 +116,8 @@ pub(crate) fn is_applied(settings: &Settings, setting: &str) -> bool {
     let Some(text) = settings.texts.get(setting) else {
         // A reload asks this before it gives the setting a value.
         return effects::replacing_setting(name, block).is_some()
-            || block.depth().is_some() && headers::DIRECTIVES.contains(&name);
+            || block.depth().is_some() && headers::DIRECTIVES.contains(&name)
+            || request_headers::sets_headers(name, block);
     };
     let found = effects::of_setting(name, text).unwrap_or_default();
     let mut directives = found.iter();
