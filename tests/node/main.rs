@@ -34,6 +34,7 @@ mod http2;
 mod http2_upstreams;
 mod json_output;
 mod kong_database;
+mod log_endpoints;
 mod logs;
 mod lost_prefix;
 mod metrics;

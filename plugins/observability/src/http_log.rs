@@ -82,8 +82,7 @@ pub struct HttpLog {
 #[derive(Clone, Debug, Deserialize, Record)]
 #[record(important(&["http_endpoint", "method", "content_type"]))]
 pub struct Config {
-    /// URL of the server. A username and password in it are sent as basic authentication. Its query
-    /// is not sent.
+    /// URL of the server. A username and password in it are sent as basic authentication.
     #[field(referenceable, encrypted)]
     http_endpoint: HttpUrl,
     /// Method of the requests.
@@ -160,7 +159,8 @@ impl Plugin for HttpLog {
         };
         let options = config.queue.options_with(old);
         let request = config.request();
-        let (server, timeout) = (request.url.clone(), request.timeout);
+        let server = ServerUrl::parse(&config.http_endpoint).address;
+        let timeout = request.timeout;
         let as_list = options.max_batch_size > 1;
         let share = options.max_bytes.map_or(usize::MAX, |bytes| bytes / 8);
         let sender = BatchSender::new(request, env);
@@ -193,17 +193,12 @@ impl Config {
             self.headers.clone().into_iter().flatten().collect();
         let content_type = self.content_type.as_deref().unwrap_or("application/json");
         headers.push(("Content-Type".to_owned(), content_type.to_owned()));
-        if url.query.is_some() {
-            tracing::warn!(
-                plugin = HttpLog::NAME,
-                "the query of http_endpoint is not sent, as in Kong; use headers instead"
-            );
-        }
+        let target = url.with_query();
         set_headers(&mut headers, url.authorization);
         let millis = self.timeout.unwrap_or(10_000.0).clamp(1.0, 86_400_000.0);
         HttpRequest {
             method: self.method.clone().unwrap_or_else(|| "POST".to_owned()),
-            url: url.address,
+            url: target,
             headers,
             body: Bytes::new(),
             timeout: Duration::from_millis(millis as u64),

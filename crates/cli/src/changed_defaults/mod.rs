@@ -7,6 +7,7 @@
 mod admin_api;
 mod credentials;
 mod health_checks;
+mod log_servers;
 mod requests;
 mod restrictions;
 mod sharing;
@@ -74,6 +75,7 @@ pub fn find(settings: &Settings, snapshot: &Snapshot) -> Vec<Notice> {
         tls::DEFAULTS,
         restrictions::DEFAULTS,
         requests::DEFAULTS,
+        log_servers::DEFAULTS,
         sharing::DEFAULTS,
         admin_api::DEFAULTS,
         health_checks::DEFAULTS,

@@ -52,13 +52,11 @@ impl Collector<'_> {
     ) -> Outbox {
         let url = ServerUrl::parse(self.url);
         let mut headers = self.headers;
+        let target = url.with_query();
         set_headers(&mut headers, url.authorization);
-        let query = url
-            .query
-            .map_or_else(String::new, |query| format!("?{query}"));
         let request = HttpRequest {
             method: "POST".to_owned(),
-            url: format!("{}{query}", url.address),
+            url: target,
             headers,
             body: Bytes::new(),
             timeout: total_timeout(self.timeouts),

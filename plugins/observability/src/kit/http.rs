@@ -45,6 +45,14 @@ impl ServerUrl {
             authorization,
         }
     }
+
+    /// The URL to send requests to. Its query can be a secret.
+    pub fn with_query(&self) -> String {
+        match &self.query {
+            Some(query) => format!("{}?{query}", self.address),
+            None => self.address.clone(),
+        }
+    }
 }
 
 /// Sends batches to a server. All versions of a plugin that have the same URL send the request of
