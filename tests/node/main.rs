@@ -23,6 +23,7 @@ mod connections;
 mod content_length;
 mod descriptors;
 mod diff;
+mod doubtful_files;
 mod durability;
 mod forwarded_for;
 mod grpc;

@@ -268,8 +268,8 @@ fn the_hashes_in_a_dump_of_deck_are_not_taken_for_passwords() {
         assert!(text.contains("1 to update"), "{text}");
         assert_eq!(logins(&node, hash), [200, 401]);
     }
-    let (_, text) = run(&["config", "lint", &folder.path("a.yml")]);
-    assert!(text.contains("looks like a hash"), "{text}");
+    let (code, text) = run(&["config", "lint", &folder.path("a.yml")]);
+    assert_eq!(code, 0, "{text}");
 }
 
 #[test]

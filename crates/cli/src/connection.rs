@@ -349,7 +349,7 @@ fn headers(node: &NodeAccess) -> anyhow::Result<HeaderMap> {
     if let Some(token) = &node.token {
         let token = match token.strip_prefix('@') {
             None => token.clone(),
-            Some(file) => std::fs::read_to_string(file)
+            Some(file) => troop_base::text_file::read(file)
                 .map_err(|error| anyhow!("cannot read {file}: {error}"))?,
         };
         headers.push(format!("Kong-Admin-Token: {}", token.trim()));

@@ -57,9 +57,10 @@ pub(super) fn document_of(document: Value) -> Result<Object, DeclarativeError> {
 }
 
 pub(super) fn load_tree(
-    tree: Tree,
+    mut tree: Tree,
     context: &ValidationContext,
 ) -> Result<Document, DeclarativeError> {
+    reject_unmarked_hashes(&mut tree);
     let names = DocumentIds::of(&tree);
     let (mut checked, mut errors) = (Vec::with_capacity(tree.items.len()), 0);
     for at in 0..tree.items.len() {
@@ -90,7 +91,6 @@ pub(super) fn load_tree(
     }
 
     let mut warnings = ignored(&tree, &checked);
-    warnings.extend(hashes_as_passwords(&tree));
     warnings.extend(expired_authorities(&tree, context.now));
     let mut rows = rows(checked);
     warnings.extend(expiry::remove_expired(&mut rows));
@@ -134,28 +134,32 @@ fn expired_authorities(tree: &Tree, now: f64) -> impl Iterator<Item = String> {
         })
 }
 
-/// A warning about passwords that are probably hashes from another gateway.
-fn hashes_as_passwords(tree: &Tree) -> Option<String> {
-    let hashed_now = tree.items.iter().filter(|item| {
-        tree.transform && item.entity.name == "basicauth_credentials" && !item.has_stored_hash
-    });
-    let count = hashed_now
-        .filter_map(|item| item.input.get("password")?.as_str())
-        .filter(|password| may_be_hash(password))
-        .count();
-    (count > 0).then(|| {
-        format!(
-            "'password' of {count} basicauth_credentials looks like a hash from a dump, but is \
-             used as the password. To keep hashes, dump with --with-id and add `_transform: false`"
-        )
-    })
+/// Adds an error for each password that may be a hash from another gateway, as in decK's dumps. If
+/// it were hashed again, the hash would be accepted instead of the password.
+fn reject_unmarked_hashes(tree: &mut Tree) {
+    const PROBLEM: &str = "looks like a hash from a dump; if it is one, add `_transform: false` \
+        to the file and keep the consumer's id, and otherwise add `_transform: true`";
+    if tree.has_transform {
+        return;
+    }
+
+    for item in &mut tree.items {
+        let is_hashed = item.entity.name == "basicauth_credentials" && !item.has_stored_hash;
+        let password = item.input.get("password").and_then(Value::as_str);
+        if is_hashed && password.is_some_and(is_digest) {
+            item.problems.insert("password".to_owned(), PROBLEM.into());
+        }
+    }
 }
 
-/// Whether a secret looks like a digest in hexadecimal, or like `$argon2id$...`.
+/// Whether a secret looks like SHA-1 or SHA-256 in hexadecimal.
+fn is_digest(secret: &str) -> bool {
+    matches!(secret.len(), 40 | 64) && secret.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
+/// Whether a secret looks like a digest, or like `$argon2id$...`.
 fn may_be_hash(secret: &str) -> bool {
-    let is_digest =
-        matches!(secret.len(), 40 | 64) && secret.bytes().all(|b| b.is_ascii_hexdigit());
-    is_digest || secret.starts_with('$') && secret.matches('$').count() > 2
+    is_digest(secret) || secret.starts_with('$') && secret.matches('$').count() > 2
 }
 
 /// Whether somebody has typed a secret into a file with hashes. It must be hashed nevertheless.

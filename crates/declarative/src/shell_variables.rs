@@ -10,10 +10,14 @@ use crate::secrets;
 
 const MAX_WARNINGS: usize = 20;
 
-/// `${NAME}` anywhere, or `$SOME_NAME` as a word. Without the underscore, it could be a password.
+/// `${NAME}` or Kubernetes' `$(NAME)` anywhere, or `$SOME_NAME` as a word. Without the underscore,
+/// that could be a password.
 static SHELL_VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern =
-        r"\$\{([A-Z][A-Z0-9_]{1,64})[}:]|(?:^|[ :])\$([A-Z][A-Z0-9]{0,32}_[A-Z0-9_]{1,64})$";
+    let pattern = concat!(
+        r"\$\{([A-Z][A-Z0-9_]{1,64})[}:]",
+        r"|\$\(([A-Z][A-Z0-9_]{1,64})\)",
+        r"|(?:^|[ :])\$([A-Z][A-Z0-9]{0,32}_[A-Z0-9_]{1,64})$",
+    );
     Regex::new(pattern).expect("a valid pattern")
 });
 
@@ -51,11 +55,11 @@ fn find_secret_names(path: &str, value: &Value, hidden: &Value, errors: &mut Vio
             }
         }
         Value::String(text) if value != hidden => {
-            let name = text.trim_matches(['$', '{', '}']);
+            let name = text.trim_matches(['$', '{', '}', '(', ')']);
             if names(value).contains(name) {
                 let problem = format!(
-                    "is only the name of the variable {name}, which Troop doesn't replace; run \
-                     envsubst on the file, or write the secret itself"
+                    "is only the name of the variable {name}, which Troop doesn't replace; fill \
+                     it in before you load the file, or write the secret itself"
                 );
                 errors.set(path, problem.into());
             }
@@ -75,7 +79,7 @@ fn names(value: &Value) -> BTreeSet<&str> {
     match value {
         Value::String(text) if text.contains('$') => SHELL_VARIABLE
             .captures_iter(text)
-            .filter_map(|found| Some(found.get(1).or(found.get(2))?.as_str()))
+            .filter_map(|found| Some(found.iter().skip(1).flatten().next()?.as_str()))
             .collect(),
         Value::Array(items) => items.iter().flat_map(names).collect(),
         Value::Object(fields) => fields.values().flat_map(names).collect(),
@@ -98,9 +102,10 @@ mod tests {
             "$PASSW0RD",
             "$argon2id$v=19$AB_CD",
             "$(headers.a)",
+            "Bearer $(PROVIDER_KEY)",
             "~/a$"
         ]);
         let found = Vec::from_iter(names(&values));
-        assert_eq!(found, ["API_KEY", "HOST", "MY_TOKEN"]);
+        assert_eq!(found, ["API_KEY", "HOST", "MY_TOKEN", "PROVIDER_KEY"]);
     }
 }

@@ -56,6 +56,8 @@ pub struct Tree {
     old_paths: bool,
     /// Whether values must be transformed, such as passwords to hashes.
     pub transform: bool,
+    /// Whether the document says so itself, with `_transform`.
+    pub has_transform: bool,
     /// Whether people edit the document, so that it may have plain secrets next to hashes.
     pub is_edited: bool,
     /// Whether entities may refer to others that aren't in the document.
@@ -92,6 +94,7 @@ impl Tree {
             ignored: Vec::new(),
             old_paths: false,
             transform: true,
+            has_transform: false,
             is_edited: false,
             is_part: false,
             salt: IdSalt::default(),
@@ -139,7 +142,7 @@ impl Tree {
         match document.remove("_transform") {
             None | Some(Value::Null) => {}
             Some(value) => match short_booleans::boolean(&value) {
-                Some(transform) => self.transform = transform,
+                Some(transform) => (self.transform, self.has_transform) = (transform, true),
                 None => {
                     let problem = "expected a boolean".into();
                     self.problems.insert("_transform".to_owned(), problem);

@@ -22,8 +22,8 @@ pub fn lint_file(name: &str, content: &Value, duplicates: Vec<String>) -> Vec<Fi
     let variables = shell_variables::warnings(content)
         .into_iter()
         .map(|problem| {
-            let reason = "the text itself is used";
-            let fix = "run envsubst first; with config sync, use ${{ env \"DECK_NAME\" }}";
+            let reason = "its value is never used";
+            let fix = "fill it in first; with config sync, use ${{ env \"DECK_NAME\" }}";
             finding("shell-variable", problem, reason, fix)
         });
     duplicates.chain(variables).collect()

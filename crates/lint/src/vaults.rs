@@ -1,7 +1,7 @@
 //! References to vaults that can't be resolved on any node, or are used as they are written.
 
 use schema::references::{is_credential, needs_resolving};
-use schema::{FieldKind, Object, Value};
+use schema::{FieldKind, Object, RecordSchema, Value};
 use troop_catalog::Row;
 use troop_catalog::vault::{VaultError, Vaults};
 use troop_plugin::entities::ENTITIES;
@@ -28,6 +28,10 @@ impl Linter<'_> {
             if config.is_none() && fields.any(|field| matches!(field.kind, FieldKind::Subschema)) {
                 continue;
             }
+            if let (Some(config), Some(Value::Object(options))) = (config, body.get_mut("config")) {
+                remove_deprecated_names(config, options);
+            }
+
             let resolved = vaults.resolve_row(row.schema.record, config, &mut body);
             for path in references(&body) {
                 match resolved.iter().find(|(field, _)| *field == path) {
@@ -69,6 +73,20 @@ impl Linter<'_> {
         let fix = "write the value itself; with config sync, use ${{ env \"DECK_NAME\" }}";
         self.add((level, "literal-reference"), row, [&problem, reason, fix]);
     }
+}
+
+/// Removes the copies of values that a row has under deprecated names, such as `redis_password`.
+/// Plugins only read the current fields.
+fn remove_deprecated_names(record: &RecordSchema, options: &mut Object) {
+    options.retain(|name, value| {
+        let Some(field) = record.get(name) else {
+            return false;
+        };
+        if let (FieldKind::Record(inside), Value::Object(nested)) = (&field.kind, value) {
+            remove_deprecated_names(inside, nested);
+        }
+        true
+    });
 }
 
 /// The paths of all references in a row, as [`Vaults::resolve_row`] writes them.

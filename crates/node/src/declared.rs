@@ -140,6 +140,15 @@ pub fn read(settings: &Settings, schemas: &Schemas) -> Result<Option<ParsedDocum
             return Err(StartError::Declarative { path, errors });
         }
     };
+
+    // Only the name shows that a node without a database is one of several.
+    if settings.cluster_name.is_some() {
+        let errors = crate::declared_replicas::problems(&document.rows).join("\n");
+        if !errors.is_empty() {
+            return Err(StartError::Declarative { path, errors });
+        }
+    }
+
     for warning in &document.warnings {
         tracing::warn!(path, warning, "declarative configuration");
     }

@@ -10,6 +10,7 @@ mod control_plane;
 mod crash;
 mod database;
 mod declared;
+mod declared_replicas;
 mod descriptors;
 pub mod embedded;
 mod encrypt_again;

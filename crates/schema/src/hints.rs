@@ -192,11 +192,14 @@ fn written(field: &Field, path: &str, given: &Value) -> Option<String> {
         FieldKind::String => is_unquoted(given).then(|| QUOTES.to_owned()),
         FieldKind::Map { .. } => text
             .map(|_| format!("write {{\"name\": \"value\"}} in JSON, {path}.name=value in a form")),
-        FieldKind::Integer | FieldKind::Number => text?
-            .trim()
-            .parse::<f64>()
-            .ok()
-            .map(|_| "write the number without quotes".to_owned()),
+        FieldKind::Integer | FieldKind::Number => {
+            let text = text?.trim();
+            Some(if text.parse::<f64>().ok()?.is_finite() {
+                "write the number without quotes".to_owned()
+            } else {
+                format!("{text} isn't a number that can be used")
+            })
+        }
         FieldKind::Boolean => {
             text.map(|_| "write true or false, without quotes in JSON".to_owned())
         }

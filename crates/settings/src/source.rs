@@ -394,8 +394,8 @@ impl RawSettings {
 
     /// Sets a setting to the content of a file.
     fn put_from_file(&mut self, setting: &str, path: &str) -> Result<(), String> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| format!("could not read {path}: {error}"))?;
+        let text =
+            text_file::read(path).map_err(|error| format!("could not read {path}: {error}"))?;
 
         // An empty password is none, so the Admin API would need no token.
         if setting == "password" && text.trim().is_empty() {

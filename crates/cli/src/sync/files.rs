@@ -156,12 +156,17 @@ impl StateDocument {
 
     /// The same without a node. With tags, the rows may refer to entities of other files.
     pub fn load_alone(&self, present: &Catalog, schemas: &Schemas) -> anyhow::Result<StateFile> {
-        if self.deck.select_tags.is_empty() {
-            return self.load(present, schemas, IdSalt::default());
-        }
         self.load_with(schemas, |context| {
-            let document = self.deck.document.clone().into();
-            load_part(document, self.only_text(), present, context)
+            // Only a node knows whether a password is the hash that it has stored.
+            let mut document = self.deck.document.clone();
+            document.entry("_transform").or_insert(true.into());
+
+            let (document, text) = (document.into(), self.only_text());
+            if self.deck.select_tags.is_empty() {
+                load_onto(document, text, present, IdSalt::default(), context)
+            } else {
+                load_part(document, text, present, context)
+            }
         })
     }
 
